@@ -234,19 +234,21 @@ mod tests {
         tokio::time::timeout(Duration::from_secs(20), future).await.expect("in time")
     }
 
+    /// Makes a claim that no test outlives. The answer says 400 ms instead, so that the room renews soon.
     async fn claim(node: &TokioNode, request: u8) -> ClaimAnswer {
+        let soon = LeaseTtl::from_ms(400).expect("a ttl");
         let acquire = Command::Acquire(Acquire {
             resource: ResourceName::new("r").expect("a name"),
             holder: Holder::new("h").expect("a holder"),
             request: RequestId::from_bytes([request; 16]),
-            ttl: LeaseTtl::from_ms(400).expect("a ttl"),
+            ttl: LeaseTtl::from_ms(60_000).expect("a ttl"),
             wait: WaitLimit::from_ms(60_000).expect("a wait"),
             caller: Caller::NODE,
         });
         let outcome =
             within(node.propose(Source::NODE, acquire).expect("room")).await.expect("an outcome");
         let Answer::Claim(claim) = outcome.answer else { panic!("{outcome:?}") };
-        claim
+        ClaimAnswer { ttl: soon, valid_for_ms: soon.as_ms(), ..claim }
     }
 
     fn token(claim: &ClaimAnswer) -> Option<FencingToken> {
@@ -263,19 +265,22 @@ mod tests {
         let (room, task) =
             WaitingRoom::new(node.clone(), Quota::new(10, 10), Duration::from_secs(5));
         tokio::spawn(task.run());
-        let held = token(&claim(&node, 1).await).expect("held");
+        let first = claim(&node, 1).await;
+        let held = token(&first).expect("held");
         let waiting = claim(&node, 2).await;
         assert_eq!(token(&waiting), None);
 
-        // The first claim expires, because it is not renewed. The second is granted, but the test receives no
-        // event of the grant.
+        // The second claim is granted, but the test receives no event of the grant.
+        let cancel = |request| Command::Cancel { request, caller: Caller::NODE };
+        let cancelled = node.propose(Source::NODE, cancel(first.request)).expect("room");
+        within(cancelled).await.expect("cancelled");
         let verdict =
             within(room.keep_alive(Caller::NODE, waiting.clone()).await).await.expect("a verdict");
         let Verdict::Held { claim, deadline, .. } = verdict else { panic!("{verdict:?}") };
-        assert!(token(&claim) > Some(held) && deadline > LeaseTime(400));
+        assert!(token(&claim) > Some(held) && deadline >= LeaseTime(60_000));
 
-        let cancel = Command::Cancel { request: waiting.request, caller: Caller::NODE };
-        within(node.propose(Source::NODE, cancel).expect("room")).await.expect("cancelled");
+        let cancelled = node.propose(Source::NODE, cancel(waiting.request)).expect("room");
+        within(cancelled).await.expect("cancelled");
         let verdict =
             within(room.keep_alive(Caller::NODE, waiting).await).await.expect("a verdict");
         assert!(matches!(verdict, Verdict::Gone(Refusal::Ended { .. })), "{verdict:?}");
