@@ -158,7 +158,8 @@ async fn a_follower_that_was_stopped_reads_nothing_old_when_it_wakes() {
             assert_eq!(held.map(|held| held.token), Some(lease.token));
             answered += 1;
         }
-        let release = pb::ReleaseRequest { resource: "read".into(), token: lease.token };
+        let release =
+            pb::ReleaseRequest { resource: "read".into(), token: lease.token, work_stopped: false };
         cluster.lease_client(leader).release(release).await.unwrap();
     }
     assert!(answered > 0, "it never answered");

@@ -74,6 +74,10 @@ impl LeaseService for Puppet {
         panic!("not in any script")
     }
 
+    async fn describe(&self, _: Request<pb::DescribeRequest>) -> Answer<pb::DescribeResponse> {
+        panic!("not in any script")
+    }
+
     async fn cancel(&self, _: Request<pb::CancelRequest>) -> Answer<pb::CancelResponse> {
         panic!("not in any script")
     }
@@ -185,7 +189,7 @@ async fn an_honest_history_passes_and_its_file_goes() {
     let script = [granted(&request, 1, 2), Says::Released(released), free(5), written(1, 1)];
     let mut stage = Stage::set(script).await;
     stage.leases.acquire(request).await.unwrap();
-    let release = pb::ReleaseRequest { resource: "r".into(), token: 1 };
+    let release = pb::ReleaseRequest { resource: "r".into(), token: 1, work_stopped: false };
     stage.leases.release(release).await.unwrap();
     stage.leases.get(pb::GetRequest { resource: "r".into() }).await.unwrap();
     stage.store.write(write("r", 1, 1, "k", "v")).await.unwrap();
@@ -210,10 +214,11 @@ async fn a_real_cluster_is_recorded_and_watched_from_its_first_grant_to_its_last
     let held = cluster.acquire_through(&others, acquire("other", "bob", TTL)).await;
     held.unwrap_err();
     let mut client = cluster.lease_client(others[0]);
-    let release = pb::ReleaseRequest { resource: "other".into(), token: third.token };
+    let release =
+        pb::ReleaseRequest { resource: "other".into(), token: third.token, work_stopped: false };
     client.release(release).await.unwrap();
     let request_id = second.lease.unwrap().request_id;
-    client.cancel(pb::CancelRequest { request_id }).await.unwrap();
+    client.cancel(pb::CancelRequest { request_id, work_stopped: false }).await.unwrap();
     let checked = cluster.finish();
     let counts = checked.counts;
     // Three grants, one wait, one expiry, one release and one cancel.
@@ -284,7 +289,7 @@ async fn a_call_past_the_recording_turns_red() {
 
 #[tokio::test]
 async fn what_a_line_cannot_say_is_counted_if_it_was_refused_and_turns_red_if_not() {
-    let release = pb::ReleaseRequest { resource: "r".into(), token: 0 };
+    let release = pb::ReleaseRequest { resource: "r".into(), token: 0, work_stopped: false };
     let bad = BadField::new("token", "0", "1 or more");
     let mut stage = Stage::set([Says::No(bad.into())]).await;
     stage.leases.release(release.clone()).await.unwrap_err();

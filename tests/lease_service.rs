@@ -54,16 +54,19 @@ async fn every_call_of_the_lease_service_does_what_it_says() {
     let free = client.get(get("smoke/never")).await.unwrap().into_inner().state.unwrap();
     assert!(free.lease.is_none(), "a free resource is an answer, not an error");
 
-    let wrong = pb::ReleaseRequest { resource: "smoke/b".into(), token: lease.token };
+    let wrong =
+        pb::ReleaseRequest { resource: "smoke/b".into(), token: lease.token, work_stopped: false };
     let wrong = client.release(wrong).await.unwrap_err();
     assert_eq!(
         (wrong.code(), reason(&wrong).as_str()),
         (Code::FailedPrecondition, "WRONG_RESOURCE")
     );
-    let never = pb::ReleaseRequest { resource: "smoke/a".into(), token: u64::MAX };
+    let never =
+        pb::ReleaseRequest { resource: "smoke/a".into(), token: u64::MAX, work_stopped: false };
     let never = client.release(never).await.unwrap_err();
     assert_eq!((never.code(), reason(&never).as_str()), (Code::NotFound, "TOKEN_NOT_FOUND"));
-    let release = pb::ReleaseRequest { resource: "smoke/a".into(), token: lease.token };
+    let release =
+        pb::ReleaseRequest { resource: "smoke/a".into(), token: lease.token, work_stopped: false };
     assert!(client.release(release.clone()).await.unwrap().into_inner().was_held);
     assert!(
         !client.release(release).await.unwrap().into_inner().was_held,
@@ -73,7 +76,8 @@ async fn every_call_of_the_lease_service_does_what_it_says() {
     assert_eq!(reason(&ended), "ENDED", "one request id is granted at most once");
 
     let cancelled_early = acquire("smoke/c", "ann", TTL);
-    let cancel = pb::CancelRequest { request_id: cancelled_early.request_id.clone() };
+    let cancel =
+        pb::CancelRequest { request_id: cancelled_early.request_id.clone(), work_stopped: false };
     assert!(!client.cancel(cancel).await.unwrap().into_inner().was_live);
     let late = client.acquire(cancelled_early).await.unwrap_err();
     assert_eq!(reason(&late), "ENDED", "a cancel that overtakes its acquire still counts");
@@ -89,7 +93,11 @@ async fn tokens_grow_over_all_resources_and_all_nodes() {
         let lease = client.acquire(request).await.unwrap().into_inner().lease.unwrap();
         assert!(lease.token > last, "{} after {last}", lease.token);
         last = lease.token;
-        let release = pb::ReleaseRequest { resource: lease.resource, token: lease.token };
+        let release = pb::ReleaseRequest {
+            resource: lease.resource,
+            token: lease.token,
+            work_stopped: false,
+        };
         client.release(release).await.unwrap();
     }
 }
@@ -118,7 +126,11 @@ async fn a_waiting_acquire_is_complete_as_it_is() {
     // Waits longer than the waiters' ttl. Their claims survive only because the nodes keep them alive.
     wait_for_lease_time(&cluster, ttl + ttl / 2).await;
     holder
-        .release(pb::ReleaseRequest { resource: "queue".into(), token: lease.token })
+        .release(pb::ReleaseRequest {
+            resource: "queue".into(),
+            token: lease.token,
+            work_stopped: false,
+        })
         .await
         .unwrap();
     let mut last = lease.token;
@@ -132,7 +144,11 @@ async fn a_waiting_acquire_is_complete_as_it_is() {
             "still good when it is answered, counted from before the call"
         );
         holder
-            .release(pb::ReleaseRequest { resource: "queue".into(), token: granted.token })
+            .release(pb::ReleaseRequest {
+                resource: "queue".into(),
+                token: granted.token,
+                work_stopped: false,
+            })
             .await
             .unwrap();
     }
@@ -243,7 +259,11 @@ async fn a_watch_sees_every_event_and_resumes_between_two_of_them() {
     let cluster = Cluster::start(3).await;
     let mut client = cluster.lease_client(0);
     let mut watcher = cluster.lease_client(1);
-    let from = |after_revision| pb::WatchRequest { prefix: "watched/".into(), after_revision };
+    let from = |after_revision| pb::WatchRequest {
+        prefix: "watched/".into(),
+        after_revision,
+        exact: false,
+    };
     let mut stream = watcher.watch(from(None)).await.unwrap();
     let start = stream.message().await.unwrap().expect("the first message");
     assert!(start.events.is_empty(), "the first message says only where the watch starts");
@@ -256,7 +276,11 @@ async fn a_watch_sees_every_event_and_resumes_between_two_of_them() {
     let waiter = tokio::spawn(async move { waiter.acquire(waiting).await });
     wait_for_queue(&cluster, "watched/a", 1).await;
     client
-        .release(pb::ReleaseRequest { resource: "watched/a".into(), token: lease.token })
+        .release(pb::ReleaseRequest {
+            resource: "watched/a".into(),
+            token: lease.token,
+            work_stopped: false,
+        })
         .await
         .unwrap();
     waiter.await.unwrap().unwrap();
@@ -328,7 +352,11 @@ async fn a_session_carries_everything_one_client_does() {
 
     send(
         3,
-        Command::Release(pb::ReleaseRequest { resource: "session".into(), token: lease.token }),
+        Command::Release(pb::ReleaseRequest {
+            resource: "session".into(),
+            token: lease.token,
+            work_stopped: false,
+        }),
     )
     .await;
     let (mut released, mut pushed) = (false, None);
@@ -347,7 +375,8 @@ async fn a_session_carries_everything_one_client_does() {
     assert!(pushed.token > lease.token);
     assert_eq!(pushed.request_id, bob.request_id);
 
-    send(4, Command::Cancel(pb::CancelRequest { request_id: bob.request_id })).await;
+    send(4, Command::Cancel(pb::CancelRequest { request_id: bob.request_id, work_stopped: false }))
+        .await;
     let cancelled = loop {
         let message = next().await;
         if message.attempt == 4 {
@@ -395,14 +424,17 @@ async fn bad_input_is_named_changes_nothing_and_harms_nobody() {
         assert_eq!(bad_field(&client.renew(request).await.unwrap_err()), field);
     }
     let releases = [
-        (pb::ReleaseRequest { resource: String::new(), token: 1 }, "resource"),
-        (pb::ReleaseRequest { resource: "a\u{7f}".into(), token: 1 }, "resource"),
-        (pb::ReleaseRequest { resource: "a".into(), token: 0 }, "token"),
+        (pb::ReleaseRequest { resource: String::new(), token: 1, work_stopped: false }, "resource"),
+        (
+            pb::ReleaseRequest { resource: "a\u{7f}".into(), token: 1, work_stopped: false },
+            "resource",
+        ),
+        (pb::ReleaseRequest { resource: "a".into(), token: 0, work_stopped: false }, "token"),
     ];
     for (request, field) in releases {
         assert_eq!(bad_field(&client.release(request).await.unwrap_err()), field);
     }
-    let cancel = pb::CancelRequest { request_id: vec![1; 15].into() };
+    let cancel = pb::CancelRequest { request_id: vec![1; 15].into(), work_stopped: false };
     assert_eq!(bad_field(&client.cancel(cancel).await.unwrap_err()), "request_id");
     let get = pb::GetRequest { resource: long() };
     assert_eq!(bad_field(&client.get(get).await.unwrap_err()), "resource");
@@ -414,7 +446,7 @@ async fn bad_input_is_named_changes_nothing_and_harms_nobody() {
     for (request, field) in lists {
         assert_eq!(bad_field(&client.list(request).await.unwrap_err()), field);
     }
-    let watch = pb::WatchRequest { prefix: long(), after_revision: None };
+    let watch = pb::WatchRequest { prefix: long(), after_revision: None, exact: false };
     let refused = match client.watch(watch).await {
         Err(status) => status,
         Ok(mut stream) => stream.message().await.unwrap_err(),

@@ -9,6 +9,7 @@ mod documents;
 mod faults;
 mod harness;
 mod history;
+mod kinds;
 mod lease_service;
 mod lock;
 mod logs;

@@ -164,12 +164,68 @@ async fn each_shard_has_one_worker_and_a_spare_worker_replaces_one_that_dies() {
     assert!(!column(&started, 1).contains(replaced.split_once(' ').unwrap().1), "{replaced}");
 }
 
+impl Hosts<'_> {
+    /// Starts a recipe whose script logs the name of its host, and runs until [`Self::finish`].
+    fn start(&self, host: &str, file: &str, script: &str) -> Running {
+        let log = self.log();
+        let body = format!(
+            "#!/bin/sh\necho {host} >> {}\nuntil [ -e end ]; do sleep 0.05; done\n",
+            log.display()
+        );
+        self.set_up(host, file, (script, &body));
+        let mut command = self.command(host, "sh");
+        command.arg(file);
+        Running::start(command)
+    }
+
+    fn finish(&self, host: &str) {
+        fs::write(self.folder.join(host).join("end"), "").unwrap();
+    }
+
+    fn until(&self, resource: &str, started: usize, waiting: usize) {
+        wait_for(&format!("{started} started scripts and {waiting} waiting ones"), || {
+            let state = text(&self.cluster.command(&["get", resource]).output().unwrap());
+            (state.matches("waits:").count() == waiting && self.lines().len() == started)
+                .then_some(())
+        });
+    }
+}
+
+#[tokio::test]
+async fn the_sixth_caller_of_an_api_waits_until_one_of_five_is_done() {
+    let cluster = Cluster::start(1).await;
+    let hosts = Hosts::new(&cluster);
+    let _callers =
+        ["a", "b", "c", "d", "e", "f", "g"].map(|host| hosts.start(host, "limited.sh", "call.sh"));
+    hosts.until("api/calls", 5, 2);
+    hosts.finish(&hosts.lines()[0]);
+    hosts.until("api/calls", 6, 1);
+}
+
+#[tokio::test]
+async fn a_writer_runs_after_the_readers_before_it_and_before_those_after_it() {
+    let cluster = Cluster::start(1).await;
+    let hosts = Hosts::new(&cluster);
+    let _readers = ["a", "b"].map(|host| hosts.start(host, "reader.sh", "search.sh"));
+    hosts.until("data/index", 2, 0);
+    let _writer = hosts.start("writer", "writer.sh", "rebuild.sh");
+    hosts.until("data/index", 2, 1);
+    let _late = hosts.start("late", "reader.sh", "search.sh");
+    hosts.until("data/index", 2, 2);
+    hosts.finish("a");
+    hosts.finish("b");
+    hosts.until("data/index", 3, 1);
+    hosts.finish("writer");
+    hosts.until("data/index", 4, 0);
+    assert_eq!(hosts.lines()[2..], ["writer", "late"]);
+}
+
 #[tokio::test]
 async fn the_address_of_the_leader_is_that_of_the_host_that_leads() {
     let cluster = Cluster::start(3).await;
     let hosts = Hosts::new(&cluster);
     let recipes = document("docs/recipes.md");
-    let ask = shell_blocks(&recipes).find(|block| block.ends_with("get services/web address\n"));
+    let ask = shell_blocks(&recipes).find(|block| block.starts_with("leasehold observe"));
     let ask = ask.expect("the recipe says how to ask for the address");
     let address = || {
         let answer =

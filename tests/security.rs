@@ -254,13 +254,68 @@ async fn a_right_is_checked_for_each_claim_and_not_for_renewals() {
 }
 
 #[tokio::test]
+async fn rights_and_proofs_cover_seats_and_observers_and_a_reader_cannot_write() {
+    let files = Files::new();
+    let rules = format!(
+        "[[rule]]\nprincipals = [\"anonymous\"]\n{EVERYTHING}
+         [[rule]]\nprincipals = [\"cn:bob\"]\nresources = [\"a\"]\nmay = [\"hold\", \"inspect\", \"read\", \"write\"]\n"
+    );
+    files.write("access.toml", &rules);
+    let cluster = Cluster::start_with(1, files.options()).await;
+    let bob = files.client(&cluster, "bob");
+    let endpoints = vec![format!("https://{}", cluster.store_address())];
+    let connector = Arc::new(files.connector("bob"));
+    let store =
+        StoreClient::with(StoreConfig { endpoints, connector, ..StoreConfig::default() }).unwrap();
+    assert_eq!(bob.observe("a").next().await, Ok(None));
+    assert!(bob.observe("ab").next().await.is_err());
+    let mut raw = LeaseServiceClient::new(channel(&files.connector("bob"), cluster.address(0)));
+    let watch = pb::WatchRequest { prefix: "a".into(), after_revision: None, exact: true };
+    let mut watch = raw.watch(watch).await.unwrap().into_inner();
+    assert!(cluster.cli(&["acquire", "ab"]).await.status.success());
+
+    let seat = bob.acquire("a").seats(2).await.unwrap();
+    let event = loop {
+        if let Some(event) = watch.message().await.unwrap().unwrap().events.into_iter().next() {
+            break event;
+        }
+    };
+    assert_eq!(event.resource, "a");
+    let write = async |lease: &leasehold_client::LeaseGuard, name| {
+        let (token, proof) = (lease.token().to_string(), lease.proof().unwrap().to_string());
+        let put = [
+            "data",
+            "put",
+            name,
+            "k",
+            "v",
+            "--token",
+            &token,
+            "--proof",
+            &proof,
+            "--cluster-id",
+            lease.cluster_id(),
+        ];
+        files.cli(&cluster, "bob", &put).await.status.code().unwrap()
+    };
+    assert_eq!(
+        [write(&seat, "a#0").await, write(&seat, "a#1").await, write(&seat, "a").await],
+        [0, 77, 77]
+    );
+    seat.release().await.unwrap();
+    let reader = bob.acquire("a").shared().await.unwrap();
+    assert_eq!(store.fenced(&reader).get("k").await, Ok(None));
+    assert_eq!(write(&reader, "a").await, 77);
+}
+
+#[tokio::test]
 async fn a_token_is_public_and_a_request_id_is_the_key() {
     let files = Files::new();
     let cluster = Cluster::start_with(1, files.options()).await;
     let [mut ann, mut bob] = ["ann", "bob"]
         .map(|name| LeaseServiceClient::new(channel(&files.connector(name), cluster.address(0))));
     let mut events = bob
-        .watch(pb::WatchRequest { prefix: "jobs/".into(), after_revision: None })
+        .watch(pb::WatchRequest { prefix: "jobs/".into(), after_revision: None, exact: false })
         .await
         .unwrap()
         .into_inner();
@@ -277,7 +332,8 @@ async fn a_token_is_public_and_a_request_id_is_the_key() {
     let seen = got.state.unwrap().lease.unwrap();
     assert_eq!((seen.token, seen.request_id.len(), seen.proof.len()), (lease.token, 0, 0));
     // Another client has the token. It can neither end nor renew the lease.
-    let release = pb::ReleaseRequest { resource: "jobs/a".into(), token: lease.token };
+    let release =
+        pb::ReleaseRequest { resource: "jobs/a".into(), token: lease.token, work_stopped: false };
     let refused = bob.release(release.clone()).await.unwrap_err();
     assert_eq!((refused.code(), &*reason(&refused)), (Code::PermissionDenied, "NOT_OWNER"));
     let by_token = pb::RenewRequest { tokens: vec![lease.token], request_ids: Vec::new() };
@@ -297,7 +353,7 @@ async fn a_token_is_public_and_a_request_id_is_the_key() {
     let by_id = pb::RenewRequest { tokens: vec![], request_ids: vec![asked.request_id.clone()] };
     let renewed = bob.renew(by_id).await.unwrap().into_inner();
     assert!(matches!(renewed.results[0].result, Some(pb::renew_result::Result::Claim(_))));
-    let cancel = pb::CancelRequest { request_id: asked.request_id };
+    let cancel = pb::CancelRequest { request_id: asked.request_id, work_stopped: false };
     assert!(bob.cancel(cancel).await.unwrap().into_inner().was_live);
 }
 
@@ -616,7 +672,7 @@ async fn a_bearer_token_names_its_owner_and_a_list_says_who_may_connect_at_all()
     files.write("bearer", &token);
     let only_authority = TlsFiles { authority: authority.clone(), ..TlsFiles::default() };
     let connector = TlsConnector::load(&only_authority, Some(files.path("bearer"))).unwrap();
-    let watch = pb::WatchRequest { prefix: "jobs/".into(), after_revision: None };
+    let watch = pb::WatchRequest { prefix: "jobs/".into(), after_revision: None, exact: false };
     let mut client = LeaseServiceClient::new(channel(&connector, cluster.address(0)));
     let mut watch = client.watch(watch).await.unwrap().into_inner();
     let file = std::fs::read_to_string(files.path("access.toml")).unwrap();
@@ -699,7 +755,7 @@ async fn each_client_has_limits_of_its_own() {
     let [mut ann, mut bob] = ["ann", "bob"]
         .map(|name| LeaseServiceClient::new(channel(&files.connector(name), cluster.address(0))));
 
-    let watch = pb::WatchRequest { prefix: "jobs/".into(), after_revision: None };
+    let watch = pb::WatchRequest { prefix: "jobs/".into(), after_revision: None, exact: false };
     let _open = ann.watch(watch.clone()).await.unwrap();
     assert_eq!(reason(&ann.watch(watch.clone()).await.unwrap_err()), "QUEUE_FULL");
     bob.watch(watch).await.unwrap();

@@ -48,6 +48,7 @@ pub fn acquire(resource: &str, holder: &str, ttl: Duration) -> AcquireRequest {
         request_id: request_id(),
         ttl: Some(duration_from_std(ttl)),
         wait: None,
+        ..Default::default()
     }
 }
 

@@ -11,10 +11,12 @@ use subtle::ConstantTimeEq;
 pub struct Grant<'a> {
     /// The cluster that granted the lease.
     pub cluster_id: &'a str,
-    /// The resource of the lease.
+    /// The resource or seat, by the name under which stores fence it.
     pub resource: &'a str,
     /// The token of the lease.
     pub token: u64,
+    /// Whether the lease is shared. Then it allows only reads.
+    pub is_shared: bool,
 }
 
 /// The secret keys of a file. The first one makes the proofs, and all of them check proofs. So keys can be exchanged
@@ -77,10 +79,11 @@ impl GrantKeys {
 /// The key's id, and 16 bytes of the HMAC over the fields. Each text follows its length, so that no two grants have the same
 /// bytes.
 fn proof(id: KeyId, key: &hmac::Key, grant: &Grant<'_>) -> GrantProof {
-    let Grant { cluster_id, resource, token } = grant;
+    let Grant { cluster_id, resource, token, is_shared } = grant;
     let mut context = hmac::Context::with_key(key);
-    // The kind of the lease is a field already, because there will be other kinds.
-    for text in ["leasehold grant 1", cluster_id, resource, "exclusive"] {
+    // Under its own name, a seat is exclusive too.
+    let kind = if *is_shared { "shared" } else { "exclusive" };
+    for text in ["leasehold grant 1", cluster_id, resource, kind] {
         context.update(&(text.len() as u64).to_be_bytes());
         context.update(text.as_bytes());
     }
@@ -97,7 +100,8 @@ fn proof(id: KeyId, key: &hmac::Key, grant: &Grant<'_>) -> GrantProof {
 mod tests {
     use super::*;
 
-    const GRANT: Grant<'_> = Grant { cluster_id: "prod-1", resource: "jobs/nightly", token: 7 };
+    const GRANT: Grant<'_> =
+        Grant { cluster_id: "prod-1", resource: "jobs/nightly", token: 7, is_shared: false };
 
     fn keys(digits: &[&str]) -> GrantKeys {
         let lines: Vec<String> = digits.iter().map(|digit| digit.repeat(64)).collect();
@@ -112,6 +116,7 @@ mod tests {
         for other in [
             Grant { token: u64::MAX, ..GRANT },
             Grant { token: 6, ..GRANT },
+            Grant { is_shared: true, ..GRANT },
             Grant { resource: "jobs/nightl", ..GRANT },
             Grant { cluster_id: "prod-2", ..GRANT },
             Grant { cluster_id: "prod-1j", resource: "obs/nightly", ..GRANT },

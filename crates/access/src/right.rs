@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use leasehold_types::resource_of_seat;
 use serde::{Deserialize, Serialize};
 
 /// Something that a client may do.
@@ -69,11 +70,15 @@ impl Scope<'_> {
     }
 
     /// Whether a rule for `resources` covers this: "" stands for everything, "billing/" for all names that start with it,
-    /// and "billing" for exactly this name.
+    /// and "billing" for exactly this name and its seats.
     pub(crate) fn is_within(&self, resources: &str) -> bool {
         let is_prefix = resources.is_empty() || resources.ends_with('/');
         match self {
-            Self::Resource(name) => *name == resources || is_prefix && name.starts_with(resources),
+            Self::Resource(name) => {
+                *name == resources
+                    || resource_of_seat(name) == Some(resources)
+                    || is_prefix && name.starts_with(resources)
+            }
             Self::Prefix(prefix) => is_prefix && prefix.starts_with(resources),
             Self::Server => resources.is_empty(),
             Self::Anything => true,
@@ -93,6 +98,9 @@ mod tests {
             (Resource("billing"), "billing", true),
             (Resource("billing"), "billing/", false),
             (Resource("billing2"), "billing", false),
+            (Resource("billing#2"), "billing", true),
+            (Resource("billing"), "billing#2", false),
+            (Resource("billing#a"), "billing", false),
             (Resource("x"), "", true),
             (Prefix("billing/"), "billing/", true),
             (Prefix("billing/a"), "billing/", true),

@@ -49,6 +49,7 @@ rpcs! {
         RENEW = "Renew" Nothing(OWNER);
         RELEASE = "Release" Nothing(OWNER);
         CANCEL = "Cancel" Nothing(OWNER);
+        DESCRIBE_CLAIM = "Describe" Nothing(OWNER);
         GET = "Get" Resource(Inspect);
         LIST = "List" Prefix(Inspect);
         WATCH = "Watch" Prefix(Inspect);

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use leasehold_types::{
-    BadField, ClaimAnswer, EndReason, Event, EventKind, FencingToken, GrantProof, Holder, LeaseTtl,
-    RequestId, ResourceName, Standing,
+    BadField, ClaimAnswer, EndReason, Event, EventKind, FencingToken, GrantProof, Holder,
+    LeaseKind, LeaseTtl, RequestId, ResourceName, SeatCount, Standing,
 };
 
 use crate::pb::lease::v1 as pb;
@@ -32,9 +32,41 @@ pub fn claim_number(request_id: &[u8]) -> u64 {
     u64::from_be_bytes(*first)
 }
 
+/// Converts the kind of a lease to the fields `kind` and `seats`.
+pub fn kind_to_wire(kind: LeaseKind) -> (i32, u32) {
+    match kind {
+        LeaseKind::Exclusive => (pb::LeaseKind::Exclusive.into(), 0),
+        LeaseKind::Shared => (pb::LeaseKind::Shared.into(), 0),
+        LeaseKind::Seat { of } => (pb::LeaseKind::Seat.into(), of.get()),
+    }
+}
+
+/// Converts the fields `kind` and `seats`.
+///
+/// # Errors
+/// [`BadField`] for an unknown kind, for seats without a number, and for a number of seats without seats.
+#[inline]
+pub fn kind_from_wire(kind: i32, seats: u32) -> Result<LeaseKind, BadField> {
+    let without_seats = match pb::LeaseKind::try_from(kind) {
+        Ok(pb::LeaseKind::Unspecified | pb::LeaseKind::Exclusive) => LeaseKind::Exclusive,
+        Ok(pb::LeaseKind::Shared) => LeaseKind::Shared,
+        Ok(pb::LeaseKind::Seat) => {
+            return Ok(LeaseKind::Seat { of: SeatCount::new(seats.into())? });
+        }
+        Err(_) => {
+            return Err(BadField::new("kind", kind.to_string(), "EXCLUSIVE, SHARED or SEAT"));
+        }
+    };
+    match seats {
+        0 => Ok(without_seats),
+        _ => Err(BadField::new("seats", seats.to_string(), "0, because `kind` is not SEAT")),
+    }
+}
+
 /// Converts a held claim to its protobuf message. Returns `None` if the claim waits in the queue.
 pub fn lease_from_answer(claim: &ClaimAnswer) -> Option<pb::Lease> {
     let Standing::Held { token } = claim.standing else { return None };
+    let (kind, seats) = kind_to_wire(claim.kind);
     Some(pb::Lease {
         resource: claim.resource.as_str().to_owned(),
         token: token.get(),
@@ -43,6 +75,11 @@ pub fn lease_from_answer(claim: &ClaimAnswer) -> Option<pb::Lease> {
         valid_for: Some(duration_from_ms(claim.valid_for_ms)),
         request_id: id_to_wire(claim.request),
         proof: claim.proof.map_or_else(Bytes::new, proof_to_wire),
+        kind,
+        seat: claim.seat,
+        fenced_as: claim.seat.map_or_else(String::new, |_| claim.fenced_as().to_string()),
+        note: String::new(),
+        seats,
     })
 }
 
@@ -55,17 +92,27 @@ pub fn proof_to_wire(proof: GrantProof) -> Bytes {
 pub fn claim_from_answer(claim: &ClaimAnswer) -> pb::Claim {
     let standing = match (lease_from_answer(claim), claim.standing) {
         (Some(lease), _) => pb::claim::Standing::Lease(lease),
-        (None, Standing::Waiting { place }) => pb::claim::Standing::Waiting(pb::Waiting {
-            resource: claim.resource.as_str().to_owned(),
-            place,
-            holder: claim.holder.as_str().to_owned(),
-            ttl: Some(duration_from_ms(claim.ttl.as_ms())),
-            valid_for: Some(duration_from_ms(claim.valid_for_ms)),
-            request_id: id_to_wire(claim.request),
-        }),
+        (None, Standing::Waiting { place }) => {
+            pb::claim::Standing::Waiting(waiting_from_answer(claim, place))
+        }
         (None, Standing::Held { .. }) => unreachable!("a held claim is a lease"),
     };
     pb::Claim { standing: Some(standing) }
+}
+
+/// Converts a claim that waits at this place in the queue.
+pub fn waiting_from_answer(claim: &ClaimAnswer, place: u64) -> pb::Waiting {
+    let (kind, seats) = kind_to_wire(claim.kind);
+    pb::Waiting {
+        resource: claim.resource.as_str().to_owned(),
+        place,
+        holder: claim.holder.as_str().to_owned(),
+        ttl: Some(duration_from_ms(claim.ttl.as_ms())),
+        valid_for: Some(duration_from_ms(claim.valid_for_ms)),
+        request_id: id_to_wire(claim.request),
+        kind,
+        seats,
+    }
 }
 
 /// Converts a claim, waiting or held, from its protobuf message.
@@ -80,6 +127,8 @@ pub fn answer_from_claim(claim: &pb::Claim) -> Result<ClaimAnswer, BadField> {
             holder: Holder::new(&waiting.holder)?,
             request: id_from_wire(&waiting.request_id)?,
             ttl: ttl_from_wire(waiting.ttl.as_ref())?,
+            kind: kind_from_wire(waiting.kind, waiting.seats)?,
+            seat: None,
             standing: Standing::Waiting { place: waiting.place },
             valid_for_ms: valid_for_from_wire(waiting.valid_for.as_ref())?,
             proof: None,
@@ -98,6 +147,8 @@ pub fn answer_from_lease(lease: &pb::Lease) -> Result<ClaimAnswer, BadField> {
         holder: Holder::new(&lease.holder)?,
         request: id_from_wire(&lease.request_id)?,
         ttl: ttl_from_wire(lease.ttl.as_ref())?,
+        kind: kind_from_wire(lease.kind, lease.seats)?,
+        seat: lease.seat,
         standing: Standing::Held { token: FencingToken::from_wire(lease.token)? },
         valid_for_ms: valid_for_from_wire(lease.valid_for.as_ref())?,
         proof: GrantProof::if_given(&lease.proof)?,
@@ -125,6 +176,9 @@ pub fn event_to_wire(event: &Event) -> pb::Event {
         EventKind::Queued { ttl, .. } => {
             (pb::EventKind::Queued, 0, Some(duration_from_ms(ttl.as_ms())))
         }
+        EventKind::Described { token } => {
+            (pb::EventKind::Described, token.map_or(0, FencingToken::get), None)
+        }
         EventKind::Ended { token, why } => {
             let kind = match why {
                 EndReason::Released | EndReason::Cancelled => pb::EventKind::Released,
@@ -133,6 +187,8 @@ pub fn event_to_wire(event: &Event) -> pb::Event {
             (kind, token.map_or(0, FencingToken::get), None)
         }
     };
+    let has_note = matches!(event.kind, EventKind::Granted { .. } | EventKind::Described { .. });
+    let (lease_kind, seats) = kind_to_wire(event.lease_kind);
     pb::Event {
         revision: event.revision.0,
         kind: kind.into(),
@@ -142,5 +198,9 @@ pub fn event_to_wire(event: &Event) -> pb::Event {
         claim: claim_number(event.request.as_bytes()),
         token,
         ttl,
+        lease_kind,
+        seat: event.seat,
+        note: if has_note { event.note.as_str().to_owned() } else { String::new() },
+        seats,
     }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use leasehold_types::BadField;
 
 /// Converts a `std` duration to a protobuf duration. Seconds above `i64::MAX` become `i64::MAX`.
+#[inline]
 pub fn duration_from_std(duration: Duration) -> prost_types::Duration {
     prost_types::Duration {
         seconds: i64::try_from(duration.as_secs()).unwrap_or(i64::MAX),
@@ -13,6 +14,7 @@ pub fn duration_from_std(duration: Duration) -> prost_types::Duration {
 }
 
 /// Converts milliseconds to a protobuf duration.
+#[inline]
 pub fn duration_from_ms(ms: u64) -> prost_types::Duration {
     duration_from_std(Duration::from_millis(ms))
 }
@@ -21,6 +23,7 @@ pub fn duration_from_ms(ms: u64) -> prost_types::Duration {
 ///
 /// # Errors
 /// [`BadField`] for `field`, if the duration is negative or has 1,000,000,000 or more nanoseconds.
+#[inline]
 pub fn std_from_duration(
     field: &'static str,
     duration: &prost_types::Duration,

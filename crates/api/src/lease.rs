@@ -1,11 +1,11 @@
 //! Checks requests to the lease server.
 
 use leasehold_types::{
-    Acquire, BadField, Caller, FencingToken, Holder, Renew, RequestId, ResourceName, Revision,
-    WaitLimit,
+    Acquire, BadField, Caller, FencingToken, Holder, LeaseKind, Note, Quarantine, Renew, RequestId,
+    ResourceName, Revision, SEATED_NAME_BYTES_MAX, Terms, WaitLimit, resource_of_seat,
 };
 
-use crate::claim::ttl_from_wire;
+use crate::claim::{kind_from_wire, ttl_from_wire};
 use crate::pb::lease::v1 as pb;
 use crate::std_from_duration;
 
@@ -23,19 +23,53 @@ const LIST_PAGE_MAX: u32 = 1_000;
 /// # Errors
 /// [`BadField`] naming the first field that is not valid.
 pub fn acquire_from_wire(raw: pb::AcquireRequest, caller: Caller) -> Result<Acquire, BadField> {
-    let pb::AcquireRequest { resource, holder, request_id, ttl, wait } = raw;
+    let pb::AcquireRequest {
+        resource,
+        holder,
+        request_id,
+        ttl,
+        wait,
+        kind,
+        seats,
+        quarantine,
+        note,
+    } = raw;
     let wait = match wait {
         None => WaitLimit::NONE,
         Some(raw) => WaitLimit::from_duration(std_from_duration("wait", &raw)?)?,
     };
+    let quarantine = quarantine.map(|raw| std_from_duration("quarantine", &raw)).transpose()?;
+    let kind = kind_from_wire(kind, seats)?;
     Ok(Acquire {
-        resource: ResourceName::new(&resource)?,
+        resource: claimable(&resource, kind)?,
         holder: Holder::new(&holder)?,
         request: RequestId::from_slice(&request_id)?,
         ttl: ttl_from_wire(ttl.as_ref())?,
         wait,
+        terms: Terms {
+            kind,
+            quarantine: quarantine.map_or(Ok(Quarantine::NONE), Quarantine::from_duration)?,
+            note: Note::new(&note)?,
+        },
         caller,
     })
+}
+
+/// Checks the name of a resource that a client wants to acquire. The names of seats cannot be acquired themselves, because
+/// stores would take two holders for one.
+fn claimable(name: &str, kind: LeaseKind) -> Result<ResourceName, BadField> {
+    let resource = ResourceName::new(name)?;
+    if let Some(whole) = resource_of_seat(name) {
+        let allowed = format!(
+            "a name that does not end in # and a number, because that is a seat of {whole:?}"
+        );
+        return Err(BadField::new("resource", format!("{name:?}"), allowed));
+    }
+    if kind.is_seat() && name.len() > SEATED_NAME_BYTES_MAX {
+        let allowed = format!("at most {SEATED_NAME_BYTES_MAX} bytes for a resource with seats");
+        return Err(BadField::new("resource", format!("{} bytes", name.len()), allowed));
+    }
+    Ok(resource)
 }
 
 /// Checks a renewal. `caller` is the client that sent it.
@@ -71,24 +105,55 @@ pub struct CheckedRelease {
     pub resource: ResourceName,
     /// The lease's token.
     pub token: FencingToken,
+    /// Whether the client says that its work has stopped.
+    pub work_stopped: bool,
 }
 
 impl TryFrom<pb::ReleaseRequest> for CheckedRelease {
     type Error = BadField;
 
     fn try_from(raw: pb::ReleaseRequest) -> Result<Self, BadField> {
-        let pb::ReleaseRequest { resource, token } = raw;
+        let pb::ReleaseRequest { resource, token, work_stopped } = raw;
         let resource = ResourceName::new(&resource)?;
-        Ok(Self { resource, token: FencingToken::from_wire(token)? })
+        Ok(Self { resource, token: FencingToken::from_wire(token)?, work_stopped })
     }
 }
 
-impl TryFrom<pb::CancelRequest> for RequestId {
+/// A checked request to cancel a claim.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CheckedCancel {
+    /// The claim's request id.
+    pub request: RequestId,
+    /// Whether the client says that its work has stopped.
+    pub work_stopped: bool,
+}
+
+impl TryFrom<pb::CancelRequest> for CheckedCancel {
     type Error = BadField;
 
     fn try_from(raw: pb::CancelRequest) -> Result<Self, BadField> {
-        let pb::CancelRequest { request_id } = raw;
-        Self::from_slice(&request_id)
+        let pb::CancelRequest { request_id, work_stopped } = raw;
+        Ok(Self { request: RequestId::from_slice(&request_id)?, work_stopped })
+    }
+}
+
+/// A checked request to replace the note of a claim.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CheckedDescribe {
+    /// The claim's request id.
+    pub request: RequestId,
+    /// The new note.
+    pub note: Note,
+    /// The number of the note, or 0.
+    pub sequence: u64,
+}
+
+impl TryFrom<pb::DescribeRequest> for CheckedDescribe {
+    type Error = BadField;
+
+    fn try_from(raw: pb::DescribeRequest) -> Result<Self, BadField> {
+        let pb::DescribeRequest { request_id, note, sequence } = raw;
+        Ok(Self { request: RequestId::from_slice(&request_id)?, note: Note::new(&note)?, sequence })
     }
 }
 
@@ -153,15 +218,17 @@ pub struct CheckedWatch {
     pub prefix: String,
     /// Deliver only events after this revision. `None`: deliver events from now on.
     pub after: Option<Revision>,
+    /// Whether `prefix` is the whole name.
+    pub exact: bool,
 }
 
 impl TryFrom<pb::WatchRequest> for CheckedWatch {
     type Error = BadField;
 
     fn try_from(raw: pb::WatchRequest) -> Result<Self, BadField> {
-        let pb::WatchRequest { prefix, after_revision } = raw;
+        let pb::WatchRequest { prefix, after_revision, exact } = raw;
         let prefix = checked_prefix(prefix, PREFIX_BYTES_MAX)?;
-        Ok(Self { prefix, after: after_revision.map(Revision) })
+        Ok(Self { prefix, after: after_revision.map(Revision), exact })
     }
 }
 
@@ -176,7 +243,7 @@ mod tests {
             holder: "h".into(),
             request_id: vec![1; 16].into(),
             ttl: Some(Duration { seconds: 10, nanos: 0 }),
-            wait: None,
+            ..Default::default()
         }
     }
 
@@ -184,7 +251,18 @@ mod tests {
     fn every_bad_field_of_an_acquire_is_named() {
         let duration = |seconds, nanos| Some(Duration { seconds, nanos });
         assert!(acquire_from_wire(good(), Caller::NODE).is_ok());
+        let (shared, seat) = (pb::LeaseKind::Shared.into(), pb::LeaseKind::Seat.into());
+        let long = "x".repeat(201);
         let cases = [
+            (pb::AcquireRequest { resource: "pool#3".into(), ..good() }, "resource"),
+            (pb::AcquireRequest { resource: long, kind: seat, seats: 2, ..good() }, "resource"),
+            (pb::AcquireRequest { kind: 9, ..good() }, "kind"),
+            (pb::AcquireRequest { seats: 2, ..good() }, "seats"),
+            (pb::AcquireRequest { kind: shared, seats: 2, ..good() }, "seats"),
+            (pb::AcquireRequest { kind: seat, ..good() }, "seats"),
+            (pb::AcquireRequest { kind: seat, seats: 1_000_001, ..good() }, "seats"),
+            (pb::AcquireRequest { quarantine: duration(86_401, 0), ..good() }, "quarantine"),
+            (pb::AcquireRequest { note: "x".repeat(1_025), ..good() }, "note"),
             (pb::AcquireRequest { resource: String::new(), ..good() }, "resource"),
             (pb::AcquireRequest { resource: "x".repeat(257), ..good() }, "resource"),
             (pb::AcquireRequest { holder: "x".repeat(257), ..good() }, "holder"),

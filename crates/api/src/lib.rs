@@ -19,13 +19,14 @@ mod store;
 
 pub use claim::{
     answer_from_claim, answer_from_lease, claim_from_answer, claim_number, event_to_wire,
-    id_to_wire, lease_from_answer, proof_to_wire,
+    id_to_wire, kind_from_wire, kind_to_wire, lease_from_answer, proof_to_wire,
+    waiting_from_answer,
 };
 pub use duration::{duration_from_ms, duration_from_std, std_from_duration};
 pub use failure::{ERROR_DOMAIN, Failure, could_not_connect, status_text};
 pub use lease::{
-    CheckedList, CheckedRelease, CheckedWatch, PREFIX_BYTES_MAX, RENEW_ITEMS_MAX,
-    acquire_from_wire, renew_from_wire,
+    CheckedCancel, CheckedDescribe, CheckedList, CheckedRelease, CheckedWatch, PREFIX_BYTES_MAX,
+    RENEW_ITEMS_MAX, acquire_from_wire, renew_from_wire,
 };
 pub use problem::Problem;
 pub use sealed::{SealedCodec, Sealer, Unsealer, seal, unseal};

@@ -11,8 +11,9 @@ use crate::lock::watchdog::{self, WatchdogArgs};
 use crate::output::Format;
 use crate::unanswered::{of_cluster, of_store};
 use crate::verbs::{
-    self, access, acquire, bench, certs, client, cluster, completions, data, demo, dev,
-    force_release, get, health, list, lock, release, renew, server, status, store, watch,
+    self, access, acquire, bench, certs, client, cluster, completions, data, demo, describe, dev,
+    elect, force_release, get, health, list, lock, observe, once, release, renew, server, status,
+    store, watch,
 };
 
 /// Leases with fencing tokens, and a store that refuses writes with stale tokens.
@@ -30,11 +31,15 @@ pub(crate) enum Verb {
     Acquire(verbs::acquire::AcquireArgs),
     Renew(verbs::renew::RenewArgs),
     Release(verbs::release::ReleaseArgs),
+    Describe(verbs::describe::DescribeArgs),
     ForceRelease(verbs::force_release::ForceReleaseArgs),
     Get(verbs::get::GetArgs),
     List(verbs::list::ListArgs),
     Watch(verbs::watch::WatchArgs),
     Lock(verbs::lock::LockArgs),
+    Once(verbs::once::OnceArgs),
+    Elect(verbs::elect::ElectArgs),
+    Observe(verbs::observe::ObserveArgs),
     Data(verbs::data::DataArgs),
     Status(verbs::status::StatusArgs),
     Cluster(verbs::cluster::ClusterArgs),
@@ -85,6 +90,10 @@ pub(crate) fn run(cli: Cli) -> Result<Exit, Failure> {
         Verb::List(args) => client(log, of_cluster(&common, list::run(&common, &args))),
         Verb::Watch(args) => client(log, of_cluster(&common, watch::run(&common, &args))),
         Verb::Lock(args) => client(log, of_cluster(&common, lock::run(&common, &args))),
+        Verb::Describe(args) => client(log, of_cluster(&common, describe::run(&common, &args))),
+        Verb::Once(args) => client(log, of_cluster(&common, once::run(&common, &args))),
+        Verb::Elect(args) => client(log, of_cluster(&common, elect::run(&common, &args))),
+        Verb::Observe(args) => client(log, of_cluster(&common, observe::run(&common, &args))),
         Verb::Data(args) => client(log, of_store(&common, data::run(&common, &args))),
         Verb::Status(args) => client(log, status::run(&common, &args)),
         Verb::Cluster(args) => client(log, cluster::run(&common, &args)),

@@ -3,7 +3,7 @@
 //! | code | meaning |
 //! |---|---|
 //! | 0 | done |
-//! | CMD's own | `lock`, `dev`: CMD's status; 128 + N if signal N ended it; 126 or 127 if it cannot run |
+//! | CMD's own | `lock`, `once`, `elect`, `dev`: CMD's status; 128 + N if signal N ended it; 126 or 127 if it cannot run |
 //! | 1 | any other failure, such as the address of a wrong server, or a missing cluster member |
 //! | 2 | wrong usage: an unknown flag, or a value that this program or the server does not allow |
 //! | 69 | no answer from a majority, or the outcome is unknown: the request may have taken effect |
@@ -36,7 +36,8 @@ pub(crate) const COMMAND_NOT_FOUND: u8 = 127;
 pub(crate) const HELP: &str = "\
 Exit codes:
   0    done
-  CMD  lock, dev: the command's own status; 128 + N if signal N ended it; 126 or 127 if it cannot run
+  CMD  lock, once, elect, dev: the command's own status; 128 + N if signal N ended it; 126 or 127
+       if it cannot run
   1    any other failure
   2    wrong usage: an unknown flag, or a value that is not allowed
   69   no answer from a majority, or the outcome is unknown: the request may have taken effect

@@ -5,7 +5,8 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use leasehold_types::{
-    Acquire, Caller, Fault, Holder, LeaseTtl, RequestId, ResourceName, WaitLimit,
+    Acquire, BadField, Caller, Fault, Holder, LeaseKind, LeaseTtl, Note, Quarantine, RequestId,
+    ResourceName, SeatCount, Terms, WaitLimit,
 };
 use tokio::sync::{mpsc, oneshot};
 
@@ -18,21 +19,34 @@ const TTL_DEFAULT: Duration = Duration::from_secs(30);
 
 /// A request for a lease. Set the options that differ from the defaults, then `.await` it.
 ///
+/// `T` is the target: one resource, or the resources of [`Client::acquire_all`].
+///
 /// Cancel safe: dropping the future, at any point, cancels the claim in the background.
 #[derive(Debug)]
 #[must_use = "the builder sends no request until you `.await` it"]
-pub struct AcquireBuilder {
-    client: Client,
-    resource: String,
+pub struct AcquireBuilder<T = String> {
+    pub(crate) client: Client,
+    pub(crate) target: T,
+    pub(crate) wait: Duration,
     ttl: Duration,
-    wait: Duration,
     holder: Option<String>,
+    kind: Result<LeaseKind, BadField>,
+    quarantine: Duration,
+    note: String,
 }
 
-impl AcquireBuilder {
-    pub(crate) fn new(client: Client, resource: &str) -> Self {
-        let resource = resource.to_owned();
-        Self { client, resource, ttl: TTL_DEFAULT, wait: Duration::ZERO, holder: None }
+impl<T> AcquireBuilder<T> {
+    pub(crate) fn new(client: Client, target: T) -> Self {
+        Self {
+            client,
+            target,
+            wait: Duration::ZERO,
+            ttl: TTL_DEFAULT,
+            holder: None,
+            kind: Ok(LeaseKind::Exclusive),
+            quarantine: Duration::ZERO,
+            note: String::new(),
+        }
     }
 
     /// How long the lease lasts without a renewal: 1 ms to 24 h, limited by the cluster's settings. Default:
@@ -56,32 +70,69 @@ impl AcquireBuilder {
         self
     }
 
-    async fn run(self) -> Result<LeaseGuard, AcquireError> {
+    /// Asks for a shared lease, for reading. Any number of clients can hold one, but never beside an exclusive lease. Replaces
+    /// [`seats`](Self::seats).
+    pub fn shared(mut self) -> Self {
+        self.kind = Ok(LeaseKind::Shared);
+        self
+    }
+
+    /// Asks for one of `count` seats: 1 to 1,000,000. The lease gets the lowest free [number](LeaseGuard::seat). All clients of a
+    /// resource should name the same count. Replaces [`shared`](Self::shared).
+    pub fn seats(mut self, count: u32) -> Self {
+        self.kind = SeatCount::new(count.into()).map(|of| LeaseKind::Seat { of });
+        self
+    }
+
+    /// Keeps the resource or seat closed for this long after the lease has ended: 0 to 24 h. This gives late writes time to
+    /// arrive at data that cannot check tokens. Only [`LeaseGuard::release`] ends a lease without its quarantine.
+    pub fn quarantine(mut self, quarantine: Duration) -> Self {
+        self.quarantine = quarantine;
+        self
+    }
+
+    /// A text for other clients, such as this holder's address: one line of at most 1,024 bytes.
+    /// [`LeaseGuard::describe`] replaces it.
+    pub fn note(mut self, note: &str) -> Self {
+        note.clone_into(&mut self.note);
+        self
+    }
+
+    /// Acquires one resource with these options.
+    pub(crate) async fn claim(
+        &self,
+        resource: &str,
+        wait: Duration,
+    ) -> Result<LeaseGuard, AcquireError> {
         let config = self.client.config();
         let acquire = Acquire {
-            resource: ResourceName::new(&self.resource)?,
+            resource: ResourceName::new(resource)?,
             holder: match &self.holder {
                 Some(holder) => Holder::new(holder)?,
                 None => config.holder.clone(),
             },
             request: RequestId::from_bytes(config.random.draw()),
             ttl: LeaseTtl::from_duration(self.ttl)?,
-            wait: WaitLimit::from_duration(self.wait)?,
+            wait: WaitLimit::from_duration(wait)?,
+            terms: Terms {
+                kind: self.kind.clone()?,
+                quarantine: Quarantine::from_duration(self.quarantine)?,
+                note: Note::new(&self.note)?,
+            },
             caller: Caller::NODE,
         };
         let (reply, answer) = oneshot::channel();
         let session = self.client.session();
         let key = self.client.next_key();
         let endings = session.endings.clone();
-        let sent =
-            session.requests.send(Request { key, acquire, reply, endings: endings.clone() }).await;
+        let sent = session.requests.send(Request { key, acquire, reply }).await;
         if sent.is_err() {
             return Err(client_stopped().into());
         }
         let mut pending = PendingClaim { key, endings: Some(endings) };
         let outcome = answer.await.unwrap_or_else(|_| Err(client_stopped().into()));
         pending.endings = None;
-        outcome
+        outcome.map(|lease| LeaseGuard::new(lease, self.client.clone()))
     }
 }
 
@@ -90,7 +141,7 @@ impl IntoFuture for AcquireBuilder {
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(self.run())
+        Box::pin(async move { self.claim(&self.target, self.wait).await })
     }
 }
 
@@ -99,7 +150,7 @@ fn client_stopped() -> Fault {
 }
 
 /// Cancels the claim if the caller drops the future before the answer arrives. If the claim was granted in
-/// the meantime, its guard is dropped too, which releases the lease.
+/// the meantime, this releases the lease.
 struct PendingClaim {
     key: ClaimKey,
     endings: Option<mpsc::UnboundedSender<Ending>>,
@@ -110,7 +161,8 @@ impl Drop for PendingClaim {
         if let Some(endings) = self.endings.take() {
             // Fails only if the runtime was shut down. Then nothing renews the claim, and it expires by
             // itself.
-            let _ = endings.send(Ending::Release(self.key, None));
+            let _ =
+                endings.send(Ending::Release { key: self.key, work_stopped: true, reply: None });
         }
     }
 }

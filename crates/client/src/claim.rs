@@ -23,6 +23,8 @@
 //! * The application learns that a lease is lost before the Release is sent. The loss is final, even if the
 //!   cluster still has the lease. The client then releases the lease, so that the next acquire of this
 //!   program need not wait for it to expire.
+//! * Only the application knows whether its work has stopped. So a lease that the client itself gives up keeps its quarantine,
+//!   and one that the application never got has none.
 //! * A refusal is reported only when no earlier attempt can still be granted. So if attempts are unanswered,
 //!   the claim first cancels its request id.
 
@@ -80,6 +82,10 @@ pub enum News {
     Granted {
         /// The fencing token.
         token: FencingToken,
+        /// The number of the seat, if the lease is for one.
+        seat: Option<u32>,
+        /// The claim's request id.
+        request: RequestId,
         /// The ttl that the cluster applies.
         ttl: LeaseTtl,
         /// Until when the lease is valid.
@@ -114,6 +120,8 @@ pub(crate) struct Claim {
     asked_at: Duration,
     /// The application has its result, or no longer waits for one.
     told: bool,
+    /// The application has got the lease, and has not said that its work has stopped.
+    may_work: bool,
     phase: Phase,
     /// The ttl that the cluster applies. Until the first answer, the requested one.
     ttl: LeaseTtl,
@@ -122,6 +130,8 @@ pub(crate) struct Claim {
     first_sent: Option<Duration>,
     /// Number of Acquires with the current request id that may still be applied.
     unsettled: u32,
+    /// The last Acquire failed because a member of the cluster is too old for it.
+    met_old_member: bool,
     /// The attempt under way. Nothing else is sent until it is answered or times out.
     in_flight: Option<u64>,
     /// An event was pushed during the attempt under way, so its answer can be older than the event.
@@ -151,12 +161,14 @@ impl Claim {
         Self {
             asked_at: turn.at,
             told: false,
+            may_work: false,
             phase: Phase::Asking,
             ttl: acquire.ttl,
             acquire,
             validity: None,
             first_sent: None,
             unsettled: 0,
+            met_old_member: false,
             in_flight: None,
             must_ask_again: false,
             send_at: turn.at,
@@ -214,7 +226,7 @@ impl Claim {
                     ..self.acquire.clone()
                 }))
             }
-            Phase::Ending(ending) => Some(ending.command(&self.acquire)),
+            Phase::Ending(ending) => Some(ending.command(&self.acquire, !self.may_work)),
             Phase::Accepted | Phase::Held { .. } | Phase::Over => None,
         }
     }
@@ -284,15 +296,16 @@ impl Claim {
         }
     }
 
-    fn hold(&mut self, token: FencingToken, turn: &mut Turn<'_>) {
+    fn hold(&mut self, token: FencingToken, seat: Option<u32>, turn: &mut Turn<'_>) {
         let Some(validity) = self.validity else { return };
         if validity.bound().has_come(&turn.now) {
             self.phase = Phase::Accepted;
             return;
         }
         self.phase = Phase::Held { token };
-        self.told = true;
-        turn.changes.push(News::Granted { token, ttl: self.ttl, validity });
+        (self.told, self.may_work) = (true, true);
+        let (ttl, request) = (self.ttl, self.acquire.request);
+        turn.changes.push(News::Granted { token, seat, request, ttl, validity });
     }
 
     fn lose_past_bound(&mut self, turn: &mut Turn<'_>) {
@@ -377,6 +390,7 @@ impl Claim {
     /// The fault to report when the time limit has passed.
     fn unanswered(&self, turn: &Turn<'_>) -> Fault {
         match self.first_sent {
+            Some(_) if self.met_old_member && self.unsettled == 0 => Fault::OldMember,
             Some(_) => {
                 Fault::OutcomeUnknown { why: "no definite answer within the time limit".into() }
             }

@@ -12,7 +12,7 @@ use leasehold_api::{Problem, RENEW_ITEMS_MAX};
 use leasehold_clock::Reading;
 use leasehold_types::{Acquire, ClaimAnswer, Fault, RequestId};
 
-use crate::attempts::Attempts;
+use crate::attempts::{Answered, Attempts};
 use crate::claim::{Claim, News, Settings, ToSend, Turn};
 use crate::message::{Command, Reply};
 use crate::random::Random;
@@ -109,6 +109,12 @@ impl Claims {
         self.touch(key, now, |claim, turn| claim.give_up(turn))
     }
 
+    /// Releases a lease, because the application has said that its work has stopped. Returns false if there is no such claim.
+    pub fn finish(&mut self, key: ClaimKey, now: Reading) -> bool {
+        self.move_to(&now);
+        self.touch(key, now, |claim, turn| claim.finish(turn))
+    }
+
     /// Forgets a claim without ending it, so that the lease outlives this client.
     pub fn leave(&mut self, key: ClaimKey, now: Reading) {
         self.move_to(&now);
@@ -181,9 +187,20 @@ impl Claims {
     pub fn answered(&mut self, number: u64, answer: Reply, now: Reading) {
         self.heard(now);
         let Some(answered) = self.attempts.answered(number) else { return };
-        let Attempt { sent_at, to_send, about } = answered.about;
-        self.timeouts.answered(self.at.saturating_sub(sent_at));
+        self.timeouts.answered(self.at.saturating_sub(answered.about.sent_at));
         self.timeouts_in_a_row = 0;
+        self.settle(number, answered, answer, now);
+    }
+
+    /// Handles an attempt that the client itself has answered. That says nothing about the stream.
+    pub fn not_sent(&mut self, number: u64, answer: Reply, now: Reading) {
+        if let Some(answered) = self.attempts.answered(number) {
+            self.settle(number, answered, answer, now);
+        }
+    }
+
+    fn settle(&mut self, number: u64, answered: Answered<Attempt>, answer: Reply, now: Reading) {
+        let Attempt { to_send, about, .. } = answered.about;
         let (items, retry_after) = per_item(answer, to_send, about.len());
         for ((key, request), item) in about.into_iter().zip(items) {
             if self.by_request.get(&request) == Some(&key) {

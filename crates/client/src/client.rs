@@ -46,7 +46,7 @@ impl Client {
 
     /// Requests a lease on `resource`. Set ttl and wait on the builder, then `.await` it.
     pub fn acquire(&self, resource: &str) -> AcquireBuilder {
-        AcquireBuilder::new(self.clone(), resource)
+        AcquireBuilder::new(self.clone(), resource.to_owned())
     }
 
     pub(crate) fn config(&self) -> &CheckedConfig {

@@ -23,6 +23,8 @@ const OUTGOING_MAX: usize = 256;
 #[derive(Debug)]
 pub(crate) struct Connection {
     pub(crate) address: Address,
+    /// As in [`NodeStatus`].
+    pub(crate) knows_kinds: bool,
     outgoing: mpsc::Sender<pb::SessionRequest>,
     incoming: Streaming<pb::SessionResponse>,
 }
@@ -58,7 +60,10 @@ impl Connection {
         let (incoming, first) =
             runtime.timeout(connect_timeout, greet).await.ok_or_else(late)??;
         match read(first)? {
-            NodeMessage::Welcome(welcome) => Ok((Self { address, outgoing, incoming }, welcome)),
+            NodeMessage::Welcome(welcome) => Ok((
+                Self { address, knows_kinds: welcome.knows_kinds, outgoing, incoming },
+                welcome,
+            )),
             NodeMessage::Answered(..) | NodeMessage::Pushed(_) => {
                 let why = format!("the first message from {address} was not a welcome message");
                 Err(unknown(why).into())

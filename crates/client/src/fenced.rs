@@ -20,7 +20,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use leasehold_api::pb::store::v1 as pb;
 use leasehold_api::proof_to_wire;
-use leasehold_types::{Address, CheckedWrite, Fault, FencingToken};
+use leasehold_types::{Address, BadField, CheckedWrite, Fault, FencingToken, LeaseKind};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::belief::SharedBelief;
@@ -33,6 +33,8 @@ use crate::{LeaseGuard, LeaseState, LostReason, StoreError};
 const QUEUE_MAX: usize = 64;
 
 /// Reads and writes a store under one lease. All clones share one queue of writes.
+///
+/// The keys are those of [`LeaseGuard::fenced_as`], so each seat has its own. A shared lease allows only reads.
 #[derive(Clone, Debug)]
 pub struct FencedStore {
     store: StoreClient,
@@ -98,11 +100,38 @@ impl FencedStore {
     pub async fn write(&self, mutations: Vec<Mutation>) -> Result<Written, StoreError> {
         let mutations: Vec<_> = mutations.into_iter().map(pb::Mutation::from).collect();
         // Checked before the write is queued, so that an invalid write does not use up a sequence number.
-        CheckedWrite::try_from(self.lease.write_request(mutations.clone(), 1))?;
+        self.lease.checked_write(mutations.clone(), 1)?;
         let (reply, answer) = oneshot::channel();
         let stopped = || Fault::OutcomeUnknown { why: "the client's runtime was shut down".into() };
         self.writer.send(Job { mutations, reply }).await.map_err(|_| stopped())?;
         answer.await.unwrap_or_else(|_| Err(stopped().into()))
+    }
+
+    /// Does `work`, unless the store has recorded this `run` as done. Returns `None` in that case. `run` tells the runs of one
+    /// job apart, for example by their date. The record is the key `once/` followed by `run`.
+    ///
+    /// Work that fails is not recorded. If this process dies between the work and the record, the next holder does the work again.
+    /// `work` is not stopped when the lease is lost, so let it [check](LeaseGuard::check) the lease.
+    ///
+    /// # Errors
+    /// The error of `work`, or a [`StoreError`].
+    pub async fn once<T, E: From<StoreError>>(
+        &self,
+        run: &str,
+        work: impl Future<Output = Result<T, E>>,
+    ) -> Result<Option<T>, E> {
+        let key = format!("once/{run}");
+        // The record has no sequence, because child processes of the work may have used any. Repeating it does no harm.
+        let record = self.lease.checked_write(vec![Mutation::put(&key, "done").into()], 0)?;
+        if self.get(&key).await?.is_some() {
+            return Ok(None);
+        }
+        self.lease.check().map_err(StoreError::Lost)?;
+        let result = work.await?;
+        // Also after a loss of the lease, because the store accepts the record until the next holder has looked for it.
+        let proof = self.lease.belief.proof().map(proof_to_wire).unwrap_or_default();
+        self.store.write_while(pb::WriteRequest { proof, ..record }, |_| true).await?;
+        Ok(Some(result))
     }
 
     fn proving_store(&self) -> StoreClient {
@@ -116,7 +145,8 @@ impl FencedStore {
     /// [`StoreError`].
     pub async fn get(&self, key: &str) -> Result<Option<Entry>, StoreError> {
         let token = self.lease.check().map_err(StoreError::Lost)?;
-        let (resource, cluster_id) = (self.lease.resource.as_str(), self.lease.cluster_id.as_ref());
+        let (resource, cluster_id) =
+            (self.lease.fenced_as.as_str(), self.lease.cluster_id.as_ref());
         Ok(self.proving_store().get_as(resource, key, Some(token), cluster_id).await?.entry)
     }
 
@@ -126,15 +156,30 @@ impl FencedStore {
     /// [`StoreError`].
     pub async fn list(&self, prefix: &str) -> Result<Vec<Entry>, StoreError> {
         let token = self.lease.check().map_err(StoreError::Lost)?;
-        let (resource, cluster_id) = (self.lease.resource.as_str(), self.lease.cluster_id.as_ref());
+        let (resource, cluster_id) =
+            (self.lease.fenced_as.as_str(), self.lease.cluster_id.as_ref());
         self.proving_store().list_as(resource, prefix, Some(token), cluster_id).await
     }
 }
 
 impl HeldLease {
+    fn checked_write(
+        &self,
+        mutations: Vec<pb::Mutation>,
+        sequence: u64,
+    ) -> Result<pb::WriteRequest, StoreError> {
+        if self.kind == LeaseKind::Shared {
+            let allowed = "an exclusive lease or a seat, because a shared lease allows only reads";
+            return Err(BadField::new("lease", "a shared lease", allowed).into());
+        }
+        let request = self.write_request(mutations, sequence);
+        CheckedWrite::try_from(request.clone())?;
+        Ok(request)
+    }
+
     fn write_request(&self, mutations: Vec<pb::Mutation>, sequence: u64) -> pb::WriteRequest {
         pb::WriteRequest {
-            resource: self.resource.to_string(),
+            resource: self.fenced_as.to_string(),
             token: self.token.get(),
             sequence,
             mutations,

@@ -1,16 +1,19 @@
 //! [`LeaseGuard`]: a held lease, as the application uses it.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use leasehold_net::Runtime;
-use leasehold_types::{ClusterId, Fault, FencingToken, GrantProof, ResourceName};
-use tokio::sync::{mpsc, oneshot, watch};
+use leasehold_types::{
+    ClusterId, Fault, FencingToken, GrantProof, LeaseKind, RequestId, ResourceName,
+};
+use tokio::sync::{oneshot, watch};
 
 use crate::belief::SharedBelief;
 use crate::claims::ClaimKey;
 use crate::writers::Writers;
-use crate::{LeaseState, LostReason, Moment};
+use crate::{Client, LeaseState, LostReason, Moment, RequestError};
 
 /// How often the client reads the clock while it has claims. Timers are not enough, because they do not count
 /// the time during which the machine is suspended.
@@ -21,11 +24,14 @@ pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// Call [`check`](Self::check) before each step that needs the lease. The process can still be paused right
 /// after a check, so also send [`token`](Self::token) with each write, and let the storage refuse old tokens.
 ///
-/// Dropping the guard releases the lease in the background, without blocking.
+/// Dropping the guard releases the lease in the background, without blocking. The quarantine of the lease then
+/// applies, because a guard is also dropped when the work panics or is cancelled.
 #[derive(Debug)]
 pub struct LeaseGuard {
     lease: Arc<HeldLease>,
-    endings: mpsc::UnboundedSender<Ending>,
+    client: Client,
+    /// Number of calls of [`Self::describe`].
+    notes: AtomicU64,
 }
 
 /// Tells the background task that the application no longer needs a claim.
@@ -35,7 +41,11 @@ pub struct LeaseGuard {
 #[derive(Debug)]
 pub(crate) enum Ending {
     /// Cancel or release the claim, then report the result.
-    Release(ClaimKey, Option<oneshot::Sender<Result<bool, Fault>>>),
+    Release {
+        key: ClaimKey,
+        work_stopped: bool,
+        reply: Option<oneshot::Sender<Result<bool, Fault>>>,
+    },
     /// Stop renewing the lease without releasing it.
     Leave(ClaimKey),
 }
@@ -45,6 +55,11 @@ pub(crate) enum Ending {
 pub(crate) struct HeldLease {
     pub(crate) key: ClaimKey,
     pub(crate) resource: ResourceName,
+    pub(crate) kind: LeaseKind,
+    pub(crate) seat: Option<u32>,
+    /// The name of the seat, or else of the resource.
+    pub(crate) fenced_as: ResourceName,
+    pub(crate) request: RequestId,
     pub(crate) token: FencingToken,
     pub(crate) ttl: Duration,
     pub(crate) cluster_id: Option<ClusterId>,
@@ -54,19 +69,6 @@ pub(crate) struct HeldLease {
 }
 
 impl HeldLease {
-    pub(crate) fn new(
-        key: ClaimKey,
-        resource: ResourceName,
-        token: FencingToken,
-        ttl: Duration,
-        cluster_id: Option<ClusterId>,
-        belief: Arc<SharedBelief>,
-        runtime: Arc<dyn Runtime>,
-    ) -> Self {
-        let writers = Writers::default();
-        Self { key, resource, token, ttl, cluster_id, belief, runtime, writers }
-    }
-
     pub(crate) fn check(&self) -> Result<FencingToken, LostReason> {
         match self.belief.look() {
             LeaseState::Held { .. } | LeaseState::Uncertain { .. } => Ok(self.token),
@@ -92,8 +94,8 @@ impl HeldLease {
 }
 
 impl LeaseGuard {
-    pub(crate) fn new(lease: Arc<HeldLease>, endings: mpsc::UnboundedSender<Ending>) -> Self {
-        Self { lease, endings }
+    pub(crate) fn new(lease: Arc<HeldLease>, client: Client) -> Self {
+        Self { lease, client, notes: AtomicU64::new(0) }
     }
 
     pub(crate) fn lease(&self) -> &Arc<HeldLease> {
@@ -103,6 +105,36 @@ impl LeaseGuard {
     /// The name of the leased resource.
     pub fn resource(&self) -> &str {
         self.lease.resource.as_str()
+    }
+
+    /// Who else may hold the resource.
+    pub fn kind(&self) -> LeaseKind {
+        self.lease.kind
+    }
+
+    /// The number of the seat, from 0. `None` for other kinds of leases.
+    pub fn seat(&self) -> Option<u32> {
+        self.lease.seat
+    }
+
+    /// The name under which storage must compare tokens: `jobs/pool#3` for seat 3 of `jobs/pool`, and the resource for other
+    /// kinds of leases.
+    pub fn fenced_as(&self) -> &str {
+        self.lease.fenced_as.as_str()
+    }
+
+    /// The key to this lease. Keep it secret, because every program that knows it can end the lease.
+    pub fn request_id(&self) -> RequestId {
+        self.lease.request
+    }
+
+    /// Replaces the note of this lease. An empty text removes it. A delayed request never replaces the note of a later call.
+    ///
+    /// # Errors
+    /// [`RequestError`]. If the lease has ended, the refusal says so.
+    pub async fn describe(&self, note: &str) -> Result<(), RequestError> {
+        let sequence = self.notes.fetch_add(1, Ordering::Relaxed) + 1;
+        self.client.describe_numbered(self.lease.request, note, sequence).await
     }
 
     /// The fencing token: send it with every write to the protected storage.
@@ -163,6 +195,9 @@ impl LeaseGuard {
     /// Releases the lease and waits for the cluster's answer: `true` if the release ended the lease, `false`
     /// if the lease had already ended.
     ///
+    /// This call says that the work under the lease has stopped, so there is no quarantine. If the lease is already lost, its
+    /// quarantine applies.
+    ///
     /// From this call on, this process no longer holds the lease, whatever the answer is. If the validity had
     /// run out before, the client is already releasing the lease in the background. Then this call returns
     /// the result of that release, or `false` if that release is already complete. Cancel safe: the release
@@ -172,8 +207,21 @@ impl LeaseGuard {
     /// The fault, if no definite answer came within the ttl plus the request timeout. The lease has then
     /// expired, or will expire once the cluster has a leader.
     pub async fn release(self) -> Result<bool, Fault> {
+        let work_stopped = self.check().is_ok();
+        self.end_and_wait(work_stopped).await
+    }
+
+    /// Like [`release`](Self::release), but the quarantine applies. Use it if a request of the work may still be under way.
+    ///
+    /// # Errors
+    /// As for `release`.
+    pub async fn abandon(self) -> Result<bool, Fault> {
+        self.end_and_wait(false).await
+    }
+
+    async fn end_and_wait(self, work_stopped: bool) -> Result<bool, Fault> {
         let (reply, answer) = oneshot::channel();
-        self.end(Some(reply));
+        self.end(work_stopped, Some(reply));
         answer.await.unwrap_or_else(|_| {
             Err(Fault::OutcomeUnknown { why: "the client's runtime was shut down".into() })
         })
@@ -185,20 +233,28 @@ impl LeaseGuard {
         let bound = self.bound();
         self.lease.belief.lose(LostReason::Released);
         // Fails only if the runtime was shut down. Then nothing renews the lease anyway.
-        let _ = self.endings.send(Ending::Leave(self.lease.key));
+        let _ = self.client.session().endings.send(Ending::Leave(self.lease.key));
         bound
     }
 
-    fn end(&self, reply: Option<oneshot::Sender<Result<bool, Fault>>>) {
+    pub(crate) fn end(
+        &self,
+        work_stopped: bool,
+        reply: Option<oneshot::Sender<Result<bool, Fault>>>,
+    ) {
         self.lease.belief.lose(LostReason::Released);
         // Fails only if the runtime was shut down. Then the lease expires by itself.
-        let _ = self.endings.send(Ending::Release(self.lease.key, reply));
+        let _ = self.client.session().endings.send(Ending::Release {
+            key: self.lease.key,
+            work_stopped,
+            reply,
+        });
     }
 }
 
 impl Drop for LeaseGuard {
     fn drop(&mut self) {
-        self.end(None);
+        self.end(false, None);
     }
 }
 
@@ -230,8 +286,20 @@ mod tests {
         let belief = Arc::new(SharedBelief::new(clock.clone(), validity));
         let resource = ResourceName::new("r").expect("a name");
         let token = FencingToken::new(1).expect("not zero");
-        let lease =
-            HeldLease::new(ClaimKey(1), resource, token, HOUR, None, belief, Arc::new(Tokio));
+        let lease = HeldLease {
+            key: ClaimKey(1),
+            fenced_as: resource.clone(),
+            resource,
+            kind: LeaseKind::Exclusive,
+            seat: None,
+            request: RequestId::HIDDEN,
+            token,
+            ttl: HOUR,
+            cluster_id: None,
+            belief,
+            runtime: Arc::new(Tokio),
+            writers: Writers::default(),
+        };
         let waiting = lease.lost();
         tokio::pin!(waiting);
         tokio::select! {

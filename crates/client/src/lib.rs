@@ -26,8 +26,8 @@
 //!
 //! # What is guaranteed
 //!
-//! While [`LeaseGuard::check`] returns `Ok`, the cluster has granted the resource to no other client. Two
-//! conditions apply:
+//! While [`LeaseGuard::check`] returns `Ok`, the cluster has granted the resource to no other client, except
+//! to other readers of a shared lease, or to the holders of other seats. Two conditions apply:
 //!
 //! * No other program ends the lease by its token or its request id.
 //! * The *rate* of each machine's clock is wrong by at most 0.1 %. The time of day does not matter.
@@ -39,6 +39,15 @@
 //! the storage refuses a token smaller than the largest one it has seen. [`StoreClient::fenced`] does this
 //! with the Leasehold store. For your own storage, send [`LeaseGuard::token`] with every write and compare it
 //! there.
+//!
+//! # Beyond one exclusive lease
+//!
+//! * Readers beside a writer: [`AcquireBuilder::shared`].
+//! * A semaphore: [`AcquireBuilder::seats`].
+//! * An election: [`Client::campaign`] and [`Client::observe`].
+//! * Several resources: [`Client::acquire_all`].
+//! * A job that many hosts start and one completes: [`FencedStore::once`].
+//! * Data that cannot check tokens: [`AcquireBuilder::quarantine`].
 //!
 //! # States of a lease
 //!
@@ -92,7 +101,7 @@
 //! [`Validity`] compute how long a lease is valid, `claim` is the state machine of one claim, `claims`
 //! manages all claims, and `timeouts` computes timeouts.
 //!
-//! Deliberately absent: leases shared between processes, re-entrant locks, callbacks on the runtime's
+//! Deliberately absent: one guard for several processes, re-entrant locks, callbacks on the runtime's
 //! threads, and any way to make a guard from a token.
 
 #![cfg_attr(
@@ -101,6 +110,7 @@
 )]
 
 mod acquire;
+mod acquire_all;
 mod attempts;
 mod backoff;
 mod belief;
@@ -111,6 +121,7 @@ mod claims;
 mod client;
 mod config;
 mod connection;
+mod election;
 mod endpoints;
 mod errors;
 mod fenced;
@@ -119,8 +130,8 @@ mod fenced;
 pub mod fuzz;
 mod guard;
 mod message;
+mod owners;
 mod random;
-mod seats;
 mod session;
 mod store;
 #[cfg(test)]
@@ -135,8 +146,10 @@ mod writers;
 use claim::News;
 
 pub use acquire::AcquireBuilder;
+pub use acquire_all::LeaseSet;
 pub use client::Client;
 pub use config::ClientConfig;
+pub use election::{Campaign, Leader, Leadership, Observer};
 pub use errors::{AcquireError, RequestError, StoreError, WatchError};
 pub use fenced::FencedStore;
 pub use guard::LeaseGuard;
@@ -145,7 +158,7 @@ pub use leasehold_net::{
 };
 pub use random::{Random, SystemRandom};
 pub use store::{Entry, Got, Mark, Mutation, StoreClient, StoreConfig, StoreStatus, Written};
-pub use unary::{Cancelled, Listing, Released, ResourceStatus};
+pub use unary::{Cancelled, LeaseStatus, Listing, Released, ResourceStatus};
 pub use validity::{LeaseState, LostReason, Moment, Validity, proven_until};
 pub use watch::{Watch, WatchEvent, WatchEventKind};
 pub use wire::NodeStatus;

@@ -17,9 +17,16 @@ pub enum Command {
         resource: ResourceName,
         /// The fencing token of the lease.
         token: FencingToken,
+        /// Whether no work goes on under the lease.
+        work_stopped: bool,
     },
     /// Ends a claim, waiting or held, by its request id.
-    Cancel(RequestId),
+    Cancel {
+        /// The claim's request id.
+        request: RequestId,
+        /// Whether no work goes on under the lease.
+        work_stopped: bool,
+    },
 }
 
 /// The answer to one attempt.

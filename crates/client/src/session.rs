@@ -17,18 +17,18 @@ use leasehold_clock::Reading;
 use leasehold_types::{Acquire, Address, Fault};
 use tokio::sync::{mpsc, oneshot};
 
+use crate::AcquireError;
 use crate::backoff::Backoff;
 use crate::claim::Settings;
 use crate::claims::{ClaimKey, Claims};
 use crate::config::CheckedConfig;
 use crate::connection::Connection;
 use crate::endpoints::Endpoints;
-use crate::guard::{Ending, LOOK_EVERY};
-use crate::message::Reply;
+use crate::guard::{Ending, HeldLease, LOOK_EVERY};
+use crate::message::{Command, Reply};
+use crate::owners::Owners;
 use crate::random::number_below;
-use crate::seats::Seats;
 use crate::wire::{NodeMessage, NodeStatus};
-use crate::{AcquireError, LeaseGuard};
 
 /// Capacity of the queue of new acquires.
 const REQUESTS_MAX: usize = 1_024;
@@ -48,8 +48,7 @@ const FAULTS_IN_A_ROW_MAX: u32 = 3;
 pub(crate) struct Request {
     pub(crate) key: ClaimKey,
     pub(crate) acquire: Acquire,
-    pub(crate) reply: oneshot::Sender<Result<LeaseGuard, AcquireError>>,
-    pub(crate) endings: mpsc::UnboundedSender<Ending>,
+    pub(crate) reply: oneshot::Sender<Result<Arc<HeldLease>, AcquireError>>,
 }
 
 /// The channels to the background task.
@@ -78,7 +77,7 @@ struct Session {
     requests: Option<mpsc::Receiver<Request>>,
     endings: Option<mpsc::UnboundedReceiver<Ending>>,
     claims: Claims,
-    seats: Seats,
+    owners: Owners,
     started: Reading,
     endpoints: Endpoints,
     connection: Option<Connection>,
@@ -117,7 +116,7 @@ impl Session {
         let first = usize::try_from(number_below(&*config.random, count)).unwrap_or(0);
         Self {
             claims: Claims::new(settings, Arc::clone(&config.random), started),
-            seats: Seats::new(Arc::clone(&config.clock), Arc::clone(&config.runtime)),
+            owners: Owners::new(Arc::clone(&config.clock), Arc::clone(&config.runtime)),
             endpoints: Endpoints::new(config.endpoints.clone(), first),
             requests: Some(requests),
             endings: Some(endings),
@@ -182,9 +181,13 @@ impl Session {
         match event {
             Event::Requested(Some(request)) => self.requested(request, now),
             Event::Requested(None) => self.requests = None,
-            Event::Ending(Some(Ending::Release(key, reply))) => {
-                self.seats.wants_to_know(key, reply);
-                self.claims.give_up(key, now);
+            Event::Ending(Some(Ending::Release { key, work_stopped, reply })) => {
+                self.owners.wants_to_know(key, reply);
+                if work_stopped {
+                    self.claims.finish(key, now);
+                } else {
+                    self.claims.give_up(key, now);
+                }
             }
             Event::Ending(Some(Ending::Leave(key))) => self.claims.leave(key, now),
             Event::Ending(None) => self.endings = None,
@@ -223,7 +226,15 @@ impl Session {
             // reading.
             let before = self.config.clock.read();
             for (attempt, command) in self.claims.take_messages(before, connection.room()) {
-                connection.send(attempt, command);
+                // An old node would ignore the terms, and grant a lease without its quarantine.
+                let has_terms = matches!(&command, Command::Acquire(it) if !it.terms.are_plain());
+                if has_terms && !connection.knows_kinds {
+                    let failed =
+                        Reply::Failed { problem: Fault::OldMember.into(), retry_after: None };
+                    self.claims.not_sent(attempt, failed, before);
+                } else {
+                    connection.send(attempt, command);
+                }
             }
         }
     }
@@ -235,7 +246,7 @@ impl Session {
                 return;
             }
             for (key, change) in changes {
-                if !self.seats.tell(key, change) {
+                if !self.owners.tell(key, change) {
                     self.claims.give_up(key, now);
                 }
             }
@@ -243,11 +254,11 @@ impl Session {
     }
 
     fn requested(&mut self, request: Request, now: Reading) {
-        let Request { key, acquire, reply, endings } = request;
+        let Request { key, acquire, reply } = request;
         // Skips a request whose caller no longer waits. Its `Ending` message may have arrived before the
         // request, and then nothing would ever end this claim.
         if !reply.is_closed() {
-            self.seats.take(key, acquire.resource.clone(), reply, endings);
+            self.owners.add(key, (acquire.resource.clone(), acquire.terms.kind), reply);
             self.claims.acquire(key, acquire, now);
         }
     }
@@ -272,6 +283,8 @@ impl Session {
         match fault {
             // The node is only busy, so the client stays with it. Each claim retries after a backoff.
             Fault::QueueFull { .. } | Fault::TooManyRequests { .. } => return,
+            // All nodes give this answer.
+            Fault::OldMember => return,
             Fault::ShuttingDown | Fault::Storage { .. } => return self.stream_failed(fault, now),
             Fault::NoLeader { leader_address: Some(leader) } => {
                 self.leader_elsewhere = Some(leader.clone());
@@ -309,7 +322,7 @@ impl Session {
         welcome: &NodeStatus,
         now: Reading,
     ) {
-        if !self.seats.same_cluster(&welcome.cluster_id) {
+        if !self.owners.same_cluster(&welcome.cluster_id) {
             tracing::error!(
                 %address,
                 cluster_id = %welcome.cluster_id,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use leasehold_api::{Failure, Problem, answer_from_claim, answer_from_lease, pb::lease::v1 as pb};
 use leasehold_types::{
-    BadField, ClaimAnswer, Fault, FencingToken, Refusal, RequestId, ResourceName, Revision,
+    BadField, ClaimAnswer, Fault, FencingToken, Note, Refusal, RequestId, ResourceName, Revision,
 };
 
 use crate::config::{self, CheckedConfig};
@@ -38,13 +38,34 @@ pub struct Cancelled {
 pub struct ResourceStatus {
     /// The name of the resource.
     pub resource: ResourceName,
-    /// The lease, with the time that it had left. `None` if the resource is free.
+    /// The oldest lease, with the time that it had left. `None` if no client holds the resource.
     pub lease: Option<ClaimAnswer>,
+    /// The note of `lease`.
+    pub note: Note,
     /// Time since the grant, not counting the time in which the cluster had no leader. `None` if the resource
     /// is free.
     pub held_for: Option<Duration>,
     /// Number of claims that wait for the resource.
     pub queue_length: u64,
+    /// Number of leases.
+    pub holders: u64,
+    /// The leases after the oldest one, at most 100. Empty in a list.
+    pub other_leases: Vec<LeaseStatus>,
+    /// The first claims in the queue, at most 100. Empty in a list.
+    pub queue: Vec<ClaimAnswer>,
+    /// Number of quarantines that close the resource or one of its seats.
+    pub quarantined: u64,
+    /// The time that the oldest of these quarantines had left.
+    pub quarantine_ends_in: Option<Duration>,
+}
+
+/// A lease when it was read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LeaseStatus {
+    /// The lease, with the time that it had left.
+    pub lease: ClaimAnswer,
+    /// The holder's text for other clients.
+    pub note: Note,
 }
 
 /// The resources whose names start with a prefix and that have live claims.
@@ -86,7 +107,7 @@ impl Client {
         answer.results.into_iter().map(renewed_item).collect()
     }
 
-    /// Releases a lease by its token. This never ends a newer lease on the same resource.
+    /// Releases a lease by its token. This never ends a newer lease on the same resource. The quarantine of the lease applies.
     ///
     /// # Errors
     /// [`Refusal::TokenNotFound`] if the token was never issued, [`Refusal::WrongResource`] if it belongs to
@@ -96,8 +117,21 @@ impl Client {
         resource: &str,
         token: FencingToken,
     ) -> Result<Released, RequestError> {
+        self.release_with(resource, token, false).await
+    }
+
+    /// Like [`release`](Self::release). With `work_stopped` there is no quarantine.
+    ///
+    /// # Errors
+    /// As for `release`.
+    pub async fn release_with(
+        &self,
+        resource: &str,
+        token: FencingToken,
+        work_stopped: bool,
+    ) -> Result<Released, RequestError> {
         let resource = ResourceName::new(resource)?.to_string();
-        let request = pb::ReleaseRequest { resource, token: token.get() };
+        let request = pb::ReleaseRequest { resource, token: token.get(), work_stopped };
         let call = self.caller().ask(|mut client| {
             let request = request.clone();
             async move { client.release(request).await }
@@ -112,7 +146,20 @@ impl Client {
     /// # Errors
     /// [`RequestError`].
     pub async fn cancel(&self, request: RequestId) -> Result<Cancelled, RequestError> {
-        let request = pb::CancelRequest { request_id: request.as_bytes().to_vec().into() };
+        self.cancel_with(request, false).await
+    }
+
+    /// Like [`cancel`](Self::cancel). With `work_stopped` there is no quarantine.
+    ///
+    /// # Errors
+    /// [`RequestError`].
+    pub async fn cancel_with(
+        &self,
+        request: RequestId,
+        work_stopped: bool,
+    ) -> Result<Cancelled, RequestError> {
+        let request =
+            pb::CancelRequest { request_id: request.as_bytes().to_vec().into(), work_stopped };
         let call = self.caller().ask(|mut client| {
             let request = request.clone();
             async move { client.cancel(request).await }
@@ -125,20 +172,53 @@ impl Client {
         })
     }
 
+    /// Replaces the note of a claim. A delayed copy of this request can replace a later note.
+    /// [`LeaseGuard::describe`](crate::LeaseGuard::describe) prevents that.
+    ///
+    /// # Errors
+    /// [`Refusal::Ended`] if the claim has ended, or another [`RequestError`].
+    pub async fn describe(&self, request: RequestId, note: &str) -> Result<(), RequestError> {
+        self.describe_numbered(request, note, 0).await
+    }
+
+    pub(crate) async fn describe_numbered(
+        &self,
+        request: RequestId,
+        note: &str,
+        sequence: u64,
+    ) -> Result<(), RequestError> {
+        let (request_id, note) = (request.as_bytes().to_vec().into(), Note::new(note)?.to_string());
+        let request = pb::DescribeRequest { request_id, note, sequence };
+        let call = self.caller().ask(|mut client| {
+            let request = request.clone();
+            async move { client.describe(request).await }
+        });
+        call.await?;
+        Ok(())
+    }
+
     /// Reads one resource, linearizably.
     ///
     /// # Errors
     /// [`RequestError`].
     pub async fn get(&self, resource: &str) -> Result<ResourceStatus, RequestError> {
+        Ok(self.get_with_revision(resource).await?.0)
+    }
+
+    pub(crate) async fn get_with_revision(
+        &self,
+        resource: &str,
+    ) -> Result<(ResourceStatus, Revision), Problem> {
         let resource = ResourceName::new(resource)?;
         let request = pb::GetRequest { resource: resource.to_string() };
         let call = self.caller().ask(|mut client| {
             let request = request.clone();
             async move { client.get(request).await }
         });
-        let state = call.await?.state.unwrap_or_default();
-        let named = pb::ResourceState { resource: resource.to_string(), ..state };
-        Ok(resource_status(named).map_err(unreadable)?)
+        let pb::GetResponse { state, revision } = call.await?;
+        let named =
+            pb::ResourceState { resource: resource.to_string(), ..state.unwrap_or_default() };
+        Ok((resource_status(named).map_err(unreadable)?, Revision(revision)))
     }
 
     /// Lists the resources that have live claims and whose names start with `prefix`. Reads all pages: each
@@ -205,14 +285,26 @@ fn renewed_item(result: pb::RenewResult) -> Result<Result<ClaimAnswer, Refusal>,
 }
 
 fn resource_status(state: pb::ResourceState) -> Result<ResourceStatus, BadField> {
-    let pb::ResourceState { resource, lease, held_for, queue_length } = state;
-    let held_for = held_for
-        .map(|held_for| leasehold_api::std_from_duration("held_for", &held_for))
-        .transpose()?;
+    let duration = |field, raw: Option<_>| {
+        raw.map(|raw| leasehold_api::std_from_duration(field, &raw)).transpose()
+    };
+    let other = |lease: &pb::Lease| {
+        Ok(LeaseStatus { lease: answer_from_lease(lease)?, note: Note::new(&lease.note)? })
+    };
+    let waiting = |claim| {
+        answer_from_claim(&pb::Claim { standing: Some(pb::claim::Standing::Waiting(claim)) })
+    };
     Ok(ResourceStatus {
-        resource: ResourceName::new(&resource)?,
-        lease: lease.as_ref().map(answer_from_lease).transpose()?,
-        held_for,
-        queue_length,
+        resource: ResourceName::new(&state.resource)?,
+        lease: state.lease.as_ref().map(answer_from_lease).transpose()?,
+        note: Note::new(state.lease.as_ref().map_or("", |lease| &lease.note))?,
+        held_for: duration("held_for", state.held_for)?,
+        queue_length: state.queue_length,
+        // An old node does not count the holders.
+        holders: state.holders.max(state.lease.is_some().into()),
+        other_leases: state.other_leases.iter().map(other).collect::<Result<_, BadField>>()?,
+        queue: state.queue.into_iter().map(waiting).collect::<Result<_, _>>()?,
+        quarantined: state.quarantined,
+        quarantine_ends_in: duration("quarantine_ends_in", state.quarantine_ends_in)?,
     })
 }

@@ -9,8 +9,10 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
-use leasehold_api::{Problem, pb::lease::v1 as pb, std_from_duration};
-use leasehold_types::{BadField, Fault, FencingToken, Holder, ResourceName, Revision};
+use leasehold_api::{Problem, kind_from_wire, pb::lease::v1 as pb, std_from_duration};
+use leasehold_types::{
+    BadField, Fault, FencingToken, Holder, LeaseKind, Note, ResourceName, Revision,
+};
 use tonic::Streaming;
 
 use crate::backoff::Backoff;
@@ -33,6 +35,12 @@ pub struct WatchEvent {
     pub holder: Holder,
     /// The number of the claim. All events of a claim have the same one.
     pub claim: u64,
+    /// Who else may hold the resource.
+    pub lease_kind: LeaseKind,
+    /// The number of the seat, if the claim holds or held one.
+    pub seat: Option<u32>,
+    /// The note, if the claim was granted or described.
+    pub note: Note,
 }
 
 /// What happened to a claim.
@@ -49,6 +57,11 @@ pub enum WatchEventKind {
     Queued {
         /// The ttl that the cluster applies.
         ttl: Duration,
+    },
+    /// The claim has another note.
+    Described {
+        /// The fencing token, if the claim is a lease.
+        token: Option<FencingToken>,
     },
     /// The client released or cancelled the claim.
     Released {
@@ -108,9 +121,20 @@ impl Client {
     /// # Errors
     /// [`WatchError`].
     pub async fn watch(&self, prefix: &str, after: Option<Revision>) -> Result<Watch, WatchError> {
+        self.start_watch(prefix, false, after).await
+    }
+
+    /// With `exact`, `prefix` is the whole name.
+    pub(crate) async fn start_watch(
+        &self,
+        prefix: &str,
+        exact: bool,
+        after: Option<Revision>,
+    ) -> Result<Watch, WatchError> {
         let mut watching = Watching {
             client: self.clone(),
             prefix: prefix.to_owned(),
+            exact,
             after,
             messages: None,
             events: Vec::new().into_iter(),
@@ -132,6 +156,7 @@ impl Client {
 struct Watching {
     client: Client,
     prefix: String,
+    exact: bool,
     /// All events up to this revision were delivered.
     after: Option<Revision>,
     messages: Option<Streaming<pb::WatchResponse>>,
@@ -186,6 +211,7 @@ impl Watching {
     async fn open(&mut self) -> Result<(), WatchError> {
         let request = pb::WatchRequest {
             prefix: self.prefix.clone(),
+            exact: self.exact,
             after_revision: self.after.map(|revision| revision.0),
         };
         // Waits for the first message too, because a node can accept the stream and then refuse the watch.
@@ -227,7 +253,7 @@ fn read(
 }
 
 fn event(raw: pb::Event) -> Result<WatchEvent, BadField> {
-    let pb::Event { revision, kind, resource, holder, request_id: _, token, ttl, claim } = raw;
+    let pb::Event { revision, kind, resource, holder, token, ttl, claim, .. } = raw;
     let token = FencingToken::new(token);
     let ttl = || match &ttl {
         Some(ttl) => std_from_duration("ttl", ttl),
@@ -239,6 +265,7 @@ fn event(raw: pb::Event) -> Result<WatchEvent, BadField> {
             WatchEventKind::Granted { token, ttl: ttl()? }
         }
         pb::EventKind::Queued => WatchEventKind::Queued { ttl: ttl()? },
+        pb::EventKind::Described => WatchEventKind::Described { token },
         pb::EventKind::Released => WatchEventKind::Released { token },
         pb::EventKind::Expired => WatchEventKind::Expired { token },
         pb::EventKind::Unspecified => {
@@ -251,5 +278,8 @@ fn event(raw: pb::Event) -> Result<WatchEvent, BadField> {
         resource: ResourceName::new(&resource)?,
         holder: Holder::new(&holder)?,
         claim,
+        lease_kind: kind_from_wire(raw.lease_kind, raw.seats)?,
+        seat: raw.seat,
+        note: Note::new(&raw.note)?,
     })
 }

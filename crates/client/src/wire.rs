@@ -4,8 +4,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use leasehold_api::pb::lease::v1 as pb;
-use leasehold_api::{Failure, Problem, answer_from_claim, duration_from_ms, std_from_duration};
-use leasehold_types::{Acquire, Address, BadField, ClusterId, Fault, NodeId, RequestId};
+use leasehold_api::{
+    Failure, Problem, answer_from_claim, duration_from_ms, kind_to_wire, std_from_duration,
+};
+use leasehold_types::{Acquire, Address, BadField, ClusterId, Fault, NodeId, RequestId, Terms};
 
 use crate::message::{Command, Reply};
 
@@ -32,6 +34,8 @@ pub struct NodeStatus {
     pub request_memory: Duration,
     /// The addresses of all members for clients.
     pub members: Vec<Address>,
+    /// Whether the node is new enough for shared leases, seats, quarantines and notes.
+    pub knows_kinds: bool,
 }
 
 pub(crate) fn request(attempt: u64, command: Command) -> pb::SessionRequest {
@@ -42,21 +46,31 @@ pub(crate) fn request(attempt: u64, command: Command) -> pb::SessionRequest {
             tokens: Vec::new(),
             request_ids: requests.iter().map(|request| id(*request)).collect(),
         }),
-        Command::Release { resource, token } => {
-            Wire::Release(pb::ReleaseRequest { resource: resource.to_string(), token: token.get() })
+        Command::Release { resource, token, work_stopped } => Wire::Release(pb::ReleaseRequest {
+            resource: resource.to_string(),
+            token: token.get(),
+            work_stopped,
+        }),
+        Command::Cancel { request, work_stopped } => {
+            Wire::Cancel(pb::CancelRequest { request_id: id(request), work_stopped })
         }
-        Command::Cancel(request) => Wire::Cancel(pb::CancelRequest { request_id: id(request) }),
     };
     pb::SessionRequest { attempt, command: Some(command) }
 }
 
 fn acquire_to_wire(acquire: &Acquire) -> pb::AcquireRequest {
+    let Terms { kind, quarantine, note } = &acquire.terms;
+    let (kind, seats) = kind_to_wire(*kind);
     pb::AcquireRequest {
         resource: acquire.resource.to_string(),
         holder: acquire.holder.to_string(),
         request_id: id(acquire.request),
         ttl: Some(duration_from_ms(acquire.ttl.as_ms())),
         wait: (!acquire.wait.is_none()).then(|| duration_from_ms(acquire.wait.as_ms())),
+        kind,
+        seats,
+        quarantine: (!quarantine.is_none()).then(|| duration_from_ms(quarantine.as_ms())),
+        note: note.as_str().to_owned(),
     }
 }
 
@@ -89,6 +103,9 @@ pub(crate) fn node_message(response: pb::SessionResponse) -> Result<NodeMessage,
         }
         Message::Released(raw) => Reply::Released { was_held: raw.was_held },
         Message::Cancelled(raw) => Reply::Cancelled { was_live: raw.was_live },
+        Message::Described(_) => {
+            return Err(BadField::new("message", "described", "an answer to a request"));
+        }
         Message::Failed(raw) => {
             let failure = Failure::from(raw);
             Reply::Failed { problem: failure.problem(), retry_after: failure.retry_after }
@@ -115,6 +132,7 @@ fn welcome(raw: pb::SessionWelcome) -> Result<NodeStatus, BadField> {
         leader_address,
         request_memory,
         member_addresses,
+        knows_kinds,
     } = raw;
     let memory = request_memory
         .ok_or_else(|| BadField::new("request_memory", "nothing", "a duration"))
@@ -125,6 +143,7 @@ fn welcome(raw: pb::SessionWelcome) -> Result<NodeStatus, BadField> {
         leader_id: (leader_id != 0).then_some(NodeId(leader_id)),
         leader_address: Address::new("leader_address", &leader_address).ok(),
         request_memory: memory,
+        knows_kinds,
         members: member_addresses
             .iter()
             .filter_map(|address| Address::new("member_addresses", address).ok())

@@ -1,10 +1,13 @@
 //! One claim.
 
+use alloc::boxed::Box;
+
 use leasehold_types::{
-    Caller, EndReason, FencingToken, Holder, LeaseTime, LeaseTtl, RequestId, ResourceName, Revision,
+    Caller, EndReason, FencingToken, Holder, LeaseKind, LeaseTime, LeaseTtl, Note, RequestId,
+    ResourceName, Revision, Terms,
 };
 
-/// One client's request for a resource, from the moment it is accepted until it ends.
+/// One client's request for a resource, from the moment it is accepted until it ends, or until its quarantine ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Claim {
     pub(crate) resource: ResourceName,
@@ -20,7 +23,27 @@ pub(crate) struct Claim {
     /// The ttl of its lease, within the cluster's limits.
     pub(crate) ttl: LeaseTtl,
     pub(crate) deadline: LeaseTime,
+    /// `None` for an exclusive claim without quarantine and note, as most claims are.
+    pub(crate) extra: Option<Box<Extra>>,
     pub(crate) phase: Phase,
+}
+
+/// What only some claims have.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Extra {
+    pub(crate) terms: Terms,
+    /// The number of the seat that the claim holds.
+    pub(crate) seat: Option<u32>,
+    /// The largest sequence of the claim's `Describe` commands.
+    pub(crate) note_sequence: u64,
+}
+
+impl Extra {
+    #[inline(always)]
+    pub(crate) fn of(terms: &Terms, seat: Option<u32>, note_sequence: u64) -> Option<Box<Self>> {
+        let is_needed = !terms.are_plain() || note_sequence > 0;
+        is_needed.then(|| Box::new(Self { terms: terms.clone(), seat, note_sequence }))
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,13 +61,18 @@ pub(crate) enum Phase {
         /// Lease time of the grant.
         since: LeaseTime,
     },
+    /// The lease has ended, and its request id and token are gone. The resource or seat stays closed.
+    Quarantined {
+        /// Lease time at which it opens.
+        until: LeaseTime,
+    },
 }
 
 impl Claim {
     pub(crate) fn ttl_now(&self) -> LeaseTtl {
         match self.phase {
             Phase::Waiting { .. } => self.ttl.min(LeaseTtl::WAITING_MAX),
-            Phase::Held { .. } => self.ttl,
+            Phase::Held { .. } | Phase::Quarantined { .. } => self.ttl,
         }
     }
 
@@ -54,6 +82,7 @@ impl Claim {
         match self.phase {
             Phase::Waiting { until, .. } => until.min(self.deadline),
             Phase::Held { .. } => self.deadline,
+            Phase::Quarantined { until } => until,
         }
     }
 
@@ -68,8 +97,47 @@ impl Claim {
 
     pub(crate) fn token(&self) -> Option<FencingToken> {
         match self.phase {
-            Phase::Waiting { .. } => None,
+            Phase::Waiting { .. } | Phase::Quarantined { .. } => None,
             Phase::Held { token, .. } => Some(token),
         }
+    }
+
+    pub(crate) fn is_quarantined(&self) -> bool {
+        matches!(self.phase, Phase::Quarantined { .. })
+    }
+
+    pub(crate) fn kind(&self) -> LeaseKind {
+        self.extra.as_ref().map_or(LeaseKind::Exclusive, |extra| extra.terms.kind)
+    }
+
+    pub(crate) fn seat(&self) -> Option<u32> {
+        self.extra.as_ref()?.seat
+    }
+
+    pub(crate) fn quarantine_ms(&self) -> u64 {
+        self.extra.as_ref().map_or(0, |extra| extra.terms.quarantine.as_ms())
+    }
+
+    pub(crate) fn note(&self) -> Note {
+        self.extra.as_ref().map_or_else(Note::default, |extra| extra.terms.note.clone())
+    }
+
+    pub(crate) fn note_sequence(&self) -> u64 {
+        self.extra.as_ref().map_or(0, |extra| extra.note_sequence)
+    }
+
+    pub(crate) fn terms(&self) -> Terms {
+        self.extra.as_ref().map_or_else(Terms::default, |extra| extra.terms.clone())
+    }
+
+    pub(crate) fn without_note(mut self) -> Self {
+        let terms = Terms { note: Note::default(), ..self.terms() };
+        self.extra = Extra::of(&terms, self.seat(), 0);
+        self
+    }
+
+    pub(crate) fn note_bytes(&self) -> u32 {
+        let bytes = self.extra.as_ref().map_or(0, |extra| extra.terms.note.as_str().len());
+        u32::try_from(bytes).expect("a note has at most 1,024 bytes")
     }
 }

@@ -5,85 +5,48 @@
 //! ten look-ups in the life of a lease. Clients choose ids and names, and could choose many with the same
 //! hash. So each process has its own hash seed, and no result may depend on the order of a table.
 
-use alloc::boxed::Box;
 use core::ops::Bound;
 
 use hashbrown::HashMap;
-use hashbrown::hash_map::Entry;
-use leasehold_types::{Caller, FencingToken, LeaseTime, RequestId, ResourceName, Revision};
+use hashbrown::hash_map::{Entry, EntryRef};
+use leasehold_types::{FencingToken, LeaseKind, LeaseTime, Note, RequestId, ResourceName, Terms};
 
-use crate::claim::{Claim, Phase};
-use crate::index::{ClaimSlab, Deadlines, Index, Names, Queue, Slot, Tally};
+use crate::claim::{Claim, Extra, Phase};
+use crate::index::{ClaimSlab, Deadlines, Index, Names, Slot, Tally};
+use crate::resource::Resource;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Claims {
     pub(crate) slab: ClaimSlab,
     pub(crate) by_request: Index<RequestId>,
+    /// Shared leases have their token in common. It leads to the oldest of them.
     pub(crate) by_token: Index<FencingToken>,
     /// The live claims by due time, then by age: the order in which they end by themselves.
     pub(crate) deadlines: Deadlines,
     pub(crate) by_resource: HashMap<ResourceName, Resource>,
     pub(crate) names: Names,
     pub(crate) by_caller: Tally,
-}
-
-/// A resource with live claims. An idle resource has no entry and costs nothing.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Resource {
-    /// `None` only between the end of a lease and the next grant, within one `apply`.
-    pub(crate) lease: Option<Slot>,
-    /// Boxed, because most resources never have waiters.
-    waiters: Option<Box<Waiters>>,
-}
-
-#[derive(Clone, Debug, Default)]
-struct Waiters {
-    queue: Queue,
-    by_caller: Tally,
-}
-
-impl Resource {
-    pub(crate) fn waiting(&self) -> usize {
-        self.waiters.as_ref().map_or(0, |waiters| waiters.queue.len())
-    }
-
-    pub(crate) fn waiting_of(&self, caller: Caller) -> u64 {
-        self.waiters.as_ref().map_or(0, |waiters| waiters.by_caller.of(caller))
-    }
-
-    pub(crate) fn waiters(&self) -> impl Iterator<Item = (Revision, Slot)> {
-        self.waiters.iter().flat_map(|waiters| waiters.queue.iter())
-    }
-
-    /// Whether the stored number of waiting claims is right for each caller. `callers` has one item for each
-    /// waiting claim.
-    pub(crate) fn tallies(&self, callers: impl Iterator<Item = Caller>) -> bool {
-        let tally = self.waiters.as_ref().map(|waiters| &waiters.by_caller);
-        tally.is_none_or(|tally| *tally == callers.collect())
-    }
-
-    pub(crate) fn join(&mut self, age: Revision, slot: Slot, caller: Caller) {
-        let waiters = self.waiters.get_or_insert_default();
-        waiters.queue.push(age, slot);
-        waiters.by_caller.add(caller);
-    }
-
-    pub(crate) fn leave(&mut self, age: Revision, caller: Caller) {
-        if let Some(waiters) = &mut self.waiters {
-            waiters.queue.remove(age);
-            waiters.by_caller.remove(caller);
-            if waiters.queue.is_empty() {
-                self.waiters = None;
-            }
-        }
-    }
+    /// The bytes of all notes.
+    pub(crate) note_bytes: u64,
+    pub(crate) note_bytes_by_caller: Tally,
 }
 
 pub(crate) struct Removed {
     pub(crate) claim: Claim,
-    /// Whether the resource is now free and has waiters. Then the code that removed the claim must grant the
-    /// resource to the next waiter.
-    pub(crate) frees_for_waiters: bool,
+    /// Whether a waiter may now be granted. Then the code that removed the claim must hand the resource over.
+    pub(crate) may_let_in: bool,
+}
+
+/// What a claim gets when it becomes a lease.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Grant {
+    pub(crate) token: FencingToken,
+    pub(crate) seat: Option<u32>,
+}
+
+/// Whether the token of this lease leads to it. Of all shared leases with the same token, it leads to the oldest.
+fn is_found_by_token(resource: &Resource, claim: &Claim, slot: Slot) -> bool {
+    claim.kind() != LeaseKind::Shared || resource.lease == Some(slot)
 }
 
 impl Claims {
@@ -116,86 +79,170 @@ impl Claims {
     }
 
     /// The resources from `start` on, in byte order.
-    pub(crate) fn resources(&self, start: Bound<&str>) -> impl Iterator<Item = (&str, &Resource)> {
+    pub(crate) fn resources(
+        &self,
+        start: Bound<&str>,
+    ) -> impl Iterator<Item = (&ResourceName, &Resource)> {
         let names = self.names.from(start);
-        names.filter_map(|name| Some((name.as_str(), self.by_resource.get(name)?)))
+        names.filter_map(|name| Some((name, self.by_resource.get(name)?)))
     }
 
     pub(crate) fn first_due(&self) -> Option<(LeaseTime, Slot)> {
         self.deadlines.first()
     }
 
-    /// The waiter that gets `resource` next, if the resource is free.
-    pub(crate) fn next_in_line(&self, resource: &ResourceName) -> Option<Slot> {
+    /// Whether a new claim of this kind can be a lease beside those that the resource has.
+    pub(crate) fn fits(&self, resource: &Resource, kind: LeaseKind) -> bool {
+        match kind {
+            LeaseKind::Exclusive => resource.oldest().is_none(),
+            LeaseKind::Shared => {
+                resource.oldest().is_none_or(|slot| self.get(slot).kind() == LeaseKind::Shared)
+            }
+            LeaseKind::Seat { of } => resource.taken() < of.get() as usize,
+        }
+    }
+
+    /// Whether a claim from a snapshot can stand beside those that are already there.
+    pub(crate) fn has_room_for(&self, claim: &Claim) -> bool {
+        let is_waiting = matches!(claim.phase, Phase::Waiting { .. });
+        if claim.seat().is_some() != (claim.kind().is_seat() && !is_waiting) {
+            return false;
+        }
+        let Some(resource) = self.by_resource.get(&claim.resource) else { return true };
+        let same_sort = self.has_seats(resource) == claim.kind().is_seat();
+        same_sort
+            && match (claim.kind(), claim.seat()) {
+                _ if is_waiting => true,
+                (LeaseKind::Seat { of }, Some(seat)) => {
+                    seat < of.get() && !resource.is_seat_taken(seat)
+                }
+                (kind, _) => self.fits(resource, kind),
+            }
+    }
+
+    /// Whether the claims of this resource are for seats.
+    pub(crate) fn has_seats(&self, resource: &Resource) -> bool {
+        let any = resource.oldest().or_else(|| resource.first_waiter());
+        any.is_some_and(|slot| self.get(slot).kind().is_seat())
+    }
+
+    /// The first waiter, if it can be granted at `now` or is overdue.
+    pub(crate) fn next_in_line(&self, resource: &ResourceName, now: LeaseTime) -> Option<Slot> {
         let resource = self.by_resource.get(resource)?;
-        if resource.lease.is_some() { None } else { resource.waiters.as_ref()?.queue.first() }
+        if resource.is_held_alone() {
+            return None;
+        }
+        let first = resource.first_waiter()?;
+        let claim = self.get(first);
+        (claim.due() <= now || self.fits(resource, claim.kind())).then_some(first)
+    }
+
+    /// The token that a new shared lease gets from those that are held.
+    pub(crate) fn shared_token(&self, resource: &ResourceName) -> Option<FencingToken> {
+        self.get(self.by_resource.get(resource)?.lease?).token()
+    }
+
+    pub(crate) fn lowest_free_seat(&self, resource: &ResourceName) -> u32 {
+        self.by_resource.get(resource).map_or(0, Resource::lowest_free_seat)
     }
 
     /// Position of a waiting claim in its queue; 1 is next.
     pub(crate) fn place(&self, claim: &Claim) -> u64 {
         let resource = self.by_resource.get(&claim.resource);
-        let waiters = resource.and_then(|resource| resource.waiters.as_ref());
-        let place = waiters.and_then(|waiters| waiters.queue.place(claim.age));
+        let place = resource.and_then(|resource| resource.place(claim.age));
         place.expect("a waiting claim is in its resource's queue")
     }
 
-    /// Adds a claim: as the lease of a free resource, or at the end of the queue.
+    /// Adds a claim: as a lease of its resource, at the end of the queue, or in quarantine.
     pub(crate) fn insert(&mut self, mut claim: Claim) -> Slot {
         let entry = self.by_resource.entry(claim.resource);
         claim.resource = entry.key().clone();
         if let Entry::Vacant(_) = entry {
             self.names.insert(&claim.resource);
         }
+        self.by_caller.add(claim.caller);
+        if let bytes @ 1.. = claim.note_bytes() {
+            self.note_bytes += u64::from(bytes);
+            self.note_bytes_by_caller.add_many(claim.caller, bytes);
+        }
         let (request, age, token, due) = (claim.request, claim.age, claim.token(), claim.due());
-        let caller = claim.caller;
+        let is_live = !claim.is_quarantined();
         let slot = self.slab.insert(claim);
         let resource = entry.or_default();
-        match token {
-            Some(token) => {
-                resource.lease = Some(slot);
-                self.by_token.insert(&self.slab, slot, &token);
-            }
-            None => resource.join(age, slot, caller),
+        let claim = self.slab.get(slot);
+        resource.add(claim, slot);
+        if let Some(token) = token
+            && is_found_by_token(resource, claim, slot)
+        {
+            self.by_token.insert(&self.slab, slot, &token);
         }
-        self.by_request.insert(&self.slab, slot, &request);
+        if is_live {
+            self.by_request.insert(&self.slab, slot, &request);
+        }
         self.deadlines.push(due, age, slot);
-        self.by_caller.add(caller);
         slot
     }
 
+    #[inline(always)]
     pub(crate) fn remove(&mut self, slot: Slot) -> Removed {
         let claim = self.slab.remove(slot);
         self.by_request.remove(slot, &claim.request);
         self.by_caller.remove(claim.caller);
+        if let bytes @ 1.. = claim.note_bytes() {
+            self.note_bytes -= u64::from(bytes);
+            self.note_bytes_by_caller.remove_many(claim.caller, bytes);
+        }
         self.deadlines.settle(&self.slab);
-        let Entry::Occupied(mut entry) = self.by_resource.entry(claim.resource.clone()) else {
+        let EntryRef::Occupied(mut entry) = self.by_resource.entry_ref(&claim.resource) else {
             unreachable!("a resource with live claims is indexed")
         };
         let resource = entry.get_mut();
-        match claim.token() {
-            Some(token) => {
-                self.by_token.remove(slot, &token);
-                resource.lease = None;
+        resource.remove(&claim, slot);
+        if let Some(token) = claim.token() {
+            self.by_token.remove(slot, &token);
+            if claim.kind() == LeaseKind::Shared
+                && let Some(next) = resource.lease
+                && self.by_token.find(&self.slab, &token).is_none()
+            {
+                self.by_token.insert(&self.slab, next, &token);
             }
-            None => resource.leave(claim.age, claim.caller),
         }
-        let frees_for_waiters = resource.lease.is_none() && resource.waiting() > 0;
-        if resource.lease.is_none() && resource.waiting() == 0 {
+        let may_let_in = resource.waiting() > 0 && !resource.is_held_alone();
+        if resource.is_idle() {
             entry.remove();
             self.names.remove(&claim.resource);
         }
-        Removed { claim, frees_for_waiters }
+        Removed { claim, may_let_in }
     }
 
-    /// Makes a waiting claim the lease of its resource. Its deadline does not change.
-    pub(crate) fn grant(&mut self, slot: Slot, token: FencingToken, since: LeaseTime) {
-        self.change(slot, |claim| claim.phase = Phase::Held { token, since });
-        self.by_token.insert(&self.slab, slot, &token);
+    /// Makes a waiting claim a lease of its resource. Its deadline does not change.
+    pub(crate) fn grant(&mut self, slot: Slot, grant: Grant, since: LeaseTime) {
+        let Grant { token, seat } = grant;
+        self.change(slot, |claim| {
+            claim.phase = Phase::Held { token, since };
+            if let Some(extra) = &mut claim.extra {
+                extra.seat = seat;
+            }
+        });
         let claim = self.slab.get(slot);
         let resource = self.by_resource.get_mut(&claim.resource);
         let resource = resource.expect("a resource with live claims is indexed");
         resource.leave(claim.age, claim.caller);
-        resource.lease = Some(slot);
+        resource.add(claim, slot);
+        if is_found_by_token(resource, claim, slot) {
+            self.by_token.insert(&self.slab, slot, &token);
+        }
+    }
+
+    pub(crate) fn describe(&mut self, slot: Slot, note: Note, sequence: u64) {
+        let claim = self.slab.get_mut(slot);
+        let (caller, before) = (claim.caller, claim.note_bytes());
+        let (terms, seat) = (Terms { note, ..claim.terms() }, claim.seat());
+        claim.extra = Extra::of(&terms, seat, sequence.max(claim.note_sequence()));
+        let after = claim.note_bytes();
+        self.note_bytes = self.note_bytes - u64::from(before) + u64::from(after);
+        self.note_bytes_by_caller.remove_many(caller, before);
+        self.note_bytes_by_caller.add_many(caller, after);
     }
 
     /// Extends a deadline; never shortens it.

@@ -4,9 +4,11 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 pub use leasehold_types::{Acquire, Caller, ClaimAnswer, Event, EventKind, Renew, Standing};
-use leasehold_types::{FencingToken, LeaseTime, Refusal, RequestId, ResourceName, Revision};
+use leasehold_types::{
+    FencingToken, LeaseKind, LeaseTime, Note, Refusal, RequestId, ResourceName, Revision,
+};
 
-use crate::SettingsChange;
+use crate::{DataVersion, SettingsChange};
 
 /// A command to the state machine, from a client or from the leader itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,8 +24,10 @@ pub enum Command {
         /// The lease's token.
         token: FencingToken,
         /// The caller that releases. It must be the lease's owner, because tokens are public. `None`: an operator ends the
-        /// lease of any owner.
+        /// lease of any owner, or all shared leases with this token.
         caller: Option<Caller>,
+        /// Whether the caller says that its work under the lease has stopped. Then there is no quarantine.
+        work_stopped: bool,
     },
     /// Ends a claim, waiting or held, by its request id. An unknown id is remembered as ended, so that a late
     /// `Acquire` with this id is refused.
@@ -33,12 +37,34 @@ pub enum Command {
         /// The caller that cancels. If the id is unknown, it counts against this caller's share of the
         /// remembered ids.
         caller: Caller,
+        /// As for `Release`.
+        work_stopped: bool,
+    },
+    /// Replaces the note of a claim.
+    Describe {
+        /// The claim's request id.
+        request: RequestId,
+        /// The new note. An empty one removes the old one.
+        note: Note,
+        /// The number of this note. The command is ignored if the claim had this number or a larger one. 0: no number.
+        sequence: u64,
     },
     /// Changes the settings, if they are still those that the change starts from.
     Configure(Box<SettingsChange>),
     /// Does nothing itself. The leader proposes it to commit a new lease time, the stamp of its batch, so
     /// that overdue claims end.
     Pulse,
+}
+
+impl Command {
+    /// The oldest version of the data that can contain this command.
+    pub fn version(&self) -> DataVersion {
+        match self {
+            Self::Describe { .. } => DataVersion::KINDS,
+            Self::Acquire(acquire) if !acquire.terms.are_plain() => DataVersion::KINDS,
+            _ => DataVersion::OLDEST,
+        }
+    }
 }
 
 /// The result of one command. Replicated: the same on every node.
@@ -52,10 +78,22 @@ pub struct Outcome {
     pub answer: Answer,
 }
 
+impl Outcome {
+    /// The oldest version of the data that can contain this outcome.
+    pub fn version(&self) -> DataVersion {
+        let has_kind = |claim: &ClaimAnswer| claim.kind != LeaseKind::Exclusive;
+        match &self.answer {
+            Answer::Claim(claim) if has_kind(claim) => DataVersion::KINDS,
+            Answer::Renewed(items) if items.iter().flatten().any(has_kind) => DataVersion::KINDS,
+            _ => DataVersion::OLDEST,
+        }
+    }
+}
+
 /// The answer to one command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// To `Acquire`: the current state of the claim, which may wait or be held.
+    /// To `Acquire` and `Describe`: the current state of the claim, which may wait or be held.
     Claim(ClaimAnswer),
     /// To `Renew`: one item for each token, then one for each request id.
     Renewed(Vec<Result<ClaimAnswer, Refusal>>),

@@ -2,12 +2,18 @@
 
 use alloc::vec::Vec;
 
-use leasehold_types::{Caller, EndReason, FencingToken, HeldBy, Refusal, RequestId, ResourceName};
+use leasehold_types::{
+    Caller, EndReason, FencingToken, HeldBy, LeaseKind, Note, Refusal, RequestId, ResourceName,
+};
 
-use crate::claim::{Claim, Phase};
-use crate::claims::Removed;
+use crate::claim::{Claim, Extra, Phase};
+use crate::claims::{Grant, Removed};
 use crate::index::Slot;
+use crate::resource::Resource;
 use crate::{Acquire, Answer, ClaimAnswer, Event, EventKind, LeaseState, Renew, Standing};
+
+/// Most bytes that the notes of all claims may have together. One caller may have half of them.
+pub(crate) const NOTE_BYTES_MAX: u64 = 64 << 20;
 
 impl LeaseState {
     /// Claims a resource. The request id is looked up before any limit is checked, so that a retry is
@@ -24,14 +30,53 @@ impl LeaseState {
             return Err(Refusal::Ended { why });
         }
         self.refuse_under_embargo()?;
-        let slot = match self.held_by(&acquire.resource) {
+        let slot = match self.claims.resource(acquire.resource.as_str()) {
             None => self.grant_at_once(acquire, events)?,
-            Some(by) if acquire.wait.is_none() => {
-                return Err(Refusal::Held { resource: acquire.resource.clone(), by });
+            Some(resource) => {
+                self.refuse_other_sort(acquire, resource)?;
+                if resource.waiting() == 0 && self.claims.fits(resource, acquire.terms.kind) {
+                    self.grant_at_once(acquire, events)?
+                } else if acquire.wait.is_none() {
+                    return Err(self.taken(acquire, resource));
+                } else {
+                    self.refuse_beyond_claims_max(acquire)?;
+                    let queue_length = self.refuse_beyond_waiters_max(acquire, resource)?;
+                    self.join_queue(acquire, queue_length, events)
+                }
             }
-            Some(_) => self.join_queue(acquire, events)?,
         };
         Ok(Answer::Claim(self.answer(slot)))
+    }
+
+    /// Seats have names of their own for the fence, so claims for seats and other claims do not mix.
+    fn refuse_other_sort(&self, acquire: &Acquire, resource: &Resource) -> Result<(), Refusal> {
+        let has_seats = self.claims.has_seats(resource);
+        if acquire.terms.kind.is_seat() == has_seats {
+            return Ok(());
+        }
+        Err(Refusal::KindMismatch { resource: acquire.resource.clone(), has_seats })
+    }
+
+    /// The refusal for a claim that would have to wait.
+    fn taken(&self, acquire: &Acquire, resource: &Resource) -> Refusal {
+        let oldest = resource.oldest().expect("a claim waits only for a resource that is taken");
+        let (claim, name) = (self.claims.get(oldest), acquire.resource.clone());
+        match claim.phase {
+            Phase::Held { token, since } => {
+                let by = HeldBy {
+                    holder: claim.holder.clone(),
+                    token,
+                    held_for_ms: self.counters.now.since_ms(since),
+                    ends_in_ms: claim.deadline.since_ms(self.counters.now),
+                    queue_length: resource.waiting() as u64,
+                };
+                Refusal::Held { resource: name, by }
+            }
+            Phase::Quarantined { .. } | Phase::Waiting { .. } => {
+                let remaining_ms = claim.due().since_ms(self.counters.now);
+                Refusal::InQuarantine { resource: name, remaining_ms }
+            }
+        }
     }
 
     /// Answers a repeated `Acquire` with the current state of the claim. It does not extend the deadline,
@@ -43,6 +88,8 @@ impl LeaseState {
             ("resource", claim.resource != acquire.resource),
             ("holder", claim.holder != acquire.holder),
             ("ttl", claim.ttl_asked != acquire.ttl),
+            ("kind", claim.kind() != acquire.terms.kind),
+            ("quarantine", claim.quarantine_ms() != acquire.terms.quarantine.as_ms()),
         ];
         if let Some((field, _)) = differs.into_iter().find(|(_, differs)| *differs) {
             return Err(Refusal::RequestReused { field: field.into() });
@@ -56,28 +103,33 @@ impl LeaseState {
         acquire: &Acquire,
         events: &mut Vec<Event>,
     ) -> Result<Slot, Refusal> {
-        self.refuse_beyond_claims_max(acquire.caller)?;
-        let token = self.issue_token();
-        let slot = self.add_claim(acquire, Phase::Held { token, since: self.counters.now });
+        self.refuse_beyond_claims_max(acquire)?;
+        let Grant { token, seat } = self.next_grant(&acquire.resource, acquire.terms.kind);
+        let since = self.counters.now;
+        let slot = self.add_claim(acquire, Phase::Held { token, since }, seat);
         self.note_grant(slot, token, events);
         Ok(slot)
     }
 
-    fn join_queue(&mut self, acquire: &Acquire, events: &mut Vec<Event>) -> Result<Slot, Refusal> {
-        self.refuse_beyond_claims_max(acquire.caller)?;
-        let queue_length = self.refuse_beyond_waiters_max(acquire)?;
+    fn join_queue(
+        &mut self,
+        acquire: &Acquire,
+        queue_length: u64,
+        events: &mut Vec<Event>,
+    ) -> Slot {
         let since = self.counters.now;
         let until = since.plus_ms(acquire.wait.as_ms());
-        let slot = self.add_claim(acquire, Phase::Waiting { since, until });
+        let slot = self.add_claim(acquire, Phase::Waiting { since, until }, None);
         let claim = self.claims.get(slot);
         // This event needs no revision of its own. It has the revision of the command, because joining the
         // queue is the command's direct effect.
         let kind = EventKind::Queued { place: queue_length + 1, ttl: claim.ttl_now() };
         events.push(self.event(claim.age, claim, kind));
-        Ok(slot)
+        slot
     }
 
-    fn add_claim(&mut self, acquire: &Acquire, phase: Phase) -> Slot {
+    #[inline(always)]
+    fn add_claim(&mut self, acquire: &Acquire, phase: Phase, seat: Option<u32>) -> Slot {
         let mut claim = Claim {
             resource: acquire.resource.clone(),
             holder: acquire.holder.clone(),
@@ -87,6 +139,7 @@ impl LeaseState {
             ttl_asked: acquire.ttl,
             ttl: self.settings.clamp_ttl(acquire.ttl),
             deadline: self.counters.now,
+            extra: Extra::of(&acquire.terms, seat, 0),
             phase,
         };
         claim.deadline = self.counters.now.plus_ms(claim.ttl_now().as_ms());
@@ -100,23 +153,46 @@ impl LeaseState {
         }
     }
 
-    fn refuse_beyond_claims_max(&self, caller: Caller) -> Result<(), Refusal> {
-        let (all, own) = (self.claims.len() as u64, self.claims.by_caller.of(caller));
+    fn refuse_beyond_claims_max(&self, acquire: &Acquire) -> Result<(), Refusal> {
+        let (all, own) = (self.claims.len() as u64, self.claims.by_caller.of(acquire.caller));
         match limit_reached(
             (self.settings.claims_max, self.settings.claims_per_client_max),
             all,
             own,
         ) {
-            None => Ok(()),
+            None if acquire.terms.note.is_empty() => Ok(()),
+            None => self.refuse_beyond_notes_max(acquire.caller, &acquire.terms.note, 0),
             Some((limit, per_caller)) => Err(Refusal::TooManyClaims { limit, per_caller }),
         }
     }
 
+    /// `replaced` is the number of bytes that the new note replaces.
+    fn refuse_beyond_notes_max(
+        &self,
+        caller: Caller,
+        note: &Note,
+        replaced: u32,
+    ) -> Result<(), Refusal> {
+        let added = (note.as_str().len() as u64).saturating_sub(replaced.into());
+        if added == 0 {
+            return Ok(());
+        }
+        // The limit is reached when the last byte has no room.
+        let all = self.claims.note_bytes + added - 1;
+        let own = self.claims.note_bytes_by_caller.of(caller) + added - 1;
+        match limit_reached((NOTE_BYTES_MAX, NOTE_BYTES_MAX), all, own) {
+            None => Ok(()),
+            Some((limit, per_caller)) => Err(Refusal::TooManyNotes { limit, per_caller }),
+        }
+    }
+
     /// Returns the length of the queue if it has room for one more.
-    fn refuse_beyond_waiters_max(&self, acquire: &Acquire) -> Result<u64, Refusal> {
-        let resource = self.claims.resource(acquire.resource.as_str());
-        let all = resource.map_or(0, |resource| resource.waiting() as u64);
-        let own = resource.map_or(0, |resource| resource.waiting_of(acquire.caller));
+    fn refuse_beyond_waiters_max(
+        &self,
+        acquire: &Acquire,
+        resource: &Resource,
+    ) -> Result<u64, Refusal> {
+        let (all, own) = (resource.waiting() as u64, resource.waiting_of(acquire.caller));
         let settings = &self.settings;
         match limit_reached(
             (settings.waiters_per_resource_max, settings.waiters_per_client_max),
@@ -138,8 +214,9 @@ impl LeaseState {
         let mut answers = Vec::with_capacity(tokens.len() + requests.len());
         for &token in tokens {
             answers.push(match self.claims.with_token(token) {
-                Some(slot) if self.is_open_to(*caller, slot) => Ok(self.renew_claim(slot)),
-                Some(_) => Err(Refusal::NotOwner { token }),
+                Some(slot) => {
+                    self.check_token(token, *caller, slot).map(|()| self.renew_claim(slot))
+                }
                 None => Err(Refusal::NotHolder { token }),
             });
         }
@@ -150,9 +227,14 @@ impl LeaseState {
         Answer::Renewed(answers)
     }
 
-    /// Whether a caller that presents only the claim's token may renew and release it.
-    fn is_open_to(&self, caller: Caller, slot: Slot) -> bool {
-        self.claims.get(slot).caller.lets(caller)
+    /// Checks that a caller that presents only the claim's token may renew and release it.
+    fn check_token(&self, token: FencingToken, caller: Caller, slot: Slot) -> Result<(), Refusal> {
+        let claim = self.claims.get(slot);
+        match (claim.caller.lets(caller), claim.kind()) {
+            (false, _) => Err(Refusal::NotOwner { token }),
+            (true, LeaseKind::Shared) => Err(Refusal::SharedToken { token }),
+            (true, _) => Ok(()),
+        }
     }
 
     fn renew_claim(&mut self, slot: Slot) -> ClaimAnswer {
@@ -168,30 +250,40 @@ impl LeaseState {
         Refusal::Ended { why: self.memory.why(request).unwrap_or(EndReason::Expired) }
     }
 
-    /// Ends the lease with exactly this token, never a newer one.
+    /// Ends the lease with exactly this token, never a newer one. An operator ends all shared leases with this token.
     pub(crate) fn release(
         &mut self,
         resource: &ResourceName,
         token: FencingToken,
         caller: Option<Caller>,
+        work_stopped: bool,
         events: &mut Vec<Event>,
     ) -> Result<Answer, Refusal> {
-        let Some(slot) = self.claims.with_token(token) else {
+        let Some(mut slot) = self.claims.with_token(token) else {
             let was_issued = token < self.counters.next_token;
             let answer = Answer::Released { was_held: false };
             return was_issued.then_some(answer).ok_or(Refusal::TokenNotFound { token });
         };
         // First, because the next refusal names the resource.
-        if caller.is_some_and(|caller| !self.is_open_to(caller, slot)) {
-            return Err(Refusal::NotOwner { token });
+        if let Some(caller) = caller {
+            self.check_token(token, caller, slot)?;
         }
         let actual = &self.claims.get(slot).resource;
         if actual != resource {
             let (asked, actual) = (resource.clone(), actual.clone());
             return Err(Refusal::WrongResource { token, asked, actual });
         }
-        self.end_and_hand_over(slot, EndReason::Released, events);
-        Ok(Answer::Released { was_held: true })
+        loop {
+            let removed = self.end(slot, EndReason::Released, work_stopped, events);
+            let is_shared = removed.claim.kind() == LeaseKind::Shared;
+            match is_shared.then(|| self.claims.with_token(token)).flatten() {
+                Some(next) => slot = next,
+                None => {
+                    self.let_in_after(&removed, events);
+                    return Ok(Answer::Released { was_held: true });
+                }
+            }
+        }
     }
 
     /// Ends a claim by its request id. An unknown id is remembered, so that an `Acquire` that arrives after
@@ -200,56 +292,67 @@ impl LeaseState {
         &mut self,
         request: &RequestId,
         caller: Caller,
+        work_stopped: bool,
         events: &mut Vec<Event>,
     ) -> Answer {
         let Some(slot) = self.claims.with_request(request) else {
             self.remember(*request, EndReason::Cancelled, caller, false);
             return Answer::Cancelled { ended: None };
         };
-        let claim = self.end_and_hand_over(slot, EndReason::Cancelled, events);
-        Answer::Cancelled { ended: Some(claim.token()) }
+        let removed = self.end(slot, EndReason::Cancelled, work_stopped, events);
+        self.let_in_after(&removed, events);
+        Answer::Cancelled { ended: Some(removed.claim.token()) }
     }
 
-    pub(crate) fn end_and_hand_over(
-        &mut self,
-        slot: Slot,
-        why: EndReason,
-        events: &mut Vec<Event>,
-    ) -> Claim {
-        let Removed { claim, frees_for_waiters } = self.end(slot, why, events);
-        if frees_for_waiters {
-            self.hand_over(&claim.resource, events);
+    pub(crate) fn let_in_after(&mut self, removed: &Removed, events: &mut Vec<Event>) {
+        if removed.may_let_in {
+            self.hand_over(&removed.claim.resource, events);
         }
-        claim
     }
 
+    /// Replaces the note of a claim, unless a later `Describe` has overtaken this one.
+    pub(crate) fn describe(
+        &mut self,
+        request: &RequestId,
+        note: &Note,
+        sequence: u64,
+        events: &mut Vec<Event>,
+    ) -> Result<Answer, Refusal> {
+        let slot = self.claims.with_request(request).ok_or_else(|| self.ended(request))?;
+        let claim = self.claims.get(slot);
+        if (1..=claim.note_sequence()).contains(&sequence) {
+            return Ok(Answer::Claim(self.answer(slot)));
+        }
+        let (is_new, token) = (claim.note() != *note, claim.token());
+        self.refuse_beyond_notes_max(claim.caller, note, claim.note_bytes())?;
+        self.claims.describe(slot, note.clone(), sequence);
+        if is_new {
+            // As for a claim that joins the queue, this is the command's direct effect.
+            let (revision, kind) = (self.counters.revision, EventKind::Described { token });
+            events.push(self.event(revision, self.claims.get(slot), kind));
+        }
+        Ok(Answer::Claim(self.answer(slot)))
+    }
+
+    #[inline(always)]
     pub(crate) fn answer(&self, slot: Slot) -> ClaimAnswer {
         let claim = self.claims.get(slot);
         let standing = match claim.phase {
             Phase::Waiting { .. } => Standing::Waiting { place: self.claims.place(claim) },
             Phase::Held { token, .. } => Standing::Held { token },
+            Phase::Quarantined { .. } => unreachable!("no client knows a claim in quarantine"),
         };
         ClaimAnswer {
             resource: claim.resource.clone(),
             holder: claim.holder.clone(),
             request: claim.request,
             ttl: claim.ttl_now(),
+            kind: claim.kind(),
+            seat: claim.seat(),
             standing,
             valid_for_ms: claim.deadline.since_ms(self.counters.now),
             proof: None,
         }
-    }
-
-    fn held_by(&self, resource: &ResourceName) -> Option<HeldBy> {
-        let view = self.get(resource.as_str())?;
-        let Standing::Held { token } = view.lease.standing else { return None };
-        Some(HeldBy {
-            holder: view.lease.holder,
-            token,
-            held_for_ms: view.held_for_ms,
-            ends_in_ms: view.lease.valid_for_ms,
-            queue_length: view.queue_length,
-        })
     }
 }
 

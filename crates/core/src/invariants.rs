@@ -7,14 +7,15 @@
 //! and events, and the cluster simulator checks them across nodes.
 
 use alloc::vec::Vec;
+use core::iter;
 use core::ops::Bound;
 
-use leasehold_types::{LeaseTime, ResourceName, Revision};
+use leasehold_types::{LeaseKind, LeaseTime, ResourceName, Revision};
 
 use crate::LeaseState;
 use crate::claim::{Claim, Phase};
-use crate::claims::Resource;
 use crate::index::Slot;
+use crate::resource::Resource;
 use crate::state::Counters;
 
 pub(crate) const I1: &str = "I1 claims expire in deadline order, within the per-entry limit";
@@ -22,7 +23,7 @@ pub(crate) const I2: &str = "I2 every token issued is below next_token, which on
 pub(crate) const I3: &str = "I3 the indexes mirror the claims";
 pub(crate) const I4: &str = "I4 one request id is granted at most once while it is remembered";
 pub(crate) const I5: &str = "I5 same log prefix, same snapshot bytes";
-pub(crate) const I6: &str = "I6 at most one exclusive holder per resource";
+pub(crate) const I6: &str = "I6 no two leases exclude each other";
 pub(crate) const I7: &str = "I7 FIFO among live waiters";
 
 impl LeaseState {
@@ -42,7 +43,7 @@ impl LeaseState {
     }
 
     fn live(&self) -> impl Iterator<Item = &Claim> {
-        self.claims.iter().map(|(_, claim)| claim)
+        self.claims.iter().map(|(_, claim)| claim).filter(|claim| !claim.is_quarantined())
     }
 
     /// Checks that no claim is overdue, except those that the per-entry limit left to the next entry. Also
@@ -51,14 +52,21 @@ impl LeaseState {
     fn every_claim_lasts(&self) -> bool {
         let Counters { now, ends_left, .. } = self.counters;
         let lasts = |claim: &Claim| {
-            let (Phase::Waiting { since, .. } | Phase::Held { since, .. }) = claim.phase;
             let ends_later = match ends_left {
                 Some(last) => (claim.due(), claim.age) > last,
                 None => claim.due() > now,
             };
-            ends_later && since <= now && claim.deadline.since_ms(now) <= claim.ttl_now().as_ms()
+            let ttl_ms = claim.ttl_now().as_ms();
+            let ends_in_time = match claim.phase {
+                Phase::Waiting { since, .. } | Phase::Held { since, .. } => {
+                    since <= now && claim.deadline.since_ms(now) <= ttl_ms
+                }
+                Phase::Quarantined { until } => until.since_ms(now) <= claim.quarantine_ms(),
+            };
+            ends_later && ends_in_time
         };
-        ends_left.is_none_or(|(due, _)| due <= now) && self.live().all(lasts)
+        let mut claims = self.claims.iter().map(|(_, claim)| claim);
+        ends_left.is_none_or(|(due, _)| due <= now) && claims.all(lasts)
     }
 
     fn every_token_was_issued(&self) -> bool {
@@ -66,35 +74,58 @@ impl LeaseState {
     }
 
     /// Every claim is found by its keys, and each index has as many entries as there are claims. So each
-    /// claim is in each index exactly once.
+    /// claim is in each index exactly once. Of shared leases with the same token, only the oldest is found by it.
     fn indexes_mirror_the_claims(&self) -> bool {
         let claims = &self.claims;
-        let held = self.live().filter(|claim| claim.token().is_some()).count();
-        let waiting = claims.by_resource.values().map(Resource::waiting).sum();
-        claims.by_request.len() == claims.len()
-            && claims.by_token.len() == held
-            && claims.len() - held == waiting
+        let resources = || claims.by_resource.values();
+        let by_token = resources().map(|resource| match resource.lease {
+            Some(slot) if claims.get(slot).kind() == LeaseKind::Shared => 1,
+            _ => resource.leases_len(),
+        });
+        let all = || claims.iter().map(|(_, claim)| claim);
+        let bytes =
+            all().flat_map(|claim| iter::repeat_n(claim.caller, claim.note_bytes() as usize));
+        claims.by_request.len() == self.live().count()
+            && claims.by_token.len() == by_token.sum::<usize>()
+            && claims.len() == resources().map(|one| one.taken() + one.waiting()).sum::<usize>()
             && claims.iter().all(|(slot, claim)| self.is_found(slot, claim))
             && claims.deadlines.mirror(&claims.slab)
-            && claims.by_caller == self.live().map(|claim| claim.caller).collect()
+            && claims.by_caller == all().map(|claim| claim.caller).collect()
+            && claims.note_bytes == all().map(|claim| u64::from(claim.note_bytes())).sum::<u64>()
+            && claims.note_bytes_by_caller == bytes.collect()
             && claims.by_resource.iter().all(|(name, resource)| self.mirrors(name, resource))
             && claims.names.len() == claims.by_resource.len()
             && claims.names.from(Bound::Unbounded).all(|name| claims.by_resource.contains_key(name))
     }
 
     fn is_found(&self, slot: Slot, claim: &Claim) -> bool {
-        let by_token = |token| self.claims.with_token(token) == Some(slot);
-        self.claims.with_request(&claim.request) == Some(slot) && claim.token().is_none_or(by_token)
+        let by_token = |token| {
+            let found = self.claims.with_token(token);
+            found == Some(slot)
+                || found.is_some_and(|oldest| {
+                    let oldest = self.claims.get(oldest);
+                    claim.kind() == LeaseKind::Shared && oldest.resource == claim.resource
+                })
+        };
+        let by_request = self.claims.with_request(&claim.request) == Some(slot);
+        by_request != claim.is_quarantined() && claim.token().is_none_or(by_token)
     }
 
     fn mirrors(&self, name: &ResourceName, resource: &Resource) -> bool {
-        let lease = resource.lease.map(|slot| self.claims.get(slot));
-        let waiters = resource.waiters().map(|(_, slot)| self.claims.get(slot).caller);
-        lease.is_none_or(|claim| claim.token().is_some() && claim.resource == *name)
-            && resource.tallies(waiters)
+        let get = |slot| self.claims.get(slot);
+        let callers = resource.waiters().map(|(_, slot)| get(slot).caller);
+        let seats = resource.leases().chain(resource.quarantined());
+        resource.leases().all(|slot| get(slot).token().is_some() && get(slot).resource == *name)
+            && resource
+                .quarantined()
+                .all(|slot| get(slot).is_quarantined() && get(slot).resource == *name)
+            && resource.seats(seats.filter_map(|slot| get(slot).seat()))
+            && resource.tallies(callers)
             && resource.waiters().all(|(age, slot)| {
-                let claim = self.claims.get(slot);
-                claim.token().is_none() && claim.resource == *name && claim.age == age
+                let claim = get(slot);
+                matches!(claim.phase, Phase::Waiting { .. })
+                    && claim.resource == *name
+                    && claim.age == age
             })
     }
 
@@ -105,7 +136,7 @@ impl LeaseState {
     /// Checks the orders in which a snapshot is written: claims by age, which is unique, and remembered ids
     /// by time. Also checks that ids are forgotten in time.
     fn order_is_part_of_the_state(&self) -> bool {
-        let mut ages: Vec<Revision> = self.live().map(|claim| claim.age).collect();
+        let mut ages: Vec<Revision> = self.claims.iter().map(|(_, claim)| claim.age).collect();
         ages.sort_unstable();
         let times: Vec<LeaseTime> = self.memory.iter().map(|id| id.at).collect();
         let forgotten = self.counters.now.0.checked_sub(self.settings.ended_memory_ms);
@@ -118,22 +149,41 @@ impl LeaseState {
             && self.memory.is_consistent()
     }
 
-    /// There are as many leases as held resources. By I3 each held resource has a lease of its own, so none
-    /// has two.
+    /// An exclusive lease is alone, shared ones have the same token, and seats have different numbers below their limit.
+    /// A quarantined claim excludes as much as its lease did.
     fn nothing_is_held_twice(&self) -> bool {
-        let held = self.live().filter(|claim| claim.token().is_some()).count();
-        let resources = self.claims.by_resource.values();
-        held == resources.filter(|resource| resource.lease.is_some()).count()
+        self.claims.by_resource.values().all(|resource| {
+            let taken = || {
+                let slots = resource.leases().chain(resource.quarantined());
+                slots.map(|slot| self.claims.get(slot))
+            };
+            let mut seats: Vec<u32> = taken().filter_map(Claim::seat).collect();
+            seats.sort_unstable();
+            let mut tokens = taken().filter_map(Claim::token);
+            let token = tokens.next();
+            taken().all(|claim| match claim.kind() {
+                LeaseKind::Exclusive => resource.taken() == 1,
+                LeaseKind::Shared => {
+                    let is_same = claim.token().is_none() || claim.token() == token;
+                    is_same && taken().next().map(Claim::kind) == Some(LeaseKind::Shared)
+                }
+                LeaseKind::Seat { of } => claim.seat().is_some_and(|seat| seat < of.get()),
+            }) && seats.is_sorted_by(|a, b| a < b)
+                && (seats.is_empty() || seats.len() == resource.taken())
+        })
     }
 
-    /// In every queue the holder is older than the waiters, and the waiters are in order of age. No free
-    /// resource has waiters.
+    /// In every queue the holders are older than the waiters, and the waiters are in order of age. No waiter is first in
+    /// line for what it could have.
     fn queues_are_in_order_of_age(&self) -> bool {
-        self.claims.by_resource.values().all(|resource| {
-            let Some(lease) = resource.lease else { return false };
-            let lease = self.claims.get(lease).age;
-            let ages = resource.waiters().map(|(age, _)| age);
-            core::iter::once(lease).chain(ages).is_sorted_by(|a, b| a < b)
+        let now = self.counters.now;
+        self.claims.by_resource.iter().all(|(name, resource)| {
+            let leases = resource.leases().map(|slot| self.claims.get(slot).age);
+            let ages = leases.chain(resource.waiters().map(|(age, _)| age));
+            let next = self.claims.next_in_line(name, now).map(|slot| self.claims.get(slot).due());
+            ages.is_sorted_by(|a, b| a < b)
+                && next.is_none_or(|due| due <= now)
+                && resource.oldest().is_some()
         })
     }
 }
@@ -146,7 +196,8 @@ mod tests {
     use crate::{Acquire, Command, Settings};
     use alloc::vec;
     use leasehold_types::{
-        Caller, EndReason, FencingToken, Holder, LeaseTtl, RequestId, WaitLimit,
+        Caller, EndReason, FencingToken, Holder, LeaseTtl, Note, RequestId, SeatCount, Terms,
+        WaitLimit,
     };
 
     type Break = fn(&mut LeaseState);
@@ -170,22 +221,37 @@ mod tests {
             request: id(number),
             ttl: LeaseTtl::from_ms(10_000).expect("a ttl"),
             wait: WaitLimit::from_ms(60_000).expect("a wait"),
+            terms: Terms::default(),
             caller: caller(number),
         })
     }
 
     /// A state in which claim 1 holds `left`, and claims 2 and 3 wait for it. Claim 4 holds `right`. Claims 5
-    /// and 6 have ended.
+    /// and 6 have ended. Claims 7 and 8 share `file`. Claims 9 and 10 have the two seats of `pool`, and claim 11 waits
+    /// for one.
     fn sound() -> LeaseState {
         let mut state = LeaseState::new(Settings::default());
         let first =
             [acquire(5, "gone"), acquire(6, "gone"), acquire(1, "left"), acquire(2, "left")];
         state.apply(LeaseTime(0), &first);
         let caller = Caller::NODE;
-        let gone = [5, 6].map(|number| Command::Cancel { request: id(number), caller });
+        let gone = [5, 6].map(|number| {
+            let request = id(number);
+            Command::Cancel { request, caller, work_stopped: false }
+        });
         state.apply(LeaseTime(100), &gone);
         state.apply(LeaseTime(200), &[acquire(3, "left"), acquire(4, "right")]);
+        let seat = LeaseKind::Seat { of: SeatCount::new(2).expect("a count") };
+        let shared = [7, 8].map(|number| of_kind(LeaseKind::Shared, number, "file"));
+        let seats = [9, 10, 11].map(|number| of_kind(seat, number, "pool"));
+        state.apply(LeaseTime(200), &[&shared[..], &seats].concat());
         state
+    }
+
+    fn of_kind(kind: LeaseKind, number: u8, resource: &str) -> Command {
+        let Command::Acquire(mut acquire) = acquire(number, resource) else { unreachable!() };
+        acquire.terms = Terms { kind, note: Note::new("n").expect("a note"), ..Terms::default() };
+        Command::Acquire(acquire)
     }
 
     fn slot(state: &LeaseState, number: u8) -> Slot {
@@ -345,7 +411,36 @@ mod tests {
                 state.memory.change_a_caller(&id(5));
             }),
             (I5, "a share that is not ranked by its length", |state| state.memory.lose_a_length()),
-            (I6, "a lease of nothing", |state| resource(state, "right").lease = None),
+            (I3, "a lease of nothing", |state| resource(state, "right").lease = None),
+            (I3, "a lease that is found by no resource", |state| {
+                let slot = slot(state, 7);
+                let claim = state.claims.get(slot).clone();
+                resource(state, "file").remove(&claim, slot);
+            }),
+            (I3, "a note that is not counted", |state| state.claims.note_bytes = 0),
+            (I3, "a note that is counted for another caller", |state| {
+                state.claims.note_bytes_by_caller.remove_many(caller(7), 1);
+                state.claims.note_bytes_by_caller.add_many(caller(8), 1);
+            }),
+            (I3, "a seat that its resource does not know", |state| {
+                claim(state, 10).extra.as_mut().expect("a seat").seat = Some(5);
+            }),
+            (I6, "an exclusive lease beside another", |state| claim(state, 7).extra = None),
+            (I6, "readers with two tokens", |state| {
+                let (token, since) = (token(state, 1), LeaseTime(0));
+                claim(state, 8).phase = Phase::Held { token, since };
+            }),
+            (I6, "a seat that is given twice", |state| {
+                claim(state, 10).extra.as_mut().expect("a seat").seat = Some(0);
+            }),
+            (I6, "a seat beyond the limit", |state| {
+                claim(state, 10).extra.as_mut().expect("a seat").seat = Some(2);
+            }),
+            (I7, "a waiter for a seat that is free", |state| {
+                let of = SeatCount::new(3).expect("a count");
+                let extra = claim(state, 11).extra.as_mut().expect("a seat");
+                extra.terms.kind = LeaseKind::Seat { of };
+            }),
             (I7, "a free resource that is waited for", |state| {
                 resource(state, "left").lease = None;
             }),
@@ -371,7 +466,7 @@ mod tests {
     fn what_is_just_so_is_not_broken() {
         let mut state = sound();
         state.settings.ended_memory_max = 2;
-        state.counters.revision = age(&state, 4);
+        state.counters.revision = age(&state, 11);
         assert_eq!(state.broken_invariants(), [""; 0], "as many ends and as old as allowed");
         claim(&mut state, 4).deadline = LeaseTime(200);
         let age = age(&state, 4);

@@ -10,7 +10,8 @@
 //! why this is safe.
 //!
 //! Reading order: `command` (all commands, outcomes and events), `state` (how an entry is applied, and in
-//! which order), `commands` (what each command does), `claims` (the live claims), `memory` (request ids that
+//! which order), `commands` (what each command does), `claims` (the live claims), `resource` (who holds a
+//! resource and who waits for it), `memory` (request ids that
 //! must not be granted again), `invariants` (what must hold, by name). `index` has the data structures that
 //! find claims, `bytes` the encoding of log entries and snapshots.
 //!
@@ -33,6 +34,7 @@ mod commands;
 mod index;
 mod invariants;
 mod memory;
+mod resource;
 mod settings;
 mod state;
 mod summary;
@@ -48,4 +50,4 @@ pub use settings::{Settings, SettingsChange};
 pub use state::LeaseState;
 pub use summary::{LongLease, Summary};
 pub use version::DataVersion;
-pub use view::ResourceView;
+pub use view::{Crowd, LeaseView, ResourceView};

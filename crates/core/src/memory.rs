@@ -121,7 +121,8 @@ impl Memory {
     /// Adds an id, unless it is remembered already. If there are `max` ids, the largest share first loses its
     /// oldest id.
     pub(crate) fn remember(&mut self, id: EndedId, max: u64) {
-        if self.why(&id.request).is_some() {
+        // The id of a live claim is not remembered (I4).
+        if !id.was_claim && self.why(&id.request).is_some() {
             return;
         }
         if self.len() as u64 >= max
@@ -177,14 +178,18 @@ impl Memory {
         let slot = self.ids.insert(Remembered { id, before, after: None, after_in_share: None });
         self.by_request.insert(&self.ids, slot, &id.request);
         self.youngest = Some(slot);
-        match before {
-            Some(before) => self.ids.get_mut(before).after = Some(slot),
-            None => self.oldest = Some(slot),
-        }
         let share = id.share();
         let new = Line { oldest: slot, youngest: slot, len: 0 };
         let line = self.shares.entry(share).or_insert(new);
-        if line.len > 0 {
+        // Often both lists end in the same id, and one access to it is enough.
+        let is_same_end = before == Some(line.youngest);
+        match before.map(|before| self.ids.get_mut(before)) {
+            Some(last) => {
+                (last.after, last.after_in_share) = (Some(slot), is_same_end.then_some(slot))
+            }
+            None => self.oldest = Some(slot),
+        }
+        if line.len > 0 && !is_same_end {
             self.ids.get_mut(line.youngest).after_in_share = Some(slot);
         }
         line.youngest = slot;

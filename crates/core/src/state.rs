@@ -3,12 +3,12 @@
 use alloc::vec::Vec;
 
 use leasehold_types::{
-    Caller, EndReason, FencingToken, LeaseTime, LeaseTtl, Refusal, RequestId, ResourceName,
-    Revision,
+    Caller, EndReason, FencingToken, LeaseKind, LeaseTime, LeaseTtl, Refusal, RequestId,
+    ResourceName, Revision,
 };
 
-use crate::claim::Claim;
-use crate::claims::{Claims, Removed};
+use crate::claim::{Claim, Phase};
+use crate::claims::{Claims, Grant, Removed};
 use crate::index::Slot;
 use crate::memory::{EndedId, Memory};
 use crate::{
@@ -83,6 +83,12 @@ impl LeaseState {
         state
     }
 
+    /// Lets a new cluster begin with this version of the data. All its members must read it.
+    #[must_use]
+    pub fn with_version(self, version: DataVersion) -> Self {
+        Self { version: self.version.max(version), ..self }
+    }
+
     /// Applies one log entry by the rules of its version.
     pub fn apply_batch(&mut self, batch: &Batch) -> Applied {
         self.version = self.version.max(batch.version);
@@ -96,7 +102,7 @@ impl LeaseState {
     ///    as long as the holder's claim has not ended, its resource was granted to nobody else. So a batch
     ///    that took long to commit does not end the claims that it renews.
     /// 3. Overdue claims end, in order of (due time, age). Only then does each freed resource go to its first
-    ///    waiter, because an overdue waiter must not get it. If more than [`Settings::ends_per_entry`] claims
+    ///    waiters, because an overdue waiter must not get it. If more than [`Settings::ends_per_entry`] claims
     ///    are overdue, the rest is left to the next entry.
     /// 4. The other commands are applied in order. A resource that a command frees goes to its next waiter at
     ///    once. An overdue claim that step 3 left behind ends before a command that concerns it.
@@ -122,7 +128,7 @@ impl LeaseState {
         });
         let renewed: Vec<Outcome> = renewals.map(|renew| self.apply_renewal(renew)).collect();
         let mut renewed = renewed.into_iter();
-        let mut events = Vec::new();
+        let mut events = Vec::with_capacity(batch.len() - renewed.len());
         self.end_due(&mut events);
         let others = |command: &Command| match command {
             Command::Renew(_) => renewed.next().expect("one outcome for each renewal"),
@@ -133,8 +139,8 @@ impl LeaseState {
     }
 
     /// Whether a counter could overflow if this many commands are applied at `at`. Every command takes a
-    /// revision. Every claim, live or new, takes at most one token and two revisions: for its grant and for
-    /// its end.
+    /// revision. Every claim, live or new, takes at most one token and three revisions: for its grant, for
+    /// its end and for the end of its quarantine. One batch has at most two of them.
     fn is_exhausted_by(&self, at: LeaseTime, commands: usize) -> bool {
         let (commands, claims) = (commands as u64, (self.claims.len() + commands) as u64);
         let Counters { revision, next_token, .. } = self.counters;
@@ -159,9 +165,9 @@ impl LeaseState {
                 self.counters.ends_left = last;
                 break;
             }
-            let Removed { claim, frees_for_waiters } = self.end_as_due(slot, events);
+            let Removed { claim, may_let_in } = self.end_as_due(slot, events);
             (ends, last) = (ends + 1, Some((due, claim.age)));
-            if frees_for_waiters {
+            if may_let_in {
                 freed.push(claim.resource);
             }
         }
@@ -177,24 +183,27 @@ impl LeaseState {
         }
         let named = match command {
             Command::Acquire(acquire) => self.claims.with_request(&acquire.request),
-            Command::Cancel { request, .. } => self.claims.with_request(request),
+            Command::Cancel { request, .. } | Command::Describe { request, .. } => {
+                self.claims.with_request(request)
+            }
             Command::Release { token, .. } => self.claims.with_token(*token),
             Command::Renew(_) | Command::Configure(_) | Command::Pulse => None,
         };
         self.end_if_due(named, events);
         if let Command::Acquire(acquire) = command {
-            let resource = self.claims.resource(acquire.resource.as_str());
-            self.end_if_due(resource.and_then(|resource| resource.lease), events);
+            let oldest = |state: &Self| state.claims.resource(acquire.resource.as_str())?.oldest();
+            while self.end_if_due(oldest(self), events) {}
         }
     }
 
-    fn end_if_due(&mut self, slot: Option<Slot>, events: &mut Vec<Event>) {
-        let Some(slot) = slot else { return };
-        let claim = self.claims.get(slot);
-        if claim.due() <= self.counters.now {
-            let why = claim.reason_when_due();
-            self.end_and_hand_over(slot, why, events);
+    fn end_if_due(&mut self, slot: Option<Slot>, events: &mut Vec<Event>) -> bool {
+        let Some(slot) = slot else { return false };
+        let is_due = self.claims.get(slot).due() <= self.counters.now;
+        if is_due {
+            let removed = self.end_as_due(slot, events);
+            self.let_in_after(&removed, events);
         }
+        is_due
     }
 
     fn apply_renewal(&mut self, renew: &Renew) -> Outcome {
@@ -208,10 +217,15 @@ impl LeaseState {
         self.next_revision();
         let answer = match command {
             Command::Acquire(acquire) => self.acquire(acquire, events),
-            Command::Release { resource, token, caller } => {
-                self.release(resource, *token, *caller, events)
+            Command::Release { resource, token, caller, work_stopped } => {
+                self.release(resource, *token, *caller, *work_stopped, events)
             }
-            Command::Cancel { request, caller } => Ok(self.cancel(request, *caller, events)),
+            Command::Cancel { request, caller, work_stopped } => {
+                Ok(self.cancel(request, *caller, *work_stopped, events))
+            }
+            Command::Describe { request, note, sequence } => {
+                self.describe(request, note, *sequence, events)
+            }
             Command::Configure(change) => Ok(self.configure(change)),
             Command::Pulse => Ok(Answer::Pulsed),
             Command::Renew(_) => unreachable!("renewals are applied before"),
@@ -235,16 +249,35 @@ impl LeaseState {
     }
 
     fn end_as_due(&mut self, slot: Slot, events: &mut Vec<Event>) -> Removed {
-        let why = self.claims.get(slot).reason_when_due();
-        self.end(slot, why, events)
+        let claim = self.claims.get(slot);
+        if claim.is_quarantined() {
+            self.next_revision();
+            return self.claims.remove(slot);
+        }
+        let why = claim.reason_when_due();
+        self.end(slot, why, false, events)
     }
 
-    pub(crate) fn end(&mut self, slot: Slot, why: EndReason, events: &mut Vec<Event>) -> Removed {
+    /// Ends a claim. If it was a lease, its quarantine begins, unless its holder says that its work has stopped.
+    pub(crate) fn end(
+        &mut self,
+        slot: Slot,
+        why: EndReason,
+        work_stopped: bool,
+        events: &mut Vec<Event>,
+    ) -> Removed {
         let removed = self.claims.remove(slot);
         let claim = &removed.claim;
         self.remember(claim.request, why, claim.caller, true);
         let revision = self.next_revision();
         events.push(self.event(revision, claim, EventKind::Ended { token: claim.token(), why }));
+        let quarantine_ms = claim.quarantine_ms();
+        if quarantine_ms > 0 && claim.token().is_some() && !work_stopped {
+            let until = self.counters.now.plus_ms(quarantine_ms);
+            // Its age is new, because its due time may be earlier than that of the lease.
+            let phase = Phase::Quarantined { until };
+            self.claims.insert(Claim { age: revision, phase, ..claim.clone() }.without_note());
+        }
         removed
     }
 
@@ -259,19 +292,39 @@ impl LeaseState {
         self.memory.remember(ended, self.settings.ended_memory_max);
     }
 
-    /// Grants a free resource to its first waiter that is not overdue, and ends the overdue ones before it.
+    /// Grants a resource to its first waiters, in order of age, as long as there is room for the next one. Ends those that
+    /// are overdue.
     pub(crate) fn hand_over(&mut self, resource: &ResourceName, events: &mut Vec<Event>) {
-        while let Some(slot) = self.claims.next_in_line(resource) {
+        while let Some(slot) = self.claims.next_in_line(resource, self.counters.now) {
             let claim = self.claims.get(slot);
-            if claim.due() > self.counters.now {
-                let token = self.issue_token();
-                self.claims.grant(slot, token, self.counters.now);
-                return self.note_grant(slot, token, events);
+            if claim.due() <= self.counters.now {
+                self.end_as_due(slot, events);
+                continue;
             }
-            self.end_as_due(slot, events);
+            let kind = claim.kind();
+            let grant = self.next_grant(resource, kind);
+            self.claims.grant(slot, grant, self.counters.now);
+            self.note_grant(slot, grant.token, events);
+            if kind == LeaseKind::Exclusive {
+                return;
+            }
         }
     }
 
+    /// The token and the seat of the next lease of this kind. Leases that exclude each other never have the same token, and
+    /// the later one has the larger token. Shared leases do not exclude each other. They have one token in common, because a
+    /// store that has seen a larger one would refuse the older readers.
+    #[inline(always)]
+    pub(crate) fn next_grant(&mut self, resource: &ResourceName, kind: LeaseKind) -> Grant {
+        let (shared, seat) = match kind {
+            LeaseKind::Exclusive => (None, None),
+            LeaseKind::Shared => (self.claims.shared_token(resource), None),
+            LeaseKind::Seat { .. } => (None, Some(self.claims.lowest_free_seat(resource))),
+        };
+        Grant { token: shared.unwrap_or_else(|| self.issue_token()), seat }
+    }
+
+    #[inline(always)]
     pub(crate) fn note_grant(&mut self, slot: Slot, token: FencingToken, events: &mut Vec<Event>) {
         let revision = self.next_revision();
         let claim = self.claims.get(slot);
@@ -279,6 +332,7 @@ impl LeaseState {
         events.push(self.event(revision, claim, kind));
     }
 
+    #[inline(always)]
     pub(crate) fn event(&self, revision: Revision, claim: &Claim, kind: EventKind) -> Event {
         Event {
             revision,
@@ -286,11 +340,14 @@ impl LeaseState {
             resource: claim.resource.clone(),
             holder: claim.holder.clone(),
             request: claim.request,
+            lease_kind: claim.kind(),
+            seat: claim.seat(),
+            note: claim.note(),
             kind,
         }
     }
 
-    pub(crate) fn issue_token(&mut self) -> FencingToken {
+    fn issue_token(&mut self) -> FencingToken {
         let token = self.counters.next_token;
         let next = token.get().checked_add(1).and_then(FencingToken::new);
         self.counters.next_token = next.expect("a batch that could exhaust tokens is refused");

@@ -4,7 +4,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
-use leasehold_types::{FencingToken, Holder, LeaseTtl, ResourceName};
+use leasehold_types::{FencingToken, Holder, ResourceName};
 
 use crate::{FrozenState, Settings};
 
@@ -29,8 +29,8 @@ pub struct LongLease {
     pub resource: ResourceName,
     /// Who holds it, or waits for it.
     pub holder: Holder,
-    /// The ttl of its lease.
-    pub ttl: LeaseTtl,
+    /// The ttl of its lease plus its quarantine, in ms.
+    pub lasts_ms: u64,
 }
 
 impl FrozenState {
@@ -38,15 +38,15 @@ impl FrozenState {
     pub fn summary(&self, longest_max: usize) -> Summary {
         let mut longest = BTreeMap::new();
         for (_, claim) in self.claims.iter() {
-            longest.insert((Reverse(claim.ttl), claim.age), claim);
+            longest.insert((Reverse(claim.ttl.as_ms() + claim.quarantine_ms()), claim.age), claim);
             if longest.len() > longest_max {
                 longest.pop_last();
             }
         }
-        let longest = longest.into_values().map(|claim| LongLease {
+        let longest = longest.into_iter().map(|((Reverse(lasts_ms), _), claim)| LongLease {
             resource: claim.resource.clone(),
             holder: claim.holder.clone(),
-            ttl: claim.ttl,
+            lasts_ms,
         });
         Summary {
             settings: self.settings.clone(),

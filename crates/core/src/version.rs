@@ -13,13 +13,15 @@
 pub struct DataVersion(u8);
 
 impl DataVersion {
-    /// The oldest version that this program reads. New clusters start with it.
+    /// The oldest version that this program reads.
     ///
     /// Every list of members contains the state of the founding, in the version of that time. So this can only rise when
     /// no cluster is left that was founded with an older version.
     pub const OLDEST: Self = Self(1);
     /// The newest version that this program reads.
-    pub const NEWEST: Self = Self(1);
+    pub const NEWEST: Self = Self::KINDS;
+    /// The first version with shared leases, seats, quarantines and notes.
+    pub const KINDS: Self = Self(2);
 
     /// The number of this version, from 1.
     pub const fn number(self) -> u8 {

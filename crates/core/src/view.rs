@@ -3,21 +3,48 @@
 use alloc::vec::Vec;
 use core::ops::Bound;
 
-use leasehold_types::{FencingToken, LeaseTime, Revision};
+use leasehold_types::{FencingToken, LeaseTime, Note, ResourceName, Revision};
 
 use crate::claim::Phase;
-use crate::claims::Resource;
+use crate::index::Slot;
+use crate::resource::Resource;
 use crate::{ClaimAnswer, DataVersion, LeaseState, Settings};
 
 /// The current state of a resource with live claims.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ResourceView {
-    /// The claim that holds the resource. Its `valid_for_ms` is the time left until its deadline.
-    pub lease: ClaimAnswer,
-    /// Milliseconds of lease time since the grant.
-    pub held_for_ms: u64,
+    /// The resource.
+    pub resource: ResourceName,
+    /// The oldest lease. `None` if nobody holds the resource, because it is in quarantine.
+    pub lease: Option<LeaseView>,
+    /// Number of leases.
+    pub holders: u64,
+    /// Number of quarantines that still close the resource or a seat.
+    pub quarantined: u64,
+    /// Milliseconds of lease time until the oldest of these quarantines ends.
+    pub quarantine_ends_in_ms: Option<u64>,
     /// Number of claims that wait for it.
     pub queue_length: u64,
+}
+
+/// A lease, as everybody may see it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LeaseView {
+    /// The claim. Its `valid_for_ms` is the time left until its deadline.
+    pub claim: ClaimAnswer,
+    /// The holder's text for other clients.
+    pub note: Note,
+    /// Milliseconds of lease time since the grant.
+    pub held_for_ms: u64,
+}
+
+/// Who holds a resource, and who waits for it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Crowd {
+    /// The leases beside the oldest one, in order of their grants.
+    pub others: Vec<LeaseView>,
+    /// The waiting claims, in order of the queue.
+    pub waiting: Vec<ClaimAnswer>,
 }
 
 impl LeaseState {
@@ -95,7 +122,18 @@ impl LeaseState {
 
     /// The current state of a resource; `None` if it is free.
     pub fn get(&self, resource: &str) -> Option<ResourceView> {
-        self.claims.resource(resource).and_then(|resource| self.view(resource))
+        let (name, resource) = self.claims.by_resource.get_key_value(resource)?;
+        Some(self.view(name, resource))
+    }
+
+    /// The other holders of a resource, and its queue: at most `limit` of each.
+    pub fn crowd(&self, resource: &str, limit: usize) -> Crowd {
+        let Some(resource) = self.claims.resource(resource) else { return Crowd::default() };
+        let others = resource.leases().skip(1).take(limit);
+        Crowd {
+            others: others.filter_map(|slot| self.lease(slot)).collect(),
+            waiting: resource.waiters().take(limit).map(|(_, slot)| self.answer(slot)).collect(),
+        }
     }
 
     /// Lists resources with live claims whose names start with `prefix`, in byte order. The list starts after
@@ -106,18 +144,27 @@ impl LeaseState {
             _ => Bound::Included(prefix),
         };
         let matching =
-            self.claims.resources(start).take_while(|(name, _)| name.starts_with(prefix));
-        matching.filter_map(|(_, resource)| self.view(resource)).take(limit).collect()
+            self.claims.resources(start).take_while(|(name, _)| name.as_str().starts_with(prefix));
+        matching.map(|(name, resource)| self.view(name, resource)).take(limit).collect()
     }
 
-    /// `None` only within `apply`, between the end of a lease and the next grant.
-    fn view(&self, resource: &Resource) -> Option<ResourceView> {
-        let slot = resource.lease?;
-        let Phase::Held { since, .. } = self.claims.get(slot).phase else { return None };
-        Some(ResourceView {
-            lease: self.answer(slot),
-            held_for_ms: self.counters.now.since_ms(since),
+    fn view(&self, name: &ResourceName, resource: &Resource) -> ResourceView {
+        let quarantine = resource.quarantined().next();
+        let ends_in_ms = |slot| self.claims.get(slot).due().since_ms(self.counters.now);
+        ResourceView {
+            resource: name.clone(),
+            lease: resource.lease.and_then(|slot| self.lease(slot)),
+            holders: resource.leases_len() as u64,
+            quarantined: (resource.taken() - resource.leases_len()) as u64,
+            quarantine_ends_in_ms: quarantine.map(ends_in_ms),
             queue_length: resource.waiting() as u64,
-        })
+        }
+    }
+
+    fn lease(&self, slot: Slot) -> Option<LeaseView> {
+        let claim = self.claims.get(slot);
+        let Phase::Held { since, .. } = claim.phase else { return None };
+        let held_for_ms = self.counters.now.since_ms(since);
+        Some(LeaseView { claim: self.answer(slot), note: claim.note(), held_for_ms })
     }
 }

@@ -7,8 +7,8 @@ use leasehold_access::{BadRules, Grant, GrantKeys, Right, Rules, Scope};
 use leasehold_api::pb::store::v1::WriteRequest;
 use leasehold_net::{LoadError, Reloaded, Requester};
 use leasehold_types::{
-    AccessRefusal, BadField, ClaimAnswer, ClusterId, GrantProof, RESOURCE_NAME_BYTES_MAX,
-    RequestId, Standing,
+    AccessRefusal, BadField, ClaimAnswer, ClusterId, FencingToken, GrantProof, LeaseKind,
+    RESOURCE_NAME_BYTES_MAX, RequestId, Standing,
 };
 use tonic::Request;
 
@@ -44,8 +44,7 @@ impl Protection {
         if let (Standing::Held { token }, Some(cluster_id)) = (claim.standing, cluster_id)
             && claim.request != RequestId::HIDDEN
         {
-            let (cluster_id, resource) = (cluster_id.as_str(), claim.resource.as_str());
-            claim.proof = self.grants.prove(&Grant { cluster_id, resource, token: token.get() });
+            claim.proof = self.grants.prove(cluster_id, claim, token);
         }
     }
 
@@ -56,7 +55,8 @@ impl Protection {
     pub fn check_write(&self, client: &Client, write: &WriteRequest) -> Result<(), AccessRefusal> {
         let WriteRequest { resource, cluster_id, token, .. } = write;
         client.may(&rpcs::STORE_WRITE, resource)?;
-        self.grants.check(client, &Grant { cluster_id, resource, token: *token }, &write.proof)
+        let grant = Grant { cluster_id, resource, token: *token, is_shared: false };
+        self.grants.check(client, &[grant], &write.proof)
     }
 
     /// Checks a read from a store. One with a token raises the mark, so it needs the right to write.
@@ -73,7 +73,8 @@ impl Protection {
         client.may(rpc, resource)?;
         let Some(token) = token else { return Ok(()) };
         client.has(Right::Write, Scope::Resource(resource))?;
-        self.grants.check(client, &Grant { cluster_id, resource, token }, proof)
+        let grant = |is_shared| Grant { cluster_id, resource, token, is_shared };
+        self.grants.check(client, &[grant(false), grant(true)], proof)
     }
 }
 
@@ -224,18 +225,37 @@ impl Grants {
     }
 
     /// Proves a grant, if there are keys.
-    fn prove(&self, grant: &Grant<'_>) -> Option<GrantProof> {
-        self.0.as_ref().map(|keys| keys.get().prove(grant))
+    fn prove(
+        &self,
+        cluster_id: &ClusterId,
+        claim: &ClaimAnswer,
+        token: FencingToken,
+    ) -> Option<GrantProof> {
+        let keys = self.0.as_ref()?.get();
+        Some(keys.prove(&Grant {
+            cluster_id: cluster_id.as_str(),
+            resource: claim.fenced_as().as_str(),
+            token: token.get(),
+            is_shared: claim.kind == LeaseKind::Shared,
+        }))
     }
 
-    /// Checks the proof of a grant that a client presents, if there are keys.
-    fn check(&self, client: &Client, grant: &Grant<'_>, proof: &[u8]) -> Result<(), AccessRefusal> {
+    /// Checks that a client presents the proof of one of these grants, which differ only in the kind of the lease. Does nothing
+    /// without keys.
+    fn check(
+        &self,
+        client: &Client,
+        grants: &[Grant<'_>],
+        proof: &[u8],
+    ) -> Result<(), AccessRefusal> {
         let Some(keys) = &self.0 else { return Ok(()) };
+        let keys = keys.get();
         let proof = GrantProof::if_given(proof).ok().flatten();
-        match proof.is_some_and(|proof| keys.get().confirm(grant, &proof)) {
+        let is_proven = |proof| grants.iter().any(|grant| keys.confirm(grant, &proof));
+        match proof.is_some_and(is_proven) {
             true => Ok(()),
             false => {
-                let refusal = AccessRefusal::BadProof { token: grant.token };
+                let refusal = AccessRefusal::BadProof { token: grants[0].token };
                 client.refused(&refusal);
                 Err(refusal)
             }

@@ -108,7 +108,10 @@ impl<RT: AsyncRuntime> Members<RT> {
         self.gatekeeper.adopt(secret);
         self.introduce_to_all(members.iter().filter(|member| *member != own)).await?;
         let state = state.unwrap_or_else(|| LeaseState::new(self.settings.clone()));
-        let founding = state.snapshot().into();
+        // All members are up now. Later, a member that is down would keep the log at the oldest version.
+        let directory = self.leader_view.directory();
+        let version = members.iter().map(|member| directory.version(member.node_id())).min();
+        let founding = state.with_version(version.unwrap_or(DataVersion::OLDEST)).snapshot().into();
         let cluster = Arc::new(ClusterKey { id: id.clone(), secret, founding });
         let names = names(&members);
         match self.raft.initialize(records(members, &cluster)).await {

@@ -6,8 +6,8 @@
 use alloc::vec::Vec;
 
 use crate::{
-    Caller, EndReason, FencingToken, GrantProof, Holder, LeaseTime, LeaseTtl, RequestId,
-    ResourceName, Revision, WaitLimit,
+    Caller, EndReason, FencingToken, GrantProof, Holder, LeaseKind, LeaseTime, LeaseTtl, Note,
+    RequestId, ResourceName, Revision, Terms, WaitLimit,
 };
 
 /// A request to claim a resource.
@@ -23,6 +23,8 @@ pub struct Acquire {
     pub ttl: LeaseTtl,
     /// How long to wait in the queue if the resource is taken.
     pub wait: WaitLimit,
+    /// The kind of the lease, its quarantine and its note.
+    pub terms: Terms,
     /// The owner of the claim, whose limits it counts against. The receiving server sets it; clients leave it at
     /// [`Caller::NODE`].
     pub caller: Caller,
@@ -50,6 +52,10 @@ pub struct ClaimAnswer {
     pub request: RequestId,
     /// The ttl in effect, which may differ from the requested one.
     pub ttl: LeaseTtl,
+    /// Who else may hold the resource.
+    pub kind: LeaseKind,
+    /// The number of the seat, if the claim holds one.
+    pub seat: Option<u32>,
     /// Waiting or held.
     pub standing: Standing,
     /// Deadline minus the lease time at which this request was applied, in ms. The claim lasts at least this
@@ -57,6 +63,13 @@ pub struct ClaimAnswer {
     pub valid_for_ms: u64,
     /// The proof of the grant. The server adds it, because the state machine knows no keys.
     pub proof: Option<GrantProof>,
+}
+
+impl ClaimAnswer {
+    /// The name under which stores fence the lease: that of its seat, or else of the resource.
+    pub fn fenced_as(&self) -> ResourceName {
+        self.resource.fenced_as(self.seat)
+    }
 }
 
 /// Whether a claim waits or is held.
@@ -87,6 +100,12 @@ pub struct Event {
     pub holder: Holder,
     /// The claim's request id. It is secret, because it is the key to the claim.
     pub request: RequestId,
+    /// Who else may hold the resource.
+    pub lease_kind: LeaseKind,
+    /// The number of the seat, if the claim holds or held one.
+    pub seat: Option<u32>,
+    /// The holder's text for other clients.
+    pub note: Note,
     /// What happened.
     pub kind: EventKind,
 }
@@ -109,6 +128,11 @@ pub enum EventKind {
         place: u64,
         /// Its ttl in effect.
         ttl: LeaseTtl,
+    },
+    /// The claim has another note.
+    Described {
+        /// Its token, if it is a lease.
+        token: Option<FencingToken>,
     },
     /// The claim ended.
     Ended {

@@ -42,6 +42,10 @@ table! {
             /// Why.
             why: String,
         } => "DATABASE", Unavailable, UNAVAILABLE, NOT_APPLIED, SOON;
+        /// A member of the cluster runs a version that does not know this request yet. The request was surely not applied.
+        #[error("a member of the cluster is too old for shared leases, seats, quarantines and notes; upgrade and start all members")]
+        OldMember
+            => "OLD_MEMBER", Unavailable, UNAVAILABLE, NOT_APPLIED, SOON;
         /// The node is stopping and accepts no new requests. The request was surely not applied.
         #[error("the node is shutting down; ask another node")]
         ShuttingDown
@@ -82,6 +86,7 @@ mod tests {
             Fault::TooManyRequests { limit: 1 },
             Fault::QueueFull { limit: 1 },
             Fault::Database { why: why.clone() },
+            Fault::OldMember,
             Fault::ShuttingDown,
         ];
         assert!(never.iter().all(Fault::surely_not_applied));

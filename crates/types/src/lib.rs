@@ -24,6 +24,7 @@ mod other_refusals;
 mod refusal;
 mod store_requests;
 mod table;
+mod terms;
 mod text;
 
 pub use bad_field::BadField;
@@ -33,10 +34,11 @@ pub use claim::{Acquire, ClaimAnswer, Event, EventKind, Renew, Standing};
 pub use fault::Fault;
 pub use members::{Address, NodeId};
 pub use names::{
-    CLUSTER_ID_BYTES_MAX, ClusterId, GrantProof, HOLDER_BYTES_MAX, Holder, Name,
-    RESOURCE_NAME_BYTES_MAX, RequestId, ResourceName,
+    CLUSTER_ID_BYTES_MAX, ClusterId, GrantProof, HOLDER_BYTES_MAX, Holder, NOTE_BYTES_MAX, Name,
+    Note, RESOURCE_NAME_BYTES_MAX, RequestId, ResourceName, SEATED_NAME_BYTES_MAX,
+    resource_of_seat,
 };
-pub use numbers::{FencingToken, LeaseTime, LeaseTtl, Revision, WaitLimit};
+pub use numbers::{FencingToken, LeaseTime, LeaseTtl, Quarantine, Revision, WaitLimit};
 pub use other_refusals::{AccessRefusal, MembersRefusal, StoreRefusal, WatchRefusal};
 pub use refusal::{EndReason, HeldBy, Refusal};
 pub use store_requests::{
@@ -44,4 +46,5 @@ pub use store_requests::{
     MutationKind, PAGE_BYTES_MAX, VALUE_BYTES_MAX, WRITE_BYTES_MAX,
 };
 pub use table::{Codes, Facts, FindFact, GrpcStatus, exit_code};
+pub use terms::{LeaseKind, SeatCount, Terms};
 pub use text::{check_text, from_hex};

@@ -14,6 +14,12 @@ pub const RESOURCE_NAME_BYTES_MAX: usize = 256;
 /// Longest holder, in bytes of UTF-8.
 pub const HOLDER_BYTES_MAX: usize = 256;
 
+/// Longest note, in bytes of UTF-8.
+pub const NOTE_BYTES_MAX: usize = 1_024;
+
+/// Longest name of a resource with seats, in bytes of UTF-8. The names of the seats are longer.
+pub const SEATED_NAME_BYTES_MAX: usize = 200;
+
 /// Longest cluster id, in bytes of UTF-8.
 pub const CLUSTER_ID_BYTES_MAX: usize = 256;
 
@@ -102,6 +108,20 @@ impl ResourceName {
     pub fn as_str(&self) -> &str {
         &self.0
     }
+
+    /// The name under which stores fence a lease on this resource: `jobs/pool#3` for seat 3, and else the name itself.
+    #[must_use]
+    pub fn fenced_as(&self, seat: Option<u32>) -> Self {
+        seat.map_or_else(|| self.clone(), |seat| Self(format!("{self}#{seat}").into()))
+    }
+}
+
+/// The resource that a seat belongs to: `jobs/pool` for `jobs/pool#3`. `None` if this is not the name of a seat.
+pub fn resource_of_seat(name: &str) -> Option<&str> {
+    // Fast path: many names end in digits, but few have this character.
+    crate::text::has_byte(name, b'#').then_some(())?;
+    let digits = name.bytes().rev().take_while(u8::is_ascii_digit).count();
+    name[..name.len() - digits].strip_suffix('#').filter(|_| digits > 0)
 }
 
 /// The name of a claim's owner, for people to read: `host/pid/name`. At most 256 bytes of UTF-8 without
@@ -123,6 +143,38 @@ impl Holder {
     /// The holder as text.
     pub fn as_str(&self) -> &str {
         &self.0
+    }
+}
+
+/// A holder's text for other clients, for example its address or its progress. At most 1,024 bytes of UTF-8 without control or
+/// invisible characters. Empty if there is none.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct Note(Option<Arc<str>>);
+
+impl Note {
+    /// Checks the length and the characters of the text.
+    ///
+    /// # Errors
+    /// [`BadField`] naming `note` if the text is too long or has control or invisible characters.
+    #[inline]
+    pub fn new(text: &str) -> Result<Self, BadField> {
+        const ALLOWED: &str =
+            "at most 1,024 bytes of UTF-8 without control or invisible characters";
+        if text.is_empty() {
+            return Ok(Self(None));
+        }
+        check_text("note", text, 0..=NOTE_BYTES_MAX, ALLOWED)?;
+        Ok(Self(Some(Arc::from(text))))
+    }
+
+    /// The text.
+    pub fn as_str(&self) -> &str {
+        self.0.as_deref().unwrap_or_default()
+    }
+
+    /// Whether there is no note.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_none()
     }
 }
 
@@ -155,6 +207,15 @@ impl RequestId {
     /// The 16 bytes.
     pub const fn as_bytes(&self) -> &[u8; 16] {
         &self.0
+    }
+}
+
+impl core::str::FromStr for RequestId {
+    type Err = BadField;
+
+    fn from_str(text: &str) -> Result<Self, BadField> {
+        let bad = || BadField::new("request_id", format!("{text:?}"), "32 hexadecimal digits");
+        crate::from_hex(text).map(Self).ok_or_else(bad)
     }
 }
 
@@ -232,12 +293,12 @@ macro_rules! text {
     ($name:ident) => {
         impl fmt::Display for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str(&self.0)
+                f.write_str(self.as_str())
             }
         }
         impl fmt::Debug for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                write!(f, "{:?}", &*self.0)
+                write!(f, "{:?}", self.as_str())
             }
         }
     };
@@ -262,11 +323,22 @@ text!(Name);
 checked_text!(ClusterId);
 checked_text!(ResourceName);
 checked_text!(Holder);
+text!(Note);
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use alloc::string::ToString;
+
+    #[test]
+    fn a_seat_has_a_name_that_leads_back_to_its_resource() {
+        let seat = ResourceName::new("jobs/pool").expect("a name").fenced_as(Some(31));
+        assert_eq!(seat.as_str(), "jobs/pool#31");
+        assert_eq!(resource_of_seat(seat.as_str()), Some("jobs/pool"));
+        for other in ["jobs/pool", "jobs/pool#", "jobs/pool#a", "jobs#1/pool", "3"] {
+            assert_eq!(resource_of_seat(other), None, "{other}");
+        }
+    }
 
     #[test]
     fn a_resource_name_has_one_to_256_bytes_that_can_be_seen() {

@@ -105,6 +105,7 @@ impl LeaseTtl {
     ///
     /// # Errors
     /// [`BadField`] naming `ttl` for 0 and for more than 24 hours.
+    #[inline]
     pub fn from_ms(ms: u64) -> Result<Self, BadField> {
         match u32::try_from(ms) {
             Ok(value) if (Self::MIN.0..=Self::MAX.0).contains(&value) => Ok(Self(value)),
@@ -116,6 +117,7 @@ impl LeaseTtl {
     ///
     /// # Errors
     /// As [`Self::from_ms`].
+    #[inline]
     pub fn from_duration(duration: Duration) -> Result<Self, BadField> {
         Self::from_ms(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))
     }
@@ -137,46 +139,67 @@ impl fmt::Display for LeaseTtl {
     }
 }
 
-/// How long a claim may wait in the queue: 0 (do not wait) to 24 h of lease time.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct WaitLimit(u32);
+/// Defines a duration in lease time that may be 0: none to 24 h.
+macro_rules! up_to_a_day {
+    ($(#[$about:meta])* $name:ident, $field:literal, $allowed:literal, none: $(#[$none:meta])*) => {
+        $(#[$about])*
+        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        pub struct $name(u32);
 
-impl WaitLimit {
-    /// Do not wait: fail at once if the resource is taken.
-    pub const NONE: Self = Self(0);
-    /// Longest wait that a client can request: 24 hours.
-    pub const MAX: Self = Self(DAY_MS as u32);
+        impl $name {
+            $(#[$none])*
+            pub const NONE: Self = Self(0);
+            /// The longest one: 24 hours.
+            pub const MAX: Self = Self(DAY_MS as u32);
 
-    /// Checks the bound.
-    ///
-    /// # Errors
-    /// [`BadField`] naming `wait` for more than 24 hours.
-    pub fn from_ms(ms: u64) -> Result<Self, BadField> {
-        match u32::try_from(ms) {
-            Ok(value) if value <= Self::MAX.0 => Ok(Self(value)),
-            _ => Err(BadField::new("wait", format!("{ms} ms"), "0 (do not wait) to 24 h")),
+            /// Checks the bound.
+            ///
+            /// # Errors
+            /// [`BadField`] for more than 24 hours.
+            #[inline]
+            pub fn from_ms(ms: u64) -> Result<Self, BadField> {
+                match u32::try_from(ms) {
+                    Ok(value) if value <= Self::MAX.0 => Ok(Self(value)),
+                    _ => Err(BadField::new($field, format!("{ms} ms"), $allowed)),
+                }
+            }
+
+            /// Converts a duration, rounded up to whole milliseconds, so that a microsecond is not nothing.
+            ///
+            /// # Errors
+            /// As [`Self::from_ms`].
+            #[inline]
+            pub fn from_duration(duration: Duration) -> Result<Self, BadField> {
+                let ms = duration.as_nanos().div_ceil(1_000_000);
+                Self::from_ms(u64::try_from(ms).unwrap_or(u64::MAX))
+            }
+
+            /// Milliseconds.
+            pub const fn as_ms(self) -> u64 {
+                self.0 as u64
+            }
+
+            /// Whether this is [`Self::NONE`].
+            pub const fn is_none(self) -> bool {
+                self.0 == 0
+            }
         }
-    }
+    };
+}
 
-    /// Converts a duration, rounded up to whole milliseconds, so that a wait of a microsecond is still a
-    /// wait.
+up_to_a_day! {
+    /// How long a claim may wait in the queue: 0 (do not wait) to 24 h of lease time.
+    WaitLimit, "wait", "0 (do not wait) to 24 h", none:
+    /// Do not wait: fail at once if the resource is taken.
+}
+
+up_to_a_day! {
+    /// How long a resource or seat stays closed after its lease: 0 to 24 h of lease time. It does not if the holder
+    /// releases the lease and says that its work has stopped.
     ///
-    /// # Errors
-    /// As [`Self::from_ms`].
-    pub fn from_duration(duration: Duration) -> Result<Self, BadField> {
-        let ms = duration.as_nanos().div_ceil(1_000_000);
-        Self::from_ms(u64::try_from(ms).unwrap_or(u64::MAX))
-    }
-
-    /// Milliseconds.
-    pub const fn as_ms(self) -> u64 {
-        self.0 as u64
-    }
-
-    /// Whether this is "do not wait".
-    pub const fn is_none(self) -> bool {
-        self.0 == 0
-    }
+    /// It protects data that cannot check tokens. Chubby calls it lock-delay (Burrows, OSDI 2006, section 2.4).
+    Quarantine, "quarantine", "0 (no quarantine) to 24 h", none:
+    /// The resource is free as soon as its lease has ended.
 }
 
 #[cfg(test)]

@@ -35,6 +35,23 @@ table! {
             /// The current holder.
             by: HeldBy,
         } => "HELD", Aborted, NOT_ACQUIRED, NOT_APPLIED, NEVER;
+        /// The resource has claims of another kind. Seats have names of their own for the fence, so they do not mix with
+        /// other leases.
+        #[error("{resource} {}; use another name, or wait until these claims have ended", if *.has_seats { "has seats, and this claim is not for a seat" } else { "has claims that are not for seats, and this one is" })]
+        KindMismatch {
+            /// The resource asked for.
+            resource: ResourceName,
+            /// Whether the existing claims are for seats.
+            has_seats: bool,
+        } => "KIND_MISMATCH", FailedPrecondition, NOT_ACQUIRED, NOT_APPLIED, NEVER;
+        /// The lease has ended, but its holder may still work, so the resource stays closed for its quarantine.
+        #[error("{resource} is in quarantine for another {} s, because the work of its last holder may go on; wait for it", .remaining_ms.div_ceil(1_000))]
+        InQuarantine {
+            /// The resource asked for.
+            resource: ResourceName,
+            /// Milliseconds of lease time left.
+            remaining_ms: u64,
+        } => "IN_QUARANTINE", Aborted, NOT_ACQUIRED, NOT_APPLIED, Some(*remaining_ms);
         /// The requested wait time passed before the resource became free.
         #[error("not acquired within the requested wait time; try again, or wait longer")]
         WaitOver
@@ -45,7 +62,7 @@ table! {
             /// Why it ended.
             why: EndReason,
         } => "ENDED", FailedPrecondition, LEASE_LOST, NOT_APPLIED, NEVER;
-        /// The request id belongs to a claim with another resource, holder or ttl.
+        /// The request id belongs to a claim with another resource, holder, ttl, kind or quarantine.
         #[error("this request id belongs to a claim with another {field}; use a new request id")]
         RequestReused {
             /// The first field that differs.
@@ -63,6 +80,12 @@ table! {
             /// The token presented.
             token: FencingToken,
         } => "NOT_OWNER", PermissionDenied, NOT_ALLOWED, NOT_APPLIED, NEVER;
+        /// The token belongs to a group of shared leases, so it does not name one of them.
+        #[error("token {token} belongs to all shared leases of its resource; use the request id of your lease")]
+        SharedToken {
+            /// The token presented.
+            token: FencingToken,
+        } => "SHARED_TOKEN", FailedPrecondition, OTHER, NOT_APPLIED, NEVER;
         /// The token was never issued by this cluster.
         #[error("this cluster never issued token {token}; use the token of your lease")]
         TokenNotFound {
@@ -97,6 +120,14 @@ table! {
             /// Whether only this caller is at its limit, and other callers can still queue.
             per_caller: bool,
         } => "TOO_MANY_WAITERS", ResourceExhausted, NOT_ACQUIRED, NOT_APPLIED, NEVER;
+        /// The limit on the bytes of all notes is reached, for the cluster or for this caller.
+        #[error("{} has reached its limit of {limit} bytes for the notes of all claims; write a shorter note, or release some claims", whose(*per_caller))]
+        TooManyNotes {
+            /// The limit that was reached: of the cluster, or half of it for one caller.
+            limit: u64,
+            /// Whether only this caller is at its limit, and other callers can still write notes.
+            per_caller: bool,
+        } => "TOO_MANY_NOTES", ResourceExhausted, FULL, NOT_APPLIED, NEVER;
         /// The cluster is new and follows a lost one. It grants nothing until all leases of the lost one have
         /// expired.
         #[error("this new cluster grants nothing for another {remaining_ms} ms, because leases of the lost one may still be held; try again then")]

@@ -21,14 +21,42 @@ pub fn check_text(
     if !bytes.contains(&text.len()) {
         return Err(BadField::new(field, format!("{} bytes", text.len()), allowed));
     }
-    // Fast path: nearly every name is printable ASCII. The fold has no branch for each byte, so it is cheap.
-    if text.bytes().fold(true, |plain, byte| plain & matches!(byte, b' '..=b'~')) {
+    // Fast path: nearly every name is printable ASCII.
+    if is_printable_ascii(text) {
         return Ok(());
     }
     let hidden = text.char_indices().find_map(|(at, c)| Some((at, c, hidden_kind(c)?)));
     hidden.map_or(Ok(()), |(at, c, kind)| {
         let got = format!("{kind} character U+{:04X} at byte {at}", u32::from(c));
         Err(BadField::new(field, got, allowed))
+    })
+}
+
+const ONES: u64 = 0x0101_0101_0101_0101;
+
+/// Whether `test` sets the high bit of any byte. It gets eight bytes at a time, some of them twice, and letters as padding.
+fn any_byte(text: &str, test: impl Fn(u64) -> u64) -> bool {
+    let bytes = text.as_bytes();
+    let last = match bytes.last_chunk() {
+        Some(last) => u64::from_ne_bytes(*last),
+        None => {
+            bytes.iter().fold(ONES * u64::from(b'a'), |word, byte| word << 8 | u64::from(*byte))
+        }
+    };
+    let finds = |word| test(word) & (ONES << 7) != 0;
+    finds(last) || bytes.as_chunks().0.iter().any(|word| finds(u64::from_ne_bytes(*word)))
+}
+
+/// The subtraction marks bytes below the space, and the addition marks DEL.
+fn is_printable_ascii(text: &str) -> bool {
+    !any_byte(text, |word| word | word.wrapping_sub(ONES * 0x20) | word.wrapping_add(ONES))
+}
+
+/// Whether the text contains this byte. Quick for short texts.
+pub(crate) fn has_byte(text: &str, byte: u8) -> bool {
+    any_byte(text, |word| {
+        let zero_if_equal = word ^ (ONES * u64::from(byte));
+        zero_if_equal.wrapping_sub(ONES) & !zero_if_equal
     })
 }
 
@@ -88,6 +116,18 @@ mod tests {
         for text in ["jobs/nightly", "заказы/7", "日次/集計", "أعمال", "naïve 🦀"]
         {
             assert_eq!(complaint(text), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn the_quick_checks_judge_every_character_at_every_place() {
+        for (before, after) in (0..10).flat_map(|before| (0..10).map(move |after| (before, after)))
+        {
+            for c in '\0'..='\u{100}' {
+                let text = format!("{}{c}{}", " ".repeat(before), "~".repeat(after));
+                assert_eq!(is_printable_ascii(&text), matches!(c, ' '..='~'), "{text:?}");
+                assert_eq!(has_byte(&text, b'#'), c == '#', "{text:?}");
+            }
         }
     }
 

@@ -12,7 +12,8 @@ use leasehold_core::{
 use leasehold_disk::{DiskId, MachineDisk, RecordRef, RecordStream, StreamOptions};
 use leasehold_fence::Mark;
 use leasehold_types::{
-    Caller, FencingToken, Holder, LeaseTime, LeaseTtl, RequestId, ResourceName, WaitLimit,
+    Caller, FencingToken, Holder, LeaseKind, LeaseTime, LeaseTtl, RequestId, ResourceName,
+    SeatCount, WaitLimit,
 };
 use prost::Message;
 
@@ -65,7 +66,7 @@ pub(crate) const ALL: &[Part] = &[
         "a release with 10 waiters, and one who joins",
         2_000,
         |times, begin| {
-            hand_over(10, times, begin);
+            hand_over(None, 10, times, begin);
         },
     ),
     part(
@@ -73,7 +74,23 @@ pub(crate) const ALL: &[Part] = &[
         "a release with 10,000 waiters, and one who joins",
         2_000,
         |times, begin| {
-            hand_over(10_000, times, begin);
+            hand_over(None, 10_000, times, begin);
+        },
+    ),
+    part(
+        "hand-over-10-seats",
+        "a release of one of 10 seats, and one who joins",
+        2_000,
+        |times, begin| {
+            hand_over(SeatCount::new(10).ok(), 10, times, begin);
+        },
+    ),
+    part(
+        "hand-over-10000-seats",
+        "a release of one of 10,000 seats, and one who joins",
+        2_000,
+        |times, begin| {
+            hand_over(SeatCount::new(10_000).ok(), 10, times, begin);
         },
     ),
     part("outcomes", "an outcome written for another node and read there", 64 * 40, outcomes),
@@ -115,6 +132,7 @@ fn acquire(number: u64) -> Acquire {
         ttl: LeaseTtl::from_ms(10_000).expect("a ttl"),
         wait: WaitLimit::NONE,
         caller: Caller::NODE,
+        terms: Default::default(),
     }
 }
 
@@ -169,7 +187,12 @@ fn apply_pairs(leases: u64, times: u32, begin: &dyn Fn()) {
         let resource = acquire.resource.clone();
         [
             Command::Acquire(acquire),
-            Command::Release { resource, token: token(number + 1), caller: Some(Caller::NODE) },
+            Command::Release {
+                resource,
+                token: token(number + 1),
+                caller: Some(Caller::NODE),
+                work_stopped: false,
+            },
         ]
     }));
     begin();
@@ -197,21 +220,28 @@ fn apply_renewals(leases: u64, times: u32, begin: &dyn Fn()) {
     std::mem::forget(state);
 }
 
-fn hand_over(waiters: u64, times: u32, begin: &dyn Fn()) {
+fn hand_over(seats: Option<SeatCount>, waiters: u64, times: u32, begin: &dyn Fn()) {
+    let waiting = |number| {
+        let mut acquire = waiting(number);
+        acquire.terms.kind = seats.map_or(LeaseKind::Exclusive, |of| LeaseKind::Seat { of });
+        acquire
+    };
+    let claims = waiters + seats.map_or(1, |seats| u64::from(seats.get()));
     let mut state = state_with(0);
-    apply_all(&mut state, &batches((0..=waiters).map(|number| Command::Acquire(waiting(number)))));
+    apply_all(&mut state, &batches((0..claims).map(|number| Command::Acquire(waiting(number)))));
     let resource = ResourceName::new("one").expect("a name");
     let turns = batches((1..=u64::from(times)).flat_map(|number| {
         let release = Command::Release {
             resource: resource.clone(),
             token: token(number),
             caller: Some(Caller::NODE),
+            work_stopped: false,
         };
-        [release, Command::Acquire(waiting(waiters + number))]
+        [release, Command::Acquire(waiting(claims + number))]
     }));
     begin();
     apply_all(&mut state, &turns);
-    assert_eq!(state.claims_len() as u64, waiters + 1);
+    assert_eq!(state.claims_len() as u64, claims);
     std::mem::forget(state);
 }
 
@@ -266,6 +296,7 @@ fn session_decode(times: u32, begin: &dyn Fn()) {
         request_id: wish.request.as_bytes().to_vec().into(),
         ttl: Some(duration_from_ms(wish.ttl.as_ms())),
         wait: None,
+        ..Default::default()
     };
     let command = Some(pb::session_request::Command::Acquire(asked));
     let message = pb::SessionRequest { attempt: 7, command };

@@ -150,6 +150,7 @@ pub(crate) async fn run(args: ClientArgs) -> Outcome<()> {
             for lane in 0..args.lanes {
                 lanes.spawn(worker(lane).work(Arc::clone(&ending)));
             }
+            lanes.spawn(worker(args.lanes).mix_kinds(Arc::clone(&ending)));
             while let Some(ended) = lanes.join_next().await {
                 ended??;
             }

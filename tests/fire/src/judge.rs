@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::io::{BufWriter, Write as _};
 use std::path::Path;
 
-use leasehold_sim::clients::name_claims;
 use leasehold_sim::history::record::{Increment, Record, Total};
 use leasehold_sim::history::{self, History};
 
@@ -20,7 +19,13 @@ pub(crate) fn judge(rig: &mut Rig, totals: &[Total]) -> Outcome<()> {
     for path in rig.crew.journals() {
         records.extend(read_journal(path)?);
     }
-    name_claims(&mut records);
+    for record in &records {
+        if let Record::Belief(belief) = record {
+            rig.tally.add("shared leases", belief.terms.shared.into());
+            rig.tally.add("seats", belief.terms.seat.is_some().into());
+            rig.tally.add("quarantines", (belief.terms.quarantine_ms > 0).into());
+        }
+    }
     let increments: Vec<Increment> = records.iter().filter_map(increment).cloned().collect();
     records.retain(|record| !increment(record).is_some_and(|one| is_control(&one.counter)));
     for total in totals {

@@ -3,9 +3,10 @@
 //! must behave in the same way.
 
 use arbitrary::{Arbitrary, Unstructured};
-use leasehold_core::{Acquire, Batch, Command, LeaseState, Renew, Settings};
+use leasehold_core::{Acquire, Batch, Command, DataVersion, LeaseState, Renew, Settings};
 use leasehold_types::{
-    Caller, FencingToken, Holder, LeaseTime, LeaseTtl, RequestId, ResourceName, WaitLimit,
+    Caller, FencingToken, Holder, LeaseKind, LeaseTime, LeaseTtl, Quarantine, RequestId,
+    ResourceName, SeatCount, Terms, WaitLimit,
 };
 
 use crate::input::{pieces, value};
@@ -65,7 +66,7 @@ struct World {
 
 impl World {
     fn new() -> Self {
-        let state = LeaseState::new(settings());
+        let state = LeaseState::new(settings()).with_version(DataVersion::NEWEST);
         let model = model::Model::of(&state, 0);
         Self { restored: state.clone(), state, model, history: history::History::default() }
     }
@@ -143,6 +144,7 @@ fn command(deed: &Deed) -> Command {
             ttl: LeaseTtl::from_ms(1 + u64::from(*ttl) * 100).expect("a ttl"),
             wait: WaitLimit::from_ms(u64::from(*wait) * 64).expect("a wait"),
             caller: self::caller(*caller),
+            terms: terms(resource / 4),
         }),
         Deed::Renew { tokens, who } => Command::Renew(Renew {
             tokens: tokens.iter().take(8).map(|number| token(*number)).collect(),
@@ -151,13 +153,30 @@ fn command(deed: &Deed) -> Command {
         }),
         Deed::Release { token: number, resource } => {
             let caller = (resource % 5 > 0).then(|| self::caller(*resource));
-            Command::Release { resource: name(*resource), token: token(*number), caller }
+            Command::Release {
+                resource: name(*resource),
+                token: token(*number),
+                caller,
+                work_stopped: *number >= 128,
+            }
         }
-        Deed::Cancel { who, caller } => {
-            Command::Cancel { request: request(*who), caller: self::caller(*caller) }
-        }
+        Deed::Cancel { who, caller } => Command::Cancel {
+            request: request(*who),
+            caller: self::caller(*caller),
+            work_stopped: *caller >= 128,
+        },
         Deed::Pulse => Command::Pulse,
     }
+}
+
+fn terms(number: u8) -> Terms {
+    let kind = match number % 8 {
+        ..3 => LeaseKind::Exclusive,
+        3..5 => LeaseKind::Shared,
+        more => LeaseKind::Seat { of: SeatCount::new((more - 4).into()).expect("a count") },
+    };
+    let quarantine = Quarantine::from_ms(u64::from(number / 32) * 700).expect("a quarantine");
+    Terms { kind, quarantine, ..Terms::default() }
 }
 
 fn name(number: u8) -> ResourceName {

@@ -228,12 +228,12 @@ impl World {
                 Command::Acquire(ask) => {
                     self.about.insert(ask.request, ask.resource.clone());
                 }
-                Command::Release { resource, token } => {
+                Command::Release { resource, token, .. } => {
                     let told = &self.told[&key_of(resource)];
                     assert_eq!(told.granted, Some(*token), "another's lease");
                     assert!(told.lost, "released while it is said to be held");
                 }
-                Command::Renew(_) | Command::Cancel(_) => {}
+                Command::Renew(_) | Command::Cancel { .. } => {}
             }
             self.open.push(Question { number, sent, command });
         }
@@ -297,7 +297,17 @@ impl World {
         let request = if other { RequestId::from_bytes([0xEE; 16]) } else { request };
         let (ttl, holder) = (LeaseTtl::from_ms(10_000), Holder::new("h"));
         let (ttl, holder) = (ttl.expect("a ttl"), holder.expect("a holder"));
-        Ok(ClaimAnswer { resource, holder, request, ttl, standing, valid_for_ms, proof: None })
+        Ok(ClaimAnswer {
+            resource,
+            holder,
+            request,
+            ttl,
+            standing,
+            valid_for_ms,
+            proof: None,
+            kind: Default::default(),
+            seat: None,
+        })
     }
 
     fn listen(&mut self) {
@@ -360,6 +370,7 @@ fn wish(key: u64, ttl: u16, wait: u16) -> Acquire {
         ttl: LeaseTtl::from_ms(u64::from(ttl) + 1).expect("a ttl"),
         wait: WaitLimit::from_ms(wait.into()).expect("a wait"),
         caller: Caller::NODE,
+        terms: Default::default(),
     }
 }
 

@@ -7,11 +7,12 @@ use std::fmt::Debug;
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::session_request::Command as Wire;
 use leasehold_api::{
-    CheckedList, CheckedRelease, CheckedWatch, RENEW_ITEMS_MAX, acquire_from_wire, renew_from_wire,
+    CheckedCancel, CheckedDescribe, CheckedList, CheckedRelease, CheckedWatch, RENEW_ITEMS_MAX,
+    acquire_from_wire, renew_from_wire,
 };
 use leasehold_client::fuzz::Command;
 use leasehold_client::fuzz::request;
-use leasehold_types::{BadField, Caller, FencingToken, RequestId, ResourceName, Revision};
+use leasehold_types::{BadField, Caller, FencingToken, ResourceName, Revision};
 use prost::Message;
 
 use crate::input::is_text;
@@ -21,14 +22,15 @@ const DAY_MS: i128 = 86_400_000;
 /// The first byte selects the kind of request.
 pub fn check(bytes: &[u8]) {
     let Some((kind, body)) = bytes.split_first() else { return };
-    match kind % 7 {
+    match kind % 8 {
         0 => read(body, acquire),
         1 => read(body, renew),
         2 => read(body, release),
         3 => read(body, cancel),
         4 => read(body, get),
         5 => read(body, list),
-        _ => read(body, watch),
+        6 => read(body, watch),
+        _ => read(body, describe),
     }
 }
 
@@ -75,8 +77,15 @@ fn is_wait(raw: Option<&prost_types::Duration>) -> bool {
 }
 
 pub(crate) fn wrong_in_acquire(raw: &pb::AcquireRequest) -> Vec<String> {
+    let is_seat = raw.kind() == pb::LeaseKind::Seat;
+    let stem = raw.resource.trim_end_matches(|c: char| c.is_ascii_digit());
+    let names_a_seat = stem.ends_with('#') && stem != raw.resource;
     wrong([
-        ("resource", is_text(&raw.resource, 1, 256)),
+        ("resource", is_text(&raw.resource, 1, if is_seat { 200 } else { 256 }) && !names_a_seat),
+        ("kind", (0..=3).contains(&raw.kind)),
+        ("seats", is_seat == (raw.seats > 0) && raw.seats <= 1_000_000),
+        ("quarantine", is_wait(raw.quarantine.as_ref())),
+        ("note", is_text(&raw.note, 0, 1_024)),
         ("holder", is_text(&raw.holder, 0, 256)),
         ("request_id", raw.request_id.len() == 16),
         ("ttl", is_ttl(raw.ttl.as_ref())),
@@ -116,16 +125,24 @@ fn renew(raw: pb::RenewRequest) {
 fn release(raw: pb::ReleaseRequest) {
     let wrong = wrong([("resource", is_text(&raw.resource, 1, 256)), ("token", raw.token != 0)]);
     let Some(checked) = judge(CheckedRelease::try_from(raw.clone()), &wrong) else { return };
-    let CheckedRelease { resource, token } = checked;
-    let back = pb::ReleaseRequest { resource: resource.to_string(), token: token.get() };
+    let CheckedRelease { resource, token, work_stopped } = checked;
+    let back =
+        pb::ReleaseRequest { resource: resource.to_string(), token: token.get(), work_stopped };
     assert_eq!(back, raw);
     assert_eq!(FencingToken::new(raw.token), Some(token));
 }
 
 fn cancel(raw: pb::CancelRequest) {
     let wrong = wrong([("request_id", raw.request_id.len() == 16)]);
-    let Some(id) = judge(RequestId::try_from(raw.clone()), &wrong) else { return };
-    assert_eq!(id.as_bytes()[..], raw.request_id[..]);
+    let Some(checked) = judge(CheckedCancel::try_from(raw.clone()), &wrong) else { return };
+    assert_eq!(checked.request.as_bytes()[..], raw.request_id[..]);
+}
+
+fn describe(raw: pb::DescribeRequest) {
+    let wrong =
+        wrong([("request_id", raw.request_id.len() == 16), ("note", is_text(&raw.note, 0, 1_024))]);
+    let Some(checked) = judge(CheckedDescribe::try_from(raw.clone()), &wrong) else { return };
+    assert_eq!((checked.note.as_str(), checked.sequence), (&*raw.note, raw.sequence));
 }
 
 fn get(raw: pb::GetRequest) {
@@ -152,6 +169,6 @@ fn watch(raw: pb::WatchRequest) {
     let Some(checked) = judge(CheckedWatch::try_from(raw.clone()), &wrong) else { return };
     assert_eq!(
         checked,
-        CheckedWatch { prefix: raw.prefix, after: raw.after_revision.map(Revision) }
+        CheckedWatch { prefix: raw.prefix, after: raw.after_revision.map(Revision), exact: false }
     );
 }

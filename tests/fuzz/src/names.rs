@@ -71,7 +71,7 @@ fn list(asked: &Names<'_>) {
 
 fn page(state: &LeaseState, prefix: &str, after: Option<&str>, limit: usize) -> Vec<String> {
     let found = state.list(prefix, after, limit);
-    found.into_iter().map(|view| view.lease.resource.to_string()).collect()
+    found.into_iter().map(|view| view.resource.to_string()).collect()
 }
 
 fn all_pages(state: &LeaseState, prefix: &str, after: Option<&str>, limit: usize) -> Vec<String> {
@@ -94,5 +94,6 @@ fn acquire(resource: ResourceName, number: u128) -> Command {
         ttl: LeaseTtl::MAX,
         wait: WaitLimit::NONE,
         caller: Caller::NODE,
+        terms: Default::default(),
     })
 }

@@ -6,10 +6,11 @@ use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::session_request::Command as Wire;
 use leasehold_api::pb::lease::v1::session_response::Message;
 use leasehold_api::{
-    CheckedRelease, Failure, Problem, acquire_from_wire, claim_from_answer, renew_from_wire,
+    CheckedCancel, CheckedRelease, Failure, Problem, acquire_from_wire, claim_from_answer,
+    renew_from_wire,
 };
 use leasehold_client::fuzz::{Command, NodeMessage, Reply, node_message, request};
-use leasehold_types::{Caller, ClaimAnswer, RequestId, Standing};
+use leasehold_types::{Caller, ClaimAnswer, Standing};
 
 use crate::lease_requests::read;
 
@@ -29,10 +30,18 @@ fn asked(raw: pb::SessionRequest) {
         Some(Wire::Renew(raw)) => {
             renew_from_wire(raw, Caller::NODE).map(|renew| Command::Renew(renew.requests))
         }
-        Some(Wire::Release(raw)) => CheckedRelease::try_from(raw)
-            .map(|CheckedRelease { resource, token }| Command::Release { resource, token }),
-        Some(Wire::Cancel(raw)) => RequestId::try_from(raw).map(Command::Cancel),
-        None => return,
+        Some(Wire::Release(raw)) => {
+            CheckedRelease::try_from(raw).map(|CheckedRelease { resource, token, work_stopped }| {
+                Command::Release { resource, token, work_stopped }
+            })
+        }
+        Some(Wire::Cancel(raw)) => {
+            CheckedCancel::try_from(raw).map(|CheckedCancel { request, work_stopped }| {
+                Command::Cancel { request, work_stopped }
+            })
+        }
+        // The client sends notes in single calls.
+        Some(Wire::Describe(_)) | None => return,
     };
     let Ok(command) = command else { return };
     let sent = request(raw.attempt, command.clone());

@@ -49,13 +49,18 @@ pub(super) fn of_event(client: &str, event: &pb::Event, received_ns: u64) -> Eve
         event: match event.kind() {
             pb::EventKind::Granted => EventKind::Granted,
             pb::EventKind::Queued => EventKind::Queued,
+            pb::EventKind::Described => EventKind::Described,
             pb::EventKind::Released => EventKind::Released,
             pb::EventKind::Expired => EventKind::Expired,
             pb::EventKind::Unspecified => panic!("an event without a kind: {event:?}"),
         },
-        token: Token::new(event.token),
+        token: Token::new(event.token).filter(|_| event.kind() != pb::EventKind::Described),
         revision: event.revision,
         received_ns,
+        terms: leasehold_sim::history::record::Terms::of(
+            leasehold_api::kind_from_wire(event.lease_kind, event.seats).unwrap(),
+            event.seat,
+        ),
     }
 }
 
@@ -73,6 +78,7 @@ impl Asks for pb::AcquireRequest {
             invoked_ns: at.invoked_ns,
             answered_ns: at.answered_ns,
             outcome: map(outcome, Clone::clone),
+            terms: Default::default(),
         };
         Some(vec![Record::Acquire(line)])
     }

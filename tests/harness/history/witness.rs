@@ -99,7 +99,7 @@ async fn watch(
     is_over: &AtomicBool,
 ) -> Result<(), Status> {
     const PATIENCE: Duration = Duration::from_millis(200);
-    let request = WatchRequest { prefix: String::new(), after_revision: *after };
+    let request = WatchRequest { prefix: String::new(), after_revision: *after, exact: false };
     let opened = tokio::time::timeout(5 * PATIENCE, node.watch(request)).await;
     let Ok(stream) = opened else { return Ok(()) };
     let mut stream = stream?;

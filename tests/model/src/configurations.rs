@@ -1,22 +1,33 @@
 //! The configurations that `check` searches, and the small ones that every test run searches.
 
 use crate::config::{Config, GrantAnswer, Log, StoreConfig, TICK_MS, Wait};
-use crate::members;
 use crate::run::Configuration;
+use crate::{kinds, members};
 
 /// The configurations of `check`. Together they have more than ten million states.
 pub fn configurations() -> Vec<Configuration> {
-    both([whole_ttl(), log(), clients(), store()].concat(), members::configurations())
+    all(
+        [whole_ttl(), log(), clients(), store()].concat(),
+        members::configurations(),
+        kinds::Config::new(4),
+    )
 }
 
 /// The configurations of every test run. Together they show every expected event.
 pub fn small_configurations() -> Vec<Configuration> {
-    both(small_leases(), members::small_configurations())
+    all(small_leases(), members::small_configurations(), kinds::Config::new(3))
 }
 
-fn both(leases: Vec<Config>, members: Vec<members::Config>) -> Vec<Configuration> {
+fn all(
+    leases: Vec<Config>,
+    members: Vec<members::Config>,
+    kinds: kinds::Config,
+) -> Vec<Configuration> {
     let leases = leases.into_iter().map(Configuration::Leases);
-    leases.chain(members.into_iter().map(Configuration::Members)).collect()
+    leases
+        .chain(members.into_iter().map(Configuration::Members))
+        .chain([Configuration::Kinds(kinds)])
+        .collect()
 }
 
 /// The protocol itself, with a ttl of three ticks, repeated attempts and remembered ids.

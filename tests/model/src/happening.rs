@@ -64,6 +64,10 @@ happenings! {
     CopyRefused = "a node refuses an old copy of a disk",
     CopyNeverHeard = "a node has not heard of what an old copy lacks",
     DiskEmptied = "a disk is emptied",
+    ReaderJoined = "a reader joins other readers",
+    SecondSeat = "a seat is granted beside another",
+    KindRefused = "seats and other claims are kept apart",
+    QuarantineOpened = "the end of a quarantine lets a waiting claim in",
 }
 
 /// A set of events.

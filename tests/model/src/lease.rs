@@ -96,6 +96,7 @@ pub(crate) fn acquire(request: u8, config: &Config, waits: bool) -> Command {
         ttl: LeaseTtl::from_ms(config.ttl_ms).expect("the configuration has a ttl within bounds"),
         wait: WaitLimit::from_ms(wait_ms).expect("the configuration has a wait within bounds"),
         caller: Caller::NODE,
+        terms: Default::default(),
     })
 }
 
@@ -116,11 +117,16 @@ pub(crate) fn renew_requests(requests: impl Iterator<Item = u8>) -> Command {
 }
 
 pub(crate) fn release(token: u64) -> Command {
-    Command::Release { resource: RESOURCE.clone(), token: self::token(token), caller: None }
+    Command::Release {
+        resource: RESOURCE.clone(),
+        token: self::token(token),
+        caller: None,
+        work_stopped: false,
+    }
 }
 
 pub(crate) fn cancel(request: u8) -> Command {
-    Command::Cancel { request: id(request), caller: Caller::NODE }
+    Command::Cancel { request: id(request), caller: Caller::NODE, work_stopped: false }
 }
 
 pub(crate) fn token(value: u64) -> FencingToken {

@@ -1,6 +1,7 @@
 //! Explicit-state model checks: search all orders of events in a small world.
 //!
-//! There are two models. `members` has the members of the cluster and their disks, and explains itself. This page is
+//! There are three models. `members` has the members of the cluster and their disks, and `kinds` has shared leases, seats and
+//! quarantines. Both explain themselves. This page is
 //! about the lease protocol. Its world has one resource, two or three clients, a leader, a replaced leader, a replicated log, a
 //! network, clocks with different rates, and a fenced store. The code that ships makes all decisions:
 //! [`leasehold_core::LeaseState::apply`], [`leasehold_fence::Mark`] and [`leasehold_client::proven_until`].
@@ -11,7 +12,7 @@
 //! states), `leader`, `client`, `store` and `tick` (what each part does in a step), `properties` (what must
 //! be true), `ghost` and `judge` (how violations are recorded), `key` (which states count as equal),
 //! `protocol` and `mutant` (changed protocols), `configurations` and `trials` (what is run), `model` and `run` (the
-//! search, which both models share). The results are
+//! search, which all models share). The results are
 //! in `tests/model/README.md`.
 //!
 //! # Why the search ends
@@ -47,6 +48,7 @@ mod happening;
 mod heal;
 mod judge;
 mod key;
+mod kinds;
 mod leader;
 mod lease;
 mod members;
@@ -66,6 +68,7 @@ mod world;
 pub use config::{Config, GrantAnswer, Log, Rates, StoreConfig, Wait};
 pub use configurations::{configurations, small_configurations};
 pub use happening::Happening;
+pub use kinds::Config as KindsConfig;
 pub use members::Config as MembersConfig;
 pub use mutant::Mutant;
 pub use run::{Configuration, Found, Limits, Story, search, search_for};

@@ -1,4 +1,4 @@
-//! The transition system that Stateright searches. Both models use it.
+//! The transition system that Stateright searches. All models use it.
 
 use std::fmt::Debug;
 use std::hash::{Hash, Hasher};

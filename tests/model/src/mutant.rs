@@ -105,6 +105,22 @@ pub enum Mutant {
     CopyBeforeNews,
     /// A node with an emptied disk keeps its id.
     EmptiedKeepsId,
+    /// A writer is granted beside readers.
+    WriterJoinsReaders,
+    /// A resource has one seat more than its clients name.
+    OneSeatTooMany,
+    /// A reader joins other readers although a writer waits.
+    ReadersOvertake,
+    /// The release of a lost lease says that the work has stopped.
+    LossSkipsQuarantine,
+    /// A quarantine applies although the work has stopped.
+    EveryEndQuarantines,
+    /// Each reader has a token of its own.
+    TokenForEachReader,
+    /// All seats are fenced under the name of their resource.
+    SeatsFencedTogether,
+    /// A reader does not present its token to the store.
+    ReadersRaiseNoMark,
 }
 
 impl Mutant {

@@ -1,4 +1,4 @@
-//! Searches one configuration of either model, breadth first.
+//! Searches one configuration of any model, breadth first.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -8,18 +8,20 @@ use stateright::{Checker, HasDiscoveries, Model, Path};
 
 use crate::config::Config;
 use crate::happening::Happening;
-use crate::members;
 use crate::model::{Keyed, ProtocolModel, Searchable};
 use crate::mutant::Mutant;
 use crate::world::World;
+use crate::{kinds, members};
 
-/// A configuration of one of the two models. Each configuration is one finite search.
+/// A configuration of one of the models. Each configuration is one finite search.
 #[derive(Clone, Debug)]
 pub enum Configuration {
     /// The lease protocol.
     Leases(Config),
     /// The members of the cluster and their disks.
     Members(members::Config),
+    /// Shared leases, seats and quarantines.
+    Kinds(kinds::Config),
 }
 
 impl Configuration {
@@ -28,6 +30,7 @@ impl Configuration {
         match self {
             Self::Leases(config) => config.name,
             Self::Members(config) => config.name,
+            Self::Kinds(config) => config.name,
         }
     }
 
@@ -36,6 +39,7 @@ impl Configuration {
         match self {
             Self::Leases(config) => config.about,
             Self::Members(config) => config.about,
+            Self::Kinds(config) => config.about,
         }
     }
 
@@ -45,6 +49,7 @@ impl Configuration {
         match &mut self {
             Self::Leases(config) => config.mutant = Mutant::None,
             Self::Members(config) => config.mutant = Mutant::None,
+            Self::Kinds(config) => config.mutant = Mutant::None,
         }
         self
     }
@@ -147,6 +152,7 @@ fn search_until(config: Configuration, limits: &Limits, until: HasDiscoveries) -
     match config {
         Configuration::Leases(config) => run::<World>(name, config, limits, until),
         Configuration::Members(config) => run::<members::Cluster>(name, config, limits, until),
+        Configuration::Kinds(config) => run::<kinds::Resource>(name, config, limits, until),
     }
 }
 

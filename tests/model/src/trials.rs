@@ -1,9 +1,9 @@
 //! The trial of each mutant: which property it must break, and in which configuration.
 
 use crate::config::{Config, GrantAnswer, Log, StoreConfig, TICK_MS, Wait};
-use crate::members;
 use crate::mutant::Mutant;
 use crate::run::{Configuration, Found, Limits, Story, search, search_for};
+use crate::{kinds, members};
 
 /// The trial of one mutant.
 #[derive(Clone, Debug)]
@@ -59,7 +59,8 @@ const L2: &str = "L2 a dead holder is gone within the bound";
 
 /// All trials.
 pub fn trials() -> Vec<Trial> {
-    [state_machine(), leader(), node(), client(), store(), members::trials()].concat()
+    [state_machine(), leader(), node(), client(), store(), members::trials(), kinds::trials()]
+        .concat()
 }
 
 fn trial(

@@ -22,6 +22,10 @@ impl Target {
         let mut files = Vec::new();
         if test.target == "lib" {
             files = sources(&package.join("src"));
+        } else if test.package == "leasehold" {
+            // The tests of the command are at the top of the repository.
+            let module = test.test.split("::").next().unwrap_or_default();
+            files.push(root.join(format!("tests/{module}.rs")));
         } else {
             files.push(package.join(format!("tests/{}.rs", test.target)));
             files.extend(sources(&package.join("tests").join(&test.target)));

@@ -161,6 +161,7 @@ pub struct LongLease {
     pub resource: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub holder: ::prost::alloc::string::String,
+    /// The ttl plus the quarantine.
     #[prost(uint64, tag = "3")]
     pub ttl_ms: u64,
 }

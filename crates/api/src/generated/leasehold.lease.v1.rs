@@ -424,7 +424,8 @@ pub struct Lease {
     /// The resource that the lease protects.
     #[prost(string, tag = "1")]
     pub resource: ::prost::alloc::string::String,
-    /// The fencing token: 1 or more, and larger than the tokens of all earlier leases of this cluster.
+    /// The fencing token: 1 or more, and larger than the tokens of all earlier leases of this cluster. Shared leases that are
+    /// held at the same time have the same token.
     #[prost(uint64, tag = "2")]
     pub token: u64,
     /// `holder` from the Acquire request.
@@ -445,6 +446,22 @@ pub struct Lease {
     /// client that presented the request id. A renewal can bring a new one.
     #[prost(bytes = "bytes", tag = "7")]
     pub proof: ::prost::bytes::Bytes,
+    /// Who else may hold the resource. UNSPECIFIED: the node is too old for kinds, quarantines and notes, and has ignored them.
+    #[prost(enumeration = "LeaseKind", tag = "8")]
+    pub kind: i32,
+    /// The number of the seat, from 0. Only for seats.
+    #[prost(uint32, optional, tag = "9")]
+    pub seat: ::core::option::Option<u32>,
+    /// The name to send to stores instead of `resource`, because the tokens of seats must not be compared: "jobs/pool#3" for
+    /// seat 3 of "jobs/pool". Empty if it is `resource`.
+    #[prost(string, tag = "10")]
+    pub fenced_as: ::prost::alloc::string::String,
+    /// The holder's text for other clients. Only in answers to Get and List.
+    #[prost(string, tag = "11")]
+    pub note: ::prost::alloc::string::String,
+    /// For a seat: how many there are.
+    #[prost(uint32, tag = "12")]
+    pub seats: u32,
 }
 /// A claim that waits in the queue of a resource.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -468,6 +485,12 @@ pub struct Waiting {
     /// The claim's request id, as in Lease.
     #[prost(bytes = "bytes", tag = "6")]
     pub request_id: ::prost::bytes::Bytes,
+    /// Who else may hold the resource.
+    #[prost(enumeration = "LeaseKind", tag = "7")]
+    pub kind: i32,
+    /// For a seat: how many there are.
+    #[prost(uint32, tag = "8")]
+    pub seats: u32,
 }
 /// A live claim: it is held, or it waits.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -513,7 +536,8 @@ pub struct Failure {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AcquireRequest {
     /// The name of the resource: 1 to 256 bytes of UTF-8 without control or invisible characters. By
-    /// convention, "/" separates segments.
+    /// convention, "/" separates segments. It must not end in "#" and digits, because that is the name of a seat. With seats,
+    /// it has at most 200 bytes.
     #[prost(string, tag = "1")]
     pub resource: ::prost::alloc::string::String,
     /// The name of the client, for example "host/pid/name". Only people read it: it stands in listings and in
@@ -531,6 +555,20 @@ pub struct AcquireRequest {
     /// and a retry does not restart it. Absent or 0: do not wait.
     #[prost(message, optional, tag = "5")]
     pub wait: ::core::option::Option<::prost_types::Duration>,
+    /// Who may hold the resource at the same time.
+    #[prost(enumeration = "LeaseKind", tag = "6")]
+    pub kind: i32,
+    /// For a seat: how many there are, 1 to 1,000,000. All clients should send the same number.
+    #[prost(uint32, tag = "7")]
+    pub seats: u32,
+    /// For data that cannot check tokens: how long the resource or seat stays closed after the lease, up to 24 h of lease time.
+    /// It does not if the holder releases the lease and says that its work has stopped. Absent or 0: free at once.
+    #[prost(message, optional, tag = "8")]
+    pub quarantine: ::core::option::Option<::prost_types::Duration>,
+    /// The holder's text for other clients, for example its address. At most 1,024 bytes of UTF-8 without control or invisible
+    /// characters.
+    #[prost(string, tag = "9")]
+    pub note: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AcquireResponse {
@@ -591,6 +629,9 @@ pub struct ReleaseRequest {
     /// The token of the lease.
     #[prost(uint64, tag = "2")]
     pub token: u64,
+    /// Whether the work under the lease has stopped for sure. Then there is no quarantine.
+    #[prost(bool, tag = "3")]
+    pub work_stopped: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReleaseResponse {
@@ -606,6 +647,9 @@ pub struct CancelRequest {
     /// The claim's request id: exactly 16 bytes.
     #[prost(bytes = "bytes", tag = "1")]
     pub request_id: ::prost::bytes::Bytes,
+    /// As in ReleaseRequest.
+    #[prost(bool, tag = "2")]
+    pub work_stopped: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CancelResponse {
@@ -620,12 +664,31 @@ pub struct CancelResponse {
     pub revision: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DescribeRequest {
+    /// The claim's request id: exactly 16 bytes.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub request_id: ::prost::bytes::Bytes,
+    /// The new note, as in AcquireRequest. Empty: none.
+    #[prost(string, tag = "2")]
+    pub note: ::prost::alloc::string::String,
+    /// The number of this note, from 1. The cluster ignores the request if the claim had this number or a larger one, so a
+    /// delayed request cannot bring an old note back. 0: always replace the note.
+    #[prost(uint64, tag = "3")]
+    pub sequence: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DescribeResponse {
+    /// The revision just after this request.
+    #[prost(uint64, tag = "1")]
+    pub revision: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetRequest {
     /// The name of the resource.
     #[prost(string, tag = "1")]
     pub resource: ::prost::alloc::string::String,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GetResponse {
     /// The current state of the resource.
     #[prost(message, optional, tag = "1")]
@@ -635,20 +698,35 @@ pub struct GetResponse {
     pub revision: u64,
 }
 /// The current state of one resource.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ResourceState {
     /// The name of the resource.
     #[prost(string, tag = "1")]
     pub resource: ::prost::alloc::string::String,
-    /// The current lease. Absent if the resource is free.
+    /// The current lease. If there are several, the oldest one. Absent if nobody holds the resource.
     #[prost(message, optional, tag = "2")]
     pub lease: ::core::option::Option<Lease>,
-    /// Lease time since the grant. Absent if the resource is free.
+    /// Lease time since the grant of `lease`.
     #[prost(message, optional, tag = "3")]
     pub held_for: ::core::option::Option<::prost_types::Duration>,
     /// Number of claims that wait for the resource.
     #[prost(uint64, tag = "4")]
     pub queue_length: u64,
+    /// Number of leases.
+    #[prost(uint64, tag = "5")]
+    pub holders: u64,
+    /// The leases after the oldest one, at most 100. Only in answers to Get.
+    #[prost(message, repeated, tag = "6")]
+    pub other_leases: ::prost::alloc::vec::Vec<Lease>,
+    /// The first claims in the queue, at most 100. Only in answers to Get.
+    #[prost(message, repeated, tag = "7")]
+    pub queue: ::prost::alloc::vec::Vec<Waiting>,
+    /// Number of leases that have ended and whose quarantine still closes the resource or a seat.
+    #[prost(uint64, tag = "8")]
+    pub quarantined: u64,
+    /// How long the oldest of these quarantines lasts. Absent if there is none.
+    #[prost(message, optional, tag = "9")]
+    pub quarantine_ends_in: ::core::option::Option<::prost_types::Duration>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListRequest {
@@ -664,7 +742,7 @@ pub struct ListRequest {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListResponse {
-    /// The held resources, in byte order of their names.
+    /// The resources with claims, in byte order of their names.
     #[prost(message, repeated, tag = "1")]
     pub resources: ::prost::alloc::vec::Vec<ResourceState>,
     /// Pass it as `page_token` to get the next page. Empty on the last page.
@@ -684,6 +762,9 @@ pub struct WatchRequest {
     /// call List, and watch from the revision that it returns.
     #[prost(uint64, optional, tag = "2")]
     pub after_revision: ::core::option::Option<u64>,
+    /// Watches only the resource whose name is `prefix`. That needs the right to inspect only this resource.
+    #[prost(bool, tag = "3")]
+    pub exact: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WatchResponse {
@@ -723,6 +804,18 @@ pub struct Event {
     /// claims by it.
     #[prost(fixed64, tag = "8")]
     pub claim: u64,
+    /// Who else may hold the resource.
+    #[prost(enumeration = "LeaseKind", tag = "9")]
+    pub lease_kind: i32,
+    /// The number of the seat, as in Lease. Absent if the claim has not been granted.
+    #[prost(uint32, optional, tag = "10")]
+    pub seat: ::core::option::Option<u32>,
+    /// The holder's text for other clients. Only for GRANTED and DESCRIBED.
+    #[prost(string, tag = "11")]
+    pub note: ::prost::alloc::string::String,
+    /// For a seat: how many there are.
+    #[prost(uint32, tag = "12")]
+    pub seats: u32,
 }
 /// One attempt on a Session stream: a request, or a retry of one.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -731,7 +824,7 @@ pub struct SessionRequest {
     /// number.
     #[prost(uint64, tag = "1")]
     pub attempt: u64,
-    #[prost(oneof = "session_request::Command", tags = "2, 3, 4, 5")]
+    #[prost(oneof = "session_request::Command", tags = "2, 3, 4, 5, 6")]
     pub command: ::core::option::Option<session_request::Command>,
 }
 /// Nested message and enum types in `SessionRequest`.
@@ -751,6 +844,9 @@ pub mod session_request {
         /// Like the unary call.
         #[prost(message, tag = "5")]
         Cancel(super::CancelRequest),
+        /// Like the unary call.
+        #[prost(message, tag = "6")]
+        Describe(super::DescribeRequest),
     }
 }
 /// One message from the node on a Session stream.
@@ -759,7 +855,7 @@ pub struct SessionResponse {
     /// The number of the attempt that this message answers. 0 for `welcome` and `pushed`.
     #[prost(uint64, tag = "1")]
     pub attempt: u64,
-    #[prost(oneof = "session_response::Message", tags = "2, 3, 4, 5, 6, 7, 8")]
+    #[prost(oneof = "session_response::Message", tags = "2, 3, 4, 5, 6, 7, 8, 9")]
     pub message: ::core::option::Option<session_response::Message>,
 }
 /// Nested message and enum types in `SessionResponse`.
@@ -791,6 +887,9 @@ pub mod session_response {
         /// claim before you act on it.
         #[prost(message, tag = "8")]
         Pushed(super::Event),
+        /// Answers `describe`.
+        #[prost(message, tag = "9")]
+        Described(super::DescribeResponse),
     }
 }
 /// The answer to an `acquire` on a Session stream.
@@ -826,6 +925,47 @@ pub struct SessionWelcome {
     /// configured with has been replaced.
     #[prost(string, repeated, tag = "6")]
     pub member_addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether this node knows `kind`, `quarantine` and `note`. An older node ignores them, and grants a plain exclusive lease.
+    #[prost(bool, tag = "7")]
+    pub knows_kinds: bool,
+}
+/// Who may hold a resource at the same time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum LeaseKind {
+    /// The same as EXCLUSIVE.
+    Unspecified = 0,
+    /// Nobody else.
+    Exclusive = 1,
+    /// Any number of other shared holders, but no exclusive one: readers beside one writer. All of them have the same token,
+    /// which is good for reads only.
+    Shared = 2,
+    /// A limited number of holders. Each holds another seat: the lowest free number.
+    Seat = 3,
+}
+impl LeaseKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "LEASE_KIND_UNSPECIFIED",
+            Self::Exclusive => "LEASE_KIND_EXCLUSIVE",
+            Self::Shared => "LEASE_KIND_SHARED",
+            Self::Seat => "LEASE_KIND_SEAT",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "LEASE_KIND_UNSPECIFIED" => Some(Self::Unspecified),
+            "LEASE_KIND_EXCLUSIVE" => Some(Self::Exclusive),
+            "LEASE_KIND_SHARED" => Some(Self::Shared),
+            "LEASE_KIND_SEAT" => Some(Self::Seat),
+            _ => None,
+        }
+    }
 }
 /// What happened to a claim.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -841,6 +981,8 @@ pub enum EventKind {
     Released = 3,
     /// The claim was not renewed in time, or not granted within `wait`.
     Expired = 4,
+    /// The claim has another note.
+    Described = 5,
 }
 impl EventKind {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -854,6 +996,7 @@ impl EventKind {
             Self::Queued => "EVENT_KIND_QUEUED",
             Self::Released => "EVENT_KIND_RELEASED",
             Self::Expired => "EVENT_KIND_EXPIRED",
+            Self::Described => "EVENT_KIND_DESCRIBED",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -864,6 +1007,7 @@ impl EventKind {
             "EVENT_KIND_QUEUED" => Some(Self::Queued),
             "EVENT_KIND_RELEASED" => Some(Self::Released),
             "EVENT_KIND_EXPIRED" => Some(Self::Expired),
+            "EVENT_KIND_DESCRIBED" => Some(Self::Described),
             _ => None,
         }
     }
@@ -969,7 +1113,11 @@ pub mod lease_service_client {
         /// If the call breaks, the node stops renewing the claim. Then send the same request again, or send
         /// Cancel. A repeated Acquire finds the existing claim and does not extend its deadline.
         ///
-        /// Errors: HELD, WAIT_OVER, ENDED, REQUEST_REUSED, EMBARGO, TOO_MANY_CLAIMS, TOO_MANY_WAITERS, EXHAUSTED.
+        /// A resource has one queue for all kinds of claims, and nobody overtakes: a claim is granted when it is the first in the
+        /// queue and fits beside the leases that are held.
+        ///
+        /// Errors: HELD, IN_QUARANTINE, KIND_MISMATCH, WAIT_OVER, ENDED, REQUEST_REUSED, EMBARGO, TOO_MANY_CLAIMS,
+        /// TOO_MANY_WAITERS, TOO_MANY_NOTES, EXHAUSTED.
         pub async fn acquire(
             &mut self,
             request: impl tonic::IntoRequest<super::AcquireRequest>,
@@ -995,7 +1143,8 @@ pub mod lease_service_client {
             self.inner.unary(req, path, codec).await
         }
         /// Renews many claims: the new deadline of each is now plus its ttl. Each claim has a result of its own. Every client
-        /// that knows a claim's request id may renew it. By token, only the principal that acquired it may (NOT_OWNER).
+        /// that knows a claim's request id may renew it. By token, only the principal that acquired it may (NOT_OWNER), and
+        /// nobody may renew a shared lease (SHARED_TOKEN).
         pub async fn renew(
             &mut self,
             request: impl tonic::IntoRequest<super::RenewRequest>,
@@ -1018,7 +1167,7 @@ pub mod lease_service_client {
             self.inner.unary(req, path, codec).await
         }
         /// Ends a lease by its token. It never ends a newer lease on the same resource, and a lease that has
-        /// already ended is no error. Errors: TOKEN_NOT_FOUND, WRONG_RESOURCE, NOT_OWNER.
+        /// already ended is no error. Errors: TOKEN_NOT_FOUND, WRONG_RESOURCE, NOT_OWNER, SHARED_TOKEN.
         pub async fn release(
             &mut self,
             request: impl tonic::IntoRequest<super::ReleaseRequest>,
@@ -1066,7 +1215,33 @@ pub mod lease_service_client {
                 .insert(GrpcMethod::new("leasehold.lease.v1.LeaseService", "Cancel"));
             self.inner.unary(req, path, codec).await
         }
-        /// Reads one resource, linearizably. A free resource is no error: the answer has no `lease`.
+        /// Replaces the note of a claim. Errors: ENDED, TOO_MANY_NOTES.
+        pub async fn describe(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DescribeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/leasehold.lease.v1.LeaseService/Describe",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("leasehold.lease.v1.LeaseService", "Describe"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Reads one resource with its holders and its queue, linearizably. A free resource is no error: the answer has no
+        /// `lease`.
         pub async fn get(
             &mut self,
             request: impl tonic::IntoRequest<super::GetRequest>,
@@ -1088,7 +1263,7 @@ pub mod lease_service_client {
                 .insert(GrpcMethod::new("leasehold.lease.v1.LeaseService", "Get"));
             self.inner.unary(req, path, codec).await
         }
-        /// Reads all held resources whose names start with a prefix, in byte order, in pages. Each page is
+        /// Reads all resources with claims whose names start with a prefix, in byte order, in pages. Each page is
         /// linearizable, but two pages may show different revisions.
         pub async fn list(
             &mut self,
@@ -1191,19 +1366,24 @@ pub mod lease_service_server {
         /// If the call breaks, the node stops renewing the claim. Then send the same request again, or send
         /// Cancel. A repeated Acquire finds the existing claim and does not extend its deadline.
         ///
-        /// Errors: HELD, WAIT_OVER, ENDED, REQUEST_REUSED, EMBARGO, TOO_MANY_CLAIMS, TOO_MANY_WAITERS, EXHAUSTED.
+        /// A resource has one queue for all kinds of claims, and nobody overtakes: a claim is granted when it is the first in the
+        /// queue and fits beside the leases that are held.
+        ///
+        /// Errors: HELD, IN_QUARANTINE, KIND_MISMATCH, WAIT_OVER, ENDED, REQUEST_REUSED, EMBARGO, TOO_MANY_CLAIMS,
+        /// TOO_MANY_WAITERS, TOO_MANY_NOTES, EXHAUSTED.
         async fn acquire(
             &self,
             request: tonic::Request<super::AcquireRequest>,
         ) -> std::result::Result<tonic::Response<super::AcquireResponse>, tonic::Status>;
         /// Renews many claims: the new deadline of each is now plus its ttl. Each claim has a result of its own. Every client
-        /// that knows a claim's request id may renew it. By token, only the principal that acquired it may (NOT_OWNER).
+        /// that knows a claim's request id may renew it. By token, only the principal that acquired it may (NOT_OWNER), and
+        /// nobody may renew a shared lease (SHARED_TOKEN).
         async fn renew(
             &self,
             request: tonic::Request<super::RenewRequest>,
         ) -> std::result::Result<tonic::Response<super::RenewResponse>, tonic::Status>;
         /// Ends a lease by its token. It never ends a newer lease on the same resource, and a lease that has
-        /// already ended is no error. Errors: TOKEN_NOT_FOUND, WRONG_RESOURCE, NOT_OWNER.
+        /// already ended is no error. Errors: TOKEN_NOT_FOUND, WRONG_RESOURCE, NOT_OWNER, SHARED_TOKEN.
         async fn release(
             &self,
             request: tonic::Request<super::ReleaseRequest>,
@@ -1214,12 +1394,21 @@ pub mod lease_service_server {
             &self,
             request: tonic::Request<super::CancelRequest>,
         ) -> std::result::Result<tonic::Response<super::CancelResponse>, tonic::Status>;
-        /// Reads one resource, linearizably. A free resource is no error: the answer has no `lease`.
+        /// Replaces the note of a claim. Errors: ENDED, TOO_MANY_NOTES.
+        async fn describe(
+            &self,
+            request: tonic::Request<super::DescribeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeResponse>,
+            tonic::Status,
+        >;
+        /// Reads one resource with its holders and its queue, linearizably. A free resource is no error: the answer has no
+        /// `lease`.
         async fn get(
             &self,
             request: tonic::Request<super::GetRequest>,
         ) -> std::result::Result<tonic::Response<super::GetResponse>, tonic::Status>;
-        /// Reads all held resources whose names start with a prefix, in byte order, in pages. Each page is
+        /// Reads all resources with claims whose names start with a prefix, in byte order, in pages. Each page is
         /// linearizable, but two pages may show different revisions.
         async fn list(
             &self,
@@ -1495,6 +1684,51 @@ pub mod lease_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CancelSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/leasehold.lease.v1.LeaseService/Describe" => {
+                    #[allow(non_camel_case_types)]
+                    struct DescribeSvc<T: LeaseService>(pub Arc<T>);
+                    impl<
+                        T: LeaseService,
+                    > tonic::server::UnaryService<super::DescribeRequest>
+                    for DescribeSvc<T> {
+                        type Response = super::DescribeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DescribeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as LeaseService>::describe(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DescribeSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -62,6 +62,7 @@ impl LockRequest {
             request_id: request,
             ttl: Some(duration_from_std(ttl)),
             wait: (!wait.is_zero()).then(|| duration_from_std(wait)),
+            ..Default::default()
         }
     }
 }

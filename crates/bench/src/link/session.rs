@@ -112,7 +112,7 @@ impl Session {
     }
 
     pub(crate) async fn release(&self, resource: &str, token: u64) -> Result<(), Failed> {
-        let request = ReleaseRequest { resource: resource.to_owned(), token };
+        let request = ReleaseRequest { resource: resource.to_owned(), token, work_stopped: false };
         match self.ask(Command::Release(request)).await? {
             Message::Released(_) => Ok(()),
             _ => Err(BROKEN),
@@ -183,7 +183,7 @@ impl State {
             EventKind::Granted => Ok(event.token),
             EventKind::Expired => Err(Failed("WAIT_OVER")),
             EventKind::Released => Err(Failed("ENDED")),
-            EventKind::Queued | EventKind::Unspecified => return,
+            EventKind::Queued | EventKind::Described | EventKind::Unspecified => return,
         };
         self.decided(&event.request_id, outcome);
     }

@@ -50,7 +50,7 @@ impl Unary {
     }
 
     pub(crate) async fn release(&self, resource: &str, token: u64) -> Result<(), Failed> {
-        let request = ReleaseRequest { resource: resource.to_owned(), token };
+        let request = ReleaseRequest { resource: resource.to_owned(), token, work_stopped: false };
         let mut client = self.client();
         self.call(Duration::ZERO, client.release(request)).await.map(drop)
     }

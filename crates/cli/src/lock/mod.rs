@@ -11,9 +11,10 @@
 //! Reading order: [`schedule`] (when to stop), [`protocol`] (messages), [`group`] (signals), [`gate`] (the
 //! start of the command), [`watchdog`], [`supervisor`], [`terminal`].
 
+pub(crate) mod environment;
 pub(crate) mod gate;
 mod group;
-mod protocol;
+pub(crate) mod protocol;
 mod schedule;
 pub(crate) mod supervisor;
 mod terminal;

@@ -20,6 +20,7 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 
+use super::environment;
 use super::protocol::{Ended, ToSupervisor, ToWatchdog, WireMoment, line, parse, send_descriptor};
 use super::schedule::{Cause, Schedule};
 use super::terminal::Terminal;
@@ -67,16 +68,14 @@ impl Watchdog {
     /// Starts the watchdog, and passes it the standard input for the command.
     fn start(lease: &LeaseGuard, command: &[OsString]) -> io::Result<Self> {
         let (ours, theirs) = StdUnixStream::pair()?;
-        let process = Command::new(std::env::current_exe()?)
+        let mut watchdog = Command::new(std::env::current_exe()?);
+        environment::export(lease, &mut watchdog);
+        let process = watchdog
             .arg("watchdog")
             .arg("--ttl-ms")
             .arg(lease.ttl().as_millis().to_string())
             .arg("--")
             .args(command)
-            .env("LEASEHOLD_RESOURCE", lease.resource())
-            .env("LEASEHOLD_TOKEN", lease.token().to_string())
-            .env("LEASEHOLD_CLUSTER_ID", lease.cluster_id())
-            .env("LEASEHOLD_PROOF", lease.proof().map_or_else(String::new, |it| it.to_string()))
             .stdin(Stdio::from(OwnedFd::from(theirs)))
             .process_group(0)
             .spawn()?;

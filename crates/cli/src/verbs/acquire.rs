@@ -1,12 +1,13 @@
 //! `leasehold acquire`: takes a lease that the calling script renews itself.
 
 use leasehold_clock::{Clock, MachineClock};
+use leasehold_types::LeaseKind;
 use serde::Serialize;
 
-use super::claim::{ClaimArgs, Claimed, release};
+use super::claim::{ClaimArgs, Claimed, KindArgs, confirm};
 use crate::common::Common;
 use crate::exit::{Exit, Failure};
-use crate::output::{Show, ms};
+use crate::output::{Format, Show, ms, say};
 use crate::supervise::signals;
 
 /// Take a lease and print its token
@@ -14,24 +15,34 @@ use crate::supervise::signals;
 /// The lease is not renewed automatically: it ends after its ttl unless you run `renew`. To hold a lease
 /// for as long as a program runs, use `lock`.
 ///
-/// Text: the token alone. JSON: resource, token, ttl_ms, valid_for_ms, cluster_id, and the proof of the grant, if the
-/// cluster makes proofs.
+/// All shared leases of a resource have the same token. So `renew` and `release` need the request id of a shared lease.
+///
+/// Text: the token alone. JSON: resource, token, kind, seat, fenced_as (the name for stores), request_id, ttl_ms, valid_for_ms,
+/// cluster_id, and the proof of the grant, if the cluster makes proofs.
 /// Exits with 75 if another client still holds the resource after --wait.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
   token=$(leasehold acquire jobs/nightly --ttl 60s)
   leasehold acquire jobs/nightly --ttl 60s --wait 10m || echo \"no: $?\"
-  leasehold --output json acquire jobs/nightly")]
+  leasehold --output json acquire jobs/nightly
+  id=$(leasehold --output json acquire data/index --shared | jq -r .request_id)
+  leasehold --output json acquire api/calls --seats 5")]
 pub(crate) struct AcquireArgs {
     #[command(flatten)]
     claim: ClaimArgs,
+    #[command(flatten)]
+    kind: KindArgs,
 }
 
 #[derive(Debug, Serialize)]
 struct Acquired {
     resource: String,
     token: u64,
+    kind: &'static str,
+    seat: Option<u32>,
+    fenced_as: String,
+    request_id: String,
     ttl_ms: u64,
     valid_for_ms: u64,
     cluster_id: String,
@@ -48,13 +59,17 @@ impl Show for Acquired {
 pub(crate) async fn run(common: &Common, args: &AcquireArgs) -> Result<Exit, Failure> {
     let mut signals = signals::ending().map_err(Failure::because)?;
     let client = common.client()?;
-    let lease = match args.claim.claim(&client, &mut signals).await? {
+    let lease = match args.claim.claim(&client, args.kind.kind(), &mut signals).await? {
         Claimed::Held(lease) => lease,
         Claimed::GivenUp(exit) => return Ok(exit),
     };
     let acquired = Acquired {
         resource: lease.resource().to_owned(),
         token: lease.token().get(),
+        kind: lease.kind().name(),
+        seat: lease.seat(),
+        fenced_as: lease.fenced_as().to_owned(),
+        request_id: lease.request_id().to_string(),
         ttl_ms: ms(lease.ttl()),
         valid_for_ms: ms(lease.bound().remaining(&MachineClock.read())),
         cluster_id: lease.cluster_id().to_owned(),
@@ -62,13 +77,24 @@ pub(crate) async fn run(common: &Common, args: &AcquireArgs) -> Result<Exit, Fai
     };
     if let Err(unwritable) = common.output.show(&acquired) {
         // Release the lease here, because its token was not printed and nobody else can release it.
-        return Err(match release(lease, common.timeout).await {
+        return Err(match confirm(lease.release(), common.timeout).await {
             Ok(()) => unwritable,
             Err(why) => Failure {
                 message: format!("{unwritable}; the lease could not be released: {why}"),
                 ..unwritable
             },
         });
+    }
+    let Acquired { request_id, fenced_as, .. } = acquired;
+    match lease.kind() {
+        _ if common.output == Format::Json => {}
+        LeaseKind::Exclusive => {}
+        LeaseKind::Shared => {
+            say(&format!("leasehold: renew and release with --request-id {request_id}"))
+        }
+        LeaseKind::Seat { .. } => {
+            say(&format!("leasehold: the seat is {fenced_as}; use this name in stores"))
+        }
     }
     lease.leave();
     Ok(Exit::Done)

@@ -1,4 +1,4 @@
-//! Acquires the lease for `acquire` and `lock`: sends the claim, and waits for a grant, a refusal or a
+//! Acquires the lease for `acquire`, `lock`, `once` and `elect`: sends the claim, and waits for a grant, a refusal or a
 //! signal.
 
 use std::io::{self, IsTerminal};
@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use leasehold_client::{AcquireError, Client, LeaseGuard};
-use leasehold_types::Refusal;
+use leasehold_types::{Fault, LeaseKind, Refusal, SeatCount};
 use rustix::process::Signal;
 
 use crate::common::duration;
@@ -37,6 +37,38 @@ pub(crate) struct ClaimArgs {
     /// Name that get, list and watch show for this client [default: host/pid/leasehold]
     #[arg(long, value_name = "TEXT")]
     holder: Option<String>,
+    /// Text that other clients can read, such as an address: one line of at most 1,024 bytes
+    #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
+    note: String,
+    /// Keep the resource closed for this long after a lease whose work may go on; for data that cannot check tokens
+    #[arg(long, default_value = "0s", value_name = "DURATION", value_parser = duration, allow_hyphen_values = true)]
+    quarantine: Duration,
+}
+
+/// The kind of a lease.
+#[derive(Debug, clap::Args)]
+pub(crate) struct KindArgs {
+    /// Take a lease for reading: any number of clients can hold one, but never beside an exclusive lease
+    #[arg(long, conflicts_with = "seats")]
+    shared: bool,
+    /// Take one of N seats: at most N clients hold the resource, and each has its own number from 0
+    #[arg(long, value_name = "N", value_parser = seats, allow_negative_numbers = true)]
+    seats: Option<SeatCount>,
+}
+
+impl KindArgs {
+    pub(super) fn kind(&self) -> LeaseKind {
+        match self.seats {
+            Some(of) => LeaseKind::Seat { of },
+            None if self.shared => LeaseKind::Shared,
+            None => LeaseKind::Exclusive,
+        }
+    }
+}
+
+fn seats(text: &str) -> Result<SeatCount, &'static str> {
+    let count = text.parse().ok().and_then(|count| SeatCount::new(count).ok());
+    count.ok_or("a number from 1 to 1000000 is allowed")
 }
 
 #[derive(Debug)]
@@ -52,6 +84,7 @@ impl ClaimArgs {
     pub(super) async fn claim(
         &self,
         client: &Client,
+        kind: LeaseKind,
         signals: &mut Signals,
     ) -> Result<Claimed, Failure> {
         let mut left = self.wait;
@@ -59,7 +92,13 @@ impl ClaimArgs {
         let mut is_told = false;
         loop {
             let wait = left.min(WAIT_AT_ONCE_MAX);
-            let mut asked = client.acquire(&self.name).ttl(self.ttl).wait(wait);
+            let asked = client.acquire(&self.name).ttl(self.ttl).wait(wait);
+            let asked = asked.note(&self.note).quarantine(self.quarantine);
+            let mut asked = match kind {
+                LeaseKind::Exclusive => asked,
+                LeaseKind::Shared => asked.shared(),
+                LeaseKind::Seat { of } => asked.seats(of.get()),
+            };
             if let Some(holder) = &self.holder {
                 asked = asked.holder(holder);
             }
@@ -96,14 +135,17 @@ impl ClaimArgs {
         // If there is no answer, the module `unanswered` reports the reason.
         if io::stderr().is_terminal()
             && let Ok(status) = client.get(&self.name).await
-            && let Some(lease) = status.lease
         {
-            let (name, holder) = (&self.name, lease.holder);
             let held_for = human(status.held_for.unwrap_or_default());
-            let others = status.queue_length.saturating_sub(1);
+            let why = match (status.lease, status.quarantine_ends_in) {
+                _ if status.holders > 1 => format!("{} clients hold it", status.holders),
+                (Some(lease), _) => format!("{} has held it for {held_for}", lease.holder),
+                (None, Some(left)) => format!("its quarantine lasts another {}", human(left)),
+                (None, None) => return,
+            };
+            let (name, others) = (&self.name, status.queue_length.saturating_sub(1));
             say(&format!(
-                "leasehold: waiting for {name}: {holder} has held it for {held_for}, {others} others wait; \
-                 Ctrl-C gives up"
+                "leasehold: waiting for {name}: {why}, {others} others wait; Ctrl-C gives up"
             ));
         }
     }
@@ -117,12 +159,15 @@ fn wait(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// Releases a lease, and waits at most `patience` for the answer.
+/// Waits at most `patience` for the answer to a release.
 ///
 /// # Errors
 /// The reason why the release was not confirmed. The lease then ends after its ttl.
-pub(super) async fn release(lease: LeaseGuard, patience: Duration) -> Result<(), String> {
-    match tokio::time::timeout(patience, lease.release()).await {
+pub(super) async fn confirm(
+    release: impl Future<Output = Result<bool, Fault>>,
+    patience: Duration,
+) -> Result<(), String> {
+    match tokio::time::timeout(patience, release).await {
         Ok(Ok(_was_held)) => Ok(()),
         Ok(Err(fault)) => Err(fault.to_string()),
         Err(_) => Err("no answer".to_owned()),

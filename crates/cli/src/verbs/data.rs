@@ -12,6 +12,7 @@ use serde::Serialize;
 use crate::common::Common;
 use crate::connect;
 use crate::exit::{Exit, Failure, OTHER};
+use crate::lock::environment::OuterLease;
 use crate::members::Progress;
 use crate::output::{Format, Show, print_bytes, say};
 use crate::store_admin;
@@ -106,7 +107,7 @@ enum DataVerb {
     /// Such a token makes the store refuse all real ones. This command acquires the resource, and makes the store go on from
     /// this token. All older tokens stay refused. Waits for a present holder for at most --timeout. JSON: resource, token
     ResetMark {
-        /// The resource
+        /// The resource, or a seat such as jobs/pool#3. For a seat, first stop all clients of its resource
         resource: String,
     },
     /// Put the fence into a PostgreSQL database, to protect data that is already there
@@ -121,7 +122,7 @@ enum DataVerb {
 
 #[derive(Debug, clap::Args)]
 struct WriteArgs {
-    /// The lease's token [default: LEASEHOLD_TOKEN, if LEASEHOLD_RESOURCE is this resource]
+    /// The lease's token [default: LEASEHOLD_TOKEN, under a `leasehold lock` of this resource or seat]
     #[arg(long, allow_negative_numbers = true)]
     token: Option<u64>,
     /// Number of this write under its token, so that a retry is not applied twice; 0: no number
@@ -410,13 +411,21 @@ impl Store<'_> {
 /// command locks this resource: if the store saw a larger token of another resource, it would refuse the real
 /// holder from then on.
 fn token_for(resource: &str, given: Option<u64>) -> Result<FencingToken, Failure> {
-    let locked = || {
-        let is_locked = std::env::var("LEASEHOLD_RESOURCE").is_ok_and(|locked| locked == resource);
-        is_locked.then(|| std::env::var("LEASEHOLD_TOKEN").ok()).flatten()?.parse().ok()
-    };
-    match given.or_else(locked) {
-        Some(value) => connect::token(value),
-        None => Err(Failure::usage(
+    let outer = OuterLease::from_environment();
+    let outer = outer.filter(|lease| given.is_none_or(|token| token == lease.token));
+    match (given, outer) {
+        (_, Some(lease)) if lease.resource == resource && lease.is_shared => {
+            Err(Failure::usage(format!(
+                "the lease on {resource} is shared, and allows only reads; lock it without --shared to write"
+            )))
+        }
+        (_, Some(lease)) if lease.fenced_as == resource => connect::token(lease.token),
+        (_, Some(lease)) if lease.resource == resource => Err(Failure::usage(format!(
+            "the lease is for one seat of {resource}; write to {} (LEASEHOLD_FENCED_AS)",
+            lease.fenced_as
+        ))),
+        (Some(value), _) => connect::token(value),
+        (None, _) => Err(Failure::usage(
             "no token given: pass --token with the token that `leasehold acquire` printed",
         )),
     }

@@ -13,6 +13,8 @@ use crate::output::Show;
 ///
 /// The client may still be at work until it learns of the end. Stores that check tokens refuse its late writes. All other systems are not protected, so stop the client first if you can.
 ///
+/// The quarantine of the lease applies. The token of a shared lease ends all shared leases of the resource.
+///
 /// Needs the right "force". The reason stands in the log of the lease node.
 /// Exits with 76 if the lease has ended before.
 #[derive(Debug, clap::Args)]

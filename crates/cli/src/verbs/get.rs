@@ -1,17 +1,24 @@
 //! `leasehold get`: shows one resource.
 
+use std::time::Duration;
+
 use leasehold_client::ResourceStatus;
-use leasehold_types::Standing;
+use leasehold_types::{ClaimAnswer, LeaseKind, Note, Standing};
 use serde::Serialize;
 
 use crate::common::Common;
 use crate::exit::{Exit, Failure};
-use crate::output::{Show, human, ms};
+use crate::output::{Format, Show, human, ms, say};
 
-/// Show who holds a resource
+/// Show who holds a resource, and who waits for it
 ///
-/// Text: resource, token, holder, time left and queue length, separated by tabs; "-" stands for none.
-/// JSON: resource, held, token, holder, ttl_ms, ends_in_ms, held_for_ms, queue_length; null for none.
+/// Text: one line for each lease, then one for the quarantine, and one for each waiting claim. The columns are resource, token,
+/// holder, time left, queue length, kind and note, separated by tabs; "-" stands for none. An exclusive lease without a note has
+/// only the first five.
+///
+/// JSON: resource, held, holders, queue_length, quarantined, quarantine_ends_in_ms, held_for_ms, and of the oldest lease token,
+/// holder, ttl_ms, ends_in_ms, kind, seat, seats and note; null for none. The lists other_leases and queue have at most 100 claims
+/// each.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -22,55 +29,172 @@ pub(crate) struct GetArgs {
     name: String,
 }
 
-/// A resource, as `get` and `list` print it.
-#[derive(Debug, Serialize)]
-pub(super) struct Resource {
-    resource: String,
-    held: bool,
+/// The kind and the note of a claim, as `get`, `list` and `watch` print them.
+#[derive(Debug, Default, Serialize)]
+pub(super) struct TermColumns {
+    kind: Option<&'static str>,
+    seat: Option<u32>,
+    seats: Option<u32>,
+    note: Option<String>,
+}
+
+impl TermColumns {
+    pub(super) fn new(kind: LeaseKind, seat: Option<u32>, note: &Note) -> Self {
+        let seats = match kind {
+            LeaseKind::Seat { of } => Some(of.get()),
+            LeaseKind::Exclusive | LeaseKind::Shared => None,
+        };
+        Self {
+            kind: Some(kind.name()),
+            seat,
+            seats,
+            note: (!note.is_empty()).then(|| note.to_string()),
+        }
+    }
+
+    fn kind(&self) -> String {
+        match (self.seat, self.seats) {
+            (Some(seat), Some(seats)) => format!("seat {seat} of {seats}"),
+            (None, Some(seats)) => format!("seat of {seats}"),
+            (_, None) => self.kind.unwrap_or_default().to_owned(),
+        }
+    }
+
+    /// The two columns, each after a tab. Empty for an exclusive claim without a note.
+    pub(super) fn text(&self) -> String {
+        let is_exclusive = self.kind.is_none_or(|kind| kind == LeaseKind::Exclusive.name());
+        match self.note.as_deref() {
+            None if is_exclusive => String::new(),
+            note => format!("\t{}\t{}", self.kind(), note.unwrap_or("-")),
+        }
+    }
+}
+
+#[derive(Debug, Default, Serialize)]
+struct ClaimColumns {
     token: Option<u64>,
     holder: Option<String>,
     ttl_ms: Option<u64>,
     ends_in_ms: Option<u64>,
-    held_for_ms: Option<u64>,
-    queue_length: u64,
+    #[serde(flatten)]
+    terms: TermColumns,
 }
 
-impl From<ResourceStatus> for Resource {
-    fn from(status: ResourceStatus) -> Self {
-        let lease = status.lease.as_ref();
-        let token = lease.and_then(|lease| match lease.standing {
+impl ClaimColumns {
+    fn new(claim: &ClaimAnswer, note: &Note) -> Self {
+        let token = match claim.standing {
             Standing::Held { token } => Some(token.get()),
             Standing::Waiting { .. } => None,
-        });
+        };
+        Self {
+            token,
+            holder: Some(claim.holder.to_string()),
+            ttl_ms: Some(claim.ttl.as_ms()),
+            ends_in_ms: token.map(|_| claim.valid_for_ms),
+            terms: TermColumns::new(claim.kind, claim.seat, note),
+        }
+    }
+}
+
+/// A resource with its oldest lease, as `list` prints it.
+#[derive(Debug, Serialize)]
+pub(super) struct Resource {
+    resource: String,
+    held: bool,
+    #[serde(flatten)]
+    lease: ClaimColumns,
+    held_for_ms: Option<u64>,
+    queue_length: u64,
+    holders: u64,
+    quarantined: u64,
+    quarantine_ends_in_ms: Option<u64>,
+}
+
+impl From<&ResourceStatus> for Resource {
+    fn from(status: &ResourceStatus) -> Self {
+        let lease = status.lease.as_ref().map(|lease| ClaimColumns::new(lease, &status.note));
         Self {
             resource: status.resource.to_string(),
             held: lease.is_some(),
-            token,
-            holder: lease.map(|lease| lease.holder.to_string()),
-            ttl_ms: lease.map(|lease| lease.ttl.as_ms()),
-            ends_in_ms: lease.map(|lease| lease.valid_for_ms),
+            lease: lease.unwrap_or_default(),
             held_for_ms: status.held_for.map(ms),
             queue_length: status.queue_length,
+            holders: status.holders,
+            quarantined: status.quarantined,
+            quarantine_ends_in_ms: status.quarantine_ends_in.map(ms),
         }
+    }
+}
+
+impl Resource {
+    fn first_columns(&self, claim: &ClaimColumns) -> String {
+        let none = || "-".to_owned();
+        [
+            self.resource.clone(),
+            claim.token.map_or_else(none, |token| token.to_string()),
+            claim.holder.clone().unwrap_or_else(none),
+            claim.ends_in_ms.map_or_else(none, |ms| human(Duration::from_millis(ms))),
+            self.queue_length.to_string(),
+        ]
+        .join("\t")
+    }
+
+    fn lease_line(&self, lease: &ClaimColumns) -> String {
+        self.first_columns(lease) + &lease.terms.text()
+    }
+
+    fn quarantine_line(&self) -> Option<String> {
+        let ends_in_ms = Some(self.quarantine_ends_in_ms?);
+        let first = self.first_columns(&ClaimColumns { ends_in_ms, ..ClaimColumns::default() });
+        Some(format!("{first}\t{} in quarantine\t-", self.quarantined))
     }
 }
 
 impl Show for Resource {
     fn text(&self) -> String {
-        let none = || "-".to_owned();
-        let left = |ms| human(std::time::Duration::from_millis(ms));
-        [
-            self.resource.clone(),
-            self.token.map_or_else(none, |token| token.to_string()),
-            self.holder.clone().unwrap_or_else(none),
-            self.ends_in_ms.map_or_else(none, left),
-            self.queue_length.to_string(),
-        ]
-        .join("\t")
+        let closed = self.quarantine_line().filter(|_| !self.held);
+        closed.unwrap_or_else(|| self.lease_line(&self.lease))
+    }
+}
+
+/// A resource with its other leases and its queue, as `get` prints it.
+#[derive(Debug, Serialize)]
+struct Details {
+    #[serde(flatten)]
+    resource: Resource,
+    other_leases: Vec<ClaimColumns>,
+    queue: Vec<ClaimColumns>,
+}
+
+impl Show for Details {
+    fn text(&self) -> String {
+        let Self { resource, other_leases, queue } = self;
+        let mut lines = vec![resource.text()];
+        lines.extend(other_leases.iter().map(|lease| resource.lease_line(lease)));
+        lines.extend(resource.quarantine_line().filter(|_| resource.held));
+        lines.extend(queue.iter().map(|claim| {
+            format!("{}\twaits: {}\t-", resource.first_columns(claim), claim.terms.kind())
+        }));
+        lines.join("\n")
     }
 }
 
 pub(crate) async fn run(common: &Common, args: &GetArgs) -> Result<Exit, Failure> {
     let status = common.client()?.get(&args.name).await?;
-    common.output.show(&Resource::from(status)).map(|()| Exit::Done)
+    let ResourceStatus { other_leases, queue, holders, queue_length, .. } = &status;
+    common.output.show(&Details {
+        resource: Resource::from(&status),
+        other_leases: other_leases
+            .iter()
+            .map(|other| ClaimColumns::new(&other.lease, &other.note))
+            .collect(),
+        queue: queue.iter().map(|claim| ClaimColumns::new(claim, &Note::default())).collect(),
+    })?;
+    let is_cut = *holders > other_leases.len() as u64 + 1 || *queue_length > queue.len() as u64;
+    if is_cut && common.output == Format::Text {
+        say(&format!(
+            "leasehold: these are only the first of {holders} leases and {queue_length} waiting claims"
+        ));
+    }
+    Ok(Exit::Done)
 }

@@ -6,7 +6,7 @@ use crate::exit::{Exit, Failure};
 
 /// List the resources that are held
 ///
-/// Prints one line per resource, as `get` does, sorted by name.
+/// Prints one line per resource, sorted by name: the first line of `get`. Resources in quarantine are listed, too.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -22,7 +22,7 @@ pub(crate) struct ListArgs {
 pub(crate) async fn run(common: &Common, args: &ListArgs) -> Result<Exit, Failure> {
     let listing = common.client()?.list(&args.prefix).await?;
     for status in listing.resources {
-        common.output.show(&Resource::from(status))?;
+        common.output.show(&Resource::from(&status))?;
     }
     Ok(Exit::Done)
 }

@@ -1,16 +1,19 @@
 //! `leasehold lock`: runs a program only while a lease is held.
 
 use std::ffi::OsString;
+use std::io;
 use std::time::Duration;
 
 use leasehold_client::LeaseGuard;
+use leasehold_types::LeaseKind;
 
-use super::claim::{ClaimArgs, Claimed, release};
+use super::claim::{ClaimArgs, Claimed, KindArgs, confirm};
 use crate::common::Common;
 use crate::exit::{Exit, Failure, NOT_ACQUIRED, OTHER};
+use crate::lock::protocol::Ended;
 use crate::lock::supervisor::{Outcome, supervise};
 use crate::output::{human, say};
-use crate::supervise::signals;
+use crate::supervise::signals::{self, Signals};
 
 /// How long to wait for the answer to a release after the lease is lost. This release is optional: it only
 /// frees the resource sooner for waiting clients.
@@ -23,9 +26,13 @@ const OUTLASTS_A_CHANGE_OF_LEADER: Duration = Duration::from_secs(6);
 
 /// Run a program only while a lease is held
 ///
-/// CMD runs in its own process group, with LEASEHOLD_RESOURCE, LEASEHOLD_TOKEN, LEASEHOLD_CLUSTER_ID and, if the
-/// cluster has keys for it, LEASEHOLD_PROOF in its environment. `lock` forwards signals to the group. When CMD ends, `lock` stops what is left of the
+/// CMD runs in its own process group. `lock` forwards signals to the group. When CMD ends, `lock` stops what is left of the
 /// group, releases the lease, and exits with CMD's status.
+///
+/// CMD's environment has LEASEHOLD_RESOURCE, LEASEHOLD_TOKEN, LEASEHOLD_FENCED_AS (the name for stores), LEASEHOLD_KIND,
+/// LEASEHOLD_SEAT (with --seats), LEASEHOLD_REQUEST_ID, LEASEHOLD_CLUSTER_ID and LEASEHOLD_PROOF (if the cluster makes proofs).
+///
+/// If CMD exits by itself, there is no --quarantine. If a signal ends CMD or the lease is lost, the quarantine applies.
 ///
 /// If renewals get no answer for too long, the whole group is stopped with TERM and then KILL before the
 /// lease ends, so that it never runs beside the next holder. If another process releases the lease, the
@@ -50,8 +57,19 @@ Examples:
   leasehold lock jobs/nightly -- ./backup.sh
   leasehold lock jobs/nightly --ttl 30s --wait 10m -- ./backup.sh --full
   leasehold lock jobs/nightly -E 200 -- ./backup.sh || [ $? = 200 ]    # 200: another host runs it
+  leasehold lock api/calls --seats 5 --wait 1m -- ./call.sh           # at most five at a time
+  leasehold lock data/index --shared --wait 1m -- ./search.sh         # beside other readers
   leasehold lock deploy/web -- sh -c 'leasehold data put deploy/web version 42'")]
 pub(crate) struct LockArgs {
+    #[command(flatten)]
+    job: JobArgs,
+    #[command(flatten)]
+    kind: KindArgs,
+}
+
+/// A command and its lease, for `lock`, `once` and `elect`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct JobArgs {
     #[command(flatten)]
     claim: ClaimArgs,
     /// Exit status if another client still holds the resource after --wait [default: 75]
@@ -59,40 +77,73 @@ pub(crate) struct LockArgs {
     conflict_exit_code: Option<u8>,
     /// Command to run, with its arguments
     #[arg(trailing_var_arg = true, required = true, value_name = "CMD")]
-    command: Vec<OsString>,
+    pub(super) command: Vec<OsString>,
 }
 
 pub(crate) async fn run(common: &Common, args: &LockArgs) -> Result<Exit, Failure> {
-    let mut signals = signals::forwarded().map_err(Failure::because)?;
-    let client = common.client()?;
-    let lease = match args.claim.claim(&client, &mut signals).await {
-        Ok(Claimed::Held(lease)) => lease,
-        Ok(Claimed::GivenUp(exit)) => return Ok(exit),
-        Err(failure) if failure.code == NOT_ACQUIRED => {
-            return Err(Failure {
-                code: args.conflict_exit_code.unwrap_or(NOT_ACQUIRED),
-                ..failure
-            });
-        }
-        Err(failure) => return Err(failure),
-    };
-    let name = &args.claim.name;
-    let ttl = lease.ttl();
-    if ttl < OUTLASTS_A_CHANGE_OF_LEADER {
-        let (ttl, enough) = (human(ttl), human(OUTLASTS_A_CHANGE_OF_LEADER));
-        say(&format!(
-            "leasehold: with a ttl of {ttl}, a change of leader may stop the command; use {enough} or more"
-        ));
+    args.job.run(common, args.kind.kind()).await
+}
+
+impl JobArgs {
+    /// Acquires the lease, runs the command, and ends the lease.
+    pub(super) async fn run(&self, common: &Common, kind: LeaseKind) -> Result<Exit, Failure> {
+        let mut signals = signals::forwarded().map_err(Failure::because)?;
+        let lease = match self.claim(common, kind, &mut signals).await? {
+            Claimed::Held(lease) => lease,
+            Claimed::GivenUp(exit) => return Ok(exit),
+        };
+        let outcome = supervise(&lease, &self.command, &mut signals).await;
+        conclude(common, lease, outcome).await
     }
-    match supervise(&lease, &args.command, &mut signals).await {
+
+    pub(super) async fn claim(
+        &self,
+        common: &Common,
+        kind: LeaseKind,
+        signals: &mut Signals,
+    ) -> Result<Claimed, Failure> {
+        let claimed = self.claim.claim(&common.client()?, kind, signals).await;
+        let claimed = claimed.map_err(|failure| match (failure.code, self.conflict_exit_code) {
+            (NOT_ACQUIRED, Some(code)) => Failure { code, ..failure },
+            _ => failure,
+        })?;
+        if let Claimed::Held(lease) = &claimed
+            && lease.ttl() < OUTLASTS_A_CHANGE_OF_LEADER
+        {
+            let (ttl, enough) = (human(lease.ttl()), human(OUTLASTS_A_CHANGE_OF_LEADER));
+            say(&format!(
+                "leasehold: with a ttl of {ttl}, a change of leader may stop the command; use {enough} or more"
+            ));
+        }
+        Ok(claimed)
+    }
+}
+
+/// Ends the lease after its command, and returns the exit status.
+pub(super) async fn conclude(
+    common: &Common,
+    lease: LeaseGuard,
+    outcome: io::Result<Outcome>,
+) -> Result<Exit, Failure> {
+    let name = lease.resource().to_owned();
+    match outcome {
         Ok(Outcome::Ended(ended)) => {
+            let released = match ended {
+                Ended::Exited(_) => confirm(lease.release(), common.timeout).await,
+                // Requests of a killed command may still be under way.
+                Ended::Signalled(_) => confirm(lease.abandon(), common.timeout).await,
+            };
             // Exit with the command's status, even if the release fails.
-            release_or_say(lease, common.timeout).await;
+            if let Err(why) = released {
+                say(&format!(
+                    "leasehold: the lease on {name} could not be released, and will expire: {why}"
+                ));
+            }
             Ok(ended.as_exit())
         }
         Ok(Outcome::LeaseLost | Outcome::WatchdogStoodStill) => {
             // An error is ignored, because the lease ends by itself.
-            let _ = release(lease, LATE_RELEASE).await;
+            let _ = confirm(lease.abandon(), LATE_RELEASE).await;
             Err(Failure::lease_lost(format!(
                 "the lease on {name} is lost; the command was stopped"
             )))
@@ -109,14 +160,5 @@ pub(crate) async fn run(common: &Common, args: &LockArgs) -> Result<Exit, Failur
             lease.leave();
             Err(Failure::other(format!("the command cannot be supervised: {error}")))
         }
-    }
-}
-
-async fn release_or_say(lease: LeaseGuard, patience: Duration) {
-    let name = lease.resource().to_owned();
-    if let Err(why) = release(lease, patience).await {
-        say(&format!(
-            "leasehold: the lease on {name} could not be released, and will expire: {why}"
-        ));
     }
 }

@@ -2,8 +2,8 @@
 
 use serde::Serialize;
 
+use super::lease_key::{LeaseArgs, LeaseKey};
 use crate::common::Common;
-use crate::connect::token;
 use crate::exit::{Exit, Failure};
 use crate::output::Show;
 
@@ -18,19 +18,20 @@ use crate::output::Show;
 Examples:
   leasehold release jobs/nightly --token \"$token\"
   export LEASEHOLD_TOKEN=$(leasehold acquire jobs/nightly)
-  leasehold release jobs/nightly")]
+  leasehold release jobs/nightly
+  leasehold release data/index --request-id \"$id\" --work-stopped")]
 pub(crate) struct ReleaseArgs {
-    /// Name of the resource
-    name: String,
-    /// The lease's token, as `acquire` printed it
-    #[arg(long, env = "LEASEHOLD_TOKEN", allow_negative_numbers = true)]
-    token: u64,
+    #[command(flatten)]
+    lease: LeaseArgs,
+    /// Say that the work under the lease has stopped, so that there is no quarantine
+    #[arg(long)]
+    work_stopped: bool,
 }
 
 #[derive(Debug, Serialize)]
 struct Released<'a> {
     resource: &'a str,
-    token: u64,
+    token: Option<u64>,
     was_held: bool,
     revision: u64,
 }
@@ -42,12 +43,25 @@ impl Show for Released<'_> {
 }
 
 pub(crate) async fn run(common: &Common, args: &ReleaseArgs) -> Result<Exit, Failure> {
-    let answer = common.client()?.release(&args.name, token(args.token)?).await?;
+    let (resource, key) = (&args.lease.name, args.lease.key()?);
+    let client = common.client()?;
+    let (token, was_held, revision) = match key {
+        LeaseKey::Token(token) => {
+            let answer = client.release_with(resource, token, args.work_stopped).await?;
+            (Some(token), answer.was_held, answer.revision)
+        }
+        LeaseKey::Request(request) => {
+            // Only checks the name. If the lease has ended, the next answer says so.
+            let _ = key.renew(&client, resource).await?;
+            let answer = client.cancel_with(request, args.work_stopped).await?;
+            (answer.released_token, answer.was_live, answer.revision)
+        }
+    };
     let released = Released {
-        resource: &args.name,
-        token: args.token,
-        was_held: answer.was_held,
-        revision: answer.revision.0,
+        resource,
+        token: token.map(|token| token.get()),
+        was_held,
+        revision: revision.0,
     };
     common.output.show(&released).map(|()| Exit::Done)
 }

@@ -3,8 +3,8 @@
 use leasehold_types::Standing;
 use serde::Serialize;
 
+use super::lease_key::{LeaseArgs, LeaseKey};
 use crate::common::Common;
-use crate::connect::token;
 use crate::exit::{Exit, Failure};
 use crate::output::Show;
 
@@ -16,13 +16,11 @@ use crate::output::Show;
 #[command(after_long_help = "\
 Examples:
   leasehold renew jobs/nightly --token \"$token\"
-  leasehold renew jobs/nightly --token \"$token\" || exit 76")]
+  leasehold renew jobs/nightly --token \"$token\" || exit 76
+  leasehold renew data/index --request-id \"$id\"")]
 pub(crate) struct RenewArgs {
-    /// Name of the resource
-    name: String,
-    /// The lease's token, as `acquire` printed it
-    #[arg(long, env = "LEASEHOLD_TOKEN", allow_negative_numbers = true)]
-    token: u64,
+    #[command(flatten)]
+    lease: LeaseArgs,
 }
 
 #[derive(Debug, Serialize)]
@@ -41,27 +39,27 @@ impl Show for Renewed {
 }
 
 pub(crate) async fn run(common: &Common, args: &RenewArgs) -> Result<Exit, Failure> {
-    let token = token(args.token)?;
+    let (name, key) = (&args.lease.name, args.lease.key()?);
     let client = common.client()?;
     // A renewal request has no field for the resource, so check here that the token belongs to it. The check
     // stays valid, because a token never moves to another resource.
-    let held = client.get(&args.name).await?.lease;
-    if !held.is_some_and(|lease| lease.standing == Standing::Held { token }) {
-        let name = &args.name;
-        return Err(Failure::lease_lost(format!(
-            "token {token} does not hold {name}: its lease has ended, or the token is for another resource"
-        )));
+    if let LeaseKey::Token(token) = key {
+        let status = client.get(name).await?;
+        let shows_all = status.holders <= status.other_leases.len() as u64 + 1;
+        let mut leases =
+            status.lease.iter().chain(status.other_leases.iter().map(|other| &other.lease));
+        if shows_all && !leases.any(|lease| lease.standing == Standing::Held { token }) {
+            return Err(Failure::lease_lost(format!(
+                "token {token} does not hold {name}: its lease has ended, or the token is for another resource"
+            )));
+        }
     }
-    let answers = client.renew(&[token], &[]).await?;
-    let claim = match answers.into_iter().next() {
-        Some(answer) => answer?,
-        None => return Err(Failure::other("the server sent an empty answer to the renewal")),
-    };
-    if !matches!(claim.standing, Standing::Held { token: held } if held == token) {
+    let claim = key.renew(&client, name).await??;
+    let Standing::Held { token } = claim.standing else {
         return Err(Failure::other(format!(
-            "the server confirmed the renewal, but token {token} does not hold a lease"
+            "this claim does not hold {name}: it still waits in the queue"
         )));
-    }
+    };
     let renewed = Renewed {
         resource: claim.resource.to_string(),
         token: token.get(),

@@ -6,6 +6,7 @@ use leasehold_client::{WatchEvent, WatchEventKind};
 use leasehold_types::Revision;
 use serde::Serialize;
 
+use super::get::TermColumns;
 use crate::common::Common;
 use crate::exit::{Exit, Failure};
 use crate::output::{Show, ms};
@@ -13,13 +14,13 @@ use crate::supervise::signals;
 
 /// Print events of leases and waiting claims until stopped
 ///
-/// The events are granted, queued, released and expired. Each is printed exactly once, even if connections
+/// The events are granted, queued, described, released and expired. Each is printed exactly once, even if connections
 /// break or the leader changes. After a restart of this command, continue with --after and the last
 /// revision that it printed.
 ///
 /// Text: time, revision, event, resource, token and holder, separated by tabs; "-" stands for none. The
-/// time is when the event arrived here, by this machine's clock.
-/// JSON: time, revision, event, resource, token, holder, claim, ttl_ms; null for none.
+/// time is when the event arrived here, by this machine's clock. Kind and note follow, as in `get`.
+/// JSON: time, revision, event, resource, token, holder, claim, ttl_ms, kind, seat, seats, note; null for none.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -45,6 +46,8 @@ struct EventLine {
     holder: String,
     claim: String,
     ttl_ms: Option<u64>,
+    #[serde(flatten)]
+    terms: TermColumns,
 }
 
 impl From<WatchEvent> for EventLine {
@@ -52,6 +55,7 @@ impl From<WatchEvent> for EventLine {
         let (event, token, ttl) = match happened.kind {
             WatchEventKind::Granted { token, ttl } => ("granted", Some(token), Some(ttl)),
             WatchEventKind::Queued { ttl } => ("queued", None, Some(ttl)),
+            WatchEventKind::Described { token } => ("described", token, None),
             WatchEventKind::Released { token } => ("released", token, None),
             WatchEventKind::Expired { token } => ("expired", token, None),
         };
@@ -64,6 +68,7 @@ impl From<WatchEvent> for EventLine {
             holder: happened.holder.to_string(),
             claim: format!("{:016x}", happened.claim),
             ttl_ms: ttl.map(ms),
+            terms: TermColumns::new(happened.lease_kind, happened.seat, &happened.note),
         }
     }
 }
@@ -73,6 +78,7 @@ impl Show for EventLine {
         let token = self.token.map_or_else(|| "-".to_owned(), |token| token.to_string());
         let revision = self.revision.to_string();
         [&self.time, &revision, self.event, &self.resource, &token, &self.holder].join("\t")
+            + &self.terms.text()
     }
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use leasehold_api::Problem;
 use leasehold_clock::Reading;
-use leasehold_types::{ClaimAnswer, EndReason, Refusal, Standing};
+use leasehold_types::{ClaimAnswer, EndReason, Fault, Refusal, Standing};
 
 use super::{Claim, Phase, Turn};
 use crate::{AcquireError, LostReason, News, Validity};
@@ -19,6 +19,7 @@ impl Claim {
         turn: &mut Turn<'_>,
     ) {
         self.arrived(attempt);
+        self.met_old_member = false;
         self.unsettled = self.unsettled.saturating_sub(1);
         self.stands(sent, answer, turn);
     }
@@ -32,6 +33,7 @@ impl Claim {
         turn: &mut Turn<'_>,
     ) {
         let awaited = self.arrived(attempt);
+        self.met_old_member = matches!(problem, Problem::Fault(Fault::OldMember));
         if problem.surely_not_applied() {
             self.unsettled = self.unsettled.saturating_sub(1);
         }
@@ -163,7 +165,9 @@ impl Claim {
             {
                 self.phase = Phase::Accepted;
             }
-            (Phase::Asking | Phase::Accepted, Standing::Held { token }) => self.hold(token, turn),
+            (Phase::Asking | Phase::Accepted, Standing::Held { token }) => {
+                self.hold(token, answer.seat, turn);
+            }
             (Phase::Held { token }, Standing::Held { token: other }) if *token != other => {
                 self.not_known(turn);
             }

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use leasehold_types::{AccessRefusal, Acquire, FencingToken};
+use leasehold_types::{AccessRefusal, Acquire, FencingToken, LeaseKind};
 
 use super::{Claim, Phase, Turn};
 use crate::message::Command;
@@ -31,15 +31,25 @@ pub(super) enum Then {
 }
 
 impl Ending {
-    pub(super) fn command(&self, acquire: &Acquire) -> Command {
+    pub(super) fn command(&self, acquire: &Acquire, work_stopped: bool) -> Command {
         match self.token {
-            Some(token) => Command::Release { resource: acquire.resource.clone(), token },
-            None => Command::Cancel(acquire.request),
+            Some(token) => {
+                Command::Release { resource: acquire.resource.clone(), token, work_stopped }
+            }
+            None => Command::Cancel { request: acquire.request, work_stopped },
         }
     }
 }
 
 impl Claim {
+    /// Releases the lease, because the application has said that its work has stopped.
+    pub(crate) fn finish(&mut self, turn: &mut Turn<'_>) {
+        if matches!(self.phase, Phase::Held { .. }) {
+            self.may_work = false;
+        }
+        self.give_up(turn);
+    }
+
     /// Releases or cancels the claim, because the application no longer needs it.
     pub(crate) fn give_up(&mut self, turn: &mut Turn<'_>) {
         self.told = true;
@@ -67,7 +77,9 @@ impl Claim {
     }
 
     pub(super) fn release(&mut self, token: FencingToken, turn: &Turn<'_>) {
-        self.end(Some(token), Then::Forget, turn);
+        // Other leases can have the token of a shared one.
+        let token = Some(token).filter(|_| self.acquire.terms.kind != LeaseKind::Shared);
+        self.end(token, Then::Forget, turn);
     }
 
     pub(super) fn cancel_then(&mut self, then: Then, turn: &Turn<'_>) {

@@ -51,6 +51,7 @@ impl Desk {
             ttl: LeaseTtl::from_ms(TTL).unwrap(),
             wait: WaitLimit::from_ms(wait_ms).unwrap(),
             caller: Caller::NODE,
+            terms: Default::default(),
         };
         self.claims.acquire(key, ask, self.now);
     }
@@ -114,7 +115,7 @@ fn id_of(command: &Command) -> RequestId {
     match command {
         Command::Acquire(ask) => ask.request,
         Command::Renew(requests) => requests[0],
-        Command::Cancel(request) => *request,
+        Command::Cancel { request, .. } => *request,
         Command::Release { .. } => panic!("a release has no id"),
     }
 }
@@ -128,6 +129,8 @@ fn claim(command: &Command, standing: Standing, valid_for_ms: u64) -> ClaimAnswe
         standing,
         valid_for_ms,
         proof: None,
+        kind: Default::default(),
+        seat: None,
     }
 }
 
@@ -237,7 +240,7 @@ fn a_duplicate_answer_proves_nothing_more() {
 fn an_answer_about_another_claim_proves_nothing() {
     let mut desk = Desk::asking(0);
     let (attempt, _) = desk.one_at(0);
-    let other = Command::Cancel(RequestId::from_bytes([9; 16]));
+    let other = Command::Cancel { request: RequestId::from_bytes([9; 16]), work_stopped: true };
     assert_eq!(desk.answer(attempt, acquired(&other, held(5), TTL)), []);
 }
 
@@ -335,8 +338,11 @@ fn silence_makes_a_lease_uncertain_and_at_the_bound_lost_and_then_it_is_released
             seen.push((ms, change));
         }
         if let Some((_, News::Lost(_))) = seen.last() {
-            let release =
-                Command::Release { resource: ResourceName::new("r").unwrap(), token: token(5) };
+            let release = Command::Release {
+                resource: ResourceName::new("r").unwrap(),
+                token: token(5),
+                work_stopped: false,
+            };
             assert_eq!(messages[0].1, release);
             break;
         }
@@ -412,7 +418,7 @@ fn story_5_a_no_is_said_only_after_a_cancel_when_another_attempt_may_still_wake_
     let (second, _) = desk.one_at(1_000);
     assert_eq!(desk.answer(second, failed(refused_held())), [], "the first may be granted yet");
     let (cancel, command) = desk.one_at(1_010);
-    assert_eq!(command, Command::Cancel(id_of(&first)));
+    assert_eq!(command, Command::Cancel { request: id_of(&first), work_stopped: true });
     let changes = desk.answer(cancel, Reply::Cancelled { was_live: false });
     let no = AcquireError::Refused(refused_held());
     assert_eq!(changes, [News::Failed(no), News::Over(Ok(false))]);
@@ -435,7 +441,7 @@ fn an_attempt_of_unknown_outcome_needs_a_cancel() {
     assert_eq!(desk.answer(first, failed(unknown())), []);
     let (_, (second, _)) = desk.next_message();
     assert_eq!(desk.answer(second, failed(refused_held())), []);
-    assert!(matches!(desk.next_message().1.1, Command::Cancel(_)));
+    assert!(matches!(desk.next_message().1.1, Command::Cancel { .. }));
 }
 
 #[test]
@@ -460,7 +466,7 @@ fn an_id_is_repeated_for_half_of_the_clusters_memory_and_then_cancelled_for_a_ne
                     assert_eq!(ask.request, id_of(&first));
                     assert!(ms <= 30_000);
                 }
-                Command::Cancel(request) => {
+                Command::Cancel { request, .. } => {
                     assert_eq!(request, id_of(&first));
                     cancelled_at = Some(ms);
                     desk.answer(attempt, Reply::Cancelled { was_live: true });
@@ -566,7 +572,7 @@ fn a_dropped_wish_is_cancelled_until_there_is_a_definite_answer() {
     let (cancel, _) = desk.one_at(20);
     assert_eq!(desk.answer(cancel, failed(unknown())), []);
     let (_, (cancel, command)) = desk.next_message();
-    assert!(matches!(command, Command::Cancel(_)));
+    assert!(matches!(command, Command::Cancel { .. }));
     let changes = desk.answer(cancel, Reply::Cancelled { was_live: true });
     assert_eq!(changes, [News::Over(Ok(true))]);
 }
@@ -610,7 +616,7 @@ fn a_lease_is_released_by_its_request_id_if_the_client_has_a_new_name() {
     desk.changes();
     assert_eq!(desk.answer(release, failed(Refusal::NotOwner { token: token(5) })), []);
     let (_, (cancel, command)) = desk.next_message();
-    assert!(matches!(command, Command::Cancel(_)), "{command:?}");
+    assert!(matches!(command, Command::Cancel { .. }), "{command:?}");
     let changes = desk.answer(cancel, Reply::Cancelled { was_live: true });
     assert_eq!(changes, [News::Over(Ok(true))]);
 }

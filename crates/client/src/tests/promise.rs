@@ -213,6 +213,7 @@ impl World {
                 ttl: LeaseTtl::from_ms(300 + dice.roll(2_000)).unwrap(),
                 wait: WaitLimit::from_ms(dice.roll(3) * 1_500).unwrap(),
                 caller: Caller::NODE,
+                terms: Default::default(),
             };
             machine.claims.acquire(machine.key, ask, now);
         }

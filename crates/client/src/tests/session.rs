@@ -9,7 +9,8 @@ use crate::message::{Command, Reply};
 use crate::{AcquireError, LeaseState, LostReason};
 use leasehold_clock::Clock;
 use leasehold_types::{
-    Acquire, Caller, EndReason, Holder, LeaseTtl, Refusal, RequestId, ResourceName, WaitLimit,
+    Acquire, Caller, EndReason, Fault, Holder, LeaseTtl, Refusal, RequestId, ResourceName,
+    WaitLimit,
 };
 
 const TTL: Duration = Duration::from_secs(9);
@@ -24,6 +25,7 @@ fn foreign(resource: &str, id: u8, wait_ms: u64) -> Command {
         ttl: LeaseTtl::from_ms(3_600_000).unwrap(),
         wait: WaitLimit::from_ms(wait_ms).unwrap(),
         caller: Caller::NODE,
+        terms: Default::default(),
     })
 }
 
@@ -63,6 +65,43 @@ async fn dropping_a_guard_releases() {
 }
 
 #[tokio::test]
+async fn only_the_release_of_a_valid_lease_says_that_the_work_has_stopped() {
+    let (cluster, clock) = FakeCluster::start(1).await;
+    let client = client(cluster.endpoints(), &clock);
+    let acquire = async |name| within(client.acquire(name).ttl(TTL).quarantine(TTL)).await.unwrap();
+    let has_stopped = |name: &str| {
+        cluster.ends().into_iter().find_map(|end| match end {
+            Command::Release { resource, work_stopped, .. } if resource.as_str() == name => {
+                Some(work_stopped)
+            }
+            _ => None,
+        })
+    };
+    within(acquire("released").await.release()).await.unwrap();
+    assert_eq!(has_stopped("released"), Some(true));
+    within(acquire("abandoned").await.abandon()).await.unwrap();
+    assert_eq!(has_stopped("abandoned"), Some(false));
+    drop(acquire("dropped").await);
+    assert!(!until("the release", || has_stopped("dropped")).await);
+    let lost = acquire("lost").await;
+    clock.advance(TTL);
+    within(lost.release()).await.unwrap();
+    assert_eq!(has_stopped("lost"), Some(false));
+}
+
+#[tokio::test]
+async fn a_node_that_would_ignore_a_quarantine_is_not_asked_for_one() {
+    let (cluster, clock) = FakeCluster::start(1).await;
+    cluster.harm(1, |faults| faults.old = true);
+    let client = client(cluster.endpoints(), &clock);
+    within(client.acquire("plain").ttl(TTL)).await.unwrap().leave();
+    let asked = tokio::spawn(client.acquire("r").quarantine(TTL).into_future());
+    until_as_time_passes("the answer", &clock, ms(500), || yes(asked.is_finished())).await;
+    assert_eq!(asked.await.unwrap().unwrap_err(), Fault::OldMember.into());
+    assert_eq!(cluster.acquires().len(), 1);
+}
+
+#[tokio::test]
 async fn a_release_that_fails_is_repeated() {
     let (cluster, clock) = FakeCluster::start(2).await;
     let client = client(cluster.endpoints(), &clock);
@@ -83,7 +122,10 @@ async fn dropping_a_pending_acquire_cancels_it() {
     let pending = tokio::spawn(client.acquire("r").ttl(TTL).wait(TTL).into_future());
     let id = until("the acquire", || cluster.acquires().first().copied()).await;
     pending.abort();
-    until("the cancel", || yes(cluster.ends() == [Command::Cancel(id)])).await;
+    until("the cancel", || {
+        yes(cluster.ends() == [Command::Cancel { request: id, work_stopped: true }])
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -138,8 +180,12 @@ async fn story_5_a_no_comes_after_a_cancel_and_the_attempt_that_wakes_up_later_i
     until_as_time_passes("an answer", &clock, STEP, || yes(pending.is_finished())).await;
     let no = within(pending).await.unwrap().unwrap_err();
     assert!(matches!(no, AcquireError::Refused(Refusal::Held { .. })), "{no}");
-    assert_eq!(cluster.ends(), [Command::Cancel(cluster.acquires()[0])], "before it was said");
-    cluster.apply(&Command::Cancel(RequestId::from_bytes([9; 16])));
+    assert_eq!(
+        cluster.ends(),
+        [Command::Cancel { request: cluster.acquires()[0], work_stopped: true }],
+        "before it was said"
+    );
+    cluster.apply(&Command::Cancel { request: RequestId::from_bytes([9; 16]), work_stopped: true });
     let answers = cluster.wake_held_back();
     assert!(matches!(answers[..], [Reply::Failed { .. }]), "{answers:?}");
     assert!(cluster.is_free("r"));
@@ -153,7 +199,7 @@ async fn story_6_a_grant_whose_push_was_lost_is_found_by_the_next_renewal() {
     let client = client(cluster.endpoints(), &clock);
     let pending = tokio::spawn(client.acquire("r").ttl(TTL).wait(TTL * 10).into_future());
     until("the claim waits", || yes(cluster.acquires().len() == 1)).await;
-    cluster.apply(&Command::Cancel(RequestId::from_bytes([9; 16])));
+    cluster.apply(&Command::Cancel { request: RequestId::from_bytes([9; 16]), work_stopped: true });
     until_as_time_passes("the grant", &clock, STEP, || yes(pending.is_finished())).await;
     assert_eq!(within(pending).await.unwrap().unwrap().token().get(), 2);
 }
@@ -169,7 +215,7 @@ async fn a_pushed_grant_is_renewed_before_it_is_a_lease() {
     // send the renewal.
     clock.advance(ms(50));
     assert!(cluster.renewals().is_empty());
-    cluster.apply(&Command::Cancel(RequestId::from_bytes([9; 16])));
+    cluster.apply(&Command::Cancel { request: RequestId::from_bytes([9; 16]), work_stopped: true });
     let guard = within(pending).await.unwrap().unwrap();
     assert_eq!(guard.token().get(), 2);
     assert_eq!(cluster.renewals(), [cluster.acquires()]);
@@ -253,7 +299,7 @@ async fn a_lease_that_somebody_ended_by_force_is_lost_with_that_reason() {
     let (cluster, clock) = FakeCluster::start(1).await;
     let client = client(cluster.endpoints(), &clock);
     let guard = within(client.acquire("r").ttl(TTL)).await.unwrap();
-    cluster.apply(&Command::Cancel(cluster.acquires()[0]));
+    cluster.apply(&Command::Cancel { request: cluster.acquires()[0], work_stopped: true });
     clock.advance(TTL / 3);
     assert_eq!(within(guard.lost()).await, LostReason::Ended(EndReason::Cancelled));
 }

@@ -21,6 +21,7 @@ fn claim_by(id: RequestId) -> Command {
         ttl: LeaseTtl::from_ms(9_000).unwrap(),
         wait: WaitLimit::NONE,
         caller: Caller::NODE,
+        terms: Default::default(),
     })
 }
 

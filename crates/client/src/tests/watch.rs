@@ -18,6 +18,7 @@ fn event(revision: u64) -> pb::Event {
         claim: 1,
         token: 5,
         ttl: None,
+        ..Default::default()
     }
 }
 

@@ -80,6 +80,7 @@ mod kind {
     pub(super) const CANCEL: u8 = 4;
     pub(super) const PULSE: u8 = 5;
     pub(super) const CONFIGURE: u8 = 6;
+    pub(super) const DESCRIBE: u8 = 7;
 }
 
 impl Field for Command {
@@ -95,16 +96,24 @@ impl Field for Command {
                 writer.fields(requests);
                 writer.field(caller);
             }
-            Self::Release { resource, token, caller } => {
+            Self::Release { resource, token, caller, work_stopped } => {
                 writer.byte(kind::RELEASE);
                 writer.field(resource);
                 writer.field(token);
                 writer.field(caller);
+                writer.newer_flag(*work_stopped);
             }
-            Self::Cancel { request, caller } => {
+            Self::Cancel { request, caller, work_stopped } => {
                 writer.byte(kind::CANCEL);
                 writer.field(request);
                 writer.field(caller);
+                writer.newer_flag(*work_stopped);
+            }
+            Self::Describe { request, note, sequence } => {
+                writer.byte(kind::DESCRIBE);
+                writer.field(request);
+                writer.field(note);
+                writer.number(*sequence);
             }
             Self::Pulse => writer.byte(kind::PULSE),
             Self::Configure(change) => {
@@ -127,8 +136,18 @@ impl Field for Command {
                 resource: reader.field()?,
                 token: reader.field()?,
                 caller: reader.field()?,
+                work_stopped: reader.newer_flag("work_stopped")?,
             },
-            kind::CANCEL => Self::Cancel { request: reader.field()?, caller: reader.field()? },
+            kind::CANCEL => Self::Cancel {
+                request: reader.field()?,
+                caller: reader.field()?,
+                work_stopped: reader.newer_flag("work_stopped")?,
+            },
+            kind::DESCRIBE if reader.version >= DataVersion::KINDS => Self::Describe {
+                request: reader.field()?,
+                note: reader.field()?,
+                sequence: reader.number("sequence")?,
+            },
             kind::PULSE => Self::Pulse,
             kind::CONFIGURE => {
                 let (from, to) = (reader.field()?, reader.field()?);
@@ -140,14 +159,16 @@ impl Field for Command {
 }
 
 impl Field for Acquire {
+    #[inline(always)]
     fn write(&self, writer: &mut Writer) {
-        let Self { resource, holder, request, ttl, wait, caller } = self;
+        let Self { resource, holder, request, ttl, wait, terms, caller } = self;
         writer.field(resource);
         writer.field(holder);
         writer.field(request);
         writer.field(ttl);
         writer.field(wait);
         writer.field(caller);
+        writer.field(terms);
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
@@ -158,6 +179,7 @@ impl Field for Acquire {
             ttl: reader.field()?,
             wait: reader.field()?,
             caller: reader.field()?,
+            terms: reader.field()?,
         })
     }
 }

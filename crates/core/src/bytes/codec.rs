@@ -108,19 +108,24 @@ impl core::fmt::Display for Document {
     }
 }
 
-pub(crate) struct Writer(Vec<u8>);
+pub(crate) struct Writer {
+    bytes: Vec<u8>,
+    /// The version in which the document is written.
+    pub(crate) version: DataVersion,
+}
 
 impl Writer {
     pub(crate) fn new(document: Document, version: DataVersion) -> Self {
-        Self(Vec::from([document as u8, document.format(version)]))
+        let bytes = Vec::from([document as u8, document.format(version)]);
+        Self { bytes, version }
     }
 
     pub(crate) fn finish(self) -> Vec<u8> {
-        self.0
+        self.bytes
     }
 
     pub(crate) fn byte(&mut self, byte: u8) {
-        self.0.push(byte);
+        self.bytes.push(byte);
     }
 
     pub(crate) fn flag(&mut self, flag: bool) {
@@ -128,17 +133,19 @@ impl Writer {
     }
 
     pub(crate) fn bytes(&mut self, bytes: &[u8]) {
-        self.0.extend_from_slice(bytes);
+        self.bytes.extend_from_slice(bytes);
     }
 
+    #[inline(always)]
     pub(crate) fn number(&mut self, mut number: u64) {
         while number >= 0x80 {
-            self.0.push(number as u8 | 0x80);
+            self.bytes.push(number as u8 | 0x80);
             number >>= 7;
         }
-        self.0.push(number as u8);
+        self.bytes.push(number as u8);
     }
 
+    #[inline(always)]
     pub(crate) fn text(&mut self, text: &str) {
         self.number(text.len() as u64);
         self.bytes(text.as_bytes());
@@ -153,6 +160,9 @@ impl Writer {
         items.for_each(|item| write(self, item));
     }
 }
+
+/// Limits the memory that the length of a list can reserve before its items were read.
+const RESERVED_ITEMS_MAX: usize = 256;
 
 pub(crate) struct Reader<'a> {
     rest: &'a [u8],
@@ -203,7 +213,17 @@ impl<'a> Reader<'a> {
         }
     }
 
+    #[inline(always)]
     pub(crate) fn number(&mut self, what: &'static str) -> Result<u64, DecodeError> {
+        // Most numbers are lengths or counts, and have one byte.
+        if let [byte @ ..0x80, rest @ ..] = self.rest {
+            self.rest = rest;
+            return Ok((*byte).into());
+        }
+        self.long_number(what)
+    }
+
+    fn long_number(&mut self, what: &'static str) -> Result<u64, DecodeError> {
         let mut number = 0;
         for shift in (0..u64::BITS).step_by(7) {
             let byte = self.byte(what)?;
@@ -219,6 +239,7 @@ impl<'a> Reader<'a> {
         Err(bad(what, "longer than a 64-bit number"))
     }
 
+    #[inline(always)]
     pub(crate) fn text(&mut self, what: &'static str) -> Result<&'a str, DecodeError> {
         let length = self.length(what, 1)?;
         let bytes = self.bytes(what, length)?;
@@ -232,7 +253,11 @@ impl<'a> Reader<'a> {
         mut read: impl FnMut(&mut Self) -> Result<T, DecodeError>,
     ) -> Result<Vec<T>, DecodeError> {
         let length = self.length(what, item_bytes)?;
-        (0..length).map(|_| read(self)).collect()
+        let mut items = Vec::with_capacity(length.min(RESERVED_ITEMS_MAX));
+        for _ in 0..length {
+            items.push(read(self)?);
+        }
+        Ok(items)
     }
 
     /// Reads the number of items in a list. Fails if the remaining bytes are too few for that many items.
@@ -288,7 +313,7 @@ mod tests {
     proptest! {
         #[test]
         fn numbers_survive_a_round_trip(number: u64, shift in 0_u32..64) {
-            let mut writer = Writer(Vec::new());
+            let mut writer = Writer { bytes: Vec::new(), version: DataVersion::NEWEST };
             writer.number(number >> shift);
             prop_assert_eq!(read(&writer.finish()), Ok(number >> shift));
         }
@@ -296,7 +321,7 @@ mod tests {
         #[test]
         fn what_is_read_as_a_number_is_written_as_the_same_bytes(bytes: Vec<u8>) {
             if let Ok(number) = read(&bytes) {
-                let mut writer = Writer(Vec::new());
+                let mut writer = Writer { bytes: Vec::new(), version: DataVersion::NEWEST };
                 writer.number(number);
                 prop_assert_eq!(writer.finish(), bytes);
             }

@@ -1,10 +1,11 @@
 //! The encoding of the types that client and server share.
 
 use leasehold_types::{
-    Caller, EndReason, FencingToken, Holder, LeaseTime, LeaseTtl, RequestId, ResourceName,
-    Revision, WaitLimit,
+    Caller, EndReason, FencingToken, Holder, LeaseKind, LeaseTime, LeaseTtl, Note, Quarantine,
+    RequestId, ResourceName, Revision, SeatCount, Terms, WaitLimit,
 };
 
+use crate::DataVersion;
 use crate::bytes::codec::{DecodeError, Reader, Writer, bad};
 
 /// A type that can be written to a document and read back.
@@ -23,6 +24,7 @@ impl Field for ResourceName {
         writer.text(self.as_str());
     }
 
+    #[inline(always)]
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         Self::new(reader.text("resource")?).map_err(|why| bad("resource", why.got))
     }
@@ -33,6 +35,7 @@ impl Field for Holder {
         writer.text(self.as_str());
     }
 
+    #[inline(always)]
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         Self::new(reader.text("holder")?).map_err(|why| bad("holder", why.got))
     }
@@ -45,6 +48,7 @@ impl Field for RequestId {
         writer.bytes(self.as_bytes());
     }
 
+    #[inline(always)]
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let bytes = reader.bytes("request id", 16)?;
         Self::from_slice(bytes).map_err(|why| bad("request id", why.got))
@@ -79,6 +83,7 @@ impl Field for FencingToken {
         writer.number(self.get());
     }
 
+    #[inline(always)]
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         Self::new(reader.number("token")?).ok_or_else(|| bad("token", 0))
     }
@@ -109,6 +114,7 @@ impl Field for LeaseTtl {
         writer.number(self.as_ms());
     }
 
+    #[inline(always)]
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         Self::from_ms(reader.number("ttl")?).map_err(|why| bad("ttl", why.got))
     }
@@ -121,6 +127,103 @@ impl Field for WaitLimit {
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         Self::from_ms(reader.number("wait")?).map_err(|why| bad("wait", why.got))
+    }
+}
+
+impl Field for Quarantine {
+    fn write(&self, writer: &mut Writer) {
+        writer.number(self.as_ms());
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Self::from_ms(reader.number("quarantine")?).map_err(|why| bad("quarantine", why.got))
+    }
+}
+
+impl Field for Note {
+    fn write(&self, writer: &mut Writer) {
+        writer.text(self.as_str());
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Self::new(reader.text("note")?).map_err(|why| bad("note", why.got))
+    }
+}
+
+/// The numbers are part of the format: append, never renumber. Before [`DataVersion::KINDS`], every lease is exclusive, and
+/// nothing is written.
+impl Field for LeaseKind {
+    fn write(&self, writer: &mut Writer) {
+        if writer.version < DataVersion::KINDS {
+            return;
+        }
+        match self {
+            Self::Exclusive => writer.byte(1),
+            Self::Shared => writer.byte(2),
+            Self::Seat { of } => {
+                writer.byte(3);
+                writer.number(of.get().into());
+            }
+        }
+    }
+
+    #[inline(always)]
+    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        if reader.version < DataVersion::KINDS {
+            return Ok(Self::Exclusive);
+        }
+        Ok(match reader.byte("kind")? {
+            1 => Self::Exclusive,
+            2 => Self::Shared,
+            3 => {
+                let of = SeatCount::new(reader.number("seats")?);
+                Self::Seat { of: of.map_err(|why| bad("seats", why.got))? }
+            }
+            other => return Err(bad("kind", other)),
+        })
+    }
+}
+
+/// Writes the number of a seat plus one, or 0 for a claim that has none yet.
+pub(crate) fn write_seat(writer: &mut Writer, seat: Option<u32>) {
+    writer.number(seat.map_or(0, |seat| u64::from(seat) + 1));
+}
+
+pub(crate) fn read_seat(reader: &mut Reader<'_>) -> Result<Option<u32>, DecodeError> {
+    let number = reader.number("seat")?;
+    match u32::try_from(number) {
+        Ok(number) if number <= SeatCount::MAX => Ok(number.checked_sub(1)),
+        _ => Err(bad("seat", number)),
+    }
+}
+
+/// One byte if they are plain. Nothing before [`DataVersion::KINDS`], when all terms were plain.
+impl Field for Terms {
+    #[inline(always)]
+    fn write(&self, writer: &mut Writer) {
+        if writer.version < DataVersion::KINDS {
+            return;
+        }
+        writer.flag(!self.are_plain());
+        if !self.are_plain() {
+            let Self { kind, quarantine, note } = self;
+            writer.field(kind);
+            writer.field(quarantine);
+            writer.field(note);
+        }
+    }
+
+    #[inline(always)]
+    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        if reader.version < DataVersion::KINDS || !reader.flag("terms")? {
+            return Ok(Self::default());
+        }
+        let (kind, quarantine, note) = (reader.field()?, reader.field()?, reader.field()?);
+        let terms = Self { kind, quarantine, note };
+        match terms.are_plain() {
+            true => Err(bad("terms", "plain terms, which have a shorter encoding")),
+            false => Ok(terms),
+        }
     }
 }
 
@@ -147,6 +250,13 @@ impl Field for EndReason {
 }
 
 impl Writer {
+    /// Writes a flag that documents before [`DataVersion::KINDS`] do not have.
+    pub(crate) fn newer_flag(&mut self, flag: bool) {
+        if self.version >= DataVersion::KINDS {
+            self.flag(flag);
+        }
+    }
+
     pub(crate) fn field(&mut self, field: &impl Field) {
         field.write(self);
     }
@@ -157,6 +267,11 @@ impl Writer {
 }
 
 impl Reader<'_> {
+    /// Reads a flag that documents before [`DataVersion::KINDS`] do not have.
+    pub(crate) fn newer_flag(&mut self, what: &'static str) -> Result<bool, DecodeError> {
+        if self.version < DataVersion::KINDS { Ok(false) } else { self.flag(what) }
+    }
+
     pub(crate) fn field<F: Field>(&mut self) -> Result<F, DecodeError> {
         F::read(self)
     }

@@ -3,10 +3,10 @@
 use alloc::borrow::ToOwned;
 use alloc::vec::Vec;
 
-use leasehold_types::Refusal;
+use leasehold_types::{LeaseKind, Refusal};
 
 use crate::bytes::codec::{DecodeError, Document, Reader, Writer, bad};
-use crate::bytes::fields::Field;
+use crate::bytes::fields::{Field, read_seat, write_seat};
 use crate::{Answer, ClaimAnswer, DataVersion, Outcome, Standing};
 
 /// Encodes outcomes for the node that forwarded the commands.
@@ -109,7 +109,8 @@ impl Field for Result<ClaimAnswer, Refusal> {
 
 impl Field for ClaimAnswer {
     fn write(&self, writer: &mut Writer) {
-        let Self { resource, holder, request, ttl, standing, valid_for_ms, proof: _ } = self;
+        let Self { resource, holder, request, ttl, kind, seat, standing, valid_for_ms, proof: _ } =
+            self;
         writer.field(resource);
         writer.field(holder);
         writer.field(request);
@@ -125,22 +126,24 @@ impl Field for ClaimAnswer {
             }
         }
         writer.number(*valid_for_ms);
+        writer.field(kind);
+        if kind.is_seat() {
+            write_seat(writer, *seat);
+        }
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(Self {
-            resource: reader.field()?,
-            holder: reader.field()?,
-            request: reader.field()?,
-            ttl: reader.field()?,
-            standing: match reader.byte("standing")? {
-                1 => Standing::Waiting { place: reader.number("place")? },
-                2 => Standing::Held { token: reader.field()? },
-                other => return Err(bad("standing", other)),
-            },
-            valid_for_ms: reader.number("valid_for")?,
-            proof: None,
-        })
+        let (resource, holder, request) = (reader.field()?, reader.field()?, reader.field()?);
+        let ttl = reader.field()?;
+        let standing = match reader.byte("standing")? {
+            1 => Standing::Waiting { place: reader.number("place")? },
+            2 => Standing::Held { token: reader.field()? },
+            other => return Err(bad("standing", other)),
+        };
+        let (valid_for_ms, kind) = (reader.number("valid_for")?, reader.field::<LeaseKind>()?);
+        let seat = if kind.is_seat() { read_seat(reader)? } else { None };
+        let proof = None;
+        Ok(Self { resource, holder, request, ttl, kind, seat, standing, valid_for_ms, proof })
     }
 }
 

@@ -6,11 +6,11 @@
 
 use alloc::vec::Vec;
 
-use leasehold_types::{BadField, LeaseTime};
+use leasehold_types::{BadField, LeaseKind, LeaseTime};
 
 use crate::bytes::codec::{DecodeError, Document, Reader, Writer, bad};
-use crate::bytes::fields::Field;
-use crate::claim::{Claim, Phase};
+use crate::bytes::fields::{Field, read_seat, write_seat};
+use crate::claim::{Claim, Extra, Phase};
 use crate::claims::Claims;
 use crate::index::ClaimSlab;
 use crate::memory::{EndedId, FrozenMemory, Memory};
@@ -87,13 +87,19 @@ fn read_claims(reader: &mut Reader<'_>) -> Result<Claims, DecodeError> {
     let mut last = None;
     for _ in 0..reader.length("claims", Claim::BYTES_MIN)? {
         let claim: Claim = reader.field()?;
-        let lease = claims.resource(claim.resource.as_str()).and_then(|resource| resource.lease);
-        let token_again = claim.token().is_some_and(|token| claims.with_token(token).is_some());
+        let token_again = claim.token().and_then(|token| claims.with_token(token));
+        let is_same_group = |slot| {
+            let other = claims.get(slot);
+            claim.kind() == LeaseKind::Shared && other.resource == claim.resource
+        };
         let clashes = [
             (invariants::I5, last.is_some_and(|last| claim.age <= last)),
-            (invariants::I4, claims.with_request(&claim.request).is_some()),
-            (invariants::I2, token_again),
-            (invariants::I6, claim.token().is_some() && lease.is_some()),
+            (
+                invariants::I4,
+                !claim.is_quarantined() && claims.with_request(&claim.request).is_some(),
+            ),
+            (invariants::I2, token_again.is_some_and(|slot| !is_same_group(slot))),
+            (invariants::I6, !claims.has_room_for(&claim)),
         ];
         if let Some((name, _)) = clashes.into_iter().find(|(_, clashes)| *clashes) {
             return Err(DecodeError::BrokenInvariant { name });
@@ -188,7 +194,8 @@ impl Field for Claim {
     const BYTES_MIN: usize = 27;
 
     fn write(&self, writer: &mut Writer) {
-        let Self { resource, holder, request, caller, age, ttl_asked, ttl, deadline, phase } = self;
+        let Self { resource, holder, request, caller, age, .. } = self;
+        let Self { ttl_asked, ttl, deadline, extra, phase, .. } = self;
         writer.field(resource);
         writer.field(holder);
         writer.field(request);
@@ -198,6 +205,12 @@ impl Field for Claim {
         writer.field(ttl);
         writer.field(deadline);
         writer.field(phase);
+        writer.newer_flag(extra.is_some());
+        if let Some(Extra { terms, seat, note_sequence }) = extra.as_deref() {
+            writer.field(terms);
+            write_seat(writer, *seat);
+            writer.number(*note_sequence);
+        }
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
@@ -211,6 +224,14 @@ impl Field for Claim {
             ttl: reader.field()?,
             deadline: reader.field()?,
             phase: reader.field()?,
+            extra: match reader.newer_flag("extra")? {
+                true => {
+                    let (terms, seat) = (reader.field()?, read_seat(reader)?);
+                    let extra = Extra::of(&terms, seat, reader.number("note_sequence")?);
+                    Some(extra.ok_or_else(|| bad("extra", "plain terms"))?)
+                }
+                false => None,
+            },
         })
     }
 }
@@ -229,6 +250,10 @@ impl Field for Phase {
                 writer.field(token);
                 writer.field(since);
             }
+            Self::Quarantined { until } => {
+                writer.byte(3);
+                writer.field(until);
+            }
         }
     }
 
@@ -236,6 +261,9 @@ impl Field for Phase {
         Ok(match reader.byte("standing")? {
             1 => Self::Waiting { since: reader.field()?, until: reader.field()? },
             2 => Self::Held { token: reader.field()?, since: reader.field()? },
+            3 if reader.version >= DataVersion::KINDS => {
+                Self::Quarantined { until: reader.field()? }
+            }
             other => return Err(bad("standing", other)),
         })
     }

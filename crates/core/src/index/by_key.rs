@@ -52,6 +52,7 @@ impl<K: Hash + Eq> Index<K> {
         self.slots.len()
     }
 
+    #[inline]
     pub(crate) fn find<T: Clone, const CHUNK: usize>(
         &self,
         slab: &Slab<T, CHUNK>,
@@ -65,6 +66,7 @@ impl<K: Hash + Eq> Index<K> {
     }
 
     /// Adds an item that is in the slab and has this key.
+    #[inline]
     pub(crate) fn insert<T: Clone, const CHUNK: usize>(
         &mut self,
         slab: &Slab<T, CHUNK>,
@@ -81,6 +83,7 @@ impl<K: Hash + Eq> Index<K> {
     }
 
     /// Removes an item by its key. The item may already be gone from the slab.
+    #[inline]
     pub(crate) fn remove(&mut self, slot: Slot, key: &K) {
         if let Ok(entry) = self.slots.find_entry(self.hasher.hash_one(key), |other| *other == slot)
         {

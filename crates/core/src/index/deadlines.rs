@@ -91,6 +91,7 @@ mod tests {
             ttl_asked: LeaseTtl::MAX,
             ttl: LeaseTtl::MAX,
             deadline: LeaseTime(deadline),
+            extra: None,
             phase: Phase::Held {
                 token: FencingToken::new(age).expect("a token"),
                 since: LeaseTime(0),

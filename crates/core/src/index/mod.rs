@@ -4,6 +4,7 @@ mod by_key;
 mod deadlines;
 mod names;
 mod queue;
+mod seats;
 mod slab;
 mod tally;
 
@@ -11,6 +12,7 @@ pub(crate) use by_key::{Index, Key};
 pub(crate) use deadlines::Deadlines;
 pub(crate) use names::Names;
 pub(crate) use queue::Queue;
+pub(crate) use seats::Seats;
 pub(crate) use slab::{Slab, Slot};
 pub(crate) use tally::Tally;
 

@@ -66,6 +66,7 @@ impl Names {
 
     /// Records that a name was added or removed. If the table already has a change of this name, both cancel
     /// out, because a name is added and removed in turn.
+    #[inline(always)]
     fn change(&mut self, name: &ResourceName, change: Late) {
         match self.late.entry(name.clone()) {
             Entry::Occupied(before) => {

@@ -89,6 +89,7 @@ impl<T: Clone, const CHUNK: usize> Slab<T, CHUNK> {
         Slot::new(self.used - 1)
     }
 
+    #[inline(always)]
     fn cell(&mut self, slot: Slot) -> &mut Option<T> {
         let index = slot.index();
         &mut Arc::make_mut(&mut self.chunks[index / CHUNK])[index % CHUNK]

@@ -1,14 +1,17 @@
 //! The encodings of log entries, snapshots and outcomes. They must stay readable for years, and invalid bytes
 //! must be refused.
 
+use std::collections::BTreeSet;
+
 use crate::support::tell::*;
 use leasehold_core::{
-    Answer, Batch, ClaimAnswer, Command, DataVersion, DecodeError, Document, LeaseState, Outcome,
-    Settings, SettingsChange, Standing, decode_commands, decode_outcomes, encode_commands,
+    Acquire, Answer, Batch, ClaimAnswer, Command, DataVersion, DecodeError, Document, LeaseState,
+    Outcome, Settings, SettingsChange, Standing, decode_commands, decode_outcomes, encode_commands,
     encode_outcomes,
 };
 use leasehold_types::{
-    EndReason, HeldBy, Holder, LeaseTime, Refusal, RequestId, Revision, WaitLimit,
+    EndReason, HeldBy, Holder, LeaseKind, LeaseTime, Quarantine, Refusal, RequestId, Revision,
+    SeatCount, Terms, WaitLimit,
 };
 use proptest::prelude::*;
 use proptest::sample::Index;
@@ -22,6 +25,32 @@ const ONE_OF_EACH: &str = "0103 ac02 06 \
     06 80897a a08d06 80c2d72f 80c2d72f e807 80b89929 e0d403 c0843d fa01 8002 \
     07 a08d06 80c2d72f 80c2d72f e807 80b89929 e0d403 c0843d fa01 8002";
 
+/// What [`DataVersion::KINDS`] adds: the terms of an Acquire, a byte that says whether work has stopped, and notes.
+const ONE_OF_EACH_KIND: &str = "0104 ac02 05 \
+    01 046c6f636b 03616e6e 616e6e20202020202020202020202020 904e 00 01 01 03 05 c0843d 026869 \
+    01 046c6f636b 03616e6e 616e6e20202020202020202020202020 904e 00 01 00 \
+    03 046c6f636b 07 0101 00 \
+    04 616e6e20202020202020202020202020 01 01 \
+    07 616e6e20202020202020202020202020 026869 09";
+
+fn one_of_each_kind() -> Batch {
+    let of = SeatCount::new(5).expect("a count");
+    let terms = Terms {
+        kind: LeaseKind::Seat { of },
+        quarantine: Quarantine::from_ms(1_000_000).expect("a quarantine"),
+        note: note("hi"),
+    };
+    let Command::Cancel { request, caller, .. } = cancel("ann") else { panic!("a cancel") };
+    let commands = vec![
+        Command::Acquire(Acquire { terms, ..request_of("ann") }),
+        acquire("ann"),
+        release("lock", 7),
+        Command::Cancel { request, caller, work_stopped: true },
+        Command::Describe { request, note: note("hi"), sequence: 9 },
+    ];
+    Batch { version: DataVersion::KINDS, at: LeaseTime(300), commands }
+}
+
 fn one_of_each() -> Batch {
     let commands = vec![
         wait("ann", 5_000),
@@ -34,7 +63,7 @@ fn one_of_each() -> Batch {
             to: Settings { claims_max: 7, ..Settings::default() },
         })),
     ];
-    Batch { version: DataVersion::NEWEST, at: LeaseTime(300), commands }
+    Batch { version: DataVersion::OLDEST, at: LeaseTime(300), commands }
 }
 
 fn hex(text: &str) -> Vec<u8> {
@@ -47,6 +76,12 @@ fn hex(text: &str) -> Vec<u8> {
 fn a_log_entry_of_format_3_reads_the_same_for_ever() {
     assert_eq!(one_of_each().encode(), hex(ONE_OF_EACH));
     assert_eq!(Batch::decode(&hex(ONE_OF_EACH)), Ok(one_of_each()));
+}
+
+#[test]
+fn a_log_entry_of_format_4_reads_the_same_for_ever() {
+    assert_eq!(one_of_each_kind().encode(), hex(ONE_OF_EACH_KIND));
+    assert_eq!(Batch::decode(&hex(ONE_OF_EACH_KIND)), Ok(one_of_each_kind()));
 }
 
 #[test]
@@ -68,14 +103,16 @@ fn a_snapshot_of_format_4_reads_the_same_for_ever() {
 
 #[test]
 fn every_first_byte_of_a_command_is_a_kind_or_refused() {
-    let known: Vec<u8> = one_of_each()
-        .commands
+    let known: BTreeSet<u8> = [one_of_each(), one_of_each_kind()]
         .iter()
+        .flat_map(|batch| &batch.commands)
         .map(|command| encode_commands(DataVersion::NEWEST, std::slice::from_ref(command))[3])
         .collect();
-    assert_eq!(known, [1, 2, 3, 4, 5, 6]);
-    for byte in (0..=u8::MAX).filter(|byte| !known.contains(byte)) {
-        let refused = decode_commands(&[2, 3, 1, byte]).expect_err("no such kind");
+    assert!(known.iter().copied().eq(1..=7));
+    let unknown = (0..=u8::MAX).filter(|byte| !known.contains(byte));
+    // The old format has no Describe.
+    for (format, byte) in unknown.map(|byte| (4, byte)).chain([(3, 7)]) {
+        let refused = decode_commands(&[2, format, 1, byte]).expect_err("no such kind");
         assert_eq!(refused, DecodeError::BadValue { what: "command", got: byte.to_string() });
     }
 }
@@ -87,9 +124,9 @@ fn a_document_is_not_taken_for_another_and_another_format_is_named() {
     assert_eq!(decode_commands(&batch), Err(other(Document::Commands, 1, 3)));
     assert_eq!(decode_outcomes(&batch), Err(other(Document::Outcomes, 1, 3)));
     assert_eq!(LeaseState::restore(&batch).err(), Some(other(Document::Snapshot, 1, 3)));
-    for (format, hint) in [(2, ""), (4, ", which only a newer version of leasehold reads")] {
+    for (format, hint) in [(2, ""), (5, ", which only a newer version of leasehold reads")] {
         let refused = Batch::decode(&[1, format, 0, 0]).expect_err("another format");
-        let expected = "expected a batch (document 1 in format 3), found document 1 in format";
+        let expected = "expected a batch (document 1 in format 4), found document 1 in format";
         assert_eq!(refused.to_string(), format!("{expected} {format}{hint}"));
     }
 }
@@ -132,6 +169,8 @@ fn every_outcome() -> Vec<Outcome> {
         holder: holder.clone(),
         request: RequestId::from_bytes([9; 16]),
         ttl: ttl(10_000),
+        kind: LeaseKind::Exclusive,
+        seat: None,
         standing,
         valid_for_ms: 1 << 40,
         proof: None,
@@ -147,6 +186,10 @@ fn every_outcome() -> Vec<Outcome> {
         [EndReason::Released, EndReason::Cancelled, EndReason::Expired, EndReason::WaitOver];
     let mut refusals = vec![
         Refusal::Held { resource: lock.clone(), by },
+        Refusal::KindMismatch { resource: lock.clone(), has_seats: true },
+        Refusal::InQuarantine { resource: lock.clone(), remaining_ms: 6 },
+        Refusal::SharedToken { token: token(3) },
+        Refusal::TooManyNotes { limit: 2, per_caller: true },
         Refusal::WaitOver,
         Refusal::RequestReused { field: "ttl".into() },
         Refusal::NotHolder { token: token(1) },
@@ -161,6 +204,12 @@ fn every_outcome() -> Vec<Outcome> {
     let (waiting, held) = (Standing::Waiting { place: 3 }, Standing::Held { token: token(4) });
     let mut items: Vec<_> = refusals.iter().cloned().map(Err).collect();
     items.extend([Ok(claim(waiting)), Ok(claim(held))]);
+    let seat = LeaseKind::Seat { of: SeatCount::new(3).expect("a count") };
+    items.extend([
+        Ok(ClaimAnswer { kind: LeaseKind::Shared, ..claim(held) }),
+        Ok(ClaimAnswer { kind: seat, ..claim(waiting) }),
+        Ok(ClaimAnswer { kind: seat, seat: Some(2), ..claim(held) }),
+    ]);
     let mut answers = vec![
         Answer::Claim(claim(waiting)),
         Answer::Renewed(items),
@@ -194,6 +243,21 @@ fn busy_state() -> LeaseState {
         let commands = [wait(&who, 30_000), cancel(&format!("x{number}"))];
         state.apply(LeaseTime(number * 900), &commands);
     }
+    let mut number = 0;
+    let mut of_kind = |resource: &str, kind| {
+        number += 1;
+        let quarantine = Quarantine::from_ms(20_000 * (number % 2)).expect("a quarantine");
+        let terms = Terms { kind, quarantine, note: note("hi") };
+        let who = format!("k{number}@{resource}");
+        let wait = WaitLimit::from_ms(30_000).expect("a wait");
+        Command::Acquire(Acquire { wait, terms, ..request_of(&who) })
+    };
+    let seat = LeaseKind::Seat { of: SeatCount::new(2).expect("a count") };
+    let (shared, exclusive) = (LeaseKind::Shared, LeaseKind::Exclusive);
+    let mut commands: Vec<_> = [seat; 4].map(|kind| of_kind("pool", kind)).into();
+    commands.extend([shared, shared, exclusive, shared].map(|kind| of_kind("file", kind)));
+    commands.extend([cancel("k1"), cancel("k5")]);
+    state.apply_batch(&Batch { version: DataVersion::KINDS, at: LeaseTime(10_900), commands });
     state
 }
 
@@ -246,7 +310,8 @@ fn read_as_anything(bytes: &[u8]) -> Result<(), TestCaseError> {
         prop_assert_eq!(encode_commands(version, &commands), bytes);
     }
     if let Ok(outcomes) = decode_outcomes(bytes) {
-        prop_assert_eq!(encode_outcomes(DataVersion::NEWEST, &outcomes), bytes);
+        let version = DataVersion::shared_with(u32::from(bytes[1]) - 3);
+        prop_assert_eq!(encode_outcomes(version, &outcomes), bytes);
     }
     if let Ok(mut state) = LeaseState::restore(bytes) {
         prop_assert_eq!(state.snapshot(), bytes);
@@ -264,7 +329,7 @@ proptest! {
 
     #[test]
     fn arbitrary_bytes_are_refused_or_read_as_exactly_themselves(
-        (kind, format, rest) in (1..5_u8, 3..5_u8, any::<Vec<u8>>()),
+        (kind, format, rest) in (1..5_u8, 3..6_u8, any::<Vec<u8>>()),
     ) {
         read_as_anything(&rest)?;
         read_as_anything(&[&[kind, format], &rest[..]].concat())?;
@@ -273,7 +338,8 @@ proptest! {
     #[test]
     fn damaged_documents_are_refused_or_read_as_exactly_themselves(damage in damage()) {
         let outcomes = encode_outcomes(DataVersion::NEWEST, &every_outcome());
-        for document in [one_of_each().encode(), busy_state().snapshot(), outcomes] {
+        let batches = [one_of_each().encode(), one_of_each_kind().encode()];
+        for document in batches.into_iter().chain([busy_state().snapshot(), outcomes]) {
             read_as_anything(&damaged(document, &damage))?;
         }
     }
@@ -281,7 +347,7 @@ proptest! {
 
 #[test]
 fn a_wait_without_end_does_not_survive_its_bytes() {
-    let mut bytes = encode_commands(DataVersion::NEWEST, &[acquire("ann")]);
+    let mut bytes = encode_commands(DataVersion::OLDEST, &[acquire("ann")]);
     assert_eq!(bytes.split_off(bytes.len() - 2), [0, 1], "the last fields are wait and caller");
     bytes.extend([0xff, 0xff, 0xff, 0xff, 0x0f, 1]);
     let refused = decode_commands(&bytes).expect_err("more than a day");
@@ -342,5 +408,5 @@ fn a_token_counter_at_its_end_fails_closed_whatever_the_revision() {
     let snapshot = [&fresh[..settings_end], &largest].concat();
     let state = LeaseState::restore(&snapshot).expect("a state with all tokens issued");
     let state = check_from(state, &[(0, &[acquire("ann"), PULSE], &["EXHAUSTED"; 2])]);
-    assert_eq!(state.snapshot(), snapshot);
+    assert_eq!(state.snapshot()[2..], snapshot[2..], "all but the format, which is newer now");
 }

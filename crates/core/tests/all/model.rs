@@ -5,11 +5,12 @@ use std::cell::RefCell;
 use crate::support::history::History;
 use crate::support::model::{Model, token_of};
 use leasehold_core::{
-    Acquire, Answer, Applied, Batch, Command, DataVersion, LeaseState, Renew, Settings,
+    Acquire, Answer, Applied, Batch, Command, DataVersion, EventKind, LeaseState, Renew, Settings,
     SettingsChange, decode_commands, decode_outcomes, encode_commands, encode_outcomes,
 };
 use leasehold_types::{
-    Caller, FencingToken, Holder, LeaseTime, LeaseTtl, Refusal, RequestId, ResourceName, WaitLimit,
+    Caller, FencingToken, Holder, LeaseKind, LeaseTime, LeaseTtl, Note, Quarantine, Refusal,
+    RequestId, ResourceName, SeatCount, Terms, WaitLimit,
 };
 use proptest::prelude::*;
 use proptest::sample::Index;
@@ -19,14 +20,41 @@ use proptest::test_runner::{Config, TestRunner};
 /// [`Story::resolve`] turns it into a command.
 #[derive(Clone, Debug)]
 enum Action {
-    Acquire { resource: Index, ttl: u16, wait: u16, caller: u64 },
+    Acquire { resource: Index, ttl: u16, wait: u16, caller: u64, wish: Wish },
     AcquireAgain { which: Pick, twist: u8 },
     Renew { tokens: Vec<Pick>, requests: Vec<Pick>, caller: u64 },
-    Release { which: Pick, elsewhere: bool, caller: Option<u64> },
-    Cancel { which: Pick, caller: u64 },
+    Release { which: Pick, elsewhere: bool, caller: Option<u64>, work_stopped: bool },
+    Cancel { which: Pick, caller: u64, work_stopped: bool },
+    Describe { which: Pick, note: u8, sequence: u64 },
     CancelStranger { caller: u64 },
     Configure { which: u8, value: u64, is_old: bool },
     Pulse,
+}
+
+/// The terms of a claim. `kind` selects one that is usual for the resource, or sometimes another one.
+#[derive(Clone, Debug)]
+struct Wish {
+    kind: u8,
+    quarantine: u16,
+    note: u8,
+}
+
+impl Wish {
+    fn terms(&self, resource: &str) -> Terms {
+        let for_seats = resource.starts_with('b') != (self.kind >= 95);
+        let seats = SeatCount::new(u64::from(self.kind % 3) + 1).expect("a count");
+        let kind = match self.kind {
+            _ if for_seats => LeaseKind::Seat { of: seats },
+            0..60 => LeaseKind::Exclusive,
+            _ => LeaseKind::Shared,
+        };
+        let quarantine = Quarantine::from_ms(self.quarantine.into()).expect("a quarantine");
+        Terms { kind, quarantine, note: note(self.note) }
+    }
+}
+
+fn note(number: u8) -> Note {
+    Note::new(&"n".repeat(number.into())).expect("a note")
 }
 
 /// Selects a live claim, or any recent id or token. Some of these have ended, and some were never used.
@@ -56,17 +84,31 @@ fn action() -> impl Strategy<Value = Action> {
     let ttl = prop_oneof![9 => 1..25_000_u16, 1 => 25_000..45_000_u16];
     // Caller 1 sends most commands, so that it reaches the limits for one caller.
     let caller = || prop_oneof![3 => Just(1), 2 => 2..5_u64];
+    let quarantine = prop_oneof![4 => Just(0), 1 => 1..9_000_u16];
+    let wish = (0..100_u8, quarantine, prop_oneof![3 => Just(0), 1 => 0..3_u8])
+        .prop_map(|(kind, quarantine, note)| Wish { kind, quarantine, note });
     prop_oneof![
-        10 => (any::<Index>(), ttl, wait, caller()).prop_map(
-            |(resource, ttl, wait, caller)| Action::Acquire { resource, ttl, wait, caller }
+        10 => (any::<Index>(), ttl, wait, caller(), wish).prop_map(
+            |(resource, ttl, wait, caller, wish)| {
+                Action::Acquire { resource, ttl, wait, caller, wish }
+            }
         ),
         3 => (pick(), any::<u8>()).prop_map(|(which, twist)| Action::AcquireAgain { which, twist }),
         5 => (prop::collection::vec(pick(), 0..3), prop::collection::vec(pick(), 0..3), caller())
             .prop_map(|(tokens, requests, caller)| Action::Renew { tokens, requests, caller }),
-        4 => (pick(), prop::bool::weighted(0.1), prop::option::weighted(0.7, caller())).prop_map(
-            |(which, elsewhere, caller)| Action::Release { which, elsewhere, caller }
+        4 => (
+            pick(),
+            prop::bool::weighted(0.1),
+            prop::option::weighted(0.7, caller()),
+            any::<bool>()
+        ).prop_map(|(which, elsewhere, caller, work_stopped)| {
+            Action::Release { which, elsewhere, caller, work_stopped }
+        }),
+        3 => (pick(), caller(), any::<bool>()).prop_map(
+            |(which, caller, work_stopped)| Action::Cancel { which, caller, work_stopped }
         ),
-        2 => (pick(), caller()).prop_map(|(which, caller)| Action::Cancel { which, caller }),
+        1 => (pick(), 0..3_u8, 0..4_u64)
+            .prop_map(|(which, note, sequence)| Action::Describe { which, note, sequence }),
         1 => caller().prop_map(|caller| Action::CancelStranger { caller }),
         1 => (0..10_u8, 1..50_u64, prop::bool::weighted(0.2))
             .prop_map(|(which, value, is_old)| Action::Configure { which, value, is_old }),
@@ -126,6 +168,30 @@ struct Story {
     /// The number of batches that left overdue claims to the next batch.
     left: u64,
     exhausted: bool,
+    seen: Seen,
+}
+
+/// What the stories must have contained for the model to say something about all kinds of leases.
+#[derive(Clone, Copy, Debug, Default)]
+struct Seen {
+    shared_with_others: u64,
+    seats: u64,
+    seats_from_the_queue: u64,
+    quarantined: u64,
+}
+
+impl Seen {
+    fn least(self) -> u64 {
+        let Self { shared_with_others, seats, seats_from_the_queue, quarantined } = self;
+        shared_with_others.min(seats).min(seats_from_the_queue).min(quarantined)
+    }
+
+    fn add(&mut self, other: Self) {
+        self.shared_with_others += other.shared_with_others;
+        self.seats += other.seats;
+        self.seats_from_the_queue += other.seats_from_the_queue;
+        self.quarantined += other.quarantined;
+    }
 }
 
 impl Story {
@@ -153,6 +219,7 @@ impl Story {
             effective: 0,
             left: 0,
             exhausted: false,
+            seen: Seen::default(),
         }
     }
 
@@ -169,8 +236,7 @@ impl Story {
     fn replay(&self) -> Result<(), TestCaseError> {
         let mut replayed = self.start.clone();
         for entry in &self.log {
-            let batch = Batch::decode(entry).expect("it was written as a batch");
-            replayed.apply(batch.at, &batch.commands);
+            replayed.apply_batch(&Batch::decode(entry).expect("it was written as a batch"));
         }
         prop_assert_eq!(replayed.snapshot(), self.straight.snapshot(), "I5");
         Ok(())
@@ -183,9 +249,9 @@ impl Story {
         prop_assert_eq!(commands, Ok((DataVersion::NEWEST, batch.commands.clone())));
         self.log.push(batch.encode());
 
-        let applied = self.straight.apply(batch.at, &batch.commands);
+        let applied = self.straight.apply_batch(&batch);
         prop_assert_eq!(&applied, &self.model.apply(batch.at, &batch.commands));
-        prop_assert_eq!(&applied, &self.restored.apply(batch.at, &batch.commands));
+        prop_assert_eq!(&applied, &self.restored.apply_batch(&batch));
 
         prop_assert_eq!(self.straight.broken_invariants(), Vec::<&str>::new());
         prop_assert_eq!(self.straight.next_deadline(), self.model.next_deadline());
@@ -205,12 +271,34 @@ impl Story {
             Ok(applied.outcomes.clone())
         );
 
+        self.look_at(&applied);
         let exhausted = Answer::Refused(Refusal::Exhausted);
         self.left += u64::from(self.straight.ends_are_left());
         self.exhausted |= applied.outcomes.iter().any(|outcome| outcome.answer == exhausted);
         self.commands += batch.commands.len() as u64;
         self.effective += effective(&batch, &applied, due <= Some(self.straight.now()));
         Ok(())
+    }
+
+    fn look_at(&mut self, applied: &Applied) {
+        let at_once = |request| {
+            applied.outcomes.iter().any(|outcome| {
+                matches!(&outcome.answer, Answer::Claim(claim) if claim.request == request)
+            })
+        };
+        for event in &applied.events {
+            let EventKind::Granted { .. } = event.kind else { continue };
+            self.seen.seats += u64::from(event.seat.is_some());
+            let from_queue = event.seat.is_some() && !at_once(event.request);
+            self.seen.seats_from_the_queue += u64::from(from_queue);
+            let shares = self
+                .straight
+                .get(event.resource.as_str())
+                .is_some_and(|view| event.lease_kind == LeaseKind::Shared && view.holders > 1);
+            self.seen.shared_with_others += u64::from(shares);
+        }
+        let listed = self.straight.list("", None, 10);
+        self.seen.quarantined += u64::from(listed.iter().any(|view| view.quarantined > 0));
     }
 
     fn resolve_stamp(&self, stamp: &Stamp) -> LeaseTime {
@@ -226,11 +314,12 @@ impl Story {
 
     fn resolve(&mut self, action: &Action) -> Command {
         match action {
-            Action::Acquire { resource, ttl, wait, caller } => {
+            Action::Acquire { resource, ttl, wait, caller, wish } => {
                 let number = self.requests.len() as u32;
+                let resource = RESOURCES[resource.index(RESOURCES.len())];
                 let acquire = Acquire {
-                    resource: ResourceName::new(RESOURCES[resource.index(RESOURCES.len())])
-                        .expect("a name"),
+                    terms: wish.terms(resource),
+                    resource: ResourceName::new(resource).expect("a name"),
                     holder: Holder::new(&format!("h{}", number % 3)).expect("a holder"),
                     request: request(number),
                     ttl: LeaseTtl::from_ms(u64::from(*ttl)).expect("a ttl"),
@@ -246,20 +335,27 @@ impl Story {
                 requests: requests.iter().map(|pick| self.request(pick)).collect(),
                 caller: caller_of(*caller),
             }),
-            Action::Release { which, elsewhere, caller } => {
+            Action::Release { which, elsewhere, caller, work_stopped } => {
                 let (resource, token) = self.token(which);
                 let resource = if *elsewhere { "elsewhere" } else { &resource };
                 let resource = ResourceName::new(resource).expect("a name");
-                Command::Release { resource, token, caller: caller.map(caller_of) }
+                let (caller, work_stopped) = (caller.map(caller_of), *work_stopped);
+                Command::Release { resource, token, caller, work_stopped }
             }
-            Action::Cancel { which, caller } => {
-                let caller = caller_of(*caller);
-                Command::Cancel { request: self.request(which), caller }
+            Action::Cancel { which, caller, work_stopped } => {
+                let (caller, work_stopped) = (caller_of(*caller), *work_stopped);
+                Command::Cancel { request: self.request(which), caller, work_stopped }
             }
+            Action::Describe { which, note: number, sequence } => Command::Describe {
+                request: self.request(which),
+                note: note(*number),
+                sequence: *sequence,
+            },
             Action::CancelStranger { caller } => {
                 self.strangers += 1;
                 let caller = caller_of(*caller);
-                Command::Cancel { request: request(u32::MAX - self.strangers), caller }
+                let request = request(u32::MAX - self.strangers);
+                Command::Cancel { request, caller, work_stopped: false }
             }
             Action::Configure { which, value, is_old } => self.configure(*which, *value, *is_old),
             Action::Pulse => Command::Pulse,
@@ -297,9 +393,10 @@ impl Story {
             request,
             ttl: LeaseTtl::MIN,
             wait: WaitLimit::NONE,
+            terms: Terms::default(),
             caller: Caller::NODE,
         });
-        match twist % 10 {
+        match twist % 12 {
             0 => acquire.resource = ResourceName::new("b/a").expect("a name"),
             1 => acquire.holder = Holder::new("somebody else").expect("a holder"),
             2 => acquire.ttl = LeaseTtl::from_ms(acquire.ttl.as_ms() + 1).expect("a ttl"),
@@ -307,6 +404,8 @@ impl Story {
             4 | 5 => acquire.wait = WaitLimit::from_ms(acquire.wait.as_ms() * 2).expect("a wait"),
             // The client has another address now.
             6 => acquire.caller = Caller::from_number(acquire.caller.number() + 1),
+            7 => acquire.terms.kind = LeaseKind::Shared,
+            8 => acquire.terms.quarantine = Quarantine::from_ms(7).expect("a quarantine"),
             _ => {}
         }
         Command::Acquire(acquire)
@@ -376,6 +475,7 @@ struct Totals {
     left: u64,
     grants: u64,
     exhausted: u64,
+    seen: Seen,
 }
 
 /// Runs `cases` random stories. The story with number n begins with `start(n)`.
@@ -393,6 +493,7 @@ fn run_stories(cases: u32, start: impl Fn(u64) -> Story) -> Totals {
         totals.left += story.left;
         totals.grants += story.model.next_token - first;
         totals.exhausted += u64::from(story.exhausted);
+        totals.seen.add(story.seen);
         Ok(())
     });
     outcome.unwrap_or_else(|failure| panic!("{failure}"));
@@ -407,6 +508,7 @@ fn the_state_machine_does_what_the_naive_model_does() {
     assert!(commands >= 200_000, "only {commands} commands");
     assert!(effective * 10 >= commands * 3, "only {effective} of {commands} commands did anything");
     assert!(left >= 1_000, "only {left} batches left ends to the next");
+    assert!(totals.seen.least() >= 1_000, "{:?}", totals.seen);
     assert_eq!(exhausted, 0);
 }
 

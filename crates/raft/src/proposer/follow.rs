@@ -11,7 +11,7 @@ use leasehold_types::Fault;
 use openraft_rt::{AsyncRuntime, Instant, Select2};
 
 use super::flight::{Cargo, FlightResult, Purpose};
-use super::{Proposer, Queued};
+use super::{Proposer, Queued, readable};
 use crate::Member;
 use crate::leader_view::LeaderWatch;
 use crate::peers::Peers;
@@ -26,20 +26,28 @@ impl<RT: AsyncRuntime> Proposer<RT> {
             if batch.is_empty() {
                 return;
             }
-            let (commands, waiters) =
-                batch.into_iter().map(|queued| (queued.command, queued.waiter)).unzip();
+            let version = self.read_by(leader);
+            let (commands, waiters) = readable(batch, version);
+            if commands.is_empty() {
+                continue;
+            }
             let cargo = Cargo { commands, waiters };
             let route = Route {
                 peers: self.peers.clone(),
                 leader: leader.clone(),
                 leader_view: self.leader_view.clone(),
             };
-            let figures = self.progress.borrow().figures;
-            let version = figures.map_or(DataVersion::OLDEST, |figures| figures.version);
             let flight = forward::<RT>(route, version, cargo, self.timing.proposal_deadline);
             self.state.forwarding += 1;
             self.state.flights.push(Box::pin(flight));
         }
+    }
+
+    /// The newest version of the data that this leader is known to read. The log may still use an older one.
+    fn read_by(&self, leader: &Member) -> DataVersion {
+        let logged = self.progress.borrow().figures.map(|figures| figures.version);
+        let heard = self.leader_view.directory().version(leader.node_id());
+        logged.map_or(heard, |logged| logged.max(heard))
     }
 }
 

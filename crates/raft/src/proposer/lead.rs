@@ -12,7 +12,7 @@ use openraft::type_config::alias::OneshotReceiverOf;
 use openraft_rt::{AsyncRuntime, Instant};
 
 use super::flight::Cargo;
-use super::{Proposer, Queued};
+use super::{Proposer, Queued, readable};
 use crate::lease_clock::{LeaseClock, Note};
 use crate::progress::Figures;
 use crate::state_machine::StateMachine;
@@ -80,8 +80,10 @@ impl<RT: AsyncRuntime> Proposer<RT> {
         at: LeaseTime,
         queued: Vec<Queued<RT::Instant>>,
     ) {
-        let (commands, waiters) =
-            queued.into_iter().map(|queued| (queued.command, queued.waiter)).unzip();
+        let (commands, waiters) = readable(queued, version);
+        if commands.is_empty() {
+            return;
+        }
         let batch = Batch { version, at, commands };
         let data = LogData(batch.encode().into());
         self.state.last_stamp = self.state.last_stamp.max(at);

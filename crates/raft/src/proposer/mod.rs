@@ -26,7 +26,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use leasehold_clock::Clock;
-use leasehold_core::Command;
+use leasehold_core::{Command, DataVersion};
 use leasehold_types::{Fault, LeaseTime, Source};
 use openraft::Raft;
 use openraft_rt::{AsyncRuntime, Instant};
@@ -43,7 +43,7 @@ use crate::{Limits, Timing};
 
 use flight::{Flight, FlightResult, Purpose};
 pub(crate) use queue::Queue;
-pub(crate) use queued::{Origin, Queued};
+pub(crate) use queued::{Origin, Queued, Waiter};
 
 /// Puts commands into the proposer's queue.
 pub(crate) struct Intake<RT: AsyncRuntime> {
@@ -121,6 +121,19 @@ impl<RT: AsyncRuntime> Default for TurnState<RT> {
             searched: None,
         }
     }
+}
+
+/// The commands of a batch that this version of the data can contain. The others are refused, because a member that runs an
+/// older program could not read them.
+fn readable<I>(batch: Vec<Queued<I>>, version: DataVersion) -> (Vec<Command>, Vec<Waiter<I>>) {
+    let readable = |queued: Queued<I>| {
+        if queued.command.version() <= version {
+            return Some((queued.command, queued.waiter));
+        }
+        queued.waiter.answer(Err(Fault::OldMember));
+        None
+    };
+    batch.into_iter().filter_map(readable).unzip()
 }
 
 enum Wake<I> {

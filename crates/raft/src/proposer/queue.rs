@@ -88,6 +88,7 @@ impl<I: Copy> Lanes<I> {
             Command::Acquire(_)
             | Command::Release { .. }
             | Command::Cancel { .. }
+            | Command::Describe { .. }
             | Command::Configure(_)
             | Command::Pulse => &mut self.others,
         }
@@ -234,6 +235,7 @@ mod tests {
             request: RequestId::from_bytes([1; 16]),
             ttl: LeaseTtl::MIN,
             wait: WaitLimit::NONE,
+            terms: leasehold_types::Terms::default(),
             caller: Caller::NODE,
         })
     }

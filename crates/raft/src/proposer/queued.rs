@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use leasehold_core::{Command, Outcome};
-use leasehold_types::{Fault, Renew, Source};
+use leasehold_types::{Acquire, Fault, Renew, Source};
 use openraft_rt::Instant;
 
 use crate::proposal::Reply;
@@ -98,10 +98,12 @@ const FRAME: usize = 64;
 fn bytes_at_most(command: &Command) -> usize {
     let variable = match command {
         Command::Acquire(acquire) => {
-            acquire.resource.as_str().len() + acquire.holder.as_str().len()
+            let Acquire { resource, holder, terms, .. } = acquire;
+            resource.as_str().len() + holder.as_str().len() + terms.note.as_str().len()
         }
         Command::Renew(renew) => FRAME * (renew.tokens.len() + renew.requests.len()),
         Command::Release { resource, .. } => resource.as_str().len(),
+        Command::Describe { note, .. } => note.as_str().len(),
         // Sixteen numbers.
         Command::Configure(_) => 2 * FRAME,
         Command::Cancel { .. } | Command::Pulse => 0,

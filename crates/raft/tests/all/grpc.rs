@@ -24,7 +24,10 @@ async fn a_cluster_over_grpc_elects_commits_forwards_reads_and_fails_over() {
     cluster.node(follower).barrier().await.expect("a majority answers");
     let seen =
         cluster.node(follower).query(|state| state.get("by a follower")).await.expect("founded");
-    assert_eq!(seen.map(|view| view.lease.standing), Some(Standing::Held { token: first }));
+    assert_eq!(
+        seen.map(|view| view.lease.as_ref().expect("held").claim.standing),
+        Some(Standing::Held { token: first })
+    );
     cluster.kill(old).await;
     let second = grant(cluster.node(follower), "after", 60_000).await;
     assert!(second > first);

@@ -43,7 +43,7 @@ async fn a_barrier_on_a_follower_shows_what_was_answered_before_it() {
         cluster.node(follower).barrier().await.expect("a majority answers");
         let seen =
             cluster.node(follower).query(move |state| state.get(&resource)).await.expect("founded");
-        let held = seen.map(|view| view.lease.standing);
+        let held = seen.map(|view| view.lease.as_ref().expect("held").claim.standing);
         assert_eq!(held, Some(Standing::Held { token }));
     }
     cluster.shutdown().await;
@@ -71,7 +71,10 @@ async fn a_follower_that_is_behind_lets_nobody_pass_its_barrier() {
         cluster.net.heal();
     };
     let (seen, ()) = tokio::join!(reads, heals);
-    assert_eq!(seen.map(|view| view.lease.standing), Some(Standing::Held { token }));
+    assert_eq!(
+        seen.map(|view| view.lease.as_ref().expect("held").claim.standing),
+        Some(Standing::Held { token })
+    );
     cluster.shutdown().await;
 }
 
@@ -111,7 +114,8 @@ async fn all_nodes_may_be_killed_at_once_and_nothing_answered_is_lost() {
     cluster.node(leader).barrier().await.expect("a majority answers");
     let held =
         cluster.node(leader).query(|state| state.list("r/", None, 100)).await.expect("founded");
-    let mut found: Vec<_> = held.iter().map(|view| view.lease.standing).collect();
+    let mut found: Vec<_> =
+        held.iter().map(|view| view.lease.as_ref().expect("held").claim.standing).collect();
     let mut expected: Vec<_> =
         tokens.iter().map(|token| leasehold_core::Standing::Held { token: *token }).collect();
     let by_token = |standing: &leasehold_core::Standing| match standing {

@@ -37,7 +37,7 @@ async fn one_far_behind() -> (Cluster, u64, FencingToken) {
 /// The standing of the claim on "held", according to this node.
 async fn holds(node: &TokioNode) -> Option<Standing> {
     let held = node.query(|state| state.get("held")).await.expect("founded");
-    held.map(|view| view.lease.standing)
+    held.map(|view| view.lease.as_ref().expect("held").claim.standing)
 }
 
 #[tokio::test]
@@ -96,7 +96,8 @@ async fn a_cluster_restarts_from_snapshots_with_everything_it_held() {
     cluster.node(leader).barrier().await.expect("a majority answers");
     let held =
         cluster.node(leader).query(|state| state.list("r/", None, 100)).await.expect("founded");
-    let held: Vec<_> = held.iter().map(|view| view.lease.standing).collect();
+    let held: Vec<_> =
+        held.iter().map(|view| view.lease.as_ref().expect("held").claim.standing).collect();
     let expected: Vec<_> = tokens.iter().map(|token| Standing::Held { token: *token }).collect();
     assert_eq!(held, expected);
     cluster.shutdown().await;

@@ -1,7 +1,7 @@
 //! Subscriptions to the events of single claims.
 //!
 //! A follower is a waiting call or a session that receives events through a queue. The hub never waits for it.
-//! The queue has no limit of its own, because a claim has at most three events.
+//! The queue has no limit of its own, because it gets at most three events of a claim.
 //!
 //! If the hub itself has lost events, each follower can see that it missed something. This is safe because
 //! events are only hints: the answer to the next renewal has the claim's state.
@@ -44,6 +44,10 @@ impl Follower {
     }
 
     pub(super) fn tell(&self, event: &Event) {
+        // A client can change its note any number of times, which would fill the queue.
+        if matches!(event.kind, EventKind::Described { .. }) {
+            return;
+        }
         // Fails if the follower is gone.
         let _ = self.events.send(event.clone());
     }

@@ -129,6 +129,9 @@ impl Story {
             holder: Holder::new("h").expect("a holder"),
             request,
             kind,
+            lease_kind: Default::default(),
+            note: Default::default(),
+            seat: None,
         }
     }
 

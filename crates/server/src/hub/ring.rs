@@ -164,6 +164,9 @@ pub(super) mod tests {
             holder: Holder::new("h").expect("a good holder"),
             request: request(number),
             kind: EventKind::Ended { token: None, why: EndReason::Cancelled },
+            lease_kind: Default::default(),
+            note: Default::default(),
+            seat: None,
         }
     }
 

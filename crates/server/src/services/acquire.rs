@@ -110,11 +110,12 @@ impl<RT: AsyncRuntime> Services<RT> {
         event: Event,
     ) -> Option<Result<pb::AcquireResponse, Problem>> {
         match event.kind {
-            EventKind::Queued { .. } => None,
+            EventKind::Queued { .. } | EventKind::Described { .. } => None,
             EventKind::Granted { token, ttl, deadline } => {
                 let held = ClaimAnswer {
                     standing: Standing::Held { token },
                     ttl,
+                    seat: event.seat,
                     valid_for_ms: deadline.since_ms(acquired_at),
                     ..claim.clone()
                 };

@@ -163,7 +163,9 @@ impl<RT: AsyncRuntime> Services<RT> {
         client.may(&rpcs::FORCE_RELEASE, &resource)?;
         let (resource, token) = (ResourceName::new(&resource)?, FencingToken::from_wire(token)?);
         check_text("reason", &reason, 1..=256, "1 to 256 bytes without control characters")?;
-        let release = Command::Release { resource: resource.clone(), token, caller: None };
+        // Nobody knows whether the work has stopped.
+        let (caller, work_stopped) = (None, false);
+        let release = Command::Release { resource: resource.clone(), token, caller, work_stopped };
         let released = async {
             let Outcome { answer, revision, .. } = self.node.propose(source, release)?.await?;
             match answer {
@@ -261,7 +263,7 @@ pub(crate) fn backup_to_wire(cluster_id: String, state: &FrozenState) -> pb::Bac
     let long_lease = |lease: LongLease| pb::LongLease {
         resource: lease.resource.to_string(),
         holder: lease.holder.to_string(),
-        ttl_ms: lease.ttl.as_ms(),
+        ttl_ms: lease.lasts_ms,
     };
     pb::BackupResponse {
         cluster_id,

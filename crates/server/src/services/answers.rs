@@ -112,6 +112,10 @@ pub(super) fn cancelled(outcome: Outcome) -> Result<pb::CancelResponse, Problem>
     }
 }
 
+pub(super) fn described(outcome: Outcome) -> Result<pb::DescribeResponse, Problem> {
+    acquired(outcome).map(|described| pb::DescribeResponse { revision: described.revision.0 })
+}
+
 /// The refusal in an answer. Any other answer does not fit the command, so the outcome is unknown.
 fn no_claim(answer: Answer) -> Problem {
     match answer {

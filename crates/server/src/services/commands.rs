@@ -2,7 +2,7 @@
 
 use leasehold_access::rpcs;
 use leasehold_api::pb::lease::v1 as pb;
-use leasehold_api::{CheckedRelease, Problem, renew_from_wire};
+use leasehold_api::{CheckedCancel, CheckedDescribe, CheckedRelease, Problem, renew_from_wire};
 use leasehold_core::{Command, Outcome};
 use leasehold_host::Client;
 use leasehold_raft::AsyncRuntime;
@@ -32,8 +32,9 @@ impl<RT: AsyncRuntime> Services<RT> {
         source: Source,
         request: pb::ReleaseRequest,
     ) -> Result<pb::ReleaseResponse, Problem> {
-        let CheckedRelease { resource, token } = request.try_into()?;
-        let release = Command::Release { resource, token, caller: Some(source.caller) };
+        let CheckedRelease { resource, token, work_stopped } = request.try_into()?;
+        let caller = Some(source.caller);
+        let release = Command::Release { resource, token, caller, work_stopped };
         answers::released(self.outcome_of(source, release).await?)
     }
 
@@ -42,9 +43,19 @@ impl<RT: AsyncRuntime> Services<RT> {
         source: Source,
         request: pb::CancelRequest,
     ) -> Result<pb::CancelResponse, Problem> {
-        let request = RequestId::try_from(request)?;
-        let cancel = Command::Cancel { request, caller: source.caller };
+        let CheckedCancel { request, work_stopped } = request.try_into()?;
+        let cancel = Command::Cancel { request, caller: source.caller, work_stopped };
         answers::cancelled(self.outcome_of(source, cancel).await?)
+    }
+
+    pub(super) async fn describe_one(
+        &self,
+        source: Source,
+        request: pb::DescribeRequest,
+    ) -> Result<pb::DescribeResponse, Problem> {
+        let CheckedDescribe { request, note, sequence } = request.try_into()?;
+        let describe = Command::Describe { request, note, sequence };
+        answers::described(self.outcome_of(source, describe).await?)
     }
 
     /// Ends the claims among these that still wait, if their client may not hold the resource any more. Leases go on, so that
@@ -61,7 +72,7 @@ impl<RT: AsyncRuntime> Services<RT> {
 
     /// If this fails, the next renewal tries it again, or the claim expires.
     pub(super) async fn end_waiting(&self, source: Source, request: RequestId) {
-        let cancel = Command::Cancel { request, caller: source.caller };
+        let cancel = Command::Cancel { request, caller: source.caller, work_stopped: false };
         if let Ok(proposal) = self.node.propose(source, cancel) {
             let _ = proposal.await;
         }

@@ -155,12 +155,21 @@ impl<RT: AsyncRuntime> pb::lease_service_server::LeaseService for Services<RT> {
         answer(self.cancel_one(source_of(&request), request.into_inner()).await)
     }
 
+    async fn describe(
+        &self,
+        request: Request<pb::DescribeRequest>,
+    ) -> GrpcResult<pb::DescribeResponse> {
+        let source = source_of(&request);
+        self.count(source)?;
+        answer(self.describe_one(source, request.into_inner()).await)
+    }
+
     async fn get(&self, request: Request<pb::GetRequest>) -> GrpcResult<pb::GetResponse> {
         let (client, source) = (self.protection.access.client_of(&request), source_of(&request));
-        let request = request.into_inner();
+        let (call, request) = (CallInfo::of(&request), request.into_inner());
         client.may(&rpcs::GET, &request.resource).map_err(Problem::from)?;
         self.count(source)?;
-        answer(self.get_one(source, request).await)
+        Ok(self.get_one(call, source, request).await?)
     }
 
     async fn list(&self, request: Request<pb::ListRequest>) -> GrpcResult<pb::ListResponse> {

@@ -1,29 +1,66 @@
 //! Get and List: linearizable reads of this node's own state.
 
 use leasehold_api::pb::lease::v1 as pb;
-use leasehold_api::{CheckedList, Problem, duration_from_ms, lease_from_answer};
-use leasehold_core::{LeaseState, ResourceView};
+use leasehold_api::{
+    CheckedList, Problem, duration_from_ms, lease_from_answer, waiting_from_answer,
+};
+use leasehold_core::{LeaseState, LeaseView, ResourceView};
 use leasehold_net::CallInfo;
 use leasehold_raft::AsyncRuntime;
-use leasehold_types::{ClaimAnswer, RequestId, ResourceName, Source};
+use leasehold_types::{ClaimAnswer, RequestId, ResourceName, Source, Standing};
 use tonic::Response;
 
 use super::Services;
 
+/// Maximum number of other holders and of waiting claims in the answer to a Get.
+const CROWD_MAX: usize = 100;
+/// A Get with more holders or waiting claims has the limits of a List, because its answer can be as large.
+const CROWD_SMALL: usize = 4;
+
 impl<RT: AsyncRuntime> Services<RT> {
     pub(super) async fn get_one(
         &self,
+        call: CallInfo,
         source: Source,
         request: pb::GetRequest,
-    ) -> Result<pb::GetResponse, Problem> {
+    ) -> Result<Response<pb::GetResponse>, Problem> {
         let resource = ResourceName::try_from(request)?;
-        let _place = self.other_calls.enter(source).await?;
+        let place = self.other_calls.enter(source).await?;
+        self.catch_up().await?;
+        let answer = self.look_at(&resource, CROWD_SMALL).await?;
+        let crowd = answer.state.as_ref().map_or(0, |state| state.holders.max(state.queue_length));
+        if crowd <= CROWD_SMALL as u64 {
+            return Ok(Response::new(answer));
+        }
+        drop(place);
+        let place = self.lists.enter_to_answer(&call).await?;
+        Ok(place.respond(self.look_at(&resource, CROWD_MAX).await?))
+    }
+
+    /// This node's state of a resource, with at most `limit` other holders and as many waiting claims.
+    async fn look_at(
+        &self,
+        resource: &ResourceName,
+        limit: usize,
+    ) -> Result<pb::GetResponse, Problem> {
         let name = resource.clone();
-        let (view, revision) =
-            self.read(move |state| (state.get(name.as_str()), state.revision())).await?;
+        let read = move |state: &LeaseState| {
+            let name = name.as_str();
+            (state.get(name), state.crowd(name, limit), state.revision())
+        };
+        let (view, crowd, revision) = self.node.query(read).await?;
         let state = match &view {
             Some(view) => taken(view),
             None => pb::ResourceState { resource: resource.to_string(), ..Default::default() },
+        };
+        let queue = crowd.waiting.iter().filter_map(|claim| match claim.standing {
+            Standing::Waiting { place } => Some(waiting_from_answer(&hidden(claim), place)),
+            Standing::Held { .. } => None,
+        });
+        let state = pb::ResourceState {
+            other_leases: crowd.others.iter().filter_map(lease_to_wire).collect(),
+            queue: queue.collect(),
+            ..state
         };
         Ok(pb::GetResponse { state: Some(state), revision: revision.0 })
     }
@@ -46,7 +83,7 @@ impl<RT: AsyncRuntime> Services<RT> {
             .await?;
         let more = views.len() > page_size;
         views.truncate(page_size);
-        let last = views.last().filter(|_| more).map(|view| view.lease.resource.to_string());
+        let last = views.last().filter(|_| more).map(|view| view.resource.to_string());
         Ok(place.respond(pb::ListResponse {
             resources: views.iter().map(taken).collect(),
             next_page_token: last.unwrap_or_default(),
@@ -71,13 +108,25 @@ impl<RT: AsyncRuntime> Services<RT> {
     }
 }
 
-/// Hides the request id, because it is the key to the claim.
 fn taken(view: &ResourceView) -> pb::ResourceState {
-    let lease = ClaimAnswer { request: RequestId::HIDDEN, ..view.lease.clone() };
     pb::ResourceState {
-        resource: lease.resource.to_string(),
-        lease: lease_from_answer(&lease),
-        held_for: Some(duration_from_ms(view.held_for_ms)),
+        resource: view.resource.to_string(),
+        lease: view.lease.as_ref().and_then(lease_to_wire),
+        held_for: view.lease.as_ref().map(|lease| duration_from_ms(lease.held_for_ms)),
         queue_length: view.queue_length,
+        holders: view.holders,
+        quarantined: view.quarantined,
+        quarantine_ends_in: view.quarantine_ends_in_ms.map(duration_from_ms),
+        ..Default::default()
     }
+}
+
+fn lease_to_wire(lease: &LeaseView) -> Option<pb::Lease> {
+    let note = lease.note.to_string();
+    lease_from_answer(&hidden(&lease.claim)).map(|lease| pb::Lease { note, ..lease })
+}
+
+/// Hides the request id, because it is the key to the claim.
+fn hidden(claim: &ClaimAnswer) -> ClaimAnswer {
+    ClaimAnswer { request: RequestId::HIDDEN, ..claim.clone() }
 }

@@ -25,7 +25,7 @@ use crate::leadership::Cluster;
 use crate::quota::Permit;
 use crate::timer::sleep_until;
 
-/// Maximum number of events in one message. With the longest names, they take a megabyte.
+/// Maximum number of events in one message. With the longest names and notes, they take 1.6 MB.
 const EVENTS_PER_MESSAGE: usize = 1_000;
 
 pub(super) type WatchStream = BoxStream<'static, Result<pb::WatchResponse, Status>>;
@@ -37,8 +37,8 @@ impl<RT: AsyncRuntime> Services<RT> {
         client: Client,
         caller: Caller,
     ) -> Result<WatchStream, Problem> {
-        let CheckedWatch { prefix, after } = request.try_into()?;
-        client.may(&rpcs::WATCH, &prefix)?;
+        let CheckedWatch { prefix, after, exact } = request.try_into()?;
+        may_watch(&client, &prefix, exact)?;
         self.refuse_when_stopping()?;
         let permit = self.watches.take(caller)?;
         // Makes sure that `current` includes every outcome that any node had returned before this call.
@@ -51,6 +51,7 @@ impl<RT: AsyncRuntime> Services<RT> {
         self.hub.read(start).await.map_err(|_| Fault::ShuttingDown)??;
         let cursor = Cursor::<RT> {
             prefix,
+            exact,
             client,
             at: start,
             told: start,
@@ -76,8 +77,15 @@ impl<RT: AsyncRuntime> Services<RT> {
     }
 }
 
+/// A watch of one resource needs the same right as a Get.
+fn may_watch(client: &Client, prefix: &str, exact: bool) -> Result<(), Problem> {
+    Ok(client.may(if exact { &rpcs::GET } else { &rpcs::WATCH }, prefix)?)
+}
+
 struct Cursor<RT: AsyncRuntime> {
     prefix: String,
+    /// Whether `prefix` is the whole name.
+    exact: bool,
     client: Client,
     /// The watch has read all events up to this revision.
     at: Revision,
@@ -101,11 +109,12 @@ impl<RT: AsyncRuntime> Cursor<RT> {
             if self.stopping.is_on() {
                 return Err(Fault::ShuttingDown.into());
             }
-            self.client.may(&rpcs::WATCH, &self.prefix)?;
+            may_watch(&self.client, &self.prefix, self.exact)?;
             // Marked as seen before the read, so that a batch that arrives during the read wakes this task.
             self.reached.borrow_and_update();
             let chunk = self.hub.read(self.at).await.map_err(|_| Fault::ShuttingDown)??;
-            let (events, reached) = chunk.matching(&self.prefix, EVENTS_PER_MESSAGE);
+            let (mut events, reached) = chunk.matching(&self.prefix, EVENTS_PER_MESSAGE);
+            events.retain(|event| !self.exact || event.resource.as_str() == self.prefix);
             let advanced = reached > self.at;
             self.at = reached;
             if !events.is_empty() {

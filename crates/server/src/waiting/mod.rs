@@ -244,6 +244,7 @@ mod tests {
             ttl: LeaseTtl::from_ms(60_000).expect("a ttl"),
             wait: WaitLimit::from_ms(60_000).expect("a wait"),
             caller: Caller::NODE,
+            terms: Default::default(),
         });
         let outcome =
             within(node.propose(Source::NODE, acquire).expect("room")).await.expect("an outcome");
@@ -271,7 +272,8 @@ mod tests {
         assert_eq!(token(&waiting), None);
 
         // The second claim is granted, but the test receives no event of the grant.
-        let cancel = |request| Command::Cancel { request, caller: Caller::NODE };
+        let cancel =
+            |request| Command::Cancel { request, caller: Caller::NODE, work_stopped: false };
         let cancelled = node.propose(Source::NODE, cancel(first.request)).expect("room");
         within(cancelled).await.expect("cancelled");
         let verdict =

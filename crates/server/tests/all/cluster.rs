@@ -137,7 +137,7 @@ async fn a_call_that_waits_at_a_follower_outlives_the_leader() {
     let waiting = tokio::spawn(async move { granted(&mut other, acquire_waiting("r")).await });
     queue_is(&client, "r", 1).await;
 
-    let all = pb::WatchRequest { prefix: "r".into(), after_revision: None };
+    let all = pb::WatchRequest { prefix: "r".into(), after_revision: None, exact: false };
     let mut watch = watched(&mut client, all).await.expect("watching");
     cluster.stop(leader).await.expect("an orderly end");
     assert_ne!(cluster.settled().await, leader);

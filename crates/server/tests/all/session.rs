@@ -122,12 +122,13 @@ async fn every_command_is_answered_under_its_number() {
     let renew = pb::RenewRequest { tokens: vec![lease.token], request_ids: vec![] };
     let Message::Renewed(renewed) = session.ask(Command::Renew(renew)).await else { panic!() };
     assert_eq!(renewed.results.len(), 1);
-    let release = pb::ReleaseRequest { resource: "r".into(), token: lease.token };
+    let release =
+        pb::ReleaseRequest { resource: "r".into(), token: lease.token, work_stopped: false };
     let Message::Released(released) = session.ask(Command::Release(release)).await else {
         panic!()
     };
     assert!(released.was_held);
-    let cancel = pb::CancelRequest { request_id: lease.request_id };
+    let cancel = pb::CancelRequest { request_id: lease.request_id, work_stopped: false };
     let Message::Cancelled(cancelled) = session.ask(Command::Cancel(cancel)).await else {
         panic!()
     };
@@ -180,7 +181,8 @@ async fn a_release_is_pushed_to_every_session_that_follows_the_lease_but_the_one
     let renew = pb::RenewRequest { tokens: vec![lease.token], request_ids: vec![] };
     assert!(matches!(other.ask(Command::Renew(renew)).await, Message::Renewed(_)));
     let next = lease_of(session.ask(Command::Acquire(acquire_long("s"))).await);
-    let release = pb::ReleaseRequest { resource: "r".into(), token: lease.token };
+    let release =
+        pb::ReleaseRequest { resource: "r".into(), token: lease.token, work_stopped: false };
     assert!(matches!(session.ask(Command::Release(release)).await, Message::Released(_)));
     let event = other.pushed().await;
     assert_eq!((event.kind(), event.token), (pb::EventKind::Released, lease.token));
@@ -224,8 +226,15 @@ async fn a_refused_or_bad_attempt_is_a_failure_of_that_attempt_only() {
             Command::Acquire(pb::AcquireRequest { request_id: id.clone(), ..acquire("r") }),
         ),
         ("tokens", Command::Renew(pb::RenewRequest::default())),
-        ("token", Command::Release(pb::ReleaseRequest { resource: "r".into(), token: 0 })),
-        ("request_id", Command::Cancel(pb::CancelRequest { request_id: id })),
+        (
+            "token",
+            Command::Release(pb::ReleaseRequest {
+                resource: "r".into(),
+                token: 0,
+                work_stopped: false,
+            }),
+        ),
+        ("request_id", Command::Cancel(pb::CancelRequest { request_id: id, work_stopped: false })),
     ];
     for (field, command) in bad {
         let Problem::BadField(bad) = failure_of(session.ask(command).await) else {

@@ -95,9 +95,10 @@ async fn a_token_is_refused_for_another_resource_and_when_it_was_never_issued() 
     let cluster = Cluster::start(1).await;
     let mut client = cluster.lease(0);
     let lease = granted(&mut client, acquire_long("r")).await;
-    let wrong = pb::ReleaseRequest { resource: "s".into(), token: lease.token };
+    let wrong =
+        pb::ReleaseRequest { resource: "s".into(), token: lease.token, work_stopped: false };
     assert_eq!(reason(&client.release(wrong).await.expect_err("wrong")), "WRONG_RESOURCE");
-    let unknown = pb::ReleaseRequest { resource: "r".into(), token: u64::MAX };
+    let unknown = pb::ReleaseRequest { resource: "r".into(), token: u64::MAX, work_stopped: false };
     assert_eq!(reason(&client.release(unknown).await.expect_err("unknown")), "TOKEN_NOT_FOUND");
     assert_eq!(get(&mut client, "r").await.lease.expect("still held").token, lease.token);
 }
@@ -107,12 +108,12 @@ async fn a_cancel_ends_a_lease_and_what_it_never_saw_is_refused_later() {
     let cluster = Cluster::start(1).await;
     let mut client = cluster.lease(0);
     let lease = granted(&mut client, acquire_long("r")).await;
-    let cancel = pb::CancelRequest { request_id: lease.request_id.clone() };
+    let cancel = pb::CancelRequest { request_id: lease.request_id.clone(), work_stopped: false };
     let cancelled = client.cancel(cancel).await.expect("cancelled").into_inner();
     assert!(cancelled.was_live && cancelled.released_token == lease.token);
 
     let late = acquire("r");
-    let cancel = pb::CancelRequest { request_id: late.request_id.clone() };
+    let cancel = pb::CancelRequest { request_id: late.request_id.clone(), work_stopped: false };
     let cancelled = client.cancel(cancel).await.expect("remembered").into_inner();
     assert!(!cancelled.was_live && cancelled.released_token == 0);
     assert_eq!(reason(&client.acquire(late).await.expect_err("cancelled")), "ENDED");
@@ -202,7 +203,7 @@ async fn a_call_whose_claim_is_cancelled_is_told_so() {
     let mut client = cluster.lease(0);
     granted(&mut client, acquire_long("r")).await;
     let request = acquire_waiting("r");
-    let cancel = pb::CancelRequest { request_id: request.request_id.clone() };
+    let cancel = pb::CancelRequest { request_id: request.request_id.clone(), work_stopped: false };
     let mut other = cluster.lease(0);
     let waiting = tokio::spawn(async move { other.acquire(request).await });
     queue_is(&client, "r", 1).await;
@@ -299,10 +300,13 @@ async fn every_bad_field_is_named_and_changes_nothing() {
     for (field, resource, token) in releases {
         refused_field(
             field,
-            client.release(pb::ReleaseRequest { resource, token }).await.map(drop),
+            client
+                .release(pb::ReleaseRequest { resource, token, work_stopped: false })
+                .await
+                .map(drop),
         );
     }
-    let cancel = pb::CancelRequest { request_id: vec![1; 3].into() };
+    let cancel = pb::CancelRequest { request_id: vec![1; 3].into(), work_stopped: false };
     refused_field("request_id", client.cancel(cancel).await.map(drop));
     refused_field(
         "resource",
@@ -316,7 +320,7 @@ async fn every_bad_field_is_named_and_changes_nothing() {
     for (field, request) in lists {
         refused_field(field, client.list(request).await.map(drop));
     }
-    let watch = pb::WatchRequest { prefix: long, after_revision: None };
+    let watch = pb::WatchRequest { prefix: long, after_revision: None, exact: false };
     refused_field("prefix", client.watch(watch).await.map(drop));
 
     assert_eq!(
@@ -339,7 +343,8 @@ fn refused_field(field: &str, answer: Result<(), tonic::Status>) {
 async fn a_revision_from_the_future_cannot_be_watched() {
     let cluster = Cluster::start(1).await;
     let mut client = cluster.lease(0);
-    let request = pb::WatchRequest { prefix: String::new(), after_revision: Some(u64::MAX) };
+    let request =
+        pb::WatchRequest { prefix: String::new(), after_revision: Some(u64::MAX), exact: false };
     let refused = client.watch(request).await.expect_err("the future");
     assert_eq!(refused.code(), tonic::Code::OutOfRange);
     let Problem::Watch(WatchRefusal::InFuture { asked, .. }) = problem(&refused) else {

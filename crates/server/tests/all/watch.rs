@@ -11,7 +11,7 @@ async fn watch(
     prefix: &str,
     after: Option<u64>,
 ) -> Result<(Watch, u64), Status> {
-    let request = pb::WatchRequest { prefix: prefix.into(), after_revision: after };
+    let request = pb::WatchRequest { prefix: prefix.into(), after_revision: after, exact: false };
     let mut stream = watched(client, request).await?;
     let first = within(stream.message()).await?.expect("a first message");
     assert_eq!(first.events, []);

@@ -35,7 +35,9 @@ pub(crate) const LIST: Request = Request {
 };
 pub(crate) const WATCH_AND_RESET: Request = Request {
     method: wire::WATCH,
-    message: || wire::framed(&pb::WatchRequest { prefix: a_resource(), after_revision: None }),
+    message: || {
+        wire::framed(&pb::WatchRequest { prefix: a_resource(), after_revision: None, exact: false })
+    },
     resets: true,
     unanswered_max: 100,
 };

@@ -152,5 +152,6 @@ fn acquire(resource: String) -> pb::AcquireRequest {
         request_id: fastrand::u128(..).to_be_bytes().to_vec().into(),
         ttl: Some(seconds),
         wait: None,
+        ..Default::default()
     }
 }

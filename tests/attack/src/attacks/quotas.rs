@@ -26,14 +26,16 @@ pub(crate) async fn forget_ended_ids(target: Target) -> Outcome<()> {
     let request = acquire("quota/duplicate", 0, Duration::from_secs(30));
     let granted: pb::AcquireResponse = wire.ask(ACQUIRE, &request).await?;
     let token = granted.lease.ok_or("a grant without a lease")?.token;
-    let release = pb::ReleaseRequest { resource: request.resource.clone(), token };
+    let release =
+        pb::ReleaseRequest { resource: request.resource.clone(), token, work_stopped: false };
     let _: pb::ReleaseResponse = wire.ask(RELEASE, &release).await?;
 
     let cancel = |target: Target, _| async move {
         let mut wire = Wire::open(&target, target.leader()).await?;
         while !target.is_over() && target.evidence.get("cancels") < 3 * ENDED_IDS_MAX as u64 {
             let request_id = random_id();
-            let _: pb::CancelResponse = wire.ask(CANCEL, &pb::CancelRequest { request_id }).await?;
+            let _: pb::CancelResponse =
+                wire.ask(CANCEL, &pb::CancelRequest { request_id, work_stopped: false }).await?;
             target.evidence.count("cancels", 1);
         }
         tokio::time::sleep_until(target.until.into()).await;
@@ -54,7 +56,8 @@ pub(crate) async fn take_all_watches(target: Target) -> Outcome<()> {
         let mut wire = Wire::open(&target, target.leader()).await?;
         let mut watches = Vec::new();
         for _ in 0..1_500 {
-            let request = pb::WatchRequest { prefix: String::new(), after_revision: None };
+            let request =
+                pb::WatchRequest { prefix: String::new(), after_revision: None, exact: false };
             watches.push(wire.send(WATCH, &request).await?);
         }
         tokio::time::sleep_until(target.until.into()).await;
@@ -133,5 +136,6 @@ pub(crate) fn acquire(resource: &str, wait_seconds: u64, ttl: Duration) -> pb::A
         request_id: random_id(),
         ttl: seconds(ttl.as_secs()),
         wait: seconds(wait_seconds),
+        ..Default::default()
     }
 }

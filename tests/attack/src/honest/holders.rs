@@ -48,6 +48,7 @@ async fn keep(mut context: Context, guard: LeaseGuard) -> Outcome<()> {
         token: guard.token().into(),
         from_ns,
         until_ns,
+        terms: Default::default(),
     }));
     release(&context, guard, until_ns).await;
     Ok(())
@@ -70,6 +71,7 @@ pub(super) async fn acquire(
         invoked_ns: journal.now(),
         answered_ns: None,
         outcome: Answer::Unknown,
+        terms: Default::default(),
     };
     let place = journal.add(Record::Acquire(call.clone()));
     let answer = client.acquire(resource).ttl(ttl).await;

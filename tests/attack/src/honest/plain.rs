@@ -45,6 +45,7 @@ pub(super) async fn hold(
         request_id: bytes::Bytes::copy_from_slice(&fastrand::u128(..).to_be_bytes()),
         ttl: Some(duration_from_std(TTL)),
         wait: None,
+        ..Default::default()
     });
     let lease = answer.await?.into_inner().lease.ok_or("a grant without a lease")?;
     let holder = Holder { context: context.clone(), nodes, node, resource, token: lease.token };

@@ -171,6 +171,7 @@ fn acquire(number: u64) -> lease::AcquireRequest {
         // Lease time stands still while the daemon is down, so no lease expires.
         ttl: Some(duration_from_std(Duration::from_secs(600))),
         wait: None,
+        ..Default::default()
     }
 }
 

@@ -75,9 +75,19 @@ async fn work(cluster: &Cluster, round: u8) {
         match (number % 3, tokens.first()) {
             (0, Some(token)) => {
                 let resource = ResourceName::new(resource).expect("a name");
-                ask(node, Command::Release { resource, token: *token, caller: None }).await;
+                ask(
+                    node,
+                    Command::Release { resource, token: *token, caller: None, work_stopped: false },
+                )
+                .await;
             }
-            (1, _) => _ = ask(node, Command::Cancel { request, caller: Caller::NODE }).await,
+            (1, _) => {
+                _ = ask(
+                    node,
+                    Command::Cancel { request, caller: Caller::NODE, work_stopped: false },
+                )
+                .await
+            }
             _ => {}
         }
     }
@@ -93,5 +103,6 @@ fn acquire(resource: &str, who: [u8; 16], wait_ms: u64) -> Command {
         ttl: LeaseTtl::from_ms(1_000 + u64::from(who[1]) * 500).expect("a ttl"),
         wait: WaitLimit::from_ms(wait_ms).expect("a wait"),
         caller: Caller::NODE,
+        terms: Default::default(),
     })
 }

@@ -177,6 +177,14 @@ impl LeaseService for LeaseProxy {
         self.to.clone().cancel(request).await
     }
 
+    async fn describe(
+        &self,
+        request: Request<lease::DescribeRequest>,
+    ) -> Result<Response<lease::DescribeResponse>, Status> {
+        self.note(7, &request);
+        self.to.clone().describe(request).await
+    }
+
     async fn get(
         &self,
         request: Request<lease::GetRequest>,
@@ -232,6 +240,7 @@ fn note_command(seeds: &Seeds, message: &lease::SessionRequest) {
         Some(Command::Renew(raw)) => seeds.message("lease_requests", 1, raw),
         Some(Command::Release(raw)) => seeds.message("lease_requests", 2, raw),
         Some(Command::Cancel(raw)) => seeds.message("lease_requests", 3, raw),
+        Some(Command::Describe(raw)) => seeds.message("lease_requests", 7, raw),
         None => {}
     }
 }

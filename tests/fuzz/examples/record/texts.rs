@@ -105,6 +105,7 @@ fn histories(seeds: &Seeds) -> Result<(), Box<dyn Error>> {
             invoked_ns: 1_000,
             answered_ns: Some(2_000),
             outcome: held(1),
+            terms: Default::default(),
         }),
         Record::Event(Event {
             client: "w".into(),
@@ -114,6 +115,7 @@ fn histories(seeds: &Seeds) -> Result<(), Box<dyn Error>> {
             token: Some(token(7)),
             revision: 2,
             received_ns: 2_500,
+            terms: Default::default(),
         }),
         Record::Belief(Belief {
             client: client(),
@@ -121,6 +123,7 @@ fn histories(seeds: &Seeds) -> Result<(), Box<dyn Error>> {
             token: token(7),
             from_ns: 2_000,
             until_ns: 9_000,
+            terms: Default::default(),
         }),
         Record::Renew(Renew {
             client: client(),
@@ -159,6 +162,7 @@ fn histories(seeds: &Seeds) -> Result<(), Box<dyn Error>> {
             invoked_ns: 5_000,
             answered_ns: Some(6_000),
             outcome: Outcome::Refused(Refused::because("HELD")),
+            terms: Default::default(),
         }),
         Record::Release(Release {
             client: client(),

@@ -24,9 +24,10 @@ fn at_least_forty_mutants_are_caught_and_each_has_one_trial() {
 }
 
 #[test]
-fn every_quick_mutant_of_the_members_breaks_its_property() {
-    let of_members = |trial: &Trial| matches!(trial.config, Configuration::Members(_));
-    for trial in trials().into_iter().filter(of_members) {
+fn every_quick_mutant_of_the_members_and_kinds_breaks_its_property() {
+    let is_small =
+        |trial: &Trial| matches!(trial.config, Configuration::Members(_) | Configuration::Kinds(_));
+    for trial in trials().into_iter().filter(is_small) {
         // This one needs a second or more.
         if trial.mutant != Mutant::JointTakenBack {
             assert!(trial.is_good(&trial.run()), "{:?}", trial.mutant);

@@ -69,8 +69,8 @@ fn every_plant_breaks_a_rule_that_has_a_name() {
             .is_some_and(|n| (1..=most).contains(&n))
     };
     let known = [
-        ("I", 7),
-        ("F", 2),
+        ("I", 8),
+        ("F", 3),
         ("C", 1),
         ("L", 5),
         ("P", 4),

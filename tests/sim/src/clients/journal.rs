@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use futures_util::future::BoxFuture;
 use leasehold_client::{LeaseGuard, Runtime};
 
-use crate::history::record::{Record, Token};
+use crate::history::record::Record;
 
 /// What a client uses of the process in which it runs.
 pub trait Notes: Debug + Send + Sync + 'static {
@@ -106,35 +106,6 @@ fn kind(record: &Record) -> &'static str {
         Record::Read(_) => "read",
         Record::Increment(_) => "increment",
         Record::Event(_) | Record::Watched(_) | Record::Belief(_) | Record::Total(_) => "no call",
-    }
-}
-
-/// Gives the events of a worker's claims the names that the worker uses. The client library does not tell its
-/// request ids, so a worker makes up names, while events have the real ids. The token shows which belong
-/// together.
-pub fn name_claims(records: &mut [Record]) {
-    let mut by_token: HashMap<Token, String> = HashMap::new();
-    for record in &*records {
-        if let Record::Acquire(call) = record
-            && let (true, Some(token)) = (call.retried, call.outcome.ok().and_then(|ok| ok.token))
-        {
-            by_token.insert(token, call.request_id.clone());
-        }
-    }
-    let mut names: HashMap<String, String> = HashMap::new();
-    for record in &*records {
-        if let Record::Event(event) = record
-            && let Some(name) = event.token.and_then(|token| by_token.get(&token))
-        {
-            names.insert(event.request_id.clone(), name.clone());
-        }
-    }
-    for record in records {
-        if let Record::Event(event) = record
-            && let Some(name) = names.get(&event.request_id)
-        {
-            event.request_id.clone_from(name);
-        }
     }
 }
 

@@ -4,6 +4,7 @@
 //! them on virtual time. What differs is in the trait [`Notes`].
 //!
 //! * [`Worker`] increments counters in the store under leases.
+//!   It also takes shared leases and seats, with quarantines and notes.
 //! * [`Prober`] sends single requests without the client library, because their answers have revisions and
 //!   deadlines, which the library does not pass on.
 //! * [`watch`] records all events.
@@ -17,7 +18,7 @@ mod worker;
 use std::error::Error;
 
 pub use increments::total;
-pub use journal::{Journal, Notes, latest, name_claims};
+pub use journal::{Journal, Notes, latest};
 pub use prober::Prober;
 pub(crate) use watcher::kind_and_token;
 pub use watcher::watch;

@@ -107,6 +107,7 @@ impl Prober {
             request_id: id.as_bytes().to_vec().into(),
             ttl: Some(duration_from_std(self.ttl)),
             wait: Some(duration_from_std(wait)),
+            ..Default::default()
         };
         let mut call = Acquire {
             client: self.journal.client(),
@@ -117,6 +118,7 @@ impl Prober {
             invoked_ns: self.journal.begin(),
             answered_ns: None,
             outcome: Answer::Unknown,
+            terms: Default::default(),
         };
         self.journal.write(&Record::Acquire(call.clone()))?;
         let mut node = self.node();
@@ -152,7 +154,11 @@ impl Prober {
     }
 
     async fn release(&mut self, resource: &str, token: Token) -> Outcome<()> {
-        let request = pb::ReleaseRequest { resource: resource.to_owned(), token: token.get() };
+        let request = pb::ReleaseRequest {
+            resource: resource.to_owned(),
+            token: token.get(),
+            work_stopped: false,
+        };
         let mut call = Release {
             client: self.journal.client(),
             resource: resource.to_owned(),
@@ -173,7 +179,8 @@ impl Prober {
     }
 
     async fn cancel(&mut self, resource: &str, id: RequestId) -> Outcome<()> {
-        let request = pb::CancelRequest { request_id: id.as_bytes().to_vec().into() };
+        let request =
+            pb::CancelRequest { request_id: id.as_bytes().to_vec().into(), work_stopped: false };
         let mut call = Cancel {
             client: self.journal.client(),
             resource: resource.to_owned(),

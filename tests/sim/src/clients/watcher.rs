@@ -8,7 +8,7 @@ use leasehold_types::{FencingToken, Revision};
 
 use super::Outcome;
 use super::journal::Journal;
-use crate::history::record::{Event, EventKind, Record, Watched};
+use crate::history::record::{Event, EventKind, Record, Terms, Watched};
 
 /// Number of events after which a `watched` record is written.
 const STRETCH: u64 = 50;
@@ -73,6 +73,7 @@ pub(crate) fn kind_and_token(kind: &WatchEventKind) -> (EventKind, Option<Fencin
     match kind {
         WatchEventKind::Granted { token, .. } => (EventKind::Granted, Some(*token)),
         WatchEventKind::Queued { .. } => (EventKind::Queued, None),
+        WatchEventKind::Described { .. } => (EventKind::Described, None),
         WatchEventKind::Released { token } => (EventKind::Released, *token),
         WatchEventKind::Expired { token } => (EventKind::Expired, *token),
     }
@@ -85,6 +86,7 @@ fn line(journal: &Journal, event: WatchEvent) -> Event {
         resource: event.resource.to_string(),
         request_id: format!("{:016x}", event.claim),
         event: kind,
+        terms: Terms::of(event.lease_kind, event.seat),
         token: token.map(FencingToken::into),
         revision: event.revision.0,
         received_ns: journal.now(),

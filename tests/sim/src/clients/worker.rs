@@ -7,17 +7,20 @@ use std::time::Duration;
 
 use leasehold_client::{AcquireError, Client, LeaseGuard, StoreClient};
 
-use super::Outcome;
 use super::increments::{Manner, Tenure};
 use super::journal::Journal;
+use super::{Outcome, claim_name};
 use crate::history::record::{
-    Acquire, Belief, Outcome as Answer, Record, Refused, Release, Released, Standing,
+    Acquire, Belief, Outcome as Answer, Record, Refused, Release, Released, Standing, Terms,
 };
 
 /// Pause after a failed turn.
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(20);
 /// Number of counters without protection.
 const CONTROLS: u64 = 2;
+/// The resource of readers and writers, and the resource with seats.
+const FILE: &str = "kinds/file";
+const POOL: &str = "kinds/pool";
 
 /// What a worker does, and how often.
 #[derive(Clone, Debug)]
@@ -97,6 +100,68 @@ impl Worker {
         Ok(())
     }
 
+    /// Holds leases of all kinds until `ending` is set.
+    ///
+    /// # Errors
+    /// As [`Self::work`].
+    pub async fn mix_kinds(mut self, ending: Arc<AtomicBool>) -> Outcome<()> {
+        self.habits.pause = self.habits.pause.max(Duration::from_millis(100));
+        while !ending.load(Ordering::Relaxed) {
+            pause(&self.journal, &mut self.random, self.habits.pause * 2).await;
+            let quarantine_ms = if self.one_in(2) { self.random.u64(1..1_000) } else { 0 };
+            let terms = Terms { quarantine_ms, ..Terms::default() };
+            let (resource, terms) = match self.random.u8(..20) {
+                ..7 => (FILE, Terms { shared: true, ..terms }),
+                7..10 => (FILE, terms),
+                10 => (POOL, terms),
+                11 => (POOL, Terms { seats: Some(1), ..terms }),
+                _ => (POOL, Terms { seats: Some(2), ..terms }),
+            };
+            if let Some(guard) = self.acquire(resource, terms).await? {
+                self.hold(guard, terms).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Relies on a lease for a while. Then releases or drops it.
+    async fn hold(&mut self, guard: Arc<LeaseGuard>, mut terms: Terms) -> Outcome<()> {
+        let from_ns = self.journal.begin();
+        let mut until_ns = from_ns;
+        for step in 0..4 {
+            pause(&self.journal, &mut self.random, self.habits.pause).await;
+            if self.one_in(10) {
+                // A failure changes nothing that the history checks.
+                let _ = guard.describe(&format!("step {step}")).await;
+            }
+            let now_ns = self.journal.now();
+            if guard.check().is_err() {
+                break;
+            }
+            until_ns = now_ns;
+        }
+        let releases = !self.one_in(3);
+        terms.seat = guard.seat();
+        if releases && guard.check().is_ok() {
+            terms.quarantine_ms = 0;
+        }
+        let (client, resource) = (self.journal.client(), guard.resource().to_owned());
+        let token = guard.token().into();
+        self.journal.write(&Record::Belief(Belief {
+            client,
+            resource,
+            token,
+            terms,
+            from_ns,
+            until_ns,
+        }))?;
+        if let (true, Some(guard)) = (releases, Arc::into_inner(guard)) {
+            // Without an answer, the lease expires.
+            let _ = guard.release().await;
+        }
+        Ok(())
+    }
+
     /// Increments every counter once, without stopping the process, because nothing would continue it.
     ///
     /// # Errors
@@ -119,7 +184,7 @@ impl Worker {
     /// increments.
     async fn turn(&mut self, manner: Manner, number: u64, times: u32) -> Outcome<u32> {
         let (resource, store) = self.place(manner, number);
-        let Some(guard) = self.acquire(&resource).await? else { return Ok(0) };
+        let Some(guard) = self.acquire(&resource, Terms::default()).await? else { return Ok(0) };
         let from_ns = self.journal.begin();
         let fenced = self.stores[store].fenced(&guard);
         let mut tenure = Tenure {
@@ -158,6 +223,7 @@ impl Worker {
             token: guard.token().into(),
             from_ns,
             until_ns: believed_ns,
+            terms: Default::default(),
         }))?;
         // One lease in ten is only dropped. Then the client library must release it.
         if self.random.u8(..10) > 0 {
@@ -166,7 +232,7 @@ impl Worker {
         Ok(acknowledged)
     }
 
-    async fn acquire(&mut self, resource: &str) -> Outcome<Option<Arc<LeaseGuard>>> {
+    async fn acquire(&mut self, resource: &str, terms: Terms) -> Outcome<Option<Arc<LeaseGuard>>> {
         self.asked += 1;
         let (shortest, longest) = self.habits.ttl;
         let ttl = shortest + (longest - shortest).mul_f64(self.random.f64());
@@ -181,18 +247,26 @@ impl Worker {
             resource: resource.to_owned(),
             wait_ms: wait.as_millis().try_into()?,
             retried: true,
+            terms,
             invoked_ns: self.journal.begin(),
             answered_ns: None,
             outcome: Answer::Unknown,
         };
         self.journal.write(&Record::Acquire(call.clone()))?;
-        let answer = self.client.acquire(resource).ttl(ttl).wait(wait).into_future();
+        let asked = self.client.acquire(resource).ttl(ttl).wait(wait);
+        let asked = match terms.seats {
+            Some(seats) => asked.seats(seats),
+            None if terms.shared => asked.shared(),
+            None => asked,
+        };
+        let answer = asked.quarantine(Duration::from_millis(terms.quarantine_ms)).into_future();
         let Some(answer) = self.journal.runtime.timeout(limit, answer).await else {
             return Ok(None);
         };
         call.answered_ns = Some(self.journal.now());
         let (outcome, guard) = match answer {
             Ok(guard) => {
+                call.request_id = claim_name(guard.request_id().as_bytes());
                 let token = Some(guard.token().into());
                 (Answer::Ok(Standing { token, ..Standing::default() }), Some(Arc::new(guard)))
             }

@@ -187,6 +187,7 @@ fn after_all_that() -> Acquire {
         ttl: LeaseTtl::from_ms(60_000).expect("a minute is a ttl"),
         wait: WaitLimit::NONE,
         caller: Caller::NODE,
+        terms: Default::default(),
     }
 }
 

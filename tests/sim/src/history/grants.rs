@@ -1,7 +1,7 @@
 //! Collects all tokens in a history, and the grants that follow from them.
 
 use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use super::History;
 use super::record::{EventKind, Record, Token};
@@ -38,6 +38,16 @@ pub(crate) fn sightings(history: &History) -> Vec<Sighting<'_>> {
     let mut sightings = Vec::new();
     for line in &history.lines {
         look(line.number, &line.record, &mut sightings);
+    }
+    // The token of a shared lease belongs to a group, and not to one request.
+    let shared = history.lines.iter().filter_map(|line| match &line.record {
+        Record::Acquire(call) if call.terms.shared => Some(call.request_id.as_str()),
+        Record::Event(event) if event.terms.shared => Some(event.request_id.as_str()),
+        _ => None,
+    });
+    let shared: HashSet<&str> = shared.collect();
+    for sighting in &mut sightings {
+        sighting.request.take_if(|request| shared.contains(request));
     }
     sightings
 }

@@ -12,7 +12,7 @@
 //! report only contradictions. So every violation is a proof, but a clean report is not.
 //!
 //! Reading order: [`record`] (the format), [`parse`](HistoryError), `evidence` with `grants`, `lives`,
-//! `tenures` and `watches` (shared by the checks), `s01` to `s10`, `revision_order` with `greedy`,
+//! `tenures` and `watches` (shared by the checks), `s01` to `s10`, `kinds`, `revision_order` with `greedy`,
 //! [`search`].
 
 mod counts;
@@ -20,6 +20,7 @@ mod evidence;
 mod grants;
 mod greedy;
 mod highest;
+pub(crate) mod kinds;
 mod lives;
 mod parse;
 pub mod record;
@@ -78,16 +79,20 @@ pub fn check(history: &History) -> Report {
     let checks = [
         s01_uniqueness::check,
         s02_real_time::check,
-        s03_exclusion::check,
-        s04_beliefs::check,
         s05_fenced_store::check,
         s06_end_to_end::check,
         s07_idempotence::check,
         s08_definite::check,
-        s09_reads::check,
+        kinds::check,
         s10_fifo::check,
         revision_order::check,
     ];
-    let violations = checks.iter().flat_map(|check| check(&evidence)).collect();
+    let mut violations: Vec<_> = checks.iter().flat_map(|check| check(&evidence)).collect();
+    let plain = kinds::plain_part(history);
+    let plain = plain.as_ref().map(Evidence::gather);
+    for check in [s03_exclusion::check, s04_beliefs::check, s09_reads::check] {
+        violations.extend(check(plain.as_ref().unwrap_or(&evidence)));
+    }
+    violations.sort_by_key(|violation| violation.property);
     Report { counts: Counts::of(&evidence), violations }
 }

@@ -18,7 +18,7 @@ pub(crate) fn check(evidence: &Evidence<'_>) -> Vec<Violation> {
     for resource in evidence.watches.resources() {
         for stretch in evidence.watches.stretches(resource) {
             let events = evidence.watches.events_in(resource, stretch);
-            replay(resource, stretch, events, &mut violations);
+            replay(evidence, resource, stretch, events, &mut violations);
         }
     }
     violations
@@ -62,6 +62,7 @@ fn by_answers(evidence: &Evidence<'_>) -> Vec<Violation> {
 }
 
 fn replay<'a>(
+    evidence: &Evidence<'_>,
     resource: &str,
     stretch: Stretch,
     events: impl Iterator<Item = SeenEvent<'a>>,
@@ -69,17 +70,20 @@ fn replay<'a>(
 ) {
     // If the stretch begins later, unknown claims may already be in the queue.
     let knows_all = stretch.after == 0;
-    let mut queue: VecDeque<(&str, usize)> = VecDeque::new();
+    let mut queue: VecDeque<(&str, usize, u64)> = VecDeque::new();
     for SeenEvent { line, event } in events {
         let request = event.request_id.as_str();
-        let place = queue.iter().position(|(waiting, _)| *waiting == request);
+        let place = queue.iter().position(|(waiting, ..)| *waiting == request);
+        let times = evidence.asked.get(request).zip(queue.front());
+        let came_later = knows_all || times.is_some_and(|(asked, first)| asked.0 > first.2);
         match event.event {
+            EventKind::Described => continue,
             EventKind::Queued => {
-                queue.push_back((request, line));
+                queue.push_back((request, line, event.received_ns));
                 continue;
             }
-            EventKind::Granted if place > Some(0) || (place.is_none() && knows_all) => {
-                if let Some((first, queued)) = queue.front() {
+            EventKind::Granted if place > Some(0) || (place.is_none() && came_later) => {
+                if let Some((first, queued, _)) = queue.front() {
                     let story = format!(
                         "{resource} was granted to request {request} at revision {} \
                          while request {first} was first in the queue",

@@ -63,13 +63,17 @@ pub(crate) async fn run(boot: Boot) {
     };
     let journal = Journal::new(Arc::new(notes), Arc::new(SimProcesses), &name);
     let ending = boot.progress.is_ending.clone();
-    for number in 0..boot.workers {
+    for number in 0..=boot.workers {
         let name = format!("{name}n{number}");
         let (leases, stores, journal) = (leases.clone(), vec![store.clone()], journal.clone());
         let habits = boot.habits.clone();
         let worker = Worker::new(habits, name, leases, stores, journal, chance.fork());
         let ending = ending.clone();
-        drop(SimProcesses::spawn(async move { finish(worker.work(ending).await) }));
+        let work = match number < boot.workers {
+            true => worker.work(ending).boxed(),
+            false => worker.mix_kinds(ending).boxed(),
+        };
+        drop(SimProcesses::spawn(work.map(finish)));
     }
     // One client also watches all events, and another one sends single requests.
     match boot.client {

@@ -123,7 +123,9 @@ impl Fingerprint {
     }
 
     fn event(&mut self, event: &Event) {
-        let Event { revision, at, resource, holder, request, kind } = event;
+        let Event { revision, at, resource, holder, request, lease_kind, seat, note, kind } = event;
+        self.text(seat.map_or(0, u64::from), lease_kind.name());
+        self.bytes(note.as_str().as_bytes());
         self.all([revision.0, at.0]);
         self.bytes(resource.as_str().as_bytes());
         self.bytes(holder.as_str().as_bytes());
@@ -133,6 +135,7 @@ impl Fingerprint {
                 self.all([1, token.get(), ttl.as_ms(), deadline.0]);
             }
             EventKind::Queued { place, ttl } => self.all([2, *place, ttl.as_ms()]),
+            EventKind::Described { .. } => self.all([4]),
             EventKind::Ended { token, why } => {
                 self.all([3, token.map_or(0, FencingToken::get), *why as u64]);
             }

@@ -143,7 +143,7 @@ async fn ended(node: Node<SimProcesses>, claims: Vec<RequestId>, plant: Option<P
     match plant {
         Some(Plant::NodeCancelsWhenAConnectionBreaks) => {
             for request in claims {
-                let cancel = Command::Cancel { request, caller: Caller::NODE };
+                let cancel = Command::Cancel { request, caller: Caller::NODE, work_stopped: false };
                 drop(node.propose(Source::NODE, cancel));
             }
         }

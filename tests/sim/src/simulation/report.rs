@@ -5,7 +5,7 @@ use std::fmt;
 use std::time::Duration;
 
 use leasehold_raft::{Change, Role};
-use leasehold_types::{EndReason, EventKind};
+use leasehold_types::{EndReason, EventKind, LeaseKind};
 
 use super::plan::FaultClass;
 use super::seen::{Seen, is_removal};
@@ -27,8 +27,11 @@ pub struct Figures {
 }
 
 /// Minimum counts for a thousand seeds: about a third of what is usual. Fewer events would prove little.
-const EXPECTED: [(&str, u64); 27] = [
+const EXPECTED: [(&str, u64); 30] = [
     ("grants", 12_000),
+    ("shared leases", 2_000),
+    ("seats", 2_000),
+    ("notes replaced", 2_000),
     ("claims queued", 14_000),
     ("expiries", 1_000),
     ("releases", 10_000),
@@ -109,6 +112,11 @@ impl Figures {
         self.last_index = batch.log_index;
         for event in &batch.events {
             self.count(match &event.kind {
+                EventKind::Granted { .. } if event.lease_kind == LeaseKind::Shared => {
+                    "shared leases"
+                }
+                EventKind::Granted { .. } if event.seat.is_some() => "seats",
+                EventKind::Described { .. } => "notes replaced",
                 EventKind::Granted { .. } => "grants",
                 EventKind::Queued { .. } => "claims queued",
                 EventKind::Ended { why: EndReason::Expired, .. } => "expiries",

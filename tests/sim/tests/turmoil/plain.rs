@@ -17,6 +17,7 @@ pub(crate) fn acquire(resource: &str, id: u128, wait: Duration) -> pb::AcquireRe
         request_id: id.to_be_bytes().to_vec().into(),
         ttl: Some(duration_from_std(TTL)),
         wait: Some(duration_from_std(wait)),
+        ..Default::default()
     }
 }
 

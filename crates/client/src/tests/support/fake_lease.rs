@@ -11,8 +11,8 @@ use futures_util::{Stream, StreamExt};
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::lease_service_server::{LeaseService, LeaseServiceServer};
 use leasehold_api::{
-    CheckedRelease, Failure, Problem, acquire_from_wire, claim_from_answer, duration_from_ms,
-    renew_from_wire,
+    CheckedCancel, CheckedRelease, Failure, Problem, acquire_from_wire, claim_from_answer,
+    duration_from_ms, renew_from_wire,
 };
 use leasehold_clock::Clock;
 use leasehold_types::{Address, Caller, Fault, RequestId};
@@ -45,6 +45,8 @@ pub struct Faults {
     pub no_pushes: bool,
     /// Refuses new streams.
     pub down: bool,
+    /// Runs a version without kinds of leases.
+    pub old: bool,
 }
 
 /// A command, and the node that received it.
@@ -191,7 +193,7 @@ impl FakeCluster {
     /// The received Releases and Cancels.
     pub fn ends(&self) -> Vec<Command> {
         self.commands(|command| match command {
-            Command::Release { .. } | Command::Cancel(_) => Some(command.clone()),
+            Command::Release { .. } | Command::Cancel { .. } => Some(command.clone()),
             _ => None,
         })
     }
@@ -233,6 +235,7 @@ impl FakeCluster {
             leader_address: shared.said_address.clone().or(address).unwrap_or_default(),
             request_memory: Some(duration_from_ms(60_000)),
             member_addresses: Vec::new(),
+            knows_kinds: !shared.nodes[&node].faults.old,
         };
         pb::SessionResponse {
             attempt: 0,
@@ -286,7 +289,7 @@ impl Shared {
                 self.model(ask.resource.as_str(), now).apply(command)
             }
             Command::Release { resource, .. } => self.model(resource.as_str(), now).apply(command),
-            Command::Cancel(id) => {
+            Command::Cancel { request: id, .. } => {
                 let resource = self.by_request.get(id).cloned().unwrap_or_default();
                 self.model(&resource, now).apply(command)
             }
@@ -400,9 +403,9 @@ impl LeaseService for FakeNode {
         &self,
         request: Request<pb::ReleaseRequest>,
     ) -> Result<Response<pb::ReleaseResponse>, Status> {
-        let CheckedRelease { resource, token } =
+        let CheckedRelease { resource, token, work_stopped } =
             CheckedRelease::try_from(request.into_inner()).map_err(status)?;
-        match self.unary(Command::Release { resource, token }).await? {
+        match self.unary(Command::Release { resource, token, work_stopped }).await? {
             Reply::Released { was_held } => {
                 Ok(Response::new(pb::ReleaseResponse { was_held, revision: 1 }))
             }
@@ -414,13 +417,21 @@ impl LeaseService for FakeNode {
         &self,
         request: Request<pb::CancelRequest>,
     ) -> Result<Response<pb::CancelResponse>, Status> {
-        let id = RequestId::try_from(request.into_inner()).map_err(status)?;
-        match self.unary(Command::Cancel(id)).await? {
+        let CheckedCancel { request, work_stopped } =
+            CheckedCancel::try_from(request.into_inner()).map_err(status)?;
+        match self.unary(Command::Cancel { request, work_stopped }).await? {
             Reply::Cancelled { was_live } => {
                 Ok(Response::new(pb::CancelResponse { was_live, released_token: 0, revision: 1 }))
             }
             _ => Err(Status::internal("an odd answer")),
         }
+    }
+
+    async fn describe(
+        &self,
+        _: Request<pb::DescribeRequest>,
+    ) -> Result<Response<pb::DescribeResponse>, Status> {
+        Err(Status::unimplemented("the fake keeps no notes"))
     }
 
     async fn get(
@@ -471,9 +482,19 @@ impl FakeNode {
             Wire::Renew(raw) => {
                 renew_from_wire(raw, Caller::NODE).map(|renew| Command::Renew(renew.requests))
             }
-            Wire::Release(raw) => CheckedRelease::try_from(raw)
-                .map(|CheckedRelease { resource, token }| Command::Release { resource, token }),
-            Wire::Cancel(raw) => RequestId::try_from(raw).map(Command::Cancel),
+            Wire::Release(raw) => CheckedRelease::try_from(raw).map(
+                |CheckedRelease { resource, token, work_stopped }| Command::Release {
+                    resource,
+                    token,
+                    work_stopped,
+                },
+            ),
+            Wire::Cancel(raw) => {
+                CheckedCancel::try_from(raw).map(|CheckedCancel { request, work_stopped }| {
+                    Command::Cancel { request, work_stopped }
+                })
+            }
+            Wire::Describe(_) => unreachable!("the client sends notes in single calls"),
         };
         let command = command.expect("the client sends what is allowed");
         let Some(answer) = self.cluster.take(self.node, command) else { return Vec::new() };

@@ -72,7 +72,7 @@ impl Model {
                 let id = id.map(|claim| claim.ask.request);
                 Reply::Released { was_held: id.is_some_and(|id| self.end(id)) }
             }
-            Command::Cancel(id) => Reply::Cancelled { was_live: self.end(*id) },
+            Command::Cancel { request: id, .. } => Reply::Cancelled { was_live: self.end(*id) },
         }
     }
 
@@ -146,6 +146,8 @@ impl Model {
             },
             valid_for_ms: claim.deadline - self.now,
             proof: None,
+            kind: Default::default(),
+            seat: None,
         })
     }
 }

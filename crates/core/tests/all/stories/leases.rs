@@ -1,6 +1,6 @@
 //! Granting, refusing, renewing, releasing and expiring leases.
 
-use leasehold_core::{Command, LeaseState};
+use leasehold_core::LeaseState;
 use leasehold_types::LeaseTime;
 
 use crate::support::tell::*;
@@ -86,8 +86,7 @@ fn a_token_ends_and_renews_only_a_lease_of_the_same_principal_and_a_request_id_a
     const ANN: u64 = 0b01 << 62 | 1;
     const BOB: u64 = 0b01 << 62 | 2;
     const ADDRESS: u64 = 3;
-    let forced =
-        Command::Release { resource: resource_name("lock"), token: token(3), caller: None };
+    let forced = force("lock", 3);
     check(&[
         (0, &[by(ANN, acquire("ann"))], &["ann held #1 for 10000", "-> ann #1 until 10000"]),
         (1, &[by(BOB, release("lock", 1)), by(BOB, renew(&[1], &[]))], &["NOT_OWNER #1"; 2]),

@@ -1,6 +1,7 @@
 //! Scripted tests. Each step contains the commands, and one line of text for each expected answer and event.
 
 mod bounds;
+mod kinds;
 mod leases;
 mod reading;
 mod request_ids;

@@ -35,7 +35,7 @@ fn resources_are_listed_in_byte_order_by_prefix_and_page() {
     state.apply(LeaseTime(10), &[wait("late@jobs/a", 60_000)]);
     let names = |prefix: &str, after: Option<&str>, limit: usize| -> Vec<String> {
         let views = state.list(prefix, after, limit);
-        views.iter().map(|view| view.lease.resource.to_string()).collect()
+        views.iter().map(|view| view.resource.to_string()).collect()
     };
     assert_eq!(names("jobs/", None, 9), ["jobs/a", "jobs/a/1", "jobs/b", "jobs/é"]);
     assert_eq!(names("jobs/", None, 2), ["jobs/a", "jobs/a/1"]);
@@ -49,7 +49,8 @@ fn resources_are_listed_in_byte_order_by_prefix_and_page() {
     assert_eq!(names("nobody", None, 9), [""; 0]);
 
     let view = state.get("jobs/a").expect("it is held");
-    assert_eq!((view.held_for_ms, view.queue_length, view.lease.valid_for_ms), (9, 1, 9_991));
+    let lease = view.lease.expect("it is held");
+    assert_eq!((lease.held_for_ms, view.queue_length, lease.claim.valid_for_ms), (9, 1, 9_991));
     assert_eq!(state.get("jobs"), None);
 }
 

@@ -193,7 +193,8 @@ fn a_stranger_id_is_as_good_as_any() {
     for byte in [0, 0xff] {
         let request = RequestId::from_bytes([byte; 16]);
         let acquire = request_of("ann");
-        let cancel = Command::Cancel { request, caller: acquire.caller };
+        let (caller, work_stopped) = (acquire.caller, false);
+        let cancel = Command::Cancel { request, caller, work_stopped };
         let acquire = Command::Acquire(Acquire { request, ..acquire });
         check(&[
             (0, &[acquire], &["ann held #1 for 10000", "-> ann #1 until 10000"]),

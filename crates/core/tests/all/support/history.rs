@@ -1,19 +1,23 @@
 //! Checks the invariants about history, which a single state cannot show. It uses the outcomes and events
 //! that clients and watches receive.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use leasehold_core::{
     Answer, Applied, ClaimAnswer, Event, EventKind, LeaseState, Outcome, Settings,
 };
-use leasehold_types::{EndReason, FencingToken, LeaseTime, RequestId, ResourceName, Revision};
+use leasehold_types::{
+    EndReason, FencingToken, LeaseKind, LeaseTime, RequestId, ResourceName, Revision,
+};
 
 #[derive(Default)]
 pub(crate) struct History {
     revision: Revision,
     last_token: Option<FencingToken>,
     next_token: Option<FencingToken>,
-    holders: BTreeMap<ResourceName, RequestId>,
+    leases: BTreeMap<ResourceName, Vec<Lease>>,
+    /// Resources with a lease that has ended. They may be in quarantine.
+    left: BTreeSet<ResourceName>,
     queues: BTreeMap<ResourceName, Vec<RequestId>>,
     granted: BTreeMap<RequestId, LeaseTime>,
     /// With the time of each end, and the settings before it. They may change later, but what is forgotten stays
@@ -25,6 +29,27 @@ pub(crate) struct History {
     was_full: Option<LeaseTime>,
     /// For each live claim, the latest deadline that an answer has promised.
     promised: BTreeMap<RequestId, LeaseTime>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Lease {
+    request: RequestId,
+    kind: LeaseKind,
+    seat: Option<u32>,
+    token: FencingToken,
+}
+
+impl Lease {
+    /// Whether it can be granted while `other` is held.
+    fn stands_beside(&self, other: &Self) -> bool {
+        match (self.kind, other.kind) {
+            (LeaseKind::Shared, LeaseKind::Shared) => self.token == other.token,
+            (LeaseKind::Seat { .. }, LeaseKind::Seat { .. }) => {
+                self.seat != other.seat && self.token > other.token
+            }
+            _ => false,
+        }
+    }
 }
 
 impl History {
@@ -80,26 +105,46 @@ impl History {
             EventKind::Queued { place, .. } => {
                 queue.push(event.request);
                 assert_eq!(*place, queue.len() as u64, "a claim joins at the end");
+                let is_held = self.leases.get(&event.resource).is_some_and(|held| !held.is_empty());
                 assert!(
-                    self.holders.contains_key(&event.resource),
+                    is_held || self.left.contains(&event.resource),
                     "nobody waits for what is free"
                 );
             }
             EventKind::Granted { token, deadline, .. } => {
                 let first = if queue.is_empty() { event.request } else { queue.remove(0) };
                 assert_eq!(event.request, first, "I7: grants come in order of arrival");
-                assert!(self.last_token < Some(*token), "I2, I6: a later grant has a larger token");
                 assert!(*deadline > event.at, "nothing dead is granted");
-                self.last_token = Some(*token);
-                let before = self.holders.insert(event.resource.clone(), event.request);
-                assert_eq!(before, None, "I6: at most one holder");
+                let (request, kind, seat) = (event.request, event.lease_kind, event.seat);
+                let lease = Lease { request, kind, seat, token: *token };
+                let held = self.leases.entry(event.resource.clone()).or_default();
+                assert!(
+                    held.iter().all(|other| lease.stands_beside(other)),
+                    "I6: {lease:?} {held:?}"
+                );
+                let joins = kind == LeaseKind::Shared && !held.is_empty();
+                assert!(
+                    joins || self.last_token < Some(*token),
+                    "I2: a later grant has a larger token"
+                );
+                if let LeaseKind::Seat { of } = kind {
+                    assert!(
+                        held.len() < of.get() as usize && seat < Some(of.get()),
+                        "at most {of}"
+                    );
+                }
+                self.last_token = self.last_token.max(Some(*token));
+                held.push(lease);
                 self.watch_grant_of_id(event);
             }
+            EventKind::Described { .. } => {}
             EventKind::Ended { token, why } => {
                 match token {
                     Some(_) => {
-                        let held = self.holders.remove(&event.resource);
-                        assert_eq!(held, Some(event.request), "only what is held ends as a lease");
+                        let held = self.leases.entry(event.resource.clone()).or_default();
+                        let index = held.iter().position(|lease| lease.request == event.request);
+                        held.remove(index.expect("only what is held ends as a lease"));
+                        self.left.insert(event.resource.clone());
                     }
                     None => queue.retain(|request| *request != event.request),
                 }

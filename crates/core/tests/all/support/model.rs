@@ -1,15 +1,13 @@
 //! A simple model of the state machine: one list, linear searches, no index. It follows the rules, not the
 //! code of the crate, so that the same mistake is unlikely in both.
 
-use std::collections::BTreeSet;
-
 use leasehold_core::{
     Acquire, Answer, Applied, ClaimAnswer, Command, Event, EventKind, LeaseState, Outcome, Renew,
     Settings, Standing,
 };
 use leasehold_types::{
-    Caller, EndReason, FencingToken, HeldBy, Holder, LeaseTime, LeaseTtl, Refusal, RequestId,
-    ResourceName, Revision,
+    Caller, EndReason, FencingToken, HeldBy, Holder, LeaseKind, LeaseTime, LeaseTtl, Note, Refusal,
+    RequestId, ResourceName, Revision, Terms,
 };
 
 #[derive(Clone, Debug)]
@@ -23,6 +21,8 @@ pub(crate) struct Model {
     pub(crate) claims: Vec<ModelClaim>,
     /// In order of end.
     pub(crate) ended: Vec<ModelEnd>,
+    /// Resources that somebody has left, and whose waiters have not been looked at since.
+    left: Vec<ResourceName>,
 }
 
 #[derive(Clone, Debug)]
@@ -47,6 +47,21 @@ pub(crate) struct ModelClaim {
     wait: u64,
     /// Token and lease time of the grant.
     pub(crate) lease: Option<(u64, u64)>,
+    terms: Terms,
+    seat: Option<u32>,
+    note_sequences: Vec<u64>,
+    /// The lease has ended, and this is when its quarantine ends.
+    closed_until: Option<u64>,
+}
+
+impl ModelClaim {
+    fn waits(&self) -> bool {
+        self.lease.is_none() && self.closed_until.is_none()
+    }
+
+    fn is_live(&self) -> bool {
+        self.closed_until.is_none()
+    }
 }
 
 impl Model {
@@ -61,6 +76,7 @@ impl Model {
             embargo: state.now().0 + embargo_ms,
             claims: Vec::new(),
             ended: Vec::new(),
+            left: Vec::new(),
         }
     }
 
@@ -95,7 +111,7 @@ impl Model {
                 self.end_what_it_meets(command, &mut events);
                 self.revision += 1;
                 let answer = self.execute(command, &mut events);
-                self.hand_over_whatever_is_free(&mut events);
+                self.hand_over_what_was_left(&mut events);
                 *outcome = Some(self.outcome(answer));
             }
         }
@@ -114,12 +130,15 @@ impl Model {
                 Some(index) if !self.owns(index, renew.caller) => {
                     Err(Refusal::NotOwner { token: *token })
                 }
+                Some(index) if self.claims[index].terms.kind == LeaseKind::Shared => {
+                    Err(Refusal::SharedToken { token: *token })
+                }
                 Some(index) => Ok(self.renew_claim(index)),
                 None => Err(Refusal::NotHolder { token: *token }),
             });
         }
         for request in &renew.requests {
-            let index = self.claims.iter().position(|claim| claim.request == *request);
+            let index = self.live(request);
             items.push(match (index, self.why_ended(request)) {
                 (Some(index), _) => Ok(self.renew_claim(index)),
                 (None, Some(why)) => Err(Refusal::Ended { why }),
@@ -148,51 +167,69 @@ impl Model {
             let index = self.claims.iter().position(|claim| due(claim) == first);
             self.end_as_due(index.expect("it is the smallest"), events);
         }
-        let freed: Vec<ResourceName> = events.iter().map(|event| event.resource.clone()).collect();
-        let mut seen = BTreeSet::new();
-        for (event, resource) in events.clone().iter().zip(freed) {
-            if matches!(event.kind, EventKind::Ended { token: Some(_), .. }) {
-                assert!(seen.insert(resource.clone()), "a resource is freed once");
-                self.hand_over(&resource, events);
-            }
-        }
+        self.hand_over_what_was_left(events);
     }
 
     fn end_as_due(&mut self, index: usize, events: &mut Vec<Event>) {
         let claim = &self.claims[index];
+        if claim.closed_until.is_some() {
+            let claim = self.claims.remove(index);
+            self.revision += 1;
+            return self.has_left(&claim.resource);
+        }
         let waited = claim.lease.is_none() && claim.joined + claim.wait <= claim.deadline;
         let why = if waited { EndReason::WaitOver } else { EndReason::Expired };
-        self.end(claim.request, why, events);
+        self.end(index, why, false, events);
+    }
+
+    fn has_left(&mut self, resource: &ResourceName) {
+        let is_held_alone = self
+            .holder_of(resource)
+            .is_some_and(|index| self.claims[index].terms.kind == LeaseKind::Exclusive);
+        if !is_held_alone && !self.queue_of(resource).is_empty() {
+            self.left.push(resource.clone());
+        }
     }
 
     /// Ends overdue claims that concern this command, in case the per-entry limit has left them to a later
     /// entry.
     fn end_what_it_meets(&mut self, command: &Command, events: &mut Vec<Event>) {
-        let now = self.now;
-        let mut end = |model: &mut Self, meets: &dyn Fn(&ModelClaim) -> bool| {
-            if let Some(index) =
-                model.claims.iter().position(|claim| meets(claim) && due(claim) <= now)
-            {
-                model.end_as_due(index, events);
-                model.hand_over_whatever_is_free(events);
+        let named = match command {
+            Command::Acquire(acquire) => self.live(&acquire.request),
+            Command::Cancel { request, .. } | Command::Describe { request, .. } => {
+                self.live(request)
             }
+            Command::Release { token, .. } => {
+                self.claims.iter().position(|claim| token_of(claim) == Some(*token))
+            }
+            Command::Renew(_) | Command::Configure(_) | Command::Pulse => None,
         };
-        match command {
-            Command::Acquire(acquire) => {
-                end(self, &|claim| claim.request == acquire.request);
-                end(self, &|claim| claim.lease.is_some() && claim.resource == acquire.resource);
-            }
-            Command::Cancel { request, .. } => end(self, &|claim| claim.request == *request),
-            Command::Release { token, .. } => end(self, &|claim| token_of(claim) == Some(*token)),
-            Command::Renew(_) | Command::Configure(_) | Command::Pulse => {}
+        self.end_if_due(named, events);
+        if let Command::Acquire(acquire) = command {
+            while self.end_if_due(self.oldest_of(&acquire.resource), events) {}
         }
     }
 
-    fn end(&mut self, request: RequestId, why: EndReason, events: &mut Vec<Event>) {
-        let index = self.claims.iter().position(|claim| claim.request == request);
-        let claim = self.claims.remove(index.expect("it is live"));
+    fn end_if_due(&mut self, index: Option<usize>, events: &mut Vec<Event>) -> bool {
+        let Some(index) = index.filter(|index| due(&self.claims[*index]) <= self.now) else {
+            return false;
+        };
+        self.end_as_due(index, events);
+        self.hand_over_what_was_left(events);
+        true
+    }
+
+    fn end(&mut self, index: usize, why: EndReason, work_stopped: bool, events: &mut Vec<Event>) {
+        let claim = self.claims.remove(index);
         self.remember(claim.request, why, (claim.caller, true));
         self.event(&claim, EventKind::Ended { token: token_of(&claim), why }, events);
+        self.has_left(&claim.resource);
+        let quarantine = claim.terms.quarantine.as_ms();
+        if claim.lease.is_some() && quarantine > 0 && !work_stopped {
+            let terms = Terms { note: Note::default(), ..claim.terms.clone() };
+            let closed_until = Some(self.now + quarantine);
+            self.claims.push(ModelClaim { lease: None, closed_until, terms, ..claim });
+        }
     }
 
     fn remember(&mut self, request: RequestId, why: EndReason, share: (Caller, bool)) {
@@ -210,32 +247,64 @@ impl Model {
         self.ended.push(ModelEnd { request, why, at: self.now, share });
     }
 
-    fn hand_over_whatever_is_free(&mut self, events: &mut Vec<Event>) {
-        let resources: BTreeSet<_> =
-            self.claims.iter().map(|claim| claim.resource.clone()).collect();
-        for resource in resources {
-            if self.holder_of(&resource).is_none() {
-                self.hand_over(&resource, events);
+    fn hand_over_what_was_left(&mut self, events: &mut Vec<Event>) {
+        for resource in std::mem::take(&mut self.left) {
+            self.hand_over(&resource, events);
+        }
+        self.left.clear();
+    }
+
+    /// Grants to the waiters in order, until one must wait on. Who is overdue loses its place.
+    fn hand_over(&mut self, resource: &ResourceName, events: &mut Vec<Event>) {
+        let first = |model: &Self| {
+            model.claims.iter().position(|claim| claim.resource == *resource && claim.waits())
+        };
+        while let Some(index) = first(self) {
+            let alone = self.holder_of(resource).map(|holder| self.claims[holder].terms.kind);
+            if alone == Some(LeaseKind::Exclusive) {
+                return;
+            }
+            if due(&self.claims[index]) <= self.now {
+                self.end_as_due(index, events);
+            } else if self.fits(resource, self.claims[index].terms.kind) {
+                self.grant(index, events);
+            } else {
+                return;
             }
         }
     }
 
-    fn hand_over(&mut self, resource: &ResourceName, events: &mut Vec<Event>) {
-        let first =
-            |model: &Self| model.claims.iter().position(|claim| claim.resource == *resource);
-        while let Some(index) = first(self)
-            && due(&self.claims[index]) <= self.now
-        {
-            self.end_as_due(index, events);
-        }
-        if let Some(index) = first(self) {
-            self.grant(index, events);
+    /// Everything that takes the resource or a part of it: leases, and what is in quarantine.
+    fn takers(&self, resource: &ResourceName) -> impl Iterator<Item = &ModelClaim> {
+        self.claims.iter().filter(move |claim| claim.resource == *resource && !claim.waits())
+    }
+
+    fn fits(&self, resource: &ResourceName, kind: LeaseKind) -> bool {
+        match kind {
+            LeaseKind::Exclusive => self.takers(resource).count() == 0,
+            LeaseKind::Shared => {
+                self.takers(resource).all(|claim| claim.terms.kind == LeaseKind::Shared)
+            }
+            LeaseKind::Seat { of } => self.takers(resource).count() < of.get() as usize,
         }
     }
 
     fn grant(&mut self, index: usize, events: &mut Vec<Event>) {
-        self.claims[index].lease = Some((self.next_token, self.now));
-        self.next_token += 1;
+        let (resource, kind) = (self.claims[index].resource.clone(), self.claims[index].terms.kind);
+        let group = self.takers(&resource).find_map(|claim| claim.lease).map(|(token, _)| token);
+        let token = match (kind, group) {
+            (LeaseKind::Shared, Some(token)) => token,
+            _ => {
+                self.next_token += 1;
+                self.next_token - 1
+            }
+        };
+        if kind.is_seat() {
+            let free =
+                (0..).find(|seat| self.takers(&resource).all(|claim| claim.seat != Some(*seat)));
+            self.claims[index].seat = free;
+        }
+        self.claims[index].lease = Some((token, self.now));
         let claim = self.claims[index].clone();
         let kind = EventKind::Granted {
             token: token_of(&claim).expect("just granted"),
@@ -246,7 +315,7 @@ impl Model {
     }
 
     fn event(&mut self, claim: &ModelClaim, kind: EventKind, events: &mut Vec<Event>) {
-        if !matches!(kind, EventKind::Queued { .. }) {
+        if !matches!(kind, EventKind::Queued { .. } | EventKind::Described { .. }) {
             self.revision += 1;
         }
         events.push(Event {
@@ -255,6 +324,9 @@ impl Model {
             resource: claim.resource.clone(),
             holder: claim.holder.clone(),
             request: claim.request,
+            lease_kind: claim.terms.kind,
+            seat: claim.seat,
+            note: claim.terms.note.clone(),
             kind,
         });
     }
@@ -265,10 +337,33 @@ impl Model {
                 Ok(index) => Answer::Claim(self.answer(index)),
                 Err(refusal) => Answer::Refused(refusal),
             },
-            Command::Release { resource, token, caller } => {
-                self.release(resource, *token, *caller, events)
+            Command::Release { resource, token, caller, work_stopped } => {
+                self.release(resource, *token, *caller, *work_stopped, events)
             }
-            Command::Cancel { request, caller } => self.cancel(request, *caller, events),
+            Command::Cancel { request, caller, work_stopped } => {
+                self.cancel(request, *caller, *work_stopped, events)
+            }
+            Command::Describe { request, note, sequence } => match self.live(request) {
+                Some(index) => {
+                    let is_newest = *sequence == 0
+                        || self.claims[index]
+                            .note_sequences
+                            .iter()
+                            .all(|earlier| earlier < sequence);
+                    self.claims[index].note_sequences.push(*sequence);
+                    if is_newest && self.claims[index].terms.note != *note {
+                        self.claims[index].terms.note = note.clone();
+                        let claim = self.claims[index].clone();
+                        let token = claim.lease.and_then(|(token, _)| FencingToken::new(token));
+                        self.event(&claim, EventKind::Described { token }, events);
+                    }
+                    Answer::Claim(self.answer(index))
+                }
+                None => {
+                    let why = self.why_ended(request).unwrap_or(EndReason::Expired);
+                    Answer::Refused(Refusal::Ended { why })
+                }
+            },
             Command::Configure(change) => {
                 let (old, new) = (&self.settings, &change.to);
                 let done = change.from == *old
@@ -285,13 +380,15 @@ impl Model {
     }
 
     fn acquire(&mut self, acquire: &Acquire, events: &mut Vec<Event>) -> Result<usize, Refusal> {
-        let known = self.claims.iter().position(|claim| claim.request == acquire.request);
+        let known = self.live(&acquire.request);
         if let Some(index) = known {
             let claim = &mut self.claims[index];
             for (field, same) in [
                 ("resource", claim.resource == acquire.resource),
                 ("holder", claim.holder == acquire.holder),
                 ("ttl", claim.ttl_asked == acquire.ttl),
+                ("kind", claim.terms.kind == acquire.terms.kind),
+                ("quarantine", claim.terms.quarantine == acquire.terms.quarantine),
             ] {
                 if !same {
                     return Err(Refusal::RequestReused { field: field.into() });
@@ -306,18 +403,31 @@ impl Model {
         if self.now < self.embargo {
             return Err(Refusal::Embargo { remaining_ms: self.embargo - self.now });
         }
-        let holder = self.holder_of(&acquire.resource);
+        let kind = acquire.terms.kind;
+        let same = self.claims.iter().find(|claim| claim.resource == acquire.resource);
+        if let Some(other) = same.filter(|claim| claim.terms.kind.is_seat() != kind.is_seat()) {
+            let (resource, has_seats) = (acquire.resource.clone(), other.terms.kind.is_seat());
+            return Err(Refusal::KindMismatch { resource, has_seats });
+        }
         let queue = self.queue_of(&acquire.resource).len() as u64;
-        if let (Some(holder), true) = (holder, acquire.wait.is_none()) {
-            let holder = &self.claims[holder];
+        let must_wait = queue > 0 || !self.fits(&acquire.resource, kind);
+        if must_wait && acquire.wait.is_none() {
+            let oldest = &self.claims[self.oldest_of(&acquire.resource).expect("it is taken")];
+            let resource = acquire.resource.clone();
+            let Some((token, since)) = oldest.lease else {
+                return Err(Refusal::InQuarantine {
+                    resource,
+                    remaining_ms: due(oldest) - self.now,
+                });
+            };
             let by = HeldBy {
-                holder: holder.holder.clone(),
-                token: token_of(holder).expect("held"),
-                held_for_ms: self.now - holder.lease.expect("held").1,
-                ends_in_ms: holder.deadline - self.now,
+                holder: oldest.holder.clone(),
+                token: FencingToken::new(token).expect("a token"),
+                held_for_ms: self.now - since,
+                ends_in_ms: oldest.deadline - self.now,
                 queue_length: queue,
             };
-            return Err(Refusal::Held { resource: acquire.resource.clone(), by });
+            return Err(Refusal::Held { resource, by });
         }
         let own: Vec<_> =
             self.claims.iter().filter(|claim| claim.caller == acquire.caller).collect();
@@ -331,10 +441,9 @@ impl Model {
         }
         let limit = self.settings.waiters_per_resource_max;
         let half = (limit / 2 + limit % 2).min(self.settings.waiters_per_client_max);
-        let waits =
-            |claim: &&&ModelClaim| claim.resource == acquire.resource && claim.lease.is_none();
+        let waits = |claim: &&&ModelClaim| claim.resource == acquire.resource && claim.waits();
         let own = own.iter().filter(waits).count() as u64;
-        if holder.is_some() && (queue >= limit || own >= half) {
+        if must_wait && (queue >= limit || own >= half) {
             let per_caller = queue < limit;
             let limit = if per_caller { half } else { limit };
             let resource = acquire.resource.clone();
@@ -342,7 +451,7 @@ impl Model {
         }
         let (least, most) = (self.settings.ttl_min.as_ms(), self.settings.ttl_max.as_ms());
         let ttl = acquire.ttl.as_ms().max(least).min(most);
-        let ttl_first = if holder.is_some() { ttl.min(30_000) } else { ttl };
+        let ttl_first = if must_wait { ttl.min(30_000) } else { ttl };
         self.claims.push(ModelClaim {
             resource: acquire.resource.clone(),
             holder: acquire.holder.clone(),
@@ -354,11 +463,15 @@ impl Model {
             joined: self.now,
             wait: acquire.wait.as_ms(),
             lease: None,
+            terms: acquire.terms.clone(),
+            seat: None,
+            note_sequences: Vec::new(),
+            closed_until: None,
         });
         let index = self.claims.len() - 1;
-        match holder {
-            None => self.grant(index, events),
-            Some(_) => {
+        match must_wait {
+            false => self.grant(index, events),
+            true => {
                 let ttl = LeaseTtl::from_ms(ttl_first).expect("a ttl");
                 let claim = self.claims[index].clone();
                 self.event(&claim, EventKind::Queued { place: queue + 1, ttl }, events);
@@ -372,32 +485,46 @@ impl Model {
         resource: &ResourceName,
         token: FencingToken,
         caller: Option<Caller>,
+        work_stopped: bool,
         events: &mut Vec<Event>,
     ) -> Answer {
         if token.get() >= self.next_token {
             return Answer::Refused(Refusal::TokenNotFound { token });
         }
-        let held = self.claims.iter().position(|claim| token_of(claim) == Some(token));
-        let is_owned = held.zip(caller).is_none_or(|(index, caller)| self.owns(index, caller));
-        match held.map(|index| self.claims[index].clone()) {
-            None => Answer::Released { was_held: false },
-            Some(_) if !is_owned => Answer::Refused(Refusal::NotOwner { token }),
-            Some(claim) if claim.resource != *resource => {
-                let (asked, actual) = (resource.clone(), claim.resource);
-                Answer::Refused(Refusal::WrongResource { token, asked, actual })
+        let held =
+            |model: &Self| model.claims.iter().position(|claim| token_of(claim) == Some(token));
+        let Some(index) = held(self) else { return Answer::Released { was_held: false } };
+        let claim = &self.claims[index];
+        if let Some(caller) = caller {
+            if !self.owns(index, caller) {
+                return Answer::Refused(Refusal::NotOwner { token });
             }
-            Some(claim) => {
-                self.end(claim.request, EndReason::Released, events);
-                Answer::Released { was_held: true }
+            if claim.terms.kind == LeaseKind::Shared {
+                return Answer::Refused(Refusal::SharedToken { token });
             }
         }
+        if claim.resource != *resource {
+            let (asked, actual) = (resource.clone(), claim.resource.clone());
+            return Answer::Refused(Refusal::WrongResource { token, asked, actual });
+        }
+        while let Some(index) = held(self) {
+            self.end(index, EndReason::Released, work_stopped, events);
+        }
+        Answer::Released { was_held: true }
     }
 
-    fn cancel(&mut self, request: &RequestId, caller: Caller, events: &mut Vec<Event>) -> Answer {
-        match self.claims.iter().find(|claim| claim.request == *request).cloned() {
-            Some(claim) => {
-                self.end(claim.request, EndReason::Cancelled, events);
-                Answer::Cancelled { ended: Some(token_of(&claim)) }
+    fn cancel(
+        &mut self,
+        request: &RequestId,
+        caller: Caller,
+        work_stopped: bool,
+        events: &mut Vec<Event>,
+    ) -> Answer {
+        match self.live(request) {
+            Some(index) => {
+                let ended = Some(token_of(&self.claims[index]));
+                self.end(index, EndReason::Cancelled, work_stopped, events);
+                Answer::Cancelled { ended }
             }
             None => {
                 if self.why_ended(request).is_none() {
@@ -406,6 +533,16 @@ impl Model {
                 Answer::Cancelled { ended: None }
             }
         }
+    }
+
+    fn live(&self, request: &RequestId) -> Option<usize> {
+        self.claims.iter().position(|claim| claim.request == *request && claim.is_live())
+    }
+
+    /// The oldest lease, or else the oldest quarantine.
+    fn oldest_of(&self, resource: &ResourceName) -> Option<usize> {
+        let closed = |claim: &ModelClaim| claim.resource == *resource && !claim.is_live();
+        self.holder_of(resource).or_else(|| self.claims.iter().position(closed))
     }
 
     fn answer(&self, index: usize) -> ClaimAnswer {
@@ -417,6 +554,8 @@ impl Model {
             holder: claim.holder.clone(),
             request: claim.request,
             ttl: LeaseTtl::from_ms(ttl_now(claim)).expect("a ttl"),
+            kind: claim.terms.kind,
+            seat: claim.seat,
             standing: match (token_of(claim), place) {
                 (Some(token), _) => Standing::Held { token },
                 (None, place) => Standing::Waiting { place: place.expect("it waits") as u64 + 1 },
@@ -436,7 +575,7 @@ impl Model {
 
     fn queue_of(&self, resource: &ResourceName) -> Vec<RequestId> {
         let queued =
-            self.claims.iter().filter(|claim| claim.resource == *resource && claim.lease.is_none());
+            self.claims.iter().filter(|claim| claim.resource == *resource && claim.waits());
         queued.map(|claim| claim.request).collect()
     }
 }
@@ -451,9 +590,10 @@ fn ttl_now(claim: &ModelClaim) -> u64 {
 }
 
 fn due(claim: &ModelClaim) -> u64 {
-    match claim.lease {
-        Some(_) => claim.deadline,
-        None => claim.deadline.min(claim.joined + claim.wait),
+    match (claim.lease, claim.closed_until) {
+        (_, Some(until)) => until,
+        (Some(_), None) => claim.deadline,
+        (None, None) => claim.deadline.min(claim.joined + claim.wait),
     }
 }
 

@@ -6,7 +6,8 @@ use leasehold_core::{
     Settings, Standing,
 };
 use leasehold_types::{
-    Caller, FencingToken, Holder, LeaseTime, LeaseTtl, Refusal, RequestId, ResourceName, WaitLimit,
+    Caller, FencingToken, Holder, LeaseKind, LeaseTime, LeaseTtl, Note, Quarantine, Refusal,
+    RequestId, ResourceName, SeatCount, Terms, WaitLimit,
 };
 
 use super::history::History;
@@ -27,7 +28,7 @@ pub(crate) fn check_from(mut state: LeaseState, steps: &[Step<'_>]) -> LeaseStat
         let batch =
             Batch { version: DataVersion::NEWEST, at: LeaseTime(*at), commands: commands.to_vec() };
         let batch = Batch::decode(&batch.encode()).expect("a batch survives its bytes");
-        let applied = state.apply(batch.at, &batch.commands);
+        let applied = state.apply_batch(&batch);
         let answers = applied.outcomes.iter().map(|outcome| answer(&outcome.answer));
         let events = applied.events.iter().map(event);
         let told: Vec<String> = answers.chain(events).collect();
@@ -62,6 +63,7 @@ pub(crate) fn request_of(who: &str) -> Acquire {
         request: request(name),
         ttl: ttl(10_000),
         wait: WaitLimit::NONE,
+        terms: Terms::default(),
         caller: caller(1),
     }
 }
@@ -71,10 +73,12 @@ pub(crate) fn by(number: u64, command: Command) -> Command {
     let caller = caller(number);
     match command {
         Command::Acquire(acquire) => Command::Acquire(Acquire { caller, ..acquire }),
-        Command::Cancel { request, .. } => Command::Cancel { request, caller },
+        Command::Cancel { request, work_stopped, .. } => {
+            Command::Cancel { request, caller, work_stopped }
+        }
         Command::Renew(renew) => Command::Renew(Renew { caller, ..renew }),
-        Command::Release { resource, token, .. } => {
-            Command::Release { resource, token, caller: Some(caller) }
+        Command::Release { resource, token, work_stopped, .. } => {
+            Command::Release { resource, token, caller: Some(caller), work_stopped }
         }
         other => other,
     }
@@ -97,11 +101,70 @@ pub(crate) fn release(resource: &str, number: u64) -> Command {
         resource: resource_name(resource),
         token: token(number),
         caller: Some(caller(1)),
+        work_stopped: false,
     }
 }
 
+/// A forced release by an operator.
+pub(crate) fn force(resource: &str, number: u64) -> Command {
+    Command::Release {
+        resource: resource_name(resource),
+        token: token(number),
+        caller: None,
+        work_stopped: false,
+    }
+}
+
+/// The same command, from a client that says that its work has stopped.
+pub(crate) fn stopped(command: Command) -> Command {
+    match command {
+        Command::Cancel { request, caller, .. } => {
+            Command::Cancel { request, caller, work_stopped: true }
+        }
+        Command::Release { resource, token, caller, .. } => {
+            Command::Release { resource, token, caller, work_stopped: true }
+        }
+        other => other,
+    }
+}
+
+/// The same Acquire for a lease of this kind.
+pub(crate) fn of(kind: LeaseKind, command: Command) -> Command {
+    with(|terms| terms.kind = kind, command)
+}
+
+/// The same Acquire with a quarantine.
+pub(crate) fn closing(quarantine_ms: u64, command: Command) -> Command {
+    let quarantine = Quarantine::from_ms(quarantine_ms).expect("a quarantine");
+    with(|terms| terms.quarantine = quarantine, command)
+}
+
+/// The same Acquire with a note.
+pub(crate) fn noting(text: &str, command: Command) -> Command {
+    with(|terms| terms.note = note(text), command)
+}
+
+fn with(change: impl FnOnce(&mut Terms), mut command: Command) -> Command {
+    if let Command::Acquire(acquire) = &mut command {
+        change(&mut acquire.terms);
+    }
+    command
+}
+
+pub(crate) fn seat_of(count: u64) -> LeaseKind {
+    LeaseKind::Seat { of: SeatCount::new(count).expect("a count") }
+}
+
+pub(crate) fn describe(who: &str, text: &str) -> Command {
+    describe_numbered(who, text, 0)
+}
+
+pub(crate) fn describe_numbered(who: &str, text: &str, sequence: u64) -> Command {
+    Command::Describe { request: request(who), note: note(text), sequence }
+}
+
 pub(crate) fn cancel(who: &str) -> Command {
-    Command::Cancel { request: request(who), caller: caller(1) }
+    Command::Cancel { request: request(who), caller: caller(1), work_stopped: false }
 }
 
 pub(crate) const PULSE: Command = Command::Pulse;
@@ -116,6 +179,10 @@ pub(crate) fn ttl(ms: u64) -> LeaseTtl {
 
 pub(crate) fn resource_name(name: &str) -> ResourceName {
     ResourceName::new(name).expect("a name")
+}
+
+pub(crate) fn note(text: &str) -> Note {
+    Note::new(text).expect("a note")
 }
 
 fn request(who: &str) -> RequestId {
@@ -145,7 +212,10 @@ fn answer(answer: &Answer) -> String {
 fn claim(claim: &ClaimAnswer) -> String {
     let standing = match claim.standing {
         Standing::Waiting { place } => format!("waits at {place}"),
-        Standing::Held { token } => format!("held #{token}"),
+        Standing::Held { token } => {
+            let seat = claim.seat.map_or_else(String::new, |seat| format!(" on seat {seat}"));
+            format!("held #{token}{seat}")
+        }
     };
     format!("{} {standing} for {}", claim.holder, claim.valid_for_ms)
 }
@@ -159,13 +229,17 @@ fn refusal(refusal: &Refusal) -> String {
         ),
         Refusal::Ended { why } => format!("{reason} {why}"),
         Refusal::RequestReused { field } => format!("{reason} {field}"),
+        Refusal::KindMismatch { has_seats, .. } => format!("{reason} seats: {has_seats}"),
+        Refusal::InQuarantine { remaining_ms, .. } => format!("{reason} {remaining_ms}"),
         Refusal::NotHolder { token }
         | Refusal::NotOwner { token }
+        | Refusal::SharedToken { token }
         | Refusal::TokenNotFound { token } => {
             format!("{reason} #{token}")
         }
         Refusal::WrongResource { actual, .. } => format!("{reason} of {actual}"),
         Refusal::TooManyClaims { limit, per_caller }
+        | Refusal::TooManyNotes { limit, per_caller }
         | Refusal::TooManyWaiters { limit, per_caller, .. } => match per_caller {
             true => format!("{reason} {limit} per caller"),
             false => format!("{reason} {limit}"),
@@ -179,6 +253,7 @@ fn event(event: &Event) -> String {
     let what = match &event.kind {
         EventKind::Granted { token, deadline, .. } => format!("#{token} until {}", deadline.0),
         EventKind::Queued { place, .. } => format!("queued at {place}"),
+        EventKind::Described { .. } => format!("says {:?}", event.note.as_str()),
         EventKind::Ended { why, .. } => format!("{why}"),
     };
     format!("-> {} {what}", event.holder)

@@ -286,6 +286,7 @@ pub fn acquire(resource: &str, ttl_ms: u64) -> Command {
         ttl: LeaseTtl::from_ms(ttl_ms).expect("a ttl"),
         wait: WaitLimit::NONE,
         caller: Caller::NODE,
+        terms: Default::default(),
     })
 }
 
@@ -294,7 +295,12 @@ pub fn renew(token: FencingToken) -> Command {
 }
 
 pub fn release(resource: &str, token: FencingToken) -> Command {
-    Command::Release { resource: ResourceName::new(resource).expect("a name"), token, caller: None }
+    Command::Release {
+        resource: ResourceName::new(resource).expect("a name"),
+        token,
+        caller: None,
+        work_stopped: false,
+    }
 }
 
 /// Proposes a command, and repeats it after a fault until there is an outcome. An Acquire keeps its request

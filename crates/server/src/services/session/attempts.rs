@@ -4,10 +4,12 @@
 //! it holds.
 
 use leasehold_api::pb::lease::v1::session_request::Command as RawCommand;
-use leasehold_api::{CheckedRelease, acquire_from_wire, renew_from_wire};
+use leasehold_api::{
+    CheckedCancel, CheckedDescribe, CheckedRelease, acquire_from_wire, renew_from_wire,
+};
 use leasehold_core::{Command, Outcome};
 use leasehold_raft::{AsyncRuntime, Node, Outcomes};
-use leasehold_types::{BadField, Caller, Fault, RequestId, Source};
+use leasehold_types::{BadField, Caller, Fault, Source};
 use slab::Slab;
 
 /// The kind of a request, which decides the format of its answer.
@@ -20,6 +22,7 @@ pub(super) enum Kind {
     },
     Release,
     Cancel,
+    Describe,
 }
 
 impl Kind {
@@ -41,14 +44,21 @@ pub(super) fn checked(
             (Kind::Renew { by_token: renew.tokens.len() }, Command::Renew(renew))
         }
         Some(RawCommand::Release(raw)) => {
-            let CheckedRelease { resource, token } = raw.try_into()?;
-            (Kind::Release, Command::Release { resource, token, caller: Some(caller) })
+            let CheckedRelease { resource, token, work_stopped } = raw.try_into()?;
+            let caller = Some(caller);
+            (Kind::Release, Command::Release { resource, token, caller, work_stopped })
         }
         Some(RawCommand::Cancel(raw)) => {
-            (Kind::Cancel, Command::Cancel { request: RequestId::try_from(raw)?, caller })
+            let CheckedCancel { request, work_stopped } = raw.try_into()?;
+            (Kind::Cancel, Command::Cancel { request, caller, work_stopped })
+        }
+        Some(RawCommand::Describe(raw)) => {
+            let CheckedDescribe { request, note, sequence } = raw.try_into()?;
+            (Kind::Describe, Command::Describe { request, note, sequence })
         }
         None => {
-            return Err(BadField::new("command", "nothing", "acquire, renew, release or cancel"));
+            let allowed = "acquire, renew, release, cancel or describe";
+            return Err(BadField::new("command", "nothing", allowed));
         }
     })
 }
@@ -99,7 +109,7 @@ impl Attempts {
     fn admit(&self, kind: Kind) -> Result<(), Fault> {
         let (count, limit) = match kind {
             Kind::Renew { .. } => (self.renewals, self.renewals_max),
-            Kind::Acquire | Kind::Release | Kind::Cancel => {
+            Kind::Acquire | Kind::Release | Kind::Cancel | Kind::Describe => {
                 (self.under_way.len() - self.renewals, self.others_max)
             }
         };

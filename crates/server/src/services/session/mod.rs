@@ -260,6 +260,10 @@ impl<RT: AsyncRuntime> Session<RT> {
                 self.services.count(self.source)?;
                 None
             }
+            Command::Describe { .. } => {
+                self.services.count(self.source)?;
+                None
+            }
             _ => None,
         };
         self.attempts.begin(&self.services.node, self.source, number, kind, command)?;
@@ -340,6 +344,7 @@ impl<RT: AsyncRuntime> Session<RT> {
                 Message::Released(audited?)
             }
             Kind::Cancel => Message::Cancelled(answers::cancelled(outcome)?),
+            Kind::Describe => Message::Described(answers::described(outcome)?),
         })
     }
 
@@ -424,6 +429,7 @@ impl<RT: AsyncRuntime> Session<RT> {
             leader_id,
             leader_address,
             request_memory: Some(duration_from_ms(request_memory_ms)),
+            knows_kinds: true,
             member_addresses: members.iter().map(|one| one.client_address.to_string()).collect(),
         };
         let message = Some(Message::Welcome(welcome));

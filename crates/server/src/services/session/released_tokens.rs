@@ -42,7 +42,10 @@ impl ReleasedTokens {
             EventKind::Ended { token: Some(token), why: EndReason::Released } => {
                 self.tokens.remove(&token)
             }
-            EventKind::Ended { .. } | EventKind::Granted { .. } | EventKind::Queued { .. } => false,
+            EventKind::Ended { .. }
+            | EventKind::Granted { .. }
+            | EventKind::Queued { .. }
+            | EventKind::Described { .. } => false,
         }
     }
 }
@@ -64,6 +67,9 @@ mod tests {
             holder: Holder::new("h").expect("a holder"),
             request: RequestId::from_bytes([0; 16]),
             kind: EventKind::Ended { token: Some(token(number)), why },
+            lease_kind: Default::default(),
+            note: Default::default(),
+            seat: None,
         }
     }
 

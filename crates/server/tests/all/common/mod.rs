@@ -255,6 +255,7 @@ pub(crate) fn acquire(resource: &str) -> pb::AcquireRequest {
         request_id: fresh_id().into(),
         ttl: Some(wire(TTL)),
         wait: None,
+        ..Default::default()
     }
 }
 
@@ -341,7 +342,11 @@ pub(crate) async fn get(client: &mut Lease, resource: &str) -> pb::ResourceState
 }
 
 pub(crate) async fn release(client: &mut Lease, lease: &pb::Lease) -> pb::ReleaseResponse {
-    let request = pb::ReleaseRequest { resource: lease.resource.clone(), token: lease.token };
+    let request = pb::ReleaseRequest {
+        resource: lease.resource.clone(),
+        token: lease.token,
+        work_stopped: false,
+    };
     asked(async || client.release(request.clone()).await).await
 }
 

@@ -56,7 +56,12 @@ impl Author {
         let resource = released.resource.clone();
         let outcome = self.ask(through, &resource, Command::Acquire(released)).await?;
         let token = token(&outcome)?;
-        let release = Command::Release { resource: resource.clone(), token, caller: None };
+        let release = Command::Release {
+            resource: resource.clone(),
+            token,
+            caller: None,
+            work_stopped: false,
+        };
         self.ask(through, &resource, release).await?;
         self.settle(through, &resource).await
     }
@@ -74,9 +79,18 @@ impl Author {
             waiters.push(waiter.request);
             self.ask(through, &resource, Command::Acquire(waiter)).await?;
         }
-        self.ask(through, &resource, Command::Cancel { request: waiters[1], caller: Caller::NODE })
-            .await?;
-        let release = Command::Release { resource: resource.clone(), token, caller: None };
+        self.ask(
+            through,
+            &resource,
+            Command::Cancel { request: waiters[1], caller: Caller::NODE, work_stopped: false },
+        )
+        .await?;
+        let release = Command::Release {
+            resource: resource.clone(),
+            token,
+            caller: None,
+            work_stopped: false,
+        };
         self.ask(through, &resource, release).await?;
         process::sleep(Duration::from_millis(800)).await;
         self.settle(through, &resource).await
@@ -89,7 +103,7 @@ impl Author {
         self.ask(
             through,
             &resource,
-            Command::Cancel { request: late.request, caller: Caller::NODE },
+            Command::Cancel { request: late.request, caller: Caller::NODE, work_stopped: false },
         )
         .await?;
         self.ask(through, &resource, Command::Acquire(late)).await?;
@@ -124,6 +138,7 @@ impl Author {
             ttl: LeaseTtl::from_ms(ttl_ms).expect("the script uses allowed ttls"),
             wait: WaitLimit::from_ms(wait_ms).expect("the script uses allowed waits"),
             caller: Caller::NODE,
+            terms: Default::default(),
         }
     }
 

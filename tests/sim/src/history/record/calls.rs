@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Outcome, Token};
+use super::{Outcome, Terms, Token};
 
 /// A call to claim a resource.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,6 +17,9 @@ pub struct Acquire {
     /// The longest wait in milliseconds. 0 means not to wait.
     #[serde(default)]
     pub wait_ms: u64,
+    /// The kind of the claim, its seat and its quarantine.
+    #[serde(default, skip_serializing_if = "Terms::are_plain")]
+    pub terms: Terms,
     /// Whether a client library may have sent several messages for this line.
     #[serde(default)]
     pub retried: bool,

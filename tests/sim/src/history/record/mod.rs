@@ -8,6 +8,7 @@ mod reads;
 mod seen;
 mod span;
 mod store;
+mod terms;
 
 use std::fmt;
 use std::num::NonZeroU64;
@@ -20,6 +21,7 @@ pub use reads::{Get, Held, List, Listed, Seen};
 pub use seen::{Belief, Event, EventKind, Watched};
 pub use span::{Fate, Span};
 pub use store::{Done, Entry, Found, Increment, Mutation, Read, Total, Write, Written};
+pub use terms::Terms;
 
 /// A fencing token in a history. It is never 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Token;
+use super::{Terms, Token};
 
 /// An event that a watch delivered.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -16,6 +16,9 @@ pub struct Event {
     pub request_id: String,
     /// What happened.
     pub event: EventKind,
+    /// The kind of the claim, its seat and its quarantine.
+    #[serde(default, skip_serializing_if = "Terms::are_plain")]
+    pub terms: Terms,
     /// The lease's token. Absent if the claim was never granted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token: Option<Token>,
@@ -33,6 +36,8 @@ pub enum EventKind {
     Granted,
     /// The claim joined the queue.
     Queued,
+    /// The claim has another note.
+    Described,
     /// The client released or cancelled the claim.
     Released,
     /// The claim's deadline or its wait time is over.
@@ -69,6 +74,9 @@ pub struct Belief {
     pub resource: String,
     /// The lease's token.
     pub token: Token,
+    /// The kind of the claim, its seat and its quarantine.
+    #[serde(default, skip_serializing_if = "Terms::are_plain")]
+    pub terms: Terms,
     /// The start of this time.
     pub from_ns: u64,
     /// The end of this time, exclusive.

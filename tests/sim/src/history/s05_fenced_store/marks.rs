@@ -138,7 +138,8 @@ fn falsely_refused(
 
 fn wrong_resource(one: &Presented<'_>, evidence: &Evidence<'_>) -> Option<Violation> {
     let grant = evidence.grants.get(&one.token)?;
-    (grant.resource != one.place.1).then(|| {
+    let resource = leasehold_types::resource_of_seat(one.place.1).unwrap_or(one.place.1);
+    (grant.resource != resource).then(|| {
         let story = format!(
             "token {} was granted for {} and accepted on {}",
             one.token, grant.resource, one.place.1

@@ -39,9 +39,10 @@ pub enum Verdict {
     GaveUp,
 }
 
-/// Searches every resource of a history.
+/// Searches every resource that has only exclusive leases without quarantine.
 pub fn search(history: &History) -> BTreeMap<String, Verdict> {
-    let by_resource = calls::by_resource(history);
+    let plain = super::kinds::plain_part(history);
+    let by_resource = calls::by_resource(plain.as_ref().unwrap_or(history));
     by_resource
         .iter()
         .map(|(resource, calls)| ((*resource).to_owned(), search_one(calls)))

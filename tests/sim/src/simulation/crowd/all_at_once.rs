@@ -70,7 +70,8 @@ impl Scene {
         let taken = soon("a lease", self.first.acquire("taken").ttl(LONG).into_future()).await?;
         self.break_connections().await?;
         let token = taken.token().get();
-        let release = pb::ReleaseRequest { resource: "taken".to_owned(), token };
+        let release =
+            pb::ReleaseRequest { resource: "taken".to_owned(), token, work_stopped: false };
         soon("somebody else's release", self.callers[0].clone().release(release)).await?;
         soon("a lost lease", async { Ok::<_, Wrong>(taken.lost().await) }).await?;
         let listing = soon("a list", self.watcher.list("crowd/")).await?;
@@ -103,7 +104,11 @@ impl Scene {
         // A node serves 64 calls at a time, so thousands take longer than a few round trips.
         for part in held.chunks(1_000) {
             let releases = part.iter().map(|(token, name)| {
-                let request = pb::ReleaseRequest { resource: (*name).clone(), token: *token };
+                let request = pb::ReleaseRequest {
+                    resource: (*name).clone(),
+                    token: *token,
+                    work_stopped: false,
+                };
                 let mut caller = self.callers[0].clone();
                 async move { caller.release(request).await }
             });

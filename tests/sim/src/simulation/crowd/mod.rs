@@ -237,6 +237,7 @@ fn request(name: &str, ttl: Duration) -> pb::AcquireRequest {
         request_id: name.bytes().chain([b'.'; 16]).take(16).collect::<Vec<_>>().into(),
         ttl: Some(duration_from_std(ttl)),
         wait: Some(duration_from_std(LONG)),
+        ..Default::default()
     }
 }
 

@@ -92,7 +92,11 @@ impl Scene {
         let leaves = SimProcesses::timeout(Duration::from_millis(5), leaver.acquire(ask(2)));
         drop(leaves.await);
         let lease = acquired.lease.ok_or_else(|| Wrong("a call without a lease".to_owned()))?;
-        let release = pb::ReleaseRequest { resource: lease.resource, token: lease.token };
+        let release = pb::ReleaseRequest {
+            resource: lease.resource,
+            token: lease.token,
+            work_stopped: false,
+        };
         caller.release(release).await.map(drop).map_err(wrong("a release by a call"))
     }
 
@@ -129,7 +133,7 @@ impl RawSession {
         for _ in 0..count {
             let id = || vec![7; 16].into();
             let renew = pb::RenewRequest { request_ids: vec![id()], ..Default::default() };
-            let cancel = pb::CancelRequest { request_id: id() };
+            let cancel = pb::CancelRequest { request_id: id(), work_stopped: false };
             for command in [Command::Renew(renew), Command::Cancel(cancel)] {
                 self.last += 1;
                 unanswered.insert(self.last);

@@ -70,7 +70,12 @@ impl World {
         }
         let trial = if elections { "dead holders through elections" } else { "dead holders" };
         self.figures.count(trial);
-        self.answered(Command::Cancel { request: waits.request, caller: waits.caller }).await
+        self.answered(Command::Cancel {
+            request: waits.request,
+            caller: waits.caller,
+            work_stopped: false,
+        })
+        .await
     }
 
     /// Whether this request holds the resource, according to the leader's state.
@@ -79,7 +84,7 @@ impl World {
         let asked = async move { leader.query(|state| state.get(RESOURCE)).await };
         let answer = self.while_living(asked, true_time() + ANSWER_WITHIN).await?;
         let view = answer.and_then(Result::ok).flatten();
-        Ok(view.is_some_and(|view| view.lease.request == request))
+        Ok(view.and_then(|view| view.lease).is_some_and(|lease| lease.claim.request == request))
     }
 
     fn between_elections(&self) -> Duration {

@@ -12,7 +12,7 @@ use super::super::process::true_time;
 use super::super::random::{self, SeededRandom};
 use super::super::world::World;
 use super::broken;
-use crate::clients::{Outcome, counter, latest, name_claims, total};
+use crate::clients::{Outcome, counter, latest, total};
 use crate::history::record::Record;
 use crate::history::{self, History, Property};
 
@@ -23,7 +23,6 @@ impl World {
     pub(super) async fn clients_saw_no_broken_promise(&mut self) -> Result<(), Violation> {
         let mut records: Vec<Record> =
             std::mem::take(&mut self.records).into_values().flat_map(latest).collect();
-        name_claims(&mut records);
         self.allow_for_clocks(&mut records);
         records.extend(self.totals().await?);
         let report = history::check(&History::from_records(records));

@@ -57,6 +57,7 @@ fn claim(number: u8, resource: &str, ttl: Duration, wait: Duration) -> Acquire {
         ttl: LeaseTtl::from_ms(ms(ttl)).expect("a ttl"),
         wait: WaitLimit::from_ms(ms(wait)).expect("a wait"),
         caller: Caller::NODE,
+        terms: Default::default(),
     }
 }
 
@@ -165,7 +166,11 @@ impl World {
                 && let Standing::Held { .. } = claim.standing
             {
                 return self
-                    .answered(Command::Cancel { request: ask.request, caller: ask.caller })
+                    .answered(Command::Cancel {
+                        request: ask.request,
+                        caller: ask.caller,
+                        work_stopped: false,
+                    })
                     .await;
             }
             self.live_until(true_time() + Duration::from_millis(50)).await?;

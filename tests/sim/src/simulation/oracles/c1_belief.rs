@@ -1,22 +1,21 @@
-//! C1: while a client considers its lease valid, the cluster grants the resource to no other client.
+//! C1: while a client considers its lease valid, the cluster grants no lease that excludes it.
 //!
 //! At every grant, this oracle reads the state of all earlier leases of the resource, by the clocks of their
 //! clients. The [history](crate::history) cannot show this, because clients learn of a grant only later.
 
-use std::collections::BTreeMap;
 use std::sync::Weak;
 use std::time::Duration;
 
 use leasehold_client::LeaseGuard;
 use leasehold_raft::AppliedBatch;
-use leasehold_types::{EventKind, FencingToken};
+use leasehold_types::EventKind;
 
 use super::Oracle;
 use crate::simulation::seen::Seen;
 
 #[derive(Default)]
 pub(super) struct BeliefInsideLease {
-    leases: BTreeMap<FencingToken, Weak<LeaseGuard>>,
+    leases: Vec<Weak<LeaseGuard>>,
 }
 
 impl Oracle for BeliefInsideLease {
@@ -25,10 +24,8 @@ impl Oracle for BeliefInsideLease {
     }
 
     fn see(&mut self, _: Duration, seen: &Seen) -> Result<(), String> {
-        if let Seen::Leased { lease } = seen
-            && let Some(guard) = lease.upgrade()
-        {
-            self.leases.insert(guard.token(), lease.clone());
+        if let Seen::Leased { lease } = seen {
+            self.leases.push(lease.clone());
         }
         Ok(())
     }
@@ -36,10 +33,13 @@ impl Oracle for BeliefInsideLease {
     fn committed(&mut self, _: Duration, batch: &AppliedBatch) -> Result<(), String> {
         for event in &batch.events {
             let EventKind::Granted { token, .. } = event.kind else { continue };
-            self.leases.retain(|_, lease| lease.strong_count() > 0);
-            let earlier = self.leases.range(..token).filter_map(|(_, lease)| lease.upgrade());
+            self.leases.retain(|lease| lease.strong_count() > 0);
+            let earlier =
+                self.leases.iter().filter_map(Weak::upgrade).filter(|lease| lease.token() < token);
             for lease in earlier.filter(|lease| lease.resource() == event.resource.as_str()) {
-                if lease.check().is_ok() {
+                let is_other_seat =
+                    lease.seat().zip(event.seat).is_some_and(|(old, new)| old != new);
+                if !is_other_seat && lease.check().is_ok() {
                     return Err(format!(
                         "{} was granted {token} while {} was valid for its client: {:?}",
                         event.resource,

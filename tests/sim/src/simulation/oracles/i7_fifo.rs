@@ -1,4 +1,4 @@
-//! I7: waiting clients are served in the order in which they came.
+//! I7: waiting clients are served in the order in which they came, and no new claim of any kind overtakes them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -38,6 +38,7 @@ impl Oracle for Fifo {
                         ));
                     }
                 }
+                EventKind::Described { .. } => {}
                 EventKind::Ended { .. } => queue.retain(|waiting| *waiting != event.request),
             }
         }

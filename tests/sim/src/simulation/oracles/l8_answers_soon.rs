@@ -107,7 +107,9 @@ impl Oracle for AnswersSoon {
                     self.grants.insert(token, (at, event.resource.clone()));
                 }
                 EventKind::Ended { token: Some(token), .. } => _ = self.grants.remove(&token),
-                EventKind::Ended { .. } | EventKind::Queued { .. } => {}
+                EventKind::Ended { .. }
+                | EventKind::Queued { .. }
+                | EventKind::Described { .. } => {}
             }
         }
         Ok(())

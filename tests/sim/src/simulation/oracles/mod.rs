@@ -9,7 +9,7 @@ mod i1_i7_state;
 mod i2_tokens_grow;
 mod i4_granted_once;
 mod i5_replicas_agree;
-mod i6_one_holder;
+mod i6_exclusion;
 mod i7_fifo;
 mod l8_answers_soon;
 mod s11_majority;
@@ -66,7 +66,7 @@ impl Court {
             Box::new(i1_i7_state::StateHolds),
             Box::new(i2_tokens_grow::TokensGrow::default()),
             Box::new(i4_granted_once::GrantedOnce::new(memory_ms)),
-            Box::new(i6_one_holder::OneHolder::default()),
+            Box::new(i6_exclusion::Exclusion::default()),
             Box::new(i7_fifo::Fifo::default()),
         ];
         // This property holds only if the clocks have an allowed error.

@@ -52,6 +52,7 @@ pub fn line(call: &Call, now: u64, answer: &Answer) -> Record {
             invoked_ns,
             answered_ns,
             outcome: outcome!(answer, Standing),
+            terms: Default::default(),
         }),
         Ask::RenewToken { resource, token: value } => Record::Renew(Renew {
             client,

@@ -161,6 +161,7 @@ impl World {
             token: token(holding.token),
             from_ns: holding.from_ns,
             until_ns,
+            terms: Default::default(),
         }));
     }
 

@@ -63,18 +63,24 @@ fn command(ask: &Ask) -> Option<Command> {
             ttl: LeaseTtl::from_ms(*ttl_ms).expect("a ttl"),
             wait: WaitLimit::from_ms(*wait_ms).expect("a wait"),
             caller: Caller::NODE,
+            terms: Default::default(),
         }),
         Ask::RenewToken { token, .. } => Command::Renew(Renew {
             tokens: vec![fencing(*token)],
             requests: Vec::new(),
             caller: Caller::NODE,
         }),
-        Ask::Release { resource, token } => {
-            Command::Release { resource: name(resource), token: fencing(*token), caller: None }
-        }
-        Ask::Cancel { request, .. } => {
-            Command::Cancel { request: request_id(*request), caller: Caller::NODE }
-        }
+        Ask::Release { resource, token } => Command::Release {
+            resource: name(resource),
+            token: fencing(*token),
+            caller: None,
+            work_stopped: false,
+        },
+        Ask::Cancel { request, .. } => Command::Cancel {
+            request: request_id(*request),
+            caller: Caller::NODE,
+            work_stopped: false,
+        },
         _ => return None,
     })
 }
@@ -178,6 +184,7 @@ impl World {
                     refused(&Refusal::WaitOver, None)
                 }
                 EventKind::Ended { why, .. } => refused(&Refusal::Ended { why }, None),
+                EventKind::Described { .. } => unreachable!("these clients write no notes"),
                 EventKind::Queued { .. } => unreachable!("passed over above"),
             };
             self.reply(call, answer);
@@ -202,14 +209,14 @@ impl World {
         let token = |claim: &ClaimAnswer| standing(claim, None).token;
         match &self.calls[call].ask {
             Ask::Get { resource } => {
-                let token = state.get(resource).and_then(|view| token(&view.lease));
+                let token = state.get(resource).and_then(|view| token(&view.lease.as_ref()?.claim));
                 Answer::Seen(Seen { token, revision })
             }
             _ => {
                 let views = state.list("r", None, 100);
                 let held = views.iter().filter_map(|view| {
-                    let resource = view.lease.resource.as_str().to_owned();
-                    Some(Held { resource, token: token(&view.lease)? })
+                    let resource = view.resource.as_str().to_owned();
+                    Some(Held { resource, token: token(&view.lease.as_ref()?.claim)? })
                 });
                 Answer::Listed(Listed { resources: held.collect(), more: false, revision })
             }
@@ -236,6 +243,7 @@ fn refused(refusal: &Refusal, revision: Option<u64>) -> Answer {
 fn event_line(event: &Event) -> Record {
     let (kind, token) = match event.kind {
         EventKind::Granted { token, .. } => (record::EventKind::Granted, Some(token)),
+        EventKind::Described { .. } => (record::EventKind::Described, None),
         EventKind::Queued { .. } => (record::EventKind::Queued, None),
         EventKind::Ended { token, why } => match why {
             EndReason::Released | EndReason::Cancelled => (record::EventKind::Released, token),
@@ -250,6 +258,7 @@ fn event_line(event: &Event) -> Record {
         token: token.map(Into::into),
         revision: event.revision.0,
         received_ns: 0,
+        terms: Default::default(),
     })
 }
 

@@ -1,0 +1,63 @@
+//! Names an existing lease for `renew`, `release` and `describe`: by its token, or by its request id.
+
+use leasehold_client::Client;
+use leasehold_types::{ClaimAnswer, FencingToken, Refusal, RequestId};
+
+use crate::connect::token;
+use crate::exit::Failure;
+use crate::lock::environment::OuterLease;
+
+#[derive(Debug, clap::Args)]
+pub(super) struct LeaseArgs {
+    /// Name of the resource
+    pub(super) name: String,
+    /// The lease's token, as `acquire` printed it
+    #[arg(
+        long,
+        env = "LEASEHOLD_TOKEN",
+        allow_negative_numbers = true,
+        required_unless_present = "request_id"
+    )]
+    token: Option<u64>,
+    /// The lease's request id, in place of the token; a shared lease needs it
+    #[arg(long, value_name = "ID")]
+    request_id: Option<RequestId>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum LeaseKey {
+    Token(FencingToken),
+    Request(RequestId),
+}
+
+impl LeaseArgs {
+    pub(super) fn key(&self) -> Result<LeaseKey, Failure> {
+        let outer = OuterLease::from_environment();
+        let outer = outer.filter(|lease| lease.is_shared && Some(lease.token) == self.token);
+        match self.request_id.or_else(|| outer?.request_id) {
+            Some(request) => Ok(LeaseKey::Request(request)),
+            None => token(self.token.unwrap_or_default()).map(LeaseKey::Token),
+        }
+    }
+}
+
+impl LeaseKey {
+    /// Renews the lease, and checks that it belongs to the resource `name`. No other request shows the resource of a request id.
+    pub(super) async fn renew(
+        self,
+        client: &Client,
+        name: &str,
+    ) -> Result<Result<ClaimAnswer, Refusal>, Failure> {
+        let mut answers = match self {
+            Self::Token(token) => client.renew(&[token], &[]).await?,
+            Self::Request(request) => client.renew(&[], &[request]).await?,
+        };
+        match answers.pop().expect("the library returns one answer for each item") {
+            Ok(claim) if claim.resource.as_str() != name => Err(Failure::usage(format!(
+                "this lease is on {}, not on {name}; check the name",
+                claim.resource
+            ))),
+            answer => Ok(answer),
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! `leasehold once`: runs a job that many hosts start and one completes.
+
+use std::io;
+
+use leasehold_client::StoreError;
+use leasehold_types::{LeaseKind, check_text};
+
+use super::claim::Claimed;
+use super::lock::{JobArgs, conclude};
+use crate::common::Common;
+use crate::exit::{Exit, Failure};
+use crate::lock::protocol::Ended;
+use crate::lock::supervisor::{Outcome, supervise};
+use crate::output::say;
+use crate::supervise::signals;
+
+const SUCCESS: Outcome = Outcome::Ended(Ended::Exited(0));
+
+/// Run a job that any number of hosts start and one completes
+///
+/// `once` takes the lease, and looks in the store whether the job is done. If it is, `once` exits with 0. If not, CMD runs as under
+/// `lock`. When CMD exits with 0, `once` records the job as done. When CMD fails or its host dies, the next host runs it.
+///
+/// If a host dies after CMD and before the record, the job runs again. So CMD must be safe to repeat.
+///
+/// The record is the key once/RUN of the resource. Delete it to let the job run again.
+#[derive(Debug, clap::Args)]
+#[command(mut_arg("wait", |wait| wait.default_value("forever")), after_long_help = "\
+Examples:
+  leasehold once migrations/42 -- ./migrate.sh
+  leasehold once jobs/nightly --run \"$(date +%F)\" --wait 8h -- ./backup.sh
+  leasehold lock migrations/42 -- leasehold data delete migrations/42 once/    # forget the record")]
+pub(crate) struct OnceArgs {
+    #[command(flatten)]
+    job: JobArgs,
+    /// Name of this run of a recurring job, such as its date; each run is completed once
+    #[arg(long, value_name = "RUN")]
+    run: Option<String>,
+}
+
+/// Why the job was not recorded.
+enum JobError {
+    Command(io::Result<Outcome>),
+    Store(StoreError),
+}
+
+impl From<StoreError> for JobError {
+    fn from(error: StoreError) -> Self {
+        Self::Store(error)
+    }
+}
+
+pub(crate) async fn run(common: &Common, args: &OnceArgs) -> Result<Exit, Failure> {
+    if let Some(run) = &args.run {
+        check_text("--run", run, 1..=256, "1 to 256 bytes without control characters")?;
+    }
+    let store = common.store_client("")?;
+    let mut signals = signals::forwarded().map_err(Failure::because)?;
+    let lease = match args.job.claim(common, LeaseKind::Exclusive, &mut signals).await? {
+        Claimed::Held(lease) => lease,
+        Claimed::GivenUp(exit) => return Ok(exit),
+    };
+    let mut has_run = false;
+    let work = async {
+        has_run = true;
+        match supervise(&lease, &args.job.command, &mut signals).await {
+            Ok(SUCCESS) => Ok(()),
+            other => Err(JobError::Command(other)),
+        }
+    };
+    let run = args.run.as_deref().unwrap_or_default();
+    let failure = match store.fenced(&lease).once(run, work).await {
+        Ok(Some(())) => None,
+        Ok(None) => {
+            say(&format!("leasehold: {} is already done", lease.resource()));
+            None
+        }
+        Err(JobError::Command(outcome)) => return conclude(common, lease, outcome).await,
+        Err(JobError::Store(error)) => Some(Failure::from(error)),
+    };
+    let exit = conclude(common, lease, Ok(SUCCESS)).await?;
+    let Some(failure) = failure else { return Ok(exit) };
+    let what = match has_run {
+        true => {
+            "the command succeeded, but may run again, because the store has not confirmed its record"
+        }
+        false => "the command was not run, because the store did not say whether it is done",
+    };
+    Err(Failure { message: format!("{what}: {failure}"), ..failure })
+}

@@ -1,0 +1,177 @@
+//! Leader election for applications. The leader holds an exclusive lease, and the other candidates wait in its queue.
+
+use std::future::IntoFuture;
+use std::ops::Deref;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use leasehold_types::{Fault, FencingToken, Holder, LeaseKind, Note, Refusal, Standing, WaitLimit};
+
+use crate::{
+    AcquireBuilder, AcquireError, Client, LeaseGuard, Watch, WatchError, WatchEvent, WatchEventKind,
+};
+
+/// How long an observer pauses before it reads the election anew.
+const PAUSE: Duration = Duration::from_millis(100);
+
+impl Client {
+    /// Takes part in the election `name`. Set the options, then `.await` the leadership.
+    pub fn campaign(&self, name: &str) -> Campaign {
+        Campaign(self.acquire(name))
+    }
+
+    /// Follows the leaders of the election `name`, and their notes. Needs the right to inspect this resource.
+    pub fn observe(&self, name: &str) -> Observer {
+        Observer { client: self.clone(), name: name.to_owned(), watch: None, reported: None }
+    }
+}
+
+/// A candidacy. It waits until this client leads, also while the cluster cannot be reached.
+///
+/// Candidates lead in the order in which they came. After each 24 h a candidate joins the end of the queue again, because no claim
+/// waits longer. Cancel safe: dropping the future withdraws the candidate.
+#[derive(Debug)]
+#[must_use = "the campaign sends no request until you `.await` it"]
+pub struct Campaign(AcquireBuilder);
+
+impl Campaign {
+    /// The text that observers get while this client leads, such as its address.
+    pub fn note(self, note: &str) -> Self {
+        Self(self.0.note(note))
+    }
+
+    /// How long the other candidates wait for a dead leader. See [`AcquireBuilder::ttl`].
+    pub fn ttl(self, ttl: Duration) -> Self {
+        Self(self.0.ttl(ttl))
+    }
+
+    /// See [`AcquireBuilder::holder`].
+    pub fn holder(self, holder: &str) -> Self {
+        Self(self.0.holder(holder))
+    }
+
+    /// See [`AcquireBuilder::quarantine`].
+    pub fn quarantine(self, quarantine: Duration) -> Self {
+        Self(self.0.quarantine(quarantine))
+    }
+}
+
+impl IntoFuture for Campaign {
+    type Output = Result<Leadership, AcquireError>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        let wait = Duration::from_millis(WaitLimit::MAX.as_ms());
+        Box::pin(async move {
+            loop {
+                match self.0.claim(&self.0.target, wait).await {
+                    Err(AcquireError::Refused(Refusal::WaitOver)) => {}
+                    answer => return answer.map(Leadership),
+                }
+            }
+        })
+    }
+}
+
+/// The lease of a leader. It can be [lost](LeaseGuard::lost), so [check](LeaseGuard::check) it before each step. Dropping it lets
+/// the next candidate lead.
+#[derive(Debug)]
+pub struct Leadership(LeaseGuard);
+
+impl Leadership {
+    /// Lets the next candidate lead. See [`LeaseGuard::release`].
+    ///
+    /// # Errors
+    /// As for `release`.
+    pub async fn resign(self) -> Result<bool, Fault> {
+        self.0.release().await
+    }
+}
+
+impl Deref for Leadership {
+    type Target = LeaseGuard;
+
+    fn deref(&self) -> &LeaseGuard {
+        &self.0
+    }
+}
+
+/// The leader of an election, as an observer sees it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Leader {
+    /// The token of its lease. A later leader has a larger one.
+    pub token: FencingToken,
+    /// Its name, for people to read.
+    pub holder: Holder,
+    /// Its text for observers.
+    pub note: Note,
+}
+
+/// Follows the leaders of one election. An observer learns of a change only after a delay, so a leader that it reports may have
+/// been replaced already.
+#[derive(Debug)]
+pub struct Observer {
+    client: Client,
+    name: String,
+    watch: Option<Watch>,
+    /// The last result of [`Self::next`].
+    reported: Option<Option<Leader>>,
+}
+
+impl Observer {
+    /// The first call returns the current leader, or `None` if there is none. Each later call waits for a change: another leader,
+    /// another note, or no leader. Cancel safe.
+    ///
+    /// Leaders come in the order of their tokens. After a long outage, the observer skips to the current one.
+    ///
+    /// # Errors
+    /// If the name is not valid, or this client may not inspect it. Only the first result can be a fault: afterwards the observer
+    /// retries without limit.
+    pub async fn next(&mut self) -> Result<Option<Leader>, WatchError> {
+        loop {
+            match self.next_state().await {
+                Ok(leader) if self.reported.as_ref() == Some(&leader) => {}
+                Ok(leader) => return Ok(self.reported.insert(leader).clone()),
+                Err(error) => {
+                    self.watch = None;
+                    match error {
+                        WatchError::Refused(_) => {}
+                        WatchError::Fault(_) if self.reported.is_some() => {}
+                        _ => return Err(error),
+                    }
+                    tracing::debug!(%error, "an observer reads the election anew");
+                    self.client.config().runtime.sleep(PAUSE).await;
+                }
+            }
+        }
+    }
+
+    async fn next_state(&mut self) -> Result<Option<Leader>, WatchError> {
+        while let Some(watch) = &mut self.watch
+            && let Some(event) = watch.next().await
+        {
+            let WatchEvent { resource, kind, lease_kind, holder, note, .. } = event?;
+            match kind {
+                // An old node also sends the events of longer names.
+                _ if resource.as_str() != self.name => {}
+                _ if lease_kind != LeaseKind::Exclusive => {}
+                WatchEventKind::Granted { token, .. }
+                | WatchEventKind::Described { token: Some(token) } => {
+                    return Ok(Some(Leader { token, holder, note }));
+                }
+                WatchEventKind::Released { token: Some(_) }
+                | WatchEventKind::Expired { token: Some(_) } => return Ok(None),
+                // The event of a candidate that waits.
+                _ => {}
+            }
+        }
+        let (status, revision) = self.client.get_with_revision(&self.name).await?;
+        self.watch = Some(self.client.start_watch(&self.name, true, Some(revision)).await?);
+        Ok(status.lease.and_then(|lease| match (lease.kind, lease.standing) {
+            (LeaseKind::Exclusive, Standing::Held { token }) => {
+                Some(Leader { token, holder: lease.holder, note: status.note })
+            }
+            _ => None,
+        }))
+    }
+}

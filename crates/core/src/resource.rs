@@ -1,0 +1,196 @@
+//! The live claims of one resource: who holds it, who waits for it, and what is in quarantine.
+
+use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
+
+use leasehold_types::{Caller, LeaseKind, Revision};
+
+use crate::claim::{Claim, Phase};
+use crate::index::{Queue, Seats, Slot, Tally};
+
+/// A resource with live claims. An idle resource has no entry and costs nothing.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Resource {
+    /// The oldest lease. `None` if the resource is only in quarantine, and, within one `apply`, between the end of a lease
+    /// and the next grant.
+    pub(crate) lease: Option<Slot>,
+    /// Boxed, because most resources have one exclusive lease and no waiters.
+    more: Option<Box<More>>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct More {
+    queue: Queue,
+    waiting_by_caller: Tally,
+    /// `None` if the resource is free or has an exclusive lease.
+    company: Option<Box<Company>>,
+}
+
+/// What a resource has if its lease does not exclude all others.
+#[derive(Clone, Debug, Default)]
+struct Company {
+    /// The leases beside the oldest one, by age.
+    leases: BTreeMap<Revision, Slot>,
+    quarantined: BTreeMap<Revision, Slot>,
+    /// The seats of the leases and of the quarantined claims.
+    seats: Seats,
+}
+
+impl Resource {
+    pub(crate) fn waiting(&self) -> usize {
+        self.more.as_ref().map_or(0, |more| more.queue.len())
+    }
+
+    pub(crate) fn waiting_of(&self, caller: Caller) -> u64 {
+        self.more.as_ref().map_or(0, |more| more.waiting_by_caller.of(caller))
+    }
+
+    pub(crate) fn waiters(&self) -> impl Iterator<Item = (Revision, Slot)> {
+        self.more.iter().flat_map(|more| more.queue.iter())
+    }
+
+    pub(crate) fn first_waiter(&self) -> Option<Slot> {
+        self.more.as_ref()?.queue.first()
+    }
+
+    /// Position of a waiting claim in the queue; 1 is next.
+    pub(crate) fn place(&self, age: Revision) -> Option<u64> {
+        self.more.as_ref()?.queue.place(age)
+    }
+
+    fn company(&self) -> Option<&Company> {
+        self.more.as_ref()?.company.as_deref()
+    }
+
+    /// All leases, the oldest first.
+    pub(crate) fn leases(&self) -> impl Iterator<Item = Slot> {
+        let others = self.company().into_iter().flat_map(|company| company.leases.values());
+        self.lease.into_iter().chain(others.copied())
+    }
+
+    pub(crate) fn leases_len(&self) -> usize {
+        usize::from(self.lease.is_some()) + self.company().map_or(0, |company| company.leases.len())
+    }
+
+    /// The claims in quarantine, the oldest first.
+    pub(crate) fn quarantined(&self) -> impl Iterator<Item = Slot> {
+        self.company().into_iter().flat_map(|company| company.quarantined.values().copied())
+    }
+
+    /// Number of leases and quarantined claims.
+    pub(crate) fn taken(&self) -> usize {
+        self.leases_len() + self.company().map_or(0, |company| company.quarantined.len())
+    }
+
+    /// The oldest lease, or else the oldest claim in quarantine.
+    pub(crate) fn oldest(&self) -> Option<Slot> {
+        self.lease.or_else(|| self.quarantined().next())
+    }
+
+    /// Whether an exclusive lease shuts out everybody else.
+    pub(crate) fn is_held_alone(&self) -> bool {
+        self.lease.is_some() && self.company().is_none()
+    }
+
+    pub(crate) fn lowest_free_seat(&self) -> u32 {
+        self.company().map_or(0, |company| company.seats.lowest_free())
+    }
+
+    pub(crate) fn is_seat_taken(&self, seat: u32) -> bool {
+        self.company().is_some_and(|company| company.seats.is_taken(seat))
+    }
+
+    pub(crate) fn is_idle(&self) -> bool {
+        self.lease.is_none() && self.more.is_none()
+    }
+
+    /// Whether the stored number of waiting claims is right for each caller. `callers` has one item for each
+    /// waiting claim.
+    pub(crate) fn tallies(&self, callers: impl Iterator<Item = Caller>) -> bool {
+        let tally = self.more.as_ref().map(|more| &more.waiting_by_caller);
+        tally.is_none_or(|tally| *tally == callers.collect())
+    }
+
+    /// Whether the stored seats are those of these claims.
+    pub(crate) fn seats(&self, taken: impl Iterator<Item = u32>) -> bool {
+        let mut seats = Seats::default();
+        taken.for_each(|seat| seats.take(seat));
+        self.company().map_or_else(Seats::default, |company| company.seats.clone()) == seats
+    }
+
+    /// Adds a claim that is not here yet, in the place that its phase says. It must be younger than all others there.
+    #[inline(always)]
+    pub(crate) fn add(&mut self, claim: &Claim, slot: Slot) {
+        let age = claim.age;
+        match claim.phase {
+            Phase::Waiting { .. } => self.join(age, slot, claim.caller),
+            Phase::Held { .. } if claim.kind() == LeaseKind::Exclusive => self.lease = Some(slot),
+            Phase::Held { .. } if self.lease.is_some() => {
+                self.company_for(claim).leases.insert(age, slot);
+            }
+            Phase::Held { .. } => {
+                self.company_for(claim);
+                self.lease = Some(slot);
+            }
+            Phase::Quarantined { .. } => {
+                self.company_for(claim).quarantined.insert(age, slot);
+            }
+        }
+    }
+
+    fn company_for(&mut self, claim: &Claim) -> &mut Company {
+        let company = self.more.get_or_insert_default().company.get_or_insert_default();
+        if let Some(seat) = claim.seat() {
+            company.seats.take(seat);
+        }
+        company
+    }
+
+    /// Removes a claim from the place that its phase says.
+    #[inline(always)]
+    pub(crate) fn remove(&mut self, claim: &Claim, slot: Slot) {
+        if let Phase::Waiting { .. } = claim.phase {
+            return self.leave(claim.age, claim.caller);
+        }
+        let company = self.more.as_mut().and_then(|more| more.company.as_mut());
+        let Some(company) = company else {
+            self.lease = None;
+            return;
+        };
+        if self.lease == Some(slot) {
+            self.lease = company.leases.pop_first().map(|(_, next)| next);
+        } else if claim.is_quarantined() {
+            company.quarantined.remove(&claim.age);
+        } else {
+            company.leases.remove(&claim.age);
+        }
+        if let Some(seat) = claim.seat() {
+            company.seats.free(seat);
+        }
+        if self.lease.is_none() && company.quarantined.is_empty() {
+            self.shrink(|more| more.company = None);
+        }
+    }
+
+    pub(crate) fn join(&mut self, age: Revision, slot: Slot, caller: Caller) {
+        let more = self.more.get_or_insert_default();
+        more.queue.push(age, slot);
+        more.waiting_by_caller.add(caller);
+    }
+
+    pub(crate) fn leave(&mut self, age: Revision, caller: Caller) {
+        self.shrink(|more| {
+            more.queue.remove(age);
+            more.waiting_by_caller.remove(caller);
+        });
+    }
+
+    fn shrink(&mut self, remove: impl FnOnce(&mut More)) {
+        if let Some(more) = &mut self.more {
+            remove(more);
+            if more.queue.is_empty() && more.company.is_none() {
+                self.more = None;
+            }
+        }
+    }
+}

@@ -1,0 +1,342 @@
+//! Shared leases, seats, quarantines and notes.
+
+use crate::support::tell::*;
+use leasehold_types::LeaseKind::{Exclusive, Shared};
+
+#[test]
+fn readers_share_one_token_and_a_writer_has_a_larger_one() {
+    check(&[
+        (0, &[of(Shared, acquire("ann"))], &["ann held #1 for 10000", "-> ann #1 until 10000"]),
+        (5, &[of(Shared, acquire("bob"))], &["bob held #1 for 10000", "-> bob #1 until 10005"]),
+        (6, &[acquire("cy")], &["HELD by ann #1 for 6 and another 9994, 0 waiting"]),
+        (7, &[wait("cy", 60_000)], &["cy waits at 1 for 10000", "-> cy queued at 1"]),
+        (8, &[cancel("ann")], &["cancelled #1", "-> ann cancelled"]),
+        (9, &[cancel("bob")], &["cancelled #1", "-> bob cancelled", "-> cy #2 until 10007"]),
+    ]);
+}
+
+#[test]
+fn a_reader_that_comes_after_a_waiting_writer_does_not_overtake_it() {
+    check(&[
+        (0, &[of(Shared, acquire("ann"))], &["ann held #1 for 10000", "-> ann #1 until 10000"]),
+        (1, &[wait("cy", 60_000)], &["cy waits at 1 for 10000", "-> cy queued at 1"]),
+        (2, &[of(Shared, acquire("bob"))], &["HELD by ann #1 for 2 and another 9998, 1 waiting"]),
+        (
+            3,
+            &[of(Shared, wait("bob", 60_000)), of(Shared, wait("eve", 60_000))],
+            &[
+                "bob waits at 2 for 10000",
+                "eve waits at 3 for 10000",
+                "-> bob queued at 2",
+                "-> eve queued at 3",
+            ],
+        ),
+        // The writer gives up, so all readers behind it have room.
+        (
+            4,
+            &[cancel("cy")],
+            &[
+                "cancelled a waiter",
+                "-> cy cancelled",
+                "-> bob #1 until 10003",
+                "-> eve #1 until 10003",
+            ],
+        ),
+    ]);
+}
+
+#[test]
+fn readers_of_a_new_group_have_a_new_token() {
+    check(&[
+        (0, &[of(Shared, acquire("ann"))], &["ann held #1 for 10000", "-> ann #1 until 10000"]),
+        (1, &[cancel("ann")], &["cancelled #1", "-> ann cancelled"]),
+        (2, &[of(Shared, acquire("bob"))], &["bob held #2 for 10000", "-> bob #2 until 10002"]),
+    ]);
+}
+
+#[test]
+fn a_shared_token_names_no_single_lease_and_an_operator_ends_all_that_have_it() {
+    check(&[
+        (0, &[of(Shared, acquire("ann"))], &["ann held #1 for 10000", "-> ann #1 until 10000"]),
+        (0, &[of(Shared, acquire("bob"))], &["bob held #1 for 10000", "-> bob #1 until 10000"]),
+        (1, &[renew(&[1], &["bob"])], &["SHARED_TOKEN #1, bob held #1 for 10000"]),
+        (2, &[release("lock", 1)], &["SHARED_TOKEN #1"]),
+        (
+            3,
+            &[cancel("ann"), release("lock", 1)],
+            &["cancelled #1", "SHARED_TOKEN #1", "-> ann cancelled"],
+        ),
+        (4, &[of(Shared, acquire("cy"))], &["cy held #1 for 10000", "-> cy #1 until 10004"]),
+        (5, &[force("lock", 1)], &["released", "-> bob released", "-> cy released"]),
+        (6, &[force("lock", 1)], &["was not held"]),
+    ]);
+}
+
+#[test]
+fn each_holder_has_the_lowest_free_seat_and_the_next_waits() {
+    let seat = |who| of(seat_of(3), wait(who, 60_000));
+    check(&[
+        (
+            0,
+            &[seat("ann"), seat("bob"), seat("cy"), seat("dan")],
+            &[
+                "ann held #1 on seat 0 for 10000",
+                "bob held #2 on seat 1 for 10000",
+                "cy held #3 on seat 2 for 10000",
+                "dan waits at 1 for 10000",
+                "-> ann #1 until 10000",
+                "-> bob #2 until 10000",
+                "-> cy #3 until 10000",
+                "-> dan queued at 1",
+            ],
+        ),
+        (1, &[release("lock", 2)], &["released", "-> bob released", "-> dan #4 until 10000"]),
+        (1, &[renew(&[4], &[])], &["dan held #4 on seat 1 for 10000"]),
+        (2, &[release("lock", 1)], &["released", "-> ann released"]),
+        (2, &[seat("eve")], &["eve held #5 on seat 0 for 10000", "-> eve #5 until 10002"]),
+    ]);
+}
+
+#[test]
+fn a_claim_for_fewer_seats_waits_until_fewer_are_taken() {
+    check(&[
+        (
+            0,
+            &[of(seat_of(3), acquire("ann")), of(seat_of(3), acquire("bob"))],
+            &[
+                "ann held #1 on seat 0 for 10000",
+                "bob held #2 on seat 1 for 10000",
+                "-> ann #1 until 10000",
+                "-> bob #2 until 10000",
+            ],
+        ),
+        (
+            0,
+            &[of(seat_of(2), wait("cy", 60_000)), of(seat_of(3), wait("dan", 60_000))],
+            &[
+                "cy waits at 1 for 10000",
+                "dan waits at 2 for 10000",
+                "-> cy queued at 1",
+                "-> dan queued at 2",
+            ],
+        ),
+        (
+            1,
+            &[release("lock", 1)],
+            &["released", "-> ann released", "-> cy #3 until 10000", "-> dan #4 until 10000"],
+        ),
+        (
+            1,
+            &[renew(&[3, 4], &[])],
+            &["cy held #3 on seat 0 for 10000, dan held #4 on seat 2 for 10000"],
+        ),
+    ]);
+}
+
+#[test]
+fn seats_do_not_mix_with_other_leases_not_even_while_they_only_wait_or_are_in_quarantine() {
+    check(&[
+        (
+            0,
+            &[closing(5_000, of(seat_of(1), acquire("ann")))],
+            &["ann held #1 on seat 0 for 10000", "-> ann #1 until 10000"],
+        ),
+        (1, &[wait("bob", 60_000), of(Shared, acquire("bob"))], &["KIND_MISMATCH seats: true"; 2]),
+        (2, &[release("lock", 1)], &["released", "-> ann released"]),
+        (3, &[wait("bob", 60_000)], &["KIND_MISMATCH seats: true"]),
+        (
+            5_002,
+            &[acquire("bob"), of(seat_of(9), wait("ann2", 60_000))],
+            &["bob held #2 for 10000", "KIND_MISMATCH seats: false", "-> bob #2 until 15002"],
+        ),
+    ]);
+}
+
+#[test]
+fn a_resource_stays_closed_after_every_end_but_that_of_a_holder_whose_work_has_stopped() {
+    let lease = |who| closing(5_000, acquire(who));
+    check(&[
+        (0, &[lease("ann")], &["ann held #1 for 10000", "-> ann #1 until 10000"]),
+        (1, &[stopped(release("lock", 1))], &["released", "-> ann released"]),
+        (1, &[lease("bob")], &["bob held #2 for 10000", "-> bob #2 until 10001"]),
+        // The library of a client that has lost its lease also releases, but the work may go on.
+        (2, &[release("lock", 2)], &["released", "-> bob released"]),
+        (3, &[lease("cy")], &["IN_QUARANTINE 4999"]),
+        (3, &[wait("cy", 60_000)], &["cy waits at 1 for 10000", "-> cy queued at 1"]),
+        (5_001, &[PULSE], &["pulsed"]),
+        (5_002, &[PULSE], &["pulsed", "-> cy #3 until 10003"]),
+        (5_003, &[cancel("cy")], &["cancelled #3", "-> cy cancelled"]),
+        (6_000, &[lease("dan")], &["dan held #4 for 10000", "-> dan #4 until 16000"]),
+        (16_000, &[PULSE], &["pulsed", "-> dan expired"]),
+        (20_999, &[acquire("eve")], &["IN_QUARANTINE 1"]),
+        (21_000, &[lease("eve")], &["eve held #5 for 10000", "-> eve #5 until 31000"]),
+        (21_001, &[force("lock", 5)], &["released", "-> eve released"]),
+        (21_002, &[acquire("ann2")], &["IN_QUARANTINE 4999"]),
+    ]);
+}
+
+#[test]
+fn the_end_of_a_quarantine_is_a_deadline_even_if_the_lease_would_have_lasted_longer() {
+    let state = check(&[
+        (0, &[closing(7, acquire("ann"))], &["ann held #1 for 10000", "-> ann #1 until 10000"]),
+        (1, &[cancel("ann")], &["cancelled #1", "-> ann cancelled"]),
+    ]);
+    assert_eq!(state.next_deadline().map(|due| due.0), Some(8));
+    assert_eq!(state.get("lock").expect("it is closed").quarantine_ends_in_ms, Some(7));
+}
+
+#[test]
+fn a_seat_in_quarantine_is_given_to_nobody_while_others_are_free() {
+    let seat = |who| closing(5_000, of(seat_of(2), acquire(who)));
+    check(&[
+        (0, &[seat("ann")], &["ann held #1 on seat 0 for 10000", "-> ann #1 until 10000"]),
+        (1, &[release("lock", 1)], &["released", "-> ann released"]),
+        (2, &[seat("bob")], &["bob held #2 on seat 1 for 10000", "-> bob #2 until 10002"]),
+        (3, &[seat("cy")], &["HELD by bob #2 for 1 and another 9999, 0 waiting"]),
+        (5_001, &[seat("cy")], &["cy held #3 on seat 0 for 10000", "-> cy #3 until 15001"]),
+    ]);
+}
+
+#[test]
+fn the_quarantine_of_a_reader_keeps_writers_out_and_no_readers() {
+    check(&[
+        (
+            0,
+            &[closing(5_000, of(Shared, acquire("ann")))],
+            &["ann held #1 for 10000", "-> ann #1 until 10000"],
+        ),
+        (1, &[cancel("ann")], &["cancelled #1", "-> ann cancelled"]),
+        (2, &[acquire("cy")], &["IN_QUARANTINE 4999"]),
+        (3, &[of(Shared, acquire("bob"))], &["bob held #2 for 10000", "-> bob #2 until 10003"]),
+        (4, &[cancel("bob")], &["cancelled #2", "-> bob cancelled"]),
+        (5, &[acquire("cy")], &["IN_QUARANTINE 4996"]),
+        (5_001, &[acquire("cy")], &["cy held #3 for 10000", "-> cy #3 until 15001"]),
+    ]);
+}
+
+#[test]
+fn a_repeated_acquire_must_ask_for_the_same_kind_and_quarantine_and_may_have_another_note() {
+    check(&[
+        (
+            0,
+            &[noting("a", closing(9, of(Shared, acquire("ann"))))],
+            &["ann held #1 for 10000", "-> ann #1 until 10000"],
+        ),
+        (1, &[closing(9, of(Exclusive, acquire("ann")))], &["REQUEST_REUSED kind"]),
+        (1, &[of(Shared, acquire("ann"))], &["REQUEST_REUSED quarantine"]),
+        (1, &[noting("b", closing(9, of(Shared, acquire("ann"))))], &["ann held #1 for 9999"]),
+    ]);
+}
+
+#[test]
+fn a_note_is_replaced_with_the_request_id_and_everybody_sees_it() {
+    let state = check(&[
+        (
+            0,
+            &[noting("10.0.0.7", acquire("ann"))],
+            &["ann held #1 for 10000", "-> ann #1 until 10000"],
+        ),
+        (1, &[describe("ann", "10.0.0.8")], &["ann held #1 for 9999", "-> ann says \"10.0.0.8\""]),
+        // Nothing has changed, so there is no event.
+        (2, &[describe("ann", "10.0.0.8")], &["ann held #1 for 9998"]),
+        (3, &[describe("bob", "me")], &["ENDED expired"]),
+    ]);
+    let lease = state.get("lock").and_then(|view| view.lease).expect("it is held");
+    assert_eq!(lease.note.as_str(), "10.0.0.8");
+}
+
+#[test]
+fn a_delayed_note_does_not_replace_a_later_one() {
+    check(&[
+        (0, &[acquire("ann")], &["ann held #1 for 10000", "-> ann #1 until 10000"]),
+        (0, &[describe_numbered("ann", "", 2)], &["ann held #1 for 10000"]),
+        (0, &[describe_numbered("ann", "old", 1)], &["ann held #1 for 10000"]),
+        (
+            0,
+            &[describe_numbered("ann", "new", 3)],
+            &["ann held #1 for 10000", "-> ann says \"new\""],
+        ),
+    ]);
+}
+
+#[test]
+fn a_backup_counts_the_quarantine_as_time_in_which_a_holder_may_work() {
+    let mut state = leasehold_core::LeaseState::new(settings());
+    let mut slow = request_of("bob@other");
+    slow.terms.quarantine = leasehold_types::Quarantine::from_ms(5_000).expect("a quarantine");
+    state.apply(
+        leasehold_types::LeaseTime(0),
+        &[acquire("ann"), leasehold_core::Command::Acquire(slow)],
+    );
+    assert_eq!(state.freeze().summary(1).longest[0].lasts_ms, 15_000);
+}
+
+#[test]
+fn all_notes_together_have_a_limit_and_one_caller_may_use_half_of_it() {
+    const HALF: usize = 32 << 20;
+    let mut state = leasehold_core::LeaseState::new(settings());
+    let text = "x".repeat(1_024);
+    let claims: Vec<_> = (0..HALF / text.len())
+        .map(|number| noting(&text, acquire(&format!("{number}@{number}"))))
+        .collect();
+    let batch = |commands| leasehold_core::Batch {
+        version: leasehold_core::DataVersion::KINDS,
+        at: leasehold_types::LeaseTime(0),
+        commands,
+    };
+    let applied = state.apply_batch(&batch(claims));
+    assert!(
+        applied
+            .outcomes
+            .iter()
+            .all(|outcome| { matches!(outcome.answer, leasehold_core::Answer::Claim(_)) })
+    );
+    let refused = format!("TOO_MANY_NOTES {HALF} per caller");
+    let refused = refused.as_str();
+    check_from(
+        state,
+        &[
+            (1, &[noting("x", acquire("ann"))], &[refused]),
+            (1, &[acquire("ann")], &["ann held #32769 for 10000", "-> ann #32769 until 10001"]),
+            (1, &[describe("ann", "x")], &[refused]),
+            // A note of the same length needs no more room, and a shorter one makes room.
+            (
+                1,
+                &[describe("7", &"y".repeat(1_023))],
+                &["7 held #8 for 9999", &format!("-> 7 says {:?}", "y".repeat(1_023))],
+            ),
+            (1, &[describe("ann", "x")], &["ann held #32769 for 10000", "-> ann says \"x\""]),
+            (
+                1,
+                &[by(2, noting("x", acquire("bob@door")))],
+                &["bob held #32770 for 10000", "-> bob #32770 until 10001"],
+            ),
+        ],
+    );
+}
+
+#[test]
+fn a_crowd_of_readers_and_its_queue_can_be_looked_at() {
+    let state = check(&[
+        (
+            0,
+            &[of(Shared, acquire("ann")), of(Shared, acquire("bob")), of(Shared, acquire("cy"))],
+            &[
+                "ann held #1 for 10000",
+                "bob held #1 for 10000",
+                "cy held #1 for 10000",
+                "-> ann #1 until 10000",
+                "-> bob #1 until 10000",
+                "-> cy #1 until 10000",
+            ],
+        ),
+        (1, &[wait("dan", 60_000)], &["dan waits at 1 for 10000", "-> dan queued at 1"]),
+        (2, &[cancel("ann")], &["cancelled #1", "-> ann cancelled"]),
+    ]);
+    let view = state.get("lock").expect("it is held");
+    assert_eq!((view.holders, view.queue_length), (2, 1));
+    let crowd = state.crowd("lock", 10);
+    let others: Vec<_> = crowd.others.iter().map(|lease| lease.claim.holder.as_str()).collect();
+    let waiting: Vec<_> = crowd.waiting.iter().map(|claim| claim.holder.as_str()).collect();
+    assert_eq!((others, waiting), (vec!["cy"], vec!["dan"]));
+}

@@ -1,0 +1,96 @@
+//! What a claim asks for beside its resource: who else may hold it, its quarantine, and a note.
+
+use alloc::format;
+use core::fmt;
+use core::num::NonZeroU32;
+
+use crate::{BadField, Note, Quarantine};
+
+/// Who may hold a resource at the same time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum LeaseKind {
+    /// Nobody else.
+    #[default]
+    Exclusive,
+    /// Any number of other shared holders, but no exclusive one: readers beside one writer.
+    Shared,
+    /// A limited number of holders. Each holds another seat: the lowest free number below the limit.
+    Seat {
+        /// The limit.
+        of: SeatCount,
+    },
+}
+
+impl LeaseKind {
+    /// One word: `exclusive`, `shared` or `seat`.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Exclusive => "exclusive",
+            Self::Shared => "shared",
+            Self::Seat { .. } => "seat",
+        }
+    }
+
+    /// Whether this is a seat. Seats have names of their own for the fence, so claims for seats and other claims exclude
+    /// each other.
+    pub const fn is_seat(self) -> bool {
+        matches!(self, Self::Seat { .. })
+    }
+}
+
+impl fmt::Display for LeaseKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Exclusive | Self::Shared => f.write_str(self.name()),
+            Self::Seat { of } => write!(f, "seat of {of}"),
+        }
+    }
+}
+
+/// The number of seats of a resource: 1 to 1,000,000.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct SeatCount(NonZeroU32);
+
+impl SeatCount {
+    /// The largest number of seats.
+    pub const MAX: u32 = 1_000_000;
+
+    /// Checks the bounds.
+    ///
+    /// # Errors
+    /// [`BadField`] naming `seats` for 0 and for more than 1,000,000.
+    pub fn new(count: u64) -> Result<Self, BadField> {
+        let number = u32::try_from(count).ok().filter(|number| *number <= Self::MAX);
+        let number = number.and_then(NonZeroU32::new).map(Self);
+        number.ok_or_else(|| BadField::new("seats", format!("{count}"), "1 to 1,000,000"))
+    }
+
+    /// The number.
+    pub const fn get(self) -> u32 {
+        self.0.get()
+    }
+}
+
+impl fmt::Display for SeatCount {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// What a claim asks for beside its resource. The default is an exclusive lease without quarantine and note.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Terms {
+    /// Who else may hold the resource.
+    pub kind: LeaseKind,
+    /// How long the resource or seat stays closed after the lease.
+    pub quarantine: Quarantine,
+    /// The first note. Its owner can replace it.
+    pub note: Note,
+}
+
+impl Terms {
+    /// Whether these are the default terms.
+    pub fn are_plain(&self) -> bool {
+        self.kind == LeaseKind::Exclusive && self.quarantine.is_none() && self.note.is_empty()
+    }
+}

@@ -1,0 +1,283 @@
+//! Tests shared leases, seats, notes, quarantines, elections and the recipes on top of them, with real processes.
+
+use std::time::Duration;
+
+use leasehold_client::{
+    AcquireError, Client, ClientConfig, LeaseGuard, Mutation, Observer, StoreClient, StoreError,
+};
+use leasehold_types::Refusal;
+
+use crate::harness::{Cluster, PATIENCE, text};
+
+const HOUR: Duration = Duration::from_secs(3_600);
+
+fn connect(cluster: &Cluster) -> (Client, StoreClient) {
+    let endpoints = cluster.endpoints().split(',').map(str::to_owned).collect();
+    let config = ClientConfig { endpoints, request_timeout: PATIENCE, ..ClientConfig::default() };
+    (Client::new(config).unwrap(), StoreClient::new(cluster.store_address()).unwrap())
+}
+
+async fn within<T>(future: impl IntoFuture<Output = T>) -> T {
+    tokio::time::timeout(PATIENCE, future).await.expect("in time")
+}
+
+async fn until_counts(client: &Client, name: &str, holders: u64, waiting: u64) {
+    within(async {
+        loop {
+            let status = client.get(name).await.unwrap();
+            if (status.holders, status.queue_length) == (holders, waiting) {
+                return;
+            }
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    })
+    .await;
+}
+
+fn reason<T: std::fmt::Debug>(answer: Result<T, AcquireError>) -> &'static str {
+    match answer {
+        Err(AcquireError::Refused(refusal)) => Refusal::reason(&refusal),
+        other => panic!("not refused: {other:?}"),
+    }
+}
+
+/// Runs a script that must succeed, and returns its output.
+async fn shell(cluster: &Cluster, script: &str) -> String {
+    let mut command = cluster.program("sh");
+    command.args(["-ec", script]);
+    let output = tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap();
+    assert!(output.status.success(), "{output:?}");
+    text(&output)
+}
+
+#[tokio::test]
+async fn readers_hold_together_only_read_and_do_not_overtake_a_writer() {
+    let cluster = Cluster::start(1).await;
+    let (client, store) = connect(&cluster);
+    let reader = || client.acquire("file").shared().ttl(HOUR);
+    let (old, young) = (reader().await.unwrap(), reader().await.unwrap());
+    for lease in [&young, &old] {
+        assert_eq!(store.fenced(lease).get("key").await, Ok(None));
+        assert!(matches!(store.fenced(lease).put("key", "x").await, Err(StoreError::BadField(_))));
+    }
+    let writer = tokio::spawn(client.acquire("file").wait(HOUR).into_future());
+    until_counts(&client, "file", 2, 1).await;
+    assert_eq!(reason(reader().await), "HELD");
+    let token = old.token();
+    assert!(old.release().await.unwrap());
+    until_counts(&client, "file", 1, 1).await;
+    assert!(young.release().await.unwrap());
+    assert!(within(writer).await.unwrap().unwrap().token() > token);
+}
+
+/// An exclusive lease on `pool` would not stop a late write to `pool#0`. So the two never exist together, and their data is
+/// separate.
+#[tokio::test]
+async fn a_late_write_to_a_seat_harms_neither_its_next_holder_nor_an_exclusive_lease() {
+    let cluster = Cluster::start(1).await;
+    let (client, store) = connect(&cluster);
+    let seat = || client.acquire("pool").seats(2);
+    let (first, second) = (seat().await.unwrap(), seat().await.unwrap());
+    assert_eq!((first.fenced_as(), second.fenced_as()), ("pool#0", "pool#1"));
+    assert_eq!(reason(seat().await), "HELD");
+    assert_eq!(reason(client.acquire("pool").wait(HOUR).await), "KIND_MISMATCH");
+    assert!(matches!(client.acquire("pool#0").await, Err(AcquireError::BadField(_))));
+    let token = first.token();
+    for lease in [second, first] {
+        store.fenced(&lease).put("key", "in time").await.unwrap();
+        lease.release().await.unwrap();
+    }
+    let late_write = || store.write_with("pool#0", token, 0, vec![Mutation::put("key", "late")]);
+
+    let whole = client.acquire("pool").await.unwrap();
+    assert_eq!(reason(seat().await), "KIND_MISMATCH");
+    store.fenced(&whole).put("key", "whole").await.unwrap();
+    late_write().await.unwrap();
+    assert_eq!(store.fenced(&whole).get("key").await.unwrap().unwrap().value, "whole");
+    whole.release().await.unwrap();
+
+    let next = seat().await.unwrap();
+    store.fenced(&next).get("key").await.unwrap();
+    assert!(matches!(late_write().await, Err(StoreError::StaleToken { .. })));
+}
+
+#[tokio::test]
+async fn the_quarantine_holds_when_the_library_gives_up_without_a_leader_and_releases() {
+    let cluster = Cluster::start(1).await;
+    let (client, _) = connect(&cluster);
+    let ttl = Duration::from_secs(8);
+    let lease = client.acquire("disk").ttl(ttl).quarantine(HOUR).await.unwrap();
+    cluster.pause(0);
+    within(lease.lost()).await;
+    cluster.resume(0);
+    until_counts(&client, "disk", 0, 0).await;
+    let end = client.renew(&[], &[lease.request_id()]).await.unwrap();
+    let why = leasehold_types::EndReason::Released;
+    assert_eq!(end, [Err(Refusal::Ended { why })], "the library has ended the lease, not its ttl");
+    assert_eq!(reason(client.acquire("disk").await), "IN_QUARANTINE");
+}
+
+#[tokio::test]
+async fn a_new_cluster_grants_seats_although_a_member_died_before_the_first_request() {
+    let mut cluster = Cluster::start(3).await;
+    let leader = cluster.wait_for_leader().await;
+    (0..3).for_each(|node| cluster.kill(node));
+    (0..3).filter(|node| *node != leader).for_each(|node| cluster.start_node(node));
+    assert_eq!(connect(&cluster).0.acquire("pool").seats(2).await.unwrap().seat(), Some(0));
+}
+
+async fn next_note(observer: &mut Observer) -> Option<String> {
+    within(observer.next()).await.unwrap().map(|leader| leader.note.to_string())
+}
+
+#[tokio::test]
+async fn an_observer_follows_the_leaders_and_their_notes_also_through_a_restart() {
+    let mut cluster = Cluster::start(1).await;
+    let (client, _) = connect(&cluster);
+    let mut observer = client.observe("api");
+    assert_eq!(next_note(&mut observer).await, None);
+    let _unrelated = client.campaign("api2").note("elsewhere").await.unwrap();
+    let ann = client.campaign("api").note("ann:1").ttl(HOUR).await.unwrap();
+    assert_eq!(next_note(&mut observer).await.unwrap(), "ann:1");
+    let withdrawn = tokio::spawn(client.campaign("api").note("eve:1").into_future());
+    until_counts(&client, "api", 1, 1).await;
+    withdrawn.abort();
+    until_counts(&client, "api", 1, 0).await;
+    let bob = tokio::spawn(client.campaign("api").note("bob:1").into_future());
+    ann.describe("ann:2").await.unwrap();
+    assert_eq!(next_note(&mut observer).await.unwrap(), "ann:2");
+
+    cluster.kill(0);
+    cluster.start_node(0);
+    ann.resign().await.unwrap();
+    let bob = within(bob).await.unwrap().unwrap();
+    let note = match next_note(&mut observer).await {
+        None => next_note(&mut observer).await,
+        note => note,
+    };
+    assert_eq!(note.unwrap(), "bob:1");
+    assert_eq!(client.observe("api").next().await.unwrap().unwrap().token, bob.token());
+    shell(&cluster, &format!("leasehold force-release api --token {} --reason test", bob.token()))
+        .await;
+    within(bob.lost()).await;
+    assert_eq!(next_note(&mut observer).await, None);
+}
+
+#[tokio::test]
+async fn several_resources_are_acquired_in_one_order_and_all_or_none() {
+    let cluster = Cluster::start(1).await;
+    let (client, _) = connect(&cluster);
+    let in_the_way = client.acquire("b").await.unwrap();
+    let all = || client.acquire_all(["c", "b", "a", "b"]);
+    assert_eq!(reason(all().quarantine(HOUR).await), "HELD");
+    assert_eq!(client.list("").await.unwrap().resources.len(), 1, "nothing is left of it");
+
+    let waiting = tokio::spawn(all().wait(HOUR).into_future());
+    until_counts(&client, "b", 1, 1).await;
+    assert_eq!(client.get("c").await.unwrap().holders, 0);
+    // The first lease is lost during the wait for the second.
+    shell(&cluster, "leasehold force-release a --token $(leasehold get a | cut -f2) --reason test")
+        .await;
+    in_the_way.release().await.unwrap();
+    let leases = within(waiting).await.unwrap().unwrap();
+    assert_eq!(leases.iter().map(LeaseGuard::resource).collect::<Vec<_>>(), ["a", "b", "c"]);
+    assert_eq!(client.list("").await.unwrap().resources.len(), 3);
+    client.cancel(leases.get("c").unwrap().request_id()).await.unwrap();
+    within(leases.lost()).await;
+    leases.release().await.unwrap();
+    assert_eq!(client.list("").await.unwrap().resources, []);
+}
+
+#[tokio::test]
+async fn get_shows_holders_notes_quarantines_and_the_queue() {
+    let cluster = Cluster::start(1).await;
+    let (client, _) = connect(&cluster);
+    let seat = |holder| client.acquire("pool").seats(3).holder(holder);
+    let _ann = seat("ann").note("half done").await.unwrap();
+    seat("eve").quarantine(HOUR).await.unwrap().abandon().await.unwrap();
+    let _bob = seat("bob").await.unwrap();
+    let _waiting = tokio::spawn(seat("cid").wait(HOUR).into_future());
+    until_counts(&client, "pool", 2, 1).await;
+    let lines = [
+        "ann\tseat 0 of 3\thalf done",
+        "bob\tseat 2 of 3\t-",
+        "-\t1 in quarantine\t-",
+        "cid\twaits: seat of 3\t-",
+    ];
+    assert_eq!(shell(&cluster, "leasehold get pool | cut -f3,6,7").await, lines.join("\n"));
+    assert_eq!(shell(&cluster, "leasehold list | cut -f3,6,7").await, lines[0]);
+
+    let many = (0..120).map(|_| client.acquire("many").seats(200).into_future());
+    let many = futures_util::future::try_join_all(many).await.unwrap();
+    let status = client.get("many").await.unwrap();
+    assert_eq!((status.holders, status.other_leases.len()), (120, 100));
+    let unlisted = many.iter().map(LeaseGuard::token).max().unwrap();
+    shell(&cluster, &format!("leasehold renew many --token {unlisted}")).await;
+}
+
+#[tokio::test]
+async fn a_script_renews_describes_and_releases_a_shared_lease_by_its_request_id() {
+    let cluster = Cluster::start(1).await;
+    let script = r#"
+        token=$(leasehold acquire file --shared --ttl 1h)
+        id=$(leasehold --output json acquire file --shared | sed 's/.*"request_id":"//; s/".*//')
+        leasehold release file --token $token || echo $?
+        leasehold release other --request-id $id || echo $?
+        leasehold renew file --request-id $id
+        leasehold describe file reading --request-id $id
+        leasehold get file | cut -f7
+        leasehold release file --request-id $id
+        leasehold renew file --request-id $id || echo $?
+        leasehold get file | cut -f6"#;
+    assert_eq!(shell(&cluster, script).await, "1\n2\n-\nreading\nreleased\n76\nshared");
+}
+
+#[tokio::test]
+async fn a_command_knows_its_seat_and_writes_only_what_its_lease_protects() {
+    let cluster = Cluster::start(1).await;
+    let script = r#"
+        leasehold acquire pool --seats 2 --ttl 1h > /dev/null
+        leasehold lock pool --seats 2 -- sh -ec '
+            echo $LEASEHOLD_SEAT $LEASEHOLD_FENCED_AS
+            leasehold data put $LEASEHOLD_FENCED_AS key value
+            leasehold data put pool key value || echo $?
+            leasehold describe pool busy
+            leasehold lock inner -- printenv LEASEHOLD_SEAT || echo none'
+        leasehold lock file --shared -- leasehold data put file key value || echo $?
+        leasehold data get 'pool#1' key"#;
+    assert_eq!(shell(&cluster, script).await, "1 pool#1\n2\nnone\n2\nvalue");
+}
+
+#[tokio::test]
+async fn a_killed_command_leaves_a_quarantine_and_one_that_exits_does_not() {
+    let cluster = Cluster::start(1).await;
+    let script = r#"
+        leasehold lock a --quarantine 1h -- false || echo $?
+        leasehold lock a --quarantine 1h -- sh -c 'kill -9 $$' || echo $?
+        leasehold acquire a || echo $?
+        leasehold release b --token $(leasehold acquire b --quarantine 1h) --work-stopped
+        leasehold release b --token $(leasehold acquire b --quarantine 1h)
+        leasehold acquire b || echo $?"#;
+    assert_eq!(shell(&cluster, script).await, "1\n137\n75\nreleased\nreleased\n75");
+}
+
+#[tokio::test]
+async fn once_records_only_a_job_that_succeeds_and_runs_nothing_without_the_store() {
+    let mut cluster = Cluster::start(1).await;
+    let script = r#"
+        leasehold once job -- false || echo $?
+        for host in 1 2 3 4; do
+            leasehold once job -- sh -c 'echo ran; leasehold data put job key value --sequence 1' &
+        done
+        wait
+        leasehold once job --run tuesday -- echo tuesday
+        leasehold once job -- echo never
+        leasehold lock job -- leasehold data delete job once/
+        leasehold once job -- echo again"#;
+    assert_eq!(shell(&cluster, script).await, "1\nran\ntuesday\nagain");
+    cluster.kill_store();
+    assert_eq!(
+        shell(&cluster, "leasehold --timeout 2s once new -- echo ran || echo $?").await,
+        "69"
+    );
+}

@@ -1,0 +1,380 @@
+//! A state of the model of kinds, its steps, and the checks of each step.
+
+use leasehold_core::{
+    Acquire, Answer, Command, DataVersion, Event, EventKind, LeaseState, Renew, Settings,
+};
+use leasehold_fence::Mark;
+use leasehold_types::{
+    Caller, FencingToken, Holder, LeaseKind, LeaseTime, LeaseTtl, Quarantine, Refusal, RequestId,
+    ResourceName, SeatCount, Terms, WaitLimit,
+};
+use stateright::Property;
+
+use super::{Config, F3, I2, I6, I7, I8, L1, S5};
+use crate::config::TICK_MS;
+use crate::happening::{Happening, Happenings};
+use crate::model::{ProtocolModel, Searchable};
+use crate::mutant::Mutant;
+
+/// The length of a ttl and of a quarantine.
+const TICKS: u64 = 2;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Action {
+    Acquire {
+        kind: LeaseKind,
+        has_quarantine: bool,
+    },
+    Renew(usize),
+    End {
+        claim: usize,
+        work_stopped: bool,
+    },
+    /// A holder reads or writes the store.
+    Access(usize),
+    /// A holder sends a write that arrives at any later time.
+    DelayWrite(usize),
+    DeliverWrite,
+    Tick,
+}
+
+/// What the events say about a claim.
+#[derive(Clone, Copy, Debug)]
+struct Claim {
+    request: u8,
+    kind: LeaseKind,
+    has_quarantine: bool,
+    phase: Phase,
+    seat: Option<u32>,
+    ticks_left: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Phase {
+    Waiting,
+    Held(FencingToken),
+    Quarantined,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct LateWrite {
+    token: FencingToken,
+    seat: Option<u32>,
+    /// A later holder has used the same data.
+    is_overtaken: bool,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Resource {
+    snapshot: Vec<u8>,
+    requests: u8,
+    last_token: Option<FencingToken>,
+    /// In order of arrival.
+    claims: Vec<Claim>,
+    /// The marks of the resource and of its seats.
+    marks: [Mark; 4],
+    late: Option<LateWrite>,
+    broken: Vec<&'static str>,
+    happened: Happenings,
+}
+
+fn seats(count: u32) -> LeaseKind {
+    LeaseKind::Seat { of: SeatCount::new(count.into()).expect("a small count") }
+}
+
+fn id(request: u8) -> RequestId {
+    RequestId::from_bytes([request; 16])
+}
+
+fn cancel(claim: &Claim, work_stopped: bool) -> Command {
+    Command::Cancel { request: id(claim.request), caller: Caller::NODE, work_stopped }
+}
+
+/// The seat that a claim of this kind must get beside `others`. `None` if it does not fit.
+fn room(kind: LeaseKind, others: &[Claim]) -> Option<Option<u32>> {
+    match kind {
+        LeaseKind::Exclusive => others.is_empty().then_some(None),
+        LeaseKind::Shared => others.iter().all(|other| other.kind == kind).then_some(None),
+        LeaseKind::Seat { of } => {
+            let fits =
+                others.len() < of.get() as usize && others.iter().all(|other| other.kind.is_seat());
+            let is_free = |seat: &u32| others.iter().all(|other| other.seat != Some(*seat));
+            fits.then(|| (0..of.get()).find(is_free))
+        }
+    }
+}
+
+impl Resource {
+    fn demand(&mut self, property: &'static str, holds: bool) {
+        if !holds {
+            self.broken.push(property);
+        }
+    }
+
+    fn claims_in(&self, phases: impl Fn(Phase) -> bool) -> Vec<Claim> {
+        self.claims.iter().filter(|claim| phases(claim.phase)).copied().collect()
+    }
+
+    fn acquire(&mut self, config: &Config, kind: LeaseKind, has_quarantine: bool) {
+        let mut commands = Vec::new();
+        if config.mutant == Mutant::ReadersOvertake && kind == LeaseKind::Shared {
+            let waiting = self.claims_in(|phase| phase == Phase::Waiting);
+            commands.extend(waiting.iter().map(|claim| cancel(claim, true)));
+        }
+        self.requests += 1;
+        let (request, phase) = (self.requests, Phase::Waiting);
+        self.claims.push(Claim {
+            request,
+            kind,
+            has_quarantine,
+            phase,
+            seat: None,
+            ticks_left: TICKS,
+        });
+        let kind = match (config.mutant, kind) {
+            (Mutant::WriterJoinsReaders, LeaseKind::Exclusive) => LeaseKind::Shared,
+            (Mutant::OneSeatTooMany, LeaseKind::Seat { of }) => seats(of.get() + 1),
+            _ => kind,
+        };
+        let quarantine = Quarantine::from_ms(u64::from(has_quarantine) * TICKS * TICK_MS);
+        commands.push(Command::Acquire(Acquire {
+            resource: ResourceName::new("r").expect("a name"),
+            holder: Holder::new("").expect("may be empty"),
+            request: id(request),
+            ttl: LeaseTtl::from_ms(TICKS * TICK_MS).expect("a ttl"),
+            wait: WaitLimit::MAX,
+            terms: Terms { kind, quarantine: quarantine.expect("short"), ..Terms::default() },
+            caller: Caller::NODE,
+        }));
+        self.apply(config, 0, &commands);
+    }
+
+    fn end(&mut self, index: usize, work_stopped: bool) {
+        let claim = &mut self.claims[index];
+        if matches!(claim.phase, Phase::Held(_)) && claim.has_quarantine && !work_stopped {
+            (claim.phase, claim.ticks_left) = (Phase::Quarantined, TICKS);
+        } else {
+            self.claims.remove(index);
+        }
+    }
+
+    fn tick(&mut self, config: &Config) {
+        let is_closed = self.claims_in(|phase| matches!(phase, Phase::Held(_))).is_empty();
+        for index in (0..self.claims.len()).rev() {
+            self.claims[index].ticks_left -= 1;
+            if self.claims[index].ticks_left == 0 {
+                self.end(index, false);
+            }
+        }
+        let before = self.last_token;
+        self.apply(config, TICK_MS, &[Command::Pulse]);
+        if is_closed && self.last_token != before {
+            self.happened.note(Happening::QuarantineOpened);
+        }
+    }
+
+    /// Applies a log entry to a restored snapshot, and checks its grants.
+    fn apply(&mut self, config: &Config, after_ms: u64, commands: &[Command]) {
+        let mut state = LeaseState::restore(&self.snapshot).expect("the invariants hold");
+        let applied = state.apply(LeaseTime(state.now().0 + after_ms), commands);
+        self.snapshot = state.snapshot();
+        let answer = &applied.outcomes[commands.len() - 1].answer;
+        if let Answer::Refused(Refusal::KindMismatch { .. }) = answer {
+            self.happened.note(Happening::KindRefused);
+            let is_seat = self.claims.pop().is_some_and(|refused| refused.kind.is_seat());
+            self.demand(L1, self.claims.iter().any(|claim| claim.kind.is_seat() != is_seat));
+        }
+        applied.events.iter().for_each(|event| self.check_grant(config, event));
+        let first = self.claims.iter().find(|claim| claim.phase == Phase::Waiting);
+        let taken = self.claims_in(|phase| phase != Phase::Waiting);
+        self.demand(L1, first.is_none_or(|first| room(first.kind, &taken).is_none()));
+    }
+
+    fn check_grant(&mut self, config: &Config, event: &Event) {
+        let EventKind::Granted { mut token, .. } = event.kind else { return };
+        let first = self.claims.iter().position(|claim| claim.phase == Phase::Waiting);
+        let Some(index) = first.filter(|first| id(self.claims[*first].request) == event.request)
+        else {
+            return self.demand(I7, false);
+        };
+        let kind = self.claims[index].kind;
+        let held = self.claims_in(|phase| matches!(phase, Phase::Held(_)));
+        let taken = self.claims_in(|phase| phase != Phase::Waiting);
+        let property = if held.len() == taken.len() { I6 } else { I8 };
+        self.demand(property, room(kind, &taken) == Some(event.seat));
+        let joins = kind == LeaseKind::Shared && !held.is_empty();
+        self.demand(
+            I2,
+            if joins { Some(token) == self.last_token } else { Some(token) > self.last_token },
+        );
+        if !held.is_empty() {
+            self.happened.note(if joins { Happening::ReaderJoined } else { Happening::SecondSeat });
+        }
+        self.last_token = Some(token);
+        if config.mutant == Mutant::TokenForEachReader {
+            token = crate::lease::token(event.revision.0);
+        }
+        (self.claims[index].phase, self.claims[index].seat) = (Phase::Held(token), event.seat);
+    }
+
+    /// Presents a token to the store. Returns whether the store accepts it.
+    fn fence(&mut self, config: &Config, token: FencingToken, seat: Option<u32>) -> bool {
+        let seat = seat.filter(|_| config.mutant != Mutant::SeatsFencedTogether);
+        let mark = &mut self.marks[seat.map_or(0, |seat| seat as usize + 1)];
+        mark.raise(token).map(|raised| *mark = raised).is_ok()
+    }
+
+    fn lease(&self, index: usize) -> (FencingToken, Option<u32>) {
+        let Phase::Held(token) = self.claims[index].phase else { unreachable!("only holders act") };
+        (token, self.claims[index].seat)
+    }
+
+    fn access(&mut self, config: &Config, index: usize) {
+        let (token, seat) = self.lease(index);
+        if let Some(late) = &mut self.late {
+            late.is_overtaken |= late.seat == seat && late.token != token;
+        }
+        if config.mutant != Mutant::ReadersRaiseNoMark
+            || self.claims[index].kind != LeaseKind::Shared
+        {
+            let is_accepted = self.fence(config, token, seat);
+            self.demand(F3, is_accepted);
+        }
+    }
+}
+
+impl Searchable for Resource {
+    type Config = Config;
+    type Action = Action;
+
+    fn initial(_: &Config) -> Vec<Self> {
+        vec![Self {
+            snapshot: LeaseState::new(Settings::default())
+                .with_version(DataVersion::KINDS)
+                .snapshot(),
+            requests: 0,
+            last_token: None,
+            claims: Vec::new(),
+            marks: [Mark::NONE; 4],
+            late: None,
+            broken: Vec::new(),
+            happened: Happenings::default(),
+        }]
+    }
+
+    fn actions(&self, config: &Config, actions: &mut Vec<Action>) {
+        if !self.broken.is_empty() {
+            return;
+        }
+        actions.push(Action::Tick);
+        actions.extend(self.late.map(|_| Action::DeliverWrite));
+        if self.claims.len() < config.claims {
+            for kind in [LeaseKind::Exclusive, LeaseKind::Shared, seats(1), seats(2)] {
+                actions.extend(
+                    [false, true].map(|has_quarantine| Action::Acquire { kind, has_quarantine }),
+                );
+            }
+        }
+        for (claim, Claim { phase, kind, .. }) in self.claims.iter().enumerate() {
+            if *phase != Phase::Quarantined {
+                actions.extend([Action::Renew(claim), Action::End { claim, work_stopped: false }]);
+            }
+            if let Phase::Held(_) = phase {
+                actions.extend([Action::Access(claim), Action::End { claim, work_stopped: true }]);
+                let may_write = *kind != LeaseKind::Shared && self.late.is_none();
+                actions.extend(may_write.then_some(Action::DelayWrite(claim)));
+            }
+        }
+    }
+
+    fn after(&self, config: &Config, action: Action) -> Self {
+        let mut next = Self { happened: Happenings::default(), ..self.clone() };
+        match action {
+            Action::Acquire { kind, has_quarantine } => next.acquire(config, kind, has_quarantine),
+            Action::Renew(claim) => {
+                next.claims[claim].ticks_left = TICKS;
+                let requests = vec![id(self.claims[claim].request)];
+                let renew = Renew { tokens: Vec::new(), requests, caller: Caller::NODE };
+                next.apply(config, 0, &[Command::Renew(renew)]);
+            }
+            Action::End { claim, work_stopped } => {
+                next.end(claim, work_stopped);
+                let said = match config.mutant {
+                    Mutant::LossSkipsQuarantine => true,
+                    Mutant::EveryEndQuarantines => false,
+                    _ => work_stopped,
+                };
+                next.apply(config, 0, &[cancel(&self.claims[claim], said)]);
+            }
+            Action::Access(claim) => next.access(config, claim),
+            Action::DelayWrite(claim) => {
+                let (token, seat) = self.lease(claim);
+                next.late = Some(LateWrite { token, seat, is_overtaken: false });
+            }
+            Action::DeliverWrite => {
+                let late = next.late.take().expect("a write is under way");
+                let is_accepted = next.fence(config, late.token, late.seat);
+                next.demand(S5, !(is_accepted && late.is_overtaken));
+            }
+            Action::Tick => next.tick(config),
+        }
+        next
+    }
+
+    fn happened(&self) -> Happenings {
+        self.happened
+    }
+
+    /// Leaves out request ids and absolute times. Tokens and marks count only by their order to the tokens in use.
+    fn key(&self, _: &Config) -> Box<[u8]> {
+        let token_of =
+            |claim: &Claim| if let Phase::Held(token) = claim.phase { Some(token) } else { None };
+        let in_use =
+            || self.claims.iter().filter_map(token_of).chain(self.late.map(|late| late.token));
+        let rank = |token| in_use().filter(|other| Some(*other) < token).count() as u8;
+        let seat = |seat: Option<u32>| seat.map_or(0, |seat| seat as u8 + 1);
+        let mut key = Vec::from(self.marks.map(|mark| rank(mark.token())));
+        key.extend(self.late.map_or([u8::MAX; 3], |late| {
+            [rank(Some(late.token)), seat(late.seat), late.is_overtaken.into()]
+        }));
+        for claim in &self.claims {
+            let kind = match claim.kind {
+                LeaseKind::Exclusive => 0,
+                LeaseKind::Shared => 1,
+                LeaseKind::Seat { of } => 1 + of.get() as u8,
+            };
+            let phase = match claim.phase {
+                Phase::Waiting => 0,
+                Phase::Quarantined => 1,
+                Phase::Held(token) => 2 + rank(Some(token)),
+            };
+            key.extend([
+                kind,
+                phase,
+                seat(claim.seat),
+                claim.has_quarantine.into(),
+                claim.ticks_left as u8,
+            ]);
+        }
+        key.extend(self.broken.concat().bytes());
+        key.into()
+    }
+
+    fn properties() -> Vec<Property<ProtocolModel<Self>>> {
+        macro_rules! always {
+            ($($name:ident),*) => {
+                vec![$(Property::<ProtocolModel<Self>>::always($name, |_, state| !state.broken.contains(&$name))),*]
+            };
+        }
+        always!(I2, I6, I7, I8, L1, F3, S5)
+    }
+
+    fn describe_action(&self, action: Action) -> String {
+        format!("{action:?}")
+    }
+
+    fn describe(&self) -> String {
+        let claims = self.claims.iter().map(|claim| format!("{}: {:?}", claim.kind, claim.phase));
+        claims.collect::<Vec<_>>().join("; ")
+    }
+}

@@ -1,0 +1,39 @@
+//! The kind of a claim, its seat and its quarantine.
+
+use leasehold_types::LeaseKind;
+use serde::{Deserialize, Serialize};
+
+/// How a claim differs from an exclusive one without quarantine.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Terms {
+    /// Whether the claim is for a shared lease.
+    pub shared: bool,
+    /// The number of seats, if the claim is for a seat.
+    pub seats: Option<u32>,
+    /// The seat that was granted.
+    pub seat: Option<u32>,
+    /// The quarantine. In a belief it is 0 if the client said that its work had stopped.
+    pub quarantine_ms: u64,
+}
+
+impl Terms {
+    /// The terms of a claim without quarantine.
+    pub fn of(kind: LeaseKind, seat: Option<u32>) -> Self {
+        let seats = if let LeaseKind::Seat { of } = kind { Some(of.get()) } else { None };
+        Self { shared: kind == LeaseKind::Shared, seats, seat, quarantine_ms: 0 }
+    }
+
+    /// Whether these are the default terms.
+    pub fn are_plain(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Whether two leases with these terms must not be held at the same time.
+    pub fn excludes(&self, other: &Self) -> bool {
+        match (self.seat, other.seat) {
+            (Some(one), Some(other)) => one == other,
+            _ => !(self.shared && other.shared),
+        }
+    }
+}
