@@ -11,6 +11,13 @@
 --   grant usage on schema leasehold to app;
 --   grant execute on function leasehold.fence to app;
 --
+-- The mark stays locked until the transaction ends. So limit how long a paused holder can keep its successor waiting:
+--
+--   alter role app set idle_in_transaction_session_timeout = '10s';
+--
+-- If a commit is cancelled while it waits for a standby, PostgreSQL reports success with only a WARNING, and a failover can lose it.
+-- Treat such a commit as unknown: repeat the transaction with the same sequence.
+--
 -- `leasehold store` with `engine = "postgres"` keeps its data here, too. Its user needs more:
 --
 --   grant usage on schema leasehold to store;
@@ -21,6 +28,7 @@
 -- crates/fence/src/mark.rs.
 begin;
 set local client_min_messages = warning;
+set local lock_timeout = '2s';
 
 create schema if not exists leasehold;
 
@@ -35,10 +43,15 @@ create table if not exists leasehold.mark (
 ) with (fillfactor = 50);
 
 -- These columns belong to the store: see Record in crates/store/src/rules.rs.
-alter table leasehold.mark
-  add column if not exists store_sequence bigint not null default 0,
-  add column if not exists revision bigint not null default 0,
-  add column if not exists answer bytea not null default '\x00';
+-- The catalog is asked first, because even an `alter table` that changes nothing holds up all transactions.
+do $$ begin
+  if not exists (select from pg_attribute where attrelid = 'leasehold.mark'::regclass and attname = 'answer') then
+    alter table leasehold.mark
+      add column store_sequence bigint not null default 0,
+      add column revision bigint not null default 0,
+      add column answer bytea not null default '\x00';
+  end if;
+end $$;
 
 -- The values of the store.
 create table if not exists leasehold.value (
@@ -123,12 +136,20 @@ begin
 end $$;
 
 -- Refuses all changes of a table in transactions in which no `fence` has succeeded: protection against drivers that go on after
--- an error, and against code that forgot the fence. It does not check which resource was fenced.
+-- an error, and against code that forgot the fence. It does not check which resource was fenced. Call it again after you have added
+-- a partition or a child table, or attached this table to another one.
 create or replace function leasehold.protect(target regclass) returns void
 language plpgsql set search_path = pg_catalog, pg_temp as $$
 begin
   execute format('create or replace trigger leasehold_fence before insert or update or delete or truncate on %s '
                  'for each statement execute function leasehold.refuse_unfenced()', target);
+  -- That trigger fires only for the table that a statement names. These rows can also change under another name.
+  if (exists (select from pg_inherits where inhrelid = target) or (select relkind from pg_class where oid = target) = 'p')
+     and not exists (select from pg_trigger where tgrelid = target and tgname = 'leasehold_fence_rows') then
+    execute format('create or replace trigger leasehold_fence_rows after insert or update or delete on %s '
+                   'for each row execute function leasehold.refuse_unfenced()', target);
+  end if;
+  perform leasehold.protect(inhrelid) from pg_inherits where inhparent = target;
 end $$;
 
 create or replace function leasehold.refuse_unfenced() returns trigger
@@ -149,10 +170,18 @@ begin
   if token is null or token < 1 then
     raise exception 'token: got %, expected the token of a lease', token using errcode = 'invalid_parameter_value';
   end if;
+  if current_setting('synchronous_commit') in ('off', 'local') then
+    perform set_config('synchronous_commit', 'on', true);
+  end if;
   lock table leasehold.mark in exclusive mode;
   perform setval('leasehold.floor', greatest(token, (select last_value from leasehold.floor)));
-  -- So that no version comes back that a client of the store has read before the restore.
-  update leasehold.store set first_revision = greatest(first_revision, (select max(revision) from leasehold.mark)) + (1::bigint << 40);
+  -- So that no version comes back that a client of the store has read before the restore. The random part separates two restores of
+  -- the same backup.
+  update leasehold.store set first_revision = greatest(first_revision, (select max(revision) from leasehold.mark)) + (1::bigint << 40)
+                                              + (random() * (1::bigint << 44))::bigint;
+exception when lock_not_available then
+  raise exception 'the floor was not raised, because a fenced transaction is still open'
+    using errcode = 'lock_not_available', hint = 'End it (see pg_stat_activity), and call raise_floor again.';
 end $$;
 
 revoke all on all functions in schema leasehold from public;

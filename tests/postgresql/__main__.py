@@ -12,6 +12,7 @@ import itertools
 import os
 import pathlib
 import random
+import signal
 import subprocess
 import sys
 import threading
@@ -151,6 +152,46 @@ def a_protected_table_changes_only_after_a_fence_that_succeeded(primary):
         assert app.execute("select balance from accounts").fetchall() == [(1,)]
 
 
+def a_protected_table_does_not_change_through_its_parent_or_its_children(primary):
+    primary.sql("create table whole (id int) partition by list (id)", "create table one partition of whole for values in (1)",
+                "create table base (id int)", "create table heir () inherits (base)", "select leasehold.protect('one')")
+    refused("LH004", lambda: primary.sql("insert into whole values (1)"))
+    primary.sql(*[f"select leasehold.protect('{table}')" for table in ("whole", "one", "whole", "base")],
+                "create table later partition of whole for values in (2)")
+    for table in ("later", "heir"):
+        refused("LH004", lambda: primary.sql(f"insert into {table} values (2)"))
+        primary.sql("begin", "select leasehold.fence('whole', 1)", f"insert into {table} values (2)", "commit")
+        assert primary.sql(f"select id from {table}") == [(2,)]
+
+
+def the_file_is_installed_again_beside_an_open_transaction(primary):
+    with primary.connect() as app:
+        fence(app, "open", 1)
+        subprocess.run([LEASEHOLD, "data", "install-sql", primary.url()], check=True, timeout=60)
+
+
+def a_floor_and_a_repeated_write_wait_for_the_standby(primary, standby):
+    """The fifth wrong protocol answers a repeated write from the visible mark, although no standby has that mark."""
+    def cancelled_while_it_waits(statement):
+        thread = threading.Thread(target=lambda: primary.sql("set synchronous_commit = local", statement))
+        thread.start()
+        waiting = lambda: primary.sql("select pid from pg_stat_activity where wait_event = 'SyncRep' and backend_type = 'client backend'")
+        wait_for(lambda: waiting() or not thread.is_alive(), "a commit that waits or ends")
+        cancelled = [primary.sql(f"select pg_cancel_backend({pid})") for pid, in waiting()]
+        thread.join()
+        return bool(cancelled)
+
+    write, wrong_repeat = "select leasehold.fence('w5', 5000, 1)", "select sequence from leasehold.mark where resource = 'w5'"
+    standby.signal(signal.SIGSTOP)
+    try:
+        assert cancelled_while_it_waits(write)
+        assert primary.sql(wrong_repeat) == [(1,)], "the wrong protocol acknowledges what only the primary has"
+        assert cancelled_while_it_waits(write)
+        assert cancelled_while_it_waits("select leasehold.raise_floor(2000)")
+    finally:
+        standby.signal(signal.SIGCONT)
+
+
 def a_floor_is_seen_by_transactions_that_began_before_it(primary):
     with primary.connect(autocommit=True) as admin, primary.connect("app") as early, primary.connect("app") as open_one:
         early.isolation_level = psycopg.IsolationLevel.REPEATABLE_READ
@@ -193,8 +234,11 @@ def main():
             writers_that_sleep_between_all_steps_never_overwrite_a_later_holder,
             the_fence_withstands_what_breaks_wrong_protocols,
             a_protected_table_changes_only_after_a_fence_that_succeeded,
+            a_protected_table_does_not_change_through_its_parent_or_its_children,
+            the_file_is_installed_again_beside_an_open_transaction,
             the_recipe_in_the_documents_works,
             a_floor_is_seen_by_transactions_that_began_before_it]]
+        tests.append((a_floor_and_a_repeated_write_wait_for_the_standby, primary, standby))
         for test, *arguments in itertools.chain(tests, replicas.tests(folder, primary, standby, os.environ["LEASEHOLD_STORE"])):
             test(*arguments)
             print(f"ok   {test.__name__}", flush=True)

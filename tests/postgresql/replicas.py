@@ -11,7 +11,7 @@ from contextlib import contextmanager
 import grpc
 import psycopg
 
-from servers import LEASEHOLD, PATIENCE, ROOT, add_standby, wait_for
+from servers import LEASEHOLD, PATIENCE, ROOT, add_standby, programs, wait_for
 from smoke import channel, refused, store_pb, store_rpc
 
 SUCCESSOR = 1 << 40
@@ -106,6 +106,50 @@ def the_command_uses_a_list_of_stores_and_refuses_two_databases(first, second, e
     assert mixed.returncode == 1 and "same database" in mixed.stderr, mixed
     assert "same database" in run([first.address(), embedded], "status").stderr
     assert run([embedded], "data", "get", "list", "k").returncode == 1, "nothing was written there"
+
+
+def a_copy_of_the_database_is_another_database(folder, primary, store):
+    primary.sql("create database copy")
+    url = primary.url().removesuffix("postgres") + "copy"
+    dump = subprocess.run([programs() / "pg_dump", primary.url()], check=True, stdout=subprocess.PIPE).stdout
+    subprocess.run([programs() / "psql", "-q", url], input=dump, check=True, stdout=subprocess.DEVNULL)
+    with replicas(folder, url, name="copy") as [copy]:
+        put = [LEASEHOLD, "--store", f"{store.address()},{copy.address()}", "data", "put", "copied", "k", "v", "--token", "5"]
+        assert "same database" in subprocess.run(put, capture_output=True, text=True).stderr
+
+
+def a_frozen_store_does_not_keep_its_locks(primary, frozen, other):
+    append(other, "frozen", 1, 1, "a")
+    stores = lambda state: primary.sql(f"select 1 from pg_stat_activity where application_name = 'leasehold store' and {state}")
+    # The trigger holds the store in its transaction. Appends are written before the commit is sent.
+    primary.sql("create function slow() returns trigger language plpgsql as "
+                "$$ begin while not pg_try_advisory_xact_lock(1) loop perform pg_sleep(0.01); end loop; return null; end $$",
+                "create trigger slow before insert on leasehold.value execute function slow()")
+    writing = threading.Thread(target=lambda: reason(lambda: append(frozen.stub(), "frozen", 1, 2, "late")))
+    try:
+        with primary.connect() as gate:
+            gate.execute("select pg_advisory_xact_lock(1)")
+            writing.start()
+            wait_for(lambda: stores("wait_event = 'PgSleep'"), "the store within its transaction")
+            frozen.process.send_signal(signal.SIGSTOP)
+        wait_for(lambda: stores("state = 'idle in transaction'"), "a transaction of the frozen store")
+        wait_for(lambda: not stores("state = 'idle in transaction'"), "the database to end it")
+        append(other, "frozen", 2, 1, "b")
+    finally:
+        frozen.process.send_signal(signal.SIGCONT)
+    writing.join()
+    primary.sql("drop function slow cascade")
+    assert log_of(other, "frozen") == "ab"
+
+
+def a_write_without_a_sequence_waits_for_a_locked_resource(primary, store):
+    with primary.connect() as app:
+        app.execute("select leasehold.fence('locked', 1)")
+        put = [LEASEHOLD, "--store", store.address(), "--timeout", "60s", "--log", "leasehold_client=debug", "data", "put", "locked", "k", "v"]
+        command = subprocess.Popen([*put, "--token", "2"], stderr=subprocess.PIPE, text=True)
+        assert any("pg_stat_activity" in line for line in command.stderr), "it gave up before the store had answered"
+    command.communicate()
+    assert command.returncode == 0
 
 
 def a_transaction_of_an_application_holds_up_only_its_own_resource(primary, store):
@@ -309,6 +353,9 @@ def tests(folder, primary, standby, embedded):
     with replicas(folder, both, both) as stores:
         yield two_stores_on_one_database_are_one_store, *stores
         yield the_command_uses_a_list_of_stores_and_refuses_two_databases, *stores, embedded
+        yield a_copy_of_the_database_is_another_database, folder, primary, stores[0]
+        yield a_frozen_store_does_not_keep_its_locks, primary, stores[0], stores[1].stub()
+        yield a_write_without_a_sequence_waits_for_a_locked_resource, primary, stores[0]
         yield a_client_in_another_language_notices_no_difference, stores[0]
         yield a_transaction_of_an_application_holds_up_only_its_own_resource, primary, stores[0].stub()
         yield a_stream_of_appends_to_a_long_value_has_no_gap, stores[0].stub()

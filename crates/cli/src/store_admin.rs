@@ -38,7 +38,12 @@ async fn admin(common: &Common) -> Result<StoreAdminServiceClient<Channel>, Fail
 }
 
 fn refused(status: &tonic::Status) -> Failure {
-    Problem::from(status).into()
+    match status.code() {
+        tonic::Code::Unimplemented if !status.message().is_empty() => {
+            Failure::other(status.message())
+        }
+        _ => Problem::from(status).into(),
+    }
 }
 
 /// Writes all values of the store to a file. Returns the state of the store at that moment.

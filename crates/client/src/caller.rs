@@ -91,6 +91,19 @@ impl Caller {
     where
         Fut: Future<Output = Result<Response<T>, Status>>,
     {
+        self.call_with(true, ask, keep_on).await
+    }
+
+    /// Like [`call`](Self::call). A request that is not repeatable waits the whole request timeout for its answer.
+    pub(crate) async fn call_with<T, Fut>(
+        &self,
+        is_repeatable: bool,
+        ask: impl Fn(Channel) -> Fut,
+        keep_on: impl Fn(&Fault) -> bool,
+    ) -> Result<T, Problem>
+    where
+        Fut: Future<Output = Result<Response<T>, Status>>,
+    {
         let runtime = &*self.runtime;
         let deadline = runtime.now() + self.request_timeout;
         let mut backoff = Backoff::new(PAUSE_FIRST, PAUSE_LONGEST);
@@ -100,7 +113,8 @@ impl Caller {
         loop {
             let address = route.address(&self.endpoints);
             let sent = runtime.now();
-            let until = deadline.min(sent + timeouts.current());
+            let until =
+                if is_repeatable { deadline.min(sent + timeouts.current()) } else { deadline };
             let fault = match runtime.timeout_at(until, ask(self.channels.to(&address))).await {
                 Some(Ok(response)) => {
                     self.timeouts().answered(runtime.now() - sent);

@@ -297,7 +297,9 @@ impl StoreClient {
     ) -> Result<Written, StoreError> {
         let request = pb::WriteRequest { database_id: self.database_id().await?, ..request };
         let in_doubt = AtomicBool::new(false);
-        let call = self.inner.caller.call(
+        let is_repeatable = keep_on(&Fault::OutcomeUnknown { why: String::new() });
+        let call = self.inner.caller.call_with(
+            is_repeatable,
             |channel| {
                 let request = request.clone();
                 async move { client(channel).write(request).await }

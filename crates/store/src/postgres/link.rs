@@ -40,12 +40,14 @@ const VERSION_MIN: i32 = 150_000;
 /// * The tables have indexes for every statement, but the planner prefers to read small tables whole, and would keep this plan
 ///   when they have grown. JIT is off, because the estimated cost of a disabled plan would trigger it.
 /// * A transaction waits for a lock only if another one has just made the same resource, and must not hold up all others.
+/// * A frozen store must not keep its locks, because the other stores need them.
 const SESSION: &str = "
     set synchronous_commit = on;
     set default_transaction_read_only = off;
     set client_min_messages = warning;
     set statement_timeout = 0;
     set lock_timeout = '20ms';
+    set idle_in_transaction_session_timeout = '5s';
     set jit = off;
     set enable_seqscan = off;
     set enable_hashjoin = off;
@@ -55,7 +57,9 @@ const SESSION: &str = "
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// The setting `postgres.url` cannot be read.
-    #[error("postgres.url is not allowed; use a URL such as postgresql://store@db-1,db-2/orders")]
+    #[error(
+        "postgres.url is not allowed; use a URL such as postgresql://store@db-1,db-2/orders, and `postgres.authority` for TLS"
+    )]
     Url(#[source] Error),
     /// The authority of the server's certificate cannot be used.
     #[error(transparent)]
@@ -70,6 +74,11 @@ pub enum OpenError {
         "no server of postgres.url accepts writes: they are standbys, or another one has taken over"
     )]
     Standby,
+    /// The primary has an older timeline than one that the store has used.
+    #[error(
+        "a server of postgres.url was replaced in a failover, and its successor does not answer; after a restore, restart the store"
+    )]
+    Replaced,
     /// The user of the store may not use the tables.
     #[error(
         "the user in postgres.url lacks rights: `leasehold data install-sql` prints the grants that it needs"
@@ -94,7 +103,8 @@ pub enum OpenError {
     Single,
     /// The servers have different databases.
     #[error(
-        "the servers of postgres.url do not have the same database: name only a primary and its standbys"
+        "the servers of postgres.url do not have the same database: name only a primary and its standbys, and restart the store \
+         after a restore"
     )]
     OtherDatabase,
     /// The server is too old, or cannot store every name.
@@ -155,10 +165,13 @@ impl Connector {
                 connected.unwrap_or(Err(OpenError::Silence))
             })
             .collect();
+        let newest = self.timeline.load(Ordering::SeqCst);
         let mut until = Instant::now() + CONNECT_MAX;
         let (mut best, mut failed) = (None::<Link>, OpenError::Standby);
         while let Ok(Some(answer)) = timeout_at(until, asked.next()).await {
             match answer {
+                // A replaced primary has old data.
+                Ok(link) if (1..newest).contains(&link.timeline) => failed = OpenError::Replaced,
                 Ok(link) if best.as_ref().is_none_or(|best| link.timeline > best.timeline) => {
                     if link.timeline > 0 {
                         until = until.min(Instant::now() + OTHERS_MAX);
@@ -166,6 +179,9 @@ impl Connector {
                     best = Some(link);
                 }
                 Ok(_) => {}
+                // The reason of a server that has answered is more useful.
+                Err(OpenError::Silence | OpenError::Connect(_))
+                    if !matches!(failed, OpenError::Standby | OpenError::Silence) => {}
                 Err(error) => failed = error,
             }
         }
@@ -205,7 +221,9 @@ impl Connector {
         let facts = "select current_setting('server_version_num')::int, current_setting('server_encoding'), case
                        when pg_is_in_recovery() then 0
                        else ('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::bigint
-                     end";
+                     end,
+                     (select system_identifier from pg_control_system())
+                       # (select oid::bigint from pg_database where datname = current_database())";
         let facts = client.query_one(facts, &[]).await.map_err(OpenError::Connect)?;
         let (version, encoding): (i32, String) = (facts.get(0), facts.get(1));
         if version < VERSION_MIN {
@@ -226,7 +244,8 @@ impl Connector {
         };
         let sql = Statements::prepare(&client).await.map_err(tables)?;
         let state = client.query_one(&sql.state, &[]).await.map_err(tables)?;
-        let found = number(&state, "database_id");
+        // A dump copies the stored id. The numbers of the server and of the database tell the copy from its original.
+        let found = number(&state, "database_id") ^ facts.get::<_, i64>(3).unsigned_abs();
         if *self.database_id.get_or_init(|| found) != found {
             return Err(OpenError::OtherDatabase);
         }
@@ -257,6 +276,9 @@ impl Connector {
     /// After a while, looks whether another server has taken over.
     async fn is_replaced(&self, link: &Link) -> bool {
         sleep(ANSWER_MAX).await;
+        warn!(
+            "the database does not answer; if commits wait for a standby, start one (see pg_stat_replication)"
+        );
         self.connect(true).await.is_ok_and(|newest| newest.timeline > link.timeline)
     }
 

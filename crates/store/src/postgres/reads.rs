@@ -252,7 +252,7 @@ impl Reads {
             keys,
             highest_token,
             mark_resets: number(&state, "resets"),
-            store_id: number(&state, "database_id"),
+            store_id: self.0.connector.database_id(),
             commits: 0,
         })
     }

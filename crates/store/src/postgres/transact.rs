@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future;
 use leasehold_types::{ClusterId, Fault, with_causes};
-use tokio_postgres::error::Severity;
+use tokio_postgres::error::{Severity, SqlState};
 use tokio_postgres::{Error, SimpleQueryMessage};
 
 use super::group::{GlobalChange, Group, needs_stat, signed};
@@ -36,7 +36,7 @@ pub(super) enum NotTried {
     NoRoom,
 }
 
-pub(super) const BUSY: &str = "another transaction holds the resource";
+pub(super) const BUSY: &str = "another transaction holds the resource; try again, or end that transaction (see pg_stat_activity)";
 /// How often a request is tried while another transaction holds its resource. This takes one to three seconds.
 pub(super) const TRIES_MAX: u32 = 1_000;
 pub(super) const PAUSE: Duration = Duration::from_millis(2);
@@ -206,6 +206,9 @@ impl From<TransactionError> for Fault {
 /// sent already.
 fn error_of(error: &Error, lost: fn(String) -> TransactionError) -> TransactionError {
     let severity = error.as_db_error().and_then(|error| error.parsed_severity());
-    let why = format!("the database failed: {}", with_causes(error));
+    let mut why = format!("the database failed: {}", with_causes(error));
+    if error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) {
+        why += "; `leasehold data install-sql` prints the grants that the store needs";
+    }
     if severity == Some(Severity::Error) { TransactionError::RolledBack(why) } else { lost(why) }
 }
