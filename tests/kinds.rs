@@ -201,7 +201,7 @@ async fn get_shows_holders_notes_quarantines_and_the_queue() {
     let lines = [
         "ann\tseat 0 of 3\thalf done",
         "bob\tseat 2 of 3\t-",
-        "-\t1 in quarantine\t-",
+        "eve\tin quarantine: seat 1\t-",
         "cid\twaits: seat of 3\t-",
     ];
     assert_eq!(shell(&cluster, "leasehold get pool | cut -f3,6,7").await, lines.join("\n"));
@@ -259,6 +259,31 @@ async fn a_killed_command_leaves_a_quarantine_and_one_that_exits_does_not() {
         leasehold release b --token $(leasehold acquire b --quarantine 1h)
         leasehold acquire b || echo $?"#;
     assert_eq!(shell(&cluster, script).await, "1\n137\n75\nreleased\nreleased\n75");
+}
+
+#[tokio::test]
+async fn killed_children_leave_a_quarantine_and_only_an_operator_ends_it_early() {
+    let cluster = Cluster::start(1).await;
+    let script = r#"
+        for job in 'exit 137' 'sleep 600 & exit 0'; do
+            leasehold lock a --quarantine 1h -- sh -c "$job" || true
+            token=$(leasehold get a | cut -f2)
+            leasehold release a --token $token --work-stopped
+            leasehold force-release a --token $token --reason test || echo $?
+            leasehold force-release a --token $token --reason test --work-stopped
+        done
+        leasehold lock a -- echo open"#;
+    assert_eq!(shell(&cluster, script).await, "was not held\n76\nreleased\n".repeat(2) + "open");
+}
+
+#[tokio::test]
+async fn once_does_not_record_a_job_that_was_asked_to_stop() {
+    let cluster = Cluster::start(1).await;
+    let script = r#"
+        export JOB='trap "exit 0" TERM; kill $ONCE; while true; do sleep 0.05; done'
+        sh -c 'ONCE=$$ exec leasehold once job -- sh -c "$JOB"' || echo $?
+        leasehold once job -- echo ran"#;
+    assert_eq!(shell(&cluster, script).await, "1\nran");
 }
 
 #[tokio::test]

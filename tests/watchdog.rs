@@ -258,7 +258,7 @@ fn what_a_command_leaves_behind_dies_with_it() {
         let mut watchdog = Watchdog::start(script);
         let line = watchdog.read_line();
         let ids: Vec<u32> = line.split_whitespace().map(|id| id.parse().unwrap()).collect();
-        let finished = json!({"finished": {"status": {"exited": 3}, "stopped": null}});
+        let finished = json!({"finished": {"status": {"exited": 3}, "stopped": "command_exited"}});
         assert_eq!(watchdog.hear(), finished);
         assert!(ids.iter().all(|pid| !runs(*pid)), "{script}");
     }

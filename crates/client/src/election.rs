@@ -120,7 +120,7 @@ pub struct Observer {
 
 impl Observer {
     /// The first call returns the current leader, or `None` if there is none. Each later call waits for a change: another leader,
-    /// another note, or no leader. Cancel safe.
+    /// another note, or no leader. `None` can also come between two leaders. Cancel safe.
     ///
     /// Leaders come in the order of their tokens. After a long outage, the observer skips to the current one.
     ///

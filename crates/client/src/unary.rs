@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use leasehold_api::{Failure, Problem, answer_from_claim, answer_from_lease, pb::lease::v1 as pb};
 use leasehold_types::{
-    BadField, ClaimAnswer, Fault, FencingToken, Note, Refusal, RequestId, ResourceName, Revision,
+    BadField, ClaimAnswer, Fault, FencingToken, Holder, Note, QuarantinedLease, Refusal, RequestId,
+    ResourceName, Revision,
 };
 
 use crate::config::{self, CheckedConfig};
@@ -55,8 +56,10 @@ pub struct ResourceStatus {
     pub queue: Vec<ClaimAnswer>,
     /// Number of quarantines that close the resource or one of its seats.
     pub quarantined: u64,
-    /// The time that the oldest of these quarantines had left.
+    /// The time until the first of these quarantines ends.
     pub quarantine_ends_in: Option<Duration>,
+    /// The quarantines that end first, at most 100. Empty in a list.
+    pub quarantines: Vec<QuarantinedLease>,
 }
 
 /// A lease when it was read.
@@ -294,6 +297,15 @@ fn resource_status(state: pb::ResourceState) -> Result<ResourceStatus, BadField>
     let waiting = |claim| {
         answer_from_claim(&pb::Claim { standing: Some(pb::claim::Standing::Waiting(claim)) })
     };
+    let quarantine = |lease: &pb::QuarantinedLease| {
+        let ends_in = duration("ends_in", lease.ends_in)?.unwrap_or_default();
+        Ok(QuarantinedLease {
+            token: FencingToken::from_wire(lease.token)?,
+            holder: Holder::new(&lease.holder)?,
+            seat: lease.seat,
+            ends_in_ms: u64::try_from(ends_in.as_millis()).unwrap_or(u64::MAX),
+        })
+    };
     Ok(ResourceStatus {
         resource: ResourceName::new(&state.resource)?,
         lease: state.lease.as_ref().map(answer_from_lease).transpose()?,
@@ -305,6 +317,7 @@ fn resource_status(state: pb::ResourceState) -> Result<ResourceStatus, BadField>
         other_leases: state.other_leases.iter().map(other).collect::<Result<_, BadField>>()?,
         queue: state.queue.into_iter().map(waiting).collect::<Result<_, _>>()?,
         quarantined: state.quarantined,
+        quarantines: state.quarantines.iter().map(quarantine).collect::<Result<_, BadField>>()?,
         quarantine_ends_in: duration("quarantine_ends_in", state.quarantine_ends_in)?,
     })
 }

@@ -61,8 +61,10 @@ pub(crate) enum Phase {
         /// Lease time of the grant.
         since: LeaseTime,
     },
-    /// The lease has ended, and its request id and token are gone. The resource or seat stays closed.
+    /// The lease has ended, and its client cannot use it any more. The resource or seat stays closed.
     Quarantined {
+        /// The token of the lease, by which an operator names the quarantine.
+        token: FencingToken,
         /// Lease time at which it opens.
         until: LeaseTime,
     },
@@ -82,7 +84,7 @@ impl Claim {
         match self.phase {
             Phase::Waiting { until, .. } => until.min(self.deadline),
             Phase::Held { .. } => self.deadline,
-            Phase::Quarantined { until } => until,
+            Phase::Quarantined { until, .. } => until,
         }
     }
 
@@ -104,6 +106,10 @@ impl Claim {
 
     pub(crate) fn is_quarantined(&self) -> bool {
         matches!(self.phase, Phase::Quarantined { .. })
+    }
+
+    pub(crate) fn quarantined_token(&self) -> Option<FencingToken> {
+        if let Phase::Quarantined { token, .. } = self.phase { Some(token) } else { None }
     }
 
     pub(crate) fn kind(&self) -> LeaseKind {

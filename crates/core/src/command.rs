@@ -26,7 +26,8 @@ pub enum Command {
         /// The caller that releases. It must be the lease's owner, because tokens are public. `None`: an operator ends the
         /// lease of any owner, or all shared leases with this token.
         caller: Option<Caller>,
-        /// Whether the caller says that its work under the lease has stopped. Then there is no quarantine.
+        /// Whether the caller says that its work under the lease has stopped. Then there is no quarantine. If an operator says
+        /// so, quarantines with this token end, too.
         work_stopped: bool,
     },
     /// Ends a claim, waiting or held, by its request id. An unknown id is remembered as ended, so that a late

@@ -73,7 +73,10 @@ impl LeaseState {
                 Refusal::Held { resource: name, by }
             }
             Phase::Quarantined { .. } | Phase::Waiting { .. } => {
-                let remaining_ms = claim.due().since_ms(self.counters.now);
+                // A seat opens with the first quarantine that ends, but a writer waits for those of all readers.
+                let last = resource.quarantined().next_back().filter(|_| !claim.kind().is_seat());
+                let remaining_ms =
+                    self.claims.get(last.unwrap_or(oldest)).due().since_ms(self.counters.now);
                 Refusal::InQuarantine { resource: name, remaining_ms }
             }
         }
@@ -284,6 +287,27 @@ impl LeaseState {
                 }
             }
         }
+    }
+
+    /// Ends all leases and quarantines with this token, because an operator knows that their work has stopped.
+    #[cold]
+    pub(crate) fn force_open(
+        &mut self,
+        resource: &ResourceName,
+        token: FencingToken,
+        events: &mut Vec<Event>,
+    ) -> Result<Answer, Refusal> {
+        let answer = self.release(resource, token, None, true, events)?;
+        let all =
+            self.claims.resource(resource.as_str()).into_iter().flat_map(Resource::quarantined);
+        let slots: Vec<Slot> =
+            all.filter(|slot| self.claims.get(*slot).quarantined_token() == Some(token)).collect();
+        if slots.is_empty() {
+            return Ok(answer);
+        }
+        slots.into_iter().for_each(|slot| drop(self.claims.remove(slot)));
+        self.hand_over(resource, events);
+        Ok(Answer::Released { was_held: true })
     }
 
     /// Ends a claim by its request id. An unknown id is remembered, so that an `Acquire` that arrives after

@@ -61,7 +61,7 @@ impl LeaseState {
                 Phase::Waiting { since, .. } | Phase::Held { since, .. } => {
                     since <= now && claim.deadline.since_ms(now) <= ttl_ms
                 }
-                Phase::Quarantined { until } => until.since_ms(now) <= claim.quarantine_ms(),
+                Phase::Quarantined { until, .. } => until.since_ms(now) <= claim.quarantine_ms(),
             };
             ends_later && ends_in_time
         };

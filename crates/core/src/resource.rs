@@ -3,7 +3,7 @@
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 
-use leasehold_types::{Caller, LeaseKind, Revision};
+use leasehold_types::{Caller, LeaseKind, LeaseTime, Revision};
 
 use crate::claim::{Claim, Phase};
 use crate::index::{Queue, Seats, Slot, Tally};
@@ -31,7 +31,8 @@ struct More {
 struct Company {
     /// The leases beside the oldest one, by age.
     leases: BTreeMap<Revision, Slot>,
-    quarantined: BTreeMap<Revision, Slot>,
+    /// By the time at which they end, then by age.
+    quarantined: BTreeMap<(LeaseTime, Revision), Slot>,
     /// The seats of the leases and of the quarantined claims.
     seats: Seats,
 }
@@ -72,8 +73,8 @@ impl Resource {
         usize::from(self.lease.is_some()) + self.company().map_or(0, |company| company.leases.len())
     }
 
-    /// The claims in quarantine, the oldest first.
-    pub(crate) fn quarantined(&self) -> impl Iterator<Item = Slot> {
+    /// The claims in quarantine, in the order in which they end.
+    pub(crate) fn quarantined(&self) -> impl DoubleEndedIterator<Item = Slot> {
         self.company().into_iter().flat_map(|company| company.quarantined.values().copied())
     }
 
@@ -82,7 +83,7 @@ impl Resource {
         self.leases_len() + self.company().map_or(0, |company| company.quarantined.len())
     }
 
-    /// The oldest lease, or else the oldest claim in quarantine.
+    /// The oldest lease, or else the quarantine that ends first.
     pub(crate) fn oldest(&self) -> Option<Slot> {
         self.lease.or_else(|| self.quarantined().next())
     }
@@ -133,7 +134,7 @@ impl Resource {
                 self.lease = Some(slot);
             }
             Phase::Quarantined { .. } => {
-                self.company_for(claim).quarantined.insert(age, slot);
+                self.company_for(claim).quarantined.insert((claim.due(), age), slot);
             }
         }
     }
@@ -160,7 +161,7 @@ impl Resource {
         if self.lease == Some(slot) {
             self.lease = company.leases.pop_first().map(|(_, next)| next);
         } else if claim.is_quarantined() {
-            company.quarantined.remove(&claim.age);
+            company.quarantined.remove(&(claim.due(), claim.age));
         } else {
             company.leases.remove(&claim.age);
         }

@@ -191,19 +191,17 @@ impl LeaseState {
         };
         self.end_if_due(named, events);
         if let Command::Acquire(acquire) = command {
-            let oldest = |state: &Self| state.claims.resource(acquire.resource.as_str())?.oldest();
-            while self.end_if_due(oldest(self), events) {}
+            // Only one, because a million overdue readers must not end within one entry.
+            let resource = self.claims.resource(acquire.resource.as_str());
+            self.end_if_due(resource.and_then(|resource| resource.oldest()), events);
         }
     }
 
-    fn end_if_due(&mut self, slot: Option<Slot>, events: &mut Vec<Event>) -> bool {
-        let Some(slot) = slot else { return false };
-        let is_due = self.claims.get(slot).due() <= self.counters.now;
-        if is_due {
+    fn end_if_due(&mut self, slot: Option<Slot>, events: &mut Vec<Event>) {
+        if let Some(slot) = slot.filter(|slot| self.claims.get(*slot).due() <= self.counters.now) {
             let removed = self.end_as_due(slot, events);
             self.let_in_after(&removed, events);
         }
-        is_due
     }
 
     fn apply_renewal(&mut self, renew: &Renew) -> Outcome {
@@ -217,6 +215,9 @@ impl LeaseState {
         self.next_revision();
         let answer = match command {
             Command::Acquire(acquire) => self.acquire(acquire, events),
+            Command::Release { resource, token, caller: None, work_stopped: true } => {
+                self.force_open(resource, *token, events)
+            }
             Command::Release { resource, token, caller, work_stopped } => {
                 self.release(resource, *token, *caller, *work_stopped, events)
             }
@@ -272,10 +273,13 @@ impl LeaseState {
         let revision = self.next_revision();
         events.push(self.event(revision, claim, EventKind::Ended { token: claim.token(), why }));
         let quarantine_ms = claim.quarantine_ms();
-        if quarantine_ms > 0 && claim.token().is_some() && !work_stopped {
+        if quarantine_ms > 0
+            && !work_stopped
+            && let Some(token) = claim.token()
+        {
             let until = self.counters.now.plus_ms(quarantine_ms);
             // Its age is new, because its due time may be earlier than that of the lease.
-            let phase = Phase::Quarantined { until };
+            let phase = Phase::Quarantined { token, until };
             self.claims.insert(Claim { age: revision, phase, ..claim.clone() }.without_note());
         }
         removed

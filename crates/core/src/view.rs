@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 use core::ops::Bound;
 
-use leasehold_types::{FencingToken, LeaseTime, Note, ResourceName, Revision};
+use leasehold_types::{FencingToken, LeaseTime, Note, QuarantinedLease, ResourceName, Revision};
 
 use crate::claim::Phase;
 use crate::index::Slot;
@@ -21,7 +21,7 @@ pub struct ResourceView {
     pub holders: u64,
     /// Number of quarantines that still close the resource or a seat.
     pub quarantined: u64,
-    /// Milliseconds of lease time until the oldest of these quarantines ends.
+    /// Milliseconds of lease time until the first of these quarantines ends.
     pub quarantine_ends_in_ms: Option<u64>,
     /// Number of claims that wait for it.
     pub queue_length: u64,
@@ -45,6 +45,8 @@ pub struct Crowd {
     pub others: Vec<LeaseView>,
     /// The waiting claims, in order of the queue.
     pub waiting: Vec<ClaimAnswer>,
+    /// The quarantines, in the order in which they end.
+    pub quarantines: Vec<QuarantinedLease>,
 }
 
 impl LeaseState {
@@ -126,11 +128,23 @@ impl LeaseState {
         Some(self.view(name, resource))
     }
 
-    /// The other holders of a resource, and its queue: at most `limit` of each.
+    /// The other holders of a resource, its queue and its quarantines: at most `limit` of each.
     pub fn crowd(&self, resource: &str, limit: usize) -> Crowd {
         let Some(resource) = self.claims.resource(resource) else { return Crowd::default() };
         let others = resource.leases().skip(1).take(limit);
+        let quarantine = |slot| {
+            let claim = self.claims.get(slot);
+            let (holder, ends_in_ms) =
+                (claim.holder.clone(), claim.due().since_ms(self.counters.now));
+            Some(QuarantinedLease {
+                token: claim.quarantined_token()?,
+                holder,
+                seat: claim.seat(),
+                ends_in_ms,
+            })
+        };
         Crowd {
+            quarantines: resource.quarantined().take(limit).filter_map(quarantine).collect(),
             others: others.filter_map(|slot| self.lease(slot)).collect(),
             waiting: resource.waiters().take(limit).map(|(_, slot)| self.answer(slot)).collect(),
         }

@@ -46,5 +46,5 @@ pub use store_requests::{
     MutationKind, PAGE_BYTES_MAX, VALUE_BYTES_MAX, WRITE_BYTES_MAX,
 };
 pub use table::{Codes, Facts, FindFact, GrpcStatus, exit_code};
-pub use terms::{LeaseKind, SeatCount, Terms};
+pub use terms::{LeaseKind, QuarantinedLease, SeatCount, Terms};
 pub use text::{check_text, from_hex};

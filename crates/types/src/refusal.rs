@@ -43,7 +43,7 @@ table! {
             resource: ResourceName,
             /// Whether the existing claims are for seats.
             has_seats: bool,
-        } => "KIND_MISMATCH", FailedPrecondition, NOT_ACQUIRED, NOT_APPLIED, NEVER;
+        } => "KIND_MISMATCH", FailedPrecondition, OTHER, NOT_APPLIED, NEVER;
         /// The lease has ended, but its holder may still work, so the resource stays closed for its quarantine.
         #[error("{resource} is in quarantine for another {} s, because the work of its last holder may go on; wait for it", .remaining_ms.div_ceil(1_000))]
         InQuarantine {

@@ -4,7 +4,7 @@ use alloc::format;
 use core::fmt;
 use core::num::NonZeroU32;
 
-use crate::{BadField, Note, Quarantine};
+use crate::{BadField, FencingToken, Holder, Note, Quarantine};
 
 /// Who may hold a resource at the same time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -93,4 +93,17 @@ impl Terms {
     pub fn are_plain(&self) -> bool {
         self.kind == LeaseKind::Exclusive && self.quarantine.is_none() && self.note.is_empty()
     }
+}
+
+/// A lease that has ended, and whose quarantine still closes its resource or seat.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct QuarantinedLease {
+    /// The token that the lease had.
+    pub token: FencingToken,
+    /// Its holder, whose work may go on.
+    pub holder: Holder,
+    /// Its seat, if it had one.
+    pub seat: Option<u32>,
+    /// Milliseconds of lease time until the quarantine ends.
+    pub ends_in_ms: u64,
 }

@@ -10,6 +10,9 @@ pub struct ForceReleaseRequest {
     /// Why the lease is ended. It stands in the node's log. 1 to 256 bytes.
     #[prost(string, tag = "3")]
     pub reason: ::prost::alloc::string::String,
+    /// Whether the work under the lease has stopped for sure. Then there is no quarantine, and one that has begun ends.
+    #[prost(bool, tag = "4")]
+    pub work_stopped: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ForceReleaseResponse {

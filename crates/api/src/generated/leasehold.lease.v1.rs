@@ -724,9 +724,28 @@ pub struct ResourceState {
     /// Number of leases that have ended and whose quarantine still closes the resource or a seat.
     #[prost(uint64, tag = "8")]
     pub quarantined: u64,
-    /// How long the oldest of these quarantines lasts. Absent if there is none.
+    /// Lease time until the first of these quarantines ends. Absent if there is none.
     #[prost(message, optional, tag = "9")]
     pub quarantine_ends_in: ::core::option::Option<::prost_types::Duration>,
+    /// The quarantines that end first, at most 100. Only in answers to Get.
+    #[prost(message, repeated, tag = "10")]
+    pub quarantines: ::prost::alloc::vec::Vec<QuarantinedLease>,
+}
+/// A lease that has ended, and whose quarantine still closes its resource or seat.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QuarantinedLease {
+    /// The token that the lease had. With it, ForceRelease can end the quarantine.
+    #[prost(uint64, tag = "1")]
+    pub token: u64,
+    /// Its holder, whose work may go on.
+    #[prost(string, tag = "2")]
+    pub holder: ::prost::alloc::string::String,
+    /// Its seat, if it had one.
+    #[prost(uint32, optional, tag = "3")]
+    pub seat: ::core::option::Option<u32>,
+    /// Lease time until the quarantine ends.
+    #[prost(message, optional, tag = "4")]
+    pub ends_in: ::core::option::Option<::prost_types::Duration>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListRequest {

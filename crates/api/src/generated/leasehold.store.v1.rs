@@ -486,6 +486,7 @@ pub mod store_service_client {
         }
         /// Reads one key. If the request has a token, the store first raises the mark durably, or refuses the read
         /// as stale. Then no client with a smaller token can change the value before you write it back.
+        /// With PostgreSQL, a read without a token can return old or unconfirmed data around a failover.
         pub async fn get(
             &mut self,
             request: impl tonic::IntoRequest<super::GetRequest>,
@@ -602,6 +603,7 @@ pub mod store_service_server {
         >;
         /// Reads one key. If the request has a token, the store first raises the mark durably, or refuses the read
         /// as stale. Then no client with a smaller token can change the value before you write it back.
+        /// With PostgreSQL, a read without a token can return old or unconfirmed data around a failover.
         async fn get(
             &self,
             request: tonic::Request<super::GetRequest>,

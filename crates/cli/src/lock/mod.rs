@@ -14,7 +14,7 @@
 pub(crate) mod environment;
 pub(crate) mod gate;
 mod group;
-pub(crate) mod protocol;
+mod protocol;
 mod schedule;
 pub(crate) mod supervisor;
 mod terminal;

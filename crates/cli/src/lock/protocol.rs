@@ -48,7 +48,7 @@ pub(crate) enum ToSupervisor {
     /// All processes of the command's group have ended.
     Finished {
         status: Ended,
-        /// Why the watchdog stopped the command. `None` if the command ended by itself.
+        /// Why the watchdog stopped the command's group. `None` if all its processes ended by themselves.
         stopped: Option<Cause>,
     },
 }

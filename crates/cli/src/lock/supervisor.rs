@@ -24,6 +24,7 @@ use super::environment;
 use super::protocol::{Ended, ToSupervisor, ToWatchdog, WireMoment, line, parse, send_descriptor};
 use super::schedule::{Cause, Schedule};
 use super::terminal::Terminal;
+use crate::exit::Exit;
 use crate::output::{human, say};
 use crate::supervise::signals::Signals;
 
@@ -38,7 +39,13 @@ const LOOK_EVERY_MAX: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
     /// The command ended by itself, or by a forwarded signal.
-    Ended(Ended),
+    Ended {
+        exit: Exit,
+        /// A signal has ended the command or one of its children. Their requests may still be under way.
+        was_killed: bool,
+        /// This process has forwarded a signal that asks the command to stop.
+        was_interrupted: bool,
+    },
     /// The watchdog stopped the command, because the lease was lost or about to end.
     LeaseLost,
     /// The watchdog died, so this process killed the command.
@@ -119,6 +126,7 @@ struct Supervisor {
     writer: OwnedWriteHalf,
     group: Pid,
     bound_sent: Moment,
+    was_interrupted: bool,
 }
 
 impl Supervisor {
@@ -138,7 +146,7 @@ impl Supervisor {
             Ok(Ok(None) | Err(_)) | Err(_) => None,
         };
         let group = group.ok_or_else(|| io::Error::other("the watchdog did not start"))?;
-        Ok(Self { reader, writer, group, bound_sent })
+        Ok(Self { reader, writer, group, bound_sent, was_interrupted: false })
     }
 
     async fn run(
@@ -158,7 +166,7 @@ impl Supervisor {
             tokio::select! {
                 heard = self.reader.next_line() => match heard {
                     Ok(Some(text)) => match parse(&text)? {
-                        ToSupervisor::Finished { status, stopped } => return Ok(outcome(status, stopped)),
+                        ToSupervisor::Finished { status, stopped } => return Ok(outcome(status, stopped, self.was_interrupted)),
                         ToSupervisor::Suspended => suspend_this_job(terminal),
                         ToSupervisor::Ready { .. } => {}
                     },
@@ -181,7 +189,9 @@ impl Supervisor {
         }
     }
 
-    fn on_signal(&self, signal: Signal, terminal: Option<&Terminal>) {
+    fn on_signal(&mut self, signal: Signal, terminal: Option<&Terminal>) {
+        self.was_interrupted |=
+            [Signal::TERM, Signal::INT, Signal::HUP, Signal::QUIT].contains(&signal);
         if let Some(terminal) = terminal.filter(|it| signal == Signal::CONT && it.is_ours()) {
             terminal.give_to(self.group);
         }
@@ -214,7 +224,7 @@ impl Supervisor {
         let heard = tokio::time::timeout(LAST_WORD, async {
             while let Some(text) = self.reader.next_line().await? {
                 if let ToSupervisor::Finished { status, stopped } = parse(&text)? {
-                    return Ok(Some(outcome(status, stopped)));
+                    return Ok(Some(outcome(status, stopped, self.was_interrupted)));
                 }
             }
             io::Result::Ok(None)
@@ -235,9 +245,13 @@ impl Supervisor {
     }
 }
 
-fn outcome(status: Ended, stopped: Option<Cause>) -> Outcome {
+fn outcome(status: Ended, stopped: Option<Cause>, was_interrupted: bool) -> Outcome {
     match stopped {
-        None | Some(Cause::CommandExited) => Outcome::Ended(status),
+        None | Some(Cause::CommandExited) => {
+            // A shell reports a child that a signal has ended by a status above 128.
+            let was_killed = stopped.is_some() || !matches!(status, Ended::Exited(..=128));
+            Outcome::Ended { exit: status.as_exit(), was_killed, was_interrupted }
+        }
         Some(Cause::BoundNear | Cause::LeaseLost | Cause::SupervisorGone) => Outcome::LeaseLost,
     }
 }

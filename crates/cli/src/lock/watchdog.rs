@@ -165,7 +165,7 @@ impl Watchdog {
         if !self.group.is_gone() {
             return Ok(false);
         }
-        let stopped = self.schedule.cause().filter(|cause| *cause != Cause::CommandExited);
+        let stopped = self.schedule.cause();
         self.tell(&ToSupervisor::Finished { status, stopped }).await;
         Ok(true)
     }

@@ -119,6 +119,12 @@ impl ClaimArgs {
                         return Err(Failure { message, ..Refusal::WaitOver.into() });
                     }
                 }
+                Ok(Err(AcquireError::Refused(held @ Refusal::Held { .. }))) if kind.is_seat() => {
+                    return Err(Failure {
+                        message: format!("no seat is free: {held}"),
+                        ..held.into()
+                    });
+                }
                 Ok(answer) => return Ok(Claimed::Held(answer?)),
                 Err(signal) => {
                     drop(asked);

@@ -107,7 +107,7 @@ enum Verb {
 /// What a new cluster must respect of an earlier one.
 #[derive(Debug, clap::Args)]
 struct AfterArgs {
-    /// Grant nothing for this long, because clients may still hold leases of an earlier cluster
+    /// Grant nothing for this long, because clients may still hold leases of an earlier cluster: their longest ttl plus quarantine
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     closed_for: Option<Duration>,
     /// Issue only tokens above this one. Without it, tokens follow from the time of day, which is larger than all earlier ones

@@ -13,7 +13,7 @@ use crate::output::Show;
 ///
 /// The client may still be at work until it learns of the end. Stores that check tokens refuse its late writes. All other systems are not protected, so stop the client first if you can.
 ///
-/// The quarantine of the lease applies. The token of a shared lease ends all shared leases of the resource.
+/// The quarantine of the lease applies, unless you pass --work-stopped. The token of a shared lease ends all shared leases of the resource.
 ///
 /// Needs the right "force". The reason stands in the log of the lease node.
 /// Exits with 76 if the lease has ended before.
@@ -31,6 +31,9 @@ pub(crate) struct ForceReleaseArgs {
     /// Why the lease is ended
     #[arg(long, value_name = "TEXT")]
     reason: String,
+    /// Say that the work has stopped for sure: there is no quarantine, and one that has begun ends
+    #[arg(long)]
+    work_stopped: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -48,8 +51,12 @@ impl Show for Released<'_> {
 
 pub(crate) async fn run(common: &Common, args: &ForceReleaseArgs) -> Result<Exit, Failure> {
     let token = token(args.token)?.get();
-    let request =
-        ForceReleaseRequest { resource: args.name.clone(), token, reason: args.reason.clone() };
+    let request = ForceReleaseRequest {
+        resource: args.name.clone(),
+        token,
+        reason: args.reason.clone(),
+        work_stopped: args.work_stopped,
+    };
     let answer = ask_leader(endpoints(common)?, common.timeout, async |mut admin| {
         admin.force_release(request.clone()).await
     });

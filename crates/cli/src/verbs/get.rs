@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use leasehold_client::ResourceStatus;
-use leasehold_types::{ClaimAnswer, LeaseKind, Note, Standing};
+use leasehold_types::{ClaimAnswer, LeaseKind, Note, QuarantinedLease, Standing, resource_of_seat};
 use serde::Serialize;
 
 use crate::common::Common;
@@ -12,12 +12,12 @@ use crate::output::{Format, Show, human, ms, say};
 
 /// Show who holds a resource, and who waits for it
 ///
-/// Text: one line for each lease, then one for the quarantine, and one for each waiting claim. The columns are resource, token,
+/// Text: one line for each lease, each quarantine and each waiting claim. The columns are resource, token,
 /// holder, time left, queue length, kind and note, separated by tabs; "-" stands for none. An exclusive lease without a note has
 /// only the first five.
 ///
 /// JSON: resource, held, holders, queue_length, quarantined, quarantine_ends_in_ms, held_for_ms, and of the oldest lease token,
-/// holder, ttl_ms, ends_in_ms, kind, seat, seats and note; null for none. The lists other_leases and queue have at most 100 claims
+/// holder, ttl_ms, ends_in_ms, kind, seat, seats and note; null for none. The lists other_leases, quarantines and queue have at most 100 claims
 /// each.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
@@ -81,6 +81,16 @@ struct ClaimColumns {
 }
 
 impl ClaimColumns {
+    fn of_quarantine(lease: &QuarantinedLease) -> Self {
+        Self {
+            token: Some(lease.token.get()),
+            holder: Some(lease.holder.to_string()),
+            ttl_ms: None,
+            ends_in_ms: Some(lease.ends_in_ms),
+            terms: TermColumns { seat: lease.seat, ..TermColumns::default() },
+        }
+    }
+
     fn new(claim: &ClaimAnswer, note: &Note) -> Self {
         let token = match claim.standing {
             Standing::Held { token } => Some(token.get()),
@@ -143,17 +153,18 @@ impl Resource {
         self.first_columns(lease) + &lease.terms.text()
     }
 
-    fn quarantine_line(&self) -> Option<String> {
-        let ends_in_ms = Some(self.quarantine_ends_in_ms?);
-        let first = self.first_columns(&ClaimColumns { ends_in_ms, ..ClaimColumns::default() });
-        Some(format!("{first}\t{} in quarantine\t-", self.quarantined))
+    fn quarantine_line(&self, lease: &ClaimColumns) -> String {
+        let seat = lease.terms.seat.map(|seat| format!(": seat {seat}")).unwrap_or_default();
+        format!("{}\tin quarantine{seat}\t-", self.first_columns(lease))
     }
 }
 
 impl Show for Resource {
     fn text(&self) -> String {
-        let closed = self.quarantine_line().filter(|_| !self.held);
-        closed.unwrap_or_else(|| self.lease_line(&self.lease))
+        match self.quarantine_ends_in_ms.filter(|_| !self.held) {
+            None => self.lease_line(&self.lease),
+            ends_in_ms => self.quarantine_line(&ClaimColumns { ends_in_ms, ..Default::default() }),
+        }
     }
 }
 
@@ -163,15 +174,17 @@ struct Details {
     #[serde(flatten)]
     resource: Resource,
     other_leases: Vec<ClaimColumns>,
+    quarantines: Vec<ClaimColumns>,
     queue: Vec<ClaimColumns>,
 }
 
 impl Show for Details {
     fn text(&self) -> String {
-        let Self { resource, other_leases, queue } = self;
-        let mut lines = vec![resource.text()];
+        let Self { resource, other_leases, quarantines, queue } = self;
+        let mut lines =
+            Vec::from_iter((resource.held || quarantines.is_empty()).then(|| resource.text()));
         lines.extend(other_leases.iter().map(|lease| resource.lease_line(lease)));
-        lines.extend(resource.quarantine_line().filter(|_| resource.held));
+        lines.extend(quarantines.iter().map(|lease| resource.quarantine_line(lease)));
         lines.extend(queue.iter().map(|claim| {
             format!("{}\twaits: {}\t-", resource.first_columns(claim), claim.terms.kind())
         }));
@@ -181,9 +194,16 @@ impl Show for Details {
 
 pub(crate) async fn run(common: &Common, args: &GetArgs) -> Result<Exit, Failure> {
     let status = common.client()?.get(&args.name).await?;
+    if let (Some(whole), None) = (resource_of_seat(&args.name), &status.lease) {
+        return Err(Failure::usage(format!(
+            "{} is a seat; `leasehold get {whole}` shows all seats",
+            args.name
+        )));
+    }
     let ResourceStatus { other_leases, queue, holders, queue_length, .. } = &status;
     common.output.show(&Details {
         resource: Resource::from(&status),
+        quarantines: status.quarantines.iter().map(ClaimColumns::of_quarantine).collect(),
         other_leases: other_leases
             .iter()
             .map(|other| ClaimColumns::new(&other.lease, &other.note))

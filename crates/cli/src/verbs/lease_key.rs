@@ -5,7 +5,6 @@ use leasehold_types::{ClaimAnswer, FencingToken, Refusal, RequestId};
 
 use crate::connect::token;
 use crate::exit::Failure;
-use crate::lock::environment::OuterLease;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct LeaseArgs {
@@ -32,9 +31,7 @@ pub(super) enum LeaseKey {
 
 impl LeaseArgs {
     pub(super) fn key(&self) -> Result<LeaseKey, Failure> {
-        let outer = OuterLease::from_environment();
-        let outer = outer.filter(|lease| lease.is_shared && Some(lease.token) == self.token);
-        match self.request_id.or_else(|| outer?.request_id) {
+        match self.request_id {
             Some(request) => Ok(LeaseKey::Request(request)),
             None => token(self.token.unwrap_or_default()).map(LeaseKey::Token),
         }

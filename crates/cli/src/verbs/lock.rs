@@ -10,7 +10,6 @@ use leasehold_types::LeaseKind;
 use super::claim::{ClaimArgs, Claimed, KindArgs, confirm};
 use crate::common::Common;
 use crate::exit::{Exit, Failure, NOT_ACQUIRED, OTHER};
-use crate::lock::protocol::Ended;
 use crate::lock::supervisor::{Outcome, supervise};
 use crate::output::{human, say};
 use crate::supervise::signals::{self, Signals};
@@ -32,7 +31,8 @@ const OUTLASTS_A_CHANGE_OF_LEADER: Duration = Duration::from_secs(6);
 /// CMD's environment has LEASEHOLD_RESOURCE, LEASEHOLD_TOKEN, LEASEHOLD_FENCED_AS (the name for stores), LEASEHOLD_KIND,
 /// LEASEHOLD_SEAT (with --seats), LEASEHOLD_REQUEST_ID, LEASEHOLD_CLUSTER_ID and LEASEHOLD_PROOF (if the cluster makes proofs).
 ///
-/// If CMD exits by itself, there is no --quarantine. If a signal ends CMD or the lease is lost, the quarantine applies.
+/// If CMD exits by itself, there is no --quarantine. The quarantine applies if the lease is lost, if the status is above 128
+/// (a signal), or if `lock` had to stop children of CMD.
 ///
 /// If renewals get no answer for too long, the whole group is stopped with TERM and then KILL before the
 /// lease ends, so that it never runs beside the next holder. If another process releases the lease, the
@@ -127,11 +127,10 @@ pub(super) async fn conclude(
 ) -> Result<Exit, Failure> {
     let name = lease.resource().to_owned();
     match outcome {
-        Ok(Outcome::Ended(ended)) => {
-            let released = match ended {
-                Ended::Exited(_) => confirm(lease.release(), common.timeout).await,
-                // Requests of a killed command may still be under way.
-                Ended::Signalled(_) => confirm(lease.abandon(), common.timeout).await,
+        Ok(Outcome::Ended { exit, was_killed, .. }) => {
+            let released = match was_killed {
+                false => confirm(lease.release(), common.timeout).await,
+                true => confirm(lease.abandon(), common.timeout).await,
             };
             // Exit with the command's status, even if the release fails.
             if let Err(why) = released {
@@ -139,7 +138,7 @@ pub(super) async fn conclude(
                     "leasehold: the lease on {name} could not be released, and will expire: {why}"
                 ));
             }
-            Ok(ended.as_exit())
+            Ok(exit)
         }
         Ok(Outcome::LeaseLost | Outcome::WatchdogStoodStill) => {
             // An error is ignored, because the lease ends by itself.

@@ -1,25 +1,21 @@
 //! `leasehold once`: runs a job that many hosts start and one completes.
 
-use std::io;
-
 use leasehold_client::StoreError;
 use leasehold_types::{LeaseKind, check_text};
 
-use super::claim::Claimed;
+use super::claim::{Claimed, confirm};
 use super::lock::{JobArgs, conclude};
 use crate::common::Common;
 use crate::exit::{Exit, Failure};
-use crate::lock::protocol::Ended;
 use crate::lock::supervisor::{Outcome, supervise};
 use crate::output::say;
 use crate::supervise::signals;
-
-const SUCCESS: Outcome = Outcome::Ended(Ended::Exited(0));
 
 /// Run a job that any number of hosts start and one completes
 ///
 /// `once` takes the lease, and looks in the store whether the job is done. If it is, `once` exits with 0. If not, CMD runs as under
 /// `lock`. When CMD exits with 0, `once` records the job as done. When CMD fails or its host dies, the next host runs it.
+/// That also holds if `once` gets a signal such as TERM, because many programs then exit with 0 before they are done.
 ///
 /// If a host dies after CMD and before the record, the job runs again. So CMD must be safe to repeat.
 ///
@@ -40,7 +36,7 @@ pub(crate) struct OnceArgs {
 
 /// Why the job was not recorded.
 enum JobError {
-    Command(io::Result<Outcome>),
+    NotCompleted,
     Store(StoreError),
 }
 
@@ -60,31 +56,40 @@ pub(crate) async fn run(common: &Common, args: &OnceArgs) -> Result<Exit, Failur
         Claimed::Held(lease) => lease,
         Claimed::GivenUp(exit) => return Ok(exit),
     };
-    let mut has_run = false;
+    let mut outcome = None;
     let work = async {
-        has_run = true;
-        match supervise(&lease, &args.job.command, &mut signals).await {
-            Ok(SUCCESS) => Ok(()),
-            other => Err(JobError::Command(other)),
+        match outcome.insert(supervise(&lease, &args.job.command, &mut signals).await) {
+            Ok(Outcome::Ended { exit: Exit::Command(0), was_interrupted: false, .. }) => Ok(()),
+            _ => Err(JobError::NotCompleted),
         }
     };
-    let run = args.run.as_deref().unwrap_or_default();
-    let failure = match store.fenced(&lease).once(run, work).await {
-        Ok(Some(())) => None,
-        Ok(None) => {
-            say(&format!("leasehold: {} is already done", lease.resource()));
-            None
+    let done = store.fenced(&lease).once(args.run.as_deref().unwrap_or_default(), work).await;
+    let Some(outcome) = outcome else {
+        let name = lease.resource().to_owned();
+        // Without an answer, the lease expires.
+        let _ = confirm(lease.release(), common.timeout).await;
+        if let Err(JobError::Store(error)) = done {
+            return Err(explained(
+                "the command was not run, because the store did not say whether it is done",
+                error,
+            ));
         }
-        Err(JobError::Command(outcome)) => return conclude(common, lease, outcome).await,
-        Err(JobError::Store(error)) => Some(Failure::from(error)),
+        say(&format!("leasehold: {name} is already done"));
+        return Ok(Exit::Done);
     };
-    let exit = conclude(common, lease, Ok(SUCCESS)).await?;
-    let Some(failure) = failure else { return Ok(exit) };
-    let what = match has_run {
-        true => {
-            "the command succeeded, but may run again, because the store has not confirmed its record"
-        }
-        false => "the command was not run, because the store did not say whether it is done",
-    };
-    Err(Failure { message: format!("{what}: {failure}"), ..failure })
+    match (conclude(common, lease, outcome).await?, done) {
+        (_, Err(JobError::Store(error))) => Err(explained(
+            "the command succeeded, but may run again, because the store has not confirmed its record",
+            error,
+        )),
+        (Exit::Command(0), Err(JobError::NotCompleted)) => Err(Failure::other(
+            "the command was interrupted, so the job is not recorded as done; start it again",
+        )),
+        (exit, _) => Ok(exit),
+    }
+}
+
+fn explained(what: &str, error: StoreError) -> Failure {
+    let failure = Failure::from(error);
+    Failure { message: format!("{what}: {failure}"), ..failure }
 }

@@ -33,7 +33,11 @@ impl Claim {
         turn: &mut Turn<'_>,
     ) {
         let awaited = self.arrived(attempt);
-        self.met_old_member = matches!(problem, Problem::Fault(Fault::OldMember));
+        let is_too_old = matches!(problem, Problem::Fault(Fault::OldMember));
+        if is_too_old && !self.met_old_member && !self.acquire.wait.is_none() {
+            tracing::error!(resource = %self.acquire.resource, "a claim waits, because {problem}");
+        }
+        self.met_old_member = is_too_old;
         if problem.surely_not_applied() {
             self.unsettled = self.unsettled.saturating_sub(1);
         }

@@ -250,8 +250,9 @@ impl Field for Phase {
                 writer.field(token);
                 writer.field(since);
             }
-            Self::Quarantined { until } => {
+            Self::Quarantined { token, until } => {
                 writer.byte(3);
+                writer.field(token);
                 writer.field(until);
             }
         }
@@ -262,7 +263,7 @@ impl Field for Phase {
             1 => Self::Waiting { since: reader.field()?, until: reader.field()? },
             2 => Self::Held { token: reader.field()?, since: reader.field()? },
             3 if reader.version >= DataVersion::KINDS => {
-                Self::Quarantined { until: reader.field()? }
+                Self::Quarantined { token: reader.field()?, until: reader.field()? }
             }
             other => return Err(bad("standing", other)),
         })

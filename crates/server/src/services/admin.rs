@@ -159,13 +159,12 @@ impl<RT: AsyncRuntime> Services<RT> {
         client: &Client,
         request: pb::ForceReleaseRequest,
     ) -> Result<pb::ForceReleaseResponse, Problem> {
-        let pb::ForceReleaseRequest { resource, token, reason } = request;
+        let pb::ForceReleaseRequest { resource, token, reason, work_stopped } = request;
         client.may(&rpcs::FORCE_RELEASE, &resource)?;
         let (resource, token) = (ResourceName::new(&resource)?, FencingToken::from_wire(token)?);
         check_text("reason", &reason, 1..=256, "1 to 256 bytes without control characters")?;
-        // Nobody knows whether the work has stopped.
-        let (caller, work_stopped) = (None, false);
-        let release = Command::Release { resource: resource.clone(), token, caller, work_stopped };
+        let release =
+            Command::Release { resource: resource.clone(), token, caller: None, work_stopped };
         let released = async {
             let Outcome { answer, revision, .. } = self.node.propose(source, release)?.await?;
             match answer {
@@ -178,7 +177,8 @@ impl<RT: AsyncRuntime> Services<RT> {
         };
         let released = released.await;
         let reason = format!("token {token}: {reason}");
-        client.acts("forced release", resource.as_str(), &reason, &released);
+        let act = if work_stopped { "forced release without quarantine" } else { "forced release" };
+        client.acts(act, resource.as_str(), &reason, &released);
         released
     }
 

@@ -7,7 +7,7 @@ use leasehold_api::{
 use leasehold_core::{LeaseState, LeaseView, ResourceView};
 use leasehold_net::CallInfo;
 use leasehold_raft::AsyncRuntime;
-use leasehold_types::{ClaimAnswer, RequestId, ResourceName, Source, Standing};
+use leasehold_types::{ClaimAnswer, QuarantinedLease, RequestId, ResourceName, Source, Standing};
 use tonic::Response;
 
 use super::Services;
@@ -28,7 +28,10 @@ impl<RT: AsyncRuntime> Services<RT> {
         let place = self.other_calls.enter(source).await?;
         self.catch_up().await?;
         let answer = self.look_at(&resource, CROWD_SMALL).await?;
-        let crowd = answer.state.as_ref().map_or(0, |state| state.holders.max(state.queue_length));
+        let crowd = answer
+            .state
+            .as_ref()
+            .map_or(0, |state| state.holders.max(state.queue_length).max(state.quarantined));
         if crowd <= CROWD_SMALL as u64 {
             return Ok(Response::new(answer));
         }
@@ -60,6 +63,7 @@ impl<RT: AsyncRuntime> Services<RT> {
         let state = pb::ResourceState {
             other_leases: crowd.others.iter().filter_map(lease_to_wire).collect(),
             queue: queue.collect(),
+            quarantines: crowd.quarantines.iter().map(quarantine_to_wire).collect(),
             ..state
         };
         Ok(pb::GetResponse { state: Some(state), revision: revision.0 })
@@ -124,6 +128,15 @@ fn taken(view: &ResourceView) -> pb::ResourceState {
 fn lease_to_wire(lease: &LeaseView) -> Option<pb::Lease> {
     let note = lease.note.to_string();
     lease_from_answer(&hidden(&lease.claim)).map(|lease| pb::Lease { note, ..lease })
+}
+
+fn quarantine_to_wire(lease: &QuarantinedLease) -> pb::QuarantinedLease {
+    pb::QuarantinedLease {
+        token: lease.token.get(),
+        holder: lease.holder.to_string(),
+        seat: lease.seat,
+        ends_in: Some(duration_from_ms(lease.ends_in_ms)),
+    }
 }
 
 /// Hides the request id, because it is the key to the claim.

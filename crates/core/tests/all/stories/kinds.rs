@@ -340,3 +340,16 @@ fn a_crowd_of_readers_and_its_queue_can_be_looked_at() {
     let waiting: Vec<_> = crowd.waiting.iter().map(|claim| claim.holder.as_str()).collect();
     assert_eq!((others, waiting), (vec!["cy"], vec!["dan"]));
 }
+
+#[test]
+fn a_writer_does_not_end_all_overdue_readers_within_one_entry() {
+    let settings = leasehold_core::Settings { ends_per_entry: 2, ..settings() };
+    let mut state = leasehold_core::LeaseState::new(settings);
+    let readers = (0..20).map(|number| {
+        let mut reader = request_of(&number.to_string());
+        reader.terms.kind = leasehold_types::LeaseKind::Shared;
+        leasehold_core::Command::Acquire(reader)
+    });
+    state.apply(leasehold_types::LeaseTime(0), &readers.collect::<Vec<_>>());
+    assert_eq!(state.apply(leasehold_types::LeaseTime(10_000), &[acquire("ann")]).events.len(), 3);
+}

@@ -52,6 +52,7 @@ pub(crate) struct ModelClaim {
     note_sequences: Vec<u64>,
     /// The lease has ended, and this is when its quarantine ends.
     closed_until: Option<u64>,
+    closed_by: Option<FencingToken>,
 }
 
 impl ModelClaim {
@@ -206,17 +207,15 @@ impl Model {
         };
         self.end_if_due(named, events);
         if let Command::Acquire(acquire) = command {
-            while self.end_if_due(self.oldest_of(&acquire.resource), events) {}
+            self.end_if_due(self.oldest_of(&acquire.resource), events);
         }
     }
 
-    fn end_if_due(&mut self, index: Option<usize>, events: &mut Vec<Event>) -> bool {
-        let Some(index) = index.filter(|index| due(&self.claims[*index]) <= self.now) else {
-            return false;
-        };
-        self.end_as_due(index, events);
-        self.hand_over_what_was_left(events);
-        true
+    fn end_if_due(&mut self, index: Option<usize>, events: &mut Vec<Event>) {
+        if let Some(index) = index.filter(|index| due(&self.claims[*index]) <= self.now) {
+            self.end_as_due(index, events);
+            self.hand_over_what_was_left(events);
+        }
     }
 
     fn end(&mut self, index: usize, why: EndReason, work_stopped: bool, events: &mut Vec<Event>) {
@@ -228,7 +227,8 @@ impl Model {
         if claim.lease.is_some() && quarantine > 0 && !work_stopped {
             let terms = Terms { note: Note::default(), ..claim.terms.clone() };
             let closed_until = Some(self.now + quarantine);
-            self.claims.push(ModelClaim { lease: None, closed_until, terms, ..claim });
+            let closed_by = token_of(&claim);
+            self.claims.push(ModelClaim { lease: None, closed_until, closed_by, terms, ..claim });
         }
     }
 
@@ -338,7 +338,16 @@ impl Model {
                 Err(refusal) => Answer::Refused(refusal),
             },
             Command::Release { resource, token, caller, work_stopped } => {
-                self.release(resource, *token, *caller, *work_stopped, events)
+                let answer = self.release(resource, *token, *caller, *work_stopped, events);
+                let opens = |claim: &ModelClaim| {
+                    claim.resource == *resource && claim.closed_by == Some(*token)
+                };
+                if caller.is_some() || !work_stopped || !self.claims.iter().any(opens) {
+                    return answer;
+                }
+                self.claims.retain(|claim| !opens(claim));
+                self.has_left(resource);
+                Answer::Released { was_held: true }
             }
             Command::Cancel { request, caller, work_stopped } => {
                 self.cancel(request, *caller, *work_stopped, events)
@@ -415,16 +424,22 @@ impl Model {
             let oldest = &self.claims[self.oldest_of(&acquire.resource).expect("it is taken")];
             let resource = acquire.resource.clone();
             let Some((token, since)) = oldest.lease else {
+                let ends = self
+                    .claims
+                    .iter()
+                    .filter(|claim| claim.resource == resource)
+                    .filter_map(|claim| claim.closed_until);
+                let opens = if kind.is_seat() { ends.min() } else { ends.max() };
                 return Err(Refusal::InQuarantine {
                     resource,
-                    remaining_ms: due(oldest) - self.now,
+                    remaining_ms: opens.expect("it is closed").saturating_sub(self.now),
                 });
             };
             let by = HeldBy {
                 holder: oldest.holder.clone(),
                 token: FencingToken::new(token).expect("a token"),
                 held_for_ms: self.now - since,
-                ends_in_ms: oldest.deadline - self.now,
+                ends_in_ms: oldest.deadline.saturating_sub(self.now),
                 queue_length: queue,
             };
             return Err(Refusal::Held { resource, by });
@@ -467,6 +482,7 @@ impl Model {
             seat: None,
             note_sequences: Vec::new(),
             closed_until: None,
+            closed_by: None,
         });
         let index = self.claims.len() - 1;
         match must_wait {
@@ -539,10 +555,11 @@ impl Model {
         self.claims.iter().position(|claim| claim.request == *request && claim.is_live())
     }
 
-    /// The oldest lease, or else the oldest quarantine.
+    /// The oldest lease, or else the quarantine that ends first.
     fn oldest_of(&self, resource: &ResourceName) -> Option<usize> {
         let closed = |claim: &ModelClaim| claim.resource == *resource && !claim.is_live();
-        self.holder_of(resource).or_else(|| self.claims.iter().position(closed))
+        let closed = (0..self.claims.len()).filter(|index| closed(&self.claims[*index]));
+        self.holder_of(resource).or_else(|| closed.min_by_key(|index| due(&self.claims[*index])))
     }
 
     fn answer(&self, index: usize) -> ClaimAnswer {
