@@ -355,10 +355,11 @@ pub(crate) static ATTACKS: &[Attack] = &[
     },
     Attack {
         name: "flood-handshakes",
-        does: "strangers complete 200 to 800 TLS handshakes a second, and have no certificate",
+        does: "strangers complete up to 800 TLS handshakes a second, and have no certificate",
         setup: Setup { accepts_tls: true, ..Setup::USUAL },
         did_harm: false,
-        least: &[("handshakes", 1_700)],
+        // The rate depends on the machine: a slow one completes 1,600 to 2,200 in a run.
+        least: &[("handshakes", 800)],
         strike: |target| Box::pin(floods::handshakes(target)),
         ..USUAL
     },
