@@ -231,6 +231,7 @@ impl LeaseState {
     }
 
     /// Checks that a caller that presents only the claim's token may renew and release it.
+    #[inline(always)]
     fn check_token(&self, token: FencingToken, caller: Caller, slot: Slot) -> Result<(), Refusal> {
         let claim = self.claims.get(slot);
         match (claim.caller.lets(caller), claim.kind()) {
@@ -254,6 +255,7 @@ impl LeaseState {
     }
 
     /// Ends the lease with exactly this token, never a newer one. An operator ends all shared leases with this token.
+    #[inline(always)]
     pub(crate) fn release(
         &mut self,
         resource: &ResourceName,
