@@ -67,7 +67,7 @@ mod tests {
                 }
                 let found: Vec<u32> = (0..250).filter(|seat| seats.is_taken(*seat)).collect();
                 prop_assert_eq!(found, taken.iter().copied().collect::<Vec<_>>());
-                // Two nodes with the same seats must agree, whatever happened before.
+                // Two nodes with the same seats must have the same runs.
                 let mut same = Seats::default();
                 taken.iter().for_each(|seat| same.take(*seat));
                 prop_assert_eq!(&seats, &same);

@@ -21,7 +21,7 @@ pub(crate) struct Model {
     pub(crate) claims: Vec<ModelClaim>,
     /// In order of end.
     pub(crate) ended: Vec<ModelEnd>,
-    /// Resources that somebody has left, and whose waiters have not been looked at since.
+    /// Resources on which a claim has ended, and whose waiters have not been looked at since.
     left: Vec<ResourceName>,
 }
 
@@ -254,7 +254,7 @@ impl Model {
         self.left.clear();
     }
 
-    /// Grants to the waiters in order, until one must wait on. Who is overdue loses its place.
+    /// Grants to the waiters in order, until one must wait on. An overdue waiter loses its place.
     fn hand_over(&mut self, resource: &ResourceName, events: &mut Vec<Event>) {
         let first = |model: &Self| {
             model.claims.iter().position(|claim| claim.resource == *resource && claim.waits())
