@@ -70,6 +70,21 @@ async fn readers_hold_together_only_read_and_do_not_overtake_a_writer() {
     assert!(within(writer).await.unwrap().unwrap().token() > token);
 }
 
+#[tokio::test]
+async fn an_operator_ends_more_readers_than_one_log_entry_can() {
+    let cluster = Cluster::start(1).await;
+    let (client, _) = connect(&cluster);
+    let mut readers = Vec::new();
+    for _ in 0..42 {
+        let more = (0..100).map(|_| client.acquire("file").shared().ttl(HOUR).into_future());
+        readers.extend(more.collect::<tokio::task::JoinSet<_>>().join_all().await);
+    }
+    until_counts(&client, "file", 4_200, 0).await;
+    let token = readers[0].as_ref().unwrap().token();
+    shell(&cluster, &format!("leasehold force-release file --token {token} --reason test")).await;
+    assert_eq!(client.get("file").await.unwrap().holders, 0);
+}
+
 /// An exclusive lease on `pool` would not stop a late write to `pool#0`. So the two never exist together, and their data is
 /// separate.
 #[tokio::test]

@@ -24,7 +24,7 @@ pub enum Command {
         /// The lease's token.
         token: FencingToken,
         /// The caller that releases. It must be the lease's owner, because tokens are public. `None`: an operator ends the
-        /// lease of any owner, or all shared leases with this token.
+        /// lease of any owner, or up to 4,096 shared leases with this token. Repeat the command to end a larger group.
         caller: Option<Caller>,
         /// Whether the caller says that its work under the lease has stopped. Then there is no quarantine. If an operator says
         /// so, quarantines with this token end, too.

@@ -14,6 +14,8 @@ use crate::{Acquire, Answer, ClaimAnswer, Event, EventKind, LeaseState, Renew, S
 
 /// Most bytes that the notes of all claims may have together. One caller may have half of them.
 pub(crate) const NOTE_BYTES_MAX: u64 = 64 << 20;
+/// Most leases, and most quarantines, that one forced release ends. A million at once would stall the leader.
+const FORCED_ENDS_MAX: usize = 4_096;
 
 impl LeaseState {
     /// Claims a resource. The request id is looked up before any limit is checked, so that a retry is
@@ -254,7 +256,7 @@ impl LeaseState {
         Refusal::Ended { why: self.memory.why(request).unwrap_or(EndReason::Expired) }
     }
 
-    /// Ends the lease with exactly this token, never a newer one. An operator ends all shared leases with this token.
+    /// Ends the lease with exactly this token, never a newer one. An operator ends up to [`FORCED_ENDS_MAX`] shared leases.
     #[inline(always)]
     pub(crate) fn release(
         &mut self,
@@ -278,10 +280,12 @@ impl LeaseState {
             let (asked, actual) = (resource.clone(), actual.clone());
             return Err(Refusal::WrongResource { token, asked, actual });
         }
+        let mut ends = 0;
         loop {
             let removed = self.end(slot, EndReason::Released, work_stopped, events);
-            let is_shared = removed.claim.kind() == LeaseKind::Shared;
-            match is_shared.then(|| self.claims.with_token(token)).flatten() {
+            ends += 1;
+            let goes_on = removed.claim.kind() == LeaseKind::Shared && ends < FORCED_ENDS_MAX;
+            match goes_on.then(|| self.claims.with_token(token)).flatten() {
                 Some(next) => slot = next,
                 None => {
                     self.let_in_after(&removed, events);
@@ -291,7 +295,7 @@ impl LeaseState {
         }
     }
 
-    /// Ends all leases and quarantines with this token, because an operator knows that their work has stopped.
+    /// Ends leases and quarantines with this token, because an operator knows that their work has stopped.
     #[cold]
     pub(crate) fn force_open(
         &mut self,
@@ -302,8 +306,10 @@ impl LeaseState {
         let answer = self.release(resource, token, None, true, events)?;
         let all =
             self.claims.resource(resource.as_str()).into_iter().flat_map(Resource::quarantined);
-        let slots: Vec<Slot> =
-            all.filter(|slot| self.claims.get(*slot).quarantined_token() == Some(token)).collect();
+        let slots: Vec<Slot> = all
+            .filter(|slot| self.claims.get(*slot).quarantined_token() == Some(token))
+            .take(FORCED_ENDS_MAX)
+            .collect();
         if slots.is_empty() {
             return Ok(answer);
         }

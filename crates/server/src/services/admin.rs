@@ -165,21 +165,41 @@ impl<RT: AsyncRuntime> Services<RT> {
         check_text("reason", &reason, 1..=256, "1 to 256 bytes without control characters")?;
         let release =
             Command::Release { resource: resource.clone(), token, caller: None, work_stopped };
-        let released = async {
-            let Outcome { answer, revision, .. } = self.node.propose(source, release)?.await?;
-            match answer {
-                Answer::Released { was_held: true } => {
-                    Ok(pb::ForceReleaseResponse { revision: revision.0 })
-                }
-                Answer::Refused(refusal) => Err(Problem::from(refusal)),
-                _ => Err(Refusal::NotHolder { token }.into()),
-            }
-        };
-        let released = released.await;
+        let first = self.release_some(source, release.clone()).await;
+        let released = first.and_then(|done| done.ok_or(Refusal::NotHolder { token }.into()));
         let reason = format!("token {token}: {reason}");
         let act = if work_stopped { "forced release without quarantine" } else { "forced release" };
         client.acts(act, resource.as_str(), &reason, &released);
-        released
+        let mut last = released?;
+        // A large group of shared leases needs several log entries.
+        loop {
+            match self.release_some(source, release.clone()).await {
+                Ok(Some(next)) => last = next,
+                Ok(None) => return Ok(last),
+                Err(problem) => {
+                    let why = format!(
+                        "a lease has ended, but others may share its token ({problem}); repeat the call"
+                    );
+                    return Err(Fault::OutcomeUnknown { why }.into());
+                }
+            }
+        }
+    }
+
+    /// Commits one forced release. Returns `None` if nothing was left to end.
+    async fn release_some(
+        &self,
+        source: Source,
+        release: Command,
+    ) -> Result<Option<pb::ForceReleaseResponse>, Problem> {
+        let Outcome { answer, revision, .. } = self.node.propose(source, release)?.await?;
+        match answer {
+            Answer::Released { was_held: true } => {
+                Ok(Some(pb::ForceReleaseResponse { revision: revision.0 }))
+            }
+            Answer::Refused(refusal) => Err(refusal.into()),
+            _ => Ok(None),
+        }
     }
 
     fn founding_from_wire(&self, request: pb::FoundRequest) -> Result<Founding, BadField> {

@@ -1,7 +1,9 @@
 //! Shared leases, seats, quarantines and notes.
 
 use crate::support::tell::*;
+use leasehold_core::{LeaseState, Settings};
 use leasehold_types::LeaseKind::{Exclusive, Shared};
+use leasehold_types::LeaseTime;
 
 #[test]
 fn readers_share_one_token_and_a_writer_has_a_larger_one() {
@@ -70,6 +72,24 @@ fn a_shared_token_names_no_single_lease_and_an_operator_ends_all_that_have_it() 
         (5, &[force("lock", 1)], &["released", "-> bob released", "-> cy released"]),
         (6, &[force("lock", 1)], &["was not held"]),
     ]);
+}
+
+#[test]
+fn one_forced_release_ends_a_limited_number_of_readers_and_the_writer_waits_for_all() {
+    let mut state = LeaseState::new(Settings::default());
+    let reader = |number| closing(1_000, of(Shared, acquire(&format!("r{number}"))));
+    let claims: Vec<_> = (0..5_000).map(reader).chain([wait("cy", 60_000)]).collect();
+    state.apply(LeaseTime(0), &claims);
+    let mut events_of = |command| state.apply(LeaseTime(1), &[command]).events.len();
+    assert_eq!([(); 3].map(|()| events_of(force("lock", 1))), [4_096, 904, 0]);
+    check_from(
+        state,
+        &[
+            (2, &[stopped(force("lock", 1))], &["released"]),
+            (3, &[stopped(force("lock", 1))], &["released", "-> cy #2 until 10000"]),
+            (4, &[stopped(force("lock", 1))], &["was not held"]),
+        ],
+    );
 }
 
 #[test]
