@@ -6,6 +6,7 @@ import signal
 import subprocess
 import sys
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
 import grpc
@@ -188,6 +189,27 @@ def a_transaction_of_an_application_holds_up_only_its_own_resource(primary, stor
             assert error.sqlstate == "LH001"
 
 
+def a_busy_old_holder_does_not_starve_its_successor(primary, store):
+    """The successor waits in the queue of the database. By polling, it would rarely find the gap between two transactions."""
+    queued = "select 1 from pg_stat_activity where application_name = 'leasehold store' and wait_event = 'transactionid'"
+    for name, take_over in [("busy/write", lambda: append(store, name, 2, 1, "b")), ("busy/read", lambda: log_of(store, name, token=2))]:
+        append(store, name, 1, 1, "a")
+
+        def succeeds():
+            try:
+                return take_over()
+            except grpc.RpcError as error:
+                assert "pg_stat_activity" in error.details(), error
+
+        with ThreadPoolExecutor() as threads, primary.connect() as old:
+            old.execute("select leasehold.fence(%s, 1)", (name,))
+            successor = threads.submit(wait_for, succeeds, "the successor")
+            wait_for(lambda: primary.sql(queued), "the store to wait for the mark")
+            old.commit()
+            successor.result()
+        assert reason(lambda: append(store, name, 1, 2, "late")) == "STALE_TOKEN"
+
+
 def a_stream_of_appends_to_a_long_value_has_no_gap(store):
     append(store, "long", 1, 1, "x" * 1_000_000)
     mutation = store_pb.Mutation(append=store_pb.Append(key="log", value=b"12345"))
@@ -358,6 +380,7 @@ def tests(folder, primary, standby, embedded):
         yield a_write_without_a_sequence_waits_for_a_locked_resource, primary, stores[0]
         yield a_client_in_another_language_notices_no_difference, stores[0]
         yield a_transaction_of_an_application_holds_up_only_its_own_resource, primary, stores[0].stub()
+        yield a_busy_old_holder_does_not_starve_its_successor, primary, stores[0].stub()
         yield a_stream_of_appends_to_a_long_value_has_no_gap, stores[0].stub()
         yield nothing_is_acknowledged_that_no_standby_has, primary, standby, {"repeated": stores[0].stub(), "read": stores[1].stub()}
         yield adopting_a_cluster_waits_for_older_transactions_and_holds_up_nobody, primary, stores

@@ -3,7 +3,7 @@
 use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -39,9 +39,10 @@ const VERSION_MIN: i32 = 150_000;
 /// * The wait for the standby must not depend on the user's settings, nor be cut short.
 /// * The tables have indexes for every statement, but the planner prefers to read small tables whole, and would keep this plan
 ///   when they have grown. JIT is off, because the estimated cost of a disabled plan would trigger it.
+/// * Each statement is planned once, because its best plan does not depend on its arguments.
 /// * A transaction waits for a lock only if another one has just made the same resource, and must not hold up all others.
 /// * A frozen store must not keep its locks, because the other stores need them.
-const SESSION: &str = "
+pub(super) const SESSION: &str = "
     set synchronous_commit = on;
     set default_transaction_read_only = off;
     set client_min_messages = warning;
@@ -49,6 +50,7 @@ const SESSION: &str = "
     set lock_timeout = '20ms';
     set idle_in_transaction_session_timeout = '5s';
     set jit = off;
+    set plan_cache_mode = force_generic_plan;
     set enable_seqscan = off;
     set enable_hashjoin = off;
     set enable_mergejoin = off";
@@ -251,7 +253,15 @@ impl Connector {
         }
         let timeline = facts.get::<_, i64>(2).unsigned_abs();
         let (single, standbys) = (self.single, state.get("standbys"));
-        Ok(Link { client, warnings, sql, single, standbys, timeline })
+        Ok(Link {
+            client,
+            warnings,
+            holds_mark: AtomicBool::new(false),
+            sql,
+            single,
+            standbys,
+            timeline,
+        })
     }
 
     /// Waits for what is done over a connection. A commit can wait for a standby for ever. But if another server has taken over,
@@ -293,6 +303,8 @@ pub(super) struct Link {
     pub(super) client: Client,
     /// How many warnings the server has sent. They come before the answer that they are about.
     pub(super) warnings: Arc<AtomicU64>,
+    /// Whether `wait_for_mark` has begun the next transaction.
+    pub(super) holds_mark: AtomicBool,
     pub(super) sql: Statements,
     single: bool,
     standbys: String,
@@ -325,6 +337,8 @@ statements! {
     /// Locks the marks of resources, except those that others have locked.
     lock: "select resource, token, store_sequence, revision, answer from leasehold.mark
            where resource = any($1) order by resource for update skip locked";
+    /// Waits for the lock on one mark.
+    lock_one: "select from leasehold.mark where resource = $1 for update";
     /// Reserves the names of new resources, and returns those that others have reserved. `fence` does the same.
     locked_names: "select n.resource from unnest($1::text[]) as n(resource)
                    where not pg_try_advisory_xact_lock(hashtextextended(n.resource, 7300))";
@@ -333,9 +347,9 @@ statements! {
     /// Settings and counters of the whole store.
     state: "select database_id, cluster_id, resets, first_revision, (select last_value from leasehold.floor) as floor,
                    current_setting('synchronous_standby_names') as standbys from leasehold.store";
-    /// The versions and lengths of values.
-    stats: "select v.resource, v.key, v.version, octet_length(v.bytes) from unnest($1::text[], $2::text[]) as u(resource, key)
-            join leasehold.value v on v.resource = u.resource and v.key = u.key";
+    /// The versions and lengths of values. The limit forces one index look-up for each key, even if the table is still small.
+    stats: "select v.resource, v.key, v.version, octet_length(v.bytes) from unnest($1::text[], $2::text[]) as u(resource, key),
+              lateral (select * from leasehold.value where resource = u.resource and key = u.key limit 1) as v";
     /// Fails if another transaction has made one of them.
     add_marks: "insert into leasehold.mark (resource, token, store_sequence, revision, answer)
                 select * from unnest($1::text[], $2::int8[], $3::int8[], $4::int8[], $5::bytea[])";

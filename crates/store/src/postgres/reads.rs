@@ -11,11 +11,14 @@ use leasehold_net::{Permit, Turnstile};
 use leasehold_types::{
     CheckedStoreList, ClusterId, Fault, KEY_BYTES_MAX, PAGE_BYTES_MAX, Source, with_causes,
 };
+use tokio::sync::Semaphore;
 use tokio_postgres::Error;
 
 use super::group::number;
 use super::link::{Connector, Link, OpenError};
-use super::transact::{BUSY, PAUSE, TRIES_MAX, TransactionError, transact};
+use super::transact::{
+    BUSY, PAUSE, TRIES_BEFORE_WAIT, TRIES_MAX, TransactionError, transact, wait_for_mark,
+};
 use crate::rules::{Request, pass_cluster};
 use crate::snapshot::{Counters, Entry, Page};
 use crate::store::Read;
@@ -39,6 +42,8 @@ struct Shared {
     reads: Turnstile,
     /// Reads with a token have their own limit, because they may wait for a standby.
     fenced_reads: Turnstile,
+    /// Half of these reads may wait for a locked mark, so that reads of other resources go on.
+    lock_waits: Arc<Semaphore>,
     sizes: tokio::sync::Mutex<Option<(Instant, [u64; 4])>>,
 }
 
@@ -144,6 +149,7 @@ impl Reads {
             idle,
             reads,
             fenced_reads,
+            lock_waits: Arc::new(Semaphore::new(READS_MAX / 2)),
             sizes: Default::default(),
         })))
     }
@@ -173,12 +179,22 @@ impl Reads {
         range: Range,
     ) -> Result<Read<Page>, Problem> {
         let (raise, range) = (Arc::new(raise), Arc::new(range));
-        let mut errors = 0;
-        for _ in 0..TRIES_MAX {
+        let (mut errors, mut has_waited) = (0, false);
+        for tries in 0..TRIES_MAX {
+            let may_wait = tries >= TRIES_BEFORE_WAIT && !has_waited;
+            let wait =
+                may_wait.then(|| self.0.lock_waits.clone().try_acquire_owned().ok()).flatten();
+            has_waited |= wait.is_some();
             let turn = self.0.fenced_reads.enter(source).await?;
             let (raise, range) = (raise.clone(), range.clone());
             let done = self.run(turn, true, move |link| {
-                async move { transact(link, &[&raise], Some(&range)).await }.boxed()
+                async move {
+                    if let Some(_permit) = wait {
+                        wait_for_mark(link, raise.resource()).await?;
+                    }
+                    transact(link, &[&raise], Some(&range)).await
+                }
+                .boxed()
             });
             match done.await {
                 Ok((mut outcomes, found)) => match (outcomes.pop(), found) {

@@ -10,7 +10,7 @@ use tokio_postgres::error::{Severity, SqlState};
 use tokio_postgres::{Error, SimpleQueryMessage};
 
 use super::group::{GlobalChange, Group, needs_stat, signed};
-use super::link::{Link, OpenError};
+use super::link::{Link, OpenError, SESSION};
 use super::reads::{PageAndMark, Range};
 use crate::fault::StorageFault;
 use crate::rules::{Outcome, Request};
@@ -40,6 +40,28 @@ pub(super) const BUSY: &str = "another transaction holds the resource; try again
 /// How often a request is tried while another transaction holds its resource. This takes one to three seconds.
 pub(super) const TRIES_MAX: u32 = 1_000;
 pub(super) const PAUSE: Duration = Duration::from_millis(2);
+/// After this many tries, a request uses [`wait_for_mark`].
+pub(super) const TRIES_BEFORE_WAIT: u32 = 25;
+const BEGIN: &str = "begin isolation level read committed";
+
+/// Waits up to two seconds in the database's queue for the lock on a mark. If the result is true, the connection holds the lock, and
+/// the next [`transact`] continues this transaction.
+///
+/// Retries alone can starve, because an old holder can begin each transaction just after the previous one.
+pub(super) async fn wait_for_mark(link: &Link, resource: &str) -> Result<bool, TransactionError> {
+    let lost = |error: Error| TransactionError::not_applied(with_causes(&error));
+    let begin = format!("{BEGIN}; set local lock_timeout = 0; set local statement_timeout = '2s'");
+    link.client.batch_execute(&begin).await.map_err(lost)?;
+    let is_locked = match link.client.execute(&link.sql.lock_one, &[&resource]).await {
+        Ok(rows) => rows == 1,
+        Err(error) if error.code() == Some(&SqlState::QUERY_CANCELED) => false,
+        Err(error) => return Err(lost(error)),
+    };
+    // SESSION restores the time limits, because a timeout must not cancel the commit.
+    link.client.batch_execute(if is_locked { SESSION } else { "rollback" }).await.map_err(lost)?;
+    link.holds_mark.store(is_locked, Ordering::SeqCst);
+    Ok(is_locked)
+}
 
 /// Applies requests in one transaction, and returns the outcome of each. Also reads a range, if all were accepted. The connection can
 /// be used again, unless the error is [`TransactionError::Lost`].
@@ -74,7 +96,12 @@ async fn attempt(
     }
     // They are sent at once, and run one after the other.
     let (begun, locked, state, stats) = future::join4(
-        link.client.batch_execute("begin isolation level read committed"),
+        async {
+            match link.holds_mark.swap(false, Ordering::SeqCst) {
+                true => Ok(()),
+                false => link.client.batch_execute(BEGIN).await,
+            }
+        },
         link.client.query(&link.sql.lock, &[&resources]),
         link.client.query_one(&link.sql.state, &[]),
         async {

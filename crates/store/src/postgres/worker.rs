@@ -3,18 +3,26 @@
 //! If the database refuses a transaction, the writer tries half of its requests, until it has isolated the one that fails. So one
 //! request cannot hold up all others.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use leasehold_types::Fault;
 use tokio::sync::oneshot;
+use tokio::task::JoinSet;
 
 use super::link::{Connector, Link};
-use super::transact::{BUSY, NotTried, PAUSE, TRIES_MAX, TransactionError, Tried, transact};
+use super::transact::{
+    BUSY, NotTried, PAUSE, TRIES_BEFORE_WAIT, TRIES_MAX, TransactionError, Tried, transact,
+    wait_for_mark,
+};
 use crate::fault::StorageFault;
 use crate::latch::Latch;
 use crate::queue::{Job, Orders};
 use crate::writer::{Alarm, BYTES_MAX, REQUESTS_MAX, is_stale};
+
+/// Limit on the extra connections that wait for locked marks.
+const LOCK_WAITS_MAX: usize = 4;
 
 struct Writer {
     connector: Connector,
@@ -22,6 +30,10 @@ struct Writer {
     orders: Orders,
     /// Limit on the requests in the next transaction.
     room: usize,
+    /// Each task waits for the mark of a busy resource. It returns the resource, and its connection if that holds the lock.
+    lock_waits: JoinSet<(String, Option<Link>)>,
+    /// The resources of these tasks.
+    awaited: BTreeSet<String>,
     stale_refused: Arc<AtomicU64>,
 }
 
@@ -34,7 +46,15 @@ pub(crate) fn write_for(
 ) -> oneshot::Receiver<Result<(), StorageFault>> {
     let (ended, end) = oneshot::channel();
     let (alarm, stale_refused) = (Alarm(latch.clone()), stale_refused.clone());
-    let writer = Writer { connector, link: None, orders, room: REQUESTS_MAX, stale_refused };
+    let writer = Writer {
+        connector,
+        link: None,
+        orders,
+        room: REQUESTS_MAX,
+        lock_waits: JoinSet::new(),
+        awaited: BTreeSet::new(),
+        stale_refused,
+    };
     tokio::spawn(async move {
         let _alarm = alarm;
         writer.run().await;
@@ -45,8 +65,21 @@ pub(crate) fn write_for(
 
 impl Writer {
     async fn run(mut self) {
-        while self.orders.wait().await {
+        loop {
+            let with_lock = tokio::select! {
+                biased;
+                Some(Ok((resource, link))) = self.lock_waits.join_next() => {
+                    self.awaited.remove(&resource);
+                    link
+                }
+                is_open = self.orders.wait() => if is_open { None } else { return },
+            };
             let jobs = self.take();
+            if jobs.is_empty() {
+                // Dropping the connection releases its lock.
+                continue;
+            }
+            self.link = with_lock.or(self.link.take());
             match self.transact(&jobs).await {
                 Ok(outcomes) => {
                     self.room = (2 * self.room).min(REQUESTS_MAX);
@@ -87,9 +120,6 @@ impl Writer {
 
     /// Applies requests in one transaction.
     async fn transact(&mut self, jobs: &[Job]) -> Result<Vec<Tried>, TransactionError> {
-        if jobs.is_empty() {
-            return Ok(Vec::new());
-        }
         let link = match self.link.take().filter(|link| self.connector.is_current(link)) {
             Some(link) => link,
             None => self.connector.connect(true).await?,
@@ -103,7 +133,27 @@ impl Writer {
         Ok(done?.0)
     }
 
-    fn finish(&self, mut job: Job, tried: Tried) {
+    /// Waits for a mark on an extra connection, because the writes to other resources must go on.
+    fn start_lock_wait(&mut self, resource: &str) {
+        if self.awaited.len() == LOCK_WAITS_MAX || !self.awaited.insert(resource.to_owned()) {
+            return;
+        }
+        let (connector, resource) = (self.connector.clone(), resource.to_owned());
+        self.lock_waits.spawn(async move {
+            let locked = async {
+                let link = connector.connect(true).await?;
+                let is_locked = connector.watch(&link, wait_for_mark(&link, &resource)).await?;
+                Ok(is_locked.then_some(link))
+            };
+            let link = locked.await.unwrap_or_else(|error: TransactionError| {
+                tracing::debug!(?error, resource, "cannot wait for a locked mark; retries go on");
+                None
+            });
+            (resource, link)
+        });
+    }
+
+    fn finish(&mut self, mut job: Job, tried: Tried) {
         match tried {
             Ok(outcome) => {
                 if outcome.as_ref().is_err_and(is_stale) {
@@ -114,10 +164,14 @@ impl Writer {
             Err(NotTried::Busy) if job.tries == TRIES_MAX => {
                 fail(job, Fault::Database { why: BUSY.into() });
             }
-            Err(why) => {
-                job.tries += u32::from(why == NotTried::Busy);
+            Err(NotTried::Busy) => {
+                job.tries += 1;
+                if job.tries.is_multiple_of(TRIES_BEFORE_WAIT) {
+                    self.start_lock_wait(job.request.resource());
+                }
                 self.orders.give_back(job);
             }
+            Err(NotTried::NoRoom) => self.orders.give_back(job),
         }
     }
 }
