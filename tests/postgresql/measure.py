@@ -2,7 +2,7 @@
 """How fast the store is with PostgreSQL, beside the embedded engine and beside plain writes of the same server.
 
     cargo build --release --features postgres
-    (cd tests/comparison && cargo build --release)
+    (cd tests/comparison && cargo build --release)      # needs protoc, for the client of etcd
     target/release/leasehold dev -- target/python/bin/python tests/postgresql/measure.py
 
 Prints the tables of docs/performance.md. Each figure is the median of --rounds rounds, in which all take turns.
@@ -44,10 +44,10 @@ def plain(way, server, clients):
     return max(json.loads(output(*load, "--connections", str(links)).splitlines()[0])["per_second"] for links in (1, 2))
 
 
-def transactions(server, fence):
+def transactions(server, fence, clients):
     script = server.folder / "transaction.sql"
     script.write_text(UPDATE.format(fence=fence))
-    load = ["-n", "-M", "prepared", "-f", script, "-c", "16", "-T", str(SECONDS), "-h", server.folder, "-p", str(server.port), "-U", "postgres"]
+    load = ["-n", "-M", "prepared", "-f", script, "-c", str(clients), "-T", str(SECONDS), "-h", server.folder, "-p", str(server.port), "-U", "postgres"]
     return float(output(programs() / "pgbench", *load, "postgres").split("tps = ")[1].split()[0])
 
 
@@ -69,15 +69,18 @@ def main():
                                            ("upserts", plain("postgres-upserts", primary, clients)),
                                            ("at once", plain("postgres-at-once", primary, clients))]:
                         figures.setdefault((clients, name), []).append(measured)
-                for name, fence in 3 * [("without", ""), ("with", FENCE)]:
-                    figures.setdefault(name, []).append(transactions(primary, fence))
+                for clients in 3 * (1, 16):
+                    for name, fence in [("without", ""), ("with", FENCE)]:
+                        figures.setdefault((clients, name), []).append(transactions(primary, fence, clients))
         of = {name: statistics.median(measured) for name, measured in figures.items()}
     print("| writes a second | embedded | PostgreSQL | plain upserts | as one statement |\n|---|---:|---:|---:|---:|")
     for clients in (1, 64, 512):
         figures = " | ".join(f"{of[clients, name]:,.0f}" for name in ("embedded", "postgres", "upserts", "at once"))
         print(f"| {clients} client{'s' * (clients > 1)} | {figures} |")
-    print(f"\nA transaction that updates one row, with 16 clients: {of['without']:,.0f} a second, and {of['with']:,.0f} with `fence` in front "
-          f"({1 - of['with'] / of['without']:.0%} fewer).")
+    print("\n| one-row transactions a second | plain | with `fence` | cost |\n|---|---:|---:|---:|")
+    for clients in (1, 16):
+        without, fenced = of[clients, "without"], of[clients, "with"]
+        print(f"| {clients} client{'s' * (clients > 1)} | {without:,.0f} | {fenced:,.0f} | {1 - fenced / without:.0%} |")
 
 
 if __name__ == "__main__":
