@@ -114,7 +114,7 @@ pub(crate) struct Rules {
 pub(crate) struct Ledger {
     /// The lease cluster that the store belongs to; `None` until one is known.
     pub(crate) cluster_id: Option<ClusterId>,
-    /// The revision of a resource without a record.
+    /// Every write gets a larger revision than this, even if its resource's record has a smaller one.
     pub(crate) first_revision: u64,
     /// Number of resources that have a [`Mark`].
     pub(crate) resources: u64,

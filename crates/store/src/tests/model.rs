@@ -117,7 +117,11 @@ impl Model {
             after.outcome = Some(outcome.clone());
         }
         self.highest_token = self.highest_token.max(after.token);
-        self.resources.insert(name.to_owned(), after);
+        // Otherwise the store writes no row. The next write still skips to `first_revision`.
+        let is_raised = (after.token, after.sequence) != (mark_token, mark_sequence);
+        if is_raised || (mutations.is_some() && outcome.is_ok()) {
+            self.resources.insert(name.to_owned(), after);
+        }
         outcome
     }
 
