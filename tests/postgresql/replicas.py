@@ -191,9 +191,11 @@ def a_transaction_of_an_application_holds_up_only_its_own_resource(primary, stor
 
 def a_busy_old_holder_does_not_starve_its_successor(primary, store):
     """The successor waits in the queue of the database. By polling, it would rarely find the gap between two transactions."""
-    queued = "select 1 from pg_stat_activity where application_name = 'leasehold store' and wait_event = 'transactionid'"
-    for name, take_over in [("busy/write", lambda: append(store, name, 2, 1, "b")), ("busy/read", lambda: log_of(store, name, token=2))]:
-        append(store, name, 1, 1, "a")
+    queued = "select 1 from pg_stat_activity where application_name = 'leasehold store' and wait_event_type = 'Lock'"
+    write, read = lambda: append(store, name, 2, 1, "b"), lambda: log_of(store, name, token=2)
+    for name, take_over in [("busy/write", write), ("busy/read", read), ("new/write", write), ("new/read", read)]:
+        if name.startswith("busy"):
+            append(store, name, 1, 1, "a")
 
         def succeeds():
             try:

@@ -339,6 +339,8 @@ statements! {
            where resource = any($1) order by resource for update skip locked";
     /// Waits for the lock on one mark.
     lock_one: "select from leasehold.mark where resource = $1 for update";
+    /// Waits for a transaction that makes the first mark of a resource.
+    lock_name: "select pg_advisory_xact_lock(hashtextextended($1, 7300))";
     /// Reserves the names of new resources, and returns those that others have reserved. `fence` does the same.
     locked_names: "select n.resource from unnest($1::text[]) as n(resource)
                    where not pg_try_advisory_xact_lock(hashtextextended(n.resource, 7300))";

@@ -44,7 +44,7 @@ pub(super) const PAUSE: Duration = Duration::from_millis(2);
 pub(super) const TRIES_BEFORE_WAIT: u32 = 25;
 const BEGIN: &str = "begin isolation level read committed";
 
-/// Waits up to two seconds in the database's queue for the lock on a mark. If the result is true, the connection holds the lock, and
+/// Waits a few seconds in the database's queue for the lock on a mark. If the result is true, the connection holds the lock, and
 /// the next [`transact`] continues this transaction.
 ///
 /// Retries alone can starve, because an old holder can begin each transaction just after the previous one.
@@ -52,8 +52,8 @@ pub(super) async fn wait_for_mark(link: &Link, resource: &str) -> Result<bool, T
     let lost = |error: Error| TransactionError::not_applied(with_causes(&error));
     let begin = format!("{BEGIN}; set local lock_timeout = 0; set local statement_timeout = '2s'");
     link.client.batch_execute(&begin).await.map_err(lost)?;
-    let is_locked = match link.client.execute(&link.sql.lock_one, &[&resource]).await {
-        Ok(rows) => rows == 1,
+    let is_locked = match lock_mark(link, resource).await {
+        Ok(exists) => exists,
         Err(error) if error.code() == Some(&SqlState::QUERY_CANCELED) => false,
         Err(error) => return Err(lost(error)),
     };
@@ -61,6 +61,16 @@ pub(super) async fn wait_for_mark(link: &Link, resource: &str) -> Result<bool, T
     link.client.batch_execute(if is_locked { SESSION } else { "rollback" }).await.map_err(lost)?;
     link.holds_mark.store(is_locked, Ordering::SeqCst);
     Ok(is_locked)
+}
+
+/// Returns false if the resource has no mark.
+async fn lock_mark(link: &Link, resource: &str) -> Result<bool, Error> {
+    if link.client.execute(&link.sql.lock_one, &[&resource]).await? == 1 {
+        return Ok(true);
+    }
+    // A first mark is invisible until its transaction commits.
+    link.client.execute(&link.sql.lock_name, &[&resource]).await?;
+    Ok(link.client.execute(&link.sql.lock_one, &[&resource]).await? == 1)
 }
 
 /// Applies requests in one transaction, and returns the outcome of each. Also reads a range, if all were accepted. The connection can
