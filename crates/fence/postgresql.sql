@@ -35,11 +35,11 @@ create schema if not exists leasehold;
 -- The highest (token, sequence) that was seen for each resource. Never delete a row: `raise_floor` replaces marks.
 --
 -- `fence` and the store share the token, so that a holder who uses one of them locks earlier holders out of both. Each has its own
--- sequence.
+-- sequence. Both check their numbers themselves, because PostgreSQL would parse a check constraint again for each call.
 create table if not exists leasehold.mark (
   resource text collate "C" primary key,
-  token bigint not null check (token > 0),
-  sequence bigint not null default 0 check (sequence >= 0)
+  token bigint not null,
+  sequence bigint not null default 0
 ) with (fillfactor = 50);
 
 -- These columns belong to the store: see Record in crates/store/src/rules.rs.
@@ -86,8 +86,8 @@ create or replace function leasehold.fence(resource text, token bigint, sequence
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $$
 #variable_conflict use_variable
 declare
-  seen leasehold.mark;
-  is_new boolean := false;
+  seen leasehold.mark; -- Null if this call has raised the mark.
+  floor bigint;
 begin
   if resource is null or octet_length(resource) not between 1 and 256 then
     raise exception 'resource: expected a name of 1 to 256 bytes' using errcode = 'invalid_parameter_value';
@@ -107,32 +107,35 @@ begin
            store_sequence = case when fence.token > m.token then 0 else m.store_sequence end
      where m.resource = fence.resource
        and (m.token < fence.token or m.token = fence.token and (fence.sequence = 0 or m.sequence < fence.sequence));
-    is_new := found;
-    exit when is_new;
+    exit when found;
     -- With the lock, the answer to a repeated write waits until the first one is as durable as any commit.
     select * into seen from leasehold.mark as m where m.resource = fence.resource for update;
     -- Otherwise the mark was reset since the update.
     exit when found and (fence.token, fence.sequence) <= (seen.token, seen.sequence) and (fence.token < seen.token or fence.sequence > 0);
+    seen := null;
     continue when found;
     -- Stores do not wait for a transaction that makes the same mark. They see this lock.
     perform pg_advisory_xact_lock(hashtextextended(fence.resource, 7300));
     insert into leasehold.mark (resource, token, sequence) values (fence.resource, fence.token, fence.sequence)
       on conflict do nothing;
-    is_new := found;
-    exit when is_new;
+    exit when found;
   end loop;
-  if token < (select last_value from leasehold.floor) then
+  select last_value into floor from leasehold.floor;
+  if token < floor then
     raise exception 'token % of % is below the floor, which was raised after a restore', token, resource
       using errcode = 'LH003', hint = 'Acquire a new lease.';
-  elsif not is_new and token < seen.token then
+  elsif seen.token is null then
+    -- One expression, because `perform` would run a whole query.
+    return set_config('leasehold.fenced', pg_current_xact_id()::text, true) is not null;
+  elsif token < seen.token then
     raise exception 'token % of % is old: %, a later one, has written since', token, resource, seen.token
       using errcode = 'LH001', hint = 'The lease was lost. Roll back, and acquire a new one.';
-  elsif not is_new and sequence < seen.sequence then
+  elsif sequence < seen.sequence then
     raise exception 'write % under token % of % is old: write % was committed since', sequence, token, resource, seen.sequence
       using errcode = 'LH002', hint = 'Roll back. Number the writes under a token in their order.';
   end if;
-  perform set_config('leasehold.fenced', case when is_new then pg_current_xact_id()::text else '' end, true);
-  return is_new;
+  perform set_config('leasehold.fenced', '', true);
+  return false;
 end $$;
 
 -- Refuses all changes of a table in transactions in which no `fence` has succeeded: protection against drivers that go on after
