@@ -24,11 +24,22 @@ pub enum Command {
         /// The lease's token.
         token: FencingToken,
         /// The caller that releases. It must be the lease's owner, because tokens are public. `None`: an operator ends the
-        /// lease of any owner, or up to 4,096 shared leases with this token. Repeat the command to end a larger group.
+        /// lease of any owner, or the shared leases with this token. A large group needs `ReleaseRest`, too.
         caller: Option<Caller>,
         /// Whether the caller says that its work under the lease has stopped. Then there is no quarantine. If an operator says
         /// so, quarantines with this token end, too.
         work_stopped: bool,
+    },
+    /// Continues an operator's `Release` after [`Answer::ReleasedPart`].
+    ReleaseRest {
+        /// As in the `Release`.
+        resource: ResourceName,
+        /// As in the `Release`.
+        token: FencingToken,
+        /// As in the `Release`.
+        work_stopped: bool,
+        /// From the answer. Younger claims stay, because new readers get the same token while the group exists.
+        up_to: Revision,
     },
     /// Ends a claim, waiting or held, by its request id. An unknown id is remembered as ended, so that a late
     /// `Acquire` with this id is refused.
@@ -61,7 +72,7 @@ impl Command {
     /// The oldest version of the data that can contain this command.
     pub fn version(&self) -> DataVersion {
         match self {
-            Self::Describe { .. } => DataVersion::KINDS,
+            Self::Describe { .. } | Self::ReleaseRest { .. } => DataVersion::KINDS,
             Self::Acquire(acquire) if !acquire.terms.are_plain() => DataVersion::KINDS,
             _ => DataVersion::OLDEST,
         }
@@ -84,6 +95,7 @@ impl Outcome {
     pub fn version(&self) -> DataVersion {
         let has_kind = |claim: &ClaimAnswer| claim.kind != LeaseKind::Exclusive;
         match &self.answer {
+            Answer::ReleasedPart { .. } => DataVersion::KINDS,
             Answer::Claim(claim) if has_kind(claim) => DataVersion::KINDS,
             Answer::Renewed(items) if items.iter().flatten().any(has_kind) => DataVersion::KINDS,
             _ => DataVersion::OLDEST,
@@ -102,6 +114,11 @@ pub enum Answer {
     Released {
         /// False when the lease had ended before.
         was_held: bool,
+    },
+    /// To an operator's `Release` and to `ReleaseRest`: the group is too large for one command. Continue with `ReleaseRest`.
+    ReleasedPart {
+        /// The revision at which the release began.
+        up_to: Revision,
     },
     /// To `Cancel`.
     Cancelled {

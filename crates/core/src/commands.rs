@@ -4,6 +4,7 @@ use alloc::vec::Vec;
 
 use leasehold_types::{
     Caller, EndReason, FencingToken, HeldBy, LeaseKind, Note, Refusal, RequestId, ResourceName,
+    Revision,
 };
 
 use crate::claim::{Claim, Extra, Phase};
@@ -266,7 +267,7 @@ impl LeaseState {
         work_stopped: bool,
         events: &mut Vec<Event>,
     ) -> Result<Answer, Refusal> {
-        let Some(mut slot) = self.claims.with_token(token) else {
+        let Some(slot) = self.claims.with_token(token) else {
             let was_issued = token < self.counters.next_token;
             let answer = Answer::Released { was_held: false };
             return was_issued.then_some(answer).ok_or(Refusal::TokenNotFound { token });
@@ -280,19 +281,12 @@ impl LeaseState {
             let (asked, actual) = (resource.clone(), actual.clone());
             return Err(Refusal::WrongResource { token, asked, actual });
         }
-        let mut ends = 0;
-        loop {
-            let removed = self.end(slot, EndReason::Released, work_stopped, events);
-            ends += 1;
-            let goes_on = removed.claim.kind() == LeaseKind::Shared && ends < FORCED_ENDS_MAX;
-            match goes_on.then(|| self.claims.with_token(token)).flatten() {
-                Some(next) => slot = next,
-                None => {
-                    self.let_in_after(&removed, events);
-                    return Ok(Answer::Released { was_held: true });
-                }
-            }
+        if caller.is_none() {
+            return Ok(self.end_leases(token, work_stopped, self.counters.revision, events));
         }
+        let removed = self.end(slot, EndReason::Released, work_stopped, events);
+        self.let_in_after(&removed, events);
+        Ok(Answer::Released { was_held: true })
     }
 
     /// Ends leases and quarantines with this token, because an operator knows that their work has stopped.
@@ -303,19 +297,82 @@ impl LeaseState {
         token: FencingToken,
         events: &mut Vec<Event>,
     ) -> Result<Answer, Refusal> {
-        let answer = self.release(resource, token, None, true, events)?;
+        let up_to = self.counters.revision;
+        Ok(match self.release(resource, token, None, true, events)? {
+            Answer::Released { was_held } => {
+                self.end_quarantines(resource, token, up_to, was_held, events)
+            }
+            part => part,
+        })
+    }
+
+    /// The next step of a forced release.
+    #[cold]
+    pub(crate) fn release_rest(
+        &mut self,
+        resource: &ResourceName,
+        token: FencingToken,
+        work_stopped: bool,
+        up_to: Revision,
+        events: &mut Vec<Event>,
+    ) -> Answer {
+        match self.end_leases(token, work_stopped, up_to, events) {
+            Answer::Released { was_held } if work_stopped => {
+                self.end_quarantines(resource, token, up_to, was_held, events)
+            }
+            answer => answer,
+        }
+    }
+
+    /// Ends the oldest leases with this token, but none that was claimed after `up_to`.
+    #[cold]
+    fn end_leases(
+        &mut self,
+        token: FencingToken,
+        work_stopped: bool,
+        up_to: Revision,
+        events: &mut Vec<Event>,
+    ) -> Answer {
+        let (mut ends, mut last) = (0, None);
+        while let Some(slot) = self.claims.with_token(token)
+            && self.claims.get(slot).age <= up_to
+        {
+            if ends == FORCED_ENDS_MAX {
+                return Answer::ReleasedPart { up_to };
+            }
+            last = Some(self.end(slot, EndReason::Released, work_stopped, events));
+            ends += 1;
+        }
+        if let Some(removed) = &last {
+            self.let_in_after(removed, events);
+        }
+        Answer::Released { was_held: ends > 0 }
+    }
+
+    /// Ends quarantines with this token, but none that began after `up_to`. `was_held`: this command has ended a lease.
+    fn end_quarantines(
+        &mut self,
+        resource: &ResourceName,
+        token: FencingToken,
+        up_to: Revision,
+        was_held: bool,
+        events: &mut Vec<Event>,
+    ) -> Answer {
+        let is_meant =
+            |claim: &Claim| claim.quarantined_token() == Some(token) && claim.age <= up_to;
         let all =
             self.claims.resource(resource.as_str()).into_iter().flat_map(Resource::quarantined);
-        let slots: Vec<Slot> = all
-            .filter(|slot| self.claims.get(*slot).quarantined_token() == Some(token))
-            .take(FORCED_ENDS_MAX)
-            .collect();
+        let slots: Vec<Slot> =
+            all.filter(|slot| is_meant(self.claims.get(*slot))).take(FORCED_ENDS_MAX).collect();
         if slots.is_empty() {
-            return Ok(answer);
+            return Answer::Released { was_held };
         }
-        slots.into_iter().for_each(|slot| drop(self.claims.remove(slot)));
+        slots.iter().for_each(|slot| drop(self.claims.remove(*slot)));
         self.hand_over(resource, events);
-        Ok(Answer::Released { was_held: true })
+        match slots.len() {
+            FORCED_ENDS_MAX => Answer::ReleasedPart { up_to },
+            _ => Answer::Released { was_held: true },
+        }
     }
 
     /// Ends a claim by its request id. An unknown id is remembered, so that an `Acquire` that arrives after

@@ -186,7 +186,9 @@ impl LeaseState {
             Command::Cancel { request, .. } | Command::Describe { request, .. } => {
                 self.claims.with_request(request)
             }
-            Command::Release { token, .. } => self.claims.with_token(*token),
+            Command::Release { token, .. } | Command::ReleaseRest { token, .. } => {
+                self.claims.with_token(*token)
+            }
             Command::Renew(_) | Command::Configure(_) | Command::Pulse => None,
         };
         self.end_if_due(named, events);
@@ -220,6 +222,9 @@ impl LeaseState {
             }
             Command::Release { resource, token, caller, work_stopped } => {
                 self.release(resource, *token, *caller, *work_stopped, events)
+            }
+            Command::ReleaseRest { resource, token, work_stopped, up_to } => {
+                Ok(self.release_rest(resource, *token, *work_stopped, *up_to, events))
             }
             Command::Cancel { request, caller, work_stopped } => {
                 Ok(self.cancel(request, *caller, *work_stopped, events))

@@ -299,7 +299,9 @@ fn reply(config: &Config, request: &Message, answer: &Answer) -> Reply {
         },
         Answer::Released { .. } => Reply::Released,
         Answer::Cancelled { .. } => Reply::Cancelled,
-        Answer::Configured { .. } | Answer::Pulsed => unreachable!("nobody asks for this"),
+        Answer::Configured { .. } | Answer::ReleasedPart { .. } | Answer::Pulsed => {
+            unreachable!("nobody asks for this")
+        }
         Answer::Refused(refusal) => refused(refusal),
     }
 }

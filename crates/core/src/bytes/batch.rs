@@ -81,6 +81,7 @@ mod kind {
     pub(super) const PULSE: u8 = 5;
     pub(super) const CONFIGURE: u8 = 6;
     pub(super) const DESCRIBE: u8 = 7;
+    pub(super) const RELEASE_REST: u8 = 8;
 }
 
 impl Field for Command {
@@ -115,6 +116,13 @@ impl Field for Command {
                 writer.field(note);
                 writer.number(*sequence);
             }
+            Self::ReleaseRest { resource, token, work_stopped, up_to } => {
+                writer.byte(kind::RELEASE_REST);
+                writer.field(resource);
+                writer.field(token);
+                writer.newer_flag(*work_stopped);
+                writer.field(up_to);
+            }
             Self::Pulse => writer.byte(kind::PULSE),
             Self::Configure(change) => {
                 writer.byte(kind::CONFIGURE);
@@ -147,6 +155,12 @@ impl Field for Command {
                 request: reader.field()?,
                 note: reader.field()?,
                 sequence: reader.number("sequence")?,
+            },
+            kind::RELEASE_REST if reader.version >= DataVersion::KINDS => Self::ReleaseRest {
+                resource: reader.field()?,
+                token: reader.field()?,
+                work_stopped: reader.newer_flag("work_stopped")?,
+                up_to: reader.field()?,
             },
             kind::PULSE => Self::Pulse,
             kind::CONFIGURE => {

@@ -66,6 +66,10 @@ impl Field for Answer {
                 writer.field(refusal);
             }
             Self::Configured { done } => writer.bytes(&[7, u8::from(*done)]),
+            Self::ReleasedPart { up_to } => {
+                writer.byte(8);
+                writer.field(up_to);
+            }
         }
     }
 
@@ -85,6 +89,9 @@ impl Field for Answer {
             5 => Self::Pulsed,
             6 => Self::Refused(reader.field()?),
             7 => Self::Configured { done: reader.flag("configured")? },
+            8 if reader.version >= DataVersion::KINDS => {
+                Self::ReleasedPart { up_to: reader.field()? }
+            }
             other => return Err(bad("answer", other)),
         })
     }

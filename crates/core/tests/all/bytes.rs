@@ -219,12 +219,22 @@ fn every_outcome() -> Vec<Outcome> {
         Answer::Cancelled { ended: None },
         Answer::Cancelled { ended: Some(None) },
         Answer::Cancelled { ended: Some(Some(token(5))) },
+        Answer::ReleasedPart { up_to: Revision(6) },
         Answer::Configured { done: true },
         Answer::Pulsed,
     ];
     answers.extend(refusals.into_iter().map(Answer::Refused));
     let outcome = |answer| Outcome { revision: Revision(u64::MAX), at: LeaseTime(1), answer };
     answers.into_iter().map(outcome).collect()
+}
+
+#[test]
+fn the_rest_of_a_forced_release_survives_its_bytes() {
+    let commands = vec![rest_of(&stopped(force("lock", 7)), Revision(300))];
+    assert_eq!(
+        decode_commands(&encode_commands(commands[0].version(), &commands)),
+        Ok((DataVersion::KINDS, commands))
+    );
 }
 
 #[test]

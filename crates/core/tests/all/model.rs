@@ -459,6 +459,7 @@ fn effective(batch: &Batch, applied: &Applied, was_due: bool) -> u64 {
             Answer::Renewed(items) => items.iter().any(Result::is_ok),
             Answer::Released { was_held } => *was_held,
             Answer::Cancelled { ended } => ended.is_some(),
+            Answer::ReleasedPart { .. } => true,
             Answer::Configured { done } => *done,
             Answer::Pulsed => was_due,
             Answer::Refused(_) => false,

@@ -87,6 +87,7 @@ impl<I: Copy> Lanes<I> {
             Command::Renew(_) => &mut self.renewals,
             Command::Acquire(_)
             | Command::Release { .. }
+            | Command::ReleaseRest { .. }
             | Command::Cancel { .. }
             | Command::Describe { .. }
             | Command::Configure(_)

@@ -102,7 +102,9 @@ fn bytes_at_most(command: &Command) -> usize {
             resource.as_str().len() + holder.as_str().len() + terms.note.as_str().len()
         }
         Command::Renew(renew) => FRAME * (renew.tokens.len() + renew.requests.len()),
-        Command::Release { resource, .. } => resource.as_str().len(),
+        Command::Release { resource, .. } | Command::ReleaseRest { resource, .. } => {
+            resource.as_str().len()
+        }
         Command::Describe { note, .. } => note.as_str().len(),
         // Sixteen numbers.
         Command::Configure(_) => 2 * FRAME,

@@ -163,43 +163,46 @@ impl<RT: AsyncRuntime> Services<RT> {
         client.may(&rpcs::FORCE_RELEASE, &resource)?;
         let (resource, token) = (ResourceName::new(&resource)?, FencingToken::from_wire(token)?);
         check_text("reason", &reason, 1..=256, "1 to 256 bytes without control characters")?;
-        let release =
-            Command::Release { resource: resource.clone(), token, caller: None, work_stopped };
-        let first = self.release_some(source, release.clone()).await;
-        let released = first.and_then(|done| done.ok_or(Refusal::NotHolder { token }.into()));
-        let reason = format!("token {token}: {reason}");
-        let act = if work_stopped { "forced release without quarantine" } else { "forced release" };
-        client.acts(act, resource.as_str(), &reason, &released);
-        let mut last = released?;
-        // A large group of shared leases needs several log entries.
-        loop {
-            match self.release_some(source, release.clone()).await {
-                Ok(Some(next)) => last = next,
-                Ok(None) => return Ok(last),
-                Err(problem) => {
-                    let why = format!(
-                        "a lease has ended, but others may share its token ({problem}); repeat the call"
-                    );
-                    return Err(Fault::OutcomeUnknown { why }.into());
-                }
-            }
-        }
+        let (services, client) = (self.clone(), client.clone());
+        // A task of its own, because a cancelled call must not leave half of a group, or an act without its audit line.
+        let task = RT::spawn(async move {
+            let released = services.release_in_steps(source, &resource, token, work_stopped).await;
+            let act =
+                if work_stopped { "forced release without quarantine" } else { "forced release" };
+            client.acts(act, resource.as_str(), &format!("token {token}: {reason}"), &released);
+            released
+        });
+        task.await.map_err(|error| Fault::OutcomeUnknown { why: error.to_string() })?
     }
 
-    /// Commits one forced release. Returns `None` if nothing was left to end.
-    async fn release_some(
+    /// Commits a forced release. A large group of shared leases needs several log entries.
+    async fn release_in_steps(
         &self,
         source: Source,
-        release: Command,
-    ) -> Result<Option<pb::ForceReleaseResponse>, Problem> {
-        let Outcome { answer, revision, .. } = self.node.propose(source, release)?.await?;
-        match answer {
-            Answer::Released { was_held: true } => {
-                Ok(Some(pb::ForceReleaseResponse { revision: revision.0 }))
+        resource: &ResourceName,
+        token: FencingToken,
+        work_stopped: bool,
+    ) -> Result<pb::ForceReleaseResponse, Problem> {
+        let commit = |command| async move {
+            match self.node.propose(source, command)?.await? {
+                Outcome { answer: Answer::Refused(refusal), .. } => Err(Problem::from(refusal)),
+                outcome => Ok(outcome),
             }
-            Answer::Refused(refusal) => Err(refusal.into()),
-            _ => Ok(None),
+        };
+        let first =
+            Command::Release { resource: resource.clone(), token, caller: None, work_stopped };
+        let mut outcome = commit(first).await?;
+        if let Answer::Released { was_held: false } = outcome.answer {
+            return Err(Refusal::NotHolder { token }.into());
         }
+        while let Answer::ReleasedPart { up_to } = outcome.answer {
+            let rest =
+                Command::ReleaseRest { resource: resource.clone(), token, work_stopped, up_to };
+            outcome = commit(rest).await.map_err(|problem| Fault::OutcomeUnknown {
+                why: format!("some shared leases have ended, but others may remain ({problem}); repeat the call"),
+            })?;
+        }
+        Ok(pb::ForceReleaseResponse { revision: outcome.revision.0 })
     }
 
     fn founding_from_wire(&self, request: pb::FoundRequest) -> Result<Founding, BadField> {

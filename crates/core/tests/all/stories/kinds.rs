@@ -1,7 +1,7 @@
 //! Shared leases, seats, quarantines and notes.
 
 use crate::support::tell::*;
-use leasehold_core::{LeaseState, Settings};
+use leasehold_core::{Answer, Command, LeaseState, Settings};
 use leasehold_types::LeaseKind::{Exclusive, Shared};
 use leasehold_types::LeaseTime;
 
@@ -74,22 +74,55 @@ fn a_shared_token_names_no_single_lease_and_an_operator_ends_all_that_have_it() 
     ]);
 }
 
+fn reader(who: &str) -> Command {
+    closing(1_000, of(Shared, acquire(who)))
+}
+
+/// More readers than one command ends.
+fn large_group() -> LeaseState {
+    let mut state = LeaseState::new(Settings::default());
+    let readers: Vec<_> = (0..5_000).map(|number| reader(&format!("r{number}"))).collect();
+    state.apply(LeaseTime(0), &readers);
+    state
+}
+
+/// Applies the first step of a forced release. Returns the number of its events, and the next step.
+fn first_step(state: &mut LeaseState, release: &Command) -> (usize, Command) {
+    let applied = state.apply(LeaseTime(1), std::slice::from_ref(release));
+    let Answer::ReleasedPart { up_to } = applied.outcomes[0].answer else {
+        panic!("{:?}", applied.outcomes)
+    };
+    (applied.events.len(), rest_of(release, up_to))
+}
+
 #[test]
 fn one_forced_release_ends_a_limited_number_of_readers_and_the_writer_waits_for_all() {
-    let mut state = LeaseState::new(Settings::default());
-    let reader = |number| closing(1_000, of(Shared, acquire(&format!("r{number}"))));
-    let claims: Vec<_> = (0..5_000).map(reader).chain([wait("cy", 60_000)]).collect();
-    state.apply(LeaseTime(0), &claims);
-    let mut events_of = |command| state.apply(LeaseTime(1), &[command]).events.len();
-    assert_eq!([(); 3].map(|()| events_of(force("lock", 1))), [4_096, 904, 0]);
+    let mut state = large_group();
+    state.apply(LeaseTime(0), &[wait("cy", 60_000)]);
+    let (ended, rest) = first_step(&mut state, &force("lock", 1));
+    assert_eq!((ended, state.apply(LeaseTime(1), &[rest]).events.len()), (4_096, 904));
+    let (granted, rest) = first_step(&mut state, &stopped(force("lock", 1)));
+    assert_eq!(granted, 0);
     check_from(
         state,
         &[
-            (2, &[stopped(force("lock", 1))], &["released"]),
-            (3, &[stopped(force("lock", 1))], &["released", "-> cy #2 until 10000"]),
+            (3, &[rest], &["released", "-> cy #2 until 10000"]),
             (4, &[stopped(force("lock", 1))], &["was not held"]),
         ],
     );
+}
+
+#[test]
+fn a_reader_that_joins_during_a_forced_release_keeps_its_lease_and_its_quarantine() {
+    for between in [vec![reader("new")], vec![reader("new"), cancel("new")]] {
+        let mut state = large_group();
+        let (_, rest) = first_step(&mut state, &stopped(force("lock", 1)));
+        state.apply(LeaseTime(2), &between);
+        let applied = state.apply(LeaseTime(3), &[rest, acquire("writer")]);
+        assert_eq!(applied.outcomes[0].answer, Answer::Released { was_held: true });
+        assert!(matches!(applied.outcomes[1].answer, Answer::Refused(_)), "after {between:?}");
+        assert_eq!(applied.events.len(), 904);
+    }
 }
 
 #[test]

@@ -200,7 +200,7 @@ impl Model {
             Command::Cancel { request, .. } | Command::Describe { request, .. } => {
                 self.live(request)
             }
-            Command::Release { token, .. } => {
+            Command::Release { token, .. } | Command::ReleaseRest { token, .. } => {
                 self.claims.iter().position(|claim| token_of(claim) == Some(*token))
             }
             Command::Renew(_) | Command::Configure(_) | Command::Pulse => None,
@@ -352,6 +352,7 @@ impl Model {
             Command::Cancel { request, caller, work_stopped } => {
                 self.cancel(request, *caller, *work_stopped, events)
             }
+            Command::ReleaseRest { .. } => unreachable!("the groups of the model are small"),
             Command::Describe { request, note, sequence } => match self.live(request) {
                 Some(index) => {
                     let is_newest = *sequence == 0

@@ -163,6 +163,14 @@ pub(crate) fn describe_numbered(who: &str, text: &str, sequence: u64) -> Command
     Command::Describe { request: request(who), note: note(text), sequence }
 }
 
+/// The next step of a forced release.
+pub(crate) fn rest_of(release: &Command, up_to: leasehold_types::Revision) -> Command {
+    let Command::Release { resource, token, work_stopped, .. } = release.clone() else {
+        panic!("{release:?} is no release")
+    };
+    Command::ReleaseRest { resource, token, work_stopped, up_to }
+}
+
 pub(crate) fn cancel(who: &str) -> Command {
     Command::Cancel { request: request(who), caller: caller(1), work_stopped: false }
 }
@@ -203,6 +211,7 @@ fn answer(answer: &Answer) -> String {
         Answer::Cancelled { ended: None } => "cancelled nothing".into(),
         Answer::Cancelled { ended: Some(None) } => "cancelled a waiter".into(),
         Answer::Cancelled { ended: Some(Some(token)) } => format!("cancelled #{token}"),
+        Answer::ReleasedPart { .. } => "released a part".into(),
         Answer::Configured { done } => format!("configured: {done}"),
         Answer::Pulsed => "pulsed".into(),
         Answer::Refused(no) => refusal(no),

@@ -153,6 +153,7 @@ impl World {
                 Ok(claim) => Answer::Standing(standing(claim, revision)),
                 Err(refusal) => refused(refusal, revision),
             },
+            Applied::ReleasedPart { .. } => unreachable!("the groups are small"),
             Applied::Configured { .. } => unreachable!("nobody changes the settings"),
             Applied::Released { was_held } => {
                 Answer::Released(Released { was_held: *was_held, revision })
