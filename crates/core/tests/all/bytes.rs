@@ -25,13 +25,15 @@ const ONE_OF_EACH: &str = "0103 ac02 06 \
     06 80897a a08d06 80c2d72f 80c2d72f e807 80b89929 e0d403 c0843d fa01 8002 \
     07 a08d06 80c2d72f 80c2d72f e807 80b89929 e0d403 c0843d fa01 8002";
 
-/// What [`DataVersion::KINDS`] adds: the terms of an Acquire, a byte that says whether work has stopped, and notes.
-const ONE_OF_EACH_KIND: &str = "0104 ac02 05 \
+/// What [`DataVersion::KINDS`] adds: the terms of an Acquire, a byte that says whether work has stopped, notes, and the
+/// later steps of a forced release.
+const ONE_OF_EACH_KIND: &str = "0104 ac02 06 \
     01 046c6f636b 03616e6e 616e6e20202020202020202020202020 904e 00 01 01 03 05 c0843d 026869 \
     01 046c6f636b 03616e6e 616e6e20202020202020202020202020 904e 00 01 00 \
     03 046c6f636b 07 0101 00 \
     04 616e6e20202020202020202020202020 01 01 \
-    07 616e6e20202020202020202020202020 026869 09";
+    07 616e6e20202020202020202020202020 026869 09 \
+    08 046c6f636b 07 01 ac02";
 
 fn one_of_each_kind() -> Batch {
     let of = SeatCount::new(5).expect("a count");
@@ -47,6 +49,7 @@ fn one_of_each_kind() -> Batch {
         release("lock", 7),
         Command::Cancel { request, caller, work_stopped: true },
         Command::Describe { request, note: note("hi"), sequence: 9 },
+        rest_of(&stopped(force("lock", 7)), Revision(300)),
     ];
     Batch { version: DataVersion::KINDS, at: LeaseTime(300), commands }
 }
@@ -108,10 +111,10 @@ fn every_first_byte_of_a_command_is_a_kind_or_refused() {
         .flat_map(|batch| &batch.commands)
         .map(|command| encode_commands(DataVersion::NEWEST, std::slice::from_ref(command))[3])
         .collect();
-    assert!(known.iter().copied().eq(1..=7));
+    assert!(known.iter().copied().eq(1..=8));
     let unknown = (0..=u8::MAX).filter(|byte| !known.contains(byte));
-    // The old format has no Describe.
-    for (format, byte) in unknown.map(|byte| (4, byte)).chain([(3, 7)]) {
+    // The old format has neither Describe nor ReleaseRest.
+    for (format, byte) in unknown.map(|byte| (4, byte)).chain([(3, 7), (3, 8)]) {
         let refused = decode_commands(&[2, format, 1, byte]).expect_err("no such kind");
         assert_eq!(refused, DecodeError::BadValue { what: "command", got: byte.to_string() });
     }
@@ -226,15 +229,6 @@ fn every_outcome() -> Vec<Outcome> {
     answers.extend(refusals.into_iter().map(Answer::Refused));
     let outcome = |answer| Outcome { revision: Revision(u64::MAX), at: LeaseTime(1), answer };
     answers.into_iter().map(outcome).collect()
-}
-
-#[test]
-fn the_rest_of_a_forced_release_survives_its_bytes() {
-    let commands = vec![rest_of(&stopped(force("lock", 7)), Revision(300))];
-    assert_eq!(
-        decode_commands(&encode_commands(commands[0].version(), &commands)),
-        Ok((DataVersion::KINDS, commands))
-    );
 }
 
 #[test]
