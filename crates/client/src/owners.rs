@@ -14,7 +14,7 @@ use crate::claim::News;
 use crate::claims::ClaimKey;
 use crate::guard::HeldLease;
 use crate::writers::Writers;
-use crate::{AcquireError, Validity};
+use crate::{AcquireError, LeaseState, LostReason, Validity};
 
 /// The owners of all claims that are not over.
 #[derive(Debug)]
@@ -132,7 +132,11 @@ impl Owners {
 impl Owner {
     fn prove(&self, validity: Validity) -> bool {
         match &self.role {
-            Role::Holding(belief) => belief.prove(validity),
+            // After a release, the guard's own message says how the claim ends: with or without its quarantine, or not at all.
+            Role::Holding(belief) => {
+                belief.prove(validity)
+                    || belief.look() == LeaseState::Lost { reason: LostReason::Released }
+            }
             Role::Waiting(_) | Role::Done => true,
         }
     }
@@ -153,7 +157,6 @@ mod tests {
     use leasehold_types::{FencingToken, LeaseTtl, RequestId};
 
     use super::*;
-    use crate::LostReason;
 
     const TTL: Duration = Duration::from_secs(9);
     const KEY: ClaimKey = ClaimKey(1);
@@ -167,8 +170,7 @@ mod tests {
         }
     }
 
-    #[test]
-    fn a_claim_whose_guard_saw_the_bound_pass_is_to_be_given_up_though_the_session_proved_more() {
+    fn granted() -> (Arc<TestClock>, Owners, Arc<HeldLease>) {
         let clock = Arc::new(TestClock::default());
         let mut owners = Owners::new(clock.clone(), Arc::new(Tokio));
         let (reply, mut answer) = oneshot::channel();
@@ -182,7 +184,20 @@ mod tests {
             validity: Validity::proven(clock.read(), TTL, TTL),
         };
         assert!(owners.tell(KEY, granted));
-        let guard = answer.try_recv().expect("answered").expect("granted");
+        (clock, owners, answer.try_recv().expect("answered").expect("granted"))
+    }
+
+    #[test]
+    fn a_renewal_between_a_release_and_its_message_does_not_give_up_the_claim() {
+        let (clock, mut owners, guard) = granted();
+        guard.belief.lose(LostReason::Released);
+        assert!(owners.tell(KEY, News::Proven(Validity::proven(clock.read(), TTL, TTL))));
+        assert_eq!(guard.check(), Err(LostReason::Released));
+    }
+
+    #[test]
+    fn a_claim_whose_guard_saw_the_bound_pass_is_to_be_given_up_though_the_session_proved_more() {
+        let (clock, mut owners, guard) = granted();
         let later = Reading { monotonic: TTL, raw: TTL, boot: TTL };
         *clock.0.lock().expect("not poisoned") = later;
         assert_eq!(guard.check(), Err(LostReason::BoundPassed));
