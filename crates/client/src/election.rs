@@ -66,6 +66,9 @@ impl IntoFuture for Campaign {
             loop {
                 match self.0.claim(&self.0.target, wait).await {
                     Err(AcquireError::Refused(Refusal::WaitOver)) => {}
+                    // The wait has ended during an outage.
+                    Err(AcquireError::Fault(_))
+                        if !self.0.client.session().requests.is_closed() => {}
                     answer => return answer.map(Leadership),
                 }
             }

@@ -443,6 +443,20 @@ async fn a_cluster_that_never_answers_is_a_fault_and_not_a_no() {
 }
 
 #[tokio::test]
+async fn a_campaign_outlasts_an_outage_at_the_end_of_the_longest_wait() {
+    let (cluster, clock) = FakeCluster::start(1).await;
+    cluster.harm(1, |faults| faults.answers_to_lose = u32::MAX);
+    let client = client(cluster.endpoints(), &clock);
+    let campaign = tokio::spawn(client.campaign("r").ttl(TTL).into_future());
+    until("the first request", || yes(!cluster.acquires().is_empty())).await;
+    cluster.harm(1, |faults| faults.answers_to_lose = 0);
+    clock.advance(2 * ms(WaitLimit::MAX.as_ms()));
+    until_as_time_passes("the end of the campaign", &clock, STEP, || yes(campaign.is_finished()))
+        .await;
+    within(campaign).await.unwrap().unwrap();
+}
+
+#[tokio::test]
 async fn a_node_of_another_cluster_is_not_used() {
     let (cluster, clock) = FakeCluster::start(1).await;
     let other = FakeCluster::of("another", 1, &clock).await;
