@@ -1,13 +1,16 @@
 //! Tests shared leases, seats, notes, quarantines, elections and the recipes on top of them, with real processes.
 
+use std::fs::{File, read_to_string};
+use std::process::Stdio;
 use std::time::Duration;
 
 use leasehold_client::{
     AcquireError, Client, ClientConfig, LeaseGuard, Mutation, Observer, StoreClient, StoreError,
 };
 use leasehold_types::Refusal;
+use rustix::process::{Pid, Signal, kill_process};
 
-use crate::harness::{Cluster, PATIENCE, text};
+use crate::harness::{Cluster, PATIENCE, lines, runs, text, wait_for};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
@@ -292,6 +295,62 @@ async fn killed_children_leave_a_quarantine_and_only_an_operator_ends_it_early()
 }
 
 #[tokio::test]
+async fn an_operator_who_ends_the_quarantine_of_a_dead_reader_does_not_end_the_live_ones() {
+    let cluster = Cluster::start(1).await;
+    let (client, _) = connect(&cluster);
+    let reader = || client.acquire("file").shared().ttl(HOUR).quarantine(HOUR);
+    let (dead, live) = (reader().await.unwrap(), reader().await.unwrap());
+    dead.abandon().await.unwrap();
+    let token = live.token();
+    let open = format!("leasehold force-release file --token {token} --reason x --work-stopped");
+    assert_eq!(shell(&cluster, &format!("{open} || echo $?")).await, "1");
+    assert!(live.release().await.unwrap(), "the live reader has kept its lease");
+    assert_eq!(shell(&cluster, &open).await, "released");
+    client.acquire("file").await.unwrap();
+}
+
+#[tokio::test]
+async fn a_command_that_is_refused_says_what_fits_the_kind_of_its_lease() {
+    let cluster = Cluster::start(1).await;
+    let (client, _) = connect(&cluster);
+    let seat = || client.acquire("pool").seats(3).ttl(HOUR);
+    let held = seat().await.unwrap();
+    let closed = seat().quarantine(HOUR).await.unwrap();
+    let (token, closed_token) = (held.token(), closed.token());
+    closed.abandon().await.unwrap();
+    let _waiting = tokio::spawn(client.acquire("pool").seats(1).wait(HOUR).into_future());
+    until_counts(&client, "pool", 1, 1).await;
+    for (command, advice) in [
+        (format!("force-release pool --token {closed_token} --reason x"), "--work-stopped"),
+        (format!("force-release pool#0 --token {token} --reason x"), "pool#0 is a seat"),
+        (format!("renew pool#0 --token {token}"), "pool#0 is a seat"),
+        ("acquire pool --seats 3".into(), "earlier claims wait"),
+        (
+            "lock two --seats 2 -- sh -c 'leasehold data list two --token $LEASEHOLD_TOKEN'".into(),
+            "two#0",
+        ),
+    ] {
+        let error = shell(&cluster, &format!("! leasehold {command} 2>&1")).await;
+        assert!(error.contains(advice), "{command}: {error}");
+    }
+}
+
+#[tokio::test]
+async fn an_observer_warns_when_its_nodes_do_not_answer() {
+    let mut cluster = Cluster::start(1).await;
+    let errors = cluster.directory().join("observer");
+    let mut command = cluster.command(&["--timeout", "5s", "observe", "api"]);
+    command.stdout(Stdio::piped()).stderr(File::create(&errors).unwrap());
+    let mut observer = command.spawn().unwrap();
+    let mut leaders = lines(&mut observer);
+    assert_eq!(leaders.next().unwrap(), "-\t-\t-");
+    cluster.kill(0);
+    wait_for("a warning", || read_to_string(&errors).unwrap().find("reaches no node"));
+    observer.kill().unwrap();
+    observer.wait().unwrap();
+}
+
+#[tokio::test]
 async fn once_does_not_record_a_job_that_was_asked_to_stop() {
     let cluster = Cluster::start(1).await;
     let script = r#"
@@ -299,6 +358,31 @@ async fn once_does_not_record_a_job_that_was_asked_to_stop() {
         sh -c 'ONCE=$$ exec leasehold once job -- sh -c "$JOB"' || echo $?
         leasehold once job -- echo ran"#;
     assert_eq!(shell(&cluster, script).await, "1\nran");
+}
+
+/// A service manager sends TERM to all processes. Then `once` finds its signal and the end of the job at the same time.
+#[tokio::test]
+async fn once_does_not_record_a_job_that_ends_before_once_has_seen_its_own_signal() {
+    let cluster = Cluster::start(1).await;
+    let script =
+        "ONCE=$$ exec leasehold once job -- sh -c 'kill -STOP $ONCE; kill $ONCE; echo $PPID'";
+    for _ in 0..5 {
+        let mut once = cluster.program("sh");
+        once.args(["-c", script]).stdout(Stdio::piped()).stderr(Stdio::null());
+        let mut once = once.spawn().unwrap();
+        let watchdog = lines(&mut once).next().unwrap().parse().unwrap();
+        wait_for("the end of the job", || (!runs(watchdog)).then_some(()));
+        kill_process(Pid::from_child(&once), Signal::CONT).unwrap();
+        assert_eq!(once.wait().unwrap().code(), Some(1));
+    }
+}
+
+#[tokio::test]
+async fn once_says_that_it_has_stopped_what_a_successful_job_left_behind() {
+    let cluster = Cluster::start(1).await;
+    let output = cluster.cli(&["once", "job", "--", "sh", "-c", "sleep 600 & exit 0"]).await;
+    let warning = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && warning.contains("were stopped"), "{output:?}");
 }
 
 #[tokio::test]

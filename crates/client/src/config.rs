@@ -12,8 +12,8 @@ use crate::random::{Random, SystemRandom};
 /// Configuration of a [`Client`](crate::Client).
 #[derive(Clone, Debug)]
 pub struct ClientConfig {
-    /// Addresses of 1 to 64 nodes, as `host:port`, `http://host:port` or, with TLS, `https://host:port`. Any nodes will do, because each one
-    /// names the leader and forwards requests to it.
+    /// Addresses of 1 to 64 nodes, as `host:port`, `http://host:port` or, with TLS, `https://host:port`. One node is enough to
+    /// hold leases, because it names the other members. Name all, so that reads, notes and watches also survive the loss of a node.
     pub endpoints: Vec<String>,
     /// The holder's name, for people to read, such as `host/pid/name`. At most 256 bytes. Default:
     /// `pid/` and the process id.

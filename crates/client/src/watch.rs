@@ -183,7 +183,9 @@ impl Watching {
     /// Receives one message. If the stream has broken, opens a new one first.
     async fn receive(&mut self) -> Result<(), WatchError> {
         let mut backoff = Backoff::new(PAUSE_FIRST, PAUSE_LONGEST);
+        let mut is_reported = false;
         loop {
+            let is_reconnecting = self.messages.is_none();
             let outcome = match &mut self.messages {
                 Some(messages) => read(messages.next().await),
                 None => match self.open().await {
@@ -198,6 +200,9 @@ impl Watching {
                 }
                 Err(WatchError::Fault(fault)) => {
                     tracing::debug!(%fault, "a watch lost its connection and connects again");
+                    if is_reconnecting && !std::mem::replace(&mut is_reported, true) {
+                        tracing::error!(%fault, "a watch reaches no node, so its last event may be outdated; it keeps trying");
+                    }
                     self.messages = None;
                     let pause = backoff.pause(self.client.caller().random());
                     self.client.config().runtime.sleep(pause).await;

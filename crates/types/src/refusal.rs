@@ -1,9 +1,11 @@
 //! Refusals of the lease cluster: definite answers of "no", the same on every node.
 
 use alloc::borrow::Cow;
+use alloc::format;
+use alloc::string::String;
 
 use crate::table::{NEVER, table};
-use crate::{FencingToken, Holder, ResourceName};
+use crate::{FencingToken, Holder, ResourceName, resource_of_seat};
 
 /// The current holder of a resource, for a client whose `Acquire` was refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -93,7 +95,7 @@ table! {
             token: FencingToken,
         } => "TOKEN_NOT_FOUND", NotFound, OTHER, NOT_APPLIED, NEVER;
         /// The token belongs to the lease of another resource.
-        #[error("token {token} belongs to {actual}, not to {asked}; use the token of your lease on {asked}")]
+        #[error("token {token} belongs to {actual}, not to {asked}; {}", advice_for(.asked, .actual))]
         WrongResource {
             /// The token presented.
             token: FencingToken,
@@ -140,6 +142,13 @@ table! {
         #[error("a 64-bit counter of the cluster has reached its end; the cluster accepts no more commands")]
         Exhausted
             => "EXHAUSTED", ResourceExhausted, OTHER, NOT_APPLIED, NEVER;
+    }
+}
+
+fn advice_for(asked: &ResourceName, actual: &ResourceName) -> String {
+    match resource_of_seat(asked.as_str()) == Some(actual.as_str()) {
+        true => format!("{asked} is a seat, so name its resource"),
+        false => format!("use the token of your lease on {asked}"),
     }
 }
 

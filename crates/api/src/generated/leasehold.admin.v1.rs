@@ -11,6 +11,7 @@ pub struct ForceReleaseRequest {
     #[prost(string, tag = "3")]
     pub reason: ::prost::alloc::string::String,
     /// Whether the work under the lease has stopped for sure. Then there is no quarantine, and one that has begun ends.
+    /// For a shared token, this must be true of all its readers.
     #[prost(bool, tag = "4")]
     pub work_stopped: bool,
 }

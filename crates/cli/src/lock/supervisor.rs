@@ -26,7 +26,7 @@ use super::schedule::{Cause, Schedule};
 use super::terminal::Terminal;
 use crate::exit::Exit;
 use crate::output::{human, say};
-use crate::supervise::signals::Signals;
+use crate::supervise::signals::{Signals, is_ending};
 
 /// How long a new watchdog may take to create the command's process.
 const WATCHDOG_START: Duration = Duration::from_secs(10);
@@ -190,8 +190,7 @@ impl Supervisor {
     }
 
     fn on_signal(&mut self, signal: Signal, terminal: Option<&Terminal>) {
-        self.was_interrupted |=
-            [Signal::TERM, Signal::INT, Signal::HUP, Signal::QUIT].contains(&signal);
+        self.was_interrupted |= is_ending(signal);
         if let Some(terminal) = terminal.filter(|it| signal == Signal::CONT && it.is_ours()) {
             terminal.give_to(self.group);
         }

@@ -6,6 +6,7 @@
 use std::future::poll_fn;
 use std::io;
 use std::task::Poll;
+use std::time::Duration;
 
 use rustix::process::Signal;
 use tokio::signal::unix::{Signal as Stream, SignalKind, signal};
@@ -71,6 +72,17 @@ impl Signals {
         })
         .await
     }
+
+    /// Waits at most `limit` for a signal that asks this program to end. Returns whether one has come.
+    pub(crate) async fn end_within(&mut self, limit: Duration) -> bool {
+        let ending = async { while !is_ending(self.next().await) {} };
+        tokio::time::timeout(limit, ending).await.is_ok()
+    }
+}
+
+/// Whether a signal asks this program to end.
+pub(crate) fn is_ending(signal: Signal) -> bool {
+    ENDING.contains(&signal)
 }
 
 /// The name for people, such as `SIGTERM`.

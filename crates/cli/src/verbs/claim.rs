@@ -119,11 +119,18 @@ impl ClaimArgs {
                         return Err(Failure { message, ..Refusal::WaitOver.into() });
                     }
                 }
-                Ok(Err(AcquireError::Refused(held @ Refusal::Held { .. }))) if kind.is_seat() => {
-                    return Err(Failure {
-                        message: format!("no seat is free: {held}"),
-                        ..held.into()
-                    });
+                // This part of the wait has ended during an outage.
+                Ok(Err(AcquireError::Fault(_))) if left > wait => left -= wait,
+                Ok(Err(AcquireError::Refused(Refusal::Held { resource, by })))
+                    if kind != LeaseKind::Exclusive =>
+                {
+                    let why = match (by.queue_length, kind.is_seat()) {
+                        (1.., _) => "earlier claims wait, and --wait joins their queue: ",
+                        (0, true) => "no seat is free: ",
+                        (0, false) => "",
+                    };
+                    let held = Refusal::Held { resource, by };
+                    return Err(Failure { message: format!("{why}{held}"), ..held.into() });
                 }
                 Ok(answer) => return Ok(Claimed::Held(answer?)),
                 Err(signal) => {

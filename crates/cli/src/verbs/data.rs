@@ -379,7 +379,7 @@ impl Store<'_> {
     }
 
     async fn get(&self, args: &GetArgs) -> Result<Exit, Failure> {
-        let token = args.token.map(connect::token).transpose()?;
+        let token = args.token.map(|token| token_for_read(&args.resource, token)).transpose()?;
         let client = self.client()?;
         let got = client.get(&args.resource, &args.key, token).await?;
         let default = || {
@@ -398,7 +398,7 @@ impl Store<'_> {
     }
 
     async fn list(&self, args: &ListArgs) -> Result<Exit, Failure> {
-        let token = args.token.map(connect::token).transpose()?;
+        let token = args.token.map(|token| token_for_read(&args.resource, token)).transpose()?;
         let client = self.client()?;
         for entry in client.list(&args.resource, &args.prefix, token).await? {
             self.common.output.show(&Stored::from(entry))?;
@@ -420,15 +420,28 @@ fn token_for(resource: &str, given: Option<u64>) -> Result<FencingToken, Failure
             )))
         }
         (_, Some(lease)) if lease.fenced_as == resource => connect::token(lease.token),
-        (_, Some(lease)) if lease.resource == resource => Err(Failure::usage(format!(
-            "the lease is for one seat of {resource}; write to {} (LEASEHOLD_FENCED_AS)",
-            lease.fenced_as
-        ))),
+        (_, Some(lease)) if lease.resource == resource => Err(only_one_seat(&lease)),
         (Some(value), _) => connect::token(value),
         (None, _) => Err(Failure::usage(
             "no token given: pass --token with the token that `leasehold acquire` printed",
         )),
     }
+}
+
+/// A read with a token raises the mark. Under the name of the whole resource, one seat would shut out the older ones.
+fn token_for_read(resource: &str, given: u64) -> Result<FencingToken, Failure> {
+    match OuterLease::from_environment().filter(|lease| lease.token == given) {
+        Some(lease) if lease.resource == resource && lease.fenced_as != resource => {
+            Err(only_one_seat(&lease))
+        }
+        _ => connect::token(given),
+    }
+}
+
+fn only_one_seat(OuterLease { resource, fenced_as, .. }: &OuterLease) -> Failure {
+    Failure::usage(format!(
+        "the lease is for one seat of {resource}; use the name {fenced_as} (LEASEHOLD_FENCED_AS)"
+    ))
 }
 
 fn value(argument: &str) -> Result<Vec<u8>, Failure> {

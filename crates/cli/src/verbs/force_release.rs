@@ -1,11 +1,13 @@
 //! `leasehold force-release`: ends the lease of another client.
 
 use leasehold_api::pb::admin::v1::ForceReleaseRequest;
+use leasehold_client::RequestError;
+use leasehold_types::{FencingToken, Standing};
 use serde::Serialize;
 
 use crate::common::Common;
 use crate::connect::token;
-use crate::exit::{Exit, Failure};
+use crate::exit::{Exit, Failure, LEASE_LOST};
 use crate::members::{ask_leader, endpoints};
 use crate::output::Show;
 
@@ -50,16 +52,49 @@ impl Show for Released<'_> {
 }
 
 pub(crate) async fn run(common: &Common, args: &ForceReleaseArgs) -> Result<Exit, Failure> {
-    let token = token(args.token)?.get();
+    let token = token(args.token)?;
+    if args.work_stopped {
+        refuse_if_readers_hold(common, &args.name, token).await?;
+    }
     let request = ForceReleaseRequest {
         resource: args.name.clone(),
-        token,
+        token: token.get(),
         reason: args.reason.clone(),
         work_stopped: args.work_stopped,
     };
     let answer = ask_leader(endpoints(common)?, common.timeout, async |mut admin| {
         admin.force_release(request.clone()).await
     });
-    let revision = answer.await?.revision;
-    common.output.show(&Released { resource: &args.name, token, revision }).map(|()| Exit::Done)
+    let answer = answer.await.map_err(|failure| match failure.code {
+        LEASE_LOST if !args.work_stopped => Failure {
+            message: format!(
+                "no live lease has token {token}; if it has left a quarantine, --work-stopped ends that"
+            ),
+            ..failure
+        },
+        _ => failure,
+    })?;
+    let released = Released { resource: &args.name, token: token.get(), revision: answer.revision };
+    common.output.show(&released).map(|()| Exit::Done)
+}
+
+/// The quarantine of a dead reader has the token of the live readers. They would end, too, and without their quarantines.
+async fn refuse_if_readers_hold(
+    common: &Common,
+    name: &str,
+    token: FencingToken,
+) -> Result<(), Failure> {
+    let status = match common.client()?.get(name).await {
+        // The right to force is enough for the release itself.
+        Err(RequestError::Denied(_)) => return Ok(()),
+        status => status?,
+    };
+    let is_held = status.lease.is_some_and(|lease| lease.standing == Standing::Held { token });
+    if is_held && status.quarantines.iter().any(|lease| lease.token == token) {
+        return Err(Failure::other(format!(
+            "token {token} belongs to a quarantine, but also to readers that still hold {name}; repeat this command after they \
+             have ended, or end them first without --work-stopped"
+        )));
+    }
+    Ok(())
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leasehold_client::ResourceStatus;
+use leasehold_client::{Client, ResourceStatus};
 use leasehold_types::{ClaimAnswer, LeaseKind, Note, QuarantinedLease, Standing, resource_of_seat};
 use serde::Serialize;
 
@@ -192,15 +192,20 @@ impl Show for Details {
     }
 }
 
-pub(crate) async fn run(common: &Common, args: &GetArgs) -> Result<Exit, Failure> {
-    let status = common.client()?.get(&args.name).await?;
-    if let (Some(whole), None) = (resource_of_seat(&args.name), &status.lease) {
-        return Err(Failure::usage(format!(
-            "{} is a seat; `leasehold get {whole}` shows all seats",
-            args.name
-        )));
+/// Reads a resource. The name of a seat is an error, because the seat would always seem free.
+pub(super) async fn status_of(client: &Client, name: &str) -> Result<ResourceStatus, Failure> {
+    let status = client.get(name).await?;
+    match (resource_of_seat(name), &status.lease) {
+        (Some(whole), None) => {
+            Err(Failure::usage(format!("{name} is a seat; name its resource, {whole}")))
+        }
+        _ => Ok(status),
     }
-    let ResourceStatus { other_leases, queue, holders, queue_length, .. } = &status;
+}
+
+pub(crate) async fn run(common: &Common, args: &GetArgs) -> Result<Exit, Failure> {
+    let status = status_of(&common.client()?, &args.name).await?;
+    let ResourceStatus { other_leases, queue, holders, queue_length, quarantined, .. } = &status;
     common.output.show(&Details {
         resource: Resource::from(&status),
         quarantines: status.quarantines.iter().map(ClaimColumns::of_quarantine).collect(),
@@ -210,10 +215,12 @@ pub(crate) async fn run(common: &Common, args: &GetArgs) -> Result<Exit, Failure
             .collect(),
         queue: queue.iter().map(|claim| ClaimColumns::new(claim, &Note::default())).collect(),
     })?;
-    let is_cut = *holders > other_leases.len() as u64 + 1 || *queue_length > queue.len() as u64;
+    let is_cut = *holders > other_leases.len() as u64 + 1
+        || *queue_length > queue.len() as u64
+        || *quarantined > status.quarantines.len() as u64;
     if is_cut && common.output == Format::Text {
         say(&format!(
-            "leasehold: these are only the first of {holders} leases and {queue_length} waiting claims"
+            "leasehold: these are only the first of {holders} leases, {quarantined} quarantines and {queue_length} waiting claims"
         ));
     }
     Ok(Exit::Done)

@@ -1,5 +1,7 @@
 //! `leasehold once`: runs a job that many hosts start and one completes.
 
+use std::time::Duration;
+
 use leasehold_client::StoreError;
 use leasehold_types::{LeaseKind, check_text};
 
@@ -11,11 +13,18 @@ use crate::lock::supervisor::{Outcome, supervise};
 use crate::output::say;
 use crate::supervise::signals;
 
+/// How long to wait for a signal after the command has ended. A service manager signals all processes, and the command can be the
+/// first one that reacts.
+const LATE_SIGNAL: Duration = Duration::from_millis(20);
+
 /// Run a job that any number of hosts start and one completes
 ///
 /// `once` takes the lease, and looks in the store whether the job is done. If it is, `once` exits with 0. If not, CMD runs as under
 /// `lock`. When CMD exits with 0, `once` records the job as done. When CMD fails or its host dies, the next host runs it.
 /// That also holds if `once` gets a signal such as TERM, because many programs then exit with 0 before they are done.
+///
+/// Otherwise only the status of CMD counts. So CMD must wait for its background processes, and it must not exit with 0 after
+/// Ctrl-C, because a terminal sends this signal to CMD alone.
 ///
 /// If a host dies after CMD and before the record, the job runs again. So CMD must be safe to repeat.
 ///
@@ -58,10 +67,21 @@ pub(crate) async fn run(common: &Common, args: &OnceArgs) -> Result<Exit, Failur
     };
     let mut outcome = None;
     let work = async {
-        match outcome.insert(supervise(&lease, &args.job.command, &mut signals).await) {
-            Ok(Outcome::Ended { exit: Exit::Command(0), was_interrupted: false, .. }) => Ok(()),
-            _ => Err(JobError::NotCompleted),
+        let ended = outcome.insert(supervise(&lease, &args.job.command, &mut signals).await);
+        let Ok(Outcome::Ended { exit: Exit::Command(0), was_interrupted: false, was_killed }) =
+            ended
+        else {
+            return Err(JobError::NotCompleted);
+        };
+        if signals.end_within(LATE_SIGNAL).await {
+            return Err(JobError::NotCompleted);
         }
+        if *was_killed {
+            say(
+                "leasehold: the command has left processes behind, and they were stopped; if they belong to the job, let it wait for them",
+            );
+        }
+        Ok(())
     };
     let done = store.fenced(&lease).once(args.run.as_deref().unwrap_or_default(), work).await;
     let Some(outcome) = outcome else {

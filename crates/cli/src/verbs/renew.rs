@@ -3,6 +3,7 @@
 use leasehold_types::Standing;
 use serde::Serialize;
 
+use super::get::status_of;
 use super::lease_key::{LeaseArgs, LeaseKey};
 use crate::common::Common;
 use crate::exit::{Exit, Failure};
@@ -44,7 +45,7 @@ pub(crate) async fn run(common: &Common, args: &RenewArgs) -> Result<Exit, Failu
     // A renewal request has no field for the resource, so check here that the token belongs to it. The check
     // stays valid, because a token never moves to another resource.
     if let LeaseKey::Token(token) = key {
-        let status = client.get(name).await?;
+        let status = status_of(&client, name).await?;
         let shows_all = status.holders <= status.other_leases.len() as u64 + 1;
         let mut leases =
             status.lease.iter().chain(status.other_leases.iter().map(|other| &other.lease));
