@@ -69,7 +69,7 @@ async fn every_call_of_the_store_does_what_it_says() {
     let log = store.get(read("r", "log")).await.unwrap().into_inner().entry.unwrap();
     assert_eq!(&log.value[..], b"ab", "all or nothing");
 
-    let status = store.status(pb::StatusRequest {}).await.unwrap().into_inner();
+    let status = store.status(pb::StatusRequest::default()).await.unwrap().into_inner();
     assert_eq!((status.resources, status.keys, status.highest_token), (1, 1, 9));
     assert!(status.stale_refused >= 4);
 }
@@ -179,7 +179,7 @@ async fn bad_input_is_named_changes_nothing_and_harms_nobody() {
     for (request, field) in lists {
         assert_eq!(bad_field(&store.list(request).await.unwrap_err()), field);
     }
-    let status = store.status(pb::StatusRequest {}).await.unwrap().into_inner();
+    let status = store.status(pb::StatusRequest::default()).await.unwrap().into_inner();
     assert_eq!((status.revision, status.resources, status.keys), (0, 0, 0));
     let extremes = write("r", u64::MAX, u64::MAX, "k", "v");
     store.write(extremes).await.expect("the ends of the range are allowed, and the store is alive");

@@ -31,8 +31,15 @@ set local client_min_messages = warning;
 set local lock_timeout = '2s';
 
 create schema if not exists leasehold;
+select set_config('leasehold.is_new', (to_regclass('leasehold.mark') is null)::text, true);
 
--- The highest (token, sequence) that was seen for each resource. Never delete a row: `raise_floor` replaces marks.
+-- The highest (token, sequence) that was seen for each resource. Never delete a row, because old tokens would be accepted again.
+--
+-- If a token that no lease had locks out every holder, acquire the lease and set the mark back to its token:
+--
+--   update leasehold.mark set token = TOKEN, sequence = 0, store_sequence = 0 where resource = 'account/7';
+--
+-- For a resource with data in the store, use `leasehold data reset-mark` instead.
 --
 -- `fence` and the store share the token, so that a holder who uses one of them locks earlier holders out of both. Each has its own
 -- sequence. Both check their numbers themselves, because PostgreSQL would parse a check constraint again for each call.
@@ -82,6 +89,9 @@ create sequence if not exists leasehold.floor minvalue 0 start 0;
 -- A write that may be repeated has a sequence: 1 for the first write under a token, then 2 and so on. If a write with the same
 -- token and sequence was committed before, the result is false, and the transaction must change nothing. Errors: LH001 (old
 -- token), LH002 (old sequence), LH003 (token below the floor).
+--
+-- The first call for a resource takes an advisory lock. So `max_locks_per_transaction` limits a transaction to a few thousand new
+-- resources.
 create or replace function leasehold.fence(resource text, token bigint, sequence bigint default 0) returns boolean
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $$
 #variable_conflict use_variable
@@ -139,8 +149,12 @@ begin
 end $$;
 
 -- Refuses all changes of a table in transactions in which no `fence` has succeeded: protection against drivers that go on after
--- an error, and against code that forgot the fence. It does not check which resource was fenced. Call it again after you have added
--- a partition or a child table, or attached this table to another one.
+-- an error, and against code that forgot the fence. Call it again after you have added a partition or a child table, or attached
+-- this table to another one.
+--
+-- It does not check which resource was fenced. So fence several resources in one statement, which fails as a whole:
+--
+--   select leasehold.fence('account/7', 33), leasehold.fence('account/8', 34);
 create or replace function leasehold.protect(target regclass) returns void
 language plpgsql set search_path = pg_catalog, pg_temp as $$
 begin
@@ -188,4 +202,18 @@ exception when lock_not_available then
 end $$;
 
 revoke all on all functions in schema leasehold from public;
+
+-- Default privileges of the database may have given the new tables to an application, which could then delete its marks.
+do $$ declare
+  grantee text;
+begin
+  for grantee in
+    select distinct case when a.grantee = 0 then 'public' else a.grantee::regrole::text end
+      from pg_default_acl, aclexplode(defaclacl) as a
+     where current_setting('leasehold.is_new')::boolean and defaclrole::regrole::text = quote_ident(current_user) and a.grantee <> defaclrole
+  loop
+    execute format('revoke all on all tables in schema leasehold from %1$s; revoke all on all sequences in schema leasehold from %1$s; '
+                   'revoke all on all functions in schema leasehold from %1$s', grantee);
+  end loop;
+end $$;
 commit;

@@ -29,7 +29,7 @@ pub async fn status(address: &str) -> Option<StatusResponse> {
 
 pub async fn store_status(address: &str) -> Option<store::StatusResponse> {
     let mut client = StoreServiceClient::new(channel(address));
-    let call = client.status(store::StatusRequest {});
+    let call = client.status(store::StatusRequest::default());
     let answer = tokio::time::timeout(Duration::from_secs(1), call).await.ok()?;
     Some(answer.ok()?.into_inner())
 }

@@ -12,7 +12,6 @@ import itertools
 import os
 import pathlib
 import random
-import signal
 import subprocess
 import sys
 import threading
@@ -42,16 +41,18 @@ def fence(connection, resource, token, sequence=0):
 
 
 def the_file_can_be_installed_again_and_gives_an_application_nothing_but_the_fence(primary):
-    for _ in range(2):
-        subprocess.run([LEASEHOLD, "data", "install-sql", primary.url()], check=True, stdout=subprocess.PIPE)
+    # Many databases give the application all new objects.
+    primary.sql("create role app login", *[f"alter default privileges grant all on {new} to app" for new in ("tables", "sequences", "functions")])
+    install = lambda: subprocess.run([LEASEHOLD, "data", "install-sql", primary.url()], check=True, stdout=subprocess.PIPE)
+    install()
     with primary.connect(autocommit=True) as admin:
-        admin.execute("create role app login")
         admin.execute("create table accounts (id text primary key, balance bigint)")
         admin.execute("grant all on accounts to app")
         admin.execute("grant usage on schema leasehold to app")
         with primary.connect("app", autocommit=True) as app:
             refused("42501", lambda: fence(app, "r", 1))
             admin.execute("grant execute on function leasehold.fence to app")
+            install()
             assert fence(app, "r", 1)
             for forbidden in ["select * from leasehold.mark", "delete from leasehold.mark", "select leasehold.raise_floor(9)",
                               "select setval('leasehold.floor', 9)", "select leasehold.protect('accounts')"]:
@@ -182,14 +183,11 @@ def a_floor_and_a_repeated_write_wait_for_the_standby(primary, standby):
         return bool(cancelled)
 
     write, wrong_repeat = "select leasehold.fence('w5', 5000, 1)", "select sequence from leasehold.mark where resource = 'w5'"
-    standby.signal(signal.SIGSTOP)
-    try:
+    with standby.frozen():
         assert cancelled_while_it_waits(write)
         assert primary.sql(wrong_repeat) == [(1,)], "the wrong protocol acknowledges what only the primary has"
         assert cancelled_while_it_waits(write)
         assert cancelled_while_it_waits("select leasehold.raise_floor(2000)")
-    finally:
-        standby.signal(signal.SIGCONT)
 
 
 def a_floor_is_seen_by_transactions_that_began_before_it(primary):

@@ -1,11 +1,14 @@
 """`leasehold store` with `engine = "postgres"`: two stores on one database, through gRPC and the command."""
 
+import itertools
 import json
 import os
+import random
 import signal
 import subprocess
 import sys
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
@@ -68,24 +71,23 @@ def replicas(folder, *urls, name="store"):
 
 
 def a_store_says_why_it_cannot_use_a_database(folder, primary):
-    primary.sql("create database other", "alter system set synchronous_standby_names = ''", "select pg_reload_conf()")
-    wait_for(lambda: primary.sql("show synchronous_standby_names") == [("",)], "the new setting")
+    primary.sql("create database other")
+    primary.wait_for_standbys("")
     for url, settings, expected in [
         (primary.url(), (), "synchronous_standby_names"),
         (primary.url().removesuffix("postgres") + "other", (), "leasehold data install-sql"),
         (primary.url().replace(f":{primary.port}", ":1"), (), "no server of postgres.url can be used"),
         (primary.url() + "?sslmode=require", (), "postgres.authority"),
-        ("postgresql://[", (), "postgres.url"),
     ]:
         replica = Replica(folder, "refused", url, *settings)
         assert replica.process.wait(PATIENCE) != 0
         assert expected in replica.log.read_text(), replica.log.read_text()
+    assert Replica(folder, "refused", "postgresql://[").process.wait(PATIENCE) == 78, "an error in the config"
     single = Replica(folder, "single", primary.url(), "postgres.single = true")
     assert append(single.stub(), "single", 1, 1, "x").revision == 1
     single.process.terminate()
     assert single.process.wait(PATIENCE) == 0
-    primary.sql("alter system set synchronous_standby_names = '*'", "select pg_reload_conf()")
-    wait_for(lambda: primary.sql("show synchronous_standby_names") == [("*",)], "the new setting")
+    primary.wait_for_standbys("*")
 
 
 def two_stores_on_one_database_are_one_store(first, second):
@@ -99,6 +101,41 @@ def two_stores_on_one_database_are_one_store(first, second):
     assert reason(lambda: append(a, "pair", 1 << 63, 1, "x")) == "BAD_FIELD"
 
 
+def late_and_impatient_writers_leave_a_right_history(*stores):
+    """The same for every engine. Holders sleep past their successors, give up calls and repeat them, and delete the data."""
+    tokens, acknowledged, stale, unanswered = itertools.count(1), set(), set(), set()
+    is_enough = lambda: min(len(acknowledged), len(stale), len(unanswered)) >= 200
+    deadline = time.monotonic() + PATIENCE
+
+    def hold(seed):
+        choose = random.Random(seed)
+        while not is_enough() and time.monotonic() < deadline:
+            token = next(tokens)
+            for sequence in (1, 2, 3):
+                time.sleep(choose.random() * 0.01)
+                for timeout in (choose.choice([choose.random() * 0.002, PATIENCE]), PATIENCE):
+                    try:
+                        append(choose.choice(stores), "traps", token, sequence, f"{token}.{sequence} ", timeout)
+                        result = acknowledged
+                    except grpc.RpcError as error:
+                        result = stale if error.code() == grpc.StatusCode.FAILED_PRECONDITION else unanswered
+                    result.add((token, sequence))
+                    if result is not unanswered:
+                        break
+
+    with ThreadPoolExecutor(8) as threads:
+        list(threads.map(hold, range(8)))
+    assert is_enough(), (len(acknowledged), len(stale), len(unanswered))
+    last = next(tokens)
+    history = [tuple(map(int, write.split("."))) for write in log_of(stores[0], "traps", last).split()]
+    assert history == sorted(set(history)), "a write was late, or was applied twice"
+    assert acknowledged <= set(history), "an acknowledged write is lost"
+    assert not (stale - unanswered) & set(history), "a refused write was applied"
+    delete = store_pb.Mutation(delete=store_pb.Delete(key="log"))
+    stores[0].Write(store_pb.WriteRequest(resource="traps", token=last, sequence=1, mutations=[delete]), timeout=PATIENCE)
+    assert reason(lambda: append(stores[-1], "traps", last - 1, 1, "late")) == "STALE_TOKEN", "the mark must outlive the data"
+
+
 def the_command_uses_a_list_of_stores_and_refuses_two_databases(first, second, embedded):
     run = lambda stores, *arguments: subprocess.run([LEASEHOLD, "--store", ",".join(stores), *arguments], capture_output=True, text=True)
     put = ["data", "put", "list", "k", "v", "--token", "5"]
@@ -107,6 +144,20 @@ def the_command_uses_a_list_of_stores_and_refuses_two_databases(first, second, e
     assert mixed.returncode == 1 and "same database" in mixed.stderr, mixed
     assert "same database" in run([first.address(), embedded], "status").stderr
     assert run([embedded], "data", "get", "list", "k").returncode == 1, "nothing was written there"
+
+
+def two_databases_are_noticed_although_counting_the_rows_takes_long(primary, store, embedded):
+    with primary.connect() as slow:
+        slow.execute("lock table leasehold.value")
+        command = [LEASEHOLD, "--store", f"{store.address()},{embedded}", "data", "get", "list", "k"]
+        assert "same database" in subprocess.run(command, capture_output=True, text=True).stderr
+
+
+def an_operator_resets_a_mark_although_the_first_store_is_down(store):
+    append(store.stub(), "forged", 1 << 62, 1, "x")
+    subprocess.run([LEASEHOLD, "--store", f"127.0.0.1:1,{store.address()}", "data", "reset-mark", "forged"], check=True,
+                   stdout=subprocess.DEVNULL)
+    assert store.stub().Status(store_pb.StatusRequest(), timeout=PATIENCE).highest_token < 1 << 62
 
 
 def a_copy_of_the_database_is_another_database(folder, primary, store):
@@ -199,7 +250,8 @@ def a_busy_old_holder_does_not_starve_its_successor(primary, store):
 
         def succeeds():
             try:
-                return take_over()
+                take_over()
+                return True
             except grpc.RpcError as error:
                 assert "pg_stat_activity" in error.details(), error
 
@@ -254,12 +306,11 @@ def nothing_is_acknowledged_that_no_standby_has(primary, standby, stores):
         return thread
 
     def two_commits_wait():
-        rows = primary.sql("select pid from pg_stat_activity where wait_event = 'SyncRep'")
-        return len(rows) == 2 and [pid for pid, in rows]
+        waiting = commits_that_wait(primary)
+        return len(waiting) == 2 and waiting
 
     [append(store, name, 1, 1, "a") for name, store in stores.items()]
-    standby.signal(signal.SIGSTOP)
-    try:
+    with standby.frozen():
         first = [call(name, lambda name=name, store=store: append(store, name, 1, 2, "b")) for name, store in stores.items()]
         # What an administrator can do, and a client library that cancels slow queries.
         for pid in wait_for(two_commits_wait, "commits that wait for the standby"):
@@ -272,10 +323,33 @@ def nothing_is_acknowledged_that_no_standby_has(primary, standby, stores):
                  call("read", lambda: log_of(stores["read"], "read", token=1))]
         wait_for(two_commits_wait, "answers that wait for the standby")
         assert not answers, answers
-    finally:
-        standby.signal(signal.SIGCONT)
     [thread.join() for thread in again]
     assert answers["read"] == "ab" and answers["repeated"].revision == 2, answers
+
+
+def commits_that_wait(primary):
+    return [pid for pid, in primary.sql("select pid from pg_stat_activity where wait_event = 'SyncRep'")]
+
+
+def a_write_is_not_acknowledged_when_an_operator_turns_the_standby_off(primary, standby, store):
+    with ThreadPoolExecutor() as threads, standby.frozen():
+        answer = threads.submit(reason, lambda: append(store, "turned-off", 5000, 1, "a"))
+        wait_for(lambda: commits_that_wait(primary), "a commit that waits for the standby")
+        primary.wait_for_standbys("")
+        assert answer.result() == "OUTCOME_UNKNOWN"
+    primary.wait_for_standbys("*")
+
+
+def a_repeated_adoption_waits_for_the_standby(primary, standby, store):
+    admin = store_rpc.StoreAdminServiceStub(channel(store.address()))
+    adopt = lambda: admin.Adopt(store_pb.AdoptRequest(cluster_id="third", first_token=2000), timeout=PATIENCE)
+    with ThreadPoolExecutor() as threads, standby.frozen():
+        for _ in range(2):
+            answer = threads.submit(reason, adopt)
+            wait_for(lambda: commits_that_wait(primary) or answer.done(), "a commit that waits or ends")
+            [primary.sql(f"select pg_cancel_backend({pid})") for pid in commits_that_wait(primary)]
+            assert answer.result() == "OUTCOME_UNKNOWN"
+    adopt()
 
 
 def nothing_acknowledged_is_lost_when_the_primary_dies(url, primary, standby, stores):
@@ -373,10 +447,16 @@ def tests(folder, primary, standby, embedded):
     yield every_engine_answers_as_the_model_does, primary
     primary.sql(*as_new)
     yield a_store_says_why_it_cannot_use_a_database, folder, primary
-    both = primary.url("postgres", standby)
-    with replicas(folder, both, both) as stores:
+    # The stores have only the rights that the head of the file names.
+    head = (ROOT / "crates" / "fence" / "postgresql.sql").read_text().splitlines()
+    primary.sql("create role store login", *[line.removeprefix("--") for line in head if line.endswith(" to store;")])
+    yield late_and_impatient_writers_leave_a_right_history, store_rpc.StoreServiceStub(channel(embedded))
+    with replicas(folder, *2 * [primary.url("store", standby)]) as stores:
+        yield late_and_impatient_writers_leave_a_right_history, stores[0].stub(), stores[1].stub()
         yield two_stores_on_one_database_are_one_store, *stores
         yield the_command_uses_a_list_of_stores_and_refuses_two_databases, *stores, embedded
+        yield two_databases_are_noticed_although_counting_the_rows_takes_long, primary, stores[0], embedded
+        yield an_operator_resets_a_mark_although_the_first_store_is_down, stores[0]
         yield a_copy_of_the_database_is_another_database, folder, primary, stores[0]
         yield a_frozen_store_does_not_keep_its_locks, primary, stores[0], stores[1].stub()
         yield a_write_without_a_sequence_waits_for_a_locked_resource, primary, stores[0]
@@ -386,4 +466,6 @@ def tests(folder, primary, standby, embedded):
         yield a_stream_of_appends_to_a_long_value_has_no_gap, stores[0].stub()
         yield nothing_is_acknowledged_that_no_standby_has, primary, standby, {"repeated": stores[0].stub(), "read": stores[1].stub()}
         yield adopting_a_cluster_waits_for_older_transactions_and_holds_up_nobody, primary, stores
-        yield nothing_acknowledged_is_lost_when_the_primary_dies, both, primary, standby, stores
+        yield a_repeated_adoption_waits_for_the_standby, primary, standby, stores[0]
+        yield a_write_is_not_acknowledged_when_an_operator_turns_the_standby_off, primary, standby, stores[0].stub()
+        yield nothing_acknowledged_is_lost_when_the_primary_dies, primary.url("postgres", standby), primary, standby, stores

@@ -3,6 +3,7 @@
 import os
 import pathlib
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
@@ -59,6 +60,19 @@ class Server:
         subprocess.run(["pkill", f"-{int(number)}", "-P", pid])
         os.kill(int(pid), number)
 
+    @contextmanager
+    def frozen(self):
+        self.signal(signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            self.signal(signal.SIGCONT)
+
+    def wait_for_standbys(self, names):
+        """Sets the standbys that commits wait for."""
+        self.sql(f"alter system set synchronous_standby_names = '{names}'", "select pg_reload_conf()")
+        wait_for(lambda: self.sql("show synchronous_standby_names") == [(names,)], "the new setting")
+
     def sql(self, *statements):
         """Runs each statement on its own. Returns the rows of the last one."""
         with self.connect(autocommit=True) as admin:
@@ -81,7 +95,7 @@ def add_standby(primary, name):
     primary.run("pg_basebackup", "-h", primary.folder, "-p", str(primary.port), "-U", "postgres", "-D", standby.data, "-R", "-X", "stream",
                 "-c", "fast")
     standby.start()
-    primary.sql("alter system set synchronous_standby_names = '*'", "select pg_reload_conf()")
+    primary.wait_for_standbys("*")
     wait_for(lambda: primary.sql("select 1 from pg_stat_replication where sync_state = 'sync'"), "a synchronous standby")
     return standby
 

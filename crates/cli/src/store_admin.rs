@@ -4,6 +4,7 @@ use std::io::BufWriter;
 use std::path::Path;
 use std::time::Duration;
 
+use futures_util::future::select_ok;
 use leasehold_api::Problem;
 use leasehold_api::pb::store::v1::store_admin_service_client::StoreAdminServiceClient;
 use leasehold_api::pb::store::v1::{
@@ -25,16 +26,20 @@ use crate::output::Show;
 /// A part of a backup may have several values of a megabyte.
 const MESSAGE_BYTES_MAX: usize = 8 << 20;
 
+/// Connects to the store that answers first.
 async fn admin(common: &Common) -> Result<StoreAdminServiceClient<Channel>, Failure> {
-    // The client only checks the address.
+    // The client only checks the addresses.
     common.store_client("")?;
-    let address = common.first_store();
-    let channel = timeout(common.timeout, crate::supervise::node::dial(address)).await;
-    let channel = channel.unwrap_or_else(|_| Err("no answer".to_owned()));
-    let unavailable =
-        |why| Failure::new(UNAVAILABLE, "NO_ANSWER", format!("the store at {address}: {why}"));
-    let client = StoreAdminServiceClient::new(channel.map_err(unavailable)?);
-    Ok(client.max_decoding_message_size(MESSAGE_BYTES_MAX))
+    let dials = common.store.iter().map(|address| {
+        Box::pin(async move {
+            let channel = timeout(common.timeout, crate::supervise::node::dial(address)).await;
+            channel.unwrap_or_else(|_| Err("no answer".to_owned())).map_err(|why| {
+                Failure::new(UNAVAILABLE, "NO_ANSWER", format!("the store at {address}: {why}"))
+            })
+        })
+    });
+    let (channel, _others) = select_ok(dials).await?;
+    Ok(StoreAdminServiceClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX))
 }
 
 fn refused(status: &tonic::Status) -> Failure {

@@ -143,7 +143,7 @@ impl Caller {
         }
     }
 
-    /// Calls every endpoint once. Returns the answers that come within a second.
+    /// Calls every endpoint once. Returns the answers that come within a second. The next call begins with an endpoint that has answered.
     pub(crate) async fn ask_each<T, Fut>(&self, ask: impl Fn(Channel) -> Fut) -> Vec<T>
     where
         Fut: Future<Output = Result<Response<T>, Status>>,
@@ -153,8 +153,11 @@ impl Caller {
             .endpoints
             .iter()
             .map(|address| self.runtime.timeout_at(until, ask(self.channels.to(address))));
-        let answers = join_all(asked).await.into_iter().flatten().flatten();
-        answers.map(Response::into_inner).collect()
+        let answers = join_all(asked).await;
+        if let Some(at) = answers.iter().position(|answer| matches!(answer, Some(Ok(_)))) {
+            self.preferred.store(at, Ordering::Relaxed);
+        }
+        answers.into_iter().flatten().flatten().map(Response::into_inner).collect()
     }
 
     pub(crate) fn random(&self) -> &dyn Random {

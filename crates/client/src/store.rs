@@ -245,7 +245,8 @@ impl StoreClient {
             None if addresses.len() == 1 => return Ok(0),
             None => {}
         }
-        let status = |channel| async move { client(channel).status(pb::StatusRequest {}).await };
+        let request = pb::StatusRequest { only_database_id: true };
+        let status = |channel| async move { client(channel).status(request).await };
         let mut found = caller.ask_each(status).await.into_iter().map(|status| status.database_id);
         let id = match found.next() {
             Some(id) => id,
@@ -419,7 +420,7 @@ impl StoreClient {
     /// [`StoreError::Fault`].
     pub async fn status(&self) -> Result<StoreStatus, StoreError> {
         let call = self.inner.caller.call(
-            |channel| async move { client(channel).status(pb::StatusRequest {}).await },
+            |channel| async move { client(channel).status(pb::StatusRequest::default()).await },
             |_| true,
         );
         let raw = call.await?;

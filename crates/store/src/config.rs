@@ -160,17 +160,19 @@ impl PostgresSection {
     #[cfg(not(feature = "postgres"))]
     fn checked(self) -> Result<Engine, BadField> {
         let _ = (self.url, self.single, self.authority);
-        let allowed = "\"embedded\", because this program was built without PostgreSQL; the images and packages have it, and so has \
+        let allowed = "\"embedded\", because this program was built without PostgreSQL; the image has it, and so has \
                        `cargo build --release --features postgres`";
         Err(BadField::new("engine", "\"postgres\"", allowed))
     }
 
     #[cfg(feature = "postgres")]
     fn checked(self) -> Result<Engine, BadField> {
-        let Some(url) = self.url else {
-            let allowed = "the database, such as \"postgresql://store@db-1,db-2/orders\"";
-            return Err(BadField::new("postgres.url", "nothing", allowed));
-        };
+        let allowed = "the database, such as \"postgresql://store@db-1,db-2/orders\"; TLS is set by `postgres.authority`";
+        let url = self.url.ok_or_else(|| BadField::new("postgres.url", "nothing", allowed))?;
+        // The error does not quote the URL, because it can have a password in it.
+        url.parse::<tokio_postgres::Config>().map_err(|error| {
+            BadField::new("postgres.url", leasehold_types::with_causes(&error), allowed)
+        })?;
         let single = self.single.unwrap_or(false);
         Ok(Engine::Postgres(PostgresConfig { url, single, authority: self.authority }))
     }

@@ -34,7 +34,8 @@ pub enum OpenError {
     },
     /// The command works only with the engine "embedded".
     #[error(
-        "the data of this store is in PostgreSQL: use the tools of that database, such as pg_dump and pg_restore"
+        "the data of this store is in PostgreSQL: use the tools of that database, such as pg_dump; after a restore, keep \
+         clients away until `select leasehold.raise_floor(TOKEN)` has run with a new token"
     )]
     NotEmbedded,
     /// There is no database to verify.

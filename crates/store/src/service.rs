@@ -154,6 +154,10 @@ impl StoreService for Service {
         request: Request<pb::StatusRequest>,
     ) -> Result<Response<pb::StatusResponse>, Status> {
         self.client_of(&request).may(&rpcs::STORE_STATUS, "").map_err(Problem::from)?;
+        if request.get_ref().only_database_id {
+            let database_id = self.store.database_id();
+            return Ok(Response::new(pb::StatusResponse { database_id, ..Default::default() }));
+        }
         let counters = self.store.of(source_of(&request)).counters().await?;
         let stale_refused = self.store.stale_refused();
         Ok(Response::new(pb::StatusResponse {

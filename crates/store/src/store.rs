@@ -328,6 +328,10 @@ impl Store {
         }
     }
 
+    pub(crate) fn database_id(&self) -> u64 {
+        self.shared.database_id
+    }
+
     /// The engine of the data directory. `None`: the data is in another database.
     pub(crate) fn embedded(&self) -> Option<&Embedded> {
         match &self.shared.reads {

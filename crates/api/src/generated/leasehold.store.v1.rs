@@ -237,7 +237,11 @@ pub struct ListResponse {
     pub mark: ::core::option::Option<Mark>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct StatusRequest {}
+pub struct StatusRequest {
+    /// Asks only for `database_id`. The other fields can take seconds, because a store counts the rows in PostgreSQL.
+    #[prost(bool, tag = "1")]
+    pub only_database_id: bool,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StatusResponse {
     /// The version of the program.
@@ -250,7 +254,7 @@ pub struct StatusResponse {
     /// The store refuses all tokens below this one. 0 if there is no floor.
     #[prost(uint64, tag = "3")]
     pub floor: u64,
-    /// The number of writes accepted so far, on all resources.
+    /// The number of writes accepted so far, on all resources. With PostgreSQL, it jumps after `leasehold.raise_floor`.
     #[prost(uint64, tag = "4")]
     pub revision: u64,
     /// Number of resources that have a mark.

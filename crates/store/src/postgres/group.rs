@@ -144,6 +144,11 @@ impl Group {
             Decision::Effect(effect) => effect,
         };
         let Effect { outcome, record, values, cluster_id, floor, reset_to } = effect;
+        // A repeated adoption changes nothing. It writes the row again, because only then does its commit wait for the standby.
+        let cluster_id = match request {
+            Request::Adopt { cluster_id, .. } => Some(cluster_id),
+            _ => cluster_id,
+        };
         if let Some(id) = cluster_id {
             let from = self.ledger.cluster_id.replace(id.clone());
             self.global_changes.push(GlobalChange::Cluster { from, to: id.clone() });

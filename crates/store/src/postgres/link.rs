@@ -349,6 +349,7 @@ statements! {
     /// Settings and counters of the whole store.
     state: "select database_id, cluster_id, resets, first_revision, (select last_value from leasehold.floor) as floor,
                    current_setting('synchronous_standby_names') as standbys from leasehold.store";
+    standbys: "select current_setting('synchronous_standby_names')";
     /// The versions and lengths of values. The limit forces one index look-up for each key, even if the table is still small.
     stats: "select v.resource, v.key, v.version, octet_length(v.bytes) from unnest($1::text[], $2::text[]) as u(resource, key),
               lateral (select * from leasehold.value where resource = u.resource and key = u.key limit 1) as v";

@@ -44,7 +44,8 @@ struct Shared {
     fenced_reads: Turnstile,
     /// Half of these reads may wait for a locked mark, so that reads of other resources go on.
     lock_waits: Arc<Semaphore>,
-    sizes: tokio::sync::Mutex<Option<(Instant, [u64; 4])>>,
+    /// With the time and the number of resets at which they were counted.
+    sizes: tokio::sync::Mutex<Option<(Instant, u64, [u64; 4])>>,
 }
 
 impl std::fmt::Debug for Reads {
@@ -246,13 +247,17 @@ impl Reads {
                     let (client, sql) = (&link.client, &link.sql);
                     let state = client.query_one(&sql.state, &[]).await.map_err(not_applied)?;
                     let mut sizes = shared.sizes.lock().await;
-                    let known = sizes.filter(|(since, _)| since.elapsed() < SIZES_KEPT);
-                    if let Some((_, known)) = known {
+                    // A reset can lower the highest token.
+                    let resets = number(&state, "resets");
+                    if let Some((since, resets_then, known)) = *sizes
+                        && since.elapsed() < SIZES_KEPT
+                        && resets_then == resets
+                    {
                         return Ok((state, known));
                     }
                     let row = client.query_one(&sql.sizes, &[]).await.map_err(not_applied)?;
                     let found = [0, 1, 2, 3].map(|column| row.get::<_, i64>(column).unsigned_abs());
-                    *sizes = Some((Instant::now(), found));
+                    *sizes = Some((Instant::now(), resets, found));
                     Ok((state, found))
                 }
                 .boxed()

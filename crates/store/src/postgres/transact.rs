@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use futures_util::future;
 use leasehold_types::{ClusterId, Fault, with_causes};
+use tokio_postgres::Error;
 use tokio_postgres::error::{Severity, SqlState};
-use tokio_postgres::{Error, SimpleQueryMessage};
 
 use super::group::{GlobalChange, Group, needs_stat, signed};
 use super::link::{Link, OpenError, SESSION};
@@ -161,7 +161,7 @@ async fn attempt(
     rows.write_rare(link).await.map_err(not_applied)?;
     let accepted = outcomes.iter().all(|outcome| matches!(outcome, Ok(Ok(_))));
     let warnings = link.warnings.load(Ordering::SeqCst);
-    let (written, found, committed) = future::join3(
+    let (written, found, committed, standbys) = future::join4(
         rows.write(link),
         async {
             match range.filter(|_| accepted) {
@@ -169,19 +169,18 @@ async fn attempt(
                 None => Ok(None),
             }
         },
-        // If an operator empties this setting, PostgreSQL ends the wait for a standby without a warning. So it is read again.
-        link.client.simple_query("commit; show synchronous_standby_names"),
+        link.client.batch_execute("commit"),
+        // If an operator empties this setting, PostgreSQL ends the wait for a standby without a warning. So it is read again, in a
+        // message of its own, because a server process reloads its settings only between two messages.
+        link.client.query_one(&link.sql.standbys, &[]),
     )
     .await;
     let unknown = |error: Error| error_of(&error, TransactionError::unknown);
     written.map_err(unknown)?;
     let found = found.map_err(unknown)?;
-    // After an error it may be committed, because the second statement can have failed.
-    let answers = committed.map_err(|error| TransactionError::unknown(with_causes(&error)))?;
-    let is_safe = answers.iter().any(|answer| {
-        let SimpleQueryMessage::Row(standbys) = answer else { return false };
-        link.waits_for_standby(standbys.get(0).unwrap_or_default())
-    });
+    let standbys = committed.and(standbys);
+    let standbys = standbys.map_err(|error| TransactionError::unknown(with_causes(&error)))?;
+    let is_safe = link.waits_for_standby(standbys.get(0));
     if !is_safe || link.warnings.load(Ordering::SeqCst) != warnings {
         let why = "the database has committed it, but perhaps no standby has it; see its log";
         return Err(TransactionError::unknown(why.into()));
@@ -244,8 +243,14 @@ impl From<TransactionError> for Fault {
 fn error_of(error: &Error, lost: fn(String) -> TransactionError) -> TransactionError {
     let severity = error.as_db_error().and_then(|error| error.parsed_severity());
     let mut why = format!("the database failed: {}", with_causes(error));
-    if error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) {
-        why += "; `leasehold data install-sql` prints the grants that the store needs";
-    }
+    why += match error.code() {
+        Some(&SqlState::INSUFFICIENT_PRIVILEGE) => {
+            "; `leasehold data install-sql` prints the grants that the store needs"
+        }
+        Some(&SqlState::LOCK_NOT_AVAILABLE) => {
+            "; try again, or end the transaction that holds the lock (see pg_stat_activity)"
+        }
+        _ => "",
+    };
     if severity == Some(Severity::Error) { TransactionError::RolledBack(why) } else { lost(why) }
 }

@@ -16,7 +16,8 @@ async fn a_store_remembers_everything_over_a_restart() {
     let mut store = start(config(&dir)).await;
     let request = write("r", 7, 1, [append("log", "once")]);
     let first = store.client.write(request.clone()).await.expect("accepted").into_inner();
-    let status = store.client.status(pb::StatusRequest {}).await.expect("answers").into_inner();
+    let status =
+        store.client.status(pb::StatusRequest::default()).await.expect("answers").into_inner();
     let database_id = status.database_id;
     store.stop().await.expect("stops");
     let mut store = start(config(&dir)).await;
@@ -24,7 +25,8 @@ async fn a_store_remembers_everything_over_a_restart() {
     assert_eq!(again, first);
     let log = store.client.get(get("r", "log")).await.expect("answers").into_inner().entry;
     assert_eq!(log.map(|entry| entry.value), Some("once".into()));
-    let status = store.client.status(pb::StatusRequest {}).await.expect("answers").into_inner();
+    let status =
+        store.client.status(pb::StatusRequest::default()).await.expect("answers").into_inner();
     let expected = pb::StatusResponse {
         version: env!("CARGO_PKG_VERSION").into(),
         revision: 1,

@@ -143,7 +143,7 @@ async fn bad_input_on_any_field_names_it_and_changes_nothing() {
     let mut store = start(config(&dir)).await;
     store.client.write(write("r", 7, 1, [put("k", "v")])).await.expect("accepted");
     let status = |mut client: Client| async move {
-        client.status(pb::StatusRequest {}).await.expect("answers").into_inner()
+        client.status(pb::StatusRequest::default()).await.expect("answers").into_inner()
     };
     let before = status(store.client.clone()).await;
     for (field, request) in bad_writes() {
