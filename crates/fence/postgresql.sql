@@ -37,7 +37,7 @@ select set_config('leasehold.is_new', (to_regclass('leasehold.mark') is null)::t
 --
 -- If a token that no lease had locks out every holder, acquire the lease and set the mark back to its token:
 --
---   update leasehold.mark set token = TOKEN, sequence = 0, store_sequence = 0 where resource = 'account/7';
+--   update leasehold.mark set token = TOKEN, sequence = 0, store_sequence = 0 where resource = 'account/7' and token = FORGED;
 --
 -- For a resource with data in the store, use `leasehold data reset-mark` instead.
 --
