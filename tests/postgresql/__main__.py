@@ -176,9 +176,8 @@ def a_floor_and_a_repeated_write_wait_for_the_standby(primary, standby):
     def cancelled_while_it_waits(statement):
         thread = threading.Thread(target=lambda: primary.sql("set synchronous_commit = local", statement))
         thread.start()
-        waiting = lambda: primary.sql("select pid from pg_stat_activity where wait_event = 'SyncRep' and backend_type = 'client backend'")
-        wait_for(lambda: waiting() or not thread.is_alive(), "a commit that waits or ends")
-        cancelled = [primary.sql(f"select pg_cancel_backend({pid})") for pid, in waiting()]
+        wait_for(lambda: primary.commits_that_wait() or not thread.is_alive(), "a commit that waits or ends")
+        cancelled = [primary.sql(f"select pg_cancel_backend({pid})") for pid in primary.commits_that_wait()]
         thread.join()
         return bool(cancelled)
 

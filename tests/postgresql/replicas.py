@@ -72,12 +72,13 @@ def replicas(folder, *urls, name="store"):
 
 def a_store_says_why_it_cannot_use_a_database(folder, primary):
     primary.sql("create database other")
-    primary.wait_for_standbys("")
+    primary.set_standby_names("")
     for url, settings, expected in [
         (primary.url(), (), "synchronous_standby_names"),
         (primary.url().removesuffix("postgres") + "other", (), "leasehold data install-sql"),
         (primary.url().replace(f":{primary.port}", ":1"), (), "no server of postgres.url can be used"),
         (primary.url() + "?sslmode=require", (), "postgres.authority"),
+        ("postgresql://[", (), "postgres.url"),
     ]:
         replica = Replica(folder, "refused", url, *settings)
         assert replica.process.wait(PATIENCE) != 0
@@ -87,7 +88,7 @@ def a_store_says_why_it_cannot_use_a_database(folder, primary):
     assert append(single.stub(), "single", 1, 1, "x").revision == 1
     single.process.terminate()
     assert single.process.wait(PATIENCE) == 0
-    primary.wait_for_standbys("*")
+    primary.set_standby_names("*")
 
 
 def two_stores_on_one_database_are_one_store(first, second):
@@ -306,7 +307,7 @@ def nothing_is_acknowledged_that_no_standby_has(primary, standby, stores):
         return thread
 
     def two_commits_wait():
-        waiting = commits_that_wait(primary)
+        waiting = primary.commits_that_wait()
         return len(waiting) == 2 and waiting
 
     [append(store, name, 1, 1, "a") for name, store in stores.items()]
@@ -327,17 +328,13 @@ def nothing_is_acknowledged_that_no_standby_has(primary, standby, stores):
     assert answers["read"] == "ab" and answers["repeated"].revision == 2, answers
 
 
-def commits_that_wait(primary):
-    return [pid for pid, in primary.sql("select pid from pg_stat_activity where wait_event = 'SyncRep'")]
-
-
 def a_write_is_not_acknowledged_when_an_operator_turns_the_standby_off(primary, standby, store):
     with ThreadPoolExecutor() as threads, standby.frozen():
         answer = threads.submit(reason, lambda: append(store, "turned-off", 5000, 1, "a"))
-        wait_for(lambda: commits_that_wait(primary), "a commit that waits for the standby")
-        primary.wait_for_standbys("")
+        wait_for(lambda: primary.commits_that_wait(), "a commit that waits for the standby")
+        primary.set_standby_names("")
         assert answer.result() == "OUTCOME_UNKNOWN"
-    primary.wait_for_standbys("*")
+    primary.set_standby_names("*")
 
 
 def a_repeated_adoption_waits_for_the_standby(primary, standby, store):
@@ -346,8 +343,8 @@ def a_repeated_adoption_waits_for_the_standby(primary, standby, store):
     with ThreadPoolExecutor() as threads, standby.frozen():
         for _ in range(2):
             answer = threads.submit(reason, adopt)
-            wait_for(lambda: commits_that_wait(primary) or answer.done(), "a commit that waits or ends")
-            [primary.sql(f"select pg_cancel_backend({pid})") for pid in commits_that_wait(primary)]
+            wait_for(lambda: primary.commits_that_wait() or answer.done(), "a commit that waits or ends")
+            [primary.sql(f"select pg_cancel_backend({pid})") for pid in primary.commits_that_wait()]
             assert answer.result() == "OUTCOME_UNKNOWN"
     adopt()
 

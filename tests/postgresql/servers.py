@@ -68,10 +68,14 @@ class Server:
         finally:
             self.signal(signal.SIGCONT)
 
-    def wait_for_standbys(self, names):
+    def set_standby_names(self, names):
         """Sets the standbys that commits wait for."""
         self.sql(f"alter system set synchronous_standby_names = '{names}'", "select pg_reload_conf()")
         wait_for(lambda: self.sql("show synchronous_standby_names") == [(names,)], "the new setting")
+
+    def commits_that_wait(self):
+        """The server processes whose commit waits for a standby."""
+        return [pid for pid, in self.sql("select pid from pg_stat_activity where wait_event = 'SyncRep' and backend_type = 'client backend'")]
 
     def sql(self, *statements):
         """Runs each statement on its own. Returns the rows of the last one."""
@@ -95,7 +99,7 @@ def add_standby(primary, name):
     primary.run("pg_basebackup", "-h", primary.folder, "-p", str(primary.port), "-U", "postgres", "-D", standby.data, "-R", "-X", "stream",
                 "-c", "fast")
     standby.start()
-    primary.wait_for_standbys("*")
+    primary.set_standby_names("*")
     wait_for(lambda: primary.sql("select 1 from pg_stat_replication where sync_state = 'sync'"), "a synchronous standby")
     return standby
 
