@@ -176,6 +176,7 @@ mod tests {
             BadField::new("ttl", "0 ms", "1 ms to 24 h").into(),
             Refusal::Held { resource: resource.clone(), by }.into(),
             Refusal::WaitOver.into(),
+            Refusal::TtlTooLong { ttl_ms: 2, ttl_max_ms: 1 }.into(),
             Refusal::RequestReused { field: "holder".into() }.into(),
             Refusal::NotHolder { token }.into(),
             Refusal::NotOwner { token }.into(),

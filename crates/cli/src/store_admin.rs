@@ -171,7 +171,7 @@ pub(crate) async fn reset_mark(common: &Common, resource: &str) -> Result<MarkRe
     let from = store.get(resource, "mark", None).await?.mark;
     // No client can choose its seat, but an exclusive lease on the resource keeps all seats empty.
     let whole = leasehold_types::resource_of_seat(resource).unwrap_or(resource);
-    let lease = common.client()?.acquire(whole).ttl(TTL).wait(common.timeout).await?;
+    let lease = common.client()?.acquire(whole).wait(common.timeout).await?;
     let token = lease.token().get();
     let was_needed = from.token > token;
     let mut done = Ok(());
@@ -188,5 +188,3 @@ pub(crate) async fn reset_mark(common: &Common, resource: &str) -> Result<MarkRe
     done?;
     Ok(MarkReset { resource: resource.to_owned(), token, was_needed })
 }
-
-const TTL: Duration = Duration::from_secs(30);

@@ -5,8 +5,8 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use leasehold_types::{
-    Acquire, BadField, Caller, Fault, Holder, LeaseKind, LeaseTtl, Note, Quarantine, RequestId,
-    ResourceName, SeatCount, Terms, WaitLimit,
+    Acquire, BadField, Caller, Fault, Holder, LeaseKind, LeaseTtl, Note, Quarantine, Refusal,
+    RequestId, ResourceName, SeatCount, Terms, WaitLimit,
 };
 use tokio::sync::{mpsc, oneshot};
 
@@ -28,7 +28,8 @@ pub struct AcquireBuilder<T = String> {
     pub(crate) client: Client,
     pub(crate) target: T,
     pub(crate) wait: Duration,
-    ttl: Duration,
+    /// `None`: the default.
+    ttl: Option<Duration>,
     holder: Option<String>,
     kind: Result<LeaseKind, BadField>,
     quarantine: Duration,
@@ -41,7 +42,7 @@ impl<T> AcquireBuilder<T> {
             client,
             target,
             wait: Duration::ZERO,
-            ttl: TTL_DEFAULT,
+            ttl: None,
             holder: None,
             kind: Ok(LeaseKind::Exclusive),
             quarantine: Duration::ZERO,
@@ -49,10 +50,11 @@ impl<T> AcquireBuilder<T> {
         }
     }
 
-    /// How long the lease lasts without a renewal: 1 ms to 24 h, limited by the cluster's settings. Default:
-    /// 30 s. The client renews the lease after a third of this time.
+    /// How long the lease lasts without a renewal: 1 ms to 24 h. The cluster raises it to its `ttl_min`, and refuses
+    /// more than its `ttl_max` with [`Refusal::TtlTooLong`]. Default: 30 s, or `ttl_max` if that is less. The client
+    /// renews the lease after a third of this time.
     pub fn ttl(mut self, ttl: Duration) -> Self {
-        self.ttl = ttl;
+        self.ttl = Some(ttl);
         self
     }
 
@@ -104,6 +106,29 @@ impl<T> AcquireBuilder<T> {
         resource: &str,
         wait: Duration,
     ) -> Result<LeaseGuard, AcquireError> {
+        let runtime = &self.client.config().runtime;
+        let (began, mut ttl, mut left) = (runtime.now(), self.ttl.unwrap_or(TTL_DEFAULT), wait);
+        loop {
+            match self.claim_with(resource, ttl, left).await {
+                Err(AcquireError::Refused(Refusal::TtlTooLong { ttl_max_ms, .. }))
+                    if self.ttl.is_none() && Duration::from_millis(ttl_max_ms) < ttl =>
+                {
+                    ttl = Duration::from_millis(ttl_max_ms);
+                    // At least 1 ms is left of a wait, because 0 means "do not wait".
+                    let least = wait.min(Duration::from_millis(1));
+                    left = wait.saturating_sub(runtime.now() - began).max(least);
+                }
+                outcome => return outcome,
+            }
+        }
+    }
+
+    async fn claim_with(
+        &self,
+        resource: &str,
+        ttl: Duration,
+        wait: Duration,
+    ) -> Result<LeaseGuard, AcquireError> {
         let config = self.client.config();
         let acquire = Acquire {
             resource: ResourceName::new(resource)?,
@@ -112,7 +137,7 @@ impl<T> AcquireBuilder<T> {
                 None => config.holder.clone(),
             },
             request: RequestId::from_bytes(config.random.draw()),
-            ttl: LeaseTtl::from_duration(self.ttl)?,
+            ttl: LeaseTtl::from_duration(ttl)?,
             wait: WaitLimit::from_duration(wait)?,
             terms: Terms {
                 kind: self.kind.clone()?,

@@ -95,6 +95,7 @@ impl Outcome {
     pub fn version(&self) -> DataVersion {
         let has_kind = |claim: &ClaimAnswer| claim.kind != LeaseKind::Exclusive;
         match &self.answer {
+            Answer::Refused(Refusal::TtlTooLong { .. }) => DataVersion::TTL_LIMIT,
             Answer::ReleasedPart { .. } => DataVersion::KINDS,
             Answer::Claim(claim) if has_kind(claim) => DataVersion::KINDS,
             Answer::Renewed(items) if items.iter().flatten().any(has_kind) => DataVersion::KINDS,

@@ -11,7 +11,9 @@ use crate::claim::{Claim, Extra, Phase};
 use crate::claims::{Grant, Removed};
 use crate::index::Slot;
 use crate::resource::Resource;
-use crate::{Acquire, Answer, ClaimAnswer, Event, EventKind, LeaseState, Renew, Standing};
+use crate::{
+    Acquire, Answer, ClaimAnswer, DataVersion, Event, EventKind, LeaseState, Renew, Standing,
+};
 
 /// Most bytes that the notes of all claims may have together. One caller may have half of them.
 pub(crate) const NOTE_BYTES_MAX: u64 = 64 << 20;
@@ -32,6 +34,7 @@ impl LeaseState {
         if let Some(why) = self.memory.why(&acquire.request) {
             return Err(Refusal::Ended { why });
         }
+        self.refuse_beyond_ttl_max(acquire)?;
         self.refuse_under_embargo()?;
         let slot = match self.claims.resource(acquire.resource.as_str()) {
             None => self.grant_at_once(acquire, events)?,
@@ -150,6 +153,15 @@ impl LeaseState {
         };
         claim.deadline = self.counters.now.plus_ms(claim.ttl_now().as_ms());
         self.claims.insert(claim)
+    }
+
+    /// A shorter lease is no substitute, because a client that does not renew would act after its end.
+    fn refuse_beyond_ttl_max(&self, acquire: &Acquire) -> Result<(), Refusal> {
+        let (ttl_ms, ttl_max_ms) = (acquire.ttl.as_ms(), self.settings.ttl_max.as_ms());
+        if ttl_ms > ttl_max_ms && self.version >= DataVersion::TTL_LIMIT {
+            return Err(Refusal::TtlTooLong { ttl_ms, ttl_max_ms });
+        }
+        Ok(())
     }
 
     fn refuse_under_embargo(&self) -> Result<(), Refusal> {

@@ -18,7 +18,7 @@ pub struct Settings {
     pub waiters_per_client_max: u64,
     /// Shortest ttl granted. A shorter request is raised to it.
     pub ttl_min: LeaseTtl,
-    /// Longest ttl granted. A longer request is reduced to it.
+    /// Longest ttl granted. A longer request is refused.
     pub ttl_max: LeaseTtl,
     /// How long the request id of an ended claim is remembered, in ms of lease time: 1 s to 24 h.
     pub ended_memory_ms: u64,

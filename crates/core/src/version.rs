@@ -19,9 +19,11 @@ impl DataVersion {
     /// no cluster is left that was founded with an older version.
     pub const OLDEST: Self = Self(1);
     /// The newest version that this program reads.
-    pub const NEWEST: Self = Self::KINDS;
+    pub const NEWEST: Self = Self::TTL_LIMIT;
     /// The first version with shared leases, seats, quarantines and notes.
     pub const KINDS: Self = Self(2);
+    /// The first version that refuses a ttl above the limit. Earlier ones reduce it to the limit.
+    pub const TTL_LIMIT: Self = Self(3);
 
     /// The number of this version, from 1.
     pub const fn number(self) -> u8 {

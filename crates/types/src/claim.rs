@@ -19,7 +19,7 @@ pub struct Acquire {
     pub holder: Holder,
     /// The client's own id for the claim, repeated with every retry.
     pub request: RequestId,
-    /// The requested time to live. The cluster clamps it to its configured range.
+    /// The requested time to live. The cluster raises it to its `ttl_min`, and refuses one above its `ttl_max`.
     pub ttl: LeaseTtl,
     /// How long to wait in the queue if the resource is taken.
     pub wait: WaitLimit,

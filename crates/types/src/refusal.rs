@@ -3,6 +3,7 @@
 use alloc::borrow::Cow;
 use alloc::format;
 use alloc::string::String;
+use core::time::Duration;
 
 use crate::table::{NEVER, table};
 use crate::{FencingToken, Holder, ResourceName, resource_of_seat};
@@ -54,6 +55,14 @@ table! {
             /// Milliseconds of lease time left.
             remaining_ms: u64,
         } => "IN_QUARANTINE", Aborted, NOT_ACQUIRED, NOT_APPLIED, Some(*remaining_ms);
+        /// The requested ttl is longer than the cluster's setting `ttl_max`.
+        #[error("a ttl of {:?} is too long: this cluster allows at most {:?}; ask for a shorter ttl and renew the lease, or raise the setting `ttl_max`", Duration::from_millis(*.ttl_ms), Duration::from_millis(*.ttl_max_ms))]
+        TtlTooLong {
+            /// The requested ttl, in milliseconds.
+            ttl_ms: u64,
+            /// The limit, in milliseconds.
+            ttl_max_ms: u64,
+        } => "TTL_TOO_LONG", InvalidArgument, USAGE, NOT_APPLIED, NEVER;
         /// The requested wait time passed before the resource became free.
         #[error("not acquired within the requested wait time; try again, or wait longer")]
         WaitOver

@@ -431,7 +431,7 @@ pub struct Lease {
     /// `holder` from the Acquire request.
     #[prost(string, tag = "3")]
     pub holder: ::prost::alloc::string::String,
-    /// The time to live in effect. It differs from the requested one if that was outside the cluster's limits.
+    /// The time to live in effect. It is the cluster's `ttl_min` if the requested one was shorter.
     #[prost(message, optional, tag = "4")]
     pub ttl: ::core::option::Option<::prost_types::Duration>,
     /// How long the lease is valid, counted from just before the client sent the request that this message
@@ -547,8 +547,8 @@ pub struct AcquireRequest {
     /// Exactly 16 random bytes, chosen once per claim and repeated with every retry.
     #[prost(bytes = "bytes", tag = "3")]
     pub request_id: ::prost::bytes::Bytes,
-    /// How long the lease lives without renewal: 1 ms to 24 h, clamped to the cluster's settings (default 1 s
-    /// to 24 h). Required.
+    /// How long the lease lives without renewal: 1 ms to 24 h. Required. The cluster raises it to its setting `ttl_min`
+    /// (default 1 s), and refuses a ttl above `ttl_max` (default 24 h).
     #[prost(message, optional, tag = "4")]
     pub ttl: ::core::option::Option<::prost_types::Duration>,
     /// Longest time in the queue, in lease time: up to 24 h. It counts from when the claim joined the queue,
@@ -1135,8 +1135,8 @@ pub mod lease_service_client {
         /// A resource has one queue for all kinds of claims, and nobody overtakes: a claim is granted when it is the first in the
         /// queue and fits beside the leases that are held.
         ///
-        /// Errors: HELD, IN_QUARANTINE, KIND_MISMATCH, WAIT_OVER, ENDED, REQUEST_REUSED, EMBARGO, TOO_MANY_CLAIMS,
-        /// TOO_MANY_WAITERS, TOO_MANY_NOTES, EXHAUSTED.
+        /// Errors: HELD, IN_QUARANTINE, KIND_MISMATCH, WAIT_OVER, ENDED, REQUEST_REUSED, TTL_TOO_LONG, EMBARGO,
+        /// TOO_MANY_CLAIMS, TOO_MANY_WAITERS, TOO_MANY_NOTES, EXHAUSTED.
         pub async fn acquire(
             &mut self,
             request: impl tonic::IntoRequest<super::AcquireRequest>,
@@ -1388,8 +1388,8 @@ pub mod lease_service_server {
         /// A resource has one queue for all kinds of claims, and nobody overtakes: a claim is granted when it is the first in the
         /// queue and fits beside the leases that are held.
         ///
-        /// Errors: HELD, IN_QUARANTINE, KIND_MISMATCH, WAIT_OVER, ENDED, REQUEST_REUSED, EMBARGO, TOO_MANY_CLAIMS,
-        /// TOO_MANY_WAITERS, TOO_MANY_NOTES, EXHAUSTED.
+        /// Errors: HELD, IN_QUARANTINE, KIND_MISMATCH, WAIT_OVER, ENDED, REQUEST_REUSED, TTL_TOO_LONG, EMBARGO,
+        /// TOO_MANY_CLAIMS, TOO_MANY_WAITERS, TOO_MANY_NOTES, EXHAUSTED.
         async fn acquire(
             &self,
             request: tonic::Request<super::AcquireRequest>,

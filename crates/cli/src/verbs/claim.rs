@@ -28,9 +28,9 @@ const NOTICE_AFTER: Duration = Duration::from_secs(1);
 pub(crate) struct ClaimArgs {
     /// Name of the resource: 1 to 256 bytes of UTF-8; "/" separates segments
     pub(crate) name: String,
-    /// How long the lease lasts without renewal
-    #[arg(long, default_value = "30s", value_name = "DURATION", value_parser = duration, allow_hyphen_values = true)]
-    ttl: Duration,
+    /// How long the lease lasts without renewal [default: 30s, or the cluster's ttl_max if that is less]
+    #[arg(long, value_name = "DURATION", value_parser = duration, allow_hyphen_values = true)]
+    ttl: Option<Duration>,
     /// How long to wait if another client holds the resource: a duration, or "forever"
     #[arg(long, default_value = "0s", value_name = "DURATION", value_parser = wait, allow_hyphen_values = true)]
     wait: Duration,
@@ -92,13 +92,16 @@ impl ClaimArgs {
         let mut is_told = false;
         loop {
             let wait = left.min(WAIT_AT_ONCE_MAX);
-            let asked = client.acquire(&self.name).ttl(self.ttl).wait(wait);
+            let asked = client.acquire(&self.name).wait(wait);
             let asked = asked.note(&self.note).quarantine(self.quarantine);
             let mut asked = match kind {
                 LeaseKind::Exclusive => asked,
                 LeaseKind::Shared => asked.shared(),
                 LeaseKind::Seat { of } => asked.seats(of.get()),
             };
+            if let Some(ttl) = self.ttl {
+                asked = asked.ttl(ttl);
+            }
             if let Some(holder) = &self.holder {
                 asked = asked.holder(holder);
             }

@@ -127,9 +127,9 @@ fn a_document_is_not_taken_for_another_and_another_format_is_named() {
     assert_eq!(decode_commands(&batch), Err(other(Document::Commands, 1, 3)));
     assert_eq!(decode_outcomes(&batch), Err(other(Document::Outcomes, 1, 3)));
     assert_eq!(LeaseState::restore(&batch).err(), Some(other(Document::Snapshot, 1, 3)));
-    for (format, hint) in [(2, ""), (5, ", which only a newer version of leasehold reads")] {
+    for (format, hint) in [(2, ""), (6, ", which only a newer version of leasehold reads")] {
         let refused = Batch::decode(&[1, format, 0, 0]).expect_err("another format");
-        let expected = "expected a batch (document 1 in format 4), found document 1 in format";
+        let expected = "expected a batch (document 1 in format 5), found document 1 in format";
         assert_eq!(refused.to_string(), format!("{expected} {format}{hint}"));
     }
 }

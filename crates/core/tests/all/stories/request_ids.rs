@@ -1,6 +1,6 @@
 //! One request id is one claim, even if the request arrives several times and through several nodes.
 
-use leasehold_core::{Acquire, Command, LeaseState, Settings};
+use leasehold_core::{Acquire, Command, DataVersion, LeaseState, Settings, SettingsChange};
 use leasehold_types::{Holder, LeaseTime, RequestId};
 
 use crate::support::tell::*;
@@ -54,15 +54,34 @@ fn a_request_id_used_for_something_else_is_refused_by_the_first_field_that_diffe
 fn a_clamped_ttl_is_compared_as_it_was_asked_for() {
     let of = |ms| Command::Acquire(Acquire { ttl: ttl(ms), ..request_of("ann") });
     check(&[
-        (0, &[of(70_000)], &["ann held #1 for 60000", "-> ann #1 until 60000"]),
-        (1, &[of(70_000), of(60_000)], &["ann held #1 for 59999", "REQUEST_REUSED ttl"]),
-        (2, &[release("lock", 1)], &["released", "-> ann released"]),
-        (
-            3,
-            &[Command::Acquire(Acquire { ttl: ttl(1), ..request_of("bob") })],
-            &["bob held #2 for 1000", "-> bob #2 until 1003"],
-        ),
+        (0, &[of(1)], &["ann held #1 for 1000", "-> ann #1 until 1000"]),
+        (1, &[of(1), of(1_000)], &["ann held #1 for 999", "REQUEST_REUSED ttl"]),
     ]);
+}
+
+#[test]
+fn a_ttl_above_the_limit_is_refused_but_the_retry_of_a_granted_one_is_answered() {
+    let of = |who, ms| Command::Acquire(Acquire { ttl: ttl(ms), ..request_of(who) });
+    let mut state = check(&[
+        (0, &[of("ann", 60_001)], &["TTL_TOO_LONG 60000"]),
+        (0, &[of("ann", 60_000)], &["ann held #1 for 60000", "-> ann #1 until 60000"]),
+    ]);
+    let to = Settings { ttl_max: ttl(5_000), ..settings() };
+    let lower = Command::Configure(Box::new(SettingsChange { from: settings(), to }));
+    state.apply(LeaseTime(0), &[lower]);
+    let again = [of("ann", 60_000), of("bob", 60_000)];
+    check_from(state, &[(1, &again, &["ann held #1 for 59999", "TTL_TOO_LONG 5000"])]);
+}
+
+#[test]
+fn an_entry_of_an_older_version_still_reduces_a_ttl_to_the_limit() {
+    let mut state = LeaseState::new(settings()).with_version(DataVersion::KINDS);
+    state.apply(
+        LeaseTime(0),
+        &[Command::Acquire(Acquire { ttl: ttl(70_000), ..request_of("ann") })],
+    );
+    let again = Command::Acquire(Acquire { ttl: ttl(70_000), ..request_of("ann") });
+    check_from(state, &[(1, &[again], &["ann held #1 for 59999"])]);
 }
 
 #[test]

@@ -410,6 +410,10 @@ impl Model {
         if let Some(why) = self.why_ended(&acquire.request) {
             return Err(Refusal::Ended { why });
         }
+        if acquire.ttl > self.settings.ttl_max {
+            let (ttl_ms, ttl_max_ms) = (acquire.ttl.as_ms(), self.settings.ttl_max.as_ms());
+            return Err(Refusal::TtlTooLong { ttl_ms, ttl_max_ms });
+        }
         if self.now < self.embargo {
             return Err(Refusal::Embargo { remaining_ms: self.embargo - self.now });
         }
@@ -465,8 +469,7 @@ impl Model {
             let resource = acquire.resource.clone();
             return Err(Refusal::TooManyWaiters { resource, limit, per_caller });
         }
-        let (least, most) = (self.settings.ttl_min.as_ms(), self.settings.ttl_max.as_ms());
-        let ttl = acquire.ttl.as_ms().max(least).min(most);
+        let ttl = acquire.ttl.max(self.settings.ttl_min).as_ms();
         let ttl_first = if must_wait { ttl.min(30_000) } else { ttl };
         self.claims.push(ModelClaim {
             resource: acquire.resource.clone(),
