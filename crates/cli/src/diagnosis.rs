@@ -199,6 +199,7 @@ mod tests {
             version: "0".to_owned(),
             access_digest: String::new(),
             accepts_plain_text: true,
+            closed_for_ms: 0,
         }
     }
 

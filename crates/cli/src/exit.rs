@@ -6,7 +6,7 @@
 //! | CMD's own | `lock`, `once`, `elect`, `dev`: CMD's status; 128 + N if signal N ended it; 126 or 127 if it cannot run |
 //! | 1 | any other failure, such as the address of a wrong server, or a missing cluster member |
 //! | 2 | wrong usage: an unknown flag, or a value that this program or the server does not allow |
-//! | 69 | no answer from a majority, or the outcome is unknown: the request may have taken effect |
+//! | 69 | no answer from a majority, or the outcome is unknown: the request may have taken effect; or a restored cluster grants nothing yet |
 //! | 71 | a limit of the cluster is reached, so the claim was refused although the resource may be free |
 //! | 73 | the store refused the write, because its token or sequence number is too old: nothing was written |
 //! | 75 | not acquired in time, because another client holds the resource; `lock -E` chooses another status |
@@ -40,7 +40,8 @@ Exit codes:
        if it cannot run
   1    any other failure
   2    wrong usage: an unknown flag, or a value that is not allowed
-  69   no answer from a majority, or the outcome is unknown: the request may have taken effect
+  69   no answer from a majority, or the outcome is unknown: the request may have taken effect;
+       or a restored cluster grants nothing yet
   71   the cluster's limit of claims is reached: release some, or wait until some end
   73   the store refused the token as stale: nothing was written
   75   not acquired in time

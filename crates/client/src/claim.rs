@@ -132,6 +132,8 @@ pub(crate) struct Claim {
     unsettled: u32,
     /// The last Acquire failed because a member of the cluster is too old for it.
     met_old_member: bool,
+    /// The log has said that this claim waits for the end of an embargo.
+    met_embargo: bool,
     /// The attempt under way. Nothing else is sent until it is answered or times out.
     in_flight: Option<u64>,
     /// An event was pushed during the attempt under way, so its answer can be older than the event.
@@ -169,6 +171,7 @@ impl Claim {
             first_sent: None,
             unsettled: 0,
             met_old_member: false,
+            met_embargo: false,
             in_flight: None,
             must_ask_again: false,
             send_at: turn.at,

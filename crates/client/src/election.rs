@@ -65,7 +65,7 @@ impl IntoFuture for Campaign {
         Box::pin(async move {
             loop {
                 match self.0.claim(&self.0.target, wait).await {
-                    Err(AcquireError::Refused(Refusal::WaitOver)) => {}
+                    Err(AcquireError::Refused(Refusal::WaitOver | Refusal::Embargo { .. })) => {}
                     // The wait has ended during an outage.
                     Err(AcquireError::Fault(_))
                         if !self.0.client.session().requests.is_closed() => {}

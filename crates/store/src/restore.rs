@@ -21,6 +21,9 @@ use crate::tables::{FORMAT, MARKS, NAMES, NUMBERS, VALUES, name, number};
 /// A restore advances the revision by this much, so that no version of a key comes back that a client has read after the
 /// backup. At a million writes a second, this is enough for twelve days.
 const REVISIONS_SKIPPED: u64 = 1 << 40;
+/// A restore also skips a random number of revisions below this one, because two restores of one backup must not give the same
+/// versions to different values. `raise_floor` in PostgreSQL does the same.
+const REVISIONS_SKIPPED_AT_RANDOM: u64 = 1 << 44;
 
 /// Why a backup was not restored. The data directory holds no store then, unless it held one before.
 #[derive(Debug, thiserror::Error)]
@@ -112,7 +115,8 @@ pub fn restore(
     if floor.get() <= highest {
         return Err(RestoreError::Floor { floor, highest });
     }
-    let first_revision = end.revision.saturating_add(REVISIONS_SKIPPED);
+    let skipped = REVISIONS_SKIPPED + store_id % REVISIONS_SKIPPED_AT_RANDOM;
+    let first_revision = end.revision.saturating_add(skipped);
     let numbers = [
         (number::FORMAT, FORMAT),
         (number::STORE_ID, store_id),

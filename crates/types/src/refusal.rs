@@ -141,11 +141,11 @@ table! {
         } => "TOO_MANY_NOTES", ResourceExhausted, FULL, NOT_APPLIED, NEVER;
         /// The cluster is new and follows a lost one. It grants nothing until all leases of the lost one have
         /// expired.
-        #[error("this new cluster grants nothing for another {remaining_ms} ms, because leases of the lost one may still be held; try again then")]
+        #[error("this new cluster grants nothing for another {} s, because leases of the lost one may still be held; try again then", .remaining_ms.div_ceil(1_000))]
         Embargo {
             /// Milliseconds of lease time left.
             remaining_ms: u64,
-        } => "EMBARGO", FailedPrecondition, NOT_ACQUIRED, NOT_APPLIED, Some(*remaining_ms);
+        } => "EMBARGO", FailedPrecondition, UNAVAILABLE, NOT_APPLIED, Some(*remaining_ms);
         /// A 64-bit counter of the cluster would overflow. All commands are refused, because a token must
         /// never be issued twice.
         #[error("a 64-bit counter of the cluster has reached its end; the cluster accepts no more commands")]

@@ -47,7 +47,7 @@ pub mod exit_code {
     pub const OTHER: u8 = 1;
     /// A flag or value that is not allowed.
     pub const USAGE: u8 = 2;
-    /// No majority, or the outcome is unknown.
+    /// No majority, the outcome is unknown, or a restored cluster grants nothing yet.
     pub const UNAVAILABLE: u8 = 69;
     /// The cluster accepts no more claims.
     pub const FULL: u8 = 71;

@@ -54,6 +54,9 @@ pub struct StatusResponse {
     /// Whether this node accepts connections without TLS from other machines.
     #[prost(bool, tag = "17")]
     pub accepts_plain_text: bool,
+    /// For how much longer the cluster refuses claims with EMBARGO, in ms of lease time, as far as this node knows.
+    #[prost(uint64, tag = "19")]
+    pub closed_for_ms: u64,
 }
 /// One member of the cluster.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -777,8 +780,8 @@ pub struct WatchRequest {
     #[prost(string, tag = "1")]
     pub prefix: ::prost::alloc::string::String,
     /// Sends the events after this revision. Absent: sends events from now on. If the node no longer keeps the
-    /// events, it refuses with REVISION_NOT_RETAINED (metadata: `oldest`, the smallest revision allowed). Then
-    /// call List, and watch from the revision that it returns.
+    /// events, it refuses with REVISION_NOT_RETAINED (metadata: `oldest`, the smallest revision allowed). So it
+    /// does for a revision from before a restore. Then call List, and watch from the revision that it returns.
     #[prost(uint64, optional, tag = "2")]
     pub after_revision: ::core::option::Option<u64>,
     /// Watches only the resource whose name is `prefix`. That needs the right to inspect only this resource.

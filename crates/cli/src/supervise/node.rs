@@ -45,6 +45,8 @@ pub(crate) struct NodeReport {
     pub(crate) access_digest: String,
     /// Whether the node accepts connections without TLS.
     pub(crate) accepts_plain_text: bool,
+    /// For how much longer a restored cluster grants nothing.
+    pub(crate) closed_for_ms: u64,
 }
 
 /// A member of a cluster, as a node reports it.
@@ -93,6 +95,7 @@ impl From<StatusResponse> for NodeReport {
             version: said.version,
             access_digest: said.access_digest,
             accepts_plain_text: said.accepts_plain_text,
+            closed_for_ms: said.closed_for_ms,
         }
     }
 }

@@ -51,6 +51,9 @@ impl Claim {
             Problem::Refusal(Refusal::Embargo { .. })
                 if !self.acquire.wait.is_none() && !self.wait_is_over(turn.at) =>
             {
+                if !std::mem::replace(&mut self.met_embargo, true) {
+                    tracing::error!(resource = %self.acquire.resource, "a claim waits, because {problem}");
+                }
                 if awaited {
                     self.plan_retry(retry_after, turn);
                 }

@@ -35,7 +35,9 @@ impl<RT: AsyncRuntime> pb::cluster_service_server::ClusterService for Services<R
 
 impl<RT: AsyncRuntime> Services<RT> {
     fn describe(&self, status: NodeStatus, role: pb::NodeRole) -> pb::StatusResponse {
+        let founded = self.node.founding_state();
         pb::StatusResponse {
+            closed_for_ms: founded.map_or(0, |state| state.closed_until().since_ms(status.at)),
             cluster_id: self.cluster_id(),
             node_id: status.node_id.0,
             version: env!("CARGO_PKG_VERSION").to_owned(),

@@ -70,6 +70,10 @@ async fn a_restored_store_has_the_values_of_the_backup_and_refuses_all_earlier_t
     apply(&mut store, write("a", 11, 1, [put("2", "new")])).expect("a new token");
     store.close().expect("closes");
     crate::verify(&config(&new)).expect("is consistent");
+
+    let again = dir.path().join("again");
+    restore(&config(&again), &file, token(11), None).expect("restores");
+    assert_ne!(contents(&opened(&again)).revision, after.revision, "two restores share versions");
 }
 
 #[tokio::test]
