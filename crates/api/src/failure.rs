@@ -230,6 +230,8 @@ mod tests {
             Fault::Unreachable { why: why.clone() }.into(),
             Fault::TooManyRequests { limit: 1 }.into(),
             Fault::QueueFull { limit: 1 }.into(),
+            Fault::OtherCluster { address: "a:1".into(), found: "a".into(), expected: "b".into() }
+                .into(),
             Fault::ShuttingDown.into(),
             Fault::OutcomeUnknown { why: why.clone() }.into(),
             Fault::Storage { why }.into(),

@@ -88,6 +88,7 @@ impl Run {
     pub(crate) fn library(&self) -> Result<leasehold_client::Client, Error> {
         let config = ClientConfig {
             endpoints: self.target.endpoints.clone(),
+            cluster_id: String::new(),
             holder: HOLDER.to_owned(),
             request_timeout: self.settings.timeout,
             connector: self.target.connector.clone(),

@@ -20,6 +20,18 @@ pub(crate) struct Common {
     )]
     pub(crate) endpoints: Vec<String>,
 
+    /// Id of the lease cluster, as `status` shows it; nodes and stores of other clusters are refused
+    #[arg(
+        long,
+        global = true,
+        env = "LEASEHOLD_CLUSTER_ID",
+        default_value = "",
+        hide_default_value = true,
+        value_parser = trimmed,
+        value_name = "ID"
+    )]
+    pub(crate) cluster_id: String,
+
     /// Address of the store, or of several stores with the same database
     #[arg(
         long,

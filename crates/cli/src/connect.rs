@@ -56,6 +56,7 @@ impl Common {
         }
         let config = ClientConfig {
             endpoints: self.endpoints.clone(),
+            cluster_id: self.cluster_id.clone(),
             holder: default_holder(),
             request_timeout: self.timeout,
             connector: connector(),

@@ -1,13 +1,20 @@
 //! Diagnoses a cluster: asks each member for its status, and derives from the answers what is wrong.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use leasehold_types::Refusal;
+
+use crate::common::Common;
+use crate::exit::{Failure, OTHER};
 use crate::supervise::node::{Member, NodeReport, ask_all, bare};
 
-/// How long a member may take to answer. A diagnosis asks in at most two rounds: first the given addresses,
-/// then the other members. So it takes less than 2 s.
+/// How long a member may take to answer. A diagnosis asks in at most three rounds: the given addresses, the other members, and
+/// a read. So it takes less than 2 s.
 const MEMBER_PATIENCE: Duration = Duration::from_millis(600);
+/// A resource that is never claimed. Reading it changes nothing, and succeeds only if there is a leader with
+/// a majority.
+const PROBE: &str = "leasehold/status";
 
 /// The members of a cluster, each with its answer.
 #[derive(Debug)]
@@ -26,28 +33,67 @@ pub(crate) struct Problem {
 }
 
 impl Members {
-    /// Asks the nodes at `endpoints`, and then the members that these nodes list and that were not asked yet.
-    pub(crate) async fn ask(endpoints: &[String], patience: Duration) -> Self {
-        let patience = patience.min(MEMBER_PATIENCE);
-        let mut members = Self { nodes: Vec::new(), answers: false };
-        let mut unasked = endpoints.to_vec();
-        for _round in 0..2 {
-            let answers = ask_all(&unasked, patience).await;
-            members.nodes.extend(unasked.into_iter().zip(answers));
-            unasked = members.unasked();
+    /// Asks the endpoints, and then the members that these nodes list and that were not asked yet.
+    pub(crate) async fn ask(common: &Common) -> Self {
+        let patience = common.timeout.min(MEMBER_PATIENCE);
+        let answers = ask_all(&common.endpoints, patience).await;
+        let nodes = common.endpoints.iter().cloned().zip(answers).collect();
+        let mut members = Self { nodes, answers: false };
+        if members.other_clusters(&common.cluster_id).is_some() {
+            return members;
+        }
+        let (unasked, own) = (members.unasked(), members.cluster_id().map(str::to_owned));
+        let answers = ask_all(&unasked, patience).await.into_iter().map(|answer| match answer {
+            Ok(node) if !node.cluster_id.is_empty() && Some(&node.cluster_id) != own.as_ref() => {
+                Err(format!("cluster {} answers there", node.cluster_id))
+            }
+            answer => answer,
+        });
+        members.nodes.extend(unasked.into_iter().zip(answers));
+        if members.is_doubtful()
+            && let Ok(client) = (Common { timeout: patience, ..common.clone() }).client()
+        {
+            members.answers = client.get(PROBE).await.is_ok();
         }
         members
     }
 
-    /// Whether a node names a leader although no majority answers. Either this machine cannot reach the other
-    /// nodes, or the leader has just lost its majority. The caller finds out which, with a read through the
-    /// cluster.
-    pub(crate) fn is_doubtful(&self) -> bool {
-        self.leader_id().is_some() && self.answering() < self.majority()
+    /// The error if the nodes belong to several clusters, or not to the one with the id `pinned`, unless that is empty.
+    pub(crate) fn other_clusters(&self, pinned: &str) -> Option<Failure> {
+        let mut clusters = BTreeMap::<&str, Vec<&str>>::new();
+        for (address, answer) in &self.nodes {
+            if let Some(node) = answer.as_ref().ok().filter(|node| !node.cluster_id.is_empty()) {
+                clusters.entry(&node.cluster_id).or_default().push(address);
+            }
+        }
+        let each = clusters.iter().map(|(id, nodes)| format!("{id} ({})", nodes.join(", ")));
+        let each = each.collect::<Vec<_>>().join(", ");
+        let message = match clusters.len() {
+            0 => return None,
+            1 if pinned.is_empty() || clusters.contains_key(pinned) => return None,
+            1 => format!(
+                "the endpoints belong to cluster {each}, not to {pinned}; check --endpoints and --cluster-id"
+            ),
+            count => format!(
+                "the endpoints belong to {count} clusters, whose leases do not exclude each other: {each}; name only the nodes of \
+                 one, and stop a cluster that was founded by mistake"
+            ),
+        };
+        Some(Failure::new(OTHER, "OTHER_CLUSTER", message))
     }
 
-    pub(crate) fn note_probe(&mut self, answers: bool) {
-        self.answers = answers;
+    /// The refusal that a restored cluster gives to all claims at first.
+    pub(crate) fn embargo(&self) -> Option<Refusal> {
+        // A node that lags reports too much.
+        let founded = self.reports().filter(|node| !node.cluster_id.is_empty());
+        let remaining_ms = founded.map(|node| node.closed_for_ms).min()?;
+        (remaining_ms > 0).then_some(Refusal::Embargo { remaining_ms })
+    }
+
+    /// Whether a node names a leader although no majority answers. Either this machine cannot reach the other
+    /// nodes, or the leader has just lost its majority. A read through the cluster shows which.
+    fn is_doubtful(&self) -> bool {
+        self.leader_id().is_some() && self.answering() < self.majority()
     }
 
     fn answering(&self) -> usize {

@@ -12,7 +12,7 @@ use leasehold_api::pb::store::v1::{
 };
 use leasehold_net::Channel;
 use leasehold_store::{BackupWriter, Config, restore};
-use leasehold_types::{ClusterId, FencingToken};
+use leasehold_types::{ClusterId, FencingToken, StoreRefusal};
 use serde::Serialize;
 use tokio::time::timeout;
 
@@ -28,8 +28,8 @@ const MESSAGE_BYTES_MAX: usize = 8 << 20;
 
 /// Connects to the store that answers first.
 async fn admin(common: &Common) -> Result<StoreAdminServiceClient<Channel>, Failure> {
-    // The client only checks the addresses.
-    common.store_client("")?;
+    // Stores with different databases are an error, because any of them can be the first.
+    common.store_client("")?.database_id().await?;
     let dials = common.store.iter().map(|address| {
         Box::pin(async move {
             let channel = timeout(common.timeout, crate::supervise::node::dial(address)).await;
@@ -40,6 +40,20 @@ async fn admin(common: &Common) -> Result<StoreAdminServiceClient<Channel>, Fail
     });
     let (channel, _others) = select_ok(dials).await?;
     Ok(StoreAdminServiceClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX))
+}
+
+/// Fails if a cluster id is given, and the store belongs to another cluster. For calls that name no cluster themselves.
+pub(crate) async fn refuse_other_cluster(common: &Common) -> Result<(), Failure> {
+    if common.cluster_id.is_empty() {
+        return Ok(());
+    }
+    match common.store_client("")?.status().await?.cluster_id {
+        own if own.is_empty() || own == common.cluster_id => Ok(()),
+        cluster_id => {
+            Err(StoreRefusal::WrongCluster { presented: common.cluster_id.clone(), cluster_id }
+                .into())
+        }
+    }
 }
 
 fn refused(status: &tonic::Status) -> Failure {
@@ -57,6 +71,7 @@ pub(crate) async fn backup(
     file: &Path,
     progress: &mut Progress,
 ) -> Result<StatusResponse, Failure> {
+    refuse_other_cluster(common).await?;
     let mut client = admin(common).await?;
     let new = NewFile::create(file)?;
     let at_file = |error: std::io::Error| cannot_write(file, &error);
@@ -98,7 +113,10 @@ pub(crate) async fn restore_from(
     let config = Config::load(config)
         .map_err(|error| Failure::config(leasehold_types::with_causes(&error)))?;
     let (floor, cluster_id) = match floor {
-        Some(floor) => (connect::token(floor)?, config.cluster_id.clone()),
+        Some(floor) => {
+            let pinned = ClusterId::if_told(&common.cluster_id)?;
+            (connect::token(floor)?, pinned.or_else(|| config.cluster_id.clone()))
+        }
         None => {
             let cluster = members::backup(members::endpoints(common)?, common.timeout).await?;
             (connect::token(cluster.next_token)?, Some(ClusterId::new(&cluster.cluster_id)?))
@@ -110,6 +128,8 @@ pub(crate) async fn restore_from(
 /// Makes the store follow the cluster in `--endpoints`, which must have this id. Returns the smallest token
 /// that the store accepts from now on.
 pub(crate) async fn adopt(common: &Common, cluster_id: &str) -> Result<FencingToken, Failure> {
+    // --cluster-id may still name the lost cluster.
+    let common = &Common { cluster_id: String::new(), ..common.clone() };
     let endpoints = members::endpoints(common)?;
     let (found, first_token) = members::identity(endpoints, common.timeout).await?;
     if found != cluster_id {
@@ -164,14 +184,16 @@ impl Show for MarkReset {
 
 /// Sets a mark back that no lease has set, to the token of a lease that is acquired for this.
 pub(crate) async fn reset_mark(common: &Common, resource: &str) -> Result<MarkReset, Failure> {
-    let store = common.store_client("")?;
+    // The store refuses to show the mark if it belongs to another cluster, whose tokens say nothing about it.
+    let client = common.client()?;
+    let store = common.store_client(client.cluster_id().await?.as_str())?;
     // Both are read before the lease is acquired. If they are still the same when the store gets the call, it has accepted no
     // token of a later lease. Otherwise it refuses the call. Every key gives the mark.
     let mark_resets = store.status().await?.mark_resets;
     let from = store.get(resource, "mark", None).await?.mark;
     // No client can choose its seat, but an exclusive lease on the resource keeps all seats empty.
     let whole = leasehold_types::resource_of_seat(resource).unwrap_or(resource);
-    let lease = common.client()?.acquire(whole).wait(common.timeout).await?;
+    let lease = client.acquire(whole).wait(common.timeout).await?;
     let token = lease.token().get();
     let was_needed = from.token > token;
     let mut done = Ok(());

@@ -85,7 +85,11 @@ impl Failure {
 
 /// Finds out why the cluster does not answer.
 async fn cluster_reason(common: &Common) -> Option<Reason> {
-    let members = Members::ask(&common.endpoints, common.timeout).await;
+    let members = Members::ask(common).await;
+    // The client library reports that itself, and knows whether it stops the request.
+    if members.other_clusters(&common.cluster_id).is_some() {
+        return None;
+    }
     let (first, _) = members.nodes().first()?;
     let is_other =
         |answer: &Result<_, String>| answer.as_ref().is_err_and(|why| why == NOT_A_LEASE_NODE);

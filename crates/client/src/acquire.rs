@@ -12,6 +12,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::claims::ClaimKey;
 use crate::guard::Ending;
+use crate::identity::Purpose;
 use crate::session::Request;
 use crate::{AcquireError, Client, LeaseGuard};
 
@@ -157,7 +158,13 @@ impl<T> AcquireBuilder<T> {
         let mut pending = PendingClaim { key, endings: Some(endings) };
         let outcome = answer.await.unwrap_or_else(|_| Err(client_stopped().into()));
         pending.endings = None;
-        outcome.map(|lease| LeaseGuard::new(lease, self.client.clone()))
+        match outcome {
+            Ok(lease) => Ok(LeaseGuard::new(lease, self.client.clone())),
+            Err(AcquireError::Fault(fault)) => {
+                Err(self.client.identity().explain(fault, Purpose::Claim).into())
+            }
+            Err(refusal) => Err(refusal),
+        }
     }
 }
 

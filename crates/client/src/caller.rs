@@ -10,14 +10,14 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use leasehold_api::Problem;
-use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
-use leasehold_net::{Channel, Runtime};
-use leasehold_types::{Address, Fault};
+use leasehold_net::{Channel, Runtime, for_cluster};
+use leasehold_types::{Address, ClusterId, Fault};
 use tonic::{Response, Status};
 
 use crate::backoff::Backoff;
 use crate::channel::Channels;
 use crate::config::CheckedConfig;
+use crate::identity::{Identity, Purpose};
 use crate::random::Random;
 use crate::timeouts::Timeouts;
 
@@ -67,17 +67,6 @@ impl Caller {
         )
     }
 
-    /// Calls the lease cluster. See [`call`](Self::call).
-    pub(crate) async fn ask<T, Fut>(
-        &self,
-        ask: impl Fn(LeaseServiceClient<Channel>) -> Fut,
-    ) -> Result<T, Problem>
-    where
-        Fut: Future<Output = Result<Response<T>, Status>>,
-    {
-        self.call(|channel| ask(LeaseServiceClient::new(channel)), |_| true).await
-    }
-
     /// Repeats a call until there is a definite answer, the request timeout passes, or `keep_on` returns
     /// false after a fault.
     ///
@@ -91,12 +80,14 @@ impl Caller {
     where
         Fut: Future<Output = Result<Response<T>, Status>>,
     {
-        self.call_with(true, ask, keep_on).await
+        self.call_with(None, true, ask, keep_on).await
     }
 
-    /// Like [`call`](Self::call). A request that is not repeatable waits the whole request timeout for its answer.
+    /// Like [`call`](Self::call). A request that is not repeatable waits the whole request timeout for its answer. With a
+    /// `cluster`, only its nodes accept the request.
     pub(crate) async fn call_with<T, Fut>(
         &self,
+        cluster: Option<(&Identity, Purpose)>,
         is_repeatable: bool,
         ask: impl Fn(Channel) -> Fut,
         keep_on: impl Fn(&Fault) -> bool,
@@ -110,12 +101,19 @@ impl Caller {
         let mut timeouts = self.timeouts().clone();
         let mut route = Route::new(self.preferred.load(Ordering::Relaxed));
         let mut unknown: Option<Fault> = None;
+        let mut other_clusters_in_a_row = 0;
         loop {
+            let own = match cluster {
+                Some((identity, purpose)) => identity.for_call(purpose).await,
+                None => Ok(None),
+            };
+            let own = own.map_err(|conflict| unknown.clone().unwrap_or(conflict))?;
             let address = route.address(&self.endpoints);
+            let channel = for_cluster(self.channels.to(&address), own.as_ref());
             let sent = runtime.now();
             let until =
                 if is_repeatable { deadline.min(sent + timeouts.current()) } else { deadline };
-            let fault = match runtime.timeout_at(until, ask(self.channels.to(&address))).await {
+            let fault = match runtime.timeout_at(until, ask(channel)).await {
                 Some(Ok(response)) => {
                     self.timeouts().answered(runtime.now() - sent);
                     self.preferred.store(route.at, Ordering::Relaxed);
@@ -131,12 +129,24 @@ impl Caller {
                 }
             };
             tracing::debug!(%address, %fault, "a call failed");
-            route.after(&fault);
+            let mut is_hopeless = false;
+            if let (Fault::OtherCluster { found, .. }, Some((identity, purpose))) =
+                (&fault, cluster)
+                && ClusterId::new(found).is_ok_and(|found| identity.saw(&address, &found))
+            {
+                other_clusters_in_a_row += 1;
+                let may_follow = purpose == Purpose::Read && !identity.is_pinned();
+                is_hopeless = other_clusters_in_a_row >= self.endpoints.len() && !may_follow;
+            } else {
+                other_clusters_in_a_row = 0;
+            }
+            // Without the cluster's id, nothing would show that another cluster answers at the leader's address.
+            route.after(&fault, own.is_some());
             if !fault.surely_not_applied() && unknown.is_none() {
                 unknown = Some(fault.clone());
             }
             let again = runtime.now() + backoff.pause(&*self.random);
-            if again >= deadline || !keep_on(&fault) {
+            if again >= deadline || is_hopeless || !keep_on(&fault) {
                 return Err(unknown.unwrap_or(fault).into());
             }
             runtime.sleep_until(again).await;
@@ -158,10 +168,6 @@ impl Caller {
             self.preferred.store(at, Ordering::Relaxed);
         }
         answers.into_iter().flatten().flatten().map(Response::into_inner).collect()
-    }
-
-    pub(crate) fn random(&self) -> &dyn Random {
-        &*self.random
     }
 
     fn timeouts(&self) -> std::sync::MutexGuard<'_, Timeouts> {
@@ -189,8 +195,10 @@ impl Route {
 
     /// Handles a failed attempt. The next attempt goes to the leader if an endpoint has just named one,
     /// otherwise to the next endpoint.
-    fn after(&mut self, fault: &Fault) {
-        if let (Fault::NoLeader { leader_address }, false) = (fault, self.asked_leader) {
+    fn after(&mut self, fault: &Fault, may_ask_leader: bool) {
+        if let (Fault::NoLeader { leader_address }, true) =
+            (fault, may_ask_leader && !self.asked_leader)
+        {
             self.leader.clone_from(leader_address);
         }
         if self.leader.is_none() {

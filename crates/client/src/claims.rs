@@ -12,6 +12,7 @@ use leasehold_api::{Problem, RENEW_ITEMS_MAX};
 use leasehold_clock::Reading;
 use leasehold_types::{Acquire, ClaimAnswer, Fault, RequestId};
 
+use crate::AcquireError;
 use crate::attempts::{Answered, Attempts};
 use crate::claim::{Claim, News, Settings, ToSend, Turn};
 use crate::message::{Command, Reply};
@@ -141,17 +142,21 @@ impl Claims {
     pub fn not_connected(&mut self, problem: Problem, now: Reading) {
         self.move_to(&now);
         match problem {
-            Problem::Access(refusal) => {
-                for key in self.entries.keys().copied().collect::<Vec<_>>() {
-                    self.touch(key, now, |claim, turn| claim.refuse_unsent(&refusal, turn));
-                }
-            }
+            Problem::Access(refusal) => self.refuse_unsent(&refusal.into(), now),
             // No claim was sent yet, so its outcome is known.
             Problem::Fault(Fault::OutcomeUnknown { why }) => {
                 self.unreachable = Some(Fault::Unreachable { why });
             }
             Problem::Fault(fault) => self.unreachable = Some(fault),
             other => tracing::debug!(problem = %other, "an unexpected answer to a new stream"),
+        }
+    }
+
+    /// Ends the claims that were never sent, with this error.
+    pub fn refuse_unsent(&mut self, error: &AcquireError, now: Reading) {
+        self.move_to(&now);
+        for key in self.entries.keys().copied().collect::<Vec<_>>() {
+            self.touch(key, now, |claim, turn| claim.refuse_unsent(error, turn));
         }
     }
 

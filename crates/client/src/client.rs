@@ -3,11 +3,16 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use leasehold_api::Problem;
+use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
+use leasehold_net::Channel;
 use leasehold_types::BadField;
+use tonic::{Response, Status};
 
 use crate::acquire::AcquireBuilder;
 use crate::claims::ClaimKey;
 use crate::config::CheckedConfig;
+use crate::identity::{Identity, Purpose};
 use crate::session::SessionHandle;
 use crate::{ClientConfig, caller::Caller};
 
@@ -27,6 +32,7 @@ pub struct Client {
 #[derive(Debug)]
 struct Inner {
     config: CheckedConfig,
+    identity: Arc<Identity>,
     session: OnceLock<SessionHandle>,
     next_key: AtomicU64,
     caller: Caller,
@@ -41,7 +47,8 @@ impl Client {
         let config = CheckedConfig::try_from(config)?;
         let caller = Caller::of_cluster(&config);
         let (session, next_key) = (OnceLock::new(), AtomicU64::new(1));
-        Ok(Self { inner: Arc::new(Inner { config, session, next_key, caller }) })
+        let identity = Arc::new(Identity::new(config.clone()));
+        Ok(Self { inner: Arc::new(Inner { config, identity, session, next_key, caller }) })
     }
 
     /// Requests a lease on `resource`. Set ttl and wait on the builder, then `.await` it.
@@ -53,12 +60,41 @@ impl Client {
         &self.inner.config
     }
 
-    pub(crate) fn caller(&self) -> &Caller {
-        &self.inner.caller
+    pub(crate) fn identity(&self) -> &Identity {
+        &self.inner.identity
+    }
+
+    /// Calls the lease service of this client's cluster, with retries.
+    pub(crate) async fn ask<T, Fut>(
+        &self,
+        purpose: Purpose,
+        ask: impl Fn(LeaseServiceClient<Channel>) -> Fut,
+    ) -> Result<T, Problem>
+    where
+        Fut: Future<Output = Result<Response<T>, Status>>,
+    {
+        self.call(purpose, |channel| ask(LeaseServiceClient::new(channel))).await
+    }
+
+    /// Like [`ask`](Self::ask), for any service.
+    pub(crate) async fn call<T, Fut>(
+        &self,
+        purpose: Purpose,
+        ask: impl Fn(Channel) -> Fut,
+    ) -> Result<T, Problem>
+    where
+        Fut: Future<Output = Result<Response<T>, Status>>,
+    {
+        let Inner { identity, caller, .. } = &*self.inner;
+        match caller.call_with(Some((identity, purpose)), true, ask, |_| true).await {
+            Err(Problem::Fault(fault)) => Err(identity.explain(fault, purpose).into()),
+            answer => answer,
+        }
     }
 
     pub(crate) fn session(&self) -> &SessionHandle {
-        self.inner.session.get_or_init(|| SessionHandle::start(self.inner.config.clone()))
+        let Inner { config, identity, session, .. } = &*self.inner;
+        session.get_or_init(|| SessionHandle::start(config.clone(), Arc::clone(identity)))
     }
 
     pub(crate) fn next_key(&self) -> ClaimKey {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use leasehold_clock::{Clock, MachineClock};
 use leasehold_net::{Connector, Runtime, TcpConnector, Tokio};
-use leasehold_types::{Address, BadField, Holder};
+use leasehold_types::{Address, BadField, ClusterId, Holder};
 
 use crate::random::{Random, SystemRandom};
 
@@ -15,6 +15,9 @@ pub struct ClientConfig {
     /// Addresses of 1 to 64 nodes, as `host:port`, `http://host:port` or, with TLS, `https://host:port`. One node is enough to
     /// hold leases, because it names the other members. Name all, so that reads, notes and watches also survive the loss of a node.
     pub endpoints: Vec<String>,
+    /// The id of the cluster, as `leasehold status` shows it. The client uses no other cluster, not even a restored one. At most
+    /// 256 bytes. Default: the environment variable `LEASEHOLD_CLUSTER_ID`. Empty: the cluster that answers at the endpoints.
+    pub cluster_id: String,
     /// The holder's name, for people to read, such as `host/pid/name`. At most 256 bytes. Default:
     /// `pid/` and the process id.
     pub holder: String,
@@ -37,6 +40,7 @@ impl Default for ClientConfig {
     fn default() -> Self {
         Self {
             endpoints: Vec::new(),
+            cluster_id: cluster_id_of_environment(),
             holder: format!("pid/{}", std::process::id()),
             request_timeout: Duration::from_secs(10),
             connect_timeout: Duration::from_secs(1),
@@ -48,10 +52,16 @@ impl Default for ClientConfig {
     }
 }
 
+/// A value that is not UTF-8 becomes an id that no cluster has, so it cannot switch the check off.
+pub(crate) fn cluster_id_of_environment() -> String {
+    std::env::var_os("LEASEHOLD_CLUSTER_ID").unwrap_or_default().to_string_lossy().into_owned()
+}
+
 /// A checked [`ClientConfig`].
 #[derive(Clone, Debug)]
 pub(crate) struct CheckedConfig {
     pub(crate) endpoints: Vec<Address>,
+    pub(crate) cluster_id: Option<ClusterId>,
     pub(crate) holder: Holder,
     pub(crate) request_timeout: Duration,
     pub(crate) connect_timeout: Duration,
@@ -69,6 +79,7 @@ impl TryFrom<ClientConfig> for CheckedConfig {
     fn try_from(raw: ClientConfig) -> Result<Self, BadField> {
         let ClientConfig {
             endpoints,
+            cluster_id,
             holder,
             request_timeout,
             connect_timeout,
@@ -79,6 +90,7 @@ impl TryFrom<ClientConfig> for CheckedConfig {
         } = raw;
         Ok(Self {
             endpoints: self::endpoints(&endpoints, &*connector)?,
+            cluster_id: ClusterId::if_told(&cluster_id)?,
             holder: Holder::new(&holder)?,
             request_timeout: request_timeout_within(request_timeout)?,
             connect_timeout: connect_timeout_within(connect_timeout)?,

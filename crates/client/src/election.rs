@@ -66,6 +66,9 @@ impl IntoFuture for Campaign {
             loop {
                 match self.0.claim(&self.0.target, wait).await {
                     Err(AcquireError::Refused(Refusal::WaitOver | Refusal::Embargo { .. })) => {}
+                    Err(error @ AcquireError::Fault(Fault::OtherCluster { .. })) => {
+                        return Err(error);
+                    }
                     // The wait has ended during an outage.
                     Err(AcquireError::Fault(_))
                         if !self.0.client.session().requests.is_closed() => {}
@@ -129,7 +132,8 @@ impl Observer {
     ///
     /// # Errors
     /// If the name is not valid, or this client may not inspect it. Only the first result can be a fault: afterwards the observer
-    /// retries without limit.
+    /// retries without limit. The exception is [`Fault::OtherCluster`]: another cluster answers in place of the own one, and the
+    /// client may not follow it. The last leader is then out of date.
     pub async fn next(&mut self) -> Result<Option<Leader>, WatchError> {
         loop {
             match self.next_state().await {
@@ -139,6 +143,7 @@ impl Observer {
                     self.watch = None;
                     match error {
                         WatchError::Refused(_) => {}
+                        WatchError::Fault(Fault::OtherCluster { .. }) => return Err(error),
                         WatchError::Fault(_) if self.reported.is_some() => {}
                         _ => return Err(error),
                     }

@@ -83,6 +83,13 @@
 //! * A [`Refusal`](types::Refusal) is a definite no. After it, no earlier attempt of the same request can
 //!   take effect any more.
 //!
+//! # Which cluster
+//!
+//! Leases of two clusters do not exclude each other. So a client stays with one: that of [`ClientConfig::cluster_id`], or else
+//! the one that answers at its endpoints. While another cluster answers at one of them, new claims fail with
+//! [`Fault::OtherCluster`](types::Fault::OtherCluster), and leases are still renewed. A client follows a restored cluster only if
+//! it holds no lease, has no configured id, and all its endpoints answer for the new cluster.
+//!
 //! # Cancellation
 //!
 //! Every future can be dropped at any time. Dropping an acquire cancels its claim, and dropping a guard
@@ -129,6 +136,7 @@ mod fenced;
 #[doc(hidden)]
 pub mod fuzz;
 mod guard;
+mod identity;
 mod message;
 mod owners;
 mod random;

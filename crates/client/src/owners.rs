@@ -2,7 +2,7 @@
 //! caller or, after the grant, the state shared with the guard.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use leasehold_clock::Clock;
 use leasehold_net::Runtime;
@@ -21,7 +21,10 @@ use crate::{AcquireError, LeaseState, LostReason, Validity};
 pub(crate) struct Owners {
     clock: Arc<dyn Clock>,
     runtime: Arc<dyn Runtime>,
-    cluster_id: Option<ClusterId>,
+    /// The cluster of the last session, which has granted the new leases.
+    pub(crate) cluster_id: Option<ClusterId>,
+    /// See [`Identity::leases`](crate::identity::Identity::leases).
+    hold: Weak<()>,
     owners: BTreeMap<ClaimKey, Owner>,
 }
 
@@ -30,6 +33,8 @@ struct Owner {
     resource: ResourceName,
     kind: LeaseKind,
     role: Role,
+    /// Keeps the client with its cluster, from the grant until the claim is over.
+    _hold: Option<Arc<()>>,
     release: Option<oneshot::Sender<Result<bool, Fault>>>,
 }
 
@@ -41,17 +46,8 @@ enum Role {
 }
 
 impl Owners {
-    pub(crate) fn new(clock: Arc<dyn Clock>, runtime: Arc<dyn Runtime>) -> Self {
-        Self { clock, runtime, cluster_id: None, owners: BTreeMap::new() }
-    }
-
-    /// Whether the claims may go to a node of this cluster: the cluster of the last node, or any cluster while no lease
-    /// is held. So a running client finds the cluster that was founded after all disks of the old one were lost.
-    pub(crate) fn same_cluster(&mut self, cluster_id: &ClusterId) -> bool {
-        if !self.owners.values().any(|owner| matches!(owner.role, Role::Holding(_))) {
-            self.cluster_id = Some(cluster_id.clone());
-        }
-        self.cluster_id.as_ref() == Some(cluster_id)
+    pub(crate) fn new(clock: Arc<dyn Clock>, runtime: Arc<dyn Runtime>, hold: Weak<()>) -> Self {
+        Self { clock, runtime, cluster_id: None, hold, owners: BTreeMap::new() }
     }
 
     pub(crate) fn add(
@@ -61,7 +57,7 @@ impl Owners {
         reply: oneshot::Sender<Result<Arc<HeldLease>, AcquireError>>,
     ) {
         let role = Role::Waiting(reply);
-        self.owners.insert(key, Owner { resource, kind, role, release: None });
+        self.owners.insert(key, Owner { resource, kind, role, _hold: None, release: None });
     }
 
     /// Registers a caller that waits for the result of a release. Answers at once if the claim is already
@@ -85,6 +81,7 @@ impl Owners {
         let Some(owner) = self.owners.get_mut(&key) else { return true };
         match change {
             News::Granted { token, seat, request, ttl, validity } => {
+                owner._hold = self.hold.upgrade();
                 let belief = Arc::new(SharedBelief::new(Arc::clone(&self.clock), validity));
                 let lease = Arc::new(HeldLease {
                     key,
@@ -172,7 +169,7 @@ mod tests {
 
     fn granted() -> (Arc<TestClock>, Owners, Arc<HeldLease>) {
         let clock = Arc::new(TestClock::default());
-        let mut owners = Owners::new(clock.clone(), Arc::new(Tokio));
+        let mut owners = Owners::new(clock.clone(), Arc::new(Tokio), Weak::new());
         let (reply, mut answer) = oneshot::channel();
         let resource = ResourceName::new("r").expect("a name");
         owners.add(KEY, (resource, LeaseKind::Exclusive), reply);

@@ -25,6 +25,7 @@ use crate::config::CheckedConfig;
 use crate::connection::Connection;
 use crate::endpoints::Endpoints;
 use crate::guard::{Ending, HeldLease, LOOK_EVERY};
+use crate::identity::Identity;
 use crate::message::{Command, Reply};
 use crate::owners::Owners;
 use crate::random::number_below;
@@ -60,11 +61,11 @@ pub(crate) struct SessionHandle {
 
 impl SessionHandle {
     /// Starts the background task on the current runtime.
-    pub(crate) fn start(config: CheckedConfig) -> Self {
+    pub(crate) fn start(config: CheckedConfig, identity: Arc<Identity>) -> Self {
         let (requests, received) = mpsc::channel(REQUESTS_MAX);
         let (endings, ended) = mpsc::unbounded_channel();
         let runtime = Arc::clone(&config.runtime);
-        runtime.spawn(Session::new(config, received, ended).run().boxed());
+        runtime.spawn(Session::new(config, identity, received, ended).run().boxed());
         Self { requests, endings }
     }
 }
@@ -74,6 +75,7 @@ type Dial = Pin<Box<dyn Future<Output = Dialled> + Send>>;
 
 struct Session {
     config: CheckedConfig,
+    identity: Arc<Identity>,
     requests: Option<mpsc::Receiver<Request>>,
     endings: Option<mpsc::UnboundedReceiver<Ending>>,
     claims: Claims,
@@ -104,6 +106,7 @@ enum Event {
 impl Session {
     fn new(
         config: CheckedConfig,
+        identity: Arc<Identity>,
         requests: mpsc::Receiver<Request>,
         endings: mpsc::UnboundedReceiver<Ending>,
     ) -> Self {
@@ -116,7 +119,11 @@ impl Session {
         let first = usize::try_from(number_below(&*config.random, count)).unwrap_or(0);
         Self {
             claims: Claims::new(settings, Arc::clone(&config.random), started),
-            owners: Owners::new(Arc::clone(&config.clock), Arc::clone(&config.runtime)),
+            owners: Owners::new(
+                Arc::clone(&config.clock),
+                Arc::clone(&config.runtime),
+                identity.leases(),
+            ),
             endpoints: Endpoints::new(config.endpoints.clone(), first),
             requests: Some(requests),
             endings: Some(endings),
@@ -127,6 +134,7 @@ impl Session {
             redial_pause: Duration::ZERO,
             leader_elsewhere: None,
             faults_in_a_row: 0,
+            identity,
             config,
         }
     }
@@ -216,6 +224,10 @@ impl Session {
             let silent = Fault::OutcomeUnknown { why: "the node does not answer".into() };
             self.stream_failed(&silent, now);
         }
+        // A read can make the client follow a new cluster.
+        if self.owners.cluster_id.as_ref().is_some_and(|id| !self.identity.is_own(id)) {
+            self.stream_failed(&Fault::NoLeader { leader_address: None }, now);
+        }
         self.tell(now);
         if self.connection.is_none() && self.dial.is_none() && !self.claims.is_empty() {
             let address = self.endpoints.pick(self.at(&now));
@@ -225,16 +237,28 @@ impl Session {
             // The clock is read before anything is sent, because the validity of leases counts from this
             // reading.
             let before = self.config.clock.read();
+            let (conflict, mut is_stopped) = (self.identity.conflict(), false);
             for (attempt, command) in self.claims.take_messages(before, connection.room()) {
-                // An old node would ignore the terms, and grant a lease without its quarantine.
-                let has_terms = matches!(&command, Command::Acquire(it) if !it.terms.are_plain());
-                if has_terms && !connection.knows_kinds {
-                    let failed =
-                        Reply::Failed { problem: Fault::OldMember.into(), retry_after: None };
-                    self.claims.not_sent(attempt, failed, before);
-                } else {
-                    connection.send(attempt, command);
+                let fault = match &command {
+                    // An old node would ignore the terms, and grant a lease without its quarantine.
+                    Command::Acquire(it) if !it.terms.are_plain() && !connection.knows_kinds => {
+                        Some(Fault::OldMember)
+                    }
+                    Command::Acquire(_) => conflict.clone().inspect(|_| is_stopped = true),
+                    _ => None,
+                };
+                match fault {
+                    None => connection.send(attempt, command),
+                    Some(fault) => {
+                        let failed = Reply::Failed { problem: fault.into(), retry_after: None };
+                        self.claims.not_sent(attempt, failed, before);
+                    }
                 }
+            }
+            // Only a survey shows that a conflict is over.
+            if is_stopped {
+                let identity = Arc::clone(&self.identity);
+                self.config.runtime.spawn(async move { identity.survey(None).await }.boxed());
             }
         }
     }
@@ -285,7 +309,9 @@ impl Session {
             Fault::QueueFull { .. } | Fault::TooManyRequests { .. } => return,
             // All nodes give this answer.
             Fault::OldMember => return,
-            Fault::ShuttingDown | Fault::Storage { .. } => return self.stream_failed(fault, now),
+            Fault::ShuttingDown | Fault::Storage { .. } | Fault::OtherCluster { .. } => {
+                return self.stream_failed(fault, now);
+            }
             Fault::NoLeader { leader_address: Some(leader) } => {
                 self.leader_elsewhere = Some(leader.clone());
                 self.follow(now);
@@ -308,7 +334,15 @@ impl Session {
             Ok((connection, welcome)) => self.opened(&address, connection, &welcome, now),
             Err(problem) => {
                 tracing::debug!(%address, %problem, "cannot connect to a node");
-                self.claims.not_connected(problem, now);
+                match problem {
+                    Problem::Fault(fault @ Fault::OtherCluster { .. }) => {
+                        // Waiting cannot mend a configuration that was wrong from the start.
+                        if !self.identity.is_confirmed() {
+                            self.claims.refuse_unsent(&fault.into(), now);
+                        }
+                    }
+                    problem => self.claims.not_connected(problem, now),
+                }
                 self.endpoints.failed(&address, self.at(&now));
                 self.redial_pause = self.redial.pause(&*self.config.random);
             }
@@ -322,14 +356,9 @@ impl Session {
         welcome: &NodeStatus,
         now: Reading,
     ) {
-        if !self.owners.same_cluster(&welcome.cluster_id) {
-            tracing::error!(
-                %address,
-                cluster_id = %welcome.cluster_id,
-                "ignoring a node that belongs to another cluster"
-            );
-            return self.endpoints.failed(address, self.at(&now));
-        }
+        // Leases that the previous stream has granted belong to its cluster.
+        self.tell(now);
+        self.owners.cluster_id = Some(welcome.cluster_id.clone());
         if self.connection.replace(connection).is_some() {
             self.claims.stream_lost(true, now);
         }
@@ -373,10 +402,17 @@ impl Session {
         let connect_timeout = self.config.connect_timeout;
         let connector = Arc::clone(&self.config.connector);
         let runtime = Arc::clone(&self.config.runtime);
+        let identity = Arc::clone(&self.identity);
         self.dial = Some(Box::pin(async move {
             runtime.sleep(pause).await;
-            let outcome =
-                Connection::dial(&*connector, &*runtime, address.clone(), connect_timeout).await;
+            let outcome = async {
+                let (connection, welcome) =
+                    Connection::dial(&*connector, &*runtime, address.clone(), connect_timeout)
+                        .await?;
+                identity.admit(&address, &welcome.cluster_id).await?;
+                Ok((connection, welcome))
+            };
+            let outcome = outcome.await;
             (address, outcome)
         }));
     }

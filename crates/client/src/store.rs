@@ -35,8 +35,8 @@ pub struct StoreConfig {
     /// `https://host:port`. Only stores whose data is in PostgreSQL can share a database.
     pub endpoints: Vec<String>,
     /// Id of the lease cluster that issues the tokens. A store refuses the tokens of other clusters. At most
-    /// 256 bytes. Default: empty, which skips this check. A [`FencedStore`](crate::FencedStore) uses the id
-    /// from its lease instead.
+    /// 256 bytes. Default: the environment variable `LEASEHOLD_CLUSTER_ID`. Empty skips this check. A
+    /// [`FencedStore`](crate::FencedStore) uses the id from its lease instead.
     pub cluster_id: String,
     /// Time limit for a request with its retries. 1 ms to 1 h. Default: 10 s.
     pub request_timeout: Duration,
@@ -54,7 +54,7 @@ impl Default for StoreConfig {
     fn default() -> Self {
         Self {
             endpoints: Vec::new(),
-            cluster_id: String::new(),
+            cluster_id: config::cluster_id_of_environment(),
             request_timeout: Duration::from_secs(10),
             connect_timeout: Duration::from_secs(1),
             random: Arc::new(SystemRandom),
@@ -236,9 +236,12 @@ impl StoreClient {
         Self { inner: Arc::clone(&self.inner), proof }
     }
 
-    /// The database that each request names, if there are several stores. Two databases would have two marks, and an old token
+    /// The database that each request names, if there are several stores, or else 0. Two databases would have two marks, and an old token
     /// that one refuses could be accepted by the other. So the first request asks all stores that can be reached.
-    async fn database_id(&self) -> Result<u64, StoreError> {
+    ///
+    /// # Errors
+    /// [`StoreRefusal::WrongDatabase`] if the stores have different databases, or another [`StoreError`].
+    pub async fn database_id(&self) -> Result<u64, StoreError> {
         let Inner { addresses, caller, database_id, .. } = &*self.inner;
         match database_id.get() {
             Some(id) => return Ok(*id),
@@ -300,6 +303,7 @@ impl StoreClient {
         let in_doubt = AtomicBool::new(false);
         let is_repeatable = keep_on(&Fault::OutcomeUnknown { why: String::new() });
         let call = self.inner.caller.call_with(
+            None,
             is_repeatable,
             |channel| {
                 let request = request.clone();

@@ -3,14 +3,16 @@
 
 use std::time::Duration;
 
+use leasehold_api::pb::lease::v1::cluster_service_client::ClusterServiceClient;
 use leasehold_api::{Failure, Problem, answer_from_claim, answer_from_lease, pb::lease::v1 as pb};
 use leasehold_types::{
-    BadField, ClaimAnswer, Fault, FencingToken, Holder, Note, QuarantinedLease, Refusal, RequestId,
-    ResourceName, Revision,
+    BadField, ClaimAnswer, ClusterId, Fault, FencingToken, Holder, Note, QuarantinedLease, Refusal,
+    RequestId, ResourceName, Revision,
 };
 
 use crate::config::{self, CheckedConfig};
 use crate::connection::node_status;
+use crate::identity::Purpose;
 use crate::wire::{NodeStatus, unreadable};
 use crate::{Client, RequestError};
 
@@ -97,7 +99,7 @@ impl Client {
             tokens: tokens.iter().map(|token| token.get()).collect(),
             request_ids: request_ids.iter().map(|id| id.as_bytes().to_vec().into()).collect(),
         };
-        let call = self.caller().ask(|mut client| {
+        let call = self.ask(Purpose::Claim, |mut client| {
             let request = request.clone();
             async move { client.renew(request).await }
         });
@@ -135,7 +137,7 @@ impl Client {
     ) -> Result<Released, RequestError> {
         let resource = ResourceName::new(resource)?.to_string();
         let request = pb::ReleaseRequest { resource, token: token.get(), work_stopped };
-        let call = self.caller().ask(|mut client| {
+        let call = self.ask(Purpose::Claim, |mut client| {
             let request = request.clone();
             async move { client.release(request).await }
         });
@@ -163,7 +165,7 @@ impl Client {
     ) -> Result<Cancelled, RequestError> {
         let request =
             pb::CancelRequest { request_id: request.as_bytes().to_vec().into(), work_stopped };
-        let call = self.caller().ask(|mut client| {
+        let call = self.ask(Purpose::Claim, |mut client| {
             let request = request.clone();
             async move { client.cancel(request).await }
         });
@@ -192,7 +194,7 @@ impl Client {
     ) -> Result<(), RequestError> {
         let (request_id, note) = (request.as_bytes().to_vec().into(), Note::new(note)?.to_string());
         let request = pb::DescribeRequest { request_id, note, sequence };
-        let call = self.caller().ask(|mut client| {
+        let call = self.ask(Purpose::Claim, |mut client| {
             let request = request.clone();
             async move { client.describe(request).await }
         });
@@ -214,7 +216,7 @@ impl Client {
     ) -> Result<(ResourceStatus, Revision), Problem> {
         let resource = ResourceName::new(resource)?;
         let request = pb::GetRequest { resource: resource.to_string() };
-        let call = self.caller().ask(|mut client| {
+        let call = self.ask(Purpose::Read, |mut client| {
             let request = request.clone();
             async move { client.get(request).await }
         });
@@ -236,7 +238,7 @@ impl Client {
         loop {
             let (prefix, token) = (prefix.to_owned(), page_token.clone());
             let request = pb::ListRequest { prefix, page_size: PAGE_SIZE, page_token: token };
-            let call = self.caller().ask(|mut client| {
+            let call = self.ask(Purpose::Read, |mut client| {
                 let request = request.clone();
                 async move { client.list(request).await }
             });
@@ -255,6 +257,22 @@ impl Client {
             }
             page_token = page.next_page_token;
         }
+    }
+
+    /// The id of the cluster that this client uses. Waits until one of its nodes answers.
+    ///
+    /// # Errors
+    /// [`Fault::OtherCluster`] if the endpoints belong to several clusters, or not to the configured one. Or another
+    /// [`RequestError`].
+    pub async fn cluster_id(&self) -> Result<ClusterId, RequestError> {
+        let call = self.call(Purpose::Read, |channel| async move {
+            let answer = ClusterServiceClient::new(channel).status(pb::StatusRequest {}).await?;
+            let unfounded = |_| Problem::from(Fault::NoLeader { leader_address: None });
+            Ok(tonic::Response::new(
+                ClusterId::new(&answer.get_ref().cluster_id).map_err(unfounded)?,
+            ))
+        });
+        Ok(call.await?)
     }
 
     /// Asks one node, given as `host:port`, about itself and the leader. Does not retry or ask other nodes.

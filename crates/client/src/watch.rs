@@ -16,6 +16,7 @@ use leasehold_types::{
 use tonic::Streaming;
 
 use crate::backoff::Backoff;
+use crate::identity::Purpose;
 use crate::wire::unreadable;
 use crate::{Client, WatchError};
 
@@ -79,7 +80,8 @@ pub enum WatchEventKind {
 /// once.
 ///
 /// If the connection breaks, the watch continues on any node after the last delivered event. It retries
-/// without limit, and ends with an error if the cluster no longer keeps the next events.
+/// without limit. It ends with an error if the cluster no longer keeps the next events, or if another cluster answers in its place,
+/// as after a restore.
 pub struct Watch {
     events: Pin<Box<dyn Stream<Item = Result<WatchEvent, WatchError>> + Send>>,
     started_after: Revision,
@@ -198,13 +200,13 @@ impl Watching {
                     self.take(message);
                     return Ok(());
                 }
-                Err(WatchError::Fault(fault)) => {
+                Err(WatchError::Fault(fault)) if !matches!(fault, Fault::OtherCluster { .. }) => {
                     tracing::debug!(%fault, "a watch lost its connection and connects again");
                     if is_reconnecting && !std::mem::replace(&mut is_reported, true) {
                         tracing::error!(%fault, "a watch reaches no node, so its last event may be outdated; it keeps trying");
                     }
                     self.messages = None;
-                    let pause = backoff.pause(self.client.caller().random());
+                    let pause = backoff.pause(&*self.client.config().random);
                     self.client.config().runtime.sleep(pause).await;
                 }
                 Err(definite) => return Err(definite),
@@ -220,7 +222,7 @@ impl Watching {
             after_revision: self.after.map(|revision| revision.0),
         };
         // Waits for the first message too, because a node can accept the stream and then refuse the watch.
-        let call = self.client.caller().ask(|mut client| {
+        let call = self.client.ask(Purpose::Read, |mut client| {
             let request = request.clone();
             async move {
                 let (metadata, mut messages, extensions) =

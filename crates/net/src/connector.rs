@@ -10,7 +10,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
-use leasehold_types::Address;
+use leasehold_types::{Address, ClusterId};
 use tonic::body::Body;
 use tonic::codegen::http::{HeaderValue, Uri, header};
 use tonic::codegen::{Service, StdError, http};
@@ -61,6 +61,21 @@ where
     S::Future: Send + 'static,
 {
     BoxCloneSyncService::new(service.map_err(ChannelError::new))
+}
+
+/// The header in which a call names the lease cluster that it is for.
+pub const CLUSTER_ID_HEADER: &str = "leasehold-cluster-id";
+
+/// Names a cluster in each call on this channel, so that the nodes of other clusters refuse the call. The check is in each
+/// call, because a channel connects again by itself, and another node may answer then.
+pub fn for_cluster(inner: Channel, cluster_id: Option<&ClusterId>) -> Channel {
+    let Some(cluster_id) = cluster_id else { return inner };
+    let id = HeaderValue::from_bytes(cluster_id.as_str().as_bytes())
+        .expect("a cluster id has no control characters");
+    Channel::new(inner.map_request(move |mut request: http::Request<Body>| {
+        request.headers_mut().insert(CLUSTER_ID_HEADER, id.clone());
+        request
+    }))
 }
 
 /// A connection being made.

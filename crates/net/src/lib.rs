@@ -31,7 +31,8 @@ mod window;
 
 pub use call::{CallInfo, HeldBytes};
 pub use connector::{
-    Channel, ChannelError, Connecting, Connector, TcpConnector, TlsConnector, channel, endpoint,
+    CLUSTER_ID_HEADER, Channel, ChannelError, Connecting, Connector, TcpConnector, TlsConnector,
+    channel, endpoint, for_cluster,
 };
 pub use files::{TooFewFiles, connections_within_files};
 pub use reloaded::{LoadError, Reloaded};

@@ -6,7 +6,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use leasehold_api::pb::admin::v1::admin_service_server::AdminServiceServer;
 use leasehold_api::pb::lease::v1::cluster_service_server::ClusterServiceServer;
-use leasehold_api::pb::lease::v1::lease_service_server::{LeaseService, LeaseServiceServer};
+use leasehold_api::pb::lease::v1::lease_service_server::LeaseServiceServer;
 use leasehold_disk::Identity;
 use leasehold_host::{Port, Protection, Stopping, TaskFailure, common_services, supervise};
 use leasehold_net::{Incoming, Terms, Turnstile, connections_within_files};
@@ -14,6 +14,7 @@ use leasehold_raft::{AsyncRuntime, Change, Node, NodeConfig, grpc};
 use tokio::sync::{broadcast, watch};
 use tokio::task::JoinSet;
 use tonic::service::Routes;
+use tonic::service::interceptor::InterceptedService;
 use tonic_health::server::{HealthReporter, health_reporter};
 
 use crate::client_threads::ClientThreads;
@@ -23,7 +24,7 @@ use crate::hub::{Feed, Hub};
 use crate::leadership::{self, Cluster};
 use crate::machine::Machine;
 use crate::quota::{Quota, Rate};
-use crate::services::Services;
+use crate::services::{ClusterCheck, Services};
 use crate::waiting::{self, WaitingRoom};
 
 /// Maximum number of connections from other members. Each of up to 9 members needs three. One address gets at
@@ -141,18 +142,7 @@ pub(crate) fn serve_clients<RT: AsyncRuntime>(
     for (name, task) in background {
         tasks.spawn(supervise(name, task));
     }
-    let message_bytes_max = config.limits.message_bytes_max;
-    let routes = routes
-        .add_service(
-            LeaseServiceServer::new(services.clone()).max_decoding_message_size(message_bytes_max),
-        )
-        .add_service(
-            ClusterServiceServer::new(services.clone())
-                .max_decoding_message_size(message_bytes_max),
-        )
-        .add_service(
-            AdminServiceServer::new(services).max_decoding_message_size(message_bytes_max),
-        );
+    let routes = with_services(routes, services);
     let terms = Terms {
         connections_max,
         streams_per_connection_max: config.limits.streams_per_connection_max,
@@ -163,6 +153,18 @@ pub(crate) fn serve_clients<RT: AsyncRuntime>(
     };
     let _entered = threads.enter();
     (Port::open("clients", routes, connections, terms), tasks)
+}
+
+fn with_services<RT: AsyncRuntime>(routes: Routes, services: Services<RT>) -> Routes {
+    let (bytes_max, check) =
+        (services.limits.message_bytes_max, ClusterCheck(services.node.clone()));
+    let leases = LeaseServiceServer::new(services.clone()).max_decoding_message_size(bytes_max);
+    let cluster = ClusterServiceServer::new(services.clone()).max_decoding_message_size(bytes_max);
+    let admin = AdminServiceServer::new(services).max_decoding_message_size(bytes_max);
+    routes
+        .add_service(InterceptedService::new(leases, check.clone()))
+        .add_service(InterceptedService::new(cluster, check.clone()))
+        .add_service(InterceptedService::new(admin, check))
 }
 
 /// A background task and its name.
@@ -210,18 +212,18 @@ fn services<RT: AsyncRuntime>(
     (services, background)
 }
 
-/// The service of a running node for clients, for a simulator that carries the calls itself. `changes` must be
+/// The services of a running node for clients, for a simulator that carries the calls itself. `changes` must be
 /// subscribed before the node starts. The caller runs the background tasks.
 pub fn lease_service<RT: AsyncRuntime>(
     node: Node<RT>,
     changes: broadcast::Receiver<Arc<Change>>,
     config: &Config,
     stopping: &Stopping,
-) -> (impl LeaseService + Clone, [BoxFuture<'static, ()>; 3]) {
+) -> (Routes, [BoxFuture<'static, ()>; 3]) {
     let started = Started { node, incarnation: 1, feed: Feed::new(changes) };
     let (health, _) = health_reporter();
     let (services, background) = services(started, config, stopping, Protection::default(), health);
-    (services, background.map(|(_, task)| task))
+    (with_services(Routes::default(), services).prepare(), background.map(|(_, task)| task))
 }
 
 /// Creates the task that renews the claims of waiting calls, and its handle. If renewals fail for longer than

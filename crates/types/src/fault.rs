@@ -46,6 +46,16 @@ table! {
         #[error("a member of the cluster is too old for shared leases, seats, quarantines and notes; upgrade and start all members")]
         OldMember
             => "OLD_MEMBER", Unavailable, UNAVAILABLE, NOT_APPLIED, SOON;
+        /// A node belongs to another cluster than the client. The request was surely not applied.
+        #[error("{address} belongs to cluster {found}, not to {expected}; check that all endpoints are nodes of one cluster, and that a configured cluster id is right")]
+        OtherCluster {
+            /// The node's address for clients.
+            address: String,
+            /// The id of the node's cluster.
+            found: String,
+            /// The id of the client's cluster.
+            expected: String,
+        } => "OTHER_CLUSTER", FailedPrecondition, OTHER, NOT_APPLIED, NEVER;
         /// The node is stopping and accepts no new requests. The request was surely not applied.
         #[error("the node is shutting down; ask another node")]
         ShuttingDown

@@ -141,6 +141,7 @@ impl From<RenewResponse> for Renewed {
 
 /// An open Session stream, and the connection it is on.
 pub(crate) struct Dialled {
+    cluster_id: String,
     pub(crate) channel: Channel,
     pub(crate) outgoing: mpsc::Sender<SessionRequest>,
     pub(crate) incoming: Streaming<SessionResponse>,
@@ -158,8 +159,8 @@ pub(crate) async fn dial_leader(target: &Target) -> Result<Dialled, String> {
             Ok((dialled, None)) => return Ok(dialled),
             Ok((dialled, Some(leader))) => {
                 return Ok(match dial(target, &leader).await {
-                    Ok((leading, _)) => leading,
-                    Err(_) => dialled,
+                    Ok((leading, _)) if leading.cluster_id == dialled.cluster_id => leading,
+                    _ => dialled,
                 });
             }
             Err(error) => why = format!("{endpoint}: {error}"),
@@ -183,7 +184,7 @@ async fn dial(target: &Target, address: &str) -> Result<(Dialled, Option<String>
         };
         let elsewhere = welcome.leader_id != welcome.node_id && !welcome.leader_address.is_empty();
         let leader = elsewhere.then_some(welcome.leader_address);
-        Ok((Dialled { channel, outgoing, incoming }, leader))
+        Ok((Dialled { channel, outgoing, incoming, cluster_id: welcome.cluster_id }, leader))
     });
     welcomed.await.map_err(late)?
 }

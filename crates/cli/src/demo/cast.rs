@@ -30,6 +30,7 @@ impl Player {
             .args(["actor", "--holder", name])
             .env("LEASEHOLD_ENDPOINTS", cluster.endpoints().join(","))
             .env("LEASEHOLD_STORE", cluster.store_address())
+            .env_remove("LEASEHOLD_CLUSTER_ID")
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .process_group(0)

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use leasehold_client::{Client, ClientConfig, StoreClient};
+use leasehold_client::{Client, ClientConfig, StoreClient, StoreConfig};
 use tokio::time::sleep;
 
 use super::actor::{Order, Report};
@@ -65,9 +65,14 @@ impl Story {
         timeline.tell(Who::Cluster, &format!("{} leads, term {}", leader.name, leader.term))?;
         let client = Client::new(ClientConfig {
             endpoints: cluster.endpoints(),
+            cluster_id: String::new(),
             ..ClientConfig::default()
         })?;
-        let store = StoreClient::new(cluster.store_address())?;
+        let store = StoreClient::with(StoreConfig {
+            endpoints: vec![cluster.store_address().to_owned()],
+            cluster_id: String::new(),
+            ..StoreConfig::default()
+        })?;
         let (a, b) = (Player::start("A", &cluster)?, Player::start("B", &cluster)?);
         let clients =
             format!("two clients of {RESOURCE}: A (pid {}) and B (pid {})", a.pid(), b.pid());

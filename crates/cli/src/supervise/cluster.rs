@@ -213,6 +213,7 @@ impl Cluster {
     async fn wait_until_ready(&mut self) -> Result<(), Failure> {
         let client = Client::new(ClientConfig {
             endpoints: self.endpoints(),
+            cluster_id: String::new(),
             request_timeout: NODE_PATIENCE,
             connector: connector(),
             ..ClientConfig::default()

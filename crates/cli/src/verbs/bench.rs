@@ -386,6 +386,7 @@ struct OwnCluster(Cluster);
 impl OwnCluster {
     async fn start_unless_given(common: &Common, folder: &Path) -> Result<Option<Self>, Failure> {
         if !common.endpoints.is_empty() {
+            common.client()?.cluster_id().await?;
             return Ok(None);
         }
         say("leasehold: starting three nodes and a store");

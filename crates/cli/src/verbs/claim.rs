@@ -122,8 +122,15 @@ impl ClaimArgs {
                         return Err(Failure { message, ..Refusal::WaitOver.into() });
                     }
                 }
-                // This part of the wait has ended during an outage.
-                Ok(Err(AcquireError::Fault(_))) if left > wait => left -= wait,
+                Ok(Err(AcquireError::Fault(fault @ Fault::OtherCluster { .. }))) => {
+                    return Err(fault.into());
+                }
+                // This part of the wait has ended during an outage or an embargo.
+                Ok(Err(
+                    AcquireError::Fault(_) | AcquireError::Refused(Refusal::Embargo { .. }),
+                )) if left > wait => {
+                    left -= wait;
+                }
                 Ok(Err(AcquireError::Refused(Refusal::Held { resource, by })))
                     if kind != LeaseKind::Exclusive =>
                 {

@@ -36,15 +36,6 @@ Examples:
   leasehold data reset-mark jobs/nightly              # after a forged token
   leasehold data install-sql postgresql://admin@db.corp/orders")]
 pub(crate) struct DataArgs {
-    /// Id of the lease cluster that issued the token; the store refuses tokens of another cluster
-    #[arg(
-        long,
-        global = true,
-        env = "LEASEHOLD_CLUSTER_ID",
-        default_value = "",
-        hide_default_value = true
-    )]
-    cluster_id: String,
     /// Proof that the token was granted, as `acquire --output json` prints it; some stores need it
     #[arg(
         long,
@@ -244,7 +235,7 @@ pub(crate) async fn run(common: &Common, args: &DataArgs) -> Result<Exit, Failur
         "" => None,
         proof => Some(proof.parse()?),
     };
-    let store = Store { common, cluster_id: &args.cluster_id, proof };
+    let store = Store { common, proof };
     match &args.verb {
         DataVerb::Put(put) => {
             let mutation = Mutation::put(&put.key, value(&put.value)?);
@@ -350,13 +341,12 @@ impl Show for Adopted {
 
 struct Store<'a> {
     common: &'a Common,
-    cluster_id: &'a str,
     proof: Option<GrantProof>,
 }
 
 impl Store<'_> {
     fn client(&self) -> Result<StoreClient, Failure> {
-        Ok(self.common.store_client(self.cluster_id)?.with_proof(self.proof))
+        Ok(self.common.store_client(&self.common.cluster_id)?.with_proof(self.proof))
     }
 
     async fn write(

@@ -61,7 +61,7 @@ struct Ready {
 
 impl Ready {
     /// The environment of the cluster's clients. `None`: the variable must not be set.
-    fn environment(&self) -> [(&'static str, Option<OsString>); 7] {
+    fn environment(&self) -> [(&'static str, Option<OsString>); 8] {
         let path = |path: &Option<PathBuf>| path.clone().map(OsString::from);
         [
             ("LEASEHOLD_ENDPOINTS", Some(self.endpoints.clone().into())),
@@ -71,6 +71,7 @@ impl Ready {
             ("LEASEHOLD_CERT", path(&self.cert)),
             ("LEASEHOLD_KEY", path(&self.key)),
             ("LEASEHOLD_BEARER_FILE", None),
+            ("LEASEHOLD_CLUSTER_ID", None),
         ]
     }
 }

@@ -12,6 +12,7 @@ use tonic_health::pb::health_client::HealthClient;
 
 use crate::common::Common;
 use crate::exit::{Exit, Failure, UNAVAILABLE};
+use crate::store_admin::refuse_other_cluster;
 use crate::supervise::node::{bare, connect};
 
 /// How long the server may take to answer.
@@ -21,7 +22,7 @@ const PATIENCE: Duration = Duration::from_secs(2);
 ///
 /// Asks only the lease node or store at HOST:PORT, with the gRPC health protocol. A lease node takes
 /// requests while it knows a leader that has a majority.
-/// Exits with 0 if the server takes requests, and with 69 if not.
+/// Exits with 0 if the server takes requests, with 69 if not, and with 1 if it does not belong to --cluster-id.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -44,7 +45,7 @@ pub(crate) async fn run(common: &Common, args: &HealthArgs) -> Result<Exit, Fail
             let request = HealthCheckRequest { service: service.to_owned() };
             match health.check(request).await {
                 Ok(answer) if answer.get_ref().status() == ServingStatus::Serving => {
-                    return Ok(Exit::Done);
+                    return of_pinned_cluster(common, service, &args.address).await;
                 }
                 Ok(_) => {
                     return Err(unhealthy(
@@ -60,4 +61,16 @@ pub(crate) async fn run(common: &Common, args: &HealthArgs) -> Result<Exit, Fail
     };
     let asked = tokio::time::timeout(PATIENCE.min(common.timeout), asked).await;
     asked.unwrap_or_else(|_| Err(unhealthy("no answer".to_owned())))
+}
+
+/// Fails if a cluster id is given, and the server that has this service belongs to another cluster.
+async fn of_pinned_cluster(common: &Common, service: &str, address: &str) -> Result<Exit, Failure> {
+    let only = vec![address.to_owned()];
+    let common = Common { endpoints: only.clone(), store: only, ..common.clone() };
+    match service {
+        _ if common.cluster_id.is_empty() => {}
+        lease_service_server::SERVICE_NAME => drop(common.client()?.cluster_id().await?),
+        _ => refuse_other_cluster(&common).await?,
+    }
+    Ok(Exit::Done)
 }

@@ -9,17 +9,13 @@ use leasehold_types::StoreRefusal;
 use serde::Serialize;
 
 use crate::common::Common;
-use crate::diagnosis::Members;
+use crate::diagnosis::{Members, Problem};
 use crate::exit::{Exit, Failure, OTHER, UNAVAILABLE};
 use crate::output::{Format, Show, print_line};
 use crate::supervise::node::NodeReport;
 use crate::unanswered::store_reason;
 
 const STORE_PATIENCE: Duration = Duration::from_millis(1_200);
-const PROBE_PATIENCE: Duration = Duration::from_millis(600);
-/// A resource that is never claimed. Reading it changes nothing, and succeeds only if there is a leader with
-/// a majority.
-const PROBE: &str = "leasehold/status";
 
 /// Show the nodes, the leader and the store
 ///
@@ -27,9 +23,9 @@ const PROBE: &str = "leasehold/status";
 /// two options is enough. Takes less than 2 s.
 ///
 /// Text: a table. JSON: one line per node (kind "node"), one for the store (kind "store"), and one for the
-/// cluster (kind "cluster": leader_id, majority, problem).
-/// Exits with 1 if the cluster works but a member does not answer or the store belongs to another cluster, and with 69 if no leader has a majority
-/// or the store does not answer.
+/// cluster (kind "cluster": cluster_id, leader_id, majority, problem).
+/// Exits with 1 if the cluster works but a member does not answer, or if a node or the store belongs to another cluster. Exits with 69 if no
+/// leader has a majority, a restored cluster grants nothing yet, or the store does not answer.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -73,11 +69,12 @@ struct StoreReport {
 }
 
 #[derive(Debug, Serialize)]
-struct Cluster {
+struct Cluster<'a> {
     kind: &'static str,
+    cluster_id: Option<&'a str>,
     leader_id: Option<u64>,
     majority: bool,
-    problem: Option<String>,
+    problem: Option<&'a str>,
 }
 
 pub(crate) async fn run(common: &Common, _args: &StatusArgs) -> Result<Exit, Failure> {
@@ -88,20 +85,22 @@ pub(crate) async fn run(common: &Common, _args: &StatusArgs) -> Result<Exit, Fai
     if !common.endpoints.is_empty() {
         common.client()?;
     }
-    let (members, stores) = tokio::join!(ask_members(common), ask_stores(common));
-    let (members, stores) = (members?, stores?);
+    let (members, stores) = tokio::join!(Members::ask(common), ask_stores(common));
+    let stores = stores?;
     let protection = protection(members.nodes(), &stores);
-    let cluster = show_cluster(common.output, &members);
+    let cluster = show_cluster(common, &members);
     let databases: BTreeSet<_> =
         stores.iter().filter_map(|(_, asked)| Some(asked.as_ref().ok()?.database_id)).collect();
     let mut store = match databases.len() {
         0 | 1 => Ok(()),
         _ => Err(StoreError::from(StoreRefusal::WrongDatabase).into()),
     };
+    let cluster_id = Some(common.cluster_id.as_str()).filter(|id| !id.is_empty());
+    let cluster_id = cluster_id.or(members.cluster_id());
     for (common, asked) in stores {
         let shown = match asked {
             Err(error) => show_missing_store(&common, error.into()).await,
-            Ok(status) => show_store(&common, status, members.cluster_id()),
+            Ok(status) => show_store(&common, status, cluster_id),
         };
         store = store.and(shown);
     }
@@ -144,15 +143,6 @@ fn protection(nodes: &[Addressed], stores: &[AskedStore]) -> Vec<String> {
     lines
 }
 
-async fn ask_members(common: &Common) -> Result<Members, Failure> {
-    let mut members = Members::ask(&common.endpoints, common.timeout).await;
-    if members.is_doubtful() {
-        let patient = Common { timeout: common.timeout.min(PROBE_PATIENCE), ..common.clone() };
-        members.note_probe(patient.client()?.get(PROBE).await.is_ok());
-    }
-    Ok(members)
-}
-
 /// The options with only one store, and its answer.
 type AskedStore = (Common, Result<StoreStatus, StoreError>);
 
@@ -166,26 +156,42 @@ async fn ask_stores(common: &Common) -> Result<Vec<AskedStore>, Failure> {
     try_join_all(asked).await
 }
 
-fn show_cluster(output: Format, members: &Members) -> Result<(), Failure> {
+fn show_cluster(common: &Common, members: &Members) -> Result<(), Failure> {
     if members.nodes().is_empty() {
         return Ok(());
     }
-    show_nodes(output, members.nodes())?;
-    let problem = members.problem();
-    let serves = problem.as_ref().is_none_or(|problem| problem.serves);
-    if output == Format::Json {
-        let problem = problem.as_ref().map(|problem| problem.message.clone());
-        let leader_id = members.leader_id().filter(|_| serves);
-        Format::Json.show(&Cluster { kind: "cluster", leader_id, majority: serves, problem })?;
+    show_nodes(common.output, members.nodes())?;
+    let other_clusters = members.other_clusters(&common.cluster_id);
+    let cluster_id = members.cluster_id().filter(|_| other_clusters.is_none());
+    let (majority, failure) = match (other_clusters, members.problem(), members.embargo()) {
+        (Some(failure), ..) => (false, Some(failure)),
+        (_, Some(Problem { serves: false, message }), _) => {
+            (false, Some(Failure::new(UNAVAILABLE, "NO_LEADER", message)))
+        }
+        (_, missing, Some(embargo)) => {
+            let missing =
+                missing.map_or_else(String::new, |problem| format!("; {}", problem.message));
+            (true, Some(Failure { message: format!("{embargo}{missing}"), ..embargo.into() }))
+        }
+        (_, missing, None) => {
+            (true, missing.map(|problem| Failure::new(OTHER, "MEMBER_MISSING", problem.message)))
+        }
+    };
+    if common.output == Format::Json || cluster_id.is_some() {
+        let problem = failure.as_ref().map(|failure| failure.message.as_str());
+        let leader_id = members.leader_id().filter(|_| majority);
+        common.output.show(&Cluster {
+            kind: "cluster",
+            cluster_id,
+            leader_id,
+            majority,
+            problem,
+        })?;
     }
-    match problem {
-        None => Ok(()),
-        Some(problem) if serves => Err(Failure::new(OTHER, "MEMBER_MISSING", problem.message)),
-        Some(problem) => Err(Failure::new(UNAVAILABLE, "NO_LEADER", problem.message)),
-    }
+    failure.map_or(Ok(()), Err)
 }
 
-/// `cluster` is the lease cluster, if one was asked.
+/// `cluster` is the lease cluster, if one was asked or named.
 fn show_store(common: &Common, status: StoreStatus, cluster: Option<&str>) -> Result<(), Failure> {
     let address = common.first_store();
     let own = status.cluster_id.clone();
@@ -302,9 +308,9 @@ impl Show for Node<'_> {
     }
 }
 
-impl Show for Cluster {
+impl Show for Cluster<'_> {
     fn text(&self) -> String {
-        String::new()
+        format!("cluster  {}", self.cluster_id.unwrap_or_default())
     }
 }
 

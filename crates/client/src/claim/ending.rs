@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use leasehold_types::{AccessRefusal, Acquire, FencingToken, LeaseKind};
+use leasehold_types::{Acquire, FencingToken, LeaseKind};
 
 use super::{Claim, Phase, Turn};
 use crate::message::Command;
@@ -98,8 +98,8 @@ impl Claim {
         }
     }
 
-    /// Handles a node that does not let this client in, before the first Acquire was sent.
-    pub(crate) fn refuse_unsent(&mut self, refusal: &AccessRefusal, turn: &mut Turn<'_>) {
+    /// Ends the claim with this error, unless its first Acquire was sent.
+    pub(crate) fn refuse_unsent(&mut self, refusal: &AcquireError, turn: &mut Turn<'_>) {
         if matches!(self.phase, Phase::Asking) && self.first_sent.is_none() {
             self.refuse(refusal.clone(), turn);
         }

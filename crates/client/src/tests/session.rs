@@ -457,30 +457,42 @@ async fn a_campaign_outlasts_an_outage_at_the_end_of_the_longest_wait() {
 }
 
 #[tokio::test]
-async fn a_node_of_another_cluster_is_not_used() {
-    let (cluster, clock) = FakeCluster::start(1).await;
+async fn another_cluster_at_an_endpoint_stops_new_claims_but_no_renewal() {
+    let (mine, clock) = FakeCluster::start(1).await;
     let other = FakeCluster::of("another", 1, &clock).await;
-    let endpoints = vec![cluster.endpoint(1), other.endpoint(1)];
-    let client = client(endpoints, &clock);
+    other.harm(1, |faults| faults.down = true);
+    let client = client(vec![mine.endpoint(1), other.endpoint(1)], &clock);
     let guard = within(client.acquire("r").ttl(TTL)).await.unwrap();
-    let (mine, theirs) = match guard.cluster_id() {
-        CLUSTER_ID => (&cluster, &other),
-        _ => (&other, &cluster),
-    };
+    other.harm(1, |faults| faults.down = false);
     mine.harm(1, |faults| faults.down = true);
     mine.break_streams(1);
-    clock.advance(TTL / 3);
-    until_as_time_passes("uncertain", &clock, STEP, || {
-        yes(!matches!(guard.state(), LeaseState::Held { .. }))
+    until("the client has met the other cluster", || client.identity().conflict()).await;
+    mine.harm(1, |faults| faults.down = false);
+
+    let stopped = tokio::spawn(client.acquire("s").ttl(TTL).into_future());
+    // Lets time pass only while the lease is fresh, so that a slow machine cannot make it expire.
+    until("the new claim has failed", || {
+        if matches!(guard.state(), LeaseState::Held { .. }) {
+            clock.advance(STEP);
+        }
+        clock.advance(ms(1));
+        yes(stopped.is_finished())
     })
     .await;
-    mine.harm(1, |faults| faults.down = false);
-    until("it is held again", || yes(matches!(guard.state(), LeaseState::Held { .. }))).await;
-    assert!(theirs.log().is_empty(), "{:?}", theirs.log());
+    let error = stopped.await.unwrap().unwrap_err().to_string();
+    assert!(error.contains(&format!("cluster another, not to {CLUSTER_ID}")), "{error}");
+    assert_eq!((guard.check(), mine.acquires().len()), (Ok(guard.token()), 1));
+
+    other.harm(1, |faults| faults.down = true);
+    let pending = tokio::spawn(client.acquire("s").ttl(TTL).into_future());
+    until_as_time_passes("the conflict is over", &clock, ms(1), || yes(pending.is_finished()))
+        .await;
+    assert_eq!(pending.await.unwrap().unwrap().cluster_id(), CLUSTER_ID);
+    assert!(other.log().is_empty(), "{:?}", other.log());
 }
 
 #[tokio::test]
-async fn a_client_without_a_lease_goes_to_the_cluster_that_took_the_place_of_its_own() {
+async fn a_silent_endpoint_keeps_a_client_from_following_a_new_cluster() {
     let (lost, clock) = FakeCluster::start(1).await;
     let new = FakeCluster::of("founded anew", 1, &clock).await;
     new.harm(1, |faults| faults.down = true);
@@ -491,8 +503,11 @@ async fn a_client_without_a_lease_goes_to_the_cluster_that_took_the_place_of_its
     lost.break_streams(1);
     new.harm(1, |faults| faults.down = false);
     let pending = tokio::spawn(client.acquire("r").ttl(TTL).into_future());
-    until_as_time_passes("granted again", &clock, ms(5), || yes(pending.is_finished())).await;
-    assert_eq!(within(pending).await.unwrap().unwrap().cluster_id(), "founded anew");
+    until("the client has met the new cluster", || client.identity().conflict()).await;
+    until_as_time_passes("the claim fails", &clock, STEP, || yes(pending.is_finished())).await;
+    let error = pending.await.unwrap().unwrap_err().to_string();
+    assert!(error.contains(&format!("cluster founded anew, not to {CLUSTER_ID}")), "{error}");
+    assert!(new.log().is_empty(), "{:?}", new.log());
 }
 
 #[tokio::test]

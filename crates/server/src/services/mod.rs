@@ -20,10 +20,11 @@ use leasehold_api::Problem;
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_core::Settings;
 use leasehold_host::{Protection, Stopping};
-use leasehold_net::{CallInfo, Turnstile, source_of};
+use leasehold_net::{CLUSTER_ID_HEADER, CallInfo, Turnstile, source_of};
 use leasehold_raft::{AsyncRuntime, Instant, Node};
-use leasehold_types::{Fault, Name, Source};
+use leasehold_types::{CLUSTER_ID_BYTES_MAX, Fault, Name, Source};
 use tokio::sync::watch::Receiver;
+use tonic::service::Interceptor;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::config::LimitsSection;
@@ -105,6 +106,35 @@ impl<RT: AsyncRuntime> Clone for Services<RT> {
             other_calls: self.other_calls.clone(),
             settings: self.settings.clone(),
         }
+    }
+}
+
+/// Refuses calls that name another cluster than this node's.
+pub(crate) struct ClusterCheck<RT: AsyncRuntime>(pub(crate) Node<RT>);
+
+impl<RT: AsyncRuntime> Clone for ClusterCheck<RT> {
+    fn clone(&self) -> Self {
+        Self(self.0.clone())
+    }
+}
+
+impl<RT: AsyncRuntime> Interceptor for ClusterCheck<RT> {
+    fn call(&mut self, request: Request<()>) -> Result<Request<()>, Status> {
+        let Some(expected) = request.metadata().get(CLUSTER_ID_HEADER) else { return Ok(request) };
+        let fault = match self.0.cluster_id() {
+            Some(own) if own.as_str().as_bytes() == expected.as_bytes() => return Ok(request),
+            Some(own) => Fault::OtherCluster {
+                address: self.0.own().client_address.to_string(),
+                found: own.to_string(),
+                expected: String::from_utf8_lossy(expected.as_bytes())
+                    .chars()
+                    .take(CLUSTER_ID_BYTES_MAX)
+                    .collect(),
+            },
+            // The node could join another cluster while the call waits for a leader.
+            None => Fault::NoLeader { leader_address: None },
+        };
+        Err(Problem::from(fault).into())
     }
 }
 

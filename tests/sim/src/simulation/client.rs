@@ -108,6 +108,7 @@ pub(crate) fn lease_client(
     ids: &Arc<dyn Random>,
 ) -> Client {
     let config = ClientConfig {
+        cluster_id: String::new(),
         endpoints: (1..=nodes).map(|node| format!("client-{node}:1")).collect(),
         holder: name.to_owned(),
         request_timeout: Duration::from_secs(20),

@@ -6,7 +6,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_api::pb::lease::v1::lease_service_server::LeaseServiceServer;
 use leasehold_core::{Answer, Command, LeaseState};
 use leasehold_disk::{BootId, Disk, DiskId, Identity};
 use leasehold_host::{LogConfig, LogFormat, PortSecurity};
@@ -123,7 +122,6 @@ async fn serve_clients(
     let (_stopper, stopping) = leasehold_host::stopping();
     let (service, tasks) = lease_service(node.clone(), changes, config, &stopping);
     tasks.into_iter().for_each(|task| drop(SimProcesses::spawn(task)));
-    let service = LeaseServiceServer::new(service);
     let (memory, mut connection) = (Arc::default(), 0);
     while let Some(knock) = knocks.recv().await {
         let Ok(call) = knock.downcast::<Call>() else { continue };

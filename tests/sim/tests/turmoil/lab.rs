@@ -271,6 +271,7 @@ impl Lab {
     pub(crate) fn client(&self, name: &str, nodes: &[&str]) -> Client {
         let clock = HostClock::draw(&mut self.state().random);
         let config = ClientConfig {
+            cluster_id: String::new(),
             endpoints: nodes.iter().map(|node| client_address(node)).collect(),
             holder: name.to_owned(),
             request_timeout: Duration::from_secs(20),

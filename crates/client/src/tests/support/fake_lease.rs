@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use crate::message::{Command, Reply};
 use futures_util::{Stream, StreamExt};
 use leasehold_api::pb::lease::v1 as pb;
+use leasehold_api::pb::lease::v1::cluster_service_server::{ClusterService, ClusterServiceServer};
 use leasehold_api::pb::lease::v1::lease_service_server::{LeaseService, LeaseServiceServer};
 use leasehold_api::{
     CheckedCancel, CheckedRelease, Failure, Problem, acquire_from_wire, claim_from_answer,
@@ -105,6 +106,7 @@ impl FakeCluster {
             cluster.lock().nodes.insert(node, Node { address, ..Node::default() });
             let service = FakeNode { node, cluster: cluster.clone() };
             let server = tonic::transport::Server::builder()
+                .add_service(ClusterServiceServer::new(service.clone()))
                 .add_service(LeaseServiceServer::new(service))
                 .serve_with_incoming(TcpListenerStream::new(listener));
             tokio::spawn(server);
@@ -340,6 +342,20 @@ struct FakeNode {
 }
 
 type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+
+#[tonic::async_trait]
+impl ClusterService for FakeNode {
+    async fn status(
+        &self,
+        _: Request<pb::StatusRequest>,
+    ) -> Result<Response<pb::StatusResponse>, Status> {
+        if self.cluster.lock().nodes[&self.node].faults.down {
+            return Err(Status::unavailable("down"));
+        }
+        let cluster_id = self.cluster.cluster_id.clone();
+        Ok(Response::new(pb::StatusResponse { cluster_id, ..Default::default() }))
+    }
+}
 
 #[tonic::async_trait]
 impl LeaseService for FakeNode {
