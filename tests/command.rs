@@ -185,9 +185,16 @@ async fn a_token_renews_and_releases_its_own_resource_alone() {
 async fn a_lease_whose_token_cannot_be_printed_is_released() {
     let cluster = Cluster::start(1).await;
     let full = std::fs::File::options().write(true).open("/dev/full").unwrap();
-    let acquired = cluster.command(&["acquire", "r", "--ttl", "1h"]).stdout(full).output().unwrap();
-    assert_eq!(code(&acquired), 1, "{acquired:?}");
-    assert_eq!(code(&cluster.cli(&["acquire", "r"]).await), 0, "nobody holds it");
+    let (closed, (_unread, mut blocked)) = (std::io::pipe().unwrap().1, std::io::pipe().unwrap());
+    rustix::io::ioctl_fionbio(&blocked, true).unwrap();
+    while std::io::Write::write(&mut blocked, &[0; 4096]).is_ok() {}
+    rustix::io::ioctl_fionbio(&blocked, false).unwrap();
+    for stdout in [Stdio::from(full), closed.into(), blocked.into()] {
+        let mut acquire = cluster.command(&["--timeout", "3s", "acquire", "r", "--ttl", "1h"]);
+        let acquired = acquire.stdout(stdout).output().unwrap();
+        assert_eq!(code(&acquired), 1, "{acquired:?}");
+        assert_eq!(code(&cluster.cli(&["lock", "r", "true"]).await), 0, "nobody holds it");
+    }
 }
 
 #[tokio::test]

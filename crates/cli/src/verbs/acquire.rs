@@ -3,12 +3,13 @@
 use leasehold_clock::{Clock, MachineClock};
 use leasehold_types::LeaseKind;
 use serde::Serialize;
+use tokio::sync::oneshot;
 
 use super::claim::{ClaimArgs, Claimed, KindArgs, confirm};
 use crate::common::Common;
-use crate::exit::{Exit, Failure};
-use crate::output::{Format, Show, ms, say};
-use crate::supervise::signals;
+use crate::exit::{Exit, Failure, OTHER};
+use crate::output::{Format, Show, human, ms, say};
+use crate::supervise::signals::{self, Signals};
 
 /// Take a lease and print its token
 ///
@@ -35,7 +36,7 @@ pub(crate) struct AcquireArgs {
     kind: KindArgs,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Clone, Debug, Serialize)]
 struct Acquired {
     resource: String,
     token: u64,
@@ -75,7 +76,7 @@ pub(crate) async fn run(common: &Common, args: &AcquireArgs) -> Result<Exit, Fai
         cluster_id: lease.cluster_id().to_owned(),
         proof: lease.proof().map(|proof| proof.to_string()),
     };
-    if let Err(unwritable) = common.output.show(&acquired) {
+    if let Err(unwritable) = print(common, acquired.clone(), &mut signals).await {
         // Release the lease here, because its token was not printed and nobody else can release it.
         return Err(match confirm(lease.release(), common.timeout).await {
             Ok(()) => unwritable,
@@ -98,4 +99,18 @@ pub(crate) async fn run(common: &Common, args: &AcquireArgs) -> Result<Exit, Fai
     }
     lease.leave();
     Ok(Exit::Done)
+}
+
+/// Prints the lease on another thread, because a full pipe blocks the write.
+async fn print(common: &Common, acquired: Acquired, signals: &mut Signals) -> Result<(), Failure> {
+    let (format, (result, printed)) = (common.output, oneshot::channel());
+    let writer = std::thread::Builder::new().spawn(move || result.send(format.show(&acquired)));
+    writer.map_err(Failure::because)?;
+    let why = tokio::select! {
+        biased;
+        printed = printed => return printed.map_err(Failure::because)?,
+        signal = signals.next() => format!("{} came first", signals::name(signal)),
+        () = tokio::time::sleep(common.timeout) => format!("it was full for {}", human(common.timeout)),
+    };
+    Err(Failure::new(OTHER, "OUTPUT", format!("stdout: the token was not printed, because {why}")))
 }
