@@ -5,7 +5,7 @@ use std::process::{Child, Stdio};
 use std::time::Duration;
 
 use crate::harness::wire::acquire_waiting;
-use crate::harness::{Cluster, PATIENCE, pause, runs, text, wait_for};
+use crate::harness::{Cluster, PATIENCE, binary, pause, runs, text, wait_for};
 use rustix::process::{Pid, Signal, kill_process};
 
 /// A shell that starts a background child in its group, prints both process ids and the token, and never
@@ -139,6 +139,26 @@ async fn what_a_command_leaves_behind_is_stopped_and_what_has_left_its_group_is_
     let daemon: i32 = daemon.trim().parse().unwrap();
     assert!(runs(daemon.unsigned_abs()), "it is not the lock's business");
     rustix::process::kill_process(Pid::from_raw(daemon).unwrap(), Signal::KILL).unwrap();
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_standby_runs_its_command_after_its_own_files_were_replaced_or_deleted() {
+    let cluster = Cluster::start(1).await;
+    let script = r#"
+        for change in 'echo > new; mv new leasehold' 'rm leasehold'; do
+            rm -f leasehold; cp "$0" leasehold
+            token=$("$0" acquire web --ttl 60s)
+            ./leasehold elect web -- sh -c 'cat /proc/$PPID/comm' &
+            until "$0" get web | grep -q waits; do sleep 0.05; done
+            eval "$change"
+            "$0" release web --token $token > /dev/null
+            wait $!
+        done"#;
+    let mut shell = cluster.program("sh");
+    shell.args(["-ec", script]).arg(binary()).current_dir(cluster.directory());
+    let output = shell.output().unwrap();
+    assert_eq!(text(&output), "leasehold\nleasehold", "{output:?}");
 }
 
 #[tokio::test]

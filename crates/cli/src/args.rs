@@ -72,6 +72,8 @@ pub(crate) fn run(cli: Cli) -> Result<Exit, Failure> {
     let needs_no_files = match &verb {
         Verb::Server(_) | Verb::Store(_) | Verb::Dev(_) | Verb::Demo(_) | Verb::Actor(_) => true,
         Verb::Certs(_) | Verb::Access(_) => true,
+        // The helpers of `lock` connect to nothing, and the files may be gone after a long wait.
+        Verb::Watchdog(_) | Verb::Gate(_) => true,
         Verb::Bench(_) => common.endpoints.is_empty(),
         _ => false,
     };

@@ -19,6 +19,7 @@ mod lock;
 mod logging;
 mod members;
 mod output;
+mod own_program;
 mod store_admin;
 mod supervise;
 mod unanswered;
@@ -32,6 +33,7 @@ use leasehold_host::LastWords;
 /// Parses the process's arguments and runs the verb that they name.
 pub fn main() -> ExitCode {
     let _last_words = LastWords;
+    own_program::restore_name();
     let cli = args::Cli::parse();
     let format = cli.common.output;
     match args::run(cli) {

@@ -9,6 +9,7 @@ use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 
 use super::actor::{Order, Report};
 use crate::exit::Failure;
+use crate::own_program;
 use crate::supervise::cluster::Cluster;
 
 /// Time limit for a report. The slowest order is to acquire a lease that another client holds.
@@ -26,7 +27,7 @@ pub(super) struct Player {
 
 impl Player {
     pub(super) fn start(name: &'static str, cluster: &Cluster) -> Result<Self, Failure> {
-        let mut child = Command::new(std::env::current_exe().map_err(Failure::because)?)
+        let mut child = Command::from(own_program::command().map_err(Failure::because)?)
             .args(["actor", "--holder", name])
             .env("LEASEHOLD_ENDPOINTS", cluster.endpoints().join(","))
             .env("LEASEHOLD_STORE", cluster.store_address())

@@ -16,6 +16,7 @@ use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, getpid, getppid, kill_
 use super::group::Group;
 use crate::exit::{self, Exit, Failure};
 use crate::output::say;
+use crate::own_program;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct GateArgs {
@@ -29,7 +30,7 @@ pub(crate) struct GateArgs {
 /// Starts the gate in its own process group, and waits until it has suspended itself. The command will read
 /// from `stdin`, and write to the stdout and stderr of this process.
 pub(crate) fn spawn(command: &[OsString], stdin: Stdio) -> io::Result<Group> {
-    let child = Command::new(std::env::current_exe()?)
+    let child = own_program::command()?
         .arg("gate")
         .arg("--parent")
         .arg(getpid().as_raw_nonzero().to_string())

@@ -10,7 +10,7 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream as StdUnixStream;
 use std::os::unix::process::CommandExt;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
 use leasehold_client::{LeaseGuard, LeaseState, Moment};
@@ -26,6 +26,7 @@ use super::schedule::{Cause, Schedule};
 use super::terminal::Terminal;
 use crate::exit::Exit;
 use crate::output::{human, say};
+use crate::own_program;
 use crate::supervise::signals::{Signals, is_ending};
 
 /// How long a new watchdog may take to create the command's process.
@@ -75,7 +76,7 @@ impl Watchdog {
     /// Starts the watchdog, and passes it the standard input for the command.
     fn start(lease: &LeaseGuard, command: &[OsString]) -> io::Result<Self> {
         let (ours, theirs) = StdUnixStream::pair()?;
-        let mut watchdog = Command::new(std::env::current_exe()?);
+        let mut watchdog = own_program::command()?;
         environment::export(lease, &mut watchdog);
         let process = watchdog
             .arg("watchdog")

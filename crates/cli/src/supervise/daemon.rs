@@ -12,6 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, ChildStdin, Command};
 
 use super::layout::{config_file, log_file};
+use crate::own_program;
 
 /// How long a daemon may take to stop after SIGTERM.
 const STOP_PATIENCE: Duration = Duration::from_secs(5);
@@ -30,7 +31,7 @@ impl Daemon {
     /// Starts `leasehold VERB` with the config `NAME.toml` in `folder`. Its output goes to `NAME.log` there.
     pub(crate) fn start(folder: &Path, verb: &str, name: &str) -> io::Result<Self> {
         let log = OpenOptions::new().create(true).append(true).open(log_file(folder, name))?;
-        let mut child = Command::new(std::env::current_exe()?)
+        let mut child = Command::from(own_program::command()?)
             .arg(verb)
             .arg("--config")
             .arg(config_file(folder, name))
