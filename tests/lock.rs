@@ -121,7 +121,7 @@ async fn a_command_needs_no_dashes_and_a_taken_resource_may_have_a_status_of_its
 }
 
 #[tokio::test]
-async fn what_a_command_leaves_behind_is_stopped_and_what_has_left_its_group_is_not() {
+async fn what_a_command_leaves_behind_is_stopped_and_what_has_left_its_session_is_not() {
     let cluster = Cluster::start(1).await;
     let folder = cluster.directory().join("left");
     std::fs::create_dir(&folder).unwrap();
@@ -159,6 +159,29 @@ async fn a_standby_runs_its_command_after_its_own_files_were_replaced_or_deleted
     shell.args(["-ec", script]).arg(binary()).current_dir(cluster.directory());
     let output = shell.output().unwrap();
     assert_eq!(text(&output), "leasehold\nleasehold", "{output:?}");
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_command_that_cannot_start_leaves_its_resource_free() {
+    let cluster = Cluster::start(1).await;
+    let is_free = async || cluster.cli(&["lock", "r", "true"]).await.status.success();
+    let lock = ["lock", "r", "--ttl", "60s", "--quarantine", "1h", "--wait", "60s", "/no/program"];
+    assert_eq!(cluster.cli(&lock).await.status.code(), Some(127));
+    assert!(is_free().await);
+
+    // The watchdog cannot start, because `lock` may open no more files.
+    let token = text(&cluster.cli(&["acquire", "r", "--ttl", "60s"]).await);
+    let waiting = cluster.command(&lock).stderr(Stdio::piped()).spawn().unwrap();
+    let get = || text(&cluster.command(&["get", "r"]).output().unwrap());
+    wait_for("the claim", || get().find("waits"));
+    let none = rustix::process::Rlimit { current: Some(3), maximum: Some(3) };
+    let files = rustix::process::Resource::Nofile;
+    rustix::process::prlimit(Some(Pid::from_child(&waiting)), files, none).unwrap();
+    cluster.cli(&["release", "r", "--token", &token]).await;
+    let output = waiting.wait_with_output().unwrap();
+    assert!(is_free().await, "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("was not started"), "{output:?}");
 }
 
 #[tokio::test]

@@ -13,7 +13,6 @@ use std::process::{Command, Stdio};
 
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, getpid, getppid, kill_process, waitid};
 
-use super::group::Group;
 use crate::exit::{self, Exit, Failure};
 use crate::output::say;
 use crate::own_program;
@@ -29,7 +28,7 @@ pub(crate) struct GateArgs {
 
 /// Starts the gate in its own process group, and waits until it has suspended itself. The command will read
 /// from `stdin`, and write to the stdout and stderr of this process.
-pub(crate) fn spawn(command: &[OsString], stdin: Stdio) -> io::Result<Group> {
+pub(crate) fn spawn(command: &[OsString], stdin: Stdio) -> io::Result<Pid> {
     let child = own_program::command()?
         .arg("gate")
         .arg("--parent")
@@ -46,7 +45,7 @@ pub(crate) fn spawn(command: &[OsString], stdin: Stdio) -> io::Result<Group> {
         Some(status) if status.stopped() => {
             // Consume the stop event, which the wait above has only peeked at (NOWAIT).
             waitid(WaitId::Pid(leader), WaitIdOptions::STOPPED | WaitIdOptions::NOHANG)?;
-            Ok(Group::new(leader))
+            Ok(leader)
         }
         _ => Err(io::Error::other("the process ended before the command could start")),
     }

@@ -15,7 +15,7 @@ use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
     SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
 };
-use rustix::process::WaitIdStatus;
+use rustix::process::WaitStatus;
 use serde::{Deserialize, Serialize};
 
 use super::schedule::Cause;
@@ -28,9 +28,9 @@ pub(crate) enum ToWatchdog {
     Bound(WireMoment),
     /// Start the command.
     Go,
-    /// Stop the command, because the lease is lost.
+    /// Kill the command, because the lease is lost.
     Stop,
-    /// Send this signal, by number, to the command's group.
+    /// Forward this signal, by number.
     Signal(i32),
 }
 
@@ -45,10 +45,13 @@ pub(crate) enum ToSupervisor {
     },
     /// The terminal has suspended the command, for instance by Ctrl-Z.
     Suspended,
-    /// All processes of the command's group have ended.
+    /// A signal cannot stop some processes. The supervisor prints this report, because a write to stderr could
+    /// block the watchdog.
+    Survivors(String),
+    /// All processes of the command have ended, except the daemons of a command that has exited normally.
     Finished {
         status: Ended,
-        /// Why the watchdog stopped the command's group. `None` if all its processes ended by themselves.
+        /// Why the watchdog stopped the command. `None` if all its processes ended by themselves.
         stopped: Option<Cause>,
     },
 }
@@ -61,12 +64,18 @@ pub(crate) enum Ended {
 }
 
 impl Ended {
-    /// Converts the `waitid` status of a process that has ended.
-    pub(crate) fn from_wait(status: &WaitIdStatus) -> Self {
+    /// Converts the status of a process that has ended.
+    pub(crate) fn from_wait(status: WaitStatus) -> Self {
         match status.exit_status() {
             Some(code) => Self::Exited(u8::try_from(code & 0xff).unwrap_or(u8::MAX)),
             None => Self::Signalled(status.terminating_signal().unwrap_or(0)),
         }
+    }
+
+    /// Whether no signal has ended the command. A shell reports a child that a signal has ended by a status
+    /// above 128.
+    pub(crate) fn is_normal(self) -> bool {
+        matches!(self, Self::Exited(..=128))
     }
 
     /// The exit status of `lock` for a command that has ended like this.

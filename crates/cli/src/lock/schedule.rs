@@ -9,7 +9,8 @@
 //! third of the ttl to find a new leader before TERM is sent.
 //!
 //! A stop that has begun is not cancelled. If a renewal succeeds after TERM, the command still has to end,
-//! but it gets its full time to clean up.
+//! but it gets its full time to clean up. If the lease is already lost, KILL is sent at once, because another
+//! client may hold the resource.
 
 use std::time::Duration;
 
@@ -20,9 +21,6 @@ use leasehold_clock::Reading;
 const TERM_LEAD_MAX: Duration = Duration::from_secs(10);
 /// KILL is sent at most this long before the bound.
 const KILL_LEAD_MAX: Duration = Duration::from_secs(2);
-/// Time between TERM and KILL if the lease is already lost. It is short, because another client may hold the
-/// resource.
-const GRACE_LEASE_LOST: Duration = Duration::from_millis(250);
 /// Time between TERM and KILL if the supervisor has died, so that nothing renews the lease.
 const GRACE_SUPERVISOR_GONE: Duration = Duration::from_millis(500);
 /// Time between TERM and KILL for processes that still run after the command has exited.
@@ -42,11 +40,11 @@ pub(crate) enum Cause {
     LeaseLost,
     /// The supervisor, which renews the lease, has died.
     SupervisorGone,
-    /// The command has exited, and left processes running in its group.
+    /// The command has exited, and left processes running.
     CommandExited,
 }
 
-/// A signal to the whole process group.
+/// A signal to all processes of the command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Act {
     Term,
@@ -89,9 +87,13 @@ impl Schedule {
         }
     }
 
-    /// Begins to stop the command. Does nothing if a stop has already begun.
+    /// Begins to stop the command. A stop that has already begun keeps its cause.
     pub(crate) fn stop(&mut self, cause: Cause, now: &Reading) -> Option<Act> {
         match self.phase {
+            Phase::Guarding | Phase::Stopping { .. } if cause == Cause::LeaseLost => {
+                self.phase = Phase::Killed { cause: self.cause().unwrap_or(cause) };
+                Some(Act::Kill)
+            }
             Phase::Guarding => {
                 self.phase = Phase::Stopping { cause, since: *now };
                 Some(Act::Term)
@@ -141,7 +143,7 @@ impl Schedule {
     fn due_for_kill(&self, cause: Cause, since: &Reading, now: &Reading) -> Duration {
         let grace = match cause {
             Cause::BoundNear => self.term_lead().saturating_sub(self.kill_lead()),
-            Cause::LeaseLost => GRACE_LEASE_LOST,
+            Cause::LeaseLost => Duration::ZERO,
             Cause::SupervisorGone => GRACE_SUPERVISOR_GONE,
             Cause::CommandExited => GRACE_LEFTOVERS,
         };
@@ -213,13 +215,13 @@ mod tests {
     #[test]
     fn a_lost_lease_is_not_waited_for() {
         let mut schedule = Schedule::new(TTL, bound(0));
-        assert_eq!(schedule.stop(Cause::LeaseLost, &at(100)), Some(Act::Term));
-        assert_eq!(acts(&mut schedule, 100, 9_000), [(350, Act::Kill)]);
+        assert_eq!(schedule.stop(Cause::LeaseLost, &at(100)), Some(Act::Kill));
+        assert!(schedule.has_killed());
     }
 
     #[test]
     fn no_grace_reaches_past_the_bound() {
-        for cause in [Cause::LeaseLost, Cause::SupervisorGone, Cause::CommandExited] {
+        for cause in [Cause::SupervisorGone, Cause::CommandExited] {
             let mut schedule = Schedule::new(TTL, bound(0));
             assert_eq!(schedule.stop(cause, &at(2_999)), Some(Act::Term), "{cause:?}");
             let killed = acts(&mut schedule, 2_999, 9_000);
@@ -244,9 +246,10 @@ mod tests {
     #[test]
     fn a_stop_that_has_begun_keeps_its_cause() {
         let mut schedule = Schedule::new(TTL, bound(0));
-        assert_eq!(schedule.stop(Cause::LeaseLost, &at(0)), Some(Act::Term));
+        assert_eq!(schedule.stop(Cause::CommandExited, &at(0)), Some(Act::Term));
         assert_eq!(schedule.stop(Cause::SupervisorGone, &at(1)), None);
-        assert_eq!(schedule.cause(), Some(Cause::LeaseLost));
+        assert_eq!(schedule.stop(Cause::LeaseLost, &at(2)), Some(Act::Kill));
+        assert_eq!(schedule.cause(), Some(Cause::CommandExited));
     }
 
     #[test]

@@ -2,28 +2,30 @@
 //!
 //! After each renewal, the supervisor sends the watchdog the new *bound*: the instant until which the lease
 //! is guaranteed to be held. It also forwards signals, and orders a stop when the lease is lost. The watchdog
-//! controls the command's process group. The supervisor kills the group only if the watchdog has died or
-//! hangs.
+//! controls the command's processes. The supervisor kills them only if the watchdog has died or is late.
 
 use std::ffi::OsString;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream as StdUnixStream;
 use std::os::unix::process::CommandExt;
-use std::process::Stdio;
+use std::process::{Child, Stdio};
 use std::time::Duration;
 
 use leasehold_client::{LeaseGuard, LeaseState, Moment};
 use leasehold_clock::{Clock, MachineClock, Reading};
-use rustix::process::{Pid, Signal, kill_current_process_group, kill_process_group};
+use rustix::process::{Pid, Signal, kill_current_process_group, kill_process};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::signal::unix::{Signal as SignalStream, SignalKind, signal};
 
 use super::environment;
+use super::process::{Process, descendants};
 use super::protocol::{Ended, ToSupervisor, ToWatchdog, WireMoment, line, parse, send_descriptor};
 use super::schedule::{Cause, Schedule};
 use super::terminal::Terminal;
+use super::tree::{Scope, Tree, adopt_orphans, reap};
 use crate::exit::Exit;
 use crate::output::{human, say};
 use crate::own_program;
@@ -47,35 +49,63 @@ pub(crate) enum Outcome {
         /// This process has forwarded a signal that asks the command to stop.
         was_interrupted: bool,
     },
-    /// The watchdog stopped the command, because the lease was lost or about to end.
+    /// The command was stopped, because the lease was lost or about to end.
     LeaseLost,
     /// The watchdog died, so this process killed the command.
     WatchdogDied,
-    /// The watchdog did not kill the command in time, so this process killed it.
-    WatchdogStoodStill,
 }
 
-/// Runs `command` while `lease` is held. When this function returns, all processes of the command's group
-/// have ended, or were just killed by this process.
+/// Makes this process adopt and reap orphans. Call it before the claim, because the first process of a
+/// container also gets orphans while it waits.
+pub(crate) fn prepare() -> io::Result<()> {
+    if cfg!(target_os = "linux") && descendants(&[]).is_none() {
+        return Err(io::Error::other(
+            "cannot read /proc/self, which is needed to find the command's processes; mount /proc",
+        ));
+    }
+    adopt_orphans()?;
+    let mut child_news = signal(SignalKind::child())?;
+    tokio::spawn(async move {
+        reap();
+        while child_news.recv().await.is_some() {
+            reap();
+        }
+    });
+    Ok(())
+}
+
+/// Runs `command` while `lease` is held. When this function returns, all processes of the command have ended,
+/// except the daemons of a command that has exited normally.
+///
+/// # Errors
+/// The command was not started.
 pub(crate) async fn supervise(
     lease: &LeaseGuard,
     command: &[OsString],
     signals: &mut Signals,
 ) -> io::Result<Outcome> {
-    let mut watchdog = Watchdog::start(lease, command)?;
-    let supervised = watchdog.supervise(lease, signals).await;
-    watchdog.bury(supervised)
+    let mut supervisor = Supervisor::begin(lease, command).await?;
+    let terminal = Terminal::in_foreground();
+    if let Some(terminal) = &terminal {
+        terminal.give_to(supervisor.tree.group());
+    }
+    let outcome = supervisor.run(lease, signals, terminal.as_ref()).await;
+    if let Some(terminal) = &terminal {
+        terminal.take_back();
+    }
+    Ok(outcome)
 }
 
-struct Watchdog {
-    process: std::process::Child,
-    socket: Option<StdUnixStream>,
-}
+/// The watchdog process. Dropping it kills it.
+struct Watchdog(Child);
 
 impl Watchdog {
     /// Starts the watchdog, and passes it the standard input for the command.
-    fn start(lease: &LeaseGuard, command: &[OsString]) -> io::Result<Self> {
+    fn start(lease: &LeaseGuard, command: &[OsString]) -> io::Result<(Self, UnixStream)> {
         let (ours, theirs) = StdUnixStream::pair()?;
+        send_descriptor(&ours, io::stdin())?;
+        ours.set_nonblocking(true)?;
+        let ours = UnixStream::from_std(ours)?;
         let mut watchdog = own_program::command()?;
         environment::export(lease, &mut watchdog);
         let process = watchdog
@@ -87,67 +117,56 @@ impl Watchdog {
             .stdin(Stdio::from(OwnedFd::from(theirs)))
             .process_group(0)
             .spawn()?;
-        send_descriptor(&ours, io::stdin())?;
-        ours.set_nonblocking(true)?;
-        Ok(Self { process, socket: Some(ours) })
+        Ok((Self(process), ours))
     }
 
-    async fn supervise(
-        &mut self,
-        lease: &LeaseGuard,
-        signals: &mut Signals,
-    ) -> io::Result<Outcome> {
-        let socket = self.socket.take().expect("only this function takes the socket");
-        let mut supervisor = Supervisor::begin(lease, socket).await?;
-        let terminal = Terminal::in_foreground();
-        if let Some(terminal) = &terminal {
-            terminal.give_to(supervisor.group);
-        }
-        let outcome = supervisor.run(lease, signals, terminal.as_ref()).await;
-        if let Some(terminal) = &terminal {
-            terminal.take_back();
-        }
-        outcome
+    /// Sends a signal, unless the watchdog has ended. Returns whether the signal was sent.
+    fn signal(&mut self, signal: Signal) -> bool {
+        // `try_wait` fails if the task of `prepare` has reaped the watchdog.
+        matches!(self.0.try_wait(), Ok(None))
+            && kill_process(Pid::from_child(&self.0), signal).is_ok()
     }
+}
 
-    /// Closes the socket, so that the watchdog stops the command and exits. Kills a watchdog that hangs; in
-    /// this case its command is already dead.
-    fn bury(mut self, supervised: io::Result<Outcome>) -> io::Result<Outcome> {
-        drop(self.socket.take());
-        if matches!(supervised, Ok(Outcome::WatchdogStoodStill)) {
-            self.process.kill()?;
+impl Drop for Watchdog {
+    fn drop(&mut self) {
+        if self.signal(Signal::KILL)
+            && let Err(error) = self.0.wait()
+        {
+            tracing::warn!(%error, "the watchdog process cannot be reaped");
         }
-        self.process.wait()?;
-        supervised
     }
 }
 
 struct Supervisor {
+    watchdog: Watchdog,
     reader: Lines<BufReader<OwnedReadHalf>>,
     writer: OwnedWriteHalf,
-    group: Pid,
+    tree: Tree,
+    child_news: SignalStream,
     bound_sent: Moment,
     was_interrupted: bool,
 }
 
 impl Supervisor {
     /// Waits until the command's process exists. The command itself does not run yet.
-    async fn begin(lease: &LeaseGuard, socket: StdUnixStream) -> io::Result<Self> {
-        let (reader, mut writer) = UnixStream::from_std(socket)?.into_split();
+    async fn begin(lease: &LeaseGuard, command: &[OsString]) -> io::Result<Self> {
+        // A script that ends with `exec leasehold lock` leaves its children to this process.
+        let strangers: Vec<Process> = descendants(&[]).unwrap_or_default();
+        let child_news = signal(SignalKind::child())?;
+        let (watchdog, socket) = Watchdog::start(lease, command)?;
+        let (reader, mut writer) = socket.into_split();
         let mut reader = BufReader::new(reader).lines();
         let bound_sent = lease.bound();
         let first = ToWatchdog::Bound(WireMoment::seen_from(&MachineClock.read(), &bound_sent));
         writer.write_all(line(&first).as_bytes()).await?;
-        let ready = tokio::time::timeout(WATCHDOG_START, reader.next_line()).await;
-        let group = match ready {
-            Ok(Ok(Some(text))) => match parse(&text)? {
-                ToSupervisor::Ready { group } => Pid::from_raw(group),
-                ToSupervisor::Suspended | ToSupervisor::Finished { .. } => None,
-            },
-            Ok(Ok(None) | Err(_)) | Err(_) => None,
+        let group = match tokio::time::timeout(WATCHDOG_START, next_message(&mut reader)).await {
+            Ok(Some(ToSupervisor::Ready { group })) => Pid::from_raw(group),
+            Ok(_) | Err(_) => None,
         };
         let group = group.ok_or_else(|| io::Error::other("the watchdog did not start"))?;
-        Ok(Self { reader, writer, group, bound_sent, was_interrupted: false })
+        let tree = Tree::new(group, strangers);
+        Ok(Self { watchdog, reader, writer, tree, child_news, bound_sent, was_interrupted: false })
     }
 
     async fn run(
@@ -155,37 +174,41 @@ impl Supervisor {
         lease: &LeaseGuard,
         signals: &mut Signals,
         terminal: Option<&Terminal>,
-    ) -> io::Result<Outcome> {
-        let clock = MachineClock;
+    ) -> Outcome {
         // Renewals extend the bound every third of the ttl. Check often, so that the watchdog soon gets the
         // new bound.
         let look_every = (lease.ttl() / 20).clamp(LOOK_EVERY_MIN, LOOK_EVERY_MAX);
         let mut changes = lease.changes();
-        let mut lease_lives = true;
-        self.say(&ToWatchdog::Go);
+        // The lease can have ended while the watchdog started.
+        if lease.check().is_ok() {
+            self.say(&ToWatchdog::Go);
+        }
         loop {
+            let now = MachineClock.read();
+            self.tell_bound(lease, &now);
+            let left = until_overdue(lease.ttl(), &self.bound_sent, &now);
+            if left.is_zero() {
+                return self.last_word(lease).await;
+            }
             tokio::select! {
-                heard = self.reader.next_line() => match heard {
-                    Ok(Some(text)) => match parse(&text)? {
-                        ToSupervisor::Finished { status, stopped } => return Ok(outcome(status, stopped, self.was_interrupted)),
-                        ToSupervisor::Suspended => suspend_this_job(terminal),
-                        ToSupervisor::Ready { .. } => {}
-                    },
-                    Ok(None) | Err(_) => return self.kill_group(Outcome::WatchdogDied),
+                heard = next_message(&mut self.reader) => match heard {
+                    Some(ToSupervisor::Finished { status, stopped }) => return outcome(status, stopped, self.was_interrupted),
+                    Some(ToSupervisor::Suspended) => suspend_this_job(terminal),
+                    Some(ToSupervisor::Survivors(survivors)) => report_survivors(lease, &survivors),
+                    Some(ToSupervisor::Ready { .. }) => {}
+                    None => {
+                        self.kill_tree(lease).await;
+                        return Outcome::WatchdogDied;
+                    }
                 },
                 signal = signals.next() => self.on_signal(signal, terminal),
-                _ = lease.lost(), if lease_lives => {
-                    lease_lives = false;
-                    if !self.say(&ToWatchdog::Stop) {
-                        return self.last_word().await;
-                    }
+                _ = lease.lost() => {
+                    self.say(&ToWatchdog::Stop);
+                    return self.last_word(lease).await;
                 }
                 // This cannot fail, because the sender lives as long as the lease.
                 _ = changes.changed() => report(lease.resource(), *changes.borrow_and_update()),
-                () = tokio::time::sleep(look_every) => self.tell_bound(lease, &clock.read()),
-            }
-            if overdue(lease.ttl(), &self.bound_sent, &clock.read()) {
-                return self.last_word().await;
+                () = tokio::time::sleep(look_every.min(left)) => {}
             }
         }
     }
@@ -193,9 +216,11 @@ impl Supervisor {
     fn on_signal(&mut self, signal: Signal, terminal: Option<&Terminal>) {
         self.was_interrupted |= is_ending(signal);
         if let Some(terminal) = terminal.filter(|it| signal == Signal::CONT && it.is_ours()) {
-            terminal.give_to(self.group);
+            terminal.give_to(self.tree.group());
         }
         self.say(&ToWatchdog::Signal(signal.as_raw()));
+        // A suspended watchdog would not forward the signal.
+        self.watchdog.signal(Signal::CONT);
     }
 
     /// Sends the watchdog the bound of the lease, if it has changed since the last one was sent.
@@ -216,50 +241,68 @@ impl Supervisor {
         matches!(taken, Ok(bytes) if bytes == line.len())
     }
 
-    /// Finds out how the command ended, at a time when the watchdog should have killed it. Usually the
-    /// watchdog has done so while this process was suspended, and its report waits in the socket. If no
-    /// report comes, the watchdog hangs, and this process kills the command's group. The id of the group is
-    /// still valid, because a hung watchdog has not reaped the leader.
-    async fn last_word(&mut self) -> io::Result<Outcome> {
+    /// Finds out how the command ended, at a time when the watchdog should have killed it. The watchdog may
+    /// have done so while this process was suspended. If no report comes, this process kills the command.
+    async fn last_word(&mut self, lease: &LeaseGuard) -> Outcome {
         let heard = tokio::time::timeout(LAST_WORD, async {
-            while let Some(text) = self.reader.next_line().await? {
-                if let ToSupervisor::Finished { status, stopped } = parse(&text)? {
-                    return Ok(Some(outcome(status, stopped, self.was_interrupted)));
+            loop {
+                let message = next_message(&mut self.reader).await?;
+                if let ToSupervisor::Finished { status, stopped } = message {
+                    return Some(outcome(status, stopped, self.was_interrupted));
                 }
             }
-            io::Result::Ok(None)
         });
-        match heard.await {
-            Ok(Ok(Some(outcome))) => Ok(outcome),
-            Ok(Ok(None) | Err(_)) => self.kill_group(Outcome::WatchdogDied),
-            Err(_) => self.kill_group(Outcome::WatchdogStoodStill),
+        if let Ok(Some(outcome)) = heard.await {
+            return outcome;
         }
+        self.kill_tree(lease).await;
+        Outcome::LeaseLost
     }
 
-    /// Kills the command's group in place of the watchdog.
-    fn kill_group(&self, outcome: Outcome) -> io::Result<Outcome> {
-        match kill_process_group(self.group, Signal::KILL) {
-            Ok(()) | Err(rustix::io::Errno::SRCH) => Ok(outcome),
-            Err(error) => Err(error.into()),
+    /// Kills the watchdog and all processes of the command, and waits until they have ended. The client
+    /// library renews the lease meanwhile.
+    async fn kill_tree(&mut self, lease: &LeaseGuard) {
+        self.watchdog.signal(Signal::KILL);
+        let mut reported_while_held = None;
+        loop {
+            reap();
+            if self.tree.has_ended(Scope::All) {
+                return;
+            }
+            if let Some(survivors) = self.tree.stop(Signal::KILL, Scope::All) {
+                report_survivors(lease, &survivors);
+                reported_while_held = lease.check().is_ok().then_some(survivors);
+            }
+            if let Some(survivors) = reported_while_held.take_if(|_| lease.check().is_err()) {
+                report_survivors(lease, &survivors);
+            }
+            tokio::select! {
+                _ = self.child_news.recv() => {}
+                () = tokio::time::sleep(self.tree.poll_interval()) => {}
+            }
         }
     }
+}
+
+/// The next message of the watchdog. `None` if the watchdog has died, even in the middle of a line. Cancel safe.
+async fn next_message(reader: &mut Lines<BufReader<OwnedReadHalf>>) -> Option<ToSupervisor> {
+    parse(&reader.next_line().await.ok()??).ok()
 }
 
 fn outcome(status: Ended, stopped: Option<Cause>, was_interrupted: bool) -> Outcome {
     match stopped {
         None | Some(Cause::CommandExited) => {
-            // A shell reports a child that a signal has ended by a status above 128.
-            let was_killed = stopped.is_some() || !matches!(status, Ended::Exited(..=128));
+            let was_killed = stopped.is_some() || !status.is_normal();
             Outcome::Ended { exit: status.as_exit(), was_killed, was_interrupted }
         }
         Some(Cause::BoundNear | Cause::LeaseLost | Cause::SupervisorGone) => Outcome::LeaseLost,
     }
 }
 
-/// Whether the watchdog should have killed the command long ago: half of the time between KILL and the bound
-/// has passed.
-fn overdue(ttl: Duration, bound: &Moment, now: &Reading) -> bool {
-    bound.remaining(now) < Schedule::new(ttl, *bound).kill_lead() / 2
+/// The time until the watchdog is overdue with KILL: then half of the time between KILL and the bound has
+/// passed.
+fn until_overdue(ttl: Duration, bound: &Moment, now: &Reading) -> Duration {
+    bound.remaining(now).saturating_sub(Schedule::new(ttl, *bound).kill_lead() / 2)
 }
 
 /// Suspends this process after the terminal has suspended the command, so that the shell sees a stopped job.
@@ -272,6 +315,15 @@ fn suspend_this_job(terminal: Option<&Terminal>) {
     if let Err(error) = kill_current_process_group(Signal::TSTP) {
         tracing::warn!(%error, "the command is suspended, but this process could not be suspended");
     }
+}
+
+fn report_survivors(lease: &LeaseGuard, survivors: &str) {
+    let name = lease.resource();
+    let next = match lease.check() {
+        Ok(_) => format!("the lease on {name} is renewed until it ends"),
+        Err(_) => format!("the lease on {name} is lost, so end it by hand at once"),
+    };
+    say(&format!("leasehold: {survivors}; {next}"));
 }
 
 /// Prints a change of the lease's state. A loss is reported later, when the command has ended.

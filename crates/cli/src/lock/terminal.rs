@@ -25,8 +25,11 @@ impl Terminal {
         if !stdin.is_terminal() || !stdout.is_terminal() {
             return None;
         }
-        let ours = getpgrp();
-        tcgetpgrp(stdin).ok().filter(|foreground| *foreground == ours).map(|_| Self { ours })
+        // The terminal is asked first, because `getpgrp` panics for a group of an outer pid namespace.
+        tcgetpgrp(stdin)
+            .ok()
+            .filter(|foreground| *foreground == getpgrp())
+            .map(|ours| Self { ours })
     }
 
     /// Whether this process's group is in the foreground now.

@@ -1,5 +1,5 @@
-//! The process between `leasehold lock` and its command. It starts the command's process group, sends signals
-//! to it, and reaps it.
+//! The process between `leasehold lock` and its command. It starts the command, sends signals to its tree of
+//! processes, and reaps them.
 //!
 //! The watchdog exists because `lock` cannot stop the command while `lock` itself is suspended or after it
 //! was killed. After each renewal, `lock` sends it the new *bound*: the instant until which the lease is
@@ -21,23 +21,24 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use leasehold_client::Moment;
-use leasehold_clock::{Clock, MachineClock};
-use rustix::process::Signal;
+use leasehold_clock::{Clock, MachineClock, Reading};
+use rustix::io::Errno;
+use rustix::process::{Signal, kill_process_group};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
 use tokio::net::unix::OwnedWriteHalf;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::gate;
-use super::group::{Group, Leader, adopt_orphans};
-use super::protocol::{ToSupervisor, ToWatchdog, line, parse, receive_descriptor};
+use super::protocol::{Ended, ToSupervisor, ToWatchdog, line, parse, receive_descriptor};
 use super::schedule::{Act, Cause, Schedule};
+use super::tree::{Scope, Tree, adopt_orphans, reap};
 use crate::exit::{Exit, Failure};
 use crate::supervise::signals;
 
-/// Polling interval for processes that the command left behind. Polling is necessary, because the kernel
-/// reports only the end of children, not of grandchildren.
-const LEFTOVERS_LOOK_EVERY: Duration = Duration::from_millis(10);
+/// Time between the end of the command and TERM for the processes that it has left. In this time a daemon that
+/// was just started can call `setsid`, and a process that got the same signal as the command can end.
+const LEFTOVERS_SETTLE: Duration = Duration::from_millis(100);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct WatchdogArgs {
@@ -73,21 +74,27 @@ async fn watch(args: &WatchdogArgs) -> io::Result<()> {
     };
     let mut child_news = signal(SignalKind::child())?;
     let group = gate::spawn(&args.command, Stdio::from(stdin))?;
-    let schedule = Schedule::new(Duration::from_millis(args.ttl_ms), Moment::from(bound));
-    let mut watchdog = Watchdog { clock: MachineClock, schedule, group, leaderless: false, writer };
-    watchdog.tell(&ToSupervisor::Ready { group: watchdog.group.id() }).await;
+    let mut watchdog = Watchdog {
+        clock: MachineClock,
+        schedule: Schedule::new(Duration::from_millis(args.ttl_ms), Moment::from(bound)),
+        tree: Tree::new(group, Vec::new()),
+        state: State::AtGate,
+        was_interrupted: false,
+        writer,
+    };
+    watchdog.tell(&ToSupervisor::Ready { group: group.as_raw_nonzero().get() }).await;
 
     let mut supervisor_lives = true;
-    while !watchdog.look().await? {
+    while !watchdog.look().await {
         tokio::select! {
             heard = lines.next_line(), if supervisor_lives => match heard {
-                Ok(Some(text)) => watchdog.on_message(parse(&text)?)?,
+                Ok(Some(text)) => watchdog.on_message(parse(&text)?).await,
                 Ok(None) | Err(_) => {
                     supervisor_lives = false;
-                    watchdog.stop(Cause::SupervisorGone)?;
+                    watchdog.stop(Cause::SupervisorGone).await;
                 }
             },
-            _ = child_news.recv() => watchdog.group.reap_orphans(),
+            _ = child_news.recv() => {}
             () = tokio::time::sleep(watchdog.next_look()) => {}
         }
     }
@@ -98,99 +105,143 @@ async fn watch(args: &WatchdogArgs) -> io::Result<()> {
 struct Watchdog {
     clock: MachineClock,
     schedule: Schedule,
-    group: Group,
-    leaderless: bool,
+    tree: Tree,
+    state: State,
+    /// A signal or a lost lease has interrupted the command, so its exit is not a normal one.
+    was_interrupted: bool,
     writer: OwnedWriteHalf,
 }
 
+/// The state of the command's first process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    AtGate,
+    Running,
+    Reaped { status: Ended, at: Reading },
+}
+
 impl Watchdog {
-    fn on_message(&mut self, message: ToWatchdog) -> io::Result<()> {
+    async fn on_message(&mut self, message: ToWatchdog) {
         match message {
             ToWatchdog::Bound(bound) => {
                 self.schedule.extend(Moment::from(bound), &self.clock.read());
-                Ok(())
             }
-            ToWatchdog::Go => self.go(),
-            ToWatchdog::Stop => self.stop(Cause::LeaseLost),
-            ToWatchdog::Signal(number) => match Signal::from_named_raw(number) {
-                Some(signal) => self.group.signal(signal),
-                None => Ok(()),
-            },
+            ToWatchdog::Go => self.go().await,
+            ToWatchdog::Stop => self.stop(Cause::LeaseLost).await,
+            ToWatchdog::Signal(number) => {
+                if let Some(signal) = Signal::from_named_raw(number) {
+                    self.forward(signal).await;
+                }
+            }
         }
     }
 
     /// Starts the command, unless the bound is already near. That can happen if `lock` or this process was
     /// suspended before the message was read.
-    fn go(&mut self) -> io::Result<()> {
-        self.act_as_scheduled()?;
-        if self.schedule.cause().is_none() { self.group.signal(Signal::CONT) } else { Ok(()) }
+    async fn go(&mut self) {
+        self.act_as_scheduled().await;
+        if self.state == State::AtGate && self.schedule.cause().is_none() {
+            self.state = State::Running;
+            self.forward(Signal::CONT).await;
+        }
     }
 
-    fn stop(&mut self, cause: Cause) -> io::Result<()> {
+    /// INT and TERM also go to other process groups, because a shell waits for its current step before it
+    /// handles a signal. The other signals go only to the command's group, because programs give them meanings
+    /// of their own, such as "reload".
+    async fn forward(&mut self, signal: Signal) {
+        self.was_interrupted |= signals::is_ending(signal);
+        match (self.state, signal) {
+            (State::AtGate, _) => {}
+            (_, Signal::INT | Signal::TERM) => self.signal(signal, Scope::WithoutDaemons).await,
+            // Another process may have the id of the group now.
+            (State::Reaped { .. }, _) => {}
+            (State::Running, _) => {
+                if kill_process_group(self.tree.group(), signal) == Err(Errno::PERM) {
+                    let name = signals::name(signal);
+                    let report = format!("cannot send {name}: the command runs as another user");
+                    self.tell(&ToSupervisor::Survivors(report)).await;
+                }
+            }
+        }
+    }
+
+    async fn stop(&mut self, cause: Cause) {
+        self.was_interrupted |= cause != Cause::CommandExited;
         let act = self.schedule.stop(cause, &self.clock.read());
-        self.perform(act)
+        self.perform(act).await;
     }
 
-    fn act_as_scheduled(&mut self) -> io::Result<()> {
+    async fn act_as_scheduled(&mut self) {
         let act = self.schedule.tick(&self.clock.read());
-        self.perform(act)
+        self.perform(act.or(self.schedule.has_killed().then_some(Act::Kill))).await;
     }
 
-    fn perform(&self, act: Option<Act>) -> io::Result<()> {
-        match act {
-            None => Ok(()),
-            // A suspended process acts on TERM only once it is continued.
-            Some(Act::Term) => {
-                self.group.signal(Signal::TERM)?;
-                self.group.signal(Signal::CONT)
-            }
-            Some(Act::Kill) => self.group.signal(Signal::KILL),
-        }
-    }
-
-    /// Sends the signal that is due, and reports changes of the command's state. Returns true when the whole
-    /// group has ended.
-    async fn look(&mut self) -> io::Result<bool> {
-        self.act_as_scheduled()?;
-        let status = match self.group.leader()? {
-            Leader::Runs => return Ok(false),
-            Leader::Suspended => {
-                self.tell(&ToSupervisor::Suspended).await;
-                return Ok(false);
-            }
-            Leader::Ended(status) => status,
+    async fn perform(&mut self, act: Option<Act>) {
+        let signal = match act {
+            None => return,
+            // TERM comes with CONT, which would open the gate.
+            Some(Act::Term) if self.state != State::AtGate => Signal::TERM,
+            Some(Act::Term | Act::Kill) => Signal::KILL,
         };
-        self.leaderless = true;
-        self.clear_leftovers()?;
-        if !self.group.is_gone() {
-            return Ok(false);
-        }
-        let stopped = self.schedule.cause();
-        self.tell(&ToSupervisor::Finished { status, stopped }).await;
-        Ok(true)
+        self.signal(signal, self.scope()).await;
     }
 
-    /// Stops the processes that the leader left in its group: first with TERM, then with KILL.
-    fn clear_leftovers(&mut self) -> io::Result<()> {
-        // `None` means that the system cannot tell whether processes are left. Then KILL is sent at once
-        // after a normal exit.
-        let may_live = self.group.has_leftovers();
-        if may_live == Some(true) {
-            self.stop(Cause::CommandExited)?;
+    async fn signal(&mut self, signal: Signal, scope: Scope) {
+        if let Some(report) = self.tree.stop(signal, scope) {
+            self.tell(&ToSupervisor::Survivors(report)).await;
         }
-        let may_finish = match self.schedule.cause() {
-            None | Some(Cause::CommandExited) => may_live == Some(true),
-            Some(_) => may_live != Some(false),
-        };
-        if may_finish && !self.schedule.has_killed() {
-            return Ok(());
+    }
+
+    /// The processes that must end. Daemons may outlive only a normal exit of the command.
+    fn scope(&self) -> Scope {
+        let has_exited = matches!(self.state, State::Reaped { status, .. } if status.is_normal());
+        let was_stopped = !matches!(self.schedule.cause(), None | Some(Cause::CommandExited));
+        match has_exited && !was_stopped && !self.was_interrupted {
+            true => Scope::WithoutDaemons,
+            false => Scope::All,
         }
-        self.group.kill_and_reap()
+    }
+
+    /// Sends the signal that is due, and reports changes of the command's state. Returns true when all
+    /// processes that must end have ended.
+    async fn look(&mut self) -> bool {
+        self.reap().await;
+        self.act_as_scheduled().await;
+        let State::Reaped { status, at } = self.state else { return false };
+        if self.tree.has_ended(self.scope()) {
+            self.tell(&ToSupervisor::Finished { status, stopped: self.schedule.cause() }).await;
+            return true;
+        }
+        if self.clock.read().holder_elapsed_since(&at) >= LEFTOVERS_SETTLE {
+            self.stop(Cause::CommandExited).await;
+        }
+        false
+    }
+
+    async fn reap(&mut self) {
+        let from_terminal = [Signal::TSTP, Signal::TTIN, Signal::TTOU].map(Signal::as_raw);
+        for (pid, status) in reap() {
+            if pid != self.tree.group() || matches!(self.state, State::Reaped { .. }) {
+                continue;
+            }
+            match status.stopping_signal() {
+                None => {
+                    let (status, at) = (Ended::from_wait(status), self.clock.read());
+                    self.state = State::Reaped { status, at };
+                }
+                Some(signal) if from_terminal.contains(&signal) => {
+                    self.tell(&ToSupervisor::Suspended).await;
+                }
+                Some(_) => {}
+            }
+        }
     }
 
     fn next_look(&self) -> Duration {
         let scheduled = self.schedule.next_look(&self.clock.read());
-        if self.leaderless { scheduled.min(LEFTOVERS_LOOK_EVERY) } else { scheduled }
+        let is_ending = self.schedule.has_killed() || matches!(self.state, State::Reaped { .. });
+        if is_ending { scheduled.min(self.tree.poll_interval()) } else { scheduled }
     }
 
     /// Sends a message to the supervisor. An error is only logged, because the main loop notices the

@@ -95,6 +95,7 @@ pub(crate) fn name(signal: Signal) -> String {
         Signal::USR1 => "SIGUSR1",
         Signal::USR2 => "SIGUSR2",
         Signal::CONT => "SIGCONT",
+        Signal::KILL => "SIGKILL",
         other => return format!("signal {}", other.as_raw()),
     };
     name.to_owned()

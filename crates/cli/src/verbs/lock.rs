@@ -4,13 +4,13 @@ use std::ffi::OsString;
 use std::io;
 use std::time::Duration;
 
-use leasehold_client::LeaseGuard;
+use leasehold_client::{LeaseGuard, LeaseState};
 use leasehold_types::LeaseKind;
 
 use super::claim::{ClaimArgs, Claimed, KindArgs, confirm};
 use crate::common::Common;
 use crate::exit::{Exit, Failure, NOT_ACQUIRED, OTHER};
-use crate::lock::supervisor::{Outcome, supervise};
+use crate::lock::supervisor::{Outcome, prepare, supervise};
 use crate::output::{human, say};
 use crate::supervise::signals::{self, Signals};
 
@@ -25,8 +25,11 @@ const OUTLASTS_A_CHANGE_OF_LEADER: Duration = Duration::from_secs(6);
 
 /// Run a program only while a lease is held
 ///
-/// CMD runs in its own process group. `lock` forwards signals to the group. When CMD ends, `lock` stops what is left of the
-/// group, releases the lease, and exits with CMD's status.
+/// `lock` owns CMD and all its descendants. When CMD ends, `lock` stops the processes that are left, releases the lease, and
+/// exits with CMD's status. Only a process in a session of its own (setsid) may outlive CMD, and only if CMD exits normally:
+/// with a status up to 128, and without a HUP, INT, QUIT or TERM to `lock`.
+///
+/// `lock` forwards signals to CMD's process group. INT and TERM also go to descendants in other groups of the session.
 ///
 /// CMD's environment has LEASEHOLD_RESOURCE, LEASEHOLD_TOKEN, LEASEHOLD_FENCED_AS (the name for stores), LEASEHOLD_KIND,
 /// LEASEHOLD_SEAT (with --seats), LEASEHOLD_REQUEST_ID, LEASEHOLD_CLUSTER_ID and LEASEHOLD_PROOF (if the cluster makes proofs).
@@ -34,9 +37,13 @@ const OUTLASTS_A_CHANGE_OF_LEADER: Duration = Duration::from_secs(6);
 /// If CMD exits by itself, there is no --quarantine. The quarantine applies if the lease is lost, if the status is above 128
 /// (a signal), or if `lock` had to stop children of CMD.
 ///
-/// If renewals get no answer for too long, the whole group is stopped with TERM and then KILL before the
-/// lease ends, so that it never runs beside the next holder. If another process releases the lease, the
-/// group is stopped at once. In both cases `lock` exits with 76.
+/// If renewals get no answer for too long, all descendants are stopped with TERM and then KILL before the
+/// lease ends, so that none runs beside the next holder. If another process releases the lease, they get
+/// KILL at once. In both cases `lock` exits with 76.
+///
+/// If a process cannot be stopped, as under sudo, `lock` says so and renews the lease until the process ends.
+/// Work that CMD hands to a service, such as Docker or sshd, is not a descendant. On other systems than Linux,
+/// `lock` stops only CMD's process group.
 ///
 /// This works even if either `lock` or its watchdog process is killed or suspended. It does not work if both
 /// are killed or suspended, or if the whole machine is suspended. Then only a store that checks the token
@@ -102,6 +109,7 @@ impl JobArgs {
         kind: LeaseKind,
         signals: &mut Signals,
     ) -> Result<Claimed, Failure> {
+        prepare().map_err(Failure::because)?;
         let claimed = self.claim.claim(&common.client()?, kind, signals).await;
         let claimed = claimed.map_err(|failure| match (failure.code, self.conflict_exit_code) {
             (NOT_ACQUIRED, Some(code)) => Failure { code, ..failure },
@@ -126,38 +134,32 @@ pub(super) async fn conclude(
     outcome: io::Result<Outcome>,
 ) -> Result<Exit, Failure> {
     let name = lease.resource().to_owned();
-    match outcome {
-        Ok(Outcome::Ended { exit, was_killed, .. }) => {
-            let released = match was_killed {
-                false => confirm(lease.release(), common.timeout).await,
-                true => confirm(lease.abandon(), common.timeout).await,
-            };
-            // Exit with the command's status, even if the release fails.
-            if let Err(why) = released {
-                say(&format!(
-                    "leasehold: the lease on {name} could not be released, and will expire: {why}"
-                ));
+    let (has_work_stopped, result) = match outcome {
+        Ok(Outcome::Ended { exit, was_killed, .. }) => (!was_killed, Ok(exit)),
+        Ok(Outcome::LeaseLost) => {
+            let message = format!("the lease on {name} is lost; the command was stopped");
+            if !matches!(lease.state(), LeaseState::Held { .. }) {
+                // An error is ignored, because the lease ends by itself.
+                let _ = confirm(lease.abandon(), LATE_RELEASE).await;
+                return Err(Failure::lease_lost(message));
             }
-            Ok(exit)
-        }
-        Ok(Outcome::LeaseLost | Outcome::WatchdogStoodStill) => {
-            // An error is ignored, because the lease ends by itself.
-            let _ = confirm(lease.abandon(), LATE_RELEASE).await;
-            Err(Failure::lease_lost(format!(
-                "the lease on {name} is lost; the command was stopped"
-            )))
+            (false, Err(Failure::lease_lost(message)))
         }
         Ok(Outcome::WatchdogDied) => {
-            // Do not release: without the watchdog, nothing confirms that the command is dead. The lease
-            // expires.
-            lease.leave();
             let message = "the watchdog process was killed, so the command was killed too";
-            Err(Failure::new(OTHER, "WATCHDOG_DIED", message))
+            (false, Err(Failure::new(OTHER, "WATCHDOG_DIED", message)))
         }
-        Err(error) => {
-            // Do not release, because the command may still run. The lease expires.
-            lease.leave();
-            Err(Failure::other(format!("the command cannot be supervised: {error}")))
-        }
+        Err(error) => (true, Err(Failure::other(format!("the command was not started: {error}")))),
+    };
+    let released = match has_work_stopped {
+        true => confirm(lease.release(), common.timeout).await,
+        false => confirm(lease.abandon(), common.timeout).await,
+    };
+    // A failed release does not change the exit status.
+    if let Err(why) = released {
+        say(&format!(
+            "leasehold: the lease on {name} could not be released, and will expire: {why}"
+        ));
     }
+    result
 }

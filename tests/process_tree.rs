@@ -1,0 +1,186 @@
+//! Tests that `lock`, `once` and `elect` own all descendants of their command.
+
+#![cfg(target_os = "linux")]
+
+use std::fs::{self, File};
+use std::path::PathBuf;
+use std::process::{Child, Stdio};
+
+use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
+
+use crate::harness::{Cluster, lines, pause, runs, text, wait_for};
+
+/// Starts steps that leave the command's group, its session or its parent. Each step prints its process id and
+/// ignores TERM. The shell exits with 0 after INT.
+const ESCAPES: &str = r#"
+    export STEP='trap "" TERM; echo $$; exec sleep 600'
+    timeout 600 sh -c "$STEP" &
+    bash -c 'set -m; sh -c "$STEP" &'
+    (timeout 600 sh -c 'trap "" TERM; echo $$; kill -STOP $$' &)
+    setsid sh -c "$STEP" &
+    (setsid sh -c "$STEP" &)
+    leasehold lock "inner/$LEASEHOLD_TOKEN" -- timeout 600 sh -c "$STEP" &
+    trap 'exit 0' INT
+    wait"#;
+const STEPS: usize = 6;
+
+/// A command under a lease. Its shell prints its token and the process id of the watchdog first.
+struct Job {
+    lock: Child,
+    token: String,
+    watchdog: Pid,
+    steps: Vec<u32>,
+    errors: PathBuf,
+}
+
+impl Job {
+    fn start(cluster: &Cluster, arguments: &[&str], script: &str, steps: usize) -> Self {
+        let errors = cluster.directory().join("errors");
+        let mut lock = cluster.command(arguments);
+        lock.args(["--", "sh", "-c", &format!("echo $LEASEHOLD_TOKEN; echo $PPID; {script}")]);
+        lock.stdout(Stdio::piped()).stderr(File::create(&errors).unwrap());
+        let mut lock = lock.spawn().unwrap();
+        let mut printed = lines(&mut lock);
+        let mut next =
+            || printed.next().unwrap_or_else(|| panic!("{:?}", fs::read_to_string(&errors)));
+        let (token, watchdog) = (next(), pid(next().parse().unwrap()));
+        let steps = (0..steps).map(|_| next().parse().unwrap()).collect();
+        Self { lock, token, watchdog, steps, errors }
+    }
+
+    fn running(&self) -> Vec<u32> {
+        self.steps.iter().copied().filter(|step| runs(*step)).collect()
+    }
+
+    fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.lock), signal).unwrap();
+    }
+
+    fn exit_code(&mut self) -> Option<i32> {
+        wait_for("lock to end", || self.lock.try_wait().unwrap()).code()
+    }
+}
+
+impl Drop for Job {
+    fn drop(&mut self) {
+        for step in self.running() {
+            let _ = kill_process(pid(step), Signal::KILL);
+        }
+        let _ = self.lock.kill();
+        let _ = self.lock.wait();
+    }
+}
+
+fn pid(id: u32) -> Pid {
+    Pid::from_raw(id.try_into().unwrap()).unwrap()
+}
+
+async fn force_release(cluster: &Cluster, job: &Job) {
+    let forced = cluster.cli(&["force-release", "r", "--token", &job.token, "--reason", "x"]).await;
+    assert!(forced.status.success(), "{forced:?}");
+}
+
+async fn is_free(cluster: &Cluster) -> bool {
+    cluster.cli(&["lock", "r", "true"]).await.status.success()
+}
+
+#[tokio::test]
+async fn no_descendant_outlives_a_command_that_is_stopped() {
+    let cluster = Cluster::start(1).await;
+    for (verb, how, exit_code) in [
+        ("lock", "TERM", 143),
+        ("elect", "INT, which the command handles", 0),
+        ("once", "forced release", 76),
+        ("lock", "forced release, suspended watchdog", 76),
+        ("lock", "killed watchdog", 1),
+    ] {
+        // With this ttl, no deadline does the work.
+        let mut job = Job::start(&cluster, &[verb, "r", "--ttl", "1h"], ESCAPES, STEPS);
+        assert_eq!(job.running(), job.steps);
+        match how {
+            "TERM" => job.signal(Signal::TERM),
+            "forced release" => force_release(&cluster, &job).await,
+            "forced release, suspended watchdog" => {
+                pause(job.watchdog);
+                force_release(&cluster, &job).await;
+            }
+            "killed watchdog" => kill_process(job.watchdog, Signal::KILL).unwrap(),
+            _ => job.signal(Signal::INT),
+        }
+        assert_eq!(job.exit_code(), Some(exit_code), "{how}");
+        assert_eq!(job.running(), [0; 0], "{how}");
+        assert!(is_free(&cluster).await, "{how}");
+    }
+}
+
+#[tokio::test]
+async fn no_descendant_runs_beside_the_holder_after_a_lock_that_does_not_renew() {
+    let cluster = Cluster::start(1).await;
+    for signal in [Signal::KILL, Signal::STOP] {
+        let job = Job::start(&cluster, &["lock", "r", "--ttl", "6s"], ESCAPES, STEPS);
+        assert_eq!(job.running(), job.steps);
+        job.signal(signal);
+        assert!(cluster.cli(&["lock", "r", "--wait", "60s", "true"]).await.status.success());
+        assert_eq!(job.running(), [0; 0], "{signal:?}");
+    }
+}
+
+#[tokio::test]
+async fn only_a_daemon_outlives_a_normal_exit() {
+    let cluster = Cluster::start(1).await;
+    let script = r#"
+        trap 'exit 3' USR1
+        setsid sh -c 'echo $$; timeout 600 sh -c "echo \$$; exec sleep 600"' &
+        timeout 600 sh -c 'trap "" TERM; echo $$; exec sleep 600' &
+        wait"#;
+    let mut job = Job::start(&cluster, &["lock", "r"], script, 3);
+    let session = |step: &u32| rustix::process::getsid(Some(pid(*step))).unwrap();
+    let steps = job.steps.iter().copied();
+    let leads = |step: &u32| job.steps.iter().any(|leader| pid(*leader) == session(step));
+    let daemons: Vec<u32> = steps.filter(leads).collect();
+    job.signal(Signal::USR1);
+    assert_eq!(job.exit_code(), Some(3));
+    assert_eq!((job.running(), daemons.len()), (daemons, 2));
+}
+
+#[tokio::test]
+async fn a_step_in_another_group_gets_term_while_its_shell_waits_for_it() {
+    let cluster = Cluster::start(1).await;
+    let script = "trap 'exit 7' TERM; timeout 600 sh -c 'echo $$; exec sleep 600'";
+    let mut job = Job::start(&cluster, &["lock", "r"], script, 1);
+    job.signal(Signal::TERM);
+    assert_eq!(job.exit_code(), Some(7));
+}
+
+#[tokio::test]
+async fn a_child_from_before_the_lock_is_not_a_part_of_the_command() {
+    let cluster = Cluster::start(1).await;
+    let script = "sleep 600 > /dev/null 2>&1 & echo $!; exec leasehold lock r -- sh -c 'kill -9 $PPID; sleep 600'";
+    let output = cluster.program("sh").args(["-c", script]).output().unwrap();
+    let stranger = text(&output).parse().unwrap();
+    assert!(runs(stranger));
+    kill_process(pid(stranger), Signal::KILL).unwrap();
+    assert!(String::from_utf8_lossy(&output.stderr).contains("watchdog"), "{output:?}");
+}
+
+#[tokio::test]
+async fn the_lease_is_renewed_until_a_process_that_cannot_be_stopped_has_ended() {
+    use nix::sys::ptrace;
+    let cluster = Cluster::start(1).await;
+    let script = "timeout 600 sh -c 'echo $$; exec sleep 600' & wait";
+    let mut job = Job::start(&cluster, &["lock", "r", "--ttl", "6s"], script, 1);
+    // The end of a traced process reaches its parent only after the tracer has waited for it.
+    let step = job.steps[0];
+    let traced = nix::unistd::Pid::from_raw(step.try_into().unwrap());
+    ptrace::seize(traced, ptrace::Options::empty()).unwrap();
+    job.signal(Signal::TERM);
+    let report = wait_for("a report", || {
+        fs::read_to_string(&job.errors).ok().filter(|errors| errors.contains("is renewed until"))
+    });
+    assert!(report.contains(&format!("pid {step}")), "{report}");
+    let next = cluster.cli(&["lock", "r", "--wait", "7s", "true"]).await;
+    assert_eq!(next.status.code(), Some(75), "held for longer than its ttl");
+    waitpid(Some(pid(step)), WaitOptions::empty()).unwrap();
+    assert_eq!(job.exit_code(), Some(143));
+    assert!(is_free(&cluster).await);
+}
