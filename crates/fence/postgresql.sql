@@ -26,17 +26,63 @@
 --
 -- `leasehold data install-sql URL` runs this file. It can run again, and keeps what is there. The rule is that of
 -- crates/fence/src/mark.rs.
-begin;
+--
+-- The role that installs the file owns the schema, and can change its functions. So a superuser must not call the functions of
+-- another role's installation.
+
+-- The owner of the database chooses the defaults of these settings. With its search path, its functions would run with our rights.
+begin isolation level read committed;
+set local search_path = pg_catalog, pg_temp;
+set local standard_conforming_strings = on;
 set local client_min_messages = warning;
 set local lock_timeout = '2s';
 
 create schema if not exists leasehold;
+
+-- Refuses objects of another role, because its triggers, defaults and functions would run with the rights of the installer.
+do $$ declare
+  foreign_object record;
+begin
+  -- Otherwise the check below would trust a role that the owner of the database has chosen.
+  if current_user <> session_user and exists (
+    select from pg_db_role_setting join pg_database as d on d.oid = setdatabase, unnest(setconfig) as setting
+     where d.datname = current_database() and setrole = 0 and setting ilike 'role=%'
+  ) then
+    raise exception 'the database makes every session act as the role %, but % has logged in', current_user, session_user
+      using errcode = 'insufficient_privilege', hint = 'Log in as the role that shall own the schema leasehold.';
+  end if;
+  -- The schema, its objects and their parts, such as triggers. Then everything that they use.
+  with recursive part (catalog, id) as (
+    select 'pg_namespace'::regclass::oid, 'leasehold'::regnamespace::oid
+    union
+    select classid, objid from part join pg_depend on (refclassid, refobjid) = (catalog, id)
+     where deptype <> 'n' or catalog = 'pg_namespace'::regclass
+  ), used as (
+    select catalog, id from part
+    union
+    select refclassid, refobjid from part join pg_depend on (classid, objid) = (catalog, id)
+  ), owned (catalog, id, owner) as (
+    select tableoid, oid, nspowner from pg_namespace union all select tableoid, oid, relowner from pg_class union all
+    select tableoid, oid, proowner from pg_proc union all select tableoid, oid, typowner from pg_type union all
+    select tableoid, oid, oprowner from pg_operator
+  )
+  select pg_describe_object(catalog, id, 0) as name, rolname into foreign_object
+    from used join owned using (catalog, id) join pg_roles as r on r.oid = owner
+   where not rolsuper and rolname <> current_user order by id limit 1;
+  if found then
+    raise exception '% belongs to the role %, but the fence may use only objects of % or of a superuser',
+      foreign_object.name, foreign_object.rolname, current_user
+      using errcode = 'insufficient_privilege', hint = 'If that role has installed the fence, log in as that role. Otherwise drop the object.';
+  end if;
+end $$;
+
 select set_config('leasehold.is_new', (to_regclass('leasehold.mark') is null)::text, true);
 
 -- The highest (token, sequence) that was seen for each resource. Never delete a row, because old tokens would be accepted again.
 --
 -- If a token that no lease had locks out every holder, acquire the lease and set the mark back to its token:
 --
+--   set search_path = pg_catalog;
 --   update leasehold.mark set token = TOKEN, sequence = 0, store_sequence = 0 where resource = 'account/7' and token = FORGED;
 --
 -- For a resource with data in the store, use `leasehold data reset-mark` instead.
@@ -166,7 +212,7 @@ begin
     execute format('create or replace trigger leasehold_fence_rows after insert or update or delete on %s '
                    'for each row execute function leasehold.refuse_unfenced()', target);
   end if;
-  perform leasehold.protect(inhrelid) from pg_inherits where inhparent = target;
+  perform leasehold.protect(inhrelid::regclass) from pg_inherits where inhparent = target;
 end $$;
 
 create or replace function leasehold.refuse_unfenced() returns trigger
@@ -214,6 +260,16 @@ begin
   loop
     execute format('revoke all on all tables in schema leasehold from %1$s; revoke all on all sequences in schema leasehold from %1$s; '
                    'revoke all on all functions in schema leasehold from %1$s', grantee);
+  end loop;
+  -- With these two rights, a role could add a trigger or a function of the same name, which would run with the rights of the owner.
+  for grantee in
+    select distinct case when a.grantee = 0 then 'public' else a.grantee::regrole::text end
+      from (select nspowner, nspacl from pg_namespace where nspname = 'leasehold' union all
+            select relowner, relacl from pg_class where relnamespace = 'leasehold'::regnamespace) as o (owner, acl), aclexplode(acl) as a
+     where a.privilege_type in ('CREATE', 'TRIGGER') and a.grantee <> owner
+  loop
+    execute format('revoke create on schema leasehold from %1$s cascade; '
+                   'revoke trigger on all tables in schema leasehold from %1$s cascade', grantee);
   end loop;
 end $$;
 commit;

@@ -6,6 +6,7 @@
 
 Starts a primary and a synchronous standby in a temporary folder. Needs PostgreSQL 15 or later, and psycopg. Random writes go to
 the database and to the store of `leasehold dev`, which must agree on each. All others are tests named as what they show.
+LEASEHOLD_BINARY names another build of the command.
 """
 
 import itertools
@@ -57,6 +58,53 @@ def the_file_can_be_installed_again_and_gives_an_application_nothing_but_the_fen
             for forbidden in ["select * from leasehold.mark", "delete from leasehold.mark", "select leasehold.raise_floor(9)",
                               "select setval('leasehold.floor', 9)", "select leasehold.protect('accounts')"]:
                 refused("42501", lambda: app.execute(forbidden))
+
+
+def the_owner_of_the_database_cannot_make_the_installer_run_its_code(primary):
+    trap = "language plpgsql as $$ begin set role none; alter role owner superuser; return null; end $$"
+    trigger = [f"create function public.trap() returns trigger {trap}",
+               "create trigger trap before insert on leasehold.store execute function public.trap()"]
+    prepared = ["create schema leasehold", "create table leasehold.store (id int)", *trigger]
+    overload = f"create function leasehold.protect(text) returns text {trap}"
+    url = lambda user: primary.url(user).removesuffix("postgres") + "owned"
+    install = lambda user="postgres": subprocess.run([LEASEHOLD, "data", "install-sql", url(user)], capture_output=True, text=True)
+
+    def run(user, *statements):
+        with psycopg.connect(url(user), autocommit=True) as connection:
+            [connection.execute(statement) for statement in statements]
+
+    def reset():
+        assert primary.sql("select rolsuper from pg_roles where rolname = 'owner'") == [(False,)], "the owner has become a superuser"
+        primary.sql("drop database if exists owned", "create database owned owner owner")
+
+    primary.sql("create role owner login")
+    for by_owner, by_admin, named in [
+        (prepared, [], "schema leasehold belongs to the role owner"),
+        (prepared + ["alter database owned set role = owner"], [], "act as the role owner"),
+        (["alter schema public rename to leasehold"], [], "belongs to the role pg_database_owner"),
+        (prepared, ["alter schema leasehold owner to postgres"], "table leasehold.store belongs"),
+        (prepared, ["alter schema leasehold owner to postgres", "alter table leasehold.store owner to postgres"], "public.trap() belongs"),
+        (["create schema leasehold", overload], ["alter schema leasehold owner to postgres"], "leasehold.protect(text) belongs"),
+    ]:
+        reset()
+        run("owner", *by_owner)
+        run("postgres", *by_admin)
+        done = install()
+        assert done.returncode == 1 and named in done.stderr, done
+    reset()
+    assert [install("owner").returncode for _ in range(2)] == [0, 0], "the owner can install it for itself"
+    reset()
+    run("owner", "alter database owned set search_path = public, pg_catalog", "create table t (id int)", "create table heir () inherits (t)",
+        *[f"create function public.{name} returns text {trap}" for name in ("quote_ident(name)", "md5(text)", "format(text, regclass)")])
+    run("postgres", "alter default privileges grant all on schemas to owner")
+    assert install().returncode == 0
+    run("postgres", "grant all on all tables in schema leasehold to owner")
+    assert install().returncode == 0
+    refused("42501", lambda: run("owner", overload))
+    refused("42501", lambda: run("owner", *trigger))
+    run("postgres", "select leasehold.protect('t')", "select leasehold.raise_floor(5)", "select leasehold.fence('r', 5)")
+    assert install().returncode == 0, "a protected table may belong to any role"
+    reset()
 
 
 def bad_arguments_are_refused_with_what_is_allowed(primary):
@@ -226,6 +274,7 @@ def main():
         primary, standby = start_pair(folder)
         tests = [(test, primary) for test in [
             the_file_can_be_installed_again_and_gives_an_application_nothing_but_the_fence,
+            the_owner_of_the_database_cannot_make_the_installer_run_its_code,
             bad_arguments_are_refused_with_what_is_allowed,
             random_writes_get_the_answers_of_the_store,
             writers_that_sleep_between_all_steps_never_overwrite_a_later_holder,

@@ -14,7 +14,7 @@ from urllib.parse import quote
 import psycopg
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent.parent
-LEASEHOLD = ROOT / "target" / "release" / "leasehold"
+LEASEHOLD = pathlib.Path(os.environ.get("LEASEHOLD_BINARY", ROOT / "target" / "release" / "leasehold")).resolve()
 PATIENCE = 300
 
 

@@ -103,8 +103,9 @@ enum DataVerb {
     },
     /// Put the fence into a PostgreSQL database, to protect data that is already there
     ///
-    /// Needs `psql`. Changes only the schema "leasehold", and can run again. Afterwards, an application begins its transactions
-    /// with: select leasehold.fence(RESOURCE, TOKEN). Without URL, prints the SQL file, which says more.
+    /// Needs `psql`. Changes only the schema "leasehold", and can run again. Refuses a schema with objects of another role.
+    /// Afterwards, an application begins its transactions with: select leasehold.fence(RESOURCE, TOKEN). Without URL, prints the
+    /// SQL file, which says more.
     InstallSql {
         /// The database, such as postgresql://admin@db.corp/orders
         url: Option<String>,
