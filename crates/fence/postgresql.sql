@@ -10,6 +10,10 @@
 --
 --   grant usage on schema leasehold to app;
 --   grant execute on function leasehold.fence to app;
+--   select leasehold.protect('accounts');
+--
+-- Protect every table that the application changes. Many drivers use autocommit: then the fence has a transaction of its own, and
+-- only `protect` stops a late write after it.
 --
 -- The mark stays locked until the transaction ends. So limit how long a paused holder can keep its successor waiting:
 --
@@ -133,8 +137,9 @@ create sequence if not exists leasehold.floor minvalue 0 start 0;
 -- Raises the mark of a resource. All changes of this transaction are made under it.
 --
 -- A write that may be repeated has a sequence: 1 for the first write under a token, then 2 and so on. If a write with the same
--- token and sequence was committed before, the result is false, and the transaction must change nothing. Errors: LH001 (old
--- token), LH002 (old sequence), LH003 (token below the floor).
+-- token and sequence was committed before, the result is false, and the transaction must change nothing, whatever its other
+-- fences return. Errors: LH001 (old token), LH002 (old sequence), LH003 (token below the floor), LH004 (a repeated write has
+-- changed a protected table).
 --
 -- The first call for a resource takes an advisory lock. So `max_locks_per_transaction` limits a transaction to a few thousand new
 -- resources.
@@ -189,16 +194,20 @@ begin
   elsif sequence < seen.sequence then
     raise exception 'write % under token % of % is old: write % was committed since', sequence, token, resource, seen.sequence
       using errcode = 'LH002', hint = 'Roll back. Number the writes under a token in their order.';
+  elsif current_setting('leasehold.changed', true) = pg_current_xact_id()::text then
+    raise exception 'write % under token % of % is a repeat, but this transaction has already changed a protected table',
+      sequence, token, resource using errcode = 'LH004', hint = 'Roll back. Call all fences before the first change.';
   end if;
-  perform set_config('leasehold.fenced', '', true);
+  perform set_config('leasehold.repeated', pg_current_xact_id()::text, true);
   return false;
 end $$;
 
--- Refuses all changes of a table in transactions in which no `fence` has succeeded: protection against drivers that go on after
--- an error, and against code that forgot the fence. Call it again after you have added a partition or a child table, or attached
--- this table to another one.
+-- Refuses all changes of a table in transactions in which no `fence` has returned true, or one has returned false: protection
+-- against autocommit, drivers that go on after an error, and code that forgot the fence. Call it again after you have added a
+-- partition or a child table, or attached this table to another one.
 --
--- It does not check which resource was fenced. So fence several resources in one statement, which fails as a whole:
+-- It stops mistakes, not attacks: see docs/security.md. It does not check which resource was fenced, and it forgets a fence that
+-- was rolled back to a savepoint. So fence several resources in one statement, which fails as a whole:
 --
 --   select leasehold.fence('account/7', 33), leasehold.fence('account/8', 34);
 create or replace function leasehold.protect(target regclass) returns void
@@ -217,11 +226,18 @@ end $$;
 
 create or replace function leasehold.refuse_unfenced() returns trigger
 language plpgsql set search_path = pg_catalog, pg_temp as $$
+declare
+  -- The settings contain the id of their transaction, so that a value from an earlier one means nothing.
+  this text := pg_current_xact_id();
 begin
-  if current_setting('leasehold.fenced', true) is distinct from pg_current_xact_id()::text then
-    raise exception 'table % can change only after leasehold.fence() has succeeded in the same transaction',
-      tg_relid::regclass using errcode = 'LH004';
+  if current_setting('leasehold.repeated', true) = this then
+    raise exception 'table % cannot change, because leasehold.fence() has returned false in this transaction', tg_relid::regclass
+      using errcode = 'LH004', hint = 'The write was committed before. End the transaction without a change.';
+  elsif current_setting('leasehold.fenced', true) is distinct from this then
+    raise exception 'table % can change only after leasehold.fence() has succeeded in the same transaction', tg_relid::regclass
+      using errcode = 'LH004', hint = 'Under autocommit, put the fence and the change between begin and commit.';
   end if;
+  this := set_config('leasehold.changed', this, true);
   return null;
 end $$;
 

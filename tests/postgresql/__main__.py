@@ -177,8 +177,8 @@ def writers_that_sleep_between_all_steps_never_overwrite_a_later_holder(primary)
 
 
 def a_protected_table_changes_only_after_a_fence_that_succeeded(primary):
-    with primary.connect(autocommit=True) as admin:
-        admin.execute("select leasehold.protect('accounts')")
+    recipe = (ROOT / "docs" / "recipes.md").read_text().splitlines()
+    primary.sql(*[line.removeprefix("orders=# ") for line in recipe if line.startswith("orders=# ")])
     with primary.connect("app", autocommit=True) as app:
         insert = lambda: app.execute("insert into accounts values ('7', 1) on conflict (id) do update set balance = accounts.balance + 1")
         for change in [insert, lambda: app.execute("truncate accounts"), lambda: app.execute("delete from accounts")]:
@@ -186,19 +186,29 @@ def a_protected_table_changes_only_after_a_fence_that_succeeded(primary):
         with app.transaction():
             assert fence(app, "protected/7", 5, 1)
             insert()
-        refused("LH004", insert)
+        assert fence(app, "protected/autocommit", 5)
+        assert "autocommit" in refused("LH004", insert)
         # A driver that goes on after the error, with a savepoint.
         with app.transaction():
             with app.transaction(force_rollback=True):
                 refused("LH001", lambda: fence(app, "protected/7", 4))
             refused("LH004", insert)
             raise psycopg.Rollback()
-        # A write that is repeated changes nothing.
-        with app.transaction():
-            assert not fence(app, "protected/7", 5, 1)
-            refused("LH004", insert)
-            raise psycopg.Rollback()
         assert app.execute("select balance from accounts").fetchall() == [(1,)]
+
+
+def a_repeated_write_changes_nothing_in_any_order_of_fences_and_changes(primary):
+    new, repeat = "select leasehold.fence('order/new', 10)", "select leasehold.fence('order/repeat', 7, 1)"
+    change, undone = "update accounts set balance = balance", f"savepoint s; {new}; rollback to s"
+    released = lambda step: f"savepoint s; {step}; release s"
+    primary.sql(repeat)
+    with primary.connect("app") as app:
+        for steps in itertools.product([new, repeat, change, undone, released(repeat), released(change)], repeat=4):
+            changes = [at for at, step in enumerate(steps) if change in step]
+            is_allowed = not changes or new in steps[:changes[0]] and not any(repeat in step for step in steps)
+            run = lambda: app.execute("; ".join(steps))
+            run() if is_allowed else refused("LH004", run)
+            app.rollback()
 
 
 def a_protected_table_does_not_change_through_its_parent_or_its_children(primary):
@@ -280,6 +290,7 @@ def main():
             writers_that_sleep_between_all_steps_never_overwrite_a_later_holder,
             the_fence_withstands_what_breaks_wrong_protocols,
             a_protected_table_changes_only_after_a_fence_that_succeeded,
+            a_repeated_write_changes_nothing_in_any_order_of_fences_and_changes,
             a_protected_table_does_not_change_through_its_parent_or_its_children,
             the_file_is_installed_again_beside_an_open_transaction,
             the_recipe_in_the_documents_works,
