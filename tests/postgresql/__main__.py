@@ -4,8 +4,8 @@
     cargo build --release --features postgres
     target/release/leasehold dev -- target/python/bin/python tests/postgresql
 
-Starts a primary and a synchronous standby in a temporary folder. Needs PostgreSQL 15 or later, and psycopg. Random writes go to
-the database and to the store of `leasehold dev`, which must agree on each. All others are tests named as what they show.
+Starts a primary and a synchronous standby in a temporary folder. Needs PostgreSQL 15 or later, PgBouncer and psycopg. Random writes
+go to the database and to the store of `leasehold dev`, which must agree on each. All others are tests named as what they show.
 LEASEHOLD_BINARY names another build of the command.
 """
 

@@ -4,6 +4,7 @@ import itertools
 import json
 import os
 import random
+import re
 import signal
 import subprocess
 import sys
@@ -15,7 +16,7 @@ from contextlib import contextmanager
 import grpc
 import psycopg
 
-from servers import LEASEHOLD, PATIENCE, ROOT, add_standby, programs, wait_for
+from servers import LEASEHOLD, PATIENCE, PGBOUNCER, ROOT, add_standby, pooler, programs, wait_for
 from smoke import channel, refused, store_pb, store_rpc
 
 SUCCESSOR = 1 << 40
@@ -41,6 +42,12 @@ class Replica:
         wait_for(lambda: listening() or self.process.poll() is not None, "a store that listens or ends")
         assert listening(), self.log.read_text()
         return listening()[0]
+
+    def refusal(self):
+        """The output of a store that must not start."""
+        wait_for(lambda: self.process.poll() is not None or '"listening"' in self.log.read_text(), "a store that listens or ends")
+        assert self.process.poll(), self.log.read_text()
+        return self.log.read_text()
 
     def stub(self):
         return store_rpc.StoreServiceStub(channel(self.address()))
@@ -72,23 +79,75 @@ def replicas(folder, *urls, name="store"):
 
 def a_store_says_why_it_cannot_use_a_database(folder, primary):
     primary.sql("create database other")
+    owned = lambda user: primary.url(user).removesuffix("postgres") + "owned"
+    subprocess.run([LEASEHOLD, "data", "install-sql", owned("owner")], check=True)
     primary.set_standby_names("")
     for url, settings, expected in [
         (primary.url(), (), "synchronous_standby_names"),
         (primary.url().removesuffix("postgres") + "other", (), "leasehold data install-sql"),
+        (owned("postgres"), (), "is a superuser"),
         (primary.url().replace(f":{primary.port}", ":1"), (), "no server of postgres.url can be used"),
         (primary.url() + "?sslmode=require", (), "postgres.authority"),
         ("postgresql://[", (), "postgres.url"),
     ]:
-        replica = Replica(folder, "refused", url, *settings)
-        assert replica.process.wait(PATIENCE) != 0
-        assert expected in replica.log.read_text(), replica.log.read_text()
+        assert expected in (said := Replica(folder, "refused", url, *settings).refusal()), said
     assert Replica(folder, "refused", "postgresql://[").process.wait(PATIENCE) == 78, "an error in the config"
     single = Replica(folder, "single", primary.url(), "postgres.single = true")
     assert append(single.stub(), "single", 1, 1, "x").revision == 1
     single.process.terminate()
     assert single.process.wait(PATIENCE) == 0
     primary.set_standby_names("*")
+
+
+def a_store_leaves_nothing_in_the_sessions_of_a_pooler_and_works_or_names_it(folder, primary):
+    version = re.search(r"(\d+)\.(\d+)", subprocess.check_output([PGBOUNCER, "--version"], text=True)).groups()
+    manages_statements = tuple(map(int, version)) >= (1, 21)
+    unmanaged = ["max_prepared_statements = 0"] * manages_statements
+    for works, settings in [
+        # Without its reset, the pooler shows what the store has left in a session.
+        (True, ["pool_mode = session", "server_reset_query = deallocate all"]),
+        (False, ["pool_mode = transaction", *unmanaged]),
+        (False, ["pool_mode = transaction", "server_round_robin = 1", *unmanaged]),
+        (False, ["pool_mode = statement", *unmanaged]),
+        *[(True, ["pool_mode = transaction", "server_round_robin = 1", "max_prepared_statements = 100"])] * manages_statements,
+    ]:
+        with pooler(primary, *settings) as pool:
+            for _ in range(2):
+                if not works:
+                    assert "pooler" in (said := Replica(folder, "pooled", pool.url()).refusal()), (settings, said)
+                    continue
+                with replicas(folder, pool.url(), name="pooled") as [store]:
+                    uses_every_path(store, f"pooled/{time.monotonic_ns()}")
+            # The pooler sets these two for each client.
+            left = ("select name from pg_settings where source = 'session' and name not in ('application_name', 'client_encoding') "
+                    "union select name from pg_prepared_statements where name ~ '^s'")
+            for _ in range(5):
+                assert (found := pool.sql(left)) == [], (settings, found)
+
+
+def uses_every_path(replica, resource):
+    store = replica.stub()
+    append(store, resource, 1, 1, "a")
+    assert [log_of(store, resource), log_of(store, resource, token=2)] == ["a", "a"]
+    store.Status(store_pb.StatusRequest(), timeout=PATIENCE)
+
+
+def a_store_does_not_depend_on_the_defaults_of_its_sessions(folder, primary, standby):
+    defaults = ["search_path = trap, pg_catalog", "synchronous_commit = off", "default_transaction_read_only = on",
+                "default_transaction_isolation = serializable"]
+    trap = "language plpgsql as $$ begin raise 'the trap has run'; end $$"
+    primary.sql("create schema trap", "grant usage on schema trap to public", f"create function trap.current_setting(text) returns text {trap}",
+                f"create function trap.pg_backend_pid() returns int {trap}", f"create function trap.equal(text, text) returns boolean {trap}",
+                "create operator trap.= (leftarg = text, rightarg = text, function = trap.equal)",
+                *[f"alter role store set {default}" for default in defaults])
+    with replicas(folder, primary.url("store"), name="defaults") as [store], ThreadPoolExecutor() as threads:
+        uses_every_path(store, "defaults")
+        with standby.frozen():
+            answer = threads.submit(append, store.stub(), "defaults", 2, 1, "b")
+            wait_for(lambda: primary.commits_that_wait() or answer.done(), "a commit that waits or ends")
+            assert not answer.done(), "it has not waited for the standby"
+        answer.result()
+    primary.sql("alter role store reset all")
 
 
 def two_stores_on_one_database_are_one_store(first, second):
@@ -447,6 +506,8 @@ def tests(folder, primary, standby, embedded):
     # The stores have only the rights that the head of the file names.
     head = (ROOT / "crates" / "fence" / "postgresql.sql").read_text().splitlines()
     primary.sql("create role store login", *[line.removeprefix("--") for line in head if line.endswith(" to store;")])
+    yield a_store_leaves_nothing_in_the_sessions_of_a_pooler_and_works_or_names_it, folder, primary
+    yield a_store_does_not_depend_on_the_defaults_of_its_sessions, folder, primary, standby
     yield late_and_impatient_writers_leave_a_right_history, store_rpc.StoreServiceStub(channel(embedded))
     with replicas(folder, *2 * [primary.url("store", standby)]) as stores:
         yield late_and_impatient_writers_leave_a_right_history, stores[0].stub(), stores[1].stub()

@@ -15,7 +15,9 @@ import psycopg
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent.parent
 LEASEHOLD = pathlib.Path(os.environ.get("LEASEHOLD_BINARY", ROOT / "target" / "release" / "leasehold")).resolve()
+PGBOUNCER = shutil.which("pgbouncer") or "/usr/sbin/pgbouncer"
 PATIENCE = 300
+AS_POSTGRES = ["setpriv", "--reuid=postgres", "--regid=postgres", "--clear-groups"] if os.getuid() == 0 else []
 
 
 def wait_for(condition, description):
@@ -42,8 +44,7 @@ class Server:
         (folder / f"{name}.port").touch()
 
     def run(self, program, *arguments):
-        user = ["setpriv", "--reuid=postgres", "--regid=postgres", "--clear-groups"] if os.getuid() == 0 else []
-        command = [*user, programs() / program, *arguments]
+        command = [*AS_POSTGRES, programs() / program, *arguments]
         done = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, cwd=self.folder)
         assert done.returncode == 0, f"{program}: {done.stdout}"
 
@@ -102,6 +103,20 @@ def add_standby(primary, name):
     primary.set_standby_names("*")
     wait_for(lambda: primary.sql("select 1 from pg_stat_replication where sync_state = 'sync'"), "a synchronous standby")
     return standby
+
+
+@contextmanager
+def pooler(server, *settings):
+    """A PgBouncer before this server. Yields it as a server whose sessions belong to the user `store`."""
+    pool, config = Server(server.folder, f"pool-{time.monotonic_ns()}"), server.folder / "pool.ini"
+    config.write_text("\n".join(["[databases]", f"postgres = host={server.folder} port={server.port} user=store", "[pgbouncer]",
+                                 f"unix_socket_dir = {server.folder}", f"listen_port = {pool.port}", "auth_type = any", *settings]))
+    with subprocess.Popen([*AS_POSTGRES, PGBOUNCER, "--quiet", config]) as process:
+        try:
+            wait_for((server.folder / f".s.PGSQL.{pool.port}").exists, "the pooler")
+            yield pool
+        finally:
+            process.kill()
 
 
 def start_pair(folder):

@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, try_join_all};
+use futures_util::future::{BoxFuture, join3, try_join, try_join_all};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt, TryFutureExt};
 use leasehold_net::{LoadError, TlsClient, TlsFiles};
@@ -33,27 +33,36 @@ const OTHERS_MAX: Duration = Duration::from_millis(300);
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 /// A connection that was silent for so long is probed, every second, and is closed after four probes without a reply.
 const KEEPALIVE: Duration = Duration::from_secs(5);
+/// Limits on the probes for a pooler. The time limit keeps a distant database within [`CONNECT_MAX`].
+const PROBES_MAX: usize = 20;
+const PROBING_MAX: Duration = Duration::from_millis(200);
 /// PostgreSQL 15 is the first that the statements are tested with.
 const VERSION_MIN: i32 = 150_000;
 
+/// The settings of each transaction. None outlives it, because a pooler can give the session to another application.
+///
+/// * The owner of the database chooses the default search path, and its functions must not run with the rights of the store.
 /// * The wait for the standby must not depend on the user's settings, nor be cut short.
 /// * The tables have indexes for every statement, but the planner prefers to read small tables whole, and would keep this plan
 ///   when they have grown. JIT is off, because the estimated cost of a disabled plan would trigger it.
 /// * Each statement is planned once, because its best plan does not depend on its arguments.
 /// * A transaction waits for a lock only if another one has just made the same resource, and must not hold up all others.
 /// * A frozen store must not keep its locks, because the other stores need them.
-pub(super) const SESSION: &str = "
-    set synchronous_commit = on;
-    set default_transaction_read_only = off;
-    set client_min_messages = warning;
-    set statement_timeout = 0;
-    set lock_timeout = '20ms';
-    set idle_in_transaction_session_timeout = '5s';
-    set jit = off;
-    set plan_cache_mode = force_generic_plan;
-    set enable_seqscan = off;
-    set enable_hashjoin = off;
-    set enable_mergejoin = off";
+pub(super) const SETTINGS: &str = "
+    set local statement_timeout = 0;
+    set local search_path = pg_catalog, pg_temp;
+    set local synchronous_commit = on;
+    set local client_min_messages = warning;
+    set local lock_timeout = '20ms';
+    set local idle_in_transaction_session_timeout = '5s';
+    set local jit = off;
+    set local plan_cache_mode = force_generic_plan;
+    set local enable_seqscan = off;
+    set local enable_hashjoin = off;
+    set local enable_mergejoin = off";
+
+const POOLER: &str = "postgres.url names a connection pooler that does not keep prepared statements: connect to PostgreSQL directly, \
+                      use `pool_mode = session`, or set `max_prepared_statements` in PgBouncer 1.21 or later";
 
 /// Why the database cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -109,9 +118,57 @@ pub enum OpenError {
          after a restore"
     )]
     OtherDatabase,
+    /// Transactions of one connection run in different sessions, which lack its prepared statements.
+    #[error("{POOLER}")]
+    Pooler(#[source] Option<Error>),
+    /// The owner of the tables could run its code as a superuser.
+    #[error(
+        "the user in postgres.url is a superuser, but the schema leasehold belongs to the role {0}, whose triggers would run with \
+         these rights: use an ordinary user; `leasehold data install-sql` prints the grants that it needs"
+    )]
+    Superuser(String),
     /// The server is too old, or cannot store every name.
     #[error("the database has {0}, but the store needs {1}")]
     Unfit(String, &'static str),
+}
+
+impl OpenError {
+    fn of_statement(error: Error) -> Self {
+        match error.code() {
+            _ if is_from_pooler(&error) => Self::Pooler(Some(error)),
+            Some(&SqlState::INSUFFICIENT_PRIVILEGE) => Self::Rights(error),
+            Some(
+                &SqlState::UNDEFINED_TABLE
+                | &SqlState::UNDEFINED_COLUMN
+                | &SqlState::INVALID_SCHEMA_NAME,
+            ) => Self::Tables(error),
+            _ => Self::Connect(error),
+        }
+    }
+}
+
+/// Whether the session has other prepared statements than this connection has made, or the pooler allows no transactions.
+fn is_from_pooler(error: &Error) -> bool {
+    error.as_db_error().is_some_and(|error| match *error.code() {
+        SqlState::DUPLICATE_PSTATEMENT | SqlState::INVALID_SQL_STATEMENT_NAME => true,
+        SqlState::PROTOCOL_VIOLATION => error.message().contains("pooling mode"),
+        _ => false,
+    })
+}
+
+/// The error of a statement with its causes, and what to do about it.
+pub(super) fn explain(error: &Error) -> String {
+    let advice = match error.code() {
+        _ if is_from_pooler(error) => POOLER,
+        Some(&SqlState::INSUFFICIENT_PRIVILEGE) => {
+            "`leasehold data install-sql` prints the grants that the store needs"
+        }
+        Some(&SqlState::LOCK_NOT_AVAILABLE) => {
+            "try again, or end the transaction that holds the lock (see pg_stat_activity)"
+        }
+        _ => return with_causes(error),
+    };
+    format!("{}; {advice}", with_causes(error))
 }
 
 impl From<OpenError> for Fault {
@@ -130,6 +187,8 @@ pub(crate) struct Connector {
     database_id: Arc<OnceLock<u64>>,
     /// The newest timeline of any connection.
     timeline: Arc<AtomicU64>,
+    /// For each server, whether it has passed [`keeps_statements`].
+    is_checked: Arc<[AtomicBool]>,
 }
 
 impl Connector {
@@ -144,7 +203,9 @@ impl Connector {
                 Some(TlsClient::load(&files, b"postgresql")?)
             }
         };
+        let hosts = 0..config.get_hosts().len().max(1);
         Ok(Self {
+            is_checked: hosts.map(|_| AtomicBool::new(false)).collect(),
             config,
             tls,
             single: configured.single,
@@ -159,11 +220,9 @@ impl Connector {
     /// An old primary can wake up after a failover, and accept connections again. Each failover begins a new timeline with a larger
     /// number, so the store uses the primary with the largest one.
     pub(super) async fn connect(&self, for_writes: bool) -> Result<Link, OpenError> {
-        let hosts = 0..self.config.get_hosts().len().max(1);
-        let mut asked: FuturesUnordered<_> = hosts
+        let mut asked: FuturesUnordered<_> = (0..self.is_checked.len())
             .map(|at| async move {
-                let host = of_host(&self.config, at);
-                let connected = timeout(CONNECT_MAX, self.connect_to(&host)).await;
+                let connected = timeout(CONNECT_MAX, self.connect_to(at)).await;
                 connected.unwrap_or(Err(OpenError::Silence))
             })
             .collect();
@@ -203,8 +262,9 @@ impl Connector {
         !link.client.is_closed() && link.timeline >= self.timeline.load(Ordering::SeqCst).max(1)
     }
 
-    async fn connect_to(&self, config: &Config) -> Result<Link, OpenError> {
-        let warnings = Arc::new(AtomicU64::new(0));
+    /// Opens a connection to one server. Also returns the counter of its warnings.
+    async fn open(&self, at: usize) -> Result<(Client, Arc<AtomicU64>), OpenError> {
+        let (config, warnings) = (of_host(&self.config, at), Arc::new(AtomicU64::new(0)));
         let client = match &self.tls {
             None => {
                 let (client, connection) =
@@ -219,14 +279,30 @@ impl Connector {
                 client
             }
         };
-        client.batch_execute(SESSION).await.map_err(OpenError::Connect)?;
+        Ok((client, warnings))
+    }
+
+    async fn connect_to(&self, at: usize) -> Result<Link, OpenError> {
+        let (client, warnings) = if self.is_checked[at].load(Ordering::SeqCst) {
+            self.open(at).await?
+        } else {
+            let (opened, (other, _)) = try_join(self.open(at), self.open(at)).await?;
+            if !keeps_statements(&opened.0, &other).await.map_err(OpenError::of_statement)? {
+                return Err(OpenError::Pooler(None));
+            }
+            self.is_checked[at].store(true, Ordering::SeqCst);
+            opened
+        };
+        begin(&client, "read only").await.map_err(OpenError::of_statement)?;
         let facts = "select current_setting('server_version_num')::int, current_setting('server_encoding'), case
                        when pg_is_in_recovery() then 0
                        else ('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::bigint
                      end,
                      (select system_identifier from pg_control_system())
-                       # (select oid::bigint from pg_database where datname = current_database())";
-        let facts = client.query_one(facts, &[]).await.map_err(OpenError::Connect)?;
+                       # (select oid::bigint from pg_database where datname = current_database()),
+                     (select rolname::text from pg_namespace join pg_roles r on r.oid = nspowner
+                      where nspname = 'leasehold' and not rolsuper and (select rolsuper from pg_roles where rolname = session_user))";
+        let facts = client.query_typed_one(facts, &[]).await.map_err(OpenError::of_statement)?;
         let (version, encoding): (i32, String) = (facts.get(0), facts.get(1));
         if version < VERSION_MIN {
             let found = format!("version {}", version / 10_000);
@@ -235,17 +311,13 @@ impl Connector {
         if encoding != "UTF8" {
             return Err(OpenError::Unfit(format!("the encoding {encoding}"), "UTF8"));
         }
-        let tables = |error: Error| match error.code() {
-            Some(&SqlState::INSUFFICIENT_PRIVILEGE) => OpenError::Rights(error),
-            Some(
-                &SqlState::UNDEFINED_TABLE
-                | &SqlState::UNDEFINED_COLUMN
-                | &SqlState::INVALID_SCHEMA_NAME,
-            ) => OpenError::Tables(error),
-            _ => OpenError::Connect(error),
-        };
-        let sql = Statements::prepare(&client).await.map_err(tables)?;
-        let state = client.query_one(&sql.state, &[]).await.map_err(tables)?;
+        if let Some(owner) = facts.get(4) {
+            return Err(OpenError::Superuser(owner));
+        }
+        let sql = Statements::prepare(&client).await.map_err(OpenError::of_statement)?;
+        let state =
+            try_join(client.query_one(&sql.state, &[]), client.batch_execute("commit")).await;
+        let (state, ()) = state.map_err(OpenError::of_statement)?;
         // A dump copies the stored id. The numbers of the server and of the database tell the copy from its original.
         let found = number(&state, "database_id") ^ facts.get::<_, i64>(3).unsigned_abs();
         if *self.database_id.get_or_init(|| found) != found {
@@ -312,7 +384,53 @@ pub(super) struct Link {
     timeline: u64,
 }
 
+/// Begins a transaction with the [`SETTINGS`]. `access` is "read only" or "read write".
+pub(super) async fn begin(client: &Client, access: &str) -> Result<(), Error> {
+    let begin = format!("begin isolation level read committed {access}; {SETTINGS}");
+    client.batch_execute(&begin).await
+}
+
+/// Finds a pooler that shares sessions between two connections, but does not manage prepared statements. The store's statements
+/// would stay in these sessions, where they collide with those of other applications.
+///
+/// A busy pooler can pass by chance. Then [`explain`] names it when a statement fails.
+async fn keeps_statements(client: &Client, other: &Client) -> Result<bool, Error> {
+    let (first, until) = (session_of(client).await?, Instant::now() + PROBING_MAX);
+    for _ in 0..PROBES_MAX {
+        if session_of(client).await? != first || session_of(other).await? == first {
+            // A pooler that manages statements gives them its own names. Those of the driver are s0, s1 and so on.
+            let is_renamed = "select exists (select from pg_prepared_statements
+                                             where statement = current_query() and name !~ '^s[0-9]+$')";
+            begin(client, "read only").await?;
+            // The statement is closed at the end of this line, and so in the same session.
+            let is_renamed = client.query_one(is_renamed, &[]).await?.get(0);
+            return client.batch_execute("commit").await.map(|()| is_renamed);
+        }
+        if Instant::now() > until {
+            break;
+        }
+    }
+    Ok(true)
+}
+
+/// The id of the server process that runs the next transaction.
+async fn session_of(client: &Client) -> Result<i32, Error> {
+    Ok(client.query_typed_one("select pg_catalog.pg_backend_pid()", &[]).await?.get(0))
+}
+
 impl Link {
+    /// Runs one prepared statement in a read-only transaction, in one round trip. After an error, the connection must be closed.
+    pub(super) async fn read<T>(
+        &self,
+        query: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, TransactionError> {
+        let (begun, found, ended) =
+            join3(begin(&self.client, "read only"), query, self.client.batch_execute("commit"))
+                .await;
+        let found = begun.and(found).and_then(|found| ended.map(|()| found));
+        found.map_err(|error| TransactionError::not_applied(explain(&error)))
+    }
+
     /// Whether a commit is safe, given the server's `synchronous_standby_names`. It can change at any time.
     pub(super) fn waits_for_standby(&self, standbys: &str) -> bool {
         self.single || !standbys.trim().is_empty()
@@ -349,7 +467,8 @@ statements! {
     /// Settings and counters of the whole store.
     state: "select database_id, cluster_id, resets, first_revision, (select last_value from leasehold.floor) as floor,
                    current_setting('synchronous_standby_names') as standbys from leasehold.store";
-    standbys: "select current_setting('synchronous_standby_names')";
+    /// The only statement that runs outside a transaction, and so without [`SETTINGS`].
+    standbys: "select pg_catalog.current_setting('synchronous_standby_names')";
     /// The versions and lengths of values. The limit forces one index look-up for each key, even if the table is still small.
     stats: "select v.resource, v.key, v.version, octet_length(v.bytes) from unnest($1::text[], $2::text[]) as u(resource, key),
               lateral (select * from leasehold.value where resource = u.resource and key = u.key limit 1) as v";

@@ -8,9 +8,7 @@ use futures_util::future::BoxFuture;
 use leasehold_api::Problem;
 use leasehold_fence::{Floor, Mark};
 use leasehold_net::{Permit, Turnstile};
-use leasehold_types::{
-    CheckedStoreList, ClusterId, Fault, KEY_BYTES_MAX, PAGE_BYTES_MAX, Source, with_causes,
-};
+use leasehold_types::{CheckedStoreList, ClusterId, Fault, KEY_BYTES_MAX, PAGE_BYTES_MAX, Source};
 use tokio::sync::Semaphore;
 use tokio_postgres::Error;
 
@@ -163,9 +161,8 @@ impl Reads {
         cluster_id: Option<&ClusterId>,
     ) -> Result<Read<Page>, Problem> {
         let turn = self.0.reads.enter(source).await?;
-        let found = self.run(turn, false, move |link| {
-            async move { range.read(link).await.map_err(not_applied) }.boxed()
-        });
+        let found = self
+            .run(turn, false, move |link| async move { link.read(range.read(link)).await }.boxed());
         let PageAndMark { page, mark, cluster_id: pinned } = found.await.map_err(Fault::from)?;
         let pinned = pinned.and_then(|id| ClusterId::new(&id).ok());
         pass_cluster(pinned.as_ref(), cluster_id)?;
@@ -221,10 +218,10 @@ impl Reads {
             async move {
                 transact(link, &[&adopt], None).await?;
                 let (client, sql) = (&link.client, &link.sql);
-                let begun = client.query_one(&sql.writers, &[]).await.map_err(not_applied)?;
+                let begun = link.read(client.query_one(&sql.writers, &[])).await?;
                 let begun: Vec<String> = begun.get(0);
                 for _ in 0..ADOPT_TRIES {
-                    let open = client.query(&sql.still_open, &[&begun]).await.map_err(not_applied)?;
+                    let open = link.read(client.query(&sql.still_open, &[&begun])).await?;
                     if open.is_empty() {
                         return Ok(());
                     }
@@ -245,7 +242,7 @@ impl Reads {
             .run(turn, false, move |link| {
                 async move {
                     let (client, sql) = (&link.client, &link.sql);
-                    let state = client.query_one(&sql.state, &[]).await.map_err(not_applied)?;
+                    let state = link.read(client.query_one(&sql.state, &[])).await?;
                     let mut sizes = shared.sizes.lock().await;
                     // A reset can lower the highest token.
                     let resets = number(&state, "resets");
@@ -255,7 +252,7 @@ impl Reads {
                     {
                         return Ok((state, known));
                     }
-                    let row = client.query_one(&sql.sizes, &[]).await.map_err(not_applied)?;
+                    let row = link.read(client.query_one(&sql.sizes, &[])).await?;
                     let found = [0, 1, 2, 3].map(|column| row.get::<_, i64>(column).unsigned_abs());
                     *sizes = Some((Instant::now(), resets, found));
                     Ok((state, found))
@@ -312,10 +309,6 @@ impl Shared {
     fn idle(&self) -> std::sync::MutexGuard<'_, Vec<Link>> {
         self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-fn not_applied(error: Error) -> TransactionError {
-    TransactionError::not_applied(with_causes(&error))
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use tokio_postgres::Error;
 use tokio_postgres::error::{Severity, SqlState};
 
 use super::group::{GlobalChange, Group, needs_stat, signed};
-use super::link::{Link, OpenError, SESSION};
+use super::link::{Link, OpenError, SETTINGS, begin, explain};
 use super::reads::{PageAndMark, Range};
 use crate::fault::StorageFault;
 use crate::rules::{Outcome, Request};
@@ -42,23 +42,23 @@ pub(super) const TRIES_MAX: u32 = 1_000;
 pub(super) const PAUSE: Duration = Duration::from_millis(2);
 /// After this many tries, a request uses [`wait_for_mark`].
 pub(super) const TRIES_BEFORE_WAIT: u32 = 25;
-const BEGIN: &str = "begin isolation level read committed";
 
 /// Waits a few seconds in the database's queue for the lock on a mark. If the result is true, the connection holds the lock, and
 /// the next [`transact`] continues this transaction.
 ///
 /// Retries alone can starve, because an old holder can begin each transaction just after the previous one.
 pub(super) async fn wait_for_mark(link: &Link, resource: &str) -> Result<bool, TransactionError> {
-    let lost = |error: Error| TransactionError::not_applied(with_causes(&error));
-    let begin = format!("{BEGIN}; set local lock_timeout = 0; set local statement_timeout = '2s'");
-    link.client.batch_execute(&begin).await.map_err(lost)?;
+    let lost = |error: Error| TransactionError::not_applied(explain(&error));
+    let limits =
+        link.client.batch_execute("set local lock_timeout = 0; set local statement_timeout = '2s'");
+    future::try_join(begin(&link.client, "read write"), limits).await.map_err(lost)?;
     let is_locked = match lock_mark(link, resource).await {
         Ok(exists) => exists,
         Err(error) if error.code() == Some(&SqlState::QUERY_CANCELED) => false,
         Err(error) => return Err(lost(error)),
     };
-    // SESSION restores the time limits, because a timeout must not cancel the commit.
-    link.client.batch_execute(if is_locked { SESSION } else { "rollback" }).await.map_err(lost)?;
+    // SETTINGS restores the time limits, because a timeout must not cancel the commit.
+    link.client.batch_execute(if is_locked { SETTINGS } else { "rollback" }).await.map_err(lost)?;
     link.holds_mark.store(is_locked, Ordering::SeqCst);
     Ok(is_locked)
 }
@@ -109,7 +109,7 @@ async fn attempt(
         async {
             match link.holds_mark.swap(false, Ordering::SeqCst) {
                 true => Ok(()),
-                false => link.client.batch_execute(BEGIN).await,
+                false => begin(&link.client, "read write").await,
             }
         },
         link.client.query(&link.sql.lock, &[&resources]),
@@ -179,7 +179,7 @@ async fn attempt(
     written.map_err(unknown)?;
     let found = found.map_err(unknown)?;
     let standbys = committed.and(standbys);
-    let standbys = standbys.map_err(|error| TransactionError::unknown(with_causes(&error)))?;
+    let standbys = standbys.map_err(|error| TransactionError::unknown(explain(&error)))?;
     let is_safe = link.waits_for_standby(standbys.get(0));
     if !is_safe || link.warnings.load(Ordering::SeqCst) != warnings {
         let why = "the database has committed it, but perhaps no standby has it; see its log";
@@ -242,15 +242,6 @@ impl From<TransactionError> for Fault {
 /// sent already.
 fn error_of(error: &Error, lost: fn(String) -> TransactionError) -> TransactionError {
     let severity = error.as_db_error().and_then(|error| error.parsed_severity());
-    let mut why = format!("the database failed: {}", with_causes(error));
-    why += match error.code() {
-        Some(&SqlState::INSUFFICIENT_PRIVILEGE) => {
-            "; `leasehold data install-sql` prints the grants that the store needs"
-        }
-        Some(&SqlState::LOCK_NOT_AVAILABLE) => {
-            "; try again, or end the transaction that holds the lock (see pg_stat_activity)"
-        }
-        _ => "",
-    };
+    let why = format!("the database failed: {}", explain(error));
     if severity == Some(Severity::Error) { TransactionError::RolledBack(why) } else { lost(why) }
 }
