@@ -6,6 +6,7 @@ import os
 import random
 import re
 import signal
+import socket
 import subprocess
 import sys
 import threading
@@ -16,7 +17,7 @@ from contextlib import contextmanager
 import grpc
 import psycopg
 
-from servers import LEASEHOLD, PATIENCE, PGBOUNCER, ROOT, add_standby, pooler, programs, wait_for
+from servers import AS_POSTGRES, LEASEHOLD, PATIENCE, PGBOUNCER, ROOT, Server, add_standby, pooler, programs, wait_for
 from smoke import channel, refused, store_pb, store_rpc
 
 SUCCESSOR = 1 << 40
@@ -123,6 +124,61 @@ def a_store_leaves_nothing_in_the_sessions_of_a_pooler_and_works_or_names_it(fol
                     "union select name from pg_prepared_statements where name ~ '^s'")
             for _ in range(5):
                 assert (found := pool.sql(left)) == [], (settings, found)
+
+
+def a_store_accepts_the_certificates_that_psql_accepts(folder):
+    server = Server(folder, "tls")
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        server.port = free.getsockname()[1]
+    server.run("initdb", "-D", server.data, "-A", "trust", "-U", "postgres", "-E", "UTF8", "--no-sync")
+    openssl = lambda line: subprocess.run([*AS_POSTGRES, "openssl", *line.split()], cwd=server.data, check=True, capture_output=True)
+    for key in ("server", "ca"):
+        openssl(f"genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256 -out {key}.key")
+    openssl("req -x509 -key ca.key -subj /CN=localhost -out ca.crt")
+    openssl("req -new -key server.key -subj /CN=localhost -out request")
+    # Only `openssl ca` can choose both dates.
+    (server.data / "ca.cnf").write_text("[ca]\ndefault_ca=c\n[c]\ndatabase=index\nnew_certs_dir=.\nrand_serial=yes\nunique_subject=no\n"
+                                        "default_md=sha256\npolicy=p\n[p]\ncommonName=supplied\n")
+    (server.data / "index").touch()
+    dated = "ca -batch -config ca.cnf -selfsign -keyfile server.key -in request -startdate {}0101000000Z -enddate {}0101000000Z".format
+    own, name = "req -x509 -key server.key -subj", "-addext subjectAltName="
+    by_authority = "-CA ca.crt -CAkey ca.key -addext basicConstraints=CA:FALSE"
+    url = f"postgresql://postgres@localhost:{server.port}/postgres"
+    server.start("-c listen_addresses=127.0.0.1 -c fsync=off")
+    subprocess.run([LEASEHOLD, "data", "install-sql", server.url()], check=True)
+    store = lambda options: Replica(folder, "tls", url + options, "postgres.single = true")
+    plain = store("")
+    assert plain.address() and "not encrypted" in plain.log.read_text()
+    plain.process.kill()
+    assert "does not support TLS" in store(f"?sslmode=prefer&sslrootcert={server.data}/ca.crt").refusal()
+    for make, authority, is_accepted in [
+        (f"{own} /CN=db {name}DNS:localhost", "server", True),
+        (f"{own} /CN=localhost", "server", True),
+        (dated(1999, 2099), "server", True),
+        (f"{own} /CN=db {name}DNS:localhost {by_authority}", "ca", True),
+        (f"{own} /O=corp/CN=localhost {by_authority}", "ca", True),
+        (f"{own} /CN=db", "server", False),
+        (f"{own} /CN=localhost {name}DNS:db", "server", False),
+        (f"{own} /CN=db {by_authority}", "ca", False),
+        (f"{own} /CN=localhost", "ca", False),
+        (f"{own} /CN=localhost -addext basicConstraints=CA:FALSE", "ca", False),
+        (dated(1999, 2001), "server", False),
+        (dated(2098, 2099), "server", False),
+    ]:
+        openssl(f"{make} -out server.crt")
+        server.stop()
+        server.start("-c listen_addresses=127.0.0.1 -c ssl=on -c fsync=off")
+        options = f"?sslmode=verify-full&sslrootcert={server.data}/{authority}.crt"
+        by_psql = subprocess.run([programs() / "psql", "-c", "", url + options], capture_output=True)
+        assert (by_psql.returncode == 0) == is_accepted, (make, by_psql)
+        replica = store(options)
+        if is_accepted:
+            replica.address()
+            assert server.sql("select distinct ssl from pg_stat_ssl join pg_stat_activity using (pid) where client_port > 0") == [(True,)]
+            replica.process.kill()
+        else:
+            assert "invalid peer certificate" in replica.refusal(), make
+    server.stop()
 
 
 def uses_every_path(replica, resource):
@@ -503,6 +559,7 @@ def tests(folder, primary, standby, embedded):
     yield every_engine_answers_as_the_model_does, primary
     primary.sql(*as_new)
     yield a_store_says_why_it_cannot_use_a_database, folder, primary
+    yield a_store_accepts_the_certificates_that_psql_accepts, folder
     # The stores have only the rights that the head of the file names.
     head = (ROOT / "crates" / "fence" / "postgresql.sql").read_text().splitlines()
     primary.sql("create role store login", *[line.removeprefix("--") for line in head if line.endswith(" to store;")])

@@ -48,8 +48,8 @@ class Server:
         done = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, cwd=self.folder)
         assert done.returncode == 0, f"{program}: {done.stdout}"
 
-    def start(self):
-        options = f"-k {self.folder} -p {self.port} -c listen_addresses="
+    def start(self, *options):
+        options = f"-k {self.folder} -p {self.port} -c listen_addresses= {' '.join(options)}"
         self.run("pg_ctl", "-D", self.data, "-l", self.data / "log", "-o", options, "-w", "start")
 
     def stop(self):

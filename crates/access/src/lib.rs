@@ -12,7 +12,7 @@ mod right;
 pub mod rpcs;
 mod rules;
 
-pub use principal::{BadCertificate, Pattern, Principal};
+pub use principal::{BadCertificate, CertificateFields, Pattern, Principal};
 pub use proof::{BadGrantKeys, Grant, GrantKeys};
 pub use right::{Right, Scope};
 pub use rules::{BadRules, BearerHash, Rule, Rules};

@@ -162,6 +162,49 @@ fn has_other_name(certificate: &[u8]) -> bool {
     })
 }
 
+/// The fields of an X.509 certificate of any version that rustls does not show. Nothing is verified.
+#[derive(Debug)]
+pub struct CertificateFields<'a> {
+    /// The start of its validity, as `YYYYMMDDhhmmssZ`.
+    pub not_before: String,
+    /// The end of its validity, in the same form.
+    pub not_after: String,
+    /// The common name, if the certificate has no URI and no DNS name.
+    pub common_name: Option<&'a str>,
+    /// The public key, as a `SubjectPublicKeyInfo` in DER.
+    pub key: &'a [u8],
+}
+
+impl<'a> CertificateFields<'a> {
+    /// Reads a certificate in DER. `None` if it is damaged.
+    pub fn read(certificate: &'a [u8]) -> Option<Self> {
+        const VERSION: u8 = 0xA0;
+        const SHORT_TIME: u8 = 0x17;
+        let mut fields = element(element(certificate)?.1)?.1;
+        // The version if there is one, the serial number, the algorithm and the issuer.
+        for _ in 0..3 + usize::from(fields.first() == Some(&VERSION)) {
+            fields = element(fields)?.2;
+        }
+        let (_, validity, fields) = element(fields)?;
+        let (_, subject, fields) = element(fields)?;
+        let time = |der| {
+            let (kind, time, _) = element(der)?;
+            let century = match (kind, time.first()?) {
+                (SHORT_TIME, b'0'..=b'4') => "20",
+                (SHORT_TIME, _) => "19",
+                _ => "",
+            };
+            Some(format!("{century}{}", std::str::from_utf8(time).ok()?))
+        };
+        Some(Self {
+            not_before: time(validity)?,
+            not_after: time(element(validity)?.2)?,
+            common_name: common_name(subject).filter(|_| !has_other_name(certificate)),
+            key: &fields[..fields.len() - element(fields)?.2.len()],
+        })
+    }
+}
+
 /// The first common name in a subject, which is a sequence of sets of (type, value) in DER.
 fn common_name(subject: &[u8]) -> Option<&str> {
     const SET: u8 = 0x31;

@@ -20,7 +20,7 @@ use tower::util::BoxCloneSyncService;
 
 use crate::reloaded::{LoadError, Reloaded};
 use crate::serve::ByteStream;
-use crate::tls::{HTTP2, TlsClient, TlsFiles};
+use crate::tls::{TlsClient, TlsFiles};
 
 /// The endpoint for an address. An attempt to connect fails after `connect`. The connection is pinged at
 /// intervals of `keepalive`, idle or not, and closed if a ping is not answered within the same time.
@@ -132,7 +132,7 @@ impl TlsConnector {
             })
         };
         let bearer = bearer.map(|file| Reloaded::load(vec![file], header)).transpose()?;
-        Ok(Self { tls: TlsClient::load(files, HTTP2)?, bearer, plain_text: false })
+        Ok(Self { tls: TlsClient::load(files)?, bearer, plain_text: false })
     }
 
     /// Connects without TLS if the other side does not speak it. Only for members of a cluster while TLS is switched on,

@@ -40,7 +40,7 @@ pub use requester::{Requester, source_of};
 pub use runtime::{Runtime, Tokio};
 pub use serve::{Incoming, Terms, serve};
 pub use source::{ConnectionInfo, Remote};
-pub use tls::{BadTls, TlsClient, TlsFiles, TlsServer};
+pub use tls::{BadTls, TlsFiles, TlsServer, certificates_from_pem, provider as tls_provider};
 pub use turns::{Room, TURN_BYTES, Turns};
 pub use turnstile::{Permit, Turnstile};
 pub use window::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES};

@@ -102,14 +102,11 @@ impl TlsServer {
 
 /// The client's side of TLS.
 #[derive(Clone, Debug)]
-pub struct TlsClient(Reloaded<ClientConfig>);
+pub(crate) struct TlsClient(Reloaded<ClientConfig>);
 
 impl TlsClient {
-    /// Reads the files. `protocol` is the ALPN name of what is spoken over the connections.
-    ///
-    /// # Errors
-    /// [`LoadError`].
-    pub fn load(files: &TlsFiles, protocol: &'static [u8]) -> Result<Self, LoadError> {
+    /// Reads the files.
+    pub(crate) fn load(files: &TlsFiles) -> Result<Self, LoadError> {
         let config = load(files, move |pair, authority| {
             let roots =
                 authority.ok_or(BadTls::Missing("the authority of the server's certificate"))?;
@@ -120,7 +117,7 @@ impl TlsClient {
                 Some((certificates, key)) => builder.with_client_auth_cert(certificates, key)?,
                 None => builder.with_no_client_auth(),
             };
-            config.alpn_protocols = vec![protocol.to_vec()];
+            config.alpn_protocols = vec![HTTP2.to_vec()];
             config.resumption = Resumption::disabled();
             Ok(config)
         })?;
@@ -128,10 +125,7 @@ impl TlsClient {
     }
 
     /// Shakes hands on an open connection. The server's certificate must name `host`.
-    ///
-    /// # Errors
-    /// That of the handshake.
-    pub async fn connect<S>(&self, host: &str, stream: S) -> io::Result<TlsStream<S>>
+    pub(crate) async fn connect<S>(&self, host: &str, stream: S) -> io::Result<TlsStream<S>>
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
@@ -140,10 +134,11 @@ impl TlsClient {
     }
 }
 
-pub(crate) const HTTP2: &[u8] = b"h2";
+const HTTP2: &[u8] = b"h2";
 
-/// Named everywhere, because a program with two providers must choose one for the whole process otherwise.
-fn provider() -> Arc<CryptoProvider> {
+/// The cryptography of TLS. It is named everywhere, because a program with two providers must choose one for the whole process
+/// otherwise.
+pub fn provider() -> Arc<CryptoProvider> {
     #[expect(
         deprecated,
         reason = "it has no keys that resist quantum computers; leases are no lasting secrets"
@@ -176,7 +171,11 @@ fn pair_from_pem(certificates: &[u8], key: &[u8]) -> Result<Pair, BadTls> {
     Ok((certificates_from_pem(certificates)?, PrivateKeyDer::from_pem_slice(key).map_err(bad_key)?))
 }
 
-fn certificates_from_pem(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, BadTls> {
+/// The certificates in a PEM file.
+///
+/// # Errors
+/// [`BadTls`] if there is none, or one is damaged.
+pub fn certificates_from_pem(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, BadTls> {
     let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     let found =
         read.and_then(|all| if all.is_empty() { Err(pem::Error::NoItemsFound) } else { Ok(all) });
@@ -200,7 +199,7 @@ mod tests {
         let file = || Some(PathBuf::from("worker"));
         for (certificate, key) in [(file(), None), (None, file())] {
             let files = TlsFiles { certificate, key, authority: Some("ca.pem".into()) };
-            let refused = TlsClient::load(&files, HTTP2).expect_err("half a pair");
+            let refused = TlsClient::load(&files).expect_err("half a pair");
             let text = leasehold_types::with_causes(&refused);
             assert!(text.contains("worker") && text.contains("is missing"), "{text}");
         }

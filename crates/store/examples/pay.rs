@@ -11,6 +11,7 @@ use tokio_postgres::NoTls;
 async fn main() -> Result<(), Box<dyn Error>> {
     let endpoints = env::var("LEASEHOLD_ENDPOINTS")?.split(',').map(str::to_owned).collect();
     let client = Client::new(ClientConfig { endpoints, ..ClientConfig::default() })?;
+    // Without TLS: for a database on another machine, pass a TLS connector in place of `NoTls`.
     let (mut database, connection) =
         tokio_postgres::connect(&env::var("DATABASE_URL")?, NoTls).await?;
     tokio::spawn(connection);

@@ -1,8 +1,6 @@
 //! The configuration of a store. `config/store.toml` shows every key with its default, and a test compares
 //! the two.
 
-#[cfg(feature = "postgres")]
-use std::fmt;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
@@ -27,22 +25,14 @@ pub enum Engine {
 
 /// The database of a store with the engine "postgres".
 #[cfg(feature = "postgres")]
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PostgresConfig {
-    /// The URL, with all servers of the database.
-    pub url: String,
+    /// The URL, with all servers of the database. Its `Debug` leaves out the password.
+    pub(crate) url: Box<tokio_postgres::Config>,
     /// Whether writes are accepted although no standby has them.
-    pub single: bool,
+    pub(crate) single: bool,
     /// The authority of the server's certificate. `None`: connections are not encrypted.
-    pub authority: Option<PathBuf>,
-}
-
-#[cfg(feature = "postgres")]
-impl fmt::Debug for PostgresConfig {
-    /// Without the URL, which can have a password in it.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("PostgresConfig").field("single", &self.single).finish_non_exhaustive()
-    }
+    pub(crate) authority: Option<PathBuf>,
 }
 
 /// A checked configuration. Every value is within its limits.
@@ -167,14 +157,9 @@ impl PostgresSection {
 
     #[cfg(feature = "postgres")]
     fn checked(self) -> Result<Engine, BadField> {
-        let allowed = "the database, such as \"postgresql://store@db-1,db-2/orders\"; TLS is set by `postgres.authority`";
-        let url = self.url.ok_or_else(|| BadField::new("postgres.url", "nothing", allowed))?;
-        // The error does not quote the URL, because it can have a password in it.
-        url.parse::<tokio_postgres::Config>().map_err(|error| {
-            BadField::new("postgres.url", leasehold_types::with_causes(&error), allowed)
-        })?;
         let single = self.single.unwrap_or(false);
-        Ok(Engine::Postgres(PostgresConfig { url, single, authority: self.authority }))
+        crate::postgres::configure(self.url.as_deref(), self.authority, single)
+            .map(Engine::Postgres)
     }
 }
 

@@ -1,28 +1,28 @@
 //! A connection to the database, with its prepared statements.
 
 use std::future::poll_fn;
-use std::io;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, join3, try_join, try_join_all};
+use futures_util::StreamExt;
+use futures_util::future::{join3, try_join, try_join_all};
 use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt, StreamExt, TryFutureExt};
-use leasehold_net::{LoadError, TlsClient, TlsFiles};
+use leasehold_net::LoadError;
 use leasehold_types::{Fault, with_causes};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-use tokio_postgres::config::{Host, SslMode};
+use tokio_postgres::config::Host;
 use tokio_postgres::error::{Severity, SqlState};
-use tokio_postgres::tls::{ChannelBinding, MakeTlsConnect, NoTls, TlsConnect, TlsStream};
+use tokio_postgres::tls::NoTls;
 use tokio_postgres::{AsyncMessage, Client, Config, Connection, Error, Socket, Statement};
 use tracing::{debug, warn};
 
 use super::group::number;
+use super::tls::Tls;
 use super::transact::TransactionError;
+use super::url;
 use crate::config::PostgresConfig;
 
 /// Time limit for one attempt to connect to one server.
@@ -67,19 +67,9 @@ const POOLER: &str = "postgres.url names a connection pooler that does not keep 
 /// Why the database cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// The setting `postgres.url` cannot be read.
-    #[error(
-        "postgres.url is not allowed; use a URL such as postgresql://store@db-1,db-2/orders, and `postgres.authority` for TLS"
-    )]
-    Url(#[source] Error),
     /// The authority of the server's certificate cannot be used.
     #[error(transparent)]
     Tls(#[from] LoadError),
-    /// TLS is wanted, but not configured.
-    #[error(
-        "postgres.url asks for TLS: set `postgres.authority` to the file with the authority of the server's certificate"
-    )]
-    Authority,
     /// There is no primary.
     #[error(
         "no server of postgres.url accepts writes: they are standbys, or another one has taken over"
@@ -181,7 +171,7 @@ impl From<OpenError> for Fault {
 #[derive(Clone, Debug)]
 pub(crate) struct Connector {
     config: Config,
-    tls: Option<TlsClient>,
+    tls: Option<Tls>,
     single: bool,
     /// The id that the first connection has found. Later ones must match.
     database_id: Arc<OnceLock<u64>>,
@@ -193,16 +183,13 @@ pub(crate) struct Connector {
 
 impl Connector {
     pub(crate) fn new(configured: &PostgresConfig) -> Result<Self, OpenError> {
-        let mut config: Config = configured.url.parse().map_err(OpenError::Url)?;
-        let tls = match configured.authority.clone() {
-            None if config.get_ssl_mode() == SslMode::Require => return Err(OpenError::Authority),
-            None => None,
-            authority => {
-                config.ssl_mode(SslMode::Require);
-                let files = TlsFiles { authority, ..TlsFiles::default() };
-                Some(TlsClient::load(&files, b"postgresql")?)
-            }
-        };
+        let config = Config::clone(&configured.url);
+        let tls = configured.authority.as_deref().map(Tls::load).transpose()?;
+        if tls.is_none() && url::uses_tcp(&config) {
+            warn!(
+                "connections to the database are not encrypted; for TLS, set `postgres.authority`"
+            );
+        }
         let hosts = 0..config.get_hosts().len().max(1);
         Ok(Self {
             is_checked: hosts.map(|_| AtomicBool::new(false)).collect(),
@@ -273,7 +260,7 @@ impl Connector {
                 client
             }
             Some(tls) => {
-                let connected = config.connect(Tls(tls.clone())).await;
+                let connected = config.connect(tls.clone()).await;
                 let (client, connection) = connected.map_err(OpenError::Connect)?;
                 tokio::spawn(drive(connection, warnings.clone()));
                 client
@@ -582,70 +569,5 @@ where
             }
             None => return,
         }
-    }
-}
-
-/// TLS for the database. The authority in the config must have signed the server's certificate.
-#[derive(Clone)]
-struct Tls(TlsClient);
-
-impl MakeTlsConnect<Socket> for Tls {
-    type Stream = Encrypted;
-    type TlsConnect = TlsTo;
-    type Error = io::Error;
-
-    fn make_tls_connect(&mut self, host: &str) -> io::Result<TlsTo> {
-        Ok(TlsTo { tls: self.0.clone(), host: host.to_owned() })
-    }
-}
-
-struct TlsTo {
-    tls: TlsClient,
-    host: String,
-}
-
-impl TlsConnect<Socket> for TlsTo {
-    type Stream = Encrypted;
-    type Error = io::Error;
-    type Future = BoxFuture<'static, io::Result<Encrypted>>;
-
-    fn connect(self, socket: Socket) -> Self::Future {
-        async move { self.tls.connect(&self.host, socket).map_ok(Encrypted).await }.boxed()
-    }
-}
-
-struct Encrypted(tokio_rustls::client::TlsStream<Socket>);
-
-impl TlsStream for Encrypted {
-    fn channel_binding(&self) -> ChannelBinding {
-        ChannelBinding::none()
-    }
-}
-
-impl AsyncRead for Encrypted {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_read(context, buffer)
-    }
-}
-
-impl AsyncWrite for Encrypted {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write(context, bytes)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(context)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(context)
     }
 }

@@ -13,12 +13,15 @@
 mod group;
 mod link;
 mod reads;
+mod tls;
 mod transact;
+mod url;
 mod worker;
 
 pub(crate) use link::Connector;
 pub use link::OpenError;
 pub(crate) use reads::{Range, Reads};
+pub(crate) use url::configure;
 pub(crate) use worker::write_for;
 
 use std::time::Duration;

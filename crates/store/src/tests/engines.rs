@@ -88,11 +88,11 @@ mod postgres {
     fn database() -> PostgresConfig {
         let url = std::env::var("LEASEHOLD_TEST_POSTGRES")
             .expect("LEASEHOLD_TEST_POSTGRES is the URL of a database for tests");
-        PostgresConfig { url, single: true, authority: None }
+        crate::postgres::configure(Some(&url), None, true).expect("a valid URL")
     }
 
     async fn empty(database: &PostgresConfig) {
-        let connected = tokio_postgres::connect(&database.url, tokio_postgres::NoTls).await;
+        let connected = database.url.connect(tokio_postgres::NoTls).await;
         let (client, connection) = connected.expect("connects");
         tokio::spawn(connection);
         let done = client.batch_execute(

@@ -1,0 +1,217 @@
+//! TLS for the database. The server's certificate is always checked, as with `sslmode=verify-full` in psql.
+
+use std::error::Error as StdError;
+use std::io;
+use std::path::Path;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::{Duration, UNIX_EPOCH};
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use leasehold_access::CertificateFields;
+use leasehold_net::{LoadError, Reloaded, certificates_from_pem, tls_provider};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio_postgres::Socket;
+use tokio_postgres::tls::{ChannelBinding, MakeTlsConnect, TlsConnect, TlsStream};
+use tokio_rustls::TlsConnector;
+use tokio_rustls::rustls::client::danger::{
+    HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier,
+};
+use tokio_rustls::rustls::client::{
+    Resumption, verify_server_cert_signed_by_trust_anchor, verify_server_name,
+};
+use tokio_rustls::rustls::crypto::{
+    WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
+    verify_tls13_signature_with_raw_key,
+};
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use tokio_rustls::rustls::server::ParsedCertificate;
+use tokio_rustls::rustls::{
+    CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
+};
+
+/// The client's side of TLS. The file of the authority is read again when it changes.
+#[derive(Clone, Debug)]
+pub(super) struct Tls(Reloaded<ClientConfig>);
+
+impl Tls {
+    pub(super) fn load(authority: &Path) -> Result<Self, LoadError> {
+        let read = |contents: &[Vec<u8>]| -> Result<_, Box<dyn StdError + Send + Sync>> {
+            let (provider, trusted) = (tls_provider(), certificates_from_pem(&contents[0])?);
+            let mut roots = RootCertStore::empty();
+            trusted.iter().try_for_each(|certificate| roots.add(certificate.clone()))?;
+            let algorithms = provider.signature_verification_algorithms;
+            let mut config = ClientConfig::builder_with_provider(provider)
+                .with_safe_default_protocol_versions()?
+                .dangerous()
+                .with_custom_certificate_verifier(Arc::new(Verifier { trusted, roots, algorithms }))
+                .with_no_client_auth();
+            config.alpn_protocols = vec![b"postgresql".to_vec()];
+            // A resumed session would not be checked against a new authority.
+            config.resumption = Resumption::disabled();
+            Ok(config)
+        };
+        Reloaded::load(vec![authority.to_owned()], read).map(Self)
+    }
+}
+
+/// Checks certificates as rustls does, with two additions that psql has and PostgreSQL's manual relies on:
+///
+/// * A certificate that is itself in the file of the authority needs no issuer. It may be an authority, or have X.509 version 1.
+/// * The common name counts if the certificate has no DNS name.
+#[derive(Debug)]
+struct Verifier {
+    trusted: Vec<CertificateDer<'static>>,
+    roots: RootCertStore,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl Verifier {
+    fn is_trusted(&self, certificate: &CertificateDer<'_>) -> bool {
+        self.trusted.iter().any(|trusted| trusted[..] == certificate[..])
+    }
+}
+
+impl ServerCertVerifier for Verifier {
+    fn verify_server_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        host: &ServerName<'_>,
+        _ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let fields = CertificateFields::read(certificate).ok_or(CertificateError::BadEncoding)?;
+        let parsed = ParsedCertificate::try_from(certificate);
+        if self.is_trusted(certificate) {
+            check_validity(&fields, now)?;
+        } else {
+            let (parsed, all) = (parsed.as_ref().map_err(Error::clone)?, self.algorithms.all);
+            verify_server_cert_signed_by_trust_anchor(
+                parsed,
+                &self.roots,
+                intermediates,
+                now,
+                all,
+            )?;
+        }
+        if !fields.common_name.is_some_and(|name| names_host(name, host)) {
+            verify_server_name(&parsed.map_err(|_| CertificateError::NotValidForName)?, host)?;
+        }
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls12_signature(message, certificate, signed, &self.algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        // rustls cannot take the key from a certificate of version 1.
+        match CertificateFields::read(certificate).filter(|_| self.is_trusted(certificate)) {
+            Some(CertificateFields { key, .. }) => {
+                verify_tls13_signature_with_raw_key(message, &key.into(), signed, &self.algorithms)
+            }
+            None => verify_tls13_signature(message, certificate, signed, &self.algorithms),
+        }
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}
+
+fn check_validity(fields: &CertificateFields<'_>, now: UnixTime) -> Result<(), CertificateError> {
+    let now = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(now.as_secs()));
+    let now = now.to_string().replace(['-', 'T', ':'], "");
+    if now < fields.not_before {
+        return Err(CertificateError::NotValidYet);
+    }
+    if now > fields.not_after { Err(CertificateError::Expired) } else { Ok(()) }
+}
+
+/// Whether a common name is that of the host. `*` stands for the first label of a DNS name.
+fn names_host(name: &str, host: &ServerName<'_>) -> bool {
+    match (name.strip_prefix("*."), host) {
+        (Some(domain), ServerName::DnsName(host)) => {
+            host.as_ref().split_once('.').is_some_and(|(_, rest)| rest.eq_ignore_ascii_case(domain))
+        }
+        _ => name.eq_ignore_ascii_case(&host.to_str()),
+    }
+}
+
+impl MakeTlsConnect<Socket> for Tls {
+    type Stream = Encrypted;
+    type TlsConnect = TlsTo;
+    type Error = io::Error;
+
+    fn make_tls_connect(&mut self, host: &str) -> io::Result<TlsTo> {
+        Ok(TlsTo { tls: self.0.get().into(), host: host.to_owned() })
+    }
+}
+
+pub(super) struct TlsTo {
+    tls: TlsConnector,
+    host: String,
+}
+
+impl TlsConnect<Socket> for TlsTo {
+    type Stream = Encrypted;
+    type Error = io::Error;
+    type Future = BoxFuture<'static, io::Result<Encrypted>>;
+
+    fn connect(self, socket: Socket) -> Self::Future {
+        async move {
+            let host = ServerName::try_from(self.host).map_err(io::Error::other)?;
+            self.tls.connect(host, socket).await.map(Encrypted)
+        }
+        .boxed()
+    }
+}
+
+pub(super) struct Encrypted(tokio_rustls::client::TlsStream<Socket>);
+
+impl TlsStream for Encrypted {
+    fn channel_binding(&self) -> ChannelBinding {
+        ChannelBinding::none()
+    }
+}
+
+impl AsyncRead for Encrypted {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_read(context, buffer)
+    }
+}
+
+impl AsyncWrite for Encrypted {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.0).poll_write(context, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_shutdown(context)
+    }
+}
