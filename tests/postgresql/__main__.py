@@ -107,6 +107,13 @@ def the_owner_of_the_database_cannot_make_the_installer_run_its_code(primary):
     reset()
 
 
+def an_installation_that_cannot_connect_does_not_show_the_password(_):
+    for url in ["postgresql://u:s3cret@[::1/d", "postgresql://u:s3cret%zz@localhost/d", "postgresql://u:s3cret/x@localhost/d",
+                'postgresql://u:a"s3cret@[::1/d', "host=localhost password=a s3cret"]:
+        done = subprocess.run([LEASEHOLD, "data", "install-sql", url], capture_output=True, text=True)
+        assert done.returncode == 1 and "psql: error" in done.stderr and "s3cret" not in done.stderr, done
+
+
 def bad_arguments_are_refused_with_what_is_allowed(primary):
     with primary.connect("app", autocommit=True) as app:
         for arguments in [(None, 1, 0), ("", 1, 0), ("x" * 257, 1, 0), ("r", None, 0), ("r", 0, 0), ("r", -1, 0), ("r", 1, None), ("r", 1, -1)]:
@@ -285,6 +292,7 @@ def main():
         tests = [(test, primary) for test in [
             the_file_can_be_installed_again_and_gives_an_application_nothing_but_the_fence,
             the_owner_of_the_database_cannot_make_the_installer_run_its_code,
+            an_installation_that_cannot_connect_does_not_show_the_password,
             bad_arguments_are_refused_with_what_is_allowed,
             random_writes_get_the_answers_of_the_store,
             writers_that_sleep_between_all_steps_never_overwrite_a_later_holder,

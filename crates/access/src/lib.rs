@@ -6,12 +6,14 @@
 //!
 //! Deliberately absent: files, clocks and connections. This crate only reads bytes and answers questions.
 
+mod bad_toml;
 mod principal;
 mod proof;
 mod right;
 pub mod rpcs;
 mod rules;
 
+pub use bad_toml::{BadToml, from_toml};
 pub use principal::{BadCertificate, CertificateFields, Pattern, Principal};
 pub use proof::{BadGrantKeys, Grant, GrantKeys};
 pub use right::{Right, Scope};

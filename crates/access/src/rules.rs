@@ -43,7 +43,7 @@ pub enum BadRules {
     Text(#[from] std::str::Utf8Error),
     /// It is not TOML, or has an unknown or missing key.
     #[error("the file is not valid")]
-    Form(#[from] toml::de::Error),
+    Form(#[from] crate::BadToml),
     /// A value is not allowed.
     #[error(transparent)]
     Field(#[from] BadField),
@@ -82,7 +82,7 @@ impl Rules {
     /// # Errors
     /// [`BadRules`].
     pub fn read(file: &[u8]) -> Result<Self, BadRules> {
-        let RawFile { rule, bearer } = toml::from_str(std::str::from_utf8(file)?)?;
+        let RawFile { rule, bearer } = crate::from_toml(std::str::from_utf8(file)?)?;
         let rules = rule.into_iter().zip(1..).map(|(raw, number)| {
             let RawRule { principals, resources, may } = raw;
             if principals.is_empty() || resources.is_empty() || may.is_empty() {
@@ -214,6 +214,8 @@ mod tests {
             ("[[rule]]\nprincipals = ['*']\nmay = ['hold']".into(), "resources"),
             ("[[rules]]".into(), "rules"),
             ("[[bearer]]\nname = 'ci'\nsha256 = 'secret'".into(), "sha256"),
+            ("[[bearer]]\nname = 'ci'\ntoken = 'secret'".into(), "token"),
+            ("bearer = ['secret']".into(), "line 1"),
             (String::new(), "no rule"),
             (rule("*", "hold").replace("['']", "[]"), "an empty list"),
         ] {

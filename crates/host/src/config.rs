@@ -7,6 +7,7 @@ use std::fmt::Display;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use leasehold_access::{BadToml, from_toml};
 use leasehold_types::{Address, BadField};
 use serde::de::DeserializeOwned;
 
@@ -27,10 +28,9 @@ pub enum BadConfig {
     /// The file cannot be read.
     #[error("the file cannot be read")]
     Unreadable(#[from] std::io::Error),
-    /// The file is not TOML, has an unknown or missing key, or a value of the wrong type. The cause quotes
-    /// the line.
+    /// The file is not TOML, has an unknown or missing key, or a value of the wrong type.
     #[error("the file is not a valid config")]
-    Form(#[from] toml::de::Error),
+    Form(#[from] BadToml),
     /// A value is not allowed, or contradicts another one.
     #[error(transparent)]
     BadField(#[from] BadField),
@@ -59,7 +59,7 @@ where
     Raw: DeserializeOwned,
     C: TryFrom<Raw, Error = BadField>,
 {
-    Ok(toml::from_str::<Raw>(text)?.try_into()?)
+    Ok(from_toml::<Raw>(text)?.try_into()?)
 }
 
 /// Checks that `got` is from `least` to `most`.

@@ -2,7 +2,7 @@
 
 use std::error::Error;
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io, thread};
@@ -96,9 +96,20 @@ impl<T> fmt::Debug for Reloaded<T> {
 
 fn contents_of(files: &[PathBuf]) -> Result<Vec<Vec<u8>>, LoadError> {
     let read = |path: &PathBuf| {
-        fs::read(path).map_err(|source| LoadError::Unreadable { path: path.clone(), source })
+        fs::read(path)
+            .map_err(|source| LoadError::Unreadable { path: without_secret(path), source })
     };
     files.iter().map(read).collect()
+}
+
+/// The path for an error. It is hidden if it looks like a key or a token that was given in place of its file.
+fn without_secret(path: &Path) -> PathBuf {
+    let text = path.to_string_lossy();
+    let is_random = text.len() >= 32 && !text.contains(['/', '.']);
+    match is_random || text.contains("-----BEGIN") || text.contains("://") || text.ends_with('=') {
+        true => "the file (its name is hidden, because it looks like the secret itself)".into(),
+        false => path.to_owned(),
+    }
 }
 
 fn follow<T>(

@@ -353,6 +353,32 @@ mod tests {
     }
 
     #[test]
+    fn no_error_shows_a_secret() {
+        let url = "postgresql://store:s3cret@db/orders";
+        for text in [
+            format!("postgres.url = \"{url}"),
+            format!("postgres.url = {url}"),
+            format!("postgres.uri = '{url}'"),
+            format!("postgres.url = ['{url}']"),
+            format!("postgres = {{ url = '{url}', single = 1 }}"),
+            format!("postgres = '{url}'"),
+            format!("engine = '{url}'"),
+            format!("'{url}' = 1"),
+            format!("postgres.url = '{url}'\npostgres.url = '{url}'"),
+            format!("engine = 'postgres'\npostgres.url = '{url}'"),
+            format!("grant_keys = '{}'", "s3cret".repeat(10)),
+            "postgres.password = 's3cret'".into(),
+            "postgres.url = 'host=db password='s3cret''".into(),
+            "tls = { certificate = '-----BEGIN s3cret/', key = '-----BEGIN s3cret/' }".into(),
+        ] {
+            let error = Config::parse(&text).expect_err(&text);
+            let said = format!("{} {error:?}", with_causes(&error));
+            assert!(!said.contains("s3cret"), "{said}");
+        }
+        assert!(complaint(&format!("\npostgres.url = '{url}")).contains("line 2, column"));
+    }
+
+    #[test]
     fn an_unknown_key_and_a_wrong_type_are_refused_with_their_place() {
         let cases = [
             ("flor = 3", "flor"),

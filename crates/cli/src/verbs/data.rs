@@ -285,11 +285,17 @@ pub(crate) async fn run(common: &Common, args: &DataArgs) -> Result<Exit, Failur
 /// The fence for PostgreSQL.
 const SQL: &[u8] = include_bytes!("../../../fence/postgresql.sql");
 
+/// The exit status of psql if it has no connection.
+const PSQL_NOT_CONNECTED: i32 = 2;
+
 fn install_sql(url: &str) -> Result<(), Failure> {
     let mut psql = Command::new("psql")
         .args(["--no-psqlrc", "--quiet", "--set=ON_ERROR_STOP=1", "--dbname", url])
         .stdin(Stdio::piped())
+        // Translated messages have other quotation marks.
+        .env("LC_ALL", "C")
         .stdout(Stdio::null())
+        .stderr(Stdio::piped())
         .spawn()
         .map_err(|error| {
             Failure::other(format!(
@@ -298,7 +304,19 @@ fn install_sql(url: &str) -> Result<(), Failure> {
         })?;
     // If psql cannot read all of it, it says why, and its status counts.
     let _ = psql.stdin.take().expect("it is a pipe").write_all(SQL);
-    match psql.wait().map_err(Failure::because)?.success() {
+    let ended = psql.wait_with_output().map_err(Failure::because)?;
+    let mut said = String::from_utf8_lossy(&ended.stderr).into_owned();
+    // If psql cannot connect, it quotes parts of the URL. After a typing error, each of them can be a part of the password.
+    let has_password = url.contains("password")
+        || url.rsplit_once('@').is_some_and(|(user, _)| user.replace("://", "").contains(':'));
+    if has_password && ended.status.code() == Some(PSQL_NOT_CONNECTED) {
+        let parts = said.split('"').enumerate();
+        let parts =
+            parts.map(|(at, part)| if at % 2 == 1 || url.contains(part) { "..." } else { part });
+        said = parts.collect::<Vec<_>>().join("\"");
+    }
+    said.lines().for_each(say);
+    match ended.status.success() {
         true => Ok(()),
         false => Err(Failure::other("psql has failed, and nothing was changed")),
     }

@@ -97,7 +97,7 @@ fn a_missing_key_is_named() {
 }
 
 #[test]
-fn a_value_of_the_wrong_type_is_shown_with_its_line() {
+fn a_value_of_the_wrong_type_is_named_by_its_line_and_key() {
     let cases = [
         ("heartbeat = \"50ms\"", "heartbeat = 100"),
         ("heartbeat = \"50ms\"", "heartbeat = \"a while\""),
@@ -108,7 +108,8 @@ fn a_value_of_the_wrong_type_is_shown_with_its_line() {
     ];
     for (line, other) in cases {
         let error = with_causes(&with(line, other).expect_err(other));
-        assert!(error.contains(other), "{error}");
+        let (key, _) = other.split_once(" = ").expect("a key and a value");
+        assert!(error.contains("line ") && error.contains(&format!("`{key}`")), "{error}");
     }
 }
 

@@ -1,0 +1,43 @@
+//! Reads TOML files that can contain secrets. The errors of the `toml` crate quote the line and the value, so they are not shown.
+
+use serde::de::DeserializeOwned;
+
+/// A text is not TOML, or has a wrong key or type. The error names the place and the key, but no value.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct BadToml(String);
+
+/// Parses a TOML file.
+///
+/// # Errors
+/// [`BadToml`].
+pub fn from_toml<T: DeserializeOwned>(text: &str) -> Result<T, BadToml> {
+    toml::from_str(text).map_err(|error| {
+        let message = without_value(error.message());
+        let Some(before) = error.span().and_then(|span| text.get(..span.start)) else {
+            return BadToml(message);
+        };
+        let start = before.rsplit('\n').next().unwrap_or_default();
+        let (line, column) = (before.split('\n').count(), start.chars().count() + 1);
+        let key = start.split_once('=').map(|(key, _)| key.trim()).filter(|key| is_name(key));
+        let key = key.map(|key| format!(", in `{key}`")).unwrap_or_default();
+        BadToml(format!("line {line}, column {column}{key}: {message}"))
+    })
+}
+
+/// Removes the quoted value from a message of serde, such as `invalid type: string "x", expected a table`. A misspelt name stays.
+fn without_value(message: &str) -> String {
+    let (got, expected) = message.split_at(message.rfind(", expected ").unwrap_or(message.len()));
+    let Some((kind, value)) = got.split_once(['`', '"']) else { return message.to_owned() };
+    let names_it = kind.ends_with("field ") || kind.ends_with("variant ");
+    match names_it && is_name(value.trim_end_matches('`')) {
+        true => message.to_owned(),
+        false => format!("{}{expected}", kind.trim_end()),
+    }
+}
+
+/// Whether a text looks like the name of a setting, and not like a URL or a random key.
+fn is_name(text: &str) -> bool {
+    text.len() < 32
+        && text.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_' | b'-' | b'.'))
+}
