@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::harness::wire::{self, acquire};
 use crate::harness::{Cluster, PATIENCE, wait_for};
+use leasehold_api::pb::lease::v1::{Member, NodeRole, StatusResponse};
 use leasehold_client::{Client, ClientConfig, LeaseGuard};
 
 const TTL: Duration = Duration::from_secs(5);
@@ -49,9 +50,41 @@ async fn done(cluster: &Cluster, arguments: &[&str]) -> String {
 }
 
 async fn refused(cluster: &Cluster, arguments: &[&str]) -> String {
-    let output = cluster.cli(&[&["cluster", "--timeout", "2s"], arguments].concat()).await;
+    let output = cluster.cli(&[&["cluster", "--timeout", "10s"], arguments].concat()).await;
     assert!(!output.status.success(), "{arguments:?}: {}", text(&output));
     text(&output)
+}
+
+/// Runs a command that must find its work done.
+async fn done_before(cluster: &Cluster, arguments: &[&str]) -> String {
+    let output = cluster.cli(&[&["cluster", "--timeout", "30s"], arguments].concat()).await;
+    let said = text(&output);
+    assert!(
+        output.status.success() && said.contains("nothing was changed"),
+        "{arguments:?}: {said}"
+    );
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// Runs a command that must be refused as wrong usage, for this reason.
+async fn mistaken(cluster: &Cluster, arguments: &[&str], reason: &str) {
+    let output = cluster.cli(&[&["cluster", "--timeout", "30s"], arguments].concat()).await;
+    let said = text(&output);
+    assert!(output.status.code() == Some(2) && said.contains(reason), "{arguments:?}: {said}");
+}
+
+/// Waits until a node reports a status that is `wanted`.
+async fn until(cluster: &Cluster, at: usize, wanted: impl Fn(&StatusResponse) -> bool) {
+    let reported = async {
+        while !wire::status(cluster.address(at)).await.is_some_and(|status| wanted(&status)) {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    tokio::time::timeout(PATIENCE, reported).await.expect("the node reports the wanted status");
+}
+
+fn is_removed(status: &StatusResponse) -> bool {
+    status.role() == NodeRole::Removed
 }
 
 async fn voters(cluster: &Cluster, at: usize) -> Vec<String> {
@@ -71,7 +104,7 @@ async fn a_cluster_that_is_founded_again_stays_as_it_is() {
     let before = done(&cluster, &[&["found"], &all[..]].concat()).await;
     // One of them is down, and another one starts with an empty disk.
     cluster.kill(0);
-    assert_eq!(done(&cluster, &[&["found"], &all[..]].concat()).await, before);
+    assert_eq!(done_before(&cluster, &[&["found"], &all[..]].concat()).await, before);
     cluster.start_node(0);
     cluster.start_wiped(1);
     // Until then, it counts as down.
@@ -98,13 +131,98 @@ async fn members_come_and_go_and_no_lease_is_lost() {
         let name = format!("node-{gone}");
         done(&cluster, &["remove", &name]).await;
         kept.check().await;
-        let status = wait_for("the removed node to end", || cluster.ended(gone - 1));
-        assert_eq!(status.code(), Some(1));
-        let log = cluster.log(gone - 1);
-        assert!(log.contains("was removed from its cluster"), "{log}");
+        until(&cluster, gone - 1, is_removed).await;
+        kept.check().await;
     }
     assert_eq!(voters(&cluster, 2).await, ["node-3", "node-4", "node-5"]);
-    done(&cluster, &["remove", "node-1"]).await;
+    done_before(&cluster, &["remove", "node-1"]).await;
+}
+
+#[tokio::test]
+async fn the_only_member_is_replaced_and_stays_up_to_refuse_calls() {
+    let mut cluster = Cluster::start(1).await;
+    let mut kept = Kept::hold(&cluster).await;
+    let at = cluster.start_new_node();
+    let [old, new] = [0, at].map(|at| cluster.address(at).to_owned());
+    // The operator and the client know only the old address.
+    let replace = ["--endpoints", &old, "replace", &old, &new];
+    assert!(done(&cluster, &replace).await.ends_with(": node-2\n"));
+    for _start in 0..2 {
+        until(&cluster, 0, is_removed).await;
+        kept.check().await;
+        let refusal = cluster.lease_client(0).acquire(acquire("r", "ann", TTL)).await.unwrap_err();
+        assert_eq!(wire::reason(&refusal), "NODE_REMOVED");
+        assert!(refusal.message().contains(&new), "{refusal:?}");
+        let health = cluster.cli(&["health", &old]).await;
+        assert!(
+            health.status.code() == Some(69) && text(&health).contains("removed"),
+            "{health:?}"
+        );
+        done_before(&cluster, &replace).await;
+        let complaint = refused(&cluster, &["add", &old]).await;
+        assert!(complaint.contains("empty its data directory"), "{complaint}");
+        assert!(cluster.terminate(0).success());
+        cluster.start_node(0);
+    }
+}
+
+#[tokio::test]
+async fn a_slip_of_the_operator_is_refused_and_changes_nothing() {
+    let mut cluster = Cluster::start(3).await;
+    let others = [0; 3].map(|_| cluster.start_new_node());
+    let [one, two, three] = [0, 1, 2].map(|at| cluster.address(at).to_owned());
+    let [new, foreign, misnamed] = others.map(|at| cluster.address(at).to_owned());
+    cluster.kill(others[2]);
+    cluster.configure(others[2], |config| config.replace("\"test\"", "\"other\""));
+    cluster.start_node(others[2]);
+    cluster.start_wiped(2);
+    for at in [2, others[0], others[2]] {
+        until(&cluster, at, |status| status.members.is_empty()).await;
+    }
+    let ours = format!("--endpoints={one},{two}");
+    done(&cluster, &[&ours, "found", "--single", &foreign]).await;
+    let backup = cluster.directory().join("backup").display().to_string();
+    done(&cluster, &["--endpoints", &foreign, "backup", &backup]).await;
+    let restore = ["restore", &backup, "--closed-for=0s"];
+    let slips: [(&[&str], &str); 17] = [
+        (&["found", &new], "--single"),
+        (&[&restore[..], &[&new]].concat(), "--single"),
+        (&["found", "--single", &new, &three], "--single is for one node"),
+        (&["found", "--single", &three], "cluster replace"),
+        (&["found", "--single", &one], "is not single"),
+        (&["found", &new, &new], "the same node"),
+        (&["found", &one, &foreign], "different clusters"),
+        (&["found", &foreign, &new], "is founded already, without"),
+        (&[&restore[..], &["--single", &foreign]].concat(), "of which this is a backup"),
+        (&["add", &foreign], "belongs to cluster"),
+        (&["add", &misnamed], "cluster_name"),
+        (&["remove", "nobody"], &format!("node-3 ({three}, id ")),
+        (&["remove", &foreign], "is not a member"),
+        (&["transfer-leader", "nobody"], "is not a member"),
+        (&["replace", "node3", &new], "is not a member"),
+        (&["replace", "node-3", &two], "is another member"),
+        (&["replace", "node-2"], "on its old disk"),
+    ];
+    for (slip, reason) in slips {
+        mistaken(&cluster, &[&[ours.as_str()], slip].concat(), reason).await;
+    }
+    assert!(
+        done_before(&cluster, &[&ours, "add", &one]).await.ends_with(": node-1, node-2, node-3\n")
+    );
+
+    // `status` has the name and the id of a dead member.
+    cluster.kill(2);
+    let table = text(&cluster.cli(&["status", &ours]).await);
+    assert!(table.lines().any(|row| row.starts_with("node-3") && row.contains(&three)), "{table}");
+    let rows = text(&cluster.cli(&["status", &ours, "--output", "json"]).await);
+    let rows = rows.lines().map(|row| serde_json::from_str::<serde_json::Value>(row).unwrap());
+    let dead = rows.into_iter().find(|row| row["name"] == "node-3").unwrap();
+    done(&cluster, &[&ours, "remove", &dead["node_id"].to_string()]).await;
+    done_before(&cluster, &[&ours, "remove", &three]).await;
+    mistaken(&cluster, &[&ours, "replace", "node-3", &new], "nothing to replace").await;
+    for (member, leader) in [(&one, "node-1 leads\n"), (&two, "node-2 leads\n")] {
+        assert_eq!(done(&cluster, &[&ours, "transfer-leader", member]).await, leader);
+    }
 }
 
 #[tokio::test]
@@ -114,7 +232,7 @@ async fn a_member_that_lost_its_disk_is_replaced_under_its_own_name() {
     cluster.start_wiped(1);
     let members = done(&cluster, &["replace", "node-2"]).await;
     assert_eq!(
-        done(&cluster, &["replace", "node-2"]).await,
+        done_before(&cluster, &["replace", "node-2"]).await,
         members,
         "the second time, nothing is left to do"
     );
@@ -163,15 +281,11 @@ async fn an_interrupted_change_is_completed_by_the_same_command() {
         interrupted.wait().unwrap();
         let name = format!("node-{}", new + 1);
         // The new node may have started again just now, and learns of the change a little later.
-        let is_member = async {
-            while !voters(&cluster, new).await.contains(&name) {
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
-        };
-        tokio::time::timeout(PATIENCE, is_member).await.expect("it knows that it is a member");
+        let votes = |member: &Member| member.name == name && member.is_voter;
+        until(&cluster, new, |status| status.members.iter().any(votes)).await;
         kept.check().await;
         done(&cluster, &["remove", &name]).await;
-        wait_for("the removed node to end", || cluster.ended(new));
+        cluster.kill(new);
     }
 }
 
@@ -184,6 +298,8 @@ async fn a_node_without_a_cluster_says_what_it_waits_for() {
         Some(cluster.log(new)).filter(|log| log.contains("belongs to no cluster yet"))
     });
     assert!(log.contains(&format!("leasehold cluster add {address}")), "{log}");
+    assert!(log.contains(&format!("leasehold cluster replace node-2 {address}")), "{log}");
+    assert!(!log.contains(&format!("found {address}")), "{log}");
     let client = Client::new(ClientConfig {
         endpoints: vec![address.clone()],
         request_timeout: Duration::from_millis(500),
@@ -202,6 +318,7 @@ async fn an_operator_changes_the_settings_of_a_running_cluster() {
     assert!(before.contains("ttl_max = 1day\n"), "{before}");
     let after = done(&cluster, &["set", "ttl_max", "7s"]).await;
     assert_eq!(after, before.replace("ttl_max = 1day", "ttl_max = 7s"));
+    assert_eq!(done_before(&cluster, &["set", "ttl_max", "7s"]).await, after);
     // The new ttl_max limits ttl_min.
     let complaint = refused(&cluster, &["set", "ttl_min", "8s"]).await;
     assert!(complaint.contains("at most ttl_max (7000 ms)"), "{complaint}");

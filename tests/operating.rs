@@ -267,7 +267,7 @@ fn refused(story: &mut Story, status: u8, command: &str) -> String {
 fn a_restored_cluster_stays_closed_for_leases_that_the_backup_does_not_know() {
     let mut story = Story::begin();
     start_one(&mut story);
-    story.run("here", "leasehold cluster found 10.0.0.1:7100");
+    story.run("here", "leasehold cluster found --single 10.0.0.1:7100");
     story.run("here", "leasehold acquire known --ttl 10s --holder ann");
     story.run("here", "leasehold cluster backup cluster.backup");
     story.run("here", "leasehold acquire unknown --ttl 1h");
@@ -275,7 +275,7 @@ fn a_restored_cluster_stays_closed_for_leases_that_the_backup_does_not_know() {
     story.lose("lease-1");
     start_one(&mut story);
 
-    let restore = "leasehold cluster restore cluster.backup 10.0.0.1:7100";
+    let restore = "leasehold cluster restore cluster.backup --single 10.0.0.1:7100";
     let complaint = refused(&mut story, 2, restore);
     let says = ["--closed-for is missing", "known (10s for ann)", "ttl_max was 1day"];
     assert!(says.iter().all(|part| complaint.contains(part)), "{complaint}");

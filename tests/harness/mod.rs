@@ -123,6 +123,7 @@ impl Cluster {
     async fn found(&self) {
         let mut command = Command::new(binary());
         command.args(["cluster", "found", "--timeout", "30s"]).args(&self.client_addresses);
+        command.args((self.nodes.len() == 1).then_some("--single"));
         let output = tokio::task::spawn_blocking(move || command.output()).await.unwrap().unwrap();
         assert!(output.status.success(), "{output:?}\n{}", self.logs());
     }

@@ -213,6 +213,7 @@ mod tests {
             }
             .into(),
             MembersRefusal::NameTaken { name: "n".into() }.into(),
+            MembersRefusal::WasRemoved { name: "n".into() }.into(),
             MembersRefusal::MembersOutOfBounds { voters: 0, limit: 9 }.into(),
             MembersRefusal::MajorityWouldBeLost { voters: 4, needed: 3, answering: 2 }.into(),
             AccessRefusal::NotAllowed {
@@ -233,6 +234,7 @@ mod tests {
             Fault::OtherCluster { address: "a:1".into(), found: "a".into(), expected: "b".into() }
                 .into(),
             Fault::ShuttingDown.into(),
+            Fault::NodeRemoved { others: "a:1".into() }.into(),
             Fault::OutcomeUnknown { why: why.clone() }.into(),
             Fault::Storage { why }.into(),
         ];

@@ -7,7 +7,7 @@ use leasehold_types::Refusal;
 
 use crate::common::Common;
 use crate::exit::{Failure, OTHER};
-use crate::supervise::node::{Member, NodeReport, ask_all, bare};
+use crate::supervise::node::{Member, NodeReport, REMOVED, ask_all, bare};
 
 /// How long a member may take to answer. A diagnosis asks in at most three rounds: the given addresses, the other members, and
 /// a read. So it takes less than 2 s.
@@ -120,8 +120,20 @@ impl Members {
         &self.nodes
     }
 
+    /// The answers, without those of removed nodes, because their lists of members are out of date.
     fn reports(&self) -> impl Iterator<Item = &NodeReport> {
+        self.answers().filter(|node| node.role != REMOVED)
+    }
+
+    fn answers(&self) -> impl Iterator<Item = &NodeReport> {
         self.nodes.iter().filter_map(|(_, answer)| answer.as_ref().ok())
+    }
+
+    /// The member that has this address, as the node with the longest log knows it.
+    pub(crate) fn member_at(&self, address: &str) -> Option<&Member> {
+        let newest = self.reports().max_by_key(|node| node.applied_index)?;
+        let there = newest.members.iter().filter(|member| member.client_address == bare(address));
+        there.max_by_key(|member| member.is_voter)
     }
 
     /// The addresses of listed members that were not asked yet. Leaves out members that have already answered
@@ -129,7 +141,9 @@ impl Members {
     fn unasked(&self) -> Vec<String> {
         let answered: BTreeSet<u64> = self.reports().map(|node| node.node_id).collect();
         let asked: BTreeSet<&str> = self.nodes.iter().map(|(address, _)| bare(address)).collect();
-        let known = self.reports().flat_map(|node| &node.members);
+        let only_removed = self.reports().next().is_none();
+        let known = self.answers().filter(|node| only_removed || node.role != REMOVED);
+        let known = known.flat_map(|node| &node.members);
         let missing = known.filter(|member| {
             !answered.contains(&member.node_id) && !asked.contains(bare(&member.client_address))
         });
@@ -155,11 +169,8 @@ impl Members {
             .nodes
             .iter()
             .filter(|(_, answer)| answer.as_ref().is_ok_and(|node| node.members.is_empty()));
-        let mut listed = self.reports().flat_map(|node| &node.members);
-        empty.map(|(address, _)| bare(address)).find_map(|address| {
-            let member = listed.find(|member| member.client_address == address)?;
-            Some((member.name.as_str(), address))
-        })
+        let mut empty = empty.map(|(address, _)| bare(address));
+        empty.find_map(|address| Some((self.member_at(address)?.name.as_str(), address)))
     }
 
     pub(crate) fn problem(&self) -> Option<Problem> {
@@ -168,7 +179,12 @@ impl Members {
         }
         let (answering, size, majority) = (self.answering(), self.size(), self.majority());
         let silent = self.nodes.iter().filter_map(|(address, answer)| {
-            Some(format!("{address} ({})", answer.as_ref().err()?))
+            let why = match answer {
+                Ok(node) if node.role == REMOVED && answering == 0 => "removed from its cluster",
+                Ok(_) => return None,
+                Err(why) => why.as_str(),
+            };
+            Some(format!("{address} ({why})"))
         });
         let silent = silent.collect::<Vec<_>>().join(", ");
         let silence = match size.saturating_sub(answering) {
@@ -191,8 +207,9 @@ impl Members {
             let spare = if answering > majority { "" } else { ", but not if another node fails" };
             [Some(silence?), Some(format!("the cluster still serves{spare}"))]
         } else if self.reports().all(|node| node.members.is_empty()) {
-            let reason = "the nodes belong to no cluster yet: found one with `leasehold cluster found HOST:PORT...`, or \
-                          replace a lost one with `leasehold cluster restore`";
+            let reason = "the nodes belong to no cluster yet: if other nodes have the cluster, put them into --endpoints, and \
+                          use `leasehold cluster replace` or `add`; otherwise run `leasehold cluster found`, or `restore` for a \
+                          lost cluster, once, with the addresses of all nodes";
             [Some(reason.to_owned()), silence]
         } else if answering < majority {
             let needed = match majority - answering {

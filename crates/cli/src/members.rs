@@ -1,5 +1,6 @@
 //! Founds a cluster and changes its members, with the calls for operators. Each request is repeated until it is done, so
-//! an interrupted command can simply be run again.
+//! an interrupted command can simply be run again. A command succeeds only with members that a leader has confirmed as
+//! committed ([`commit`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -8,7 +9,7 @@ use leasehold_api::Problem;
 use leasehold_api::pb::admin::v1::admin_service_client::AdminServiceClient;
 use leasehold_api::pb::admin::v1::{
     BackupRequest, BackupResponse, ChangeMembersRequest, ChangeMembersResponse, ConfigureRequest,
-    DescribeRequest, DescribeResponse, FoundRequest, TransferLeaderRequest,
+    DescribeRequest, DescribeResponse, FoundRequest, ListedNode, TransferLeaderRequest,
 };
 use leasehold_clock::{clocks_differ, first_token_now, time_of_first_token};
 use leasehold_net::Channel;
@@ -19,14 +20,14 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::common::Common;
 use crate::exit::{Failure, UNAVAILABLE};
 use crate::output::{human, ms};
-use crate::supervise::node::{Member, NodeReport, ask, ask_all, dial};
+use crate::supervise::node::{Member, NodeReport, ask, ask_all, bare, dial};
 
 /// How long one node may take to answer.
 const NODE_PATIENCE: Duration = Duration::from_secs(2);
 /// How long one step of a change may take.
 const STEP_PATIENCE: Duration = Duration::from_secs(15);
-/// A change after which too few members would answer is tried again for this long.
-const SETTLES: Duration = Duration::from_secs(1);
+/// A change after which too few members would answer is tried again until it has been refused for this long.
+const SETTLES: Duration = Duration::from_secs(2);
 /// How often new numbers in a text of progress are reported.
 const REPORT_EVERY: Duration = Duration::from_secs(2);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
@@ -39,6 +40,8 @@ const TOKENS_SKIPPED: u64 = 1 << 40;
 pub(crate) struct ClusterMembers {
     pub(crate) cluster_id: String,
     pub(crate) members: Vec<Member>,
+    /// False if the command has found its work done.
+    pub(crate) changed: bool,
 }
 
 /// With what a new cluster begins.
@@ -52,9 +55,34 @@ pub(crate) struct Beginning {
     pub(crate) closed_for: Duration,
     /// Settings that replace those of the nodes' configs.
     pub(crate) settings: BTreeMap<String, String>,
+    /// The id of the cluster whose place the new one takes.
+    pub(crate) lost_cluster: Option<String>,
 }
 
 impl Beginning {
+    /// Fails unless the cluster of this node began as requested.
+    fn check_founded(&self, address: &str, node: &DescribeResponse) -> Result<(), Failure> {
+        let closed_for = Duration::from_millis(node.closed_for_ms);
+        let differs =
+            |(name, value): &(&String, &String)| node.first_settings.get(*name) != Some(*value);
+        let why = if self.lost_cluster.as_ref() == Some(&node.cluster_id) {
+            "of which this is a backup".to_owned()
+        } else if node.first_token <= self.above {
+            format!("whose tokens begin with {}", node.first_token)
+        } else if closed_for < self.closed_for {
+            format!("which was closed for {} at first", human(closed_for))
+        } else if let Some((name, value)) = self.settings.iter().find(differs) {
+            format!("which did not begin with {name} = {value}")
+        } else {
+            return Ok(());
+        };
+        Err(Failure::usage(format!(
+            "{address} already belongs to cluster {}, {why}; check the addresses, or, to give that cluster up, empty \
+             the data directories of all its nodes",
+            node.cluster_id
+        )))
+    }
+
     /// The token of the first grant. It follows from the latest of all clocks, and the clocks must agree.
     fn first_token(&self, nodes: &[(String, DescribeResponse)]) -> Result<u64, Failure> {
         let after = self.above.saturating_add(1);
@@ -123,7 +151,10 @@ impl Progress {
     /// Waits a moment. Fails if nothing has changed for `patience`.
     async fn pause(&self, patience: Duration) -> Result<(), Failure> {
         if self.changed.elapsed() > patience {
-            let why = format!("no progress within {patience:?}: {}", self.last);
+            let why = format!(
+                "no progress within {patience:?}: {}; the outcome is unknown, so run the command again",
+                self.last
+            );
             return Err(Failure::new(UNAVAILABLE, "NO_PROGRESS", why));
         }
         sleep(LOOK_EVERY).await;
@@ -138,12 +169,48 @@ async fn admin(address: &str) -> Result<Admin, String> {
 }
 
 /// Asks a node to describe itself.
-async fn describe(address: &str) -> Result<DescribeResponse, String> {
+async fn describe(address: &str) -> Described {
     let asked = async {
         let answer = admin(address).await?.describe(DescribeRequest {}).await;
         answer.map(tonic::Response::into_inner).map_err(|status| status.message().to_owned())
     };
     timeout(NODE_PATIENCE, asked).await.unwrap_or_else(|_| Err("no answer".to_owned()))
+}
+
+/// A node's description, or the reason why there is none.
+type Described = Result<DescribeResponse, String>;
+
+/// Asks nodes to describe themselves. Fails if two addresses lead to the same node.
+async fn describe_all(addresses: &[String]) -> Result<Vec<Described>, Failure> {
+    let asked = addresses.iter().map(|address| describe(address));
+    let nodes = futures_util::future::join_all(asked).await;
+    let mut seen = BTreeMap::new();
+    for (address, node) in answering(addresses, &nodes) {
+        if let Some(first) = seen.insert(node.node_id, address) {
+            let why = format!("{first} and {address} are the same node; name each node once");
+            return Err(Failure::usage(why));
+        }
+    }
+    Ok(nodes)
+}
+
+fn answering<'a>(
+    addresses: &'a [String],
+    nodes: &'a [Described],
+) -> impl Iterator<Item = (&'a String, &'a DescribeResponse)> {
+    addresses.iter().zip(nodes).filter_map(|(address, node)| Some((address, node.as_ref().ok()?)))
+}
+
+/// The addresses that do not answer and that `matter`, each with the reason.
+fn silent(
+    addresses: &[String],
+    nodes: &[Described],
+    matters: impl Fn(&str) -> bool,
+) -> Option<String> {
+    let all = addresses.iter().zip(nodes).filter(|(address, _)| matters(address));
+    let each =
+        all.filter_map(|(address, node)| Some(format!("{address} ({})", node.as_ref().err()?)));
+    Some(each.collect::<Vec<_>>().join(", ")).filter(|text| !text.is_empty())
 }
 
 /// Founds a cluster of the nodes at these addresses, and waits until it has a leader. If they are the members of a
@@ -154,22 +221,27 @@ pub(crate) async fn found(
     patience: Duration,
     progress: &mut Progress,
 ) -> Result<ClusterMembers, Failure> {
+    let mut changed = false;
     loop {
-        let asked = addresses.iter().map(|address| describe(address));
-        let nodes = futures_util::future::join_all(asked).await;
+        let nodes = describe_all(addresses).await?;
         let state = match look(addresses, &nodes)? {
-            Look::Founded { cluster_id, first_token, closed_for, at } => {
-                if first_token <= beginning.above || closed_for < beginning.closed_for {
-                    return Err(Failure::usage(format!(
-                        "{} already belongs to cluster {cluster_id}, whose tokens begin with {first_token}, and which was \
-                         closed for {} at first; to found another one, empty the data directories of all its nodes",
-                        addresses[at],
-                        human(closed_for)
-                    )));
-                }
-                match founded(addresses, &nodes, at).await? {
-                    Some(members) => return Ok(ClusterMembers { cluster_id, members }),
-                    None => format!("cluster {cluster_id} is founded and elects its leader"),
+            Look::Founded { address, node } => {
+                beginning.check_founded(address, node)?;
+                let cluster_id = &node.cluster_id;
+                // The node's own list comes first, because a cluster that has lost its majority confirms nothing.
+                let listed = ask(address, NODE_PATIENCE).await.map(|report| report.members);
+                let listed = listed.unwrap_or_default();
+                if listed.is_empty() {
+                    format!("cluster {cluster_id} is founded and elects its leader")
+                } else if let Some(missing) = unlisted(cluster_id, &listed, addresses, &nodes)? {
+                    format!("waiting for {missing}")
+                } else {
+                    let request = Request::read(Some(cluster_id));
+                    let list = commit(addresses, &request, patience, progress).await?;
+                    match unlisted(cluster_id, &list.members, addresses, &nodes)? {
+                        None => return Ok(list.into_members(changed)),
+                        Some(missing) => format!("waiting for {missing}"),
+                    }
                 }
             }
             Look::Missing(missing) => {
@@ -179,11 +251,14 @@ pub(crate) async fn found(
                 }
                 format!("waiting for {missing}")
             }
-            Look::Ready(nodes) => match start_founding(nodes, beginning).await? {
-                Ok(()) => continue,
-                Err(problem) if may_pass(&problem) => problem.to_string(),
-                Err(problem) => return Err(problem.into()),
-            },
+            Look::Ready(nodes) => {
+                changed = true;
+                match start_founding(nodes, beginning).await? {
+                    Ok(()) => continue,
+                    Err(problem) if may_pass(&problem) => problem.to_string(),
+                    Err(problem) => return Err(problem.into()),
+                }
+            }
         };
         progress.note(state);
         progress.pause(patience).await?;
@@ -191,74 +266,82 @@ pub(crate) async fn found(
 }
 
 /// The state of the nodes that are to form a cluster.
-enum Look {
-    /// Some of them belong to this cluster, among them the one at the address `at`.
-    Founded { cluster_id: String, first_token: u64, closed_for: Duration, at: usize },
+enum Look<'a> {
+    /// Some of them belong to a cluster, among them this one.
+    Founded { address: &'a str, node: &'a DescribeResponse },
     /// None of those that answer belongs to a cluster. The text names the others.
     Missing(String),
     /// All answer, and none belongs to a cluster.
     Ready(Vec<(String, DescribeResponse)>),
 }
 
-fn look(addresses: &[String], nodes: &[Result<DescribeResponse, String>]) -> Result<Look, Failure> {
-    let described = addresses.iter().zip(nodes);
-    let known =
-        || described.clone().filter_map(|(address, node)| Some((address, node.as_ref().ok()?)));
+fn look<'a>(addresses: &'a [String], nodes: &'a [Described]) -> Result<Look<'a>, Failure> {
+    let known = || answering(addresses, nodes);
     let disagree = |what: &str, says: fn(&DescribeResponse) -> &str| {
         let all: BTreeSet<&str> =
             known().map(|(_, node)| says(node)).filter(|said| !said.is_empty()).collect();
         let each = || known().map(|(address, node)| format!("{address}: {:?}", says(node)));
         match all.len() {
             0 | 1 => Ok(()),
-            _ => Err(Failure::usage(format!("{what}: {}", each().collect::<Vec<_>>().join(", ")))),
+            _ => Err(Failure::usage(format!(
+                "{what}: {}; check the addresses",
+                each().collect::<Vec<_>>().join(", ")
+            ))),
         }
     };
     disagree("the nodes belong to different clusters", |node| &node.cluster_id)?;
     disagree("the configs of the nodes name different clusters", |node| &node.cluster_name)?;
-    let founded = nodes.iter().enumerate().find_map(|(at, node)| {
-        let node = node.as_ref().ok().filter(|node| !node.cluster_id.is_empty())?;
-        let (cluster_id, first_token) = (node.cluster_id.clone(), node.first_token);
-        let closed_for = Duration::from_millis(node.closed_for_ms);
-        Some(Look::Founded { cluster_id, first_token, closed_for, at })
-    });
-    if let Some(founded) = founded {
-        return Ok(founded);
+    if let Some((address, node)) = known().find(|(_, node)| !node.cluster_id.is_empty()) {
+        return Ok(Look::Founded { address, node });
     }
-    let missing: Vec<String> = described
-        .clone()
-        .filter_map(|(address, node)| Some(format!("{address} ({})", node.as_ref().err()?)))
-        .collect();
-    Ok(match missing.is_empty() {
-        true => {
-            Look::Ready(known().map(|(address, node)| (address.clone(), node.clone())).collect())
-        }
-        false => Look::Missing(missing.join(", ")),
-    })
+    let ready =
+        || Look::Ready(known().map(|(address, node)| (address.clone(), node.clone())).collect());
+    Ok(silent(addresses, nodes, |_| true).map_or_else(ready, Look::Missing))
 }
 
-/// The members, if the cluster has a leader. Fails if a node answers that is not a member.
-async fn founded(
+/// Fails if a node answers that is not among `members`. Returns the silent addresses that no member has.
+fn unlisted(
+    cluster_id: &str,
+    members: &[Member],
     addresses: &[String],
-    nodes: &[Result<DescribeResponse, String>],
-    at: usize,
-) -> Result<Option<Vec<Member>>, Failure> {
-    let Ok(report) = ask(&addresses[at], NODE_PATIENCE).await else { return Ok(None) };
-    if report.members.is_empty() {
-        // It has just stored the first entry, and its status follows.
-        return Ok(None);
+    nodes: &[Described],
+) -> Result<Option<String>, Failure> {
+    let is_member = |id: u64| members.iter().any(|member| member.node_id == id);
+    match answering(addresses, nodes).find(|(_, node)| !is_member(node.node_id)) {
+        Some((address, _)) => Err(founded_without(cluster_id, members, address)),
+        None => Ok(silent(addresses, nodes, |address| {
+            members.iter().all(|member| member.client_address != bare(address))
+        })),
     }
-    let is_member = |id: u64| report.members.iter().any(|member| member.node_id == id);
-    let strangers = addresses.iter().zip(nodes).filter_map(|(address, node)| {
-        node.as_ref().is_ok_and(|node| !is_member(node.node_id)).then_some(address.as_str())
-    });
-    let strangers = strangers.collect::<Vec<_>>().join(" ");
-    if !strangers.is_empty() {
-        return Err(Failure::usage(format!(
-            "cluster {} is founded already, without {strangers}; to add it, run `leasehold cluster add {strangers}`",
-            report.cluster_id
-        )));
+}
+
+fn founded_without(cluster_id: &str, members: &[Member], address: &str) -> Failure {
+    Failure::usage(format!(
+        "cluster {cluster_id} is founded already, without {address}; its members are {}. If this node has lost its \
+         disk, run `leasehold cluster replace NAME {address}`; if it is new, run `leasehold cluster add {address}`. \
+         To give the cluster up, empty the data directories of all its nodes",
+        listing(members)
+    ))
+}
+
+/// Fails if the cluster at `endpoints` has a leader, and one of these nodes has taken over the address of a member. A new
+/// cluster at that address would serve the same clients.
+pub(crate) async fn refuse_emptied_members(
+    endpoints: &[String],
+    addresses: &[String],
+) -> Result<(), Failure> {
+    let Some((_, NodeReport { cluster_id, members, .. })) = leader(endpoints).await else {
+        return Ok(());
+    };
+    for (address, node) in answering(addresses, &describe_all(addresses).await?) {
+        let own = node.node.as_ref().map(|node| &node.client_address);
+        if members.iter().all(|member| member.node_id != node.node_id)
+            && members.iter().any(|member| Some(&member.client_address) == own)
+        {
+            return Err(founded_without(&cluster_id, &members, address));
+        }
     }
-    Ok(report.leader_id.is_some().then_some(report.members))
+    Ok(())
 }
 
 /// Asks the nodes to found the cluster, in the order of their ids. So two commands at the same time ask the same node.
@@ -311,55 +394,177 @@ async fn step<T>(
     timeout(STEP_PATIENCE, asked).await.unwrap_or_else(|_| Err(late()))
 }
 
-/// What to change: the addresses of new members, and the names of those that leave.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Change {
-    pub(crate) add: Vec<String>,
-    pub(crate) remove: Option<String>,
+/// The committed members of a cluster, as its leader has confirmed them.
+struct Committed {
+    /// The address of the leader.
+    address: String,
+    leader: NodeReport,
+    members: Vec<Member>,
+    /// The last nodes whose removal was begun, the oldest first.
+    leavers: Vec<Member>,
 }
 
-/// Changes the members of the cluster at `endpoints`. Returns the members after the change.
-pub(crate) async fn change(
+impl Committed {
+    fn member(&self, node_id: u64) -> Option<&Member> {
+        self.members.iter().find(|member| member.node_id == node_id)
+    }
+
+    fn votes(&self, node_id: u64) -> bool {
+        self.member(node_id).is_some_and(|member| member.is_voter)
+    }
+
+    /// The nodes that have `text` as their name, id or address: first the members, then the removed nodes. Fails if there
+    /// is none.
+    async fn named(&self, text: &str) -> Result<(Vec<&Member>, Vec<&Member>), Failure> {
+        let is_named = |node: &Member| {
+            node.name == text
+                || node.node_id.to_string() == text
+                || node.client_address == bare(text)
+        };
+        // The operator may reach a node at another address than the one that it announces.
+        let reached = match text.contains(':') && !self.members.iter().any(is_named) {
+            true => describe(text).await.ok().map(|node| node.node_id),
+            false => None,
+        };
+        let matches = |node: &&Member| is_named(node) || reached == Some(node.node_id);
+        let members: Vec<_> = self.members.iter().filter(matches).collect();
+        let removed = self.leavers.iter().rev().filter(|node| self.member(node.node_id).is_none());
+        let removed: Vec<_> = removed.filter(matches).collect();
+        match members.is_empty() && removed.is_empty() {
+            true => Err(self.no_member(text)),
+            false => Ok((members, removed)),
+        }
+    }
+
+    fn no_member(&self, text: &str) -> Failure {
+        Failure::usage(format!(
+            "{text:?} is not a member of cluster {}; give the name, address or id of one of these: {}",
+            self.leader.cluster_id,
+            listing(&self.members)
+        ))
+    }
+
+    fn into_members(self, changed: bool) -> ClusterMembers {
+        ClusterMembers { cluster_id: self.leader.cluster_id, members: self.members, changed }
+    }
+}
+
+fn listing<'a>(members: impl IntoIterator<Item = &'a Member>) -> String {
+    let each = members.into_iter().map(|Member { name, client_address, node_id, .. }| {
+        format!("{name} ({client_address}, id {node_id})")
+    });
+    each.collect::<Vec<_>>().join(", ")
+}
+
+/// Refuses a text that names more than one member.
+fn at_most_one<'a>(text: &str, members: &[&'a Member]) -> Result<Option<&'a Member>, Failure> {
+    match members {
+        [] | [_] => Ok(members.first().copied()),
+        _ => Err(Failure::usage(format!(
+            "{text:?} names several members; give the id of one of these: {}",
+            listing(members.iter().copied())
+        ))),
+    }
+}
+
+/// A change of members by their ids, so that a retry cannot hit another node with the same name.
+#[derive(Default)]
+struct Request {
+    /// The cluster to change. `None` accepts any.
+    cluster_id: Option<String>,
+    /// The new members, each with the address at which it has described itself.
+    add: Vec<(String, DescribeResponse)>,
+    remove: Vec<u64>,
+}
+
+impl Request {
+    /// The request that changes nothing.
+    fn read(cluster_id: Option<&str>) -> Self {
+        Self { cluster_id: cluster_id.map(str::to_owned), ..Self::default() }
+    }
+
+    /// Names a new member that no longer answers.
+    async fn missing(&self) -> Option<String> {
+        for (address, node) in &self.add {
+            match describe(address).await {
+                Ok(now) if now.node_id == node.node_id => {}
+                Ok(_) => return Some(format!("another node answers at {address} now")),
+                Err(why) => return Some(format!("waiting for {address} ({why})")),
+            }
+        }
+        None
+    }
+}
+
+/// Repeats a request until the leader of the cluster at `endpoints` confirms that it is committed.
+async fn commit(
     endpoints: &[String],
-    change: &Change,
+    request: &Request,
     patience: Duration,
     progress: &mut Progress,
-) -> Result<ClusterMembers, Failure> {
-    let began = Instant::now();
+) -> Result<Committed, Failure> {
+    let mut refused_since = None;
+    let wire = ChangeMembersRequest {
+        add: request.add.iter().filter_map(|(_, node)| node.node.clone()).collect(),
+        remove_node_ids: request.remove.clone(),
+    };
+    let is_asked = |(_, leader): &(String, NodeReport)| {
+        request.cluster_id.as_ref().is_none_or(|id| *id == leader.cluster_id)
+    };
     loop {
-        let state = match leader(endpoints).await {
+        let refused_before: Option<Instant> = refused_since.take();
+        let state = match leader(endpoints).await.filter(is_asked) {
             None => "waiting for a leader".to_owned(),
-            Some((address, report)) => match request(&report, change).await? {
-                Err(missing) => format!("waiting for {missing}"),
-                Ok(request) => {
-                    let ask = async |mut admin: AdminServiceClient<_>| {
-                        admin.change_members(request).await
-                    };
-                    match step(&address, ask).await {
-                        Ok(answer) if answer.done => {
-                            let NodeReport { cluster_id, members, .. } = report;
-                            return Ok(ClusterMembers { cluster_id, members });
-                        }
-                        Ok(answer) => {
+            Some((address, leader)) => {
+                let ask = async |mut admin: Admin| admin.change_members(wire.clone()).await;
+                match step(&address, ask).await {
+                    Ok(answer) if answer.done && answer.members.is_empty() => {
+                        return Err(Failure::other(format!(
+                            "the leader {} runs an older version, which does not confirm its members; upgrade all nodes first",
+                            leader.name
+                        )));
+                    }
+                    Ok(answer) if answer.done => {
+                        let (mut members, leavers) =
+                            (listed(answer.members), listed(answer.leavers));
+                        members.sort_by(|one, other| one.name.cmp(&other.name));
+                        return Ok(Committed { address, leader, members, leavers });
+                    }
+                    Ok(answer) => match request.missing().await {
+                        Some(missing) => missing,
+                        // A large snapshot can take longer than `patience`, and shows no progress.
+                        None => {
                             progress.note(describe_progress(&answer));
                             sleep(LOOK_EVERY).await;
                             continue;
                         }
-                        Err(problem) if may_pass(&problem) => problem.to_string(),
-                        // A new leader has not heard from all members yet.
-                        Err(
-                            problem @ Problem::Members(MembersRefusal::MajorityWouldBeLost {
-                                ..
-                            }),
-                        ) if began.elapsed() < SETTLES => problem.to_string(),
-                        Err(problem) => return Err(problem.into()),
+                    },
+                    Err(problem) if may_pass(&problem) => problem.to_string(),
+                    // A new leader has not heard from all members yet. An addition is half done by now, so it is not refused.
+                    Err(problem @ Problem::Members(MembersRefusal::MajorityWouldBeLost { .. }))
+                        if refused_before.is_none_or(|since| since.elapsed() < SETTLES)
+                            || !wire.add.is_empty() =>
+                    {
+                        refused_since = refused_before.or(Some(Instant::now()));
+                        problem.to_string()
                     }
+                    Err(problem) => return Err(problem.into()),
                 }
-            },
+            }
         };
         progress.note(state);
         progress.pause(patience).await?;
     }
+}
+
+fn listed(nodes: Vec<ListedNode>) -> Vec<Member> {
+    let member = |ListedNode { node_id, name, client_address, is_voter }| Member {
+        node_id,
+        name,
+        client_address,
+        is_voter,
+    };
+    nodes.into_iter().map(member).collect()
 }
 
 fn describe_progress(answer: &ChangeMembersResponse) -> String {
@@ -372,55 +577,156 @@ fn describe_progress(answer: &ChangeMembersResponse) -> String {
     }
 }
 
-/// The request for a change, or the new members that do not answer.
-async fn request(
-    report: &NodeReport,
-    change: &Change,
-) -> Result<Result<ChangeMembersRequest, String>, Failure> {
-    let mut add = Vec::new();
-    for address in &change.add {
-        let node = match describe(address).await {
-            Ok(node) => node,
-            Err(why) => return Ok(Err(format!("{address} ({why})"))),
-        };
-        if !node.cluster_id.is_empty() && node.cluster_id != report.cluster_id {
-            return Err(Failure::usage(format!(
-                "{address} belongs to cluster {:?}, not to {:?}; to move it, empty its data directory first",
-                node.cluster_id, report.cluster_id
-            )));
-        }
-        add.push(node);
-    }
-    // A node that replaces a member often has the same name.
-    let stays = |id: u64| add.iter().any(|node| node.node_id == id);
-    let leaves =
-        |member: &&Member| change.remove.as_ref() == Some(&member.name) && !stays(member.node_id);
-    let remove_node_ids =
-        report.members.iter().filter(leaves).map(|member| member.node_id).collect();
-    Ok(Ok(ChangeMembersRequest {
-        add: add.into_iter().filter_map(|node| node.node).collect(),
-        remove_node_ids,
-    }))
+/// A change of members, as the operator has written it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Change<'a> {
+    Add { addresses: &'a [String] },
+    Remove { member: &'a str },
+    Replace { member: &'a str, address: Option<&'a String> },
 }
 
-/// Makes the member `to`, or any other one, the leader. Returns the name of the new leader.
+/// Changes the members of the cluster at `endpoints`. Returns the members after the change.
+pub(crate) async fn change(
+    endpoints: &[String],
+    change: Change<'_>,
+    patience: Duration,
+    progress: &mut Progress,
+) -> Result<ClusterMembers, Failure> {
+    let list = commit(endpoints, &Request::read(None), patience, progress).await?;
+    let mut request = Request::read(Some(&list.leader.cluster_id));
+    match change {
+        Change::Add { addresses } => {
+            request.add = new_nodes(&list, addresses, patience, progress).await?;
+        }
+        Change::Remove { member } => {
+            let (members, _) = list.named(member).await?;
+            request.remove.extend(at_most_one(member, &members)?.map(|member| member.node_id));
+        }
+        Change::Replace { member, address } => {
+            let (members, removed) = list.named(member).await?;
+            let old = members.iter().find(|member| member.is_voter);
+            let old = old.or(members.first()).or(removed.first());
+            let address = address.or(old.map(|old| &old.client_address));
+            let addresses: Vec<String> = address.into_iter().cloned().collect();
+            request.add = new_nodes(&list, &addresses, patience, progress).await?;
+            for new in &request.add {
+                request.remove = replaced(&list, member, &members, !removed.is_empty(), new)?;
+            }
+        }
+    }
+    if request.remove.is_empty() && request.add.iter().all(|(_, node)| list.votes(node.node_id)) {
+        return Ok(list.into_members(false));
+    }
+    Ok(commit(endpoints, &request, patience, progress).await?.into_members(true))
+}
+
+/// The ids of the members whose place the node `new` takes. Empty if it has taken the place already. `text` has named
+/// `members`, and also a removed node if `was_removed`.
+fn replaced(
+    list: &Committed,
+    text: &str,
+    members: &[&Member],
+    was_removed: bool,
+    (address, new): &(String, DescribeResponse),
+) -> Result<Vec<u64>, Failure> {
+    // The new node often has the old name. So has a learner that an interrupted command has left.
+    let old = || members.iter().copied().filter(|member| member.node_id != new.node_id);
+    at_most_one(text, &old().filter(|member| member.is_voter).collect::<Vec<_>>())?;
+    let is_leaving = |member: &Member| list.leavers.iter().any(|one| one.node_id == member.node_id);
+    let why = match (old().next(), list.votes(new.node_id)) {
+        (None, _) if !was_removed => format!(
+            "{address} is {text} itself, on its old disk; name another node, or stop this one, empty its data \
+             directory and start it"
+        ),
+        (None, false) => format!(
+            "{text} was removed before, so there is nothing to replace; to add a member, run `leasehold cluster add {address}`"
+        ),
+        (Some(_), true) if !old().all(is_leaving) => format!(
+            "{address} is another member already; name a new node, or run `leasehold cluster remove {text}`"
+        ),
+        _ => return Ok(old().map(|member| member.node_id).collect()),
+    };
+    Err(Failure::usage(why))
+}
+
+/// Waits until the nodes that are to become members answer. Refuses a node of another cluster.
+async fn new_nodes(
+    list: &Committed,
+    addresses: &[String],
+    patience: Duration,
+    progress: &mut Progress,
+) -> Result<Vec<(String, DescribeResponse)>, Failure> {
+    let cluster_id = &list.leader.cluster_id;
+    // The id of a cluster is its name and a random number.
+    let cluster_name = cluster_id.rsplit_once('-').map_or("", |(name, _)| name);
+    loop {
+        let nodes = describe_all(addresses).await?;
+        for (address, node) in answering(addresses, &nodes) {
+            if node.cluster_id.is_empty() && node.cluster_name != cluster_name {
+                return Err(Failure::usage(format!(
+                    "{address} has cluster_name = {:?} in its config, but this cluster is {cluster_name:?}; check the \
+                     address, or correct the config",
+                    node.cluster_name
+                )));
+            }
+            if !node.cluster_id.is_empty() && node.cluster_id != *cluster_id {
+                return Err(Failure::usage(format!(
+                    "{address} belongs to cluster {}, not to {cluster_id}; check the address, or, to move the node, \
+                     remove it from its cluster and empty its data directory",
+                    node.cluster_id
+                )));
+            }
+        }
+        let Some(missing) = silent(addresses, &nodes, |_| true) else {
+            return Ok(addresses.iter().cloned().zip(nodes.into_iter().flatten()).collect());
+        };
+        progress.note(format!("waiting for {missing}"));
+        progress.pause(patience).await?;
+    }
+}
+
+/// Makes the member `to`, or any other one, the leader. Returns the name of the leader, and whether it is a new one.
 pub(crate) async fn transfer_leader(
     endpoints: &[String],
     to: Option<&str>,
-) -> Result<String, Failure> {
-    let Some((address, report)) = leader(endpoints).await else {
-        return Err(Fault::NoLeader { leader_address: None }.into());
-    };
+    patience: Duration,
+    progress: &mut Progress,
+) -> Result<(String, bool), Failure> {
+    let mut list = commit(endpoints, &Request::read(None), patience, progress).await?;
+    let (first, request) = (list.leader.node_id, Request::read(Some(&list.leader.cluster_id)));
     let to_node_id = match to {
         None => 0,
-        Some(name) if Some(name) == report.leader.as_deref() => return Ok(name.to_owned()),
-        Some(name) => member(&report, name)?.node_id,
+        Some(text) => {
+            let member = at_most_one(text, &list.named(text).await?.0)?;
+            member.ok_or_else(|| list.no_member(text))?.node_id
+        }
     };
-    let request = TransferLeaderRequest { to_node_id };
-    let asked = step(&address, async |mut admin| admin.transfer_leader(request).await);
-    let leader_id = asked.await?.leader_id;
-    let leads = |member: &&Member| member.node_id == leader_id;
-    Ok(report.members.iter().find(leads).map_or_else(String::new, |member| member.name.clone()))
+    let is_wanted = |id: u64| if to.is_some() { id == to_node_id } else { id != first };
+    if !list.members.iter().any(|member| member.is_voter && is_wanted(member.node_id)) {
+        let wanted =
+            to.map_or("no other member votes".to_owned(), |to| format!("{to} does not vote yet"));
+        return Err(Failure::usage(format!("{wanted}; only a member that votes can lead")));
+    }
+    let deadline = Instant::now() + patience;
+    // Another member than the wanted one can win the election, so only the next confirmed leader counts.
+    while !is_wanted(list.leader.node_id) {
+        if Instant::now() > deadline {
+            let why =
+                format!("{} leads after {patience:?}; check `leasehold status`", list.leader.name);
+            return Err(Failure::new(UNAVAILABLE, "NO_PROGRESS", why));
+        }
+        let transfer = TransferLeaderRequest { to_node_id };
+        match step(&list.address, async |mut admin| admin.transfer_leader(transfer).await).await {
+            Ok(_) => {}
+            Err(problem) if may_pass(&problem) => {
+                progress.note(problem.to_string());
+                sleep(LOOK_EVERY).await;
+            }
+            Err(problem) => return Err(problem.into()),
+        }
+        list = commit(endpoints, &request, patience, progress).await?;
+    }
+    Ok((list.leader.name, list.leader.node_id != first))
 }
 
 /// Changes one of the cluster's settings, or only reads them. Returns all settings.
@@ -481,47 +787,31 @@ pub(crate) fn endpoints(common: &Common) -> Result<&[String], Failure> {
     Ok(&common.endpoints)
 }
 
-/// The member with this name.
-pub(crate) fn member<'a>(report: &'a NodeReport, name: &str) -> Result<&'a Member, Failure> {
-    report.members.iter().find(|member| member.name == name).ok_or_else(|| {
-        let names: Vec<&str> = report.members.iter().map(|member| member.name.as_str()).collect();
-        Failure::usage(format!("{name:?} is not a member; the members are {}", names.join(", ")))
-    })
-}
-
-/// What any of the nodes says. Waits until one answers.
-pub(crate) async fn any_report(
-    endpoints: &[String],
-    patience: Duration,
-) -> Result<NodeReport, Failure> {
-    let deadline = Instant::now() + patience;
-    loop {
-        let reports = ask_all(endpoints, NODE_PATIENCE).await;
-        let newest = reports.into_iter().flatten().max_by_key(|report| report.term);
-        match newest {
-            Some(report) if !report.members.is_empty() => return Ok(report),
-            _ if Instant::now() > deadline => {
-                return Err(Fault::NoLeader { leader_address: None }.into());
-            }
-            _ => sleep(LOOK_EVERY).await,
-        }
-    }
-}
-
-/// The address of the leader, and what it says. Asks the endpoints, and then the leader that they name.
+/// The address of the leader, and what it says. Asks the endpoints, and then the leader that they name. If they name none,
+/// asks the members that they list, because the endpoints may have been removed.
 pub(crate) async fn leader(endpoints: &[String]) -> Option<(String, NodeReport)> {
     let leads = |report: &NodeReport| report.leader_id == Some(report.node_id);
-    let newest = |reports: Vec<(String, NodeReport)>| {
-        reports.into_iter().max_by_key(|(_, report)| (report.term, leads(report)))
+    let rank = |(_, report): &(String, NodeReport)| {
+        (report.leader_id.is_some(), report.term, leads(report))
     };
-    let asked = ask_all(endpoints, NODE_PATIENCE).await;
-    let reports = endpoints.iter().cloned().zip(asked);
-    let reports = reports.filter_map(|(address, asked)| Some((address, asked.ok()?)));
-    let (address, report) = newest(reports.filter(|(_, one)| one.leader_id.is_some()).collect())?;
-    if leads(&report) {
-        return Some((address, report));
+    let (address, first) = reports(endpoints).await.max_by_key(rank)?;
+    if leads(&first) {
+        return Some((address, first));
     }
-    let named = report.members.iter().find(|member| Some(member.node_id) == report.leader_id)?;
-    let report = ask(&named.client_address, NODE_PATIENCE).await.ok()?;
-    leads(&report).then(|| (named.client_address.clone(), report))
+    let may_lead = |member: &&Member| match first.leader_id {
+        Some(leader_id) => member.node_id == leader_id,
+        None => !endpoints.contains(&member.client_address),
+    };
+    let others = first.members.iter().filter(may_lead).map(|member| member.client_address.clone());
+    let others: Vec<String> = others.collect();
+    let others = reports(&others).await;
+    others
+        .filter(|(_, report)| leads(report) && report.cluster_id == first.cluster_id)
+        .max_by_key(rank)
+}
+
+/// The nodes that answer, each with its address.
+async fn reports(addresses: &[String]) -> impl Iterator<Item = (String, NodeReport)> {
+    let asked = addresses.iter().cloned().zip(ask_all(addresses, NODE_PATIENCE).await);
+    asked.filter_map(|(address, report)| Some((address, report.ok()?)))
 }

@@ -309,7 +309,10 @@ impl Session {
             Fault::QueueFull { .. } | Fault::TooManyRequests { .. } => return,
             // All nodes give this answer.
             Fault::OldMember => return,
-            Fault::ShuttingDown | Fault::Storage { .. } | Fault::OtherCluster { .. } => {
+            Fault::ShuttingDown
+            | Fault::NodeRemoved { .. }
+            | Fault::Storage { .. }
+            | Fault::OtherCluster { .. } => {
                 return self.stream_failed(fault, now);
             }
             Fault::NoLeader { leader_address: Some(leader) } => {

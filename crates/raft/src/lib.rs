@@ -68,7 +68,7 @@ pub use change::{AppliedBatch, Change};
 pub use config::{Founding, Limits, Member, NodeConfig, SnapshotPolicy};
 pub use execution::Execution;
 pub use leasehold_api::pb::peer::v1 as pb;
-pub use members::{CatchingUp, MembersChange};
+pub use members::{CatchingUp, CommittedMembers, MembersChange};
 pub use node::{Node, TokioNode};
 pub use offline::read_stopped;
 pub use openraft_rt::{AsyncRuntime, Instant};

@@ -9,6 +9,9 @@
 //!    Ousterhout, 2014, section 6): first, decisions need a majority of the old members and one of the new.
 //!
 //! If the leader dies within the joint change, the next leader completes it ([`Members::run`]).
+//!
+//! The entry that begins a removal also adds the node to the leavers. By this list, a node knows for certain that it was
+//! removed, and a repeated command tells a removed member from a misspelt name.
 
 mod emptied;
 
@@ -29,6 +32,7 @@ use openraft::{ChangeMembers, Instant, Raft, ServerState};
 use openraft_rt::AsyncRuntime;
 use rand::Rng;
 
+use crate::barrier::ReadPoints;
 use crate::belonging::ClusterKey;
 use crate::failure::Failure;
 use crate::leader_view::{LeaderView, LeaderWatch};
@@ -37,9 +41,9 @@ use crate::progress::Progress;
 use crate::secret::ClusterSecret;
 use crate::state_machine::StateMachine;
 use crate::transport::{Lane, PeerFault, rpc};
-use crate::type_config::{LogId, MemberRecord, Types};
+use crate::type_config::{LogId, MemberRecord, Membership, Types, leavers};
 use crate::watched::Watched;
-use crate::{Founding, Member, NodeFailure, Timing, wire};
+use crate::{Founding, Member, NodeFailure, Timing};
 
 /// The largest number of voters. More would make every write slower, and no cluster safer.
 const VOTERS_MAX: u64 = 9;
@@ -48,14 +52,13 @@ const VOTERS_MAX: u64 = 9;
 /// nobody.
 const ENTRIES_BEHIND_MAX: u64 = 16;
 
-/// A node whose own list of members lacks it looks this often for a leader before it asks whether it was removed. It can
-/// also be a new member, which gets the newest list soon.
-const LOOKS_UNLISTED: u32 = 10;
+/// How many leavers the list of members remembers.
+const LEAVERS_MAX: usize = 32;
 
 /// The state of a change of members after a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MembersChange {
-    /// All members are as requested.
+    /// All members are as requested. The list is committed, and a majority has confirmed that it is the newest.
     Done,
     /// Repeat the request. The listed members do not have the whole log yet.
     UnderWay(Vec<CatchingUp>),
@@ -70,6 +73,26 @@ pub struct CatchingUp {
     pub entries_behind: u64,
 }
 
+/// A committed list of members.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CommittedMembers {
+    /// Voters and learners.
+    pub members: Vec<Member>,
+    /// The members that vote.
+    pub voters: BTreeSet<NodeId>,
+    /// The last nodes whose removal was begun. A leaver that is no member has been removed.
+    pub leavers: Vec<Member>,
+    /// The log entry that contains the list.
+    pub(crate) set_by: LogId,
+}
+
+impl CommittedMembers {
+    pub(crate) fn removed(&self) -> impl Iterator<Item = NodeId> {
+        let is_gone = |id: &NodeId| self.members.iter().all(|member| member.node_id() != *id);
+        self.leavers.iter().map(Member::node_id).filter(is_gone)
+    }
+}
+
 /// Founds the cluster and changes its members, one change at a time.
 pub(crate) struct Members<RT: AsyncRuntime> {
     pub(crate) raft: Raft<Types<RT>, StateMachine<RT>>,
@@ -77,6 +100,7 @@ pub(crate) struct Members<RT: AsyncRuntime> {
     pub(crate) gatekeeper: Arc<Gatekeeper>,
     pub(crate) leader_view: LeaderWatch<RT>,
     pub(crate) progress: Watched<RT, Progress>,
+    pub(crate) read_points: ReadPoints<RT>,
     pub(crate) cluster_name: Name,
     /// The settings of a cluster that this node founds.
     pub(crate) settings: Settings,
@@ -114,7 +138,7 @@ impl<RT: AsyncRuntime> Members<RT> {
         let founding = state.with_version(version.unwrap_or(DataVersion::OLDEST)).snapshot().into();
         let cluster = Arc::new(ClusterKey { id: id.clone(), secret, founding });
         let names = names(&members);
-        match self.raft.initialize(records(members, &cluster)).await {
+        match self.raft.initialize(records(members, &cluster, &Arc::default())).await {
             Ok(()) => {
                 tracing::info!(cluster = %id, members = names, "this node has founded a cluster");
                 Ok(id)
@@ -161,10 +185,15 @@ impl<RT: AsyncRuntime> Members<RT> {
         }
         let new = |member: &&Member| known.get_node(&member.node_id()).is_none();
         let new: Vec<Member> = add.iter().filter(new).cloned().collect();
+        let left = leavers(&known);
+        let was_removed = |node: &&Member| left.iter().any(|old| old.node_id() == node.node_id());
+        if let Some(removed) = new.iter().find(was_removed) {
+            return Err(MembersRefusal::WasRemoved { name: removed.name.to_string() }.into());
+        }
         let voters: BTreeSet<NodeId> = known.voter_ids().collect();
         let added: BTreeSet<NodeId> = add.iter().map(Member::node_id).collect();
         let after: BTreeSet<NodeId> = voters.union(&added).copied().collect();
-        let after: BTreeSet<NodeId> = after.difference(remove).copied().collect();
+        let mut after: BTreeSet<NodeId> = after.difference(remove).copied().collect();
         check_size(after.len())?;
         let stay = known.nodes().filter(|(id, _)| !remove.contains(id));
         let stay = stay.map(|(_, record)| record.member.clone());
@@ -173,14 +202,16 @@ impl<RT: AsyncRuntime> Members<RT> {
         let leaves = |id: &&NodeId| known.get_node(id).is_some() && !voters.contains(id);
         let learners: BTreeSet<NodeId> = remove.iter().filter(leaves).copied().collect();
         if !learners.is_empty() {
-            self.propose(&metrics, ChangeMembers::RemoveNodes(learners)).await?;
+            let noted = self.note_leavers(&known, &cluster, &learners);
+            let change = ChangeMembers::Batch(vec![noted, ChangeMembers::RemoveNodes(learners)]);
+            self.propose(&metrics, change).await?;
             return Ok(MembersChange::UnderWay(Vec::new()));
         }
         if !new.is_empty() {
             self.introduce_to_all(new.iter()).await?;
             self.check_versions(&new)?;
             tracing::info!(members = names(&new), "new members get the log");
-            self.propose(&metrics, ChangeMembers::AddNodes(records(new, &cluster))).await?;
+            self.propose(&metrics, ChangeMembers::AddNodes(records(new, &cluster, &left))).await?;
             return Ok(MembersChange::UnderWay(Vec::new()));
         }
         let behind = self.catching_up(&metrics, &add, &voters);
@@ -190,15 +221,58 @@ impl<RT: AsyncRuntime> Members<RT> {
         if after != voters {
             self.check_majority(&after).await?;
             if remove.contains(&metrics.id) {
-                self.hand_over_to_one_of(&metrics, &after).await;
-                return Err(self.no_leader());
+                let has_heir =
+                    successor(&metrics, &self.timing, |id| after.contains(&id)).is_some();
+                if has_heir || after.is_subset(&voters) {
+                    self.hand_over_to_one_of(&metrics, &after).await;
+                    return Err(self.no_leader());
+                }
+                // Only a voter can take over, so this leader stays until the new members vote.
+                after.insert(metrics.id);
             }
             let voters = after.iter().filter_map(|id| Some(known.get_node(id)?.member.clone()));
             tracing::info!(voters = names(&voters.collect::<Vec<_>>()), "the voters change");
-            self.propose(&metrics, ChangeMembers::ReplaceAllVoters(after)).await?;
+            let noted = self.note_leavers(&known, &cluster, remove);
+            let change = ChangeMembers::Batch(vec![noted, ChangeMembers::ReplaceAllVoters(after)]);
+            self.propose(&metrics, change).await?;
             return Ok(MembersChange::UnderWay(Vec::new()));
         }
-        Ok(MembersChange::Done)
+        self.confirm(&metrics).await
+    }
+
+    /// Checks that the members in `metrics` are committed and the newest. A leader uses a list as soon as it has appended
+    /// it, but the next leader may drop that entry, or may have changed the members already.
+    async fn confirm(&self, metrics: &Metrics<RT>) -> Result<MembersChange, Problem> {
+        let caught_up = async {
+            let point = self.read_points.as_leader().await?;
+            let mut newer = self.raft.metrics();
+            let applied = newer.wait_until(|now| now.last_applied >= Some(point)).await;
+            applied.map(drop).map_err(|_| Fault::ShuttingDown)
+        };
+        let caught_up = RT::timeout(self.timing.barrier_deadline, caught_up).await;
+        caught_up.map_err(|_| self.no_leader())??;
+        let committed = self.committed().map(|list| list.set_by);
+        Ok(match committed == *metrics.membership_config.log_id() {
+            true => MembersChange::Done,
+            false => MembersChange::UnderWay(Vec::new()),
+        })
+    }
+
+    /// The change that adds the members in `leave` to the leavers.
+    fn note_leavers(
+        &self,
+        known: &Membership,
+        cluster: &Arc<ClusterKey>,
+        leave: &BTreeSet<NodeId>,
+    ) -> ChangeMembers<NodeId, MemberRecord> {
+        let members = || known.nodes().map(|(_, record)| &record.member);
+        let mut left = leavers(known).to_vec();
+        for member in members().filter(|member| leave.contains(&member.node_id())) {
+            left.retain(|old| old.node_id() != member.node_id());
+            left.push(self.leader_view.directory().member(member));
+        }
+        let newest = left[left.len().saturating_sub(LEAVERS_MAX)..].into();
+        ChangeMembers::SetNodes(records(members().cloned(), cluster, &newest))
     }
 
     /// Refuses a node whose program is too old for the log.
@@ -330,7 +404,7 @@ impl<RT: AsyncRuntime> Members<RT> {
     /// As leader, completes a joint change that an earlier leader began, and keeps names and addresses in the log up to
     /// date. Without a leader, finds out whether this node was removed. Runs until the node stops.
     pub(crate) async fn run(self: Arc<Self>, mut stop: Watched<RT, bool>) {
-        let (mut leaderless, mut leadership) = (0, None);
+        let mut leadership = None;
         loop {
             let stopped = async { drop(stop.wait_for(|stop| *stop).await) };
             tokio::select! {
@@ -344,16 +418,12 @@ impl<RT: AsyncRuntime> Members<RT> {
                     self.replace_emptied(&mut leadership).await;
                 }
                 LeaderView::Following { .. } => self.forget_removed(),
-                LeaderView::Leaderless if self.was_removed(leaderless).await => {
+                LeaderView::Leaderless if self.was_removed().await => {
                     self.failure.note(NodeFailure::Removed);
                     return;
                 }
                 LeaderView::Leaderless => {}
             }
-            leaderless = match self.leader_view.now() {
-                LeaderView::Leaderless => leaderless + 1,
-                _ => 0,
-            };
         }
     }
 
@@ -366,7 +436,7 @@ impl<RT: AsyncRuntime> Members<RT> {
             let member = self.leader_view.directory().member(&record.member);
             (member != record.member).then_some(member)
         });
-        let moved = records(moved, &cluster);
+        let moved = records(moved, &cluster, &leavers(members));
         let changed = match members.get_joint_config().as_slice() {
             [_, goal] => self.complete(&metrics, goal).await,
             _ if !moved.is_empty() => self.propose(&metrics, ChangeMembers::SetNodes(moved)).await,
@@ -379,42 +449,37 @@ impl<RT: AsyncRuntime> Members<RT> {
 
     /// Forgets the starts of nodes that are no longer members.
     fn forget_removed(&self) {
-        if let Some((members, _)) = self.committed_members() {
-            self.gatekeeper.forget_all_but(&members);
+        if let Some(list) = self.committed() {
+            self.gatekeeper.forget_all_but(&list.members.iter().map(Member::node_id).collect());
         }
     }
 
-    /// The members, and the log entry that set them, if this entry is committed.
-    pub(crate) fn committed_members(&self) -> Option<(BTreeSet<NodeId>, LogId)> {
+    /// The newest list of members, if it is committed.
+    pub(crate) fn committed(&self) -> Option<CommittedMembers> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let set_by = *metrics.membership_config.log_id();
-        let set_by = set_by.filter(|set_by| metrics.last_applied >= Some(*set_by))?;
-        Some((metrics.membership_config.nodes().map(|(id, _)| *id).collect(), set_by))
+        let listed = &metrics.membership_config;
+        let set_by = listed.log_id().filter(|set_by| metrics.last_applied >= Some(*set_by))?;
+        let directory = self.leader_view.directory();
+        Some(CommittedMembers {
+            members: listed.nodes().map(|(_, record)| directory.member(&record.member)).collect(),
+            voters: listed.voter_ids().collect(),
+            leavers: leavers(listed.membership()).to_vec(),
+            set_by,
+        })
     }
 
-    /// Whether this node was removed, as the other members know it. `looks` says how often it has had no leader before.
-    async fn was_removed(&self, looks: u32) -> bool {
+    /// Whether another member has a committed list that names this node as removed. A list that only lacks this node proves
+    /// nothing, because the entry that adds this node may be lost or still to come.
+    async fn was_removed(&self) -> bool {
         let own = self.gatekeeper.own().node_id();
         let listed = self.raft.metrics().borrow_watched().membership_config.clone();
-        let Some(listed_by) = *listed.log_id() else { return false };
-        let is_listed = listed.membership().get_node(&own).is_some();
-        if looks < if is_listed { 1 } else { LOOKS_UNLISTED } {
-            return false;
-        }
         let others = listed.nodes().filter(|(id, _)| **id != own);
         let others: Vec<Member> =
             others.map(|(_, record)| self.leader_view.directory().member(&record.member)).collect();
         let answers = future::join_all(others.iter().map(|other| self.introduce_to(other))).await;
-        let lists = answers.into_iter().filter_map(|answer| list_of(answer.ok()?));
-        let newer = |(set_by, _): &(LogId, Vec<u64>)| *set_by > listed_by;
-        let lacks_own = |(_, members): &(LogId, Vec<u64>)| !members.contains(&own.0);
-        if is_listed {
-            return lists.filter(newer).any(|list| lacks_own(&list));
-        }
-        // A node that is being added may know only older lists, which lack it. Then one of a majority has the new one.
-        let lists: Vec<_> = lists.collect();
-        2 * lists.len() > others.len() && lists.iter().all(lacks_own)
+        let mut lists = answers.into_iter().filter_map(|answer| answer.ok()?.members);
+        lists.any(|list| list.removed_node_ids.contains(&own.0))
     }
 }
 
@@ -422,16 +487,13 @@ impl<RT: AsyncRuntime> Members<RT> {
 fn records(
     members: impl IntoIterator<Item = Member>,
     cluster: &Arc<ClusterKey>,
+    leavers: &Arc<[Member]>,
 ) -> BTreeMap<NodeId, MemberRecord> {
-    let record =
-        |member: Member| (member.node_id(), MemberRecord { member, cluster: cluster.clone() });
+    let record = |member: Member| {
+        let (cluster, leavers) = (cluster.clone(), leavers.clone());
+        (member.node_id(), MemberRecord { member, cluster, leavers })
+    };
     members.into_iter().map(record).collect()
-}
-
-/// The list of members in an answer, and the log entry that set it.
-fn list_of(answer: pb::IntroduceReply) -> Option<(LogId, Vec<u64>)> {
-    let known = answer.members?;
-    Some((wire::log_id_from_wire(known.log_id?).ok()?, known.node_ids))
 }
 
 /// The voter with the longest log, among those that answer this leader and that are `fit`.

@@ -18,7 +18,7 @@ use tokio::sync::{broadcast, mpsc, oneshot};
 
 use crate::barrier::BarrierWaiter;
 use crate::failure::Failure;
-use crate::members::{self, Members, MembersChange};
+use crate::members::{self, CommittedMembers, Members, MembersChange};
 use crate::peers::{Gatekeeper, Handler};
 use crate::proposal::Reply;
 use crate::proposer::{Intake, Origin};
@@ -166,10 +166,15 @@ impl<RT: AsyncRuntime> Node<RT> {
         self.inner.status.clone()
     }
 
-    /// Waits until the node has failed permanently. The process should then exit with a non-zero status.
-    /// Never returns if [`Node::shutdown`] stops a node that has not failed.
+    /// Waits until the node has failed permanently. The process should then exit with a non-zero status, unless the
+    /// node was removed. Never returns if [`Node::shutdown`] stops a node that has not failed.
     pub async fn failed(&self) -> NodeFailure {
         self.inner.failure.noted().await
+    }
+
+    /// Whether this node has stopped because it was removed from its cluster.
+    pub fn was_removed(&self) -> bool {
+        self.inner.failure.get() == Some(NodeFailure::Removed)
     }
 
     /// This node, as other members know it.
@@ -208,6 +213,11 @@ impl<RT: AsyncRuntime> Node<RT> {
         remove: &BTreeSet<NodeId>,
     ) -> Result<MembersChange, Problem> {
         self.inner.members.change(add, remove).await
+    }
+
+    /// The members as this node knows them. `None` while its newest list is not known to be committed.
+    pub fn committed_members(&self) -> Option<CommittedMembers> {
+        self.inner.members.committed()
     }
 
     /// If this node leads, hands leadership to the follower with the longest log. Waits until another node

@@ -98,8 +98,11 @@ impl<RT: AsyncRuntime> Observer<RT> {
         while self.wait().await {
             self.publish();
             self.keep_log_small().await;
-            if self.status.borrow().failed.is_some() {
-                tracing::error!(failed = ?self.status.borrow().failed, "the node has failed and stops");
+            let failed = self.status.borrow().failed.clone();
+            if let Some(failed) = failed {
+                if failed != NodeFailure::Removed {
+                    tracing::error!(?failed, "the node has failed and stops");
+                }
                 break;
             }
             RT::sleep(self.timing.heartbeat / 10).await;

@@ -237,6 +237,7 @@ impl<RT: AsyncRuntime> Parts<RT> {
             gatekeeper: gatekeeper.clone(),
             leader_view: leader_view.clone(),
             progress: progress.clone(),
+            read_points: read_points.clone(),
             cluster_name: config.cluster_name.clone(),
             settings: config.settings.clone(),
             timing: config.timing.clone(),
@@ -270,8 +271,10 @@ impl<RT: AsyncRuntime> Parts<RT> {
                 tracing::info!(cluster = %cluster.id, "this node belongs to a cluster")
             }
             None => tracing::info!(
-                "this node belongs to no cluster yet; found one with `leasehold cluster found {address}`, or add this \
-                 node to one with `leasehold cluster add {address}`",
+                "this node belongs to no cluster yet. If it was a member and lost its disk, run `leasehold cluster replace \
+                 {name} {address}`. If it is new in a running cluster, run `leasehold cluster add {address}`. Only if no \
+                 cluster exists, found one: run `leasehold cluster found` once, with the addresses of all its nodes",
+                name = config.name,
                 address = config.client_address
             ),
         }

@@ -62,7 +62,7 @@ pub enum Role {
     Stopped,
 }
 
-/// Why a node stopped permanently. Its process should exit and be restarted.
+/// Why a node stopped permanently. Its process should exit and be restarted, unless the node was removed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NodeFailure {
     /// The disk failed, or its contents are damaged. The node no longer writes or answers.
@@ -73,7 +73,7 @@ pub enum NodeFailure {
     },
     /// The cluster goes on without this node.
     #[error(
-        "this node was removed from its cluster; to add it again, empty its data directory, start it, and run `leasehold cluster add`"
+        "this node was removed from its cluster; to add it again, stop it, empty its data directory, start it, and run `leasehold cluster add`"
     )]
     Removed,
     /// An essential background task has ended.

@@ -60,12 +60,18 @@ impl<RT: AsyncRuntime> RaftTypeConfig for Types<RT> {
     type ErrorSource = openraft::AnyError;
 }
 
-/// A member in the replicated list. Every record also contains the cluster's key, because the library's list has no other place
-/// for it.
+/// A member in the replicated list. Every record also contains the cluster's key and the leavers, because the library's list
+/// has no other place for them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct MemberRecord {
     pub(crate) member: Member,
     pub(crate) cluster: Arc<ClusterKey>,
+    pub(crate) leavers: Arc<[Member]>,
+}
+
+/// The last nodes whose removal was begun, the oldest first. A leaver that is no member has been removed.
+pub(crate) fn leavers(members: &Membership) -> Arc<[Member]> {
+    members.nodes().next().map(|(_, record)| record.leavers.clone()).unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -75,7 +81,7 @@ impl MemberRecord {
         let secret = crate::secret::ClusterSecret::read(&[9; 16]).expect("16 bytes");
         let founding = leasehold_core::LeaseState::new(Default::default()).snapshot().into();
         let cluster = Arc::new(ClusterKey { id: id_of_cluster, secret, founding });
-        Self { member: Member::example(id), cluster }
+        Self { member: Member::example(id), cluster, leavers: Arc::default() }
     }
 }
 

@@ -77,6 +77,7 @@ pub(crate) fn membership_to_wire(members: &Membership) -> pb::Membership {
         cluster_id: cluster.map_or_else(String::new, |cluster| cluster.id.to_string()),
         secret: cluster.map_or_else(Bytes::new, |cluster| cluster.secret.to_bytes()),
         founding: cluster.map_or_else(Bytes::new, |cluster| cluster.founding.clone()),
+        leavers: crate::type_config::leavers(members).iter().map(member_to_wire).collect(),
     }
 }
 
@@ -106,7 +107,7 @@ pub(crate) fn member_from_wire(member: pb::Member) -> Result<Member, BadMessage>
 }
 
 pub(crate) fn membership_from_wire(message: pb::Membership) -> Result<Membership, BadMessage> {
-    let pb::Membership { voter_sets, members, cluster_id, secret, founding } = message;
+    let pb::Membership { voter_sets, members, cluster_id, secret, founding, leavers } = message;
     let voter_sets: Vec<BTreeSet<NodeId>> =
         voter_sets.into_iter().map(|set| set.node_ids.into_iter().map(NodeId).collect()).collect();
     if voter_sets.is_empty() && members.is_empty() {
@@ -118,9 +119,12 @@ pub(crate) fn membership_from_wire(message: pb::Membership) -> Result<Membership
     // A state that cannot be restored would stop this node now and at every restart.
     LeaseState::restore(&founding).map_err(|_| BadMessage { field: "membership.founding" })?;
     let cluster = Arc::new(ClusterKey { id, secret, founding });
+    let leavers: Arc<[Member]> =
+        leavers.into_iter().map(member_from_wire).collect::<Result<_, _>>()?;
     let record = |member| {
         let member = member_from_wire(member)?;
-        Ok((member.node_id(), MemberRecord { member, cluster: cluster.clone() }))
+        let (cluster, leavers) = (cluster.clone(), leavers.clone());
+        Ok((member.node_id(), MemberRecord { member, cluster, leavers }))
     };
     let members: BTreeMap<NodeId, MemberRecord> =
         members.into_iter().map(record).collect::<Result<_, BadMessage>>()?;

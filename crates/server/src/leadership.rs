@@ -5,7 +5,7 @@
 
 use leasehold_api::pb::lease::v1::lease_service_server::LeaseServiceServer;
 use leasehold_host::{Stopping, end_health_checks};
-use leasehold_raft::{AsyncRuntime, Member, NodeStatus, TokioRuntime, Watched};
+use leasehold_raft::{AsyncRuntime, Member, Node, NodeStatus, TokioRuntime, Watched};
 use tokio::sync::watch;
 use tonic::server::NamedService;
 use tonic_health::ServingStatus;
@@ -32,12 +32,12 @@ impl From<&NodeStatus> for Cluster {
 /// Publishes changes of the cluster and of the node's health. When the node begins to stop, reports
 /// `NotServing` and closes the streams of health checks.
 pub(crate) async fn follow<RT: AsyncRuntime>(
-    mut status: Watched<RT, NodeStatus>,
+    node: Node<RT>,
     health: HealthReporter,
     stopping: Stopping,
     cluster: watch::Sender<Cluster>,
 ) {
-    let mut reported = None;
+    let (mut status, mut reported) = (node.watch_status(), None);
     loop {
         let now = look(&mut status, &cluster);
         if reported != Some(now) {
@@ -50,7 +50,14 @@ pub(crate) async fn follow<RT: AsyncRuntime>(
             () = stopping.begun() => break,
         }
     }
-    end_health_checks(health, SERVICE).await;
+    if node.was_removed() {
+        // The process stays up, so health checks must still find the services.
+        for service in ["", SERVICE] {
+            health.set_service_status(service, ServingStatus::NotServing).await;
+        }
+    } else {
+        end_health_checks(health, SERVICE).await;
+    }
 }
 
 fn look<RT: AsyncRuntime>(

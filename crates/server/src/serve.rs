@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, FutureExt};
 use leasehold_host::{Port, Protection, Stopper, TaskFailure, incoming, listen, stopping};
 use leasehold_net::Incoming;
-use leasehold_raft::{AsyncRuntime, Node, TokioRuntime};
+use leasehold_raft::{AsyncRuntime, Node, NodeFailure, TokioRuntime};
 use tokio::net::TcpListener;
 use tokio::task::{JoinError, JoinSet};
 
@@ -49,6 +49,9 @@ impl Listeners {
 
 /// Runs a node until `shutdown` resolves. Then the node hands over its leadership, refuses new requests, and
 /// waits up to `timing.drain` for the calls under way. Open streams end with an error status.
+///
+/// A node that was removed from its cluster refuses all requests until `shutdown`. It does not end by itself, because a service
+/// manager would restart it again and again.
 ///
 /// # Errors
 /// [`ServeError`] if the node does not start, or stops because of a failure.
@@ -117,7 +120,16 @@ async fn run<RT: AsyncRuntime>(
             running.stop(config.timing.drain).await;
             return Ok(());
         }
-        failure = running.node.failed() => ServeError::Failed(failure),
+        failure = running.node.failed() => match failure {
+            NodeFailure::Removed => {
+                tracing::warn!("{failure}");
+                running.stopper.begin();
+                shutdown.await;
+                running.stop(config.timing.drain).await;
+                return Ok(());
+            }
+            _ => ServeError::Failed(failure),
+        },
         Some(ended) = running.tasks.join_next() => ServeError::Task(task_failure(ended)),
         error = running.clients.ended() => error.into(),
         error = running.peers.ended() => error.into(),

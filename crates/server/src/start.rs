@@ -182,7 +182,7 @@ fn services<RT: AsyncRuntime>(
     let (hub, hub_task) = Hub::new(feed, config.limits.events_retained_max);
     let (waiting_room, waiting_task) = waiting_room(&node, config);
     let (told, cluster) = watch::channel(Cluster::from(&node.status()));
-    let leadership = leadership::follow(node.watch_status(), health, stopping.clone(), told);
+    let leadership = leadership::follow(node.clone(), health, stopping.clone(), told);
     let background = [
         ("hub", hub_task.run().boxed()),
         ("waiting room", waiting_task.run().boxed()),

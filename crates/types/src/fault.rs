@@ -60,6 +60,12 @@ table! {
         #[error("the node is shutting down; ask another node")]
         ShuttingDown
             => "SHUTTING_DOWN", Unavailable, UNAVAILABLE, NOT_APPLIED, SOON;
+        /// The node was removed from its cluster. The request was surely not applied.
+        #[error("this node was removed from its cluster; ask another node, such as {others}")]
+        NodeRemoved {
+            /// The addresses of the other members that the node knew last, separated by commas.
+            others: String,
+        } => "NODE_REMOVED", Unavailable, UNAVAILABLE, NOT_APPLIED, SOON;
         /// The request may have been applied, or may still be applied. Retry it with the same request id.
         #[error("the outcome is unknown: {why}")]
         OutcomeUnknown {
@@ -98,6 +104,7 @@ mod tests {
             Fault::Database { why: why.clone() },
             Fault::OldMember,
             Fault::ShuttingDown,
+            Fault::NodeRemoved { others: "a:1".into() },
         ];
         assert!(never.iter().all(Fault::surely_not_applied));
         let perhaps = [Fault::OutcomeUnknown { why: why.clone() }, Fault::Storage { why }];

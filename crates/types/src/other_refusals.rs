@@ -160,11 +160,17 @@ table! {
             why: String,
         } => "CANNOT_JOIN", Unavailable, UNAVAILABLE, NOT_APPLIED, SOON;
         /// Two members would have the same name.
-        #[error("two members would be called {name:?}; give one of them another `name` in its config")]
+        #[error("two members would be called {name:?}; if the member lost its disk, run `leasehold cluster replace {name}`, otherwise give the new node another `name` in its config")]
         NameTaken {
             /// The name.
             name: String,
         } => "NAME_TAKEN", AlreadyExists, OTHER, NOT_APPLIED, NEVER;
+        /// A node that was removed cannot become a member again, because the members have forgotten its earlier starts.
+        #[error("{name} was removed from this cluster; to add it again, stop it, empty its data directory and start it")]
+        WasRemoved {
+            /// The name of the node.
+            name: String,
+        } => "WAS_REMOVED", FailedPrecondition, OTHER, NOT_APPLIED, NEVER;
         /// The cluster would have no members, or too many.
         #[error("the cluster would have {voters} members; 1 to {limit} are possible")]
         MembersOutOfBounds {

@@ -40,7 +40,7 @@ pub struct Node {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DescribeRequest {}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DescribeResponse {
     /// The cluster that the node belongs to. Empty if it belongs to none.
     #[prost(string, tag = "1")]
@@ -64,6 +64,12 @@ pub struct DescribeResponse {
     /// For how long the node's cluster granted nothing after its founding.
     #[prost(uint64, tag = "7")]
     pub closed_for_ms: u64,
+    /// The settings with which the node's cluster was founded, as in the section \[cluster\] of the config.
+    #[prost(map = "string, string", tag = "8")]
+    pub first_settings: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FoundRequest {
@@ -101,12 +107,31 @@ pub struct ChangeMembersRequest {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ChangeMembersResponse {
-    /// Whether the change is complete.
+    /// Whether the change is complete and committed.
     #[prost(bool, tag = "1")]
     pub done: bool,
     /// New members that do not vote yet, because they do not have the whole log.
     #[prost(message, repeated, tag = "2")]
     pub catching_up: ::prost::alloc::vec::Vec<CatchingUp>,
+    /// With `done`: the committed members.
+    #[prost(message, repeated, tag = "3")]
+    pub members: ::prost::alloc::vec::Vec<ListedNode>,
+    /// With `done`: the last 32 nodes whose removal was begun. A node that is not among `members` has been removed.
+    #[prost(message, repeated, tag = "4")]
+    pub leavers: ::prost::alloc::vec::Vec<ListedNode>,
+}
+/// A member, or a former one.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListedNode {
+    #[prost(uint64, tag = "1")]
+    pub node_id: u64,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// The node's address for clients, "host:port".
+    #[prost(string, tag = "3")]
+    pub client_address: ::prost::alloc::string::String,
+    #[prost(bool, tag = "4")]
+    pub is_voter: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CatchingUp {
@@ -320,7 +345,7 @@ pub mod admin_service_client {
             self.inner.unary(req, path, codec).await
         }
         /// Takes the next step of a change of members. Repeat the same request until the answer says `done`. Only the
-        /// leader makes changes; the other nodes answer NO_LEADER with its address.
+        /// leader makes changes; the other nodes answer NO_LEADER with its address. An empty request reads the members.
         pub async fn change_members(
             &mut self,
             request: impl tonic::IntoRequest<super::ChangeMembersRequest>,
@@ -479,7 +504,7 @@ pub mod admin_service_server {
             request: tonic::Request<super::FoundRequest>,
         ) -> std::result::Result<tonic::Response<super::FoundResponse>, tonic::Status>;
         /// Takes the next step of a change of members. Repeat the same request until the answer says `done`. Only the
-        /// leader makes changes; the other nodes answer NO_LEADER with its address.
+        /// leader makes changes; the other nodes answer NO_LEADER with its address. An empty request reads the members.
         async fn change_members(
             &self,
             request: tonic::Request<super::ChangeMembersRequest>,

@@ -93,6 +93,8 @@ pub enum NodeRole {
     Learner = 4,
     /// The node is stopping.
     Stopping = 5,
+    /// The node was removed from its cluster, and refuses requests. Its list of members is out of date.
+    Removed = 6,
 }
 impl NodeRole {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -107,6 +109,7 @@ impl NodeRole {
             Self::Candidate => "NODE_ROLE_CANDIDATE",
             Self::Learner => "NODE_ROLE_LEARNER",
             Self::Stopping => "NODE_ROLE_STOPPING",
+            Self::Removed => "NODE_ROLE_REMOVED",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -118,6 +121,7 @@ impl NodeRole {
             "NODE_ROLE_CANDIDATE" => Some(Self::Candidate),
             "NODE_ROLE_LEARNER" => Some(Self::Learner),
             "NODE_ROLE_STOPPING" => Some(Self::Stopping),
+            "NODE_ROLE_REMOVED" => Some(Self::Removed),
             _ => None,
         }
     }

@@ -90,6 +90,9 @@ pub struct KnownMembers {
     /// The log entry that set these members.
     #[prost(message, optional, tag = "2")]
     pub log_id: ::core::option::Option<LogId>,
+    /// The nodes that were removed last.
+    #[prost(uint64, repeated, tag = "3")]
+    pub removed_node_ids: ::prost::alloc::vec::Vec<u64>,
 }
 /// A position in the log.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -146,6 +149,10 @@ pub struct Membership {
     /// The state with which the cluster began, encoded. The same in every list of a cluster.
     #[prost(bytes = "bytes", tag = "5")]
     pub founding: ::prost::bytes::Bytes,
+    /// The last nodes whose removal was begun, the oldest first. A node that is not among `members` has been removed. Consensus
+    /// does not depend on this list, so versions that do not know it may drop it.
+    #[prost(message, repeated, tag = "6")]
+    pub leavers: ::prost::alloc::vec::Vec<Member>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VoterSet {

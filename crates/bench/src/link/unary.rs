@@ -73,7 +73,10 @@ impl Unary {
             Ok(Err(status)) => Failed::from(&status),
             Err(_) => NOT_ANSWERED,
         };
-        if matches!(outcome.0, "NO_LEADER" | "SHUTTING_DOWN" | "OUTCOME_UNKNOWN" | "NOT_ANSWERED") {
+        if matches!(
+            outcome.0,
+            "NO_LEADER" | "SHUTTING_DOWN" | "NODE_REMOVED" | "OUTCOME_UNKNOWN" | "NOT_ANSWERED"
+        ) {
             self.look_for_the_leader().await;
         }
         Err(outcome)

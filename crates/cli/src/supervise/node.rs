@@ -18,13 +18,16 @@ use crate::connect::connector;
 /// The error for a server that is not a lease node, such as a store.
 pub(crate) const NOT_A_LEASE_NODE: &str = "not a lease node";
 
+/// The role of a node that was removed from its cluster.
+pub(crate) const REMOVED: &str = "removed";
+
 /// The status of a node, from the node's own point of view.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct NodeReport {
     pub(crate) cluster_id: String,
     pub(crate) node_id: u64,
     pub(crate) name: String,
-    /// leader, follower, candidate, learner or stopping.
+    /// leader, follower, candidate, learner, stopping or removed.
     pub(crate) role: &'static str,
     pub(crate) term: u64,
     /// Id and name of the leader, as far as this node knows.
@@ -67,6 +70,7 @@ impl From<StatusResponse> for NodeReport {
             NodeRole::Candidate => "candidate",
             NodeRole::Learner => "learner",
             NodeRole::Stopping => "stopping",
+            NodeRole::Removed => REMOVED,
             NodeRole::Unspecified => "unknown",
         };
         let member = |member: pb::Member| Member {

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::builder::NonEmptyStringValueParser;
+use leasehold_types::{Address, BadField};
 use serde::Serialize;
 
 use crate::backup::ClusterBackup;
@@ -11,19 +13,22 @@ use crate::common::{Common, duration};
 use crate::exit::{Exit, Failure};
 use crate::members::{self, Beginning, Change, ClusterMembers, Progress, endpoints};
 use crate::output::{Show, human, say};
+use crate::supervise::node::{Member, bare};
 
 /// Found a cluster, change its members and settings, back it up and restore it
 ///
 /// A node on an empty data directory belongs to no cluster. It waits until it is founded or added. Each command can be
-/// interrupted and run again: it completes what is left.
+/// interrupted and run again: it completes what is left, or says that nothing is left. It exits with 0 only when the change
+/// is committed. After exit code 69 the outcome is unknown: keep all disks, and run it again.
 ///
-/// Text: the members by name. JSON: cluster_id and members. `set` prints the settings, `backup` what is in the file.
+/// Text: the members by name. JSON: cluster_id, members and changed. `set` prints the settings, `backup` what is in the file.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
   leasehold cluster found 10.0.0.1:7100 10.0.0.2:7100 10.0.0.3:7100
+  leasehold cluster found --single 127.0.0.1:7100    # a cluster of one node, for a trial
   leasehold cluster add 10.0.0.4:7100 10.0.0.5:7100
-  leasehold cluster remove lease-4
+  leasehold cluster remove lease-4                   # or its address, or its id
   leasehold cluster replace lease-2                  # its data directory was emptied
   leasehold cluster replace lease-2 10.0.0.6:7100    # another machine takes its place
   leasehold cluster transfer-leader lease-3
@@ -38,11 +43,10 @@ pub(crate) struct ClusterArgs {
 
 #[derive(Debug, clap::Subcommand)]
 enum Verb {
-    /// Found a cluster of these nodes, once. All of them must be up, with empty data directories
+    /// Found a cluster, once, with one command for all its nodes. They must be up, with empty data directories
     Found {
-        /// The nodes' addresses for clients
-        #[arg(required = true, value_name = "HOST:PORT")]
-        nodes: Vec<String>,
+        #[command(flatten)]
+        nodes: FirstNodes,
         #[command(flatten)]
         after: AfterArgs,
     },
@@ -60,9 +64,8 @@ enum Verb {
     Restore {
         /// A file of `cluster backup`, or the data directory of a stopped node
         backup: PathBuf,
-        /// The nodes' addresses for clients
-        #[arg(required = true, value_name = "HOST:PORT")]
-        nodes: Vec<String>,
+        #[command(flatten)]
+        nodes: FirstNodes,
         #[command(flatten)]
         after: AfterArgs,
         /// Allow a --closed-for that is shorter than leases in the backup, because their holders have surely stopped
@@ -72,36 +75,51 @@ enum Verb {
     /// Add nodes to the cluster in --endpoints. They vote when they have the whole log
     Add {
         /// The nodes' addresses for clients
-        #[arg(required = true, value_name = "HOST:PORT")]
+        #[arg(required = true, value_name = "HOST:PORT", value_delimiter = ',', value_parser = address)]
         nodes: Vec<String>,
     },
     /// Remove a member, dead or alive. Refused if the others would have no majority
     Remove {
-        /// The member's name, as `leasehold status` shows it
-        name: String,
+        /// The member's name or address, as `leasehold status` shows them, or its id
+        member: String,
     },
     /// Replace a member that lost its disk or its machine
     Replace {
-        /// The member's name, as `leasehold status` shows it
-        name: String,
+        /// The member's name or address, as `leasehold status` shows them, or its id
+        member: String,
         /// The new node's address for clients; without it, the address of the old member
-        #[arg(value_name = "HOST:PORT")]
+        #[arg(value_name = "HOST:PORT", value_parser = address)]
         node: Option<String>,
     },
     /// Make another member the leader
     TransferLeader {
-        /// The member's name; without it, the one with the longest log
-        name: Option<String>,
+        /// The member's name, address or id; without it, the one with the longest log
+        member: Option<String>,
     },
     /// Change a setting of the cluster, or show all settings
     Set {
         /// The setting, as the section [cluster] of the config names it
-        #[arg(value_name = "KEY", requires = "value")]
+        #[arg(value_name = "KEY", requires = "value", value_parser = NonEmptyStringValueParser::new())]
         key: Option<String>,
         /// The new value, as in the config
         #[arg(value_name = "VALUE")]
         value: Option<String>,
     },
+}
+
+/// The members of a new cluster.
+#[derive(Debug, clap::Args)]
+struct FirstNodes {
+    /// The addresses for clients of all nodes of the new cluster
+    #[arg(required = true, value_name = "HOST:PORT", value_delimiter = ',', value_parser = address)]
+    nodes: Vec<String>,
+    /// Confirm that the cluster has only one node. Never use this on a node that belongs with others
+    #[arg(long)]
+    single: bool,
+}
+
+fn address(text: &str) -> Result<String, BadField> {
+    Address::new("address", bare(text.trim())).map(|address| address.to_string())
 }
 
 /// What a new cluster must respect of an earlier one.
@@ -128,7 +146,11 @@ impl Show for Saved {
 
 impl Show for ClusterMembers {
     fn text(&self) -> String {
-        let names: Vec<&str> = self.members.iter().map(|member| member.name.as_str()).collect();
+        let name = |member: &Member| match member.is_voter {
+            true => member.name.clone(),
+            false => format!("{} (does not vote yet)", member.name),
+        };
+        let names: Vec<String> = self.members.iter().map(name).collect();
         format!("cluster {}: {}", self.cluster_id, names.join(", "))
     }
 }
@@ -136,6 +158,7 @@ impl Show for ClusterMembers {
 #[derive(Debug, Serialize)]
 struct Leader {
     leader: String,
+    changed: bool,
 }
 
 impl Show for Leader {
@@ -164,8 +187,7 @@ pub(crate) async fn run(common: &Common, args: &ClusterArgs) -> Result<Exit, Fai
                 closed_for: after.closed_for.unwrap_or_default(),
                 ..Beginning::default()
             };
-            let members = members::found(nodes, &beginning, common.timeout, &mut progress).await?;
-            common.output.show(&members)?;
+            common.output.show(&found(common, nodes, &beginning, &mut progress).await?)?;
             return Ok(Exit::Done);
         }
         Verb::Backup { file } => {
@@ -177,7 +199,7 @@ pub(crate) async fn run(common: &Common, args: &ClusterArgs) -> Result<Exit, Fai
         }
         Verb::Restore { backup, nodes, after, holders_stopped } => {
             let beginning = restored(&ClusterBackup::read(backup)?, after, *holders_stopped)?;
-            let members = members::found(nodes, &beginning, common.timeout, &mut progress).await?;
+            let members = found(common, nodes, &beginning, &mut progress).await?;
             common.output.show(&members)?;
             say(&format!(
                 "leasehold: the cluster grants nothing in its first {}; if a store belonged to the lost cluster, run \
@@ -187,31 +209,81 @@ pub(crate) async fn run(common: &Common, args: &ClusterArgs) -> Result<Exit, Fai
             ));
             return Ok(Exit::Done);
         }
-        Verb::TransferLeader { name } => {
-            let leader = members::transfer_leader(endpoints(common)?, name.as_deref()).await?;
-            common.output.show(&Leader { leader })?;
+        Verb::TransferLeader { member } => {
+            let (endpoints, to) = (endpoints(common)?, member.as_deref());
+            let (leader, changed) =
+                members::transfer_leader(endpoints, to, common.timeout, &mut progress).await?;
+            say_unless(changed, &format!("{leader} leads already"));
+            common.output.show(&Leader { leader, changed })?;
             return Ok(Exit::Done);
         }
         Verb::Set { key, value } => {
-            let [key, value] = [key, value].map(|text| text.as_deref().unwrap_or_default());
-            let settings =
-                members::configure(endpoints(common)?, key, value, common.timeout).await?;
+            let endpoints = endpoints(common)?;
+            let mut settings = members::configure(endpoints, "", "", common.timeout).await?;
+            if let (Some(key), Some(value)) = (key, value) {
+                let after = members::configure(endpoints, key, value, common.timeout).await?;
+                say_unless(after != settings, &format!("{key} is {value} already"));
+                settings = after;
+            }
             common.output.show(&Settings(settings))?;
             return Ok(Exit::Done);
         }
-        Verb::Add { nodes } => Change { add: nodes.clone(), remove: None },
-        Verb::Remove { name } => Change { add: Vec::new(), remove: Some(name.clone()) },
-        Verb::Replace { name, node } => {
-            let node = match node {
-                Some(node) => node.clone(),
-                None => address_of(common, name).await?,
-            };
-            Change { add: vec![node], remove: Some(name.clone()) }
-        }
+        Verb::Add { nodes } => Change::Add { addresses: nodes },
+        Verb::Remove { member } => Change::Remove { member },
+        Verb::Replace { member, node } => Change::Replace { member, address: node.as_ref() },
     };
-    let changed = members::change(endpoints(common)?, &change, common.timeout, &mut progress);
-    common.output.show(&changed.await?)?;
+    let members =
+        members::change(endpoints(common)?, change, common.timeout, &mut progress).await?;
+    let done = match change {
+        Change::Add { addresses } => format!("the cluster has {} already", addresses.join(", ")),
+        Change::Remove { member } => format!("{member} was removed already"),
+        Change::Replace { member, .. } => format!("{member} was replaced already"),
+    };
+    say_unless(members.changed, &done);
+    common.output.show(&members)?;
     Ok(Exit::Done)
+}
+
+/// Tells the operator that a command has found its work done.
+fn say_unless(changed: bool, done: &str) {
+    if !changed {
+        say(&format!("leasehold: {done}, so nothing was changed"));
+    }
+}
+
+/// Founds a cluster, unless the command looks like a slip that would split one.
+async fn found(
+    common: &Common,
+    FirstNodes { nodes, single }: &FirstNodes,
+    beginning: &Beginning,
+    progress: &mut Progress,
+) -> Result<ClusterMembers, Failure> {
+    match (nodes.as_slice(), single) {
+        ([node], false) => {
+            return Err(Failure::usage(format!(
+                "{node} alone would be a cluster of its own, which grants leases beside the other nodes. Name all nodes \
+                 in one command. If a cluster exists, use `leasehold cluster replace` for a member that lost its disk, \
+                 or `leasehold cluster add` for a new one. Only if there are no other nodes, pass --single"
+            )));
+        }
+        ([_, _, ..], true) => {
+            let why =
+                format!("--single is for one node, but {} are given; leave it out", nodes.len());
+            return Err(Failure::usage(why));
+        }
+        _ => {}
+    }
+    members::refuse_emptied_members(&common.endpoints, nodes).await?;
+    let members = members::found(nodes, beginning, common.timeout, progress).await?;
+    if *single && members.members.len() > 1 {
+        return Err(Failure::usage(format!(
+            "{} is not single, but a member of {}; check the address",
+            nodes[0],
+            members.text()
+        )));
+    }
+    say_unless(members.changed, &format!("cluster {} is founded already", members.cluster_id));
+    Ok(members)
 }
 
 /// With what a cluster begins that takes the place of a lost one.
@@ -237,11 +309,6 @@ fn restored(
     }
     let above = after.above.max(backup.next_token.saturating_sub(1));
     let settings = backup.settings.clone();
-    Ok(Beginning { above, ignores_clock: false, closed_for, settings })
-}
-
-/// The address for clients of the member `name`.
-async fn address_of(common: &Common, name: &str) -> Result<String, Failure> {
-    let report = members::any_report(endpoints(common)?, common.timeout).await?;
-    Ok(members::member(&report, name)?.client_address.clone())
+    let lost_cluster = Some(backup.cluster_id.clone());
+    Ok(Beginning { above, ignores_clock: false, closed_for, settings, lost_cluster })
 }

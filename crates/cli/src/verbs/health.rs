@@ -49,7 +49,7 @@ pub(crate) async fn run(common: &Common, args: &HealthArgs) -> Result<Exit, Fail
                 }
                 Ok(_) => {
                     return Err(unhealthy(
-                        "this server knows no leader with a majority, or is shutting down".into(),
+                        "this server knows no leader with a majority, was removed from its cluster, or is shutting down".into(),
                     ));
                 }
                 // The server does not have this service: try the next one.

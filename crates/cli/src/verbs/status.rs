@@ -12,7 +12,7 @@ use crate::common::Common;
 use crate::diagnosis::{Members, Problem};
 use crate::exit::{Exit, Failure, OTHER, UNAVAILABLE};
 use crate::output::{Format, Show, print_line};
-use crate::supervise::node::NodeReport;
+use crate::supervise::node::{Member, NodeReport};
 use crate::unanswered::store_reason;
 
 const STORE_PATIENCE: Duration = Duration::from_millis(1_200);
@@ -41,6 +41,9 @@ struct Node<'a> {
     reachable: bool,
     #[serde(flatten)]
     report: Option<&'a NodeReport>,
+    /// A member that does not answer, as the others know it.
+    #[serde(flatten)]
+    member: Option<&'a Member>,
     error: Option<&'a str>,
 }
 
@@ -160,7 +163,7 @@ fn show_cluster(common: &Common, members: &Members) -> Result<(), Failure> {
     if members.nodes().is_empty() {
         return Ok(());
     }
-    show_nodes(common.output, members.nodes())?;
+    show_nodes(common.output, members)?;
     let other_clusters = members.other_clusters(&common.cluster_id);
     let cluster_id = members.cluster_id().filter(|_| other_clusters.is_none());
     let (majority, failure) = match (other_clusters, members.problem(), members.embargo()) {
@@ -219,15 +222,16 @@ async fn show_missing_store(common: &Common, failure: Failure) -> Result<(), Fai
 
 type Addressed = (String, Result<NodeReport, String>);
 
-fn show_nodes(format: Format, nodes: &[Addressed]) -> Result<(), Failure> {
+fn show_nodes(format: Format, members: &Members) -> Result<(), Failure> {
     match format {
-        Format::Text | Format::Csv => print_line(&table(nodes)),
-        Format::Json => nodes.iter().try_for_each(|(address, asked)| {
+        Format::Text | Format::Csv => print_line(&table(members)),
+        Format::Json => members.nodes().iter().try_for_each(|(address, asked)| {
             Format::Json.show(&Node {
                 kind: "node",
                 address,
                 reachable: asked.is_ok(),
                 report: asked.as_ref().ok(),
+                member: members.member_at(address).filter(|_| asked.is_err()),
                 error: asked.as_ref().err().map(String::as_str),
             })
         }),
@@ -237,7 +241,7 @@ fn show_nodes(format: Format, nodes: &[Addressed]) -> Result<(), Failure> {
 const HEADER: [&str; 8] =
     ["NODE", "ADDRESS", "ROLE", "TERM", "LEADER", "APPLIED", "CLAIMS", "LAST TOKEN"];
 
-fn table(nodes: &[Addressed]) -> String {
+fn table(members: &Members) -> String {
     let row = |(address, asked): &Addressed| match asked {
         Ok(node) => [
             node.name.clone(),
@@ -252,11 +256,12 @@ fn table(nodes: &[Addressed]) -> String {
         Err(why) => {
             let none = || "-".to_owned();
             let role = format!("({why})");
-            [none(), address.clone(), role, none(), none(), none(), none(), none()]
+            let name = members.member_at(address).map_or_else(none, |member| member.name.clone());
+            [name, address.clone(), role, none(), none(), none(), none(), none()]
         }
     };
     let mut rows = vec![HEADER.map(str::to_owned)];
-    rows.extend(nodes.iter().map(row));
+    rows.extend(members.nodes().iter().map(row));
     aligned(&rows)
 }
 

@@ -114,9 +114,10 @@ impl<RT: AsyncRuntime> Handler<RT> {
         }
         let members = self.members.clone();
         self.answer(&call, async move {
-            let members = members.committed_members().map(|(members, log_id)| pb::KnownMembers {
-                node_ids: members.into_iter().map(|id| id.0).collect(),
-                log_id: Some(wire::log_id_to_wire(log_id)),
+            let members = members.committed().map(|list| pb::KnownMembers {
+                node_ids: list.members.iter().map(|member| member.node_id().0).collect(),
+                log_id: Some(wire::log_id_to_wire(list.set_by)),
+                removed_node_ids: list.removed().map(|id| id.0).collect(),
             });
             Ok(pb::IntroduceReply { members, node: None })
         })

@@ -18,7 +18,7 @@ use leasehold_types::{Caller, FencingToken, Renew, Source};
 use openraft_rt_sim::SimRuntime;
 
 pub(crate) struct World {
-    net: Net,
+    pub(crate) net: Net,
     disks: BTreeMap<u64, FakeDisk>,
     pub(crate) nodes: BTreeMap<u64, Node<SimRuntime>>,
     story: String,

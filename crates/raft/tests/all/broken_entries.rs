@@ -32,6 +32,7 @@ fn payloads(to: &TokioNode) -> Vec<(&'static str, pb::entry::Payload)> {
         cluster_id: "test-0123456789abcdef".to_owned(),
         secret: Bytes::from_static(&[0xEE; 16]),
         founding: LeaseState::new(Settings::default()).snapshot().into(),
+        leavers: Vec::new(),
     };
     let no_state = pb::Membership {
         cluster_id: to.cluster_id().expect("founded").to_string(),

@@ -104,6 +104,7 @@ fn founding_entry(cluster: &Cluster, leader: u64) -> pb::AppendRequest {
         cluster_id: node.cluster_id().expect("founded").to_string(),
         secret: node.peer_handler().facts().secret,
         founding: LeaseState::new(Settings::default()).snapshot().into(),
+        leavers: Vec::new(),
     };
     let log_id = Some(pb::LogId { term: 0, index: 0 });
     let payload = Some(pb::entry::Payload::Membership(members));

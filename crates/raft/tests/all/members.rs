@@ -121,6 +121,87 @@ async fn a_leader_that_is_removed_hands_over_first() {
 }
 
 #[tokio::test]
+async fn the_only_member_is_replaced() {
+    let mut cluster = Cluster::start(Options { nodes: 1, ..Options::default() }).await;
+    let token = grant(cluster.node(1), "held", 600_000).await;
+    cluster.start_node(2).await;
+    change(&cluster, &[2], &[1]).await;
+    stops_as_removed(cluster.node(1)).await;
+    renewed(cluster.node(2), token).await;
+    cluster.shutdown().await;
+}
+
+/// Repeats the steps of a change in virtual time, until it is done.
+async fn change_in(world: &World, add: &[Member], remove: &BTreeSet<NodeId>) {
+    let mut last = None;
+    for _ in 0..1_000 {
+        last = Some(world.nodes[&world.leader().await].change_members(add.to_vec(), remove).await);
+        if last == Some(Ok(MembersChange::Done)) {
+            return;
+        }
+        SimRuntime::sleep(Duration::from_millis(10)).await;
+    }
+    panic!("{last:?}");
+}
+
+#[test]
+fn a_repeated_change_is_not_done_until_a_majority_has_its_last_entry() {
+    SimRuntime::with_seed(1).block_on(async {
+        let mut world = World::start_with(1, Options::default()).await;
+        world.empty_disk(4);
+        world.start_node(4).await;
+        let (at, learner) = (world.leader().await, world.nodes[&4].own().clone());
+        let (leader, remove) = (&world.nodes[&at], BTreeSet::from([learner.node_id()]));
+        leader.change_members(vec![learner], &ids([])).await.expect("all nodes are up");
+        SimRuntime::sleep(Duration::from_secs(1)).await;
+        assert_eq!(leader.status().members.len(), 4);
+        // Heartbeats still arrive, so the leader stays, but it commits nothing.
+        (1..=3).for_each(|node| world.net.hold_entries(node));
+        for _ in 0..3 {
+            assert_ne!(leader.change_members(Vec::new(), &remove).await, Ok(MembersChange::Done));
+            assert_eq!(leader.status().members.len(), 3, "the leader has appended the list");
+        }
+        world.net.heal();
+        change_in(&world, &[], &remove).await;
+
+        // A leader that is cut off cannot know whether its committed list is the newest.
+        let at = world.leader().await;
+        (1..=3).for_each(|node| world.net.cut(at, node));
+        let answer = world.nodes[&at].change_members(Vec::new(), &remove).await;
+        assert!(matches!(answer, Err(Problem::Fault(_))), "{answer:?}");
+        for node in world.nodes.values() {
+            node.shutdown().await;
+        }
+    });
+}
+
+#[test]
+fn a_new_node_whose_entry_is_lost_with_the_leader_does_not_believe_that_it_was_removed() {
+    SimRuntime::with_seed(1).block_on(async {
+        let mut world = World::start_with(1, Options::default()).await;
+        world.empty_disk(4);
+        world.start_node(4).await;
+        let (dead, new) = (world.leader().await, [world.nodes[&4].own().clone()]);
+        SimRuntime::sleep(Duration::from_secs(1)).await;
+        (1..=3).for_each(|node| world.net.hold_entries(node));
+        let unknown = world.nodes[&dead].change_members(new.to_vec(), &ids([])).await;
+        assert_eq!(world.nodes[&4].status().members.len(), 4, "{unknown:?}");
+        world.kill(dead).await;
+        (1..=3).for_each(|node| world.net.cut(dead, node));
+        (1..=3).for_each(|node| world.net.pass_entries(node));
+        // Now the others have a newer list, which lacks the new node.
+        change_in(&world, &[], &ids([dead])).await;
+        SimRuntime::sleep(Duration::from_secs(20)).await;
+        assert_eq!(world.nodes[&world.leader().await].status().members.len(), 2);
+        assert_eq!(world.nodes[&4].status().failed, None);
+        change_in(&world, &new, &ids([])).await;
+        for node in world.nodes.values() {
+            node.shutdown().await;
+        }
+    });
+}
+
+#[tokio::test]
 async fn a_change_that_would_lose_the_majority_is_refused_with_numbers() {
     let mut cluster = Cluster::start(Options::default()).await;
     let leader = cluster.leader().await;

@@ -115,7 +115,8 @@ fn founding(stranger: &Stranger) -> pb::Entry {
     let members = stranger.members.values().map(member).collect();
     let cluster_id = "test-0123456789abcdef".to_owned();
     let founding = LeaseState::new(Settings::default()).snapshot().into();
-    let members = pb::Membership { voter_sets, members, cluster_id, secret, founding };
+    let members =
+        pb::Membership { voter_sets, members, cluster_id, secret, founding, leavers: Vec::new() };
     let payload = Some(pb::entry::Payload::Membership(members));
     pb::Entry { log_id: Some(pb::LogId { term: 0, index: 0 }), payload }
 }

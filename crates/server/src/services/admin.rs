@@ -13,7 +13,7 @@ use leasehold_core::{
 use leasehold_disk::DiskId;
 use leasehold_host::Client;
 use leasehold_net::source_of;
-use leasehold_raft::{AsyncRuntime, Founding, Member, MembersChange, NodeStatus};
+use leasehold_raft::{AsyncRuntime, CommittedMembers, Founding, Member, MembersChange, NodeStatus};
 use leasehold_types::{
     Address, BadField, Fault, FencingToken, Name, NodeId, Refusal, ResourceName, Source, check_text,
 };
@@ -46,7 +46,8 @@ impl<RT: AsyncRuntime> pb::admin_service_server::AdminService for Services<RT> {
             node: Some(node_to_wire(own)),
             first_token_now: first_token_now().unwrap_or_default(),
             first_token: founded.as_ref().map_or(0, |state| state.next_token().get()),
-            closed_for_ms: founded.map_or(0, |state| state.closed_until().0),
+            closed_for_ms: founded.as_ref().map_or(0, |state| state.closed_until().0),
+            first_settings: founded.iter().flat_map(|state| spelled(state.settings())).collect(),
         }))
     }
 
@@ -69,18 +70,22 @@ impl<RT: AsyncRuntime> pb::admin_service_server::AdminService for Services<RT> {
         let client = self.operator(&request, &rpcs::CHANGE_MEMBERS)?;
         let pb::ChangeMembersRequest { add, remove_node_ids } = request.into_inner();
         let change = async {
+            self.refuse_when_stopping()?;
             let remove: BTreeSet<NodeId> = remove_node_ids.into_iter().map(NodeId).collect();
             let add = nodes_from_wire("add", add)?;
             let reason = format!("adds {}; removes {remove:?}", names(&add));
+            let only_reads = add.is_empty() && remove.is_empty();
             let changed = self.node.change_members(add, &remove).await;
             match &changed {
+                _ if only_reads => {}
                 // The command asks again and again until the change is done.
                 Ok(MembersChange::UnderWay(_)) => client.goes_on("changes the members", &reason),
                 _ => client.acts("changes the members", "", &reason, &changed),
             }
             Ok(match changed? {
+                // If another change has begun meanwhile, the caller asks again.
                 MembersChange::Done => {
-                    pb::ChangeMembersResponse { done: true, catching_up: Vec::new() }
+                    self.node.committed_members().as_ref().map(done_to_wire).unwrap_or_default()
                 }
                 MembersChange::UnderWay(lacking) => {
                     let lacking = lacking.into_iter().map(|lacking| pb::CatchingUp {
@@ -88,7 +93,10 @@ impl<RT: AsyncRuntime> pb::admin_service_server::AdminService for Services<RT> {
                         name: lacking.member.name.to_string(),
                         entries_behind: lacking.entries_behind,
                     });
-                    pb::ChangeMembersResponse { done: false, catching_up: lacking.collect() }
+                    pb::ChangeMembersResponse {
+                        catching_up: lacking.collect(),
+                        ..Default::default()
+                    }
                 }
             })
         };
@@ -163,6 +171,7 @@ impl<RT: AsyncRuntime> Services<RT> {
         client.may(&rpcs::FORCE_RELEASE, &resource)?;
         let (resource, token) = (ResourceName::new(&resource)?, FencingToken::from_wire(token)?);
         check_text("reason", &reason, 1..=256, "1 to 256 bytes without control characters")?;
+        self.refuse_when_stopping()?;
         let (services, client) = (self.clone(), client.clone());
         // A task of its own, because a cancelled call must not leave half of a group, or an act without its audit line.
         let task = RT::spawn(async move {
@@ -250,6 +259,7 @@ impl<RT: AsyncRuntime> Services<RT> {
     }
 
     async fn transfer_leader_to(&self, to: u64) -> Result<pb::TransferLeaderResponse, Problem> {
+        self.refuse_when_stopping()?;
         let status = self.node.status();
         let own = self.node.own().node_id();
         let leader = status.leader.filter(|leader| leader.node_id() != own);
@@ -294,6 +304,21 @@ pub(crate) fn backup_to_wire(cluster_id: String, state: &FrozenState) -> pb::Bac
         settings: spelled(&settings).into_iter().collect(),
         claims,
         longest: longest.into_iter().map(long_lease).collect(),
+    }
+}
+
+fn done_to_wire(list: &CommittedMembers) -> pb::ChangeMembersResponse {
+    let listed = |node: &Member| pb::ListedNode {
+        node_id: node.node_id().0,
+        name: node.name.to_string(),
+        client_address: node.client_address.to_string(),
+        is_voter: list.voters.contains(&node.node_id()),
+    };
+    pb::ChangeMembersResponse {
+        done: true,
+        catching_up: Vec::new(),
+        members: list.members.iter().map(listed).collect(),
+        leavers: list.leavers.iter().map(listed).collect(),
     }
 }
 

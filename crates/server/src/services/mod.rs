@@ -21,7 +21,7 @@ use leasehold_api::pb::lease::v1 as pb;
 use leasehold_core::Settings;
 use leasehold_host::{Protection, Stopping};
 use leasehold_net::{CLUSTER_ID_HEADER, CallInfo, Turnstile, source_of};
-use leasehold_raft::{AsyncRuntime, Instant, Node};
+use leasehold_raft::{AsyncRuntime, Instant, Node, NodeStatus};
 use leasehold_types::{CLUSTER_ID_BYTES_MAX, Fault, Name, Source};
 use tokio::sync::watch::Receiver;
 use tonic::service::Interceptor;
@@ -59,11 +59,18 @@ pub(crate) struct Services<RT: AsyncRuntime> {
 }
 
 impl<RT: AsyncRuntime> Services<RT> {
+    /// Fails if the node is shutting down, or was removed from its cluster.
     fn refuse_when_stopping(&self) -> Result<(), Problem> {
-        match self.stopping.is_on() {
-            true => Err(Fault::ShuttingDown.into()),
-            false => Ok(()),
+        if !self.stopping.is_on() {
+            return Ok(());
         }
+        if !self.node.was_removed() {
+            return Err(Fault::ShuttingDown.into());
+        }
+        let NodeStatus { node_id, members, .. } = self.node.status();
+        let others = members.iter().filter(|member| member.node_id() != node_id);
+        let others: Vec<&str> = others.map(|member| member.client_address.as_str()).collect();
+        Err(Fault::NodeRemoved { others: others.join(",") }.into())
     }
 
     /// Counts a request towards the limit of its client.

@@ -21,6 +21,7 @@ impl<RT: AsyncRuntime> pb::cluster_service_server::ClusterService for Services<R
         client.may(&rpcs::CLUSTER_STATUS, "").map_err(Problem::from)?;
         let status = self.node.status();
         let role = match self.stopping.is_on() {
+            true if self.node.was_removed() => pb::NodeRole::Removed,
             true => pb::NodeRole::Stopping,
             // A leader that has lost its majority can grant nothing. Its status names no leader, so its role
             // is reported as candidate.

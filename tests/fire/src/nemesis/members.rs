@@ -25,16 +25,14 @@ pub(super) async fn replace(rig: &mut Rig) -> Outcome<()> {
     Ok(())
 }
 
-/// A member is removed, and comes back with an empty disk.
+/// A member is removed, stays up for a while, and comes back with an empty disk.
 pub(super) async fn remove_and_add(rig: &mut Rig) -> Outcome<()> {
     let at = rig.random.usize(..rig.cluster.nodes.len());
     let name = rig.cluster.nodes[at].host.name.clone();
-    rig.may_end = Some(at);
     change(rig, &["remove", &name]).await?;
     let without = rig.between(0, 2_000);
     rig.pass(without).await?;
     rig.cluster.nodes[at].kill()?;
-    rig.may_end = None;
     rig.cluster.nodes[at].wipe()?;
     rig.cluster.nodes[at].start(&rig.network)?;
     let address = rig.cluster.node_addresses()[at].clone();

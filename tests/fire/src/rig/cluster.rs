@@ -142,6 +142,7 @@ impl Cluster {
     pub(crate) fn found(&self) -> Outcome<()> {
         let mut command = Command::new(self.program());
         command.args(["cluster", "found", "--timeout", "30s"]).args(self.node_addresses());
+        command.args((self.nodes.len() == 1).then_some("--single"));
         let output = command.output()?;
         match output.status.success() {
             true => Ok(()),
