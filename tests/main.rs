@@ -15,6 +15,7 @@ mod lock;
 mod logs;
 mod members;
 mod operating;
+mod other_cluster;
 mod process_tree;
 mod recipes;
 mod security;

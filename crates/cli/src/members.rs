@@ -12,8 +12,8 @@ use leasehold_api::pb::admin::v1::{
     DescribeRequest, DescribeResponse, FoundRequest, ListedNode, TransferLeaderRequest,
 };
 use leasehold_clock::{clocks_differ, first_token_now, time_of_first_token};
-use leasehold_net::Channel;
-use leasehold_types::{Fault, FencingToken, MembersRefusal};
+use leasehold_net::{Channel, for_cluster};
+use leasehold_types::{ClusterId, Fault, FencingToken, MembersRefusal};
 use serde::Serialize;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -164,14 +164,15 @@ impl Progress {
 
 pub(crate) type Admin = AdminServiceClient<Channel>;
 
-async fn admin(address: &str) -> Result<Admin, String> {
-    Ok(AdminServiceClient::new(dial(address).await?))
+/// With a `cluster_id`, a node of another cluster refuses each call.
+async fn admin(address: &str, cluster_id: Option<&ClusterId>) -> Result<Admin, String> {
+    Ok(AdminServiceClient::new(for_cluster(dial(address).await?, cluster_id)))
 }
 
 /// Asks a node to describe itself.
 async fn describe(address: &str) -> Described {
     let asked = async {
-        let answer = admin(address).await?.describe(DescribeRequest {}).await;
+        let answer = admin(address, None).await?.describe(DescribeRequest {}).await;
         answer.map(tonic::Response::into_inner).map_err(|status| status.message().to_owned())
     };
     timeout(NODE_PATIENCE, asked).await.unwrap_or_else(|_| Err("no answer".to_owned()))
@@ -236,8 +237,8 @@ pub(crate) async fn found(
                 } else if let Some(missing) = unlisted(cluster_id, &listed, addresses, &nodes)? {
                     format!("waiting for {missing}")
                 } else {
-                    let request = Request::read(Some(cluster_id));
-                    let list = commit(addresses, &request, patience, progress).await?;
+                    let founded = Endpoints { addresses, cluster_id: ClusterId::new(cluster_id)? };
+                    let list = commit(&founded, &Request::default(), patience, progress).await?;
                     match unlisted(cluster_id, &list.members, addresses, &nodes)? {
                         None => return Ok(list.into_members(changed)),
                         Some(missing) => format!("waiting for {missing}"),
@@ -246,7 +247,7 @@ pub(crate) async fn found(
             }
             Look::Missing(missing) => {
                 let ask = async |mut admin: Admin| admin.describe(DescribeRequest {}).await;
-                if let Err(problem @ Problem::Access(_)) = step(&addresses[0], ask).await {
+                if let Err(problem @ Problem::Access(_)) = step(&addresses[0], None, ask).await {
                     return Err(problem.into());
                 }
                 format!("waiting for {missing}")
@@ -330,7 +331,7 @@ pub(crate) async fn refuse_emptied_members(
     endpoints: &[String],
     addresses: &[String],
 ) -> Result<(), Failure> {
-    let Some((_, NodeReport { cluster_id, members, .. })) = leader(endpoints).await else {
+    let Some((_, NodeReport { cluster_id, members, .. })) = leader(endpoints, None).await else {
         return Ok(());
     };
     for (address, node) in answering(addresses, &describe_all(addresses).await?) {
@@ -359,7 +360,7 @@ async fn start_founding(
     let mut refused = Ok(());
     for (address, _) in &nodes {
         let request = request.clone();
-        match step(address, async |mut admin| admin.found(request).await).await {
+        match step(address, None, async |mut admin| admin.found(request).await).await {
             Err(Problem::Members(MembersRefusal::HasVoted)) => {
                 refused = Err(MembersRefusal::HasVoted.into());
             }
@@ -383,11 +384,12 @@ fn may_pass(problem: &Problem) -> bool {
 /// Makes one call to a node.
 async fn step<T>(
     address: &str,
+    cluster_id: Option<&ClusterId>,
     call: impl AsyncFnOnce(Admin) -> Result<tonic::Response<T>, tonic::Status>,
 ) -> Result<T, Problem> {
     let unknown = |why: String| Problem::from(Fault::OutcomeUnknown { why });
     let asked = async {
-        let admin = admin(address).await.map_err(unknown)?;
+        let admin = admin(address, cluster_id).await.map_err(unknown)?;
         call(admin).await.map(tonic::Response::into_inner).map_err(|status| Problem::from(&status))
     };
     let late = || unknown(format!("{address} did not answer"));
@@ -467,22 +469,16 @@ fn at_most_one<'a>(text: &str, members: &[&'a Member]) -> Result<Option<&'a Memb
     }
 }
 
-/// A change of members by their ids, so that a retry cannot hit another node with the same name.
+/// A change of members by their ids, so that a retry cannot hit another node with the same name. The default changes
+/// nothing.
 #[derive(Default)]
 struct Request {
-    /// The cluster to change. `None` accepts any.
-    cluster_id: Option<String>,
     /// The new members, each with the address at which it has described itself.
     add: Vec<(String, DescribeResponse)>,
     remove: Vec<u64>,
 }
 
 impl Request {
-    /// The request that changes nothing.
-    fn read(cluster_id: Option<&str>) -> Self {
-        Self { cluster_id: cluster_id.map(str::to_owned), ..Self::default() }
-    }
-
     /// Names a new member that no longer answers.
     async fn missing(&self) -> Option<String> {
         for (address, node) in &self.add {
@@ -498,26 +494,24 @@ impl Request {
 
 /// Repeats a request until the leader of the cluster at `endpoints` confirms that it is committed.
 async fn commit(
-    endpoints: &[String],
+    endpoints: &Endpoints<'_>,
     request: &Request,
     patience: Duration,
     progress: &mut Progress,
 ) -> Result<Committed, Failure> {
     let mut refused_since = None;
+    let Endpoints { addresses, cluster_id } = endpoints;
     let wire = ChangeMembersRequest {
         add: request.add.iter().filter_map(|(_, node)| node.node.clone()).collect(),
         remove_node_ids: request.remove.clone(),
     };
-    let is_asked = |(_, leader): &(String, NodeReport)| {
-        request.cluster_id.as_ref().is_none_or(|id| *id == leader.cluster_id)
-    };
     loop {
         let refused_before: Option<Instant> = refused_since.take();
-        let state = match leader(endpoints).await.filter(is_asked) {
+        let state = match leader(addresses, Some(cluster_id)).await {
             None => "waiting for a leader".to_owned(),
             Some((address, leader)) => {
                 let ask = async |mut admin: Admin| admin.change_members(wire.clone()).await;
-                match step(&address, ask).await {
+                match step(&address, Some(cluster_id), ask).await {
                     Ok(answer) if answer.done && answer.members.is_empty() => {
                         return Err(Failure::other(format!(
                             "the leader {} runs an older version, which does not confirm its members; upgrade all nodes first",
@@ -587,13 +581,13 @@ pub(crate) enum Change<'a> {
 
 /// Changes the members of the cluster at `endpoints`. Returns the members after the change.
 pub(crate) async fn change(
-    endpoints: &[String],
+    endpoints: &Endpoints<'_>,
     change: Change<'_>,
     patience: Duration,
     progress: &mut Progress,
 ) -> Result<ClusterMembers, Failure> {
-    let list = commit(endpoints, &Request::read(None), patience, progress).await?;
-    let mut request = Request::read(Some(&list.leader.cluster_id));
+    let list = commit(endpoints, &Request::default(), patience, progress).await?;
+    let mut request = Request::default();
     match change {
         Change::Add { addresses } => {
             request.add = new_nodes(&list, addresses, patience, progress).await?;
@@ -687,13 +681,13 @@ async fn new_nodes(
 
 /// Makes the member `to`, or any other one, the leader. Returns the name of the leader, and whether it is a new one.
 pub(crate) async fn transfer_leader(
-    endpoints: &[String],
+    endpoints: &Endpoints<'_>,
     to: Option<&str>,
     patience: Duration,
     progress: &mut Progress,
 ) -> Result<(String, bool), Failure> {
-    let mut list = commit(endpoints, &Request::read(None), patience, progress).await?;
-    let (first, request) = (list.leader.node_id, Request::read(Some(&list.leader.cluster_id)));
+    let mut list = commit(endpoints, &Request::default(), patience, progress).await?;
+    let first = list.leader.node_id;
     let to_node_id = match to {
         None => 0,
         Some(text) => {
@@ -716,7 +710,11 @@ pub(crate) async fn transfer_leader(
             return Err(Failure::new(UNAVAILABLE, "NO_PROGRESS", why));
         }
         let transfer = TransferLeaderRequest { to_node_id };
-        match step(&list.address, async |mut admin| admin.transfer_leader(transfer).await).await {
+        match step(&list.address, Some(&endpoints.cluster_id), async |mut admin| {
+            admin.transfer_leader(transfer).await
+        })
+        .await
+        {
             Ok(_) => {}
             Err(problem) if may_pass(&problem) => {
                 progress.note(problem.to_string());
@@ -724,14 +722,14 @@ pub(crate) async fn transfer_leader(
             }
             Err(problem) => return Err(problem.into()),
         }
-        list = commit(endpoints, &request, patience, progress).await?;
+        list = commit(endpoints, &Request::default(), patience, progress).await?;
     }
     Ok((list.leader.name, list.leader.node_id != first))
 }
 
 /// Changes one of the cluster's settings, or only reads them. Returns all settings.
 pub(crate) async fn configure(
-    endpoints: &[String],
+    endpoints: &Endpoints<'_>,
     setting: &str,
     value: &str,
     patience: Duration,
@@ -743,18 +741,20 @@ pub(crate) async fn configure(
 
 /// Makes one call to the leader, and repeats it while the problem may pass.
 pub(crate) async fn ask_leader<T>(
-    endpoints: &[String],
+    endpoints: &Endpoints<'_>,
     patience: Duration,
     call: impl AsyncFn(Admin) -> Result<tonic::Response<T>, tonic::Status>,
 ) -> Result<T, Failure> {
+    let Endpoints { addresses, cluster_id } = endpoints;
     let deadline = Instant::now() + patience;
     loop {
-        // Without a leader, any node says what is wrong. It may not even let this client ask for the leader.
-        let leader = leader(endpoints).await.map(|(address, _)| address);
-        let problem = match step(leader.as_ref().unwrap_or(&endpoints[0]), &call).await {
-            Ok(answer) => return Ok(answer),
-            Err(problem) => problem,
-        };
+        // Without a leader, any node says what is wrong.
+        let leader = leader(addresses, Some(cluster_id)).await.map(|(address, _)| address);
+        let problem =
+            match step(leader.as_ref().unwrap_or(&addresses[0]), Some(cluster_id), &call).await {
+                Ok(answer) => return Ok(answer),
+                Err(problem) => problem,
+            };
         if !may_pass(&problem) || Instant::now() > deadline {
             return Err(problem.into());
         }
@@ -764,7 +764,7 @@ pub(crate) async fn ask_leader<T>(
 
 /// What a new cluster must know of this one.
 pub(crate) async fn backup(
-    endpoints: &[String],
+    endpoints: &Endpoints<'_>,
     patience: Duration,
 ) -> Result<BackupResponse, Failure> {
     ask_leader(endpoints, patience, async |mut admin| admin.backup(BackupRequest {}).await).await
@@ -772,7 +772,7 @@ pub(crate) async fn backup(
 
 /// The id of the cluster at `endpoints`, and its first token.
 pub(crate) async fn identity(
-    endpoints: &[String],
+    endpoints: &Endpoints<'_>,
     patience: Duration,
 ) -> Result<(String, FencingToken), Failure> {
     let ask = async |mut admin: Admin| admin.describe(DescribeRequest {}).await;
@@ -780,21 +780,33 @@ pub(crate) async fn identity(
     Ok((leader.cluster_id, FencingToken::from_wire(leader.first_token)?))
 }
 
-/// The endpoints of the lease cluster, checked.
-pub(crate) fn endpoints(common: &Common) -> Result<&[String], Failure> {
-    // The client only checks them.
-    common.client()?;
-    Ok(&common.endpoints)
+/// Addresses of nodes, and the cluster that they must belong to.
+#[derive(Debug)]
+pub(crate) struct Endpoints<'a> {
+    addresses: &'a [String],
+    cluster_id: ClusterId,
+}
+
+/// The endpoints in the options. Waits until one answers. Fails if they belong to several clusters, or not to --cluster-id.
+pub(crate) async fn endpoints(common: &Common) -> Result<Endpoints<'_>, Failure> {
+    Ok(Endpoints { addresses: &common.endpoints, cluster_id: common.client()?.cluster_id().await? })
 }
 
 /// The address of the leader, and what it says. Asks the endpoints, and then the leader that they name. If they name none,
-/// asks the members that they list, because the endpoints may have been removed.
-pub(crate) async fn leader(endpoints: &[String]) -> Option<(String, NodeReport)> {
+/// asks the members that they list, because the endpoints may have been removed. With a `cluster_id`, ignores the nodes of other
+/// clusters.
+async fn leader(
+    endpoints: &[String],
+    cluster_id: Option<&ClusterId>,
+) -> Option<(String, NodeReport)> {
     let leads = |report: &NodeReport| report.leader_id == Some(report.node_id);
     let rank = |(_, report): &(String, NodeReport)| {
         (report.leader_id.is_some(), report.term, leads(report))
     };
-    let (address, first) = reports(endpoints).await.max_by_key(rank)?;
+    let is_own = |(_, report): &(String, NodeReport)| {
+        cluster_id.is_none_or(|id| id.as_str() == report.cluster_id)
+    };
+    let (address, first) = reports(endpoints).await.filter(is_own).max_by_key(rank)?;
     if leads(&first) {
         return Some((address, first));
     }

@@ -118,7 +118,8 @@ pub(crate) async fn restore_from(
             (connect::token(floor)?, pinned.or_else(|| config.cluster_id.clone()))
         }
         None => {
-            let cluster = members::backup(members::endpoints(common)?, common.timeout).await?;
+            let cluster =
+                members::backup(&members::endpoints(common).await?, common.timeout).await?;
             (connect::token(cluster.next_token)?, Some(ClusterId::new(&cluster.cluster_id)?))
         }
     };
@@ -130,7 +131,7 @@ pub(crate) async fn restore_from(
 pub(crate) async fn adopt(common: &Common, cluster_id: &str) -> Result<FencingToken, Failure> {
     // --cluster-id may still name the lost cluster.
     let common = &Common { cluster_id: String::new(), ..common.clone() };
-    let endpoints = members::endpoints(common)?;
+    let endpoints = &members::endpoints(common).await?;
     let (found, first_token) = members::identity(endpoints, common.timeout).await?;
     if found != cluster_id {
         return Err(Failure::usage(format!(

@@ -191,7 +191,7 @@ pub(crate) async fn run(common: &Common, args: &ClusterArgs) -> Result<Exit, Fai
             return Ok(Exit::Done);
         }
         Verb::Backup { file } => {
-            let backup = members::backup(endpoints(common)?, common.timeout).await?;
+            let backup = members::backup(&endpoints(common).await?, common.timeout).await?;
             let backup = ClusterBackup::from(backup);
             backup.write(file)?;
             common.output.show(&Saved(backup))?;
@@ -210,7 +210,7 @@ pub(crate) async fn run(common: &Common, args: &ClusterArgs) -> Result<Exit, Fai
             return Ok(Exit::Done);
         }
         Verb::TransferLeader { member } => {
-            let (endpoints, to) = (endpoints(common)?, member.as_deref());
+            let (endpoints, to) = (&endpoints(common).await?, member.as_deref());
             let (leader, changed) =
                 members::transfer_leader(endpoints, to, common.timeout, &mut progress).await?;
             say_unless(changed, &format!("{leader} leads already"));
@@ -218,7 +218,7 @@ pub(crate) async fn run(common: &Common, args: &ClusterArgs) -> Result<Exit, Fai
             return Ok(Exit::Done);
         }
         Verb::Set { key, value } => {
-            let endpoints = endpoints(common)?;
+            let endpoints = &endpoints(common).await?;
             let mut settings = members::configure(endpoints, "", "", common.timeout).await?;
             if let (Some(key), Some(value)) = (key, value) {
                 let after = members::configure(endpoints, key, value, common.timeout).await?;
@@ -233,7 +233,7 @@ pub(crate) async fn run(common: &Common, args: &ClusterArgs) -> Result<Exit, Fai
         Verb::Replace { member, node } => Change::Replace { member, address: node.as_ref() },
     };
     let members =
-        members::change(endpoints(common)?, change, common.timeout, &mut progress).await?;
+        members::change(&endpoints(common).await?, change, common.timeout, &mut progress).await?;
     let done = match change {
         Change::Add { addresses } => format!("the cluster has {} already", addresses.join(", ")),
         Change::Remove { member } => format!("{member} was removed already"),

@@ -62,7 +62,8 @@ pub(crate) async fn run(common: &Common, args: &ForceReleaseArgs) -> Result<Exit
         reason: args.reason.clone(),
         work_stopped: args.work_stopped,
     };
-    let answer = ask_leader(endpoints(common)?, common.timeout, async |mut admin| {
+    let endpoints = endpoints(common).await?;
+    let answer = ask_leader(&endpoints, common.timeout, async |mut admin| {
         admin.force_release(request.clone()).await
     });
     let answer = answer.await.map_err(|failure| match failure.code {

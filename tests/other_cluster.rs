@@ -1,0 +1,203 @@
+//! Tests of clients that meet another cluster than their own: at an endpoint, at the leader's address, or after a restore.
+
+use std::process::{Output, Stdio};
+use std::time::Duration;
+
+use leasehold_client::types::{Fault, WatchRefusal};
+use leasehold_client::{Client, ClientConfig, RequestError, WatchError};
+
+use crate::harness::{Cluster, Options, PATIENCE, text, wire};
+
+async fn id_of(cluster: &Cluster, node: usize) -> String {
+    wire::status(cluster.address(node)).await.unwrap().cluster_id
+}
+
+/// Makes a cluster of one node, which belongs to none yet. Returns its id.
+async fn found_alone(cluster: &Cluster, node: usize, more: &[&str]) -> String {
+    let found = ["cluster", "found", "--single", "--timeout", "30s", cluster.address(node)];
+    let output = cluster.cli(&[&found, more].concat()).await;
+    assert!(output.status.success(), "{output:?}");
+    id_of(cluster, node).await
+}
+
+fn client(endpoint: &str, cluster_id: &str) -> Client {
+    let (endpoints, cluster_id) = (vec![endpoint.to_owned()], cluster_id.to_owned());
+    let request_timeout = PATIENCE;
+    Client::new(ClientConfig { endpoints, cluster_id, request_timeout, ..Default::default() })
+        .unwrap()
+}
+
+async fn run(cluster: &Cluster, line: &str) -> Output {
+    cluster.cli(&line.split(' ').collect::<Vec<_>>()).await
+}
+
+#[track_caller]
+fn assert_fails(output: &Output, code: i32, names: &[&str]) {
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(code), "{output:?}");
+    assert!(names.iter().all(|name| said.contains(name)), "{names:?}: {said}");
+}
+
+/// Each verb that asks the lease cluster, without those that make or adopt one.
+const VERBS: [&str; 19] = [
+    "acquire r",
+    "acquire r --wait forever",
+    "lock r -- true",
+    "once r -- true",
+    "elect r -- true",
+    "renew r --token 1",
+    "release r --token 1",
+    "force-release r --token 1 --reason test",
+    "get r",
+    "list",
+    "watch",
+    "observe r",
+    "status",
+    "cluster set ttl_max 1h",
+    "cluster transfer-leader",
+    "cluster remove node-1",
+    "cluster backup /dev/null/backup",
+    "data reset-mark r",
+    "bench pair",
+];
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_verb_uses_endpoints_of_two_clusters_or_of_another_than_the_named_one() {
+    let mut cluster = Cluster::start(1).await;
+    let stray = cluster.start_new_node();
+    let (own, other) = (id_of(&cluster, 0).await, found_alone(&cluster, stray, &[]).await);
+    let (own_node, other_node) = (cluster.address(0), cluster.address(stray));
+    for verb in VERBS {
+        assert_fails(&run(&cluster, verb).await, 1, &[&own, &other]);
+        let pinned = format!("--endpoints {other_node} --cluster-id {own} {verb}");
+        assert_fails(&run(&cluster, &pinned).await, 1, &[&own, &other]);
+    }
+
+    // The job of `lock` has the id in its environment, so it can use its lease in spite of the stray node.
+    let job = format!(
+        "export LEASEHOLD_ENDPOINTS={other_node},{own_node}; leasehold renew r && leasehold data put r k v && ! leasehold acquire s"
+    );
+    let locked = cluster.cli(&["--endpoints", own_node, "lock", "r", "--", "sh", "-c", &job]).await;
+    assert!(locked.status.success(), "{locked:?}");
+
+    let backup = cluster.directory().join("backup");
+    let store = cluster.store_address();
+    for verb in [
+        "data get r k".to_owned(),
+        "data list r".to_owned(),
+        "data put r k v --token 1".to_owned(),
+        format!("data backup {}", backup.display()),
+        format!("health {own_node}"),
+        format!("health {store}"),
+    ] {
+        assert_fails(
+            &run(&cluster, &format!("--cluster-id {other} {verb}")).await,
+            1,
+            &[&own, &other],
+        );
+    }
+    let adopt = format!("--endpoints {other_node} --cluster-id {own} data adopt {other}");
+    let adopted = run(&cluster, &adopt).await;
+    assert!(adopted.status.success(), "{adopted:?}");
+    let dev = run(&cluster, &format!("--cluster-id {own} dev --nodes 1 -- leasehold status")).await;
+    assert!(dev.status.success(), "{dev:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_stays_with_its_cluster_if_another_one_answers_at_the_address_of_the_leader() {
+    let mut cluster = Cluster::start(3).await;
+    let stray = cluster.start_new_node();
+    let other = found_alone(&cluster, stray, &[]).await;
+    for node in 0..3 {
+        cluster.configure(node, |text| {
+            format!("client_address = \"{}\"\n{text}", cluster.address(stray))
+        });
+        cluster.terminate(node);
+        cluster.start_node(node);
+    }
+    let deadline = tokio::time::Instant::now() + PATIENCE;
+    let follower = 'found: loop {
+        for node in 0..3 {
+            let Some(status) = wire::status(cluster.address(node)).await else { continue };
+            let is_misled =
+                status.members.iter().all(|it| it.client_address == cluster.address(stray));
+            if is_misled && ![0, status.node_id].contains(&status.leader_id) {
+                break 'found cluster.address(node);
+            }
+        }
+        assert!(tokio::time::Instant::now() < deadline, "no follower names the stray address");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    };
+    let holder = client(follower, "");
+    let _held = holder.acquire("job").ttl(PATIENCE * 2).await.unwrap();
+
+    let waited = run(&cluster, &format!("--endpoints {follower} lock job --wait 3s -- true")).await;
+    assert_fails(&waited, 75, &[&other]);
+    // The other cluster has the same settings, and must not get the change that was meant for this one.
+    run(&cluster, &format!("--endpoints {follower} --timeout 2s cluster set ttl_max 2h")).await;
+    let settings =
+        run(&cluster, &format!("--endpoints {} cluster set", cluster.address(stray))).await;
+    assert!(text(&settings).contains("ttl_max = 1day"), "{settings:?}");
+    let status = run(&cluster, &format!("--endpoints {follower} status")).await;
+    assert!(text(&status).contains(&format!("cluster {other} answers there")), "{status:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn after_a_restore_only_a_client_without_a_lease_and_without_an_id_follows() {
+    let mut cluster = Cluster::start(1).await;
+    let node = cluster.start_new_node();
+    let (lost, address) =
+        (found_alone(&cluster, node, &[]).await, cluster.address(node).to_owned());
+    let (holder, pinned, free) =
+        (client(&address, ""), client(&address, &lost), client(&address, ""));
+    let leader = holder.campaign("api").ttl(PATIENCE * 10).await.unwrap();
+    let (mut observer, mut stuck) = (free.observe("api"), pinned.observe("api"));
+    assert!(observer.next().await.unwrap().is_some() && stuck.next().await.unwrap().is_some());
+    let mut watch = free.watch("", None).await.unwrap();
+    let standby = ["--endpoints", &address, "elect", "api", "--ttl", "60s", "--", "true"];
+    let mut standby = cluster.command(&standby).stderr(Stdio::null()).spawn().unwrap();
+    watch.next().await.expect("the standby joins the queue").unwrap();
+
+    cluster.start_wiped(node);
+    let new = found_alone(&cluster, node, &[]).await;
+    let observed = observer.next().await.unwrap();
+    assert!(observed.is_none_or(|next| next.token > leader.token()));
+    let ended = watch.next().await.unwrap();
+    assert!(
+        matches!(ended, Err(WatchError::Refused(WatchRefusal::NotRetained { .. }))),
+        "{ended:?}"
+    );
+    assert!(tokio::task::spawn_blocking(move || standby.wait()).await.unwrap().unwrap().success());
+    assert_eq!(free.acquire("r").await.unwrap().cluster_id(), new);
+
+    let both = Fault::OtherCluster { address, found: new, expected: lost };
+    assert_eq!(stuck.next().await, Err(WatchError::Fault(both.clone())));
+    assert_eq!(holder.describe(leader.request_id(), "x").await, Err(RequestError::Fault(both)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restored_cluster_that_grants_nothing_yet_is_not_called_healthy_or_held() {
+    let mut cluster = Cluster::start(1).await;
+    let node = cluster.start_new_node();
+    found_alone(&cluster, node, &["--closed-for", "1h"]).await;
+    for verb in ["status", "acquire r", "acquire r --wait 1s", "lock -E 0 r -- true"] {
+        let output = run(&cluster, &format!("--endpoints {} {verb}", cluster.address(node))).await;
+        assert_fails(&output, 69, &["grants nothing for another 3"]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_ttl_above_the_limit_is_refused_and_the_default_is_at_most_the_limit() {
+    let node_config = "[cluster]\nttl_max = \"20s\"\n".to_owned();
+    let cluster = Cluster::start_with(1, Options { node_config, ..Options::default() }).await;
+    for verb in ["acquire r --ttl 1h", "acquire r --ttl 30s --wait 1h", "lock r --ttl 21s -- true"]
+    {
+        assert_fails(&run(&cluster, verb).await, 2, &["at most 20s", "ttl_max"]);
+    }
+    for verb in ["data reset-mark r", "elect r -- true", "acquire r"] {
+        let output = run(&cluster, verb).await;
+        assert!(output.status.success(), "{output:?}");
+    }
+    let client = client(cluster.address(0), "");
+    assert_eq!(client.acquire("s").await.unwrap().ttl(), Duration::from_secs(20));
+}
