@@ -7,6 +7,7 @@ mod command;
 mod demo;
 mod documents;
 mod faults;
+mod files;
 mod harness;
 mod history;
 mod kinds;

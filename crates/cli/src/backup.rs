@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -12,33 +12,61 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::exit::Failure;
-use crate::output::human;
+use crate::output::{human, say};
 
 /// The version of the file of a cluster.
 const FORMAT: u64 = 1;
 
-/// A file that replaces an older one only when it is complete.
+/// How much of an existing file is read to recognise a backup. The backup of a cluster is smaller.
+const START_BYTES: u64 = 1 << 20;
+
+/// A backup that gets its name only when it is complete. Until then, dropping it deletes it.
 #[derive(Debug)]
 pub(crate) struct NewFile {
     path: PathBuf,
+    replaces: bool,
     pub(crate) file: tempfile::NamedTempFile,
 }
 
 impl NewFile {
-    pub(crate) fn create(path: &Path) -> Result<Self, Failure> {
-        let file = tempfile::NamedTempFile::new_in(folder_of(path));
-        let file = file.map_err(|error| cannot_write(path, &error))?;
-        Ok(Self { path: path.to_owned(), file })
+    /// Refuses to replace anything but an empty file or an earlier backup of the same kind. `is_backup` recognises
+    /// such a backup by the start of its file.
+    pub(crate) fn create(path: &Path, is_backup: fn(&[u8]) -> bool) -> Result<Self, Failure> {
+        let at_path = |error: io::Error| cannot_write(path, &error);
+        let replaces = path.try_exists().map_err(at_path)?;
+        if replaces && !may_replace(path, is_backup).map_err(at_path)? {
+            return Err(Failure::usage(format!(
+                "{} exists, and is no earlier backup of this command; choose another name, or delete it first",
+                path.display()
+            )));
+        }
+        // A link stays, and its target is replaced.
+        let path = if replaces { path.canonicalize().map_err(at_path)? } else { path.to_owned() };
+        let file = tempfile::NamedTempFile::with_prefix_in(".unfinished-", folder_of(&path));
+        Ok(Self { path, replaces, file: file.map_err(at_path)? })
     }
 
     pub(crate) fn finish(self) -> Result<(), Failure> {
-        let Self { path, file } = self;
+        let Self { path, replaces, file } = self;
         let done = file.as_file().sync_all().and_then(|()| {
             file.persist(&path)?;
             File::open(folder_of(&path))?.sync_all()
         });
-        done.map_err(|error| cannot_write(&path, &error))
+        done.map_err(|error| cannot_write(&path, &error))?;
+        if replaces {
+            say(&format!("leasehold: replaced {}", path.display()));
+        }
+        Ok(())
     }
+}
+
+fn may_replace(path: &Path, is_backup: fn(&[u8]) -> bool) -> io::Result<bool> {
+    if !path.is_file() {
+        return Ok(false);
+    }
+    let mut start = Vec::new();
+    File::open(path)?.take(START_BYTES).read_to_end(&mut start)?;
+    Ok(start.is_empty() || is_backup(&start))
 }
 
 fn folder_of(path: &Path) -> &Path {
@@ -92,7 +120,10 @@ impl ClusterBackup {
             "checksum": checksum,
             "backup": backup,
         });
-        let new = NewFile::create(path)?;
+        let new = NewFile::create(path, |start| {
+            let document = serde_json::from_slice::<Value>(start);
+            document.is_ok_and(|document| document.get("leasehold_cluster_backup").is_some())
+        })?;
         serde_json::to_writer_pretty(&new.file, &document)
             .map_err(|error| cannot_write(path, &error.into()))?;
         new.finish()

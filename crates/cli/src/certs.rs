@@ -1,44 +1,191 @@
 //! Makes certificates for trying TLS out: two authorities, one for clients and servers and one for the members of a cluster.
 
-use std::fs::{self, OpenOptions};
-use std::io::{self, Write};
+use std::fmt::Display;
+use std::fs::{self, File};
+use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use leasehold_clock::time_of_day;
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
-    Issuer, KeyPair, KeyUsagePurpose,
+    BasicConstraints, Certificate, CertificateParams, DistinguishedName, DnType,
+    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
 };
+use rustls_pki_types::pem::PemObject;
+use rustls_pki_types::{CertificateDer, ServerName};
 use time::{Duration, OffsetDateTime};
+use webpki::EndEntityCert;
 
 use crate::exit::Failure;
 
-/// How long the certificates are valid.
-const VALID_FOR: Duration = Duration::days(365);
-/// An authority is kept when certificates are made again, so it is valid for longer.
-const AUTHORITY_VALID_FOR: Duration = Duration::days(3_650);
+/// How long the certificates of `leasehold certs` are valid.
+pub(crate) const YEAR: Duration = Duration::days(365);
+/// How long an authority is valid. It signs certificates in later years, too.
+pub(crate) const DECADE: Duration = Duration::days(3_650);
 /// For machines whose clocks are late.
 const TOLERANCE: Duration = Duration::hours(1);
 
 /// The names at which a server on this machine is always reached.
 const LOCAL: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
-/// Makes the files in `folder`: `ca`, `server` and one for each client, and `peer-ca` and `peer` for the members. Each has a
-/// certificate (`.pem`) and a private key (`.key`). Authorities that exist are used again.
-pub(crate) fn make(folder: &Path, hosts: &[String], clients: &[String]) -> Result<(), Failure> {
-    fs::create_dir_all(folder).map_err(at(folder))?;
+/// Makes the missing certificates in `folder`, and returns the new files. Never changes a file that exists, and leaves no
+/// new one if it fails.
+///
+/// The certificates are `ca`, `server` and one for each client, and `peer-ca` and `peer` for the members. Each has a
+/// file `.pem` and a private key `.key`. Without `hosts`, the existing certificates of the servers are not even read.
+pub(crate) fn make(
+    folder: &Path,
+    hosts: &[String],
+    clients: &[String],
+    valid_for: Duration,
+) -> Result<Vec<PathBuf>, Failure> {
+    use ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
+
+    let mut plan = Plan { folder, valid_for, files: Vec::new() };
+    let only_clients = hosts.is_empty() && plan.has("server.pem") && plan.has("peer.pem");
     let mut hosts: Vec<String> = hosts.to_vec();
     hosts.extend(LOCAL.map(str::to_owned));
     hosts.sort();
     hosts.dedup();
-    let ca = authority(folder, "ca")?;
-    leaf(folder, "server", &hosts, &[ExtendedKeyUsagePurpose::ServerAuth], &ca)?;
-    for client in clients {
-        leaf(folder, client, &[], &[ExtendedKeyUsagePurpose::ClientAuth], &ca)?;
+    let mut leaves: Vec<Leaf<'_>> =
+        clients.iter().map(|name| Leaf { name, hosts: &[], usages: &[ClientAuth] }).collect();
+    if !only_clients {
+        leaves.push(Leaf { name: "server", hosts: &hosts, usages: &[ServerAuth] });
+        let peer = Leaf { name: "peer", hosts: &hosts, usages: &[ServerAuth, ClientAuth] };
+        plan.add("peer-ca", &[peer])?;
     }
-    let both = [ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-    leaf(folder, "peer", &hosts, &both, &authority(folder, "peer-ca")?)
+    plan.add("ca", &leaves)?;
+    plan.write()
+}
+
+/// A certificate that an authority signs.
+struct Leaf<'a> {
+    name: &'a str,
+    hosts: &'a [String],
+    usages: &'a [ExtendedKeyUsagePurpose],
+}
+
+/// The new files with their content. All are made in memory first, so that a refusal leaves none of them.
+struct Plan<'a> {
+    folder: &'a Path,
+    valid_for: Duration,
+    files: Vec<(PathBuf, String)>,
+}
+
+impl Plan<'_> {
+    fn has(&self, file: &str) -> bool {
+        self.folder.join(file).exists()
+    }
+
+    /// Whether a certificate exists with its key. Refuses one without the other.
+    fn has_pair(&self, name: &str) -> Result<bool, Failure> {
+        let (pem, key) = (format!("{name}.pem"), format!("{name}.key"));
+        let (found, missing) = match (self.has(&pem), self.has(&key)) {
+            (true, false) => (pem, key),
+            (false, true) => (key, pem),
+            (both, _) => return Ok(both),
+        };
+        Err(self.incomplete(&found, &missing))
+    }
+
+    fn incomplete(&self, found: &str, missing: &str) -> Failure {
+        Failure::usage(format!(
+            "{} has {found}, but not {missing}; put {missing} back, or use an empty folder for a new set",
+            self.folder.display()
+        ))
+    }
+
+    fn add_pair(&mut self, name: &str, certificate: &Certificate, key: &KeyPair) {
+        self.files.push((self.folder.join(format!("{name}.key")), key.serialize_pem()));
+        self.files.push((self.folder.join(format!("{name}.pem")), certificate.pem()));
+    }
+
+    /// Adds the missing leaves of an authority, and checks the others.
+    fn add(&mut self, authority: &str, leaves: &[Leaf<'_>]) -> Result<(), Failure> {
+        let mut missing = Vec::new();
+        for leaf in leaves {
+            match self.has_pair(leaf.name)? {
+                true => check_hosts(&self.folder.join(format!("{}.pem", leaf.name)), leaf)?,
+                false => missing.push(leaf),
+            }
+        }
+        if missing.is_empty() {
+            return Ok(());
+        }
+        let issuer = self.authority(authority)?;
+        for leaf in missing {
+            let mut params = params(leaf.name, leaf.hosts, self.valid_for)?;
+            params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+            params.extended_key_usages = leaf.usages.to_vec();
+            let key = KeyPair::generate().map_err(Failure::because)?;
+            let certificate = params.signed_by(&key, &issuer).map_err(Failure::because)?;
+            self.add_pair(leaf.name, &certificate, &key);
+        }
+        Ok(())
+    }
+
+    /// Reads an authority, or adds a new one.
+    fn authority(&mut self, name: &str) -> Result<Issuer<'static, KeyPair>, Failure> {
+        let mut params = params(&format!("leasehold {name}"), &[], DECADE)?;
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+        if self.has_pair(name)? {
+            let file = self.folder.join(format!("{name}.key"));
+            let pem = fs::read_to_string(&file).map_err(at(&file))?;
+            return Ok(Issuer::new(params, KeyPair::from_pem(&pem).map_err(at(&file))?));
+        }
+        // A new authority would not fit the certificate of the servers.
+        let signed = if name == "ca" { "server.pem" } else { "peer.pem" };
+        if self.has(signed) {
+            return Err(self.incomplete(signed, &format!("{name}.pem")));
+        }
+        let key = KeyPair::generate().map_err(Failure::because)?;
+        self.add_pair(name, &params.self_signed(&key).map_err(Failure::because)?, &key);
+        Ok(Issuer::new(params, key))
+    }
+
+    /// Writes the files. Only their owner can read them.
+    fn write(self) -> Result<Vec<PathBuf>, Failure> {
+        fs::create_dir_all(self.folder).map_err(at(self.folder))?;
+        let mut written = Vec::new();
+        for (path, text) in &self.files {
+            let file = File::options().write(true).create_new(true).mode(0o600).open(path);
+            let saved = file.and_then(|mut file| {
+                written.push(path.clone());
+                file.write_all(text.as_bytes())
+            });
+            if let Err(error) = saved {
+                written.iter().try_for_each(|path| fs::remove_file(path).map_err(at(path)))?;
+                return Err(at(path)(error));
+            }
+        }
+        Ok(written)
+    }
+}
+
+/// A name that the certificate for `host` must be valid for. `host` may have a wildcard.
+pub(crate) fn server_name(host: &str) -> Result<ServerName<'static>, Failure> {
+    ServerName::try_from(host.replacen("*.", "any.", 1)).map_err(|_| {
+        Failure::usage(format!(
+            "--host {host} is not allowed; use one name or IP address without a port, and repeat --host for more"
+        ))
+    })
+}
+
+/// Refuses an existing certificate that lacks one of the hosts.
+fn check_hosts(file: &Path, leaf: &Leaf<'_>) -> Result<(), Failure> {
+    let der = CertificateDer::from_pem_file(file).map_err(at(file))?;
+    let certificate = EndEntityCert::try_from(&der).map_err(at(file))?;
+    for host in leaf.hosts {
+        if certificate.verify_is_valid_for_subject_name(&server_name(host)?).is_err() {
+            return Err(Failure::usage(format!(
+                "{} exists, and does not name {host}; to replace it, delete server.* and peer.* in its folder, and run \
+                 this command with all hosts",
+                file.display()
+            )));
+        }
+    }
+    Ok(())
 }
 
 fn params(name: &str, hosts: &[String], valid_for: Duration) -> Result<CertificateParams, Failure> {
@@ -52,54 +199,6 @@ fn params(name: &str, hosts: &[String], valid_for: Duration) -> Result<Certifica
     Ok(params)
 }
 
-fn authority(folder: &Path, name: &str) -> Result<Issuer<'static, KeyPair>, Failure> {
-    let mut params = params(&format!("leasehold {name}"), &[], AUTHORITY_VALID_FOR)?;
-    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    let file = folder.join(format!("{name}.key"));
-    let key = match fs::read_to_string(&file) {
-        Ok(pem) => KeyPair::from_pem(&pem)
-            .map_err(|error| Failure::other(format!("{}: {error}", file.display())))?,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            let key = KeyPair::generate().map_err(Failure::because)?;
-            let certificate = params.self_signed(&key).map_err(Failure::because)?;
-            save(&folder.join(format!("{name}.pem")), &certificate.pem())?;
-            save(&file, &key.serialize_pem())?;
-            key
-        }
-        Err(error) => return Err(at(&file)(error)),
-    };
-    Ok(Issuer::new(params, key))
-}
-
-fn leaf(
-    folder: &Path,
-    name: &str,
-    hosts: &[String],
-    usages: &[ExtendedKeyUsagePurpose],
-    authority: &Issuer<'_, KeyPair>,
-) -> Result<(), Failure> {
-    let mut params = params(name, hosts, VALID_FOR)?;
-    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-    params.extended_key_usages = usages.to_vec();
-    let key = KeyPair::generate().map_err(Failure::because)?;
-    let certificate = params.signed_by(&key, authority).map_err(Failure::because)?;
-    save(&folder.join(format!("{name}.key")), &key.serialize_pem())?;
-    save(&folder.join(format!("{name}.pem")), &certificate.pem())
-}
-
-/// Replaces a file. Only its owner can read it.
-fn save(file: &Path, text: &str) -> Result<(), Failure> {
-    let new = file.with_extension("new");
-    let write = || {
-        let mut options = OpenOptions::new();
-        options.write(true).create(true).truncate(true).mode(0o600);
-        options.open(&new)?.write_all(text.as_bytes())?;
-        fs::rename(&new, file)
-    };
-    write().map_err(at(file))
-}
-
-fn at(path: &Path) -> impl FnOnce(io::Error) -> Failure {
+fn at<E: Display>(path: &Path) -> impl FnOnce(E) -> Failure {
     move |error| Failure::other(format!("{}: {error}", path.display()))
 }

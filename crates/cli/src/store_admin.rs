@@ -11,7 +11,7 @@ use leasehold_api::pb::store::v1::{
     AdoptRequest, BackupRequest, Mark, ResetMarkRequest, StatusResponse,
 };
 use leasehold_net::Channel;
-use leasehold_store::{BackupWriter, Config, restore};
+use leasehold_store::{BACKUP_HEAD, BackupWriter, Config, restore};
 use leasehold_types::{ClusterId, FencingToken, StoreRefusal};
 use serde::Serialize;
 use tokio::time::timeout;
@@ -73,7 +73,7 @@ pub(crate) async fn backup(
 ) -> Result<StatusResponse, Failure> {
     refuse_other_cluster(common).await?;
     let mut client = admin(common).await?;
-    let new = NewFile::create(file)?;
+    let new = NewFile::create(file, |start| start.starts_with(BACKUP_HEAD))?;
     let at_file = |error: std::io::Error| cannot_write(file, &error);
     let mut writer = BackupWriter::new(BufWriter::new(&new.file)).map_err(at_file)?;
     let started = timeout(common.timeout, client.backup(BackupRequest {})).await;

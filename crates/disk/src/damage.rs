@@ -5,8 +5,8 @@ use crate::{DiskFault, ReadError};
 
 /// What the operator should do about damage. It is always the same, because a majority of the nodes still has the
 /// lost data.
-pub const ADVICE: &str = "a node that lost data must not vote, so replace it: move its data directory \
-     away, start it again, and run `leasehold cluster replace NAME`";
+pub const ADVICE: &str = "a node that lost data must not vote, so replace it: move the files out of its \
+     data directory, start it again, and run `leasehold cluster replace NAME`";
 
 /// Why a stream cannot be opened. Nothing was modified, except perhaps after [`OpenError::Fault`].
 #[derive(Clone, Debug, thiserror::Error)]

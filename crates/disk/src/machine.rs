@@ -1,8 +1,10 @@
 //! A disk in the file system: a directory that one process uses at a time.
 
-use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
+use std::fs::{self, DirBuilder, File, OpenOptions, Permissions, TryLockError};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::os::unix::fs::{
+    DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown,
+};
 use std::path::{Path, PathBuf};
 
 use crate::disk::{Disk, DiskFile, check_name};
@@ -54,10 +56,9 @@ impl MachineDisk {
             let path = path.clone();
             move |source| OpenDiskError::Io { action, path, source }
         };
-        make(&path).map_err(failed("make data directory"))?;
+        make_directory(&path).map_err(failed("make data directory"))?;
         let directory = File::open(&path).map_err(failed("open data directory"))?;
-        let lock = private(OpenOptions::new().create(true).truncate(false))
-            .open(path.join(LOCK_FILE))
+        let lock = open_private(&path.join(LOCK_FILE))
             .map_err(failed("open the lock file in data directory"))?;
         match lock.try_lock() {
             Ok(()) => Ok(Self { path, directory, _lock: lock }),
@@ -76,8 +77,11 @@ impl MachineDisk {
 
 /// Creates a directory and its missing parents, and makes the names durable by syncing the parents. The
 /// parent of an existing directory is synced too, because an earlier start may have been killed before this
-/// sync.
-fn make(path: &Path) -> io::Result<()> {
+/// sync. An existing directory keeps its mode, because it may be a volume that belongs to root.
+///
+/// # Errors
+/// Those of the file system.
+pub fn make_directory(path: &Path) -> io::Result<()> {
     let parent = match path.parent() {
         Some(parent) if parent.as_os_str().is_empty() => Path::new("."),
         Some(parent) => parent,
@@ -85,7 +89,7 @@ fn make(path: &Path) -> io::Result<()> {
     };
     let was_there = path.is_dir();
     if !was_there {
-        make(parent)?;
+        make_directory(parent)?;
         match DirBuilder::new().mode(0o700).create(path) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists && path.is_dir() => {}
             made => made?,
@@ -101,6 +105,34 @@ fn make(path: &Path) -> io::Result<()> {
 
 fn is_not_to_be_synced(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::InvalidInput)
+}
+
+/// Opens a file of a data directory to read and write. Creates it with mode 0600 if it is missing.
+///
+/// Root gives a new file to the user of the directory, because the daemon runs as this user after root has restored a
+/// backup or tried the daemon by hand. If the directory belongs to root, the file is shared with a group that may write
+/// there.
+///
+/// # Errors
+/// Those of the file system.
+pub fn open_private(path: &Path) -> io::Result<File> {
+    // `create_new` follows no link, so root never gives away a file that existed.
+    let file = match private(OpenOptions::new().create_new(true)).open(path) {
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => {
+            return private(&mut OpenOptions::new()).open(path);
+        }
+        created => created?,
+    };
+    if file.metadata()?.uid() == 0 {
+        let directory = fs::metadata(path.with_file_name("."))?;
+        let is_shared = directory.uid() == 0 && directory.mode() & 0o020 != 0;
+        let mode = Permissions::from_mode(if is_shared { 0o660 } else { 0o600 });
+        // Some containers and file systems forbid this. Root then keeps the file, and can use it.
+        let _forbidden = file
+            .set_permissions(mode)
+            .and_then(|()| fchown(&file, Some(directory.uid()), Some(directory.gid())));
+    }
+    Ok(file)
 }
 
 fn private(options: &mut OpenOptions) -> &mut OpenOptions {
@@ -126,8 +158,8 @@ impl Disk for MachineDisk {
     }
 
     fn create(&self, name: &str, len: u64) -> io::Result<Box<dyn DiskFile>> {
-        let path = self.path_of(name)?;
-        let file = private(OpenOptions::new().create(true).truncate(true)).open(path)?;
+        let file = open_private(&self.path_of(name)?)?;
+        file.set_len(0)?;
         let mut file = MachineFile { file };
         file.allocate(len)?;
         Ok(Box::new(file))

@@ -26,7 +26,8 @@ use crate::service::{entry_to_wire, status_to_wire};
 use crate::snapshot::{Place, Snapshot};
 use crate::store::Store;
 
-const HEAD: &[u8] = b"leasehold data backup 1\n";
+/// The first line of a file of `leasehold data backup`.
+pub const HEAD: &[u8] = b"leasehold data backup 1\n";
 /// No part is longer, because a part ends after a megabyte, and a value has at most one.
 const PART_BYTES_MAX: usize = 4 << 20;
 

@@ -66,7 +66,7 @@ mod witness;
 mod write_stream;
 mod writer;
 
-pub use backup::BackupWriter;
+pub use backup::{BackupWriter, HEAD as BACKUP_HEAD};
 #[cfg(feature = "postgres")]
 pub use config::PostgresConfig;
 pub use config::{Config, Engine};

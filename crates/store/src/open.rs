@@ -5,6 +5,8 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use leasehold_disk::{make_directory, open_private};
+use redb::backends::FileBackend;
 use redb::{Builder, Database};
 use tracing::info;
 
@@ -25,7 +27,7 @@ const CACHE_BYTES: usize = 128 << 20;
 /// Opens the store in a directory. Creates both if they are missing.
 pub(crate) fn open_directory(dir: &Path, options: &Options) -> Result<Storage, OpenError> {
     let at_directory = |source| OpenError::Directory { path: dir.to_owned(), source };
-    directory::prepare(dir).map_err(at_directory)?;
+    make_directory(dir).map_err(at_directory)?;
     let path = directory::database(dir);
     let space = Arc::new(Space::open(dir).map_err(at_directory)?);
     let (mut witness, testimony) = open_witness(dir)?;
@@ -64,13 +66,19 @@ fn make_database(dir: &Path) -> Result<(), OpenError> {
 /// a partial file, which redb cannot open.
 pub(crate) fn begin_database(dir: &Path) -> Result<Database, OpenError> {
     let unfinished = directory::unfinished(dir);
-    match fs::remove_file(&unfinished) {
-        Err(source) if source.kind() != io::ErrorKind::NotFound => {
-            return Err(OpenError::Directory { path: dir.to_owned(), source });
-        }
-        Ok(()) | Err(_) => {}
+    let file = discard_unfinished(dir).and_then(|()| open_private(&unfinished));
+    let file = file.map_err(|source| OpenError::Directory { path: dir.to_owned(), source })?;
+    FileBackend::new(file)
+        .and_then(|file| builder(false).create_with_backend(file))
+        .map_err(|error| from_database_error(error, &unfinished))
+}
+
+/// Deletes the unfinished database, if there is one.
+pub(crate) fn discard_unfinished(dir: &Path) -> io::Result<()> {
+    match fs::remove_file(directory::unfinished(dir)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
     }
-    builder(false).create(&unfinished).map_err(|error| from_database_error(error, &unfinished))
 }
 
 /// Gives a complete database its name.

@@ -11,7 +11,7 @@ use crate::fault::StorageFault;
 use crate::tables::FORMAT;
 
 /// The advice for a damaged database. Only a backup helps, because the store has no replica.
-const ADVICE: &str = "move the data directory away, and make a new store from a backup with `leasehold data \
+const ADVICE: &str = "move the files out of the data directory, and make a new store from a backup with `leasehold data \
                       restore`, which sets a new floor";
 
 /// Why a store cannot be opened, or did not pass [`crate::verify()`]. No stored data was changed.

@@ -5,6 +5,7 @@ use std::io::BufReader;
 use std::path::{Path, PathBuf};
 
 use leasehold_api::pb::store::v1 as pb;
+use leasehold_disk::make_directory;
 use leasehold_types::{ClusterId, FencingToken};
 use redb::{Database, Durability, ReadableTable};
 
@@ -13,7 +14,7 @@ use crate::backup::{BackupReader, BadBackup};
 use crate::config::Config;
 use crate::directory;
 use crate::fault::StorageFault;
-use crate::open::{begin_database, finish_database, open_witness};
+use crate::open::{begin_database, discard_unfinished, finish_database, open_witness};
 use crate::open_error::OpenError;
 use crate::storage::commit;
 use crate::tables::{FORMAT, MARKS, NAMES, NUMBERS, VALUES, name, number};
@@ -39,7 +40,7 @@ pub enum RestoreError {
         source: Box<dyn std::error::Error + Send + Sync>,
     },
     /// There is a store in the data directory.
-    #[error("{} is a store already; to replace it, move its data directory away first", .path.display())]
+    #[error("{} is a store already; to replace it, move the files out of its data directory first", .path.display())]
     NotEmpty {
         /// The database file.
         path: PathBuf,
@@ -78,7 +79,7 @@ pub fn restore(
     OpenError::unless_embedded(config)?;
     let dir = &config.data_dir;
     let at_directory = |source| OpenError::Directory { path: dir.clone(), source };
-    directory::prepare(dir).map_err(at_directory)?;
+    make_directory(dir).map_err(at_directory)?;
     let path = directory::database(dir);
     let (mut witness, _) = open_witness(dir)?;
     if path.try_exists().map_err(at_directory)? {
@@ -97,6 +98,7 @@ pub fn restore(
     witness.tells_of(store_id);
     witness.note_durably(1).map_err(at_directory)?;
     directory::sync(dir).map_err(at_directory)?;
+    let _unfinished = Unfinished(dir);
     let database = begin_database(dir)?;
     let mut keys = 0;
     let end = loop {
@@ -129,6 +131,17 @@ pub fn restore(
     finish(&database, &numbers, cluster_id).map_err(at_path)?;
     finish_database(dir, database)?;
     Ok(keys)
+}
+
+/// Deletes the unfinished database of a failed restore when it is dropped.
+struct Unfinished<'a>(&'a Path);
+
+impl Drop for Unfinished<'_> {
+    fn drop(&mut self) {
+        if let Err(error) = discard_unfinished(self.0) {
+            tracing::warn!(%error, "the unfinished database cannot be deleted");
+        }
+    }
 }
 
 fn bad_backup(

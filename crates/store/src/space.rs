@@ -8,7 +8,7 @@
 //! If another process takes that space first, the commit waits and retries. That is safe, because its data is
 //! still in memory. After a failed sync, by contrast, written data may be lost, so the store stops.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{self, ErrorKind, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -48,9 +48,7 @@ impl Space {
     /// Opens or creates the reserve file in a data directory. An existing file keeps its length, because its
     /// space helps if the disk is already full.
     pub(crate) fn open(directory: &Path) -> io::Result<Self> {
-        let mut options = OpenOptions::new();
-        let file = options.write(true).create(true).truncate(false);
-        let reserve = Some(file.open(directory::reserve(directory))?);
+        let reserve = Some(leasehold_disk::open_private(&directory::reserve(directory))?);
         Ok(Self { directory: directory.to_owned(), reserve, ..Self::unbounded() })
     }
 

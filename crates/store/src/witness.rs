@@ -12,7 +12,7 @@
 //! survives a crash of the process. After a power cut it may be behind the database, which is harmless. A
 //! damaged witness is ignored and written anew.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::Path;
 
@@ -43,8 +43,7 @@ impl Witness {
     /// # Errors
     /// `WouldBlock` if another process has locked the file.
     pub(crate) fn open(path: &Path) -> io::Result<(Self, Testimony)> {
-        let mut options = OpenOptions::new();
-        let mut file = options.read(true).write(true).create(true).truncate(false).open(path)?;
+        let mut file = leasehold_disk::open_private(path)?;
         file.try_lock()?;
         let testimony = read(&mut file)?;
         Ok((Self { file, store: 0 }, testimony))

@@ -131,7 +131,7 @@ impl Layout {
         let for_peers =
             || tls.then_some(TlsPart { certificate: &peer, key: &peer_key, authority: &peer_ca });
         if tls {
-            certs::make(&certs, &[], &["client".to_owned()])?;
+            certs::make(&certs, &[], &["client".to_owned()], certs::DECADE)?;
         }
         for member in &self.members {
             let text = toml::to_string(&ServerFile {
@@ -175,8 +175,15 @@ pub(crate) fn log_file(folder: &Path, name: &str) -> PathBuf {
 }
 
 fn save(file: &Path, text: Result<String, toml::ser::Error>) -> Result<(), Failure> {
+    const HEAD: &str = "# Written by `leasehold dev`.\n";
     let text = text.map_err(Failure::because)?;
-    fs::write(file, format!("# Written by `leasehold dev`.\n{text}")).map_err(at(file))
+    if fs::read(file).is_ok_and(|old| !old.is_empty() && !old.starts_with(HEAD.as_bytes())) {
+        return Err(Failure::usage(format!(
+            "{} was not written by `leasehold dev`, so it is not replaced; choose another --data-dir",
+            file.display()
+        )));
+    }
+    fs::write(file, format!("{HEAD}{text}")).map_err(at(file))
 }
 
 fn at(path: &Path) -> impl FnOnce(io::Error) -> Failure {
@@ -224,6 +231,15 @@ mod tests {
         let refused =
             Layout::open_or_create(folder.path(), Some(3), false).expect_err("it has one node");
         assert_eq!(refused.code, crate::exit::USAGE);
+    }
+
+    #[test]
+    fn a_config_of_the_user_is_not_replaced() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let own = config_file(folder.path(), "store");
+        fs::write(&own, "mine").expect("there is room");
+        Layout::open_or_create(folder.path(), None, false).expect_err("the file is in the way");
+        assert_eq!(fs::read_to_string(own).expect("it is there"), "mine");
     }
 
     #[test]

@@ -11,8 +11,10 @@ use crate::output::{print_line, say};
 /// Make certificates for trying TLS out
 ///
 /// Writes an authority (ca), a certificate for the servers, one for each client, and an authority and a certificate for
-/// the members among each other (peer-ca, peer). Each has a NAME.pem and a NAME.key. They are valid for a year. Run it again
-/// for new certificates and for more clients; the authorities stay.
+/// the members among each other (peer-ca, peer). Each has a NAME.pem and a NAME.key. They are valid for a year.
+///
+/// It never replaces a file. Run it again with --client for more clients. To renew a certificate, delete its two files and
+/// run it again; for those of the servers, name all hosts.
 ///
 /// In production, use the authority of your organisation.
 #[derive(Debug, clap::Args)]
@@ -45,7 +47,19 @@ pub(crate) fn run(args: &CertsArgs) -> Result<Exit, Failure> {
             )));
         }
     }
-    certs::make(&args.folder, &args.hosts, &args.clients)?;
+    for host in &args.hosts {
+        certs::server_name(host)?;
+    }
+    let mut clients = args.clients.clone();
+    clients.sort();
+    clients.dedup();
+    let written = certs::make(&args.folder, &args.hosts, &clients, certs::YEAR)?;
+    let names = written.iter().filter_map(|file| file.file_name()?.to_str());
+    let names = names.collect::<Vec<_>>().join(", ");
+    say(&match names.is_empty() {
+        true => "leasehold: the certificates exist, so nothing was written; to renew one, delete its two files".to_owned(),
+        false => format!("leasehold: wrote {names}"),
+    });
     let folder = args.folder.canonicalize().map_err(Failure::because)?;
     let (folder, client) = (folder.display(), &args.clients[0]);
     print_line(&format!(

@@ -54,7 +54,7 @@ enum Verb {
     ///
     /// The file has the settings, the next token, and the longest leases. Its size does not depend on the number of leases.
     Backup {
-        /// The file. If there is one already, it is replaced
+        /// The file. An earlier backup of a cluster is replaced. Any other file is refused
         file: PathBuf,
     },
     /// Found a new cluster in place of a lost one. All nodes must be up, with empty data directories

@@ -16,6 +16,7 @@ use crate::lock::environment::OuterLease;
 use crate::members::Progress;
 use crate::output::{Format, Show, print_bytes, say};
 use crate::store_admin;
+use crate::supervise::signals;
 
 /// Read and write the fenced store
 ///
@@ -68,7 +69,7 @@ enum DataVerb {
     /// Write all values of the store to a file, while it runs. Text: what is in the file. JSON: keys,
     /// highest_token, cluster_id
     Backup {
-        /// The file. If there is one already, it is replaced when the backup is complete
+        /// The file. An earlier backup of a store is replaced when the new one is complete. Any other file is refused
         file: PathBuf,
     },
     /// Make a new store from a backup. Run this where the store will run, before it is started
@@ -255,7 +256,12 @@ pub(crate) async fn run(common: &Common, args: &DataArgs) -> Result<Exit, Failur
         DataVerb::List(list) => store.list(list).await,
         DataVerb::Backup { file } => {
             let mut progress = Progress::new(|text| say(&format!("leasehold: {text}")));
-            let end = store_admin::backup(common, file, &mut progress).await?;
+            // The signals are caught, so that an interrupted backup deletes its unfinished file.
+            let mut signals = signals::ending().map_err(Failure::because)?;
+            let end = tokio::select! {
+                end = store_admin::backup(common, file, &mut progress) => end?,
+                signal = signals.next() => return Ok(Exit::signalled(signal.as_raw())),
+            };
             let StatusResponse { keys, highest_token, cluster_id, .. } = end;
             common.output.show(&Saved { keys, highest_token, cluster_id })?;
             Ok(Exit::Done)

@@ -109,6 +109,7 @@ async fn a_damaged_cut_or_foreign_backup_is_refused_and_leaves_no_store() {
             assert!(!new.exists(), "nothing was begun");
             continue;
         }
+        assert!(!crate::directory::unfinished(&new).exists(), "{why}");
         let started = open_directory(&new, &options()).map(drop);
         assert!(matches!(started, Err(OpenError::Behind { .. })), "{started:?}");
     }

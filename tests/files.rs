@@ -1,0 +1,91 @@
+//! Tests that commands which write files destroy no other file, and leave nothing unfinished.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use rustix::process::{Pid, Signal, kill_process};
+
+use crate::harness::{Cluster, binary, wait_for};
+
+/// The files of a folder, with their content.
+fn files(folder: &Path) -> BTreeMap<String, Vec<u8>> {
+    let entries = fs::read_dir(folder).unwrap().map(Result::unwrap);
+    let read = |entry: fs::DirEntry| {
+        (entry.file_name().into_string().unwrap(), fs::read(entry.path()).unwrap_or_default())
+    };
+    entries.map(read).collect()
+}
+
+#[test]
+fn certs_adds_whole_certificates_and_never_changes_a_file() {
+    let folder = tempfile::tempdir().unwrap();
+    let folder = folder.path();
+    let certs = |arguments: &str, code: i32, new: &str| {
+        let before = files(folder);
+        let mut command = Command::new(binary());
+        let output = command.arg("certs").arg(folder).args(arguments.split(' ')).output().unwrap();
+        assert_eq!(output.status.code(), Some(code), "{arguments}: {output:?}");
+        let mut after = files(folder);
+        for (name, content) in before {
+            assert!(after.remove(&name) == Some(content), "{arguments} changed {name}");
+        }
+        let pairs = new
+            .split_whitespace()
+            .flat_map(|name| ["key", "pem"].map(|end| format!("{name}.{end}")));
+        assert_eq!(after.into_keys().collect::<Vec<_>>(), pairs.collect::<Vec<_>>(), "{arguments}");
+    };
+    let delete = |names: &str| {
+        names.split(' ').for_each(|name| fs::remove_file(folder.join(name)).unwrap());
+    };
+    let hosts = "--host 10.0.0.1 --host *.corp.example";
+    certs("--host 10.0.0.1:7100", 2, "");
+    certs(hosts, 0, "ca client peer-ca peer server");
+    certs(hosts, 0, "");
+    certs("--client ann --client ann --client client", 0, "ann");
+    certs("--client bob --host 10.0.0.2", 2, "");
+    // The last file cannot be written.
+    std::os::unix::fs::symlink("nowhere", folder.join("carl.pem")).unwrap();
+    certs("--client bob --client carl", 1, "");
+    delete("server.pem server.key peer.pem peer.key");
+    certs("--host 10.0.0.2", 0, "peer server");
+    delete("ca.key");
+    certs("--client bob", 2, "");
+    delete("ca.pem");
+    certs("--client bob", 2, "");
+}
+
+#[tokio::test]
+async fn a_backup_replaces_only_an_earlier_one_of_its_kind_and_only_when_it_is_complete() {
+    let cluster = Cluster::start(1).await;
+    let folder = tempfile::tempdir().unwrap();
+    let folder = folder.path();
+    let backup = |verb: &str, file: &str| {
+        let mut command = cluster.command(&[verb, "backup", file, "--timeout", "1m"]);
+        command.current_dir(folder);
+        command
+    };
+    fs::write(folder.join("config"), "mine").unwrap();
+    for verb in ["cluster", "data"] {
+        for replaces in [false, true] {
+            let output = backup(verb, verb).output().unwrap();
+            let says_so = String::from_utf8_lossy(&output.stderr).contains("replaced");
+            assert!(output.status.success() && says_so == replaces, "{output:?}");
+        }
+    }
+    let before = files(folder);
+    for (verb, file) in
+        [("cluster", "data"), ("data", "cluster"), ("data", "config"), ("cluster", ".")]
+    {
+        let output = backup(verb, file).output().unwrap();
+        assert_eq!(output.status.code(), Some(2), "{output:?}");
+    }
+    cluster.pause_store();
+    let mut interrupted = backup("data", "data").spawn().unwrap();
+    wait_for("the unfinished file", || (files(folder).len() > before.len()).then_some(()));
+    kill_process(Pid::from_child(&interrupted), Signal::TERM).unwrap();
+    assert!(!interrupted.wait().unwrap().success());
+    cluster.resume_store();
+    assert_eq!(files(folder), before);
+}
