@@ -56,24 +56,11 @@ async fn a_log_pipe_that_nobody_reads_costs_log_lines_and_nothing_else() {
 #[tokio::test]
 async fn a_node_that_is_stopped_in_order_logs_no_error_and_hands_leadership_over() {
     let mut cluster = Cluster::start(3).await;
-    // A daemon ignores SIGHUP if its parent process does, because `nohup` relies on this.
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let ignores_hup =
-        ignored.is_some_and(|mask| mask.ends_with(['1', '3', '5', '7', '9', 'b', 'd', 'f']));
-    for signal in [Signal::TERM, Signal::HUP] {
-        if signal == Signal::HUP && ignores_hup {
-            continue;
-        }
-        let leader = cluster.wait_for_leader().await;
-        let status = cluster.stop_by(leader, signal);
-        assert_eq!(status.code(), Some(0));
-        let log = cluster.log(leader);
-        assert!(log.contains("stopped") && !log.contains("ERROR"), "{log}");
-        assert!(!log.contains("leadership was not handed over"), "{log}");
-        cluster.start_node(leader);
-        cluster.wait_for_leader().await;
-    }
+    let leader = cluster.wait_for_leader().await;
+    assert_eq!(cluster.stop_by(leader, Signal::TERM).code(), Some(0));
+    let log = cluster.log(leader);
+    assert!(log.contains("stopped") && !log.contains("ERROR"), "{log}");
+    assert!(!log.contains("leadership was not handed over"), "{log}");
 }
 
 #[tokio::test]

@@ -4,6 +4,7 @@
 
 mod bench;
 mod command;
+mod daemons;
 mod demo;
 mod documents;
 mod faults;

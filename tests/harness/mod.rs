@@ -379,7 +379,7 @@ pub fn text(output: &Output) -> String {
 }
 
 /// Different free ports.
-fn free_ports(count: usize) -> Vec<u16> {
+pub fn free_ports(count: usize) -> Vec<u16> {
     let held: Vec<TcpListener> = (0..count).map(|_| ports::any_port()).collect();
     held.iter().map(|listener| listener.local_addr().expect("bound").port()).collect()
 }

@@ -8,7 +8,10 @@ use std::io;
 use std::task::Poll;
 use std::time::Duration;
 
+use nix::sys::signal::{SIGHUP, SIGUSR1, SIGUSR2, SigSet};
+use nix::unistd::getpgrp;
 use rustix::process::Signal;
+use rustix::termios::tcgetpgrp;
 use tokio::signal::unix::{Signal as Stream, SignalKind, signal};
 
 /// Signals that `lock` forwards to its command. CONT resumes a job that Ctrl-Z has suspended.
@@ -25,8 +28,8 @@ const FORWARDED: [Signal; 7] = [
 /// Signals that ask this program to end.
 const ENDING: [Signal; 4] = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM];
 
-/// Signals that ask a daemon to stop. A terminal that closes sends HUP.
-const STOPPING: [Signal; 3] = [Signal::HUP, Signal::INT, Signal::TERM];
+/// Signals that hooks send to a daemon after they have rotated logs or renewed certificates.
+const FROM_HOOKS: [Signal; 3] = [Signal::HUP, Signal::USR1, Signal::USR2];
 
 /// A set of signals. They stay caught until the process ends, even after this value is dropped.
 #[derive(Debug)]
@@ -40,8 +43,37 @@ pub(crate) fn ending() -> io::Result<Signals> {
     Signals::catch(&ENDING)
 }
 
+/// Blocks the signals of hooks until [`stopping`] catches them, because they would kill a daemon that is still
+/// reading its config. The process must have only one thread.
+pub(crate) fn block_hooks() -> io::Result<()> {
+    Ok(hooks().thread_block()?)
+}
+
+fn hooks() -> SigSet {
+    SigSet::from_iter([SIGHUP, SIGUSR1, SIGUSR2])
+}
+
+/// The signals that stop a daemon. The signals of hooks are only logged. But HUP stops a daemon that was started
+/// in the foreground of a terminal, because the terminal sends HUP when it closes.
 pub(crate) fn stopping() -> io::Result<Signals> {
-    Signals::catch(&STOPPING)
+    // In a container, the process group can be 0. The `getpgrp` of rustix does not allow this.
+    let has_terminal = tcgetpgrp(io::stdin())
+        .is_ok_and(|group| group.as_raw_nonzero().get() == getpgrp().as_raw());
+    let (mut stopping, mut ignored) = (ending()?, Signals::catch(&FROM_HOOKS)?);
+    let without_hup = if has_terminal { &mut ignored } else { &mut stopping };
+    without_hup.0.retain(|(signal, _)| *signal != Signal::HUP);
+    hooks().thread_unblock()?;
+    tokio::spawn(async move {
+        loop {
+            let signal = name(ignored.next().await);
+            tracing::info!(
+                signal,
+                "ignoring a signal: certificates, keys and access rules are read again without one, and a changed \
+                 config needs a restart"
+            );
+        }
+    });
+    Ok(stopping)
 }
 
 /// Catches and drops the signals that `lock` forwards. The watchdog does this, because it must outlive its

@@ -3,9 +3,11 @@
 
 use std::future::Future;
 use std::io::Read;
+use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use futures_util::future::{BoxFuture, FutureExt};
 use leasehold_host::{ConfigError, LogConfig, raise_open_files};
 use leasehold_types::with_causes;
 use tokio::runtime::{Builder, Runtime};
@@ -41,6 +43,7 @@ impl DaemonArgs {
         load: fn(&Path) -> Result<C, ConfigError>,
         log: fn(&C) -> &LogConfig,
     ) -> Result<Option<C>, Failure> {
+        signals::block_hooks().map_err(Failure::because)?;
         let config = load(&self.config).map_err(|error| Failure::config(with_causes(&error)))?;
         if self.check {
             print_line(&format!("{}: the config is valid", self.config.display()))?;
@@ -62,18 +65,24 @@ pub(crate) fn runtime(threads: usize) -> Result<Runtime, Failure> {
     builder.worker_threads(threads).enable_all().build().map_err(Failure::because)
 }
 
-/// Runs `serve`, and passes it a future that completes when the daemon must shut down: at SIGTERM, SIGINT or
-/// SIGHUP, or with `with_stdin` at the end of standard input. A second signal ends the process at once.
+/// Runs `serve`, and passes it a future that completes when the daemon must shut down: at one of the signals
+/// [`signals::stopping`], or with `with_stdin` at the end of standard input. A second signal ends the process at once.
+///
+/// `serve` first polls this future when its data is open and its ports listen. So the future also reports the start.
 pub(crate) fn run<S, F>(runtime: Runtime, with_stdin: bool, serve: S) -> Result<Exit, Failure>
 where
-    S: FnOnce(oneshot::Receiver<()>) -> F,
+    S: FnOnce(BoxFuture<'static, ()>) -> F,
     F: Future<Output = Result<(), Failure>>,
 {
     let ended = runtime.block_on(async {
         let mut stop = signals::stopping().map_err(Failure::because)?;
         let (tell, told) = oneshot::channel();
         let parent_gone = with_stdin.then(follow_stdin);
-        let serving = serve(told);
+        let shutdown = async {
+            report_start();
+            told.map(drop).await;
+        };
+        let serving = serve(shutdown.boxed());
         tokio::pin!(serving);
         tokio::select! {
             served = &mut serving => return served.map(|()| Exit::Done),
@@ -90,6 +99,15 @@ where
     // Dropping the runtime would wait for blocking tasks, which never end on a hanging disk.
     runtime.shutdown_timeout(LEFTOVERS_MAX);
     ended
+}
+
+/// Sends the readiness notification of systemd. `systemctl start` waits for it, and so fails if the daemon does not start.
+fn report_start() {
+    let Some(path) = std::env::var_os("NOTIFY_SOCKET") else { return };
+    let sent = UnixDatagram::unbound().and_then(|socket| socket.send_to(b"READY=1", &path));
+    if let Err(error) = sent {
+        tracing::warn!(%error, ?path, "cannot report the start to the socket in NOTIFY_SOCKET");
+    }
 }
 
 /// Completes at the end of standard input. Reads on its own thread, because a blocking read cannot be

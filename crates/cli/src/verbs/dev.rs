@@ -85,7 +85,9 @@ impl Show for Ready {
 }
 
 pub(crate) async fn run(common: &Common, args: &DevArgs) -> Result<Exit, Failure> {
-    let mut signals = signals::ending().map_err(Failure::because)?;
+    // Without a command, `dev` is a daemon. With one, the command decides what a signal means.
+    let signals = if args.command.is_empty() { signals::stopping() } else { signals::ending() };
+    let mut signals = signals.map_err(Failure::because)?;
     let starting = Cluster::start(args.data_dir.as_deref(), args.nodes, args.tls);
     let cluster = tokio::select! {
         started = starting => started?,

@@ -1,6 +1,5 @@
 //! `leasehold server`: runs a lease node.
 
-use futures_util::FutureExt;
 use leasehold_server::Config;
 
 use super::daemon::{self, DaemonArgs};
@@ -8,8 +7,9 @@ use crate::exit::{Exit, Failure};
 
 /// Run one node of the lease cluster
 ///
-/// SIGTERM, SIGINT or SIGHUP stop the node. Before it ends, it hands over its leadership and answers the
-/// requests that it has accepted. The file config/leasehold.toml explains every key of the config.
+/// SIGTERM or SIGINT stop the node. Before it ends, it hands over its leadership and answers the requests that
+/// it has accepted. SIGHUP stops it only in the foreground of a terminal.
+/// The file config/leasehold.toml explains every key of the config.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -26,6 +26,6 @@ pub(crate) fn run(args: &ServerArgs, log: Option<&str>) -> Result<Exit, Failure>
     };
     let runtime = daemon::runtime(1)?;
     daemon::run(runtime, args.daemon.stop_with_stdin, |stop| async move {
-        leasehold_server::serve(config, stop.map(drop)).await.map_err(Failure::because)
+        leasehold_server::serve(config, stop).await.map_err(Failure::because)
     })
 }

@@ -1,6 +1,5 @@
 //! `leasehold store`: runs the store, or checks its database.
 
-use futures_util::FutureExt;
 use leasehold_store::{Config, verify};
 
 use super::daemon::{self, DaemonArgs};
@@ -10,8 +9,8 @@ use leasehold_types::with_causes;
 
 /// Run the store
 ///
-/// SIGTERM, SIGINT or SIGHUP stop the store. Before it ends, it answers the requests that it has accepted.
-/// The file config/store.toml explains every key of the config.
+/// SIGTERM or SIGINT stop the store. Before it ends, it answers the requests that it has accepted. SIGHUP stops
+/// it only in the foreground of a terminal. The file config/store.toml explains every key of the config.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -35,7 +34,7 @@ pub(crate) fn run(args: &StoreArgs, log: Option<&str>) -> Result<Exit, Failure> 
     }
     let runtime = daemon::runtime(config.runtime_threads)?;
     daemon::run(runtime, args.daemon.stop_with_stdin, |stop| async move {
-        let served = leasehold_store::serve(config, stop.map(drop)).await;
+        let served = leasehold_store::serve(config, stop).await;
         served.map_err(|error| match error.is_bad_config() {
             true => Failure::config(with_causes(&error)),
             false => Failure::because(error),

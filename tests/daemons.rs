@@ -1,0 +1,202 @@
+//! Tests of both daemons in the places where they run: under a service manager, in a terminal, and on a volume.
+#![cfg(target_os = "linux")]
+
+use std::fs;
+use std::io::Write;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
+use std::os::unix::net::UnixDatagram;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+use rustix::fs::{CWD, FileType, Mode, mknodat};
+use rustix::process::{Pid, Signal, geteuid, kill_process};
+
+use crate::harness::{Cluster, PATIENCE, binary, free_ports, wait_for};
+
+/// The user of the container image.
+const USER: u32 = 65_532;
+
+/// A config for `leasehold VERB`, with the data directory `data` and free ports.
+fn config(verb: &str) -> String {
+    let ports = free_ports(2);
+    let [one, other] = [0, 1].map(|at: usize| format!("'127.0.0.1:{}'", ports[at]));
+    match verb {
+        "store" => format!("data_dir = 'data'\nlisten = {one}\n"),
+        _ => format!(
+            "data_dir = 'data'\ncluster_name = 'c'\nname = 'n'\nclient_listen = {one}\npeer_listen = {other}\n"
+        ),
+    }
+}
+
+/// A process that writes to the file `log` in its folder. Dropping it kills the process.
+struct Process {
+    child: Child,
+    log: PathBuf,
+}
+
+impl Process {
+    /// Starts a program with the default action for HUP, even if the tests run under `nohup`.
+    fn start(folder: &Path, prepare: impl FnOnce(&mut Command) -> &mut Command) -> Self {
+        let log = folder.join("log");
+        let mut command = Command::new("env");
+        command.arg("--default-signal=HUP").current_dir(folder).stdin(Stdio::null());
+        command.stdout(Stdio::null()).stderr(fs::File::create(&log).unwrap());
+        Self { child: prepare(&mut command).spawn().unwrap(), log }
+    }
+
+    fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.child), signal).unwrap();
+    }
+
+    /// Waits until the log has `text` this often. Panics if the process ends before.
+    fn logs(&mut self, text: &str, times: usize) {
+        wait_for(text, || {
+            let ended = self.child.try_wait().unwrap();
+            let log = fs::read_to_string(&self.log).unwrap();
+            assert!(ended.is_none(), "{ended:?}\n{log}");
+            (log.matches(text).count() >= times).then_some(())
+        });
+    }
+
+    fn stop(mut self) {
+        self.signal(Signal::TERM);
+        assert!(wait_for("the process to end", || self.child.try_wait().unwrap()).success());
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+#[test]
+fn the_signals_of_hooks_end_no_daemon_without_a_terminal_even_while_it_starts() {
+    const SIGNALS: [Signal; 4] = [Signal::HUP, Signal::USR1, Signal::USR2, Signal::PIPE];
+    for verb in ["server", "store"] {
+        let folder = tempfile::tempdir().unwrap();
+        // The config is a pipe, so the daemon's start waits until the test has written it.
+        let pipe = folder.path().join("config");
+        mknodat(CWD, &pipe, FileType::Fifo, Mode::RWXU, 0).unwrap();
+        let mut daemon = Process::start(folder.path(), |command| {
+            command.arg(binary()).args([verb, "--config", "config"])
+        });
+        let mut pipe = fs::File::options().write(true).open(pipe).unwrap();
+        SIGNALS.into_iter().for_each(|signal| daemon.signal(signal));
+        pipe.write_all(config(verb).as_bytes()).unwrap();
+        drop(pipe);
+        daemon.logs("listening", 1);
+        daemon.logs("ignoring a signal", 3);
+        SIGNALS.into_iter().for_each(|signal| daemon.signal(signal));
+        daemon.logs("ignoring a signal", 6);
+        daemon.stop();
+    }
+}
+
+#[test]
+fn hup_does_not_end_a_development_cluster_without_a_terminal() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut dev = Process::start(folder.path(), |command| {
+        command.arg(binary()).args(["--log", "info", "dev", "--nodes", "1", "--data-dir", "dev"])
+    });
+    dev.logs("The cluster is running", 1);
+    dev.signal(Signal::HUP);
+    dev.logs("ignoring a signal", 1);
+    dev.stop();
+}
+
+#[test]
+fn a_daemon_in_the_foreground_stops_in_order_when_its_terminal_closes() {
+    let folder = tempfile::tempdir().unwrap();
+    fs::write(folder.path().join("config"), config("store")).unwrap();
+    let line = format!("exec {} store --config config 2>> log", binary().display());
+    let mut terminal = Process::start(folder.path(), |command| {
+        command.args(["script", "-qc", &line, "/dev/null"]).env("SHELL", "/bin/sh")
+    });
+    terminal.logs("listening", 1);
+    drop(terminal);
+    let log = || fs::read_to_string(folder.path().join("log")).unwrap();
+    wait_for("the store to stop", || log().contains("stopped").then_some(()));
+    assert!(log().contains("received SIGHUP"), "{}", log());
+}
+
+#[test]
+fn a_daemon_reports_its_start_to_the_service_manager_only_if_it_has_started() {
+    for verb in ["server", "store"] {
+        let folder = tempfile::tempdir().unwrap();
+        fs::write(folder.path().join("config"), config(verb)).unwrap();
+        let path = folder.path().join("notify");
+        let manager = UnixDatagram::bind(&path).unwrap();
+        manager.set_read_timeout(Some(PATIENCE)).unwrap();
+        let start = || {
+            Process::start(folder.path(), |command| {
+                command.arg(binary()).args([verb, "--config", "config"]).env("NOTIFY_SOCKET", &path)
+            })
+        };
+        let _first = start();
+        let mut message = [0; 64];
+        let length = manager.recv(&mut message).unwrap();
+        assert_eq!(&message[..length], b"READY=1");
+        // The first daemon has the ports and the data directory.
+        assert_eq!(start().child.wait().unwrap().code(), Some(1));
+        manager.set_nonblocking(true).unwrap();
+        assert!(manager.recv(&mut message).is_err());
+    }
+}
+
+/// Only root can make the volume of another user. For other users, the test shows that no mode is changed.
+#[tokio::test]
+async fn daemons_start_on_a_volume_of_root_also_after_root_has_written_there() {
+    let cluster = Cluster::start(1).await;
+    let backup = cluster.directory().join("backup").display().to_string();
+    assert!(cluster.cli(&["data", "backup", &backup]).await.status.success());
+    let root = tempfile::tempdir().unwrap();
+    fs::set_permissions(root.path(), fs::Permissions::from_mode(0o755)).unwrap();
+    // The other user may be unable to reach the folder of the build.
+    let program = root.path().join("leasehold");
+    assert!(Command::new("cp").arg(binary()).arg(&program).status().unwrap().success());
+    let is_root = geteuid().is_root();
+    // The daemon, the volume's owner and mode, and what root does there first.
+    let cases = [
+        ("server", 0, 0o2775, ""),
+        ("server", USER, 0o700, "start"),
+        ("store", 0, 0o2775, ""),
+        ("store", 0, 0o777, ""),
+        ("store", 0, 0o2775, "restore"),
+        ("store", USER, 0o700, "restore"),
+    ];
+    for (number, (verb, owner, mode, first)) in cases.into_iter().enumerate() {
+        let folder = root.path().join(number.to_string());
+        let volume = folder.join("data");
+        fs::create_dir_all(volume.join("lost+found")).unwrap();
+        fs::write(folder.join("config"), config(verb)).unwrap();
+        if is_root {
+            chown(&volume, Some(owner), Some(USER)).unwrap();
+        }
+        fs::set_permissions(&volume, fs::Permissions::from_mode(mode)).unwrap();
+        if first == "restore" {
+            let mut restore = cluster.command(&["data", "restore", &backup, "--config", "config"]);
+            let output = restore.current_dir(&folder).output().unwrap();
+            assert!(output.status.success(), "{output:?}");
+        }
+        let start_and_stop = |changes_user: bool| {
+            let mut daemon = Process::start(&folder, |command| {
+                command.arg(&program).args([verb, "--config", "config"]);
+                if changes_user { command.uid(USER).gid(USER) } else { command }
+            });
+            daemon.logs("listening", 1);
+            daemon.stop();
+        };
+        if first == "start" {
+            start_and_stop(false);
+        }
+        start_and_stop(is_root);
+        assert_eq!(fs::metadata(&volume).unwrap().mode() & 0o7777, mode, "case {number}");
+        for entry in fs::read_dir(&volume).unwrap().map(Result::unwrap) {
+            let file = entry.metadata().unwrap();
+            assert!(file.is_dir() || file.mode() & 0o007 == 0, "others can use {entry:?}");
+        }
+    }
+}
