@@ -1,9 +1,11 @@
-//! Runs every command of `docs/operating.md`, in its order, as one story.
+//! Runs every command of `docs/operating.md` and then of `docs/security.md`, in their order, as one story.
 //!
-//! Each machine of the document is a folder and an address of this machine, so `/etc`, `/var/lib` and `10.0.0.1` are
-//! replaced in the commands. `cargo` and `systemctl` are scripts: the first one provides the command that these tests
-//! were built with, the second one runs the command line of the installed unit. A comment `lost: NAMES` in the document
-//! kills what runs on these machines, and deletes their disks.
+//! Each machine of the documents is a folder and an address of this machine, so `/etc`, `/var/lib` and `10.0.0.1` are
+//! replaced in the commands. A machine has its own groups and its own working directory. A new one has only the command
+//! and the folder `deploy`. The programs that need root are scripts, which fail where the real ones do.
+//!
+//! Comments in the documents stand for what has no command. `lost: NAMES` kills what runs on these machines, and deletes
+//! their disks. `copied: FILES` copies files from the operator's machine to the machines of the next block.
 #![cfg(target_os = "linux")]
 
 use std::collections::BTreeSet;
@@ -20,22 +22,46 @@ use crate::harness::{binary, wait_for};
 /// How long the story keeps a new cluster closed. The document says 2m.
 const CLOSED_FOR: &str = "11s";
 
-/// `systemctl COMMAND [--now] UNIT` for one machine.
+/// `systemctl COMMAND [--now] UNIT` for one machine. The groups of the unit must exist. The unit runs as a user of its
+/// own, so other users must be able to read its config and the files that the config names.
 const SYSTEMCTL: &str = r#"#!/bin/bash
 set -eu
 command=$1 unit=${!#}
-pid=$MACHINE/$unit.pid
+pid=$MACHINE/$unit.pid log=$MACHINE/$unit.log file=$MACHINE/etc/systemd/system/$unit.service
 if [ "$command" != enable ] && [ "$command" != start ]; then
   kill -TERM "$(cat "$pid")"
   while kill -0 "$(cat "$pid")" 2> /dev/null; do sleep 0.05; done
 fi
-if [ "$command" != stop ]; then
-  line=$(sed -n 's/^ExecStart=//p' "$MACHINE/etc/systemd/system/$unit.service")
-  mkdir -p "$MACHINE/var/lib"
-  line=${line//\/usr\/local/$MACHINE/usr/local}
-  ${line//\/etc/$MACHINE/etc} 2>> "$MACHINE/$unit.log" < /dev/null > /dev/null &
-  echo $! > "$pid"
+[ "$command" != stop ] || exit 0
+for group in $(sed -En 's/^(User|Group|SupplementaryGroups)=//p' "$file"); do
+  grep -qsx "$group" "$MACHINE/etc/group" || { echo "$unit: there is no group $group" >&2; exit 1; }
+done
+line=$(sed -n 's/^ExecStart=//p' "$file")
+line=${line//\/usr\/local/$MACHINE/usr/local}
+line=${line//\/etc/$MACHINE/etc}
+config=${line##* }
+for needed in "$config" $(grep -o "$MACHINE/etc/[^\"]*" "$config"); do
+  [ "$(find "$needed" -perm -o=r)" ] || { echo "$unit cannot read $needed" >&2; exit 1; }
+done
+mkdir -p "$MACHINE/var/lib"
+: > "$log"
+$line 2>> "$log" < /dev/null > /dev/null &
+echo $! > "$pid"
+until grep -q listening "$log"; do kill -0 $!; sleep 0.05; done
+"#;
+
+const GROUPADD: &str = r#"#!/bin/bash
+mkdir -p "$MACHINE/etc" && echo "${!#}" >> "$MACHINE/etc/group"
+"#;
+
+/// `install -m 640 -g GROUP` needs the group. Only root can give a file to any group, so this script lets all users read it.
+const INSTALL: &str = r#"#!/bin/bash
+set -eu
+if [ "$1 $2 $3" = "-m 640 -g" ]; then
+  grep -qsx "$4" "$MACHINE/etc/group" || { echo "install: there is no group $4" >&2; exit 1; }
+  set -- -m 644 "${@:5}"
 fi
+command -p install "$@"
 "#;
 
 /// `leasehold status` fails while a node does not answer, which happens on a busy machine.
@@ -45,11 +71,12 @@ const STATUS: &str = r#"leasehold() {
   return 1
 }"#;
 
+/// Provides the command that these tests were built with.
 const CARGO: &str = r#"#!/bin/bash
 set -eu
 [ "$*" = "build --profile dist --package leasehold --features postgres" ]
 mkdir -p target/dist
-cp "$BUILT" target/dist/leasehold
+ln -sf "$BUILT" target/dist/leasehold
 "#;
 
 struct Story {
@@ -68,12 +95,14 @@ impl Story {
         static STORIES: AtomicU32 = AtomicU32::new(0);
         let id = 2 * std::process::id() + STORIES.fetch_add(1, Ordering::Relaxed);
         let network = format!("127.{}.{}", 1 + id % 250, id / 250 % 250);
-        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize().unwrap();
-        for folder in ["work", "bin"].map(|name| folder.path().join(name)) {
-            fs::create_dir(folder).unwrap();
-        }
-        symlink(root.join("deploy"), folder.path().join("work/deploy")).unwrap();
-        for (name, script) in [("systemctl", SYSTEMCTL), ("cargo", CARGO)] {
+        fs::create_dir(folder.path().join("bin")).unwrap();
+        let scripts = [
+            ("systemctl", SYSTEMCTL),
+            ("groupadd", GROUPADD),
+            ("install", INSTALL),
+            ("cargo", CARGO),
+        ];
+        for (name, script) in scripts {
             let path = folder.path().join("bin").join(name);
             fs::write(&path, script).unwrap();
             fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
@@ -85,23 +114,57 @@ impl Story {
         self.folder.path().join(machine)
     }
 
+    /// The working directory of a machine. Makes the machine if it is new.
+    fn home(&mut self, machine: &str) -> PathBuf {
+        let home = self.disk(machine).join("root");
+        if self.machines.insert(machine.to_owned()) {
+            fs::create_dir_all(self.disk(machine).join("usr/local/bin")).unwrap();
+            fs::create_dir_all(home.join("target/dist")).unwrap();
+            symlink(root().join("deploy"), home.join("deploy")).unwrap();
+            if machine != "here" {
+                symlink(binary(), home.join("target/dist/leasehold")).unwrap();
+            }
+        }
+        home
+    }
+
+    /// Runs the steps of a document. Calls `before_loss` before machines are lost. Returns the number of blocks that ran.
+    fn follow(&mut self, document: &str, mut before_loss: impl FnMut(&mut Self)) -> usize {
+        let mut blocks = 0;
+        for step in steps(document) {
+            match step {
+                Step::Lose(machines) => {
+                    before_loss(self);
+                    machines.iter().for_each(|machine| self.lose(machine));
+                }
+                Step::Run { machines, copied, commands } => {
+                    for machine in &machines {
+                        if let Some(files) = &copied {
+                            let home = self.home(machine);
+                            self.run("here", &format!("cp --parents {files} {}", home.display()));
+                        }
+                        self.run(machine, &as_on(machine, &machines[0], &commands));
+                        blocks += 1;
+                    }
+                }
+            }
+        }
+        blocks
+    }
+
     /// Runs commands on a machine. Each one must succeed. Exported variables last until the next commands there.
     fn run(&mut self, machine: &str, commands: &str) -> Output {
-        let disk = self.disk(machine);
-        fs::create_dir_all(disk.join("usr/local/bin")).unwrap();
-        self.machines.insert(machine.to_owned());
+        let (disk, home) = (self.disk(machine), self.home(machine));
         let mut commands = commands.replace("10.0.0.", &format!("{}.", self.network));
         commands = commands.replace("--closed-for 2m", &format!("--closed-for {CLOSED_FOR}"));
         for folder in ["/etc/", "/var/lib/", "/usr/local/"] {
             commands = commands.replace(folder, &format!("{}{folder}", disk.display()));
         }
-        // The groups of this machine stay as they are.
-        commands = commands.replace("-g leasehold ", "").replace("groupadd ", ": ");
         commands = commands.replace("prod-7f3c9a12e04b55d1", &self.cluster);
         let variables = disk.join("variables");
         let variables = variables.display();
         let script = format!(
-            "set -euo pipefail\n{STATUS}\n[ ! -f {variables} ] || . {variables}\n{commands}\nexport -p > {variables}\n"
+            "set -euo pipefail\numask 022\n{STATUS}\n[ ! -f {variables} ] || . {variables}\n{commands}\nexport -p > {variables}\n"
         );
         let path = format!(
             "{}:{}:{}",
@@ -111,7 +174,7 @@ impl Story {
         );
         let output = Command::new("bash")
             .args(["-c", &script])
-            .current_dir(self.folder.path().join("work"))
+            .current_dir(home)
             .env("PATH", path)
             .env("MACHINE", &disk)
             .env("BUILT", binary())
@@ -171,7 +234,7 @@ impl Drop for Story {
 /// A part of the document that the story must act on.
 #[derive(Debug, PartialEq, Eq)]
 enum Step {
-    Run { machines: Vec<String>, commands: String },
+    Run { machines: Vec<String>, copied: Option<String>, commands: String },
     Lose(Vec<String>),
 }
 
@@ -182,21 +245,26 @@ fn machines_in(line: &str) -> Vec<String> {
     named.map(str::to_owned).collect()
 }
 
-fn steps() -> Vec<Step> {
-    let document = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/operating.md");
-    let document = fs::read_to_string(document).unwrap();
-    let mut steps = Vec::new();
+fn root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize().unwrap()
+}
+
+fn steps(document: &str) -> Vec<Step> {
+    let document = fs::read_to_string(root().join("docs").join(document)).unwrap();
+    let (mut steps, mut copied) = (Vec::new(), None);
     let mut lines = document.lines().map(str::trim_start);
     while let Some(line) = lines.next() {
         if let Some(lost) = line.strip_prefix("<!-- lost: ") {
             steps.push(Step::Lose(machines_in(lost)));
+        } else if let Some(files) = line.strip_prefix("<!-- copied: ") {
+            copied = Some(files.trim_end_matches("-->").to_owned());
         } else if line == "```sh" {
             let block: Vec<&str> = lines.by_ref().take_while(|line| *line != "```").collect();
             let machines = match block[0].strip_prefix("# on ") {
                 Some(named) => machines_in(named),
                 None => vec!["here".to_owned()],
             };
-            steps.push(Step::Run { machines, commands: block.join("\n") });
+            steps.push(Step::Run { machines, copied: copied.take(), commands: block.join("\n") });
         }
     }
     steps
@@ -212,26 +280,11 @@ fn as_on(machine: &str, first: &str, commands: &str) -> String {
 #[test]
 fn every_command_of_the_handbook_works_in_its_order() {
     let mut story = Story::begin();
-    let (mut commands_run, mut losses) = (0, 0);
     // What must hold whenever the cluster grants again: tokens grow, and the store refuses the old ones.
     let mut tokens: Vec<u64> = Vec::new();
-    for step in steps() {
-        match step {
-            Step::Lose(machines) => {
-                // The last holder of the lost cluster.
-                tokens.push(acquired(&mut story));
-                machines.iter().for_each(|machine| story.lose(machine));
-                losses += 1;
-            }
-            Step::Run { machines, commands } => {
-                for machine in &machines {
-                    story.run(machine, &as_on(machine, &machines[0], &commands));
-                    commands_run += 1;
-                }
-            }
-        }
-    }
-    assert!(commands_run > 25 && losses == 3, "{commands_run} blocks, {losses} losses");
+    // Each token is that of the last holder before a loss.
+    let blocks = story.follow("operating.md", |story| tokens.push(acquired(story)));
+    assert!(blocks > 25 && tokens.len() == 3, "{blocks} blocks, {tokens:?}");
     let last = acquired(&mut story);
     tokens.push(last);
     assert!(tokens.is_sorted_by(|one, next| one < next), "{tokens:?}");
@@ -243,11 +296,17 @@ fn every_command_of_the_handbook_works_in_its_order() {
     }
     let status = format!("leasehold data put jobs/report status new --token {last}");
     story.run("here", &status);
+
+    assert!(story.follow("security.md", |_| ()) > 5);
+    // The access file has no rule for this client, and the store wants a proof with each token.
+    refused(&mut story, 77, "leasehold acquire a --cert certs/client.pem --key certs/client.key");
+    let complaint = refused(&mut story, 77, &format!("leasehold data put a b c --token {last}"));
+    assert!(complaint.contains("proof"), "{complaint}");
 }
 
 /// Starts a cluster of one node as the document says, and takes it into use.
 fn start_one(story: &mut Story) {
-    let installs = steps().into_iter().filter_map(|step| match step {
+    let installs = steps("operating.md").into_iter().filter_map(|step| match step {
         Step::Run { commands, .. } => Some(commands),
         Step::Lose(_) => None,
     });
