@@ -328,7 +328,7 @@ async fn an_operator_changes_the_settings_of_a_running_cluster() {
     cluster.kill(0);
     cluster.start_node(0);
     assert_eq!(done(&cluster, &["set"]).await, after);
-    let granted = cluster.acquire(acquire("short", "ann", Duration::from_secs(60))).await.unwrap();
-    assert_eq!(granted.ttl.unwrap().seconds, 7);
+    let long = cluster.acquire(acquire("long", "ann", Duration::from_secs(60))).await.unwrap_err();
+    assert!(long.message().contains("at most 7s"), "{long:?}");
     kept.check().await;
 }

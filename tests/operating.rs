@@ -342,7 +342,7 @@ fn a_restored_cluster_stays_closed_for_leases_that_the_backup_does_not_know() {
     assert!(complaint.contains("too short") && complaint.contains("known (10s"), "{complaint}");
 
     story.run("here", &format!("{restore} --closed-for 5s --holders-stopped"));
-    let complaint = refused(&mut story, 75, "leasehold acquire unknown");
+    let complaint = refused(&mut story, 69, "leasehold acquire unknown");
     assert!(complaint.contains("grants nothing for another"), "{complaint}");
     // The node belongs to the new cluster now, so the second time nothing is left to do.
     story.run("here", &format!("{restore} --closed-for 5s --holders-stopped"));

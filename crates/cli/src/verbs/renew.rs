@@ -44,8 +44,9 @@ pub(crate) async fn run(common: &Common, args: &RenewArgs) -> Result<Exit, Failu
     let client = common.client()?;
     // A renewal request has no field for the resource, so check here that the token belongs to it. The check
     // stays valid, because a token never moves to another resource.
-    if let LeaseKey::Token(token) = key {
-        let status = status_of(&client, name).await?;
+    if let LeaseKey::Token(token) = key
+        && let Some(status) = unless_two_clusters(status_of(&client, name).await)?
+    {
         let shows_all = status.holders <= status.other_leases.len() as u64 + 1;
         let mut leases =
             status.lease.iter().chain(status.other_leases.iter().map(|other| &other.lease));
@@ -69,4 +70,12 @@ pub(crate) async fn run(common: &Common, args: &RenewArgs) -> Result<Exit, Failu
         valid_for_ms: claim.valid_for_ms,
     };
     common.output.show(&renewed).map(|()| Exit::Done)
+}
+
+/// Endpoints of two clusters stop a read, but must not stop a renewal. Its answer shows the resource, too.
+fn unless_two_clusters<T>(read: Result<T, Failure>) -> Result<Option<T>, Failure> {
+    match read {
+        Err(failure) if failure.reason == "OTHER_CLUSTER" => Ok(None),
+        read => read.map(Some),
+    }
 }
