@@ -32,7 +32,7 @@
 -- crates/fence/src/mark.rs.
 --
 -- The role that installs the file owns the schema, and can change its functions. So a superuser must not call the functions of
--- another role's installation.
+-- another role's installation. With psql, use --no-psqlrc, because ON_ERROR_ROLLBACK would go on after a refusal.
 
 -- The owner of the database chooses the defaults of these settings. With its search path, its functions would run with our rights.
 begin isolation level read committed;

@@ -92,6 +92,10 @@ def a_store_says_why_it_cannot_use_a_database(folder, primary):
         ("postgresql://[", (), "postgres.url"),
     ]:
         assert expected in (said := Replica(folder, "refused", url, *settings).refusal()), said
+    primary.sql("create role maker login createrole")
+    subprocess.run(["psql", "--no-psqlrc", "-qc", "alter schema leasehold owner to postgres", owned("postgres")], check=True)
+    for user in ["postgres", "maker"]:
+        assert "the role owner owns objects" in (said := Replica(folder, "refused", owned(user)).refusal()), said
     assert Replica(folder, "refused", "postgresql://[").process.wait(PATIENCE) == 78, "an error in the config"
     single = Replica(folder, "single", primary.url(), "postgres.single = true")
     assert append(single.stub(), "single", 1, 1, "x").revision == 1

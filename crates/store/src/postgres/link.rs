@@ -113,7 +113,7 @@ pub enum OpenError {
     Pooler(#[source] Option<Error>),
     /// The owner of the tables could run its code as a superuser.
     #[error(
-        "the user in postgres.url is a superuser, but the schema leasehold belongs to the role {0}, whose triggers would run with \
+        "the user in postgres.url is a superuser or can create roles, but the role {0} owns objects of the fence, and its code would run with \
          these rights: use an ordinary user; `leasehold data install-sql` prints the grants that it needs"
     )]
     Superuser(String),
@@ -287,8 +287,20 @@ impl Connector {
                      end,
                      (select system_identifier from pg_control_system())
                        # (select oid::bigint from pg_database where datname = current_database()),
-                     (select rolname::text from pg_namespace join pg_roles r on r.oid = nspowner
-                      where nspname = 'leasehold' and not rolsuper and (select rolsuper from pg_roles where rolname = session_user))";
+                     case when exists (select from pg_roles where (rolsuper or rolcreaterole) and pg_has_role(session_user, oid, 'member'))
+                     then (
+                       with recursive part (catalog, id) as (
+                         select tableoid, oid from pg_namespace where nspname = 'leasehold' union
+                         select classid, objid from part join pg_depend on (refclassid, refobjid) = (catalog, id)
+                          where deptype <> 'n' or catalog = 'pg_namespace'::regclass
+                       ), used as (
+                         select catalog, id from part union
+                         select refclassid, refobjid from part join pg_depend on (classid, objid) = (catalog, id)
+                       )
+                       select min(rolname::text) from used join pg_shdepend on (classid, objid, deptype) = (catalog, id, 'o')
+                         join pg_database d on d.oid = dbid and datname = current_database() join pg_roles r on r.oid = refobjid
+                        where not rolsuper and rolname <> session_user
+                     ) end";
         let facts = client.query_typed_one(facts, &[]).await.map_err(OpenError::of_statement)?;
         let (version, encoding): (i32, String) = (facts.get(0), facts.get(1));
         if version < VERSION_MIN {
