@@ -3,7 +3,7 @@
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions, TryLockError};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{
-    DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown,
+    DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown, lchown,
 };
 use std::path::{Path, PathBuf};
 
@@ -94,6 +94,11 @@ pub fn make_directory(path: &Path) -> io::Result<()> {
             Err(error) if error.kind() == ErrorKind::AlreadyExists && path.is_dir() => {}
             made => made?,
         }
+        // As in `open_private`. Only root may do this, and it keeps the directory where the file system forbids it.
+        let owner = fs::metadata(parent)?;
+        if owner.uid() != 0 {
+            let _forbidden = lchown(path, Some(owner.uid()), Some(owner.gid()));
+        }
     }
     match File::open(parent).and_then(|parent| parent.sync_all()) {
         // Ignore the error if the directory existed before. Some parents cannot be synced, because this
@@ -119,7 +124,7 @@ pub fn open_private(path: &Path) -> io::Result<File> {
     // `create_new` follows no link, so root never gives away a file that existed.
     let file = match private(OpenOptions::new().create_new(true)).open(path) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {
-            return private(&mut OpenOptions::new()).open(path);
+            return open_existing(path);
         }
         created => created?,
     };
@@ -133,6 +138,18 @@ pub fn open_private(path: &Path) -> io::Result<File> {
             .and_then(|()| fchown(&file, Some(directory.uid()), Some(directory.gid())));
     }
     Ok(file)
+}
+
+/// Refuses a link to another user's file, because the daemon's user could otherwise make root overwrite any file.
+fn open_existing(path: &Path) -> io::Result<File> {
+    let file = private(&mut OpenOptions::new()).open(path)?;
+    let (entry, opened) = (fs::symlink_metadata(path)?, file.metadata()?);
+    let is_direct = (entry.dev(), entry.ino()) == (opened.dev(), opened.ino());
+    if is_direct || entry.uid() == 0 || entry.uid() == opened.uid() {
+        return Ok(file);
+    }
+    let why = format!("{} is a link to a file of another user; delete the link", path.display());
+    Err(io::Error::new(ErrorKind::PermissionDenied, why))
 }
 
 fn private(options: &mut OpenOptions) -> &mut OpenOptions {
@@ -166,7 +183,7 @@ impl Disk for MachineDisk {
     }
 
     fn open(&self, name: &str) -> io::Result<Box<dyn DiskFile>> {
-        let file = private(&mut OpenOptions::new()).open(self.path_of(name)?)?;
+        let file = open_existing(&self.path_of(name)?)?;
         Ok(Box::new(MachineFile { file }))
     }
 
