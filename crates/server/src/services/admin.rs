@@ -292,18 +292,25 @@ impl<RT: AsyncRuntime> Services<RT> {
 
 /// Reads every claim.
 pub(crate) fn backup_to_wire(cluster_id: String, state: &FrozenState) -> pb::BackupResponse {
-    let Summary { settings, next_token, claims, longest } = state.summary(LONGEST_MAX);
+    let Summary { settings, next_token, embargo_ms, claims, longest } = state.summary(LONGEST_MAX);
     let long_lease = |lease: LongLease| pb::LongLease {
         resource: lease.resource.to_string(),
         holder: lease.holder.to_string(),
         ttl_ms: lease.lasts_ms,
     };
+    let mut longest: Vec<_> = longest.into_iter().map(long_lease).collect();
+    if embargo_ms > 0 {
+        // A second restore must wait for the leases of the first lost cluster, too. No claim exists during an embargo.
+        let (resource, holder) =
+            ("any resource".to_owned(), "clients of the cluster before".to_owned());
+        longest.push(pb::LongLease { resource, holder, ttl_ms: embargo_ms });
+    }
     pb::BackupResponse {
         cluster_id,
         next_token: next_token.get(),
         settings: spelled(&settings).into_iter().collect(),
         claims,
-        longest: longest.into_iter().map(long_lease).collect(),
+        longest,
     }
 }
 
