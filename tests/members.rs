@@ -1,6 +1,7 @@
 //! Tests of `leasehold cluster`, which founds a cluster and changes its members while clients hold leases.
 
-use std::process::Output;
+use std::io::{BufRead, BufReader};
+use std::process::{Output, Stdio};
 use std::time::Duration;
 
 use crate::harness::wire::{self, acquire};
@@ -331,4 +332,24 @@ async fn an_operator_changes_the_settings_of_a_running_cluster() {
     let long = cluster.acquire(acquire("long", "ann", Duration::from_secs(60))).await.unwrap_err();
     assert!(long.message().contains("at most 7s"), "{long:?}");
     kept.check().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_is_not_replaced_twice_nor_joined_by_a_node_at_its_address() {
+    let mut cluster = Cluster::start(3).await;
+    let [late, quick] = [0; 2].map(|_| cluster.start_new_node());
+    cluster.kill(late);
+    cluster.configure(2, |config| config.replace("name = \"node-3\"", "name = \"other\""));
+    cluster.start_wiped(2);
+    until(&cluster, 2, |status| status.members.is_empty()).await;
+    mistaken(&cluster, &["add", cluster.address(2)], "cluster replace node-3").await;
+
+    let replace = ["cluster", "replace", "node-3", cluster.address(late), "--timeout", "60s"];
+    let mut waiting = cluster.command(&replace).stderr(Stdio::piped()).spawn().unwrap();
+    let mut said = BufReader::new(waiting.stderr.take().unwrap()).lines().map(Result::unwrap);
+    assert!(said.any(|line| line.contains(cluster.address(late))), "it waits for the new node");
+    done(&cluster, &["replace", "node-3", cluster.address(quick)]).await;
+    cluster.start_node(late);
+    assert!(said.any(|line| line.contains("nothing to replace")));
+    assert_eq!(waiting.wait().unwrap().code(), Some(2));
 }

@@ -334,10 +334,14 @@ pub(crate) async fn refuse_emptied_members(
     let Some((_, NodeReport { cluster_id, members, .. })) = leader(endpoints, None).await else {
         return Ok(());
     };
+    // A member that answers has not lost its disk. Its address only leads elsewhere from this machine.
+    let alive: BTreeSet<u64> = reports(endpoints).await.map(|(_, node)| node.node_id).collect();
+    let mut lost = members.clone();
+    lost.retain(|member| !alive.contains(&member.node_id));
     for (address, node) in answering(addresses, &describe_all(addresses).await?) {
         let own = node.node.as_ref().map(|node| &node.client_address);
         if members.iter().all(|member| member.node_id != node.node_id)
-            && members.iter().any(|member| Some(&member.client_address) == own)
+            && lost.iter().any(|member| Some(&member.client_address) == own)
         {
             return Err(founded_without(&cluster_id, &members, address));
         }
@@ -586,7 +590,7 @@ pub(crate) async fn change(
     patience: Duration,
     progress: &mut Progress,
 ) -> Result<ClusterMembers, Failure> {
-    let list = commit(endpoints, &Request::default(), patience, progress).await?;
+    let mut list = commit(endpoints, &Request::default(), patience, progress).await?;
     let mut request = Request::default();
     match change {
         Change::Add { addresses } => {
@@ -603,6 +607,9 @@ pub(crate) async fn change(
             let address = address.or(old.map(|old| &old.client_address));
             let addresses: Vec<String> = address.into_iter().cloned().collect();
             request.add = new_nodes(&list, &addresses, patience, progress).await?;
+            // Another command may have replaced the member while this one waited for the new node.
+            list = commit(endpoints, &Request::default(), patience, progress).await?;
+            let (members, removed) = list.named(member).await?;
             for new in &request.add {
                 request.remove = replaced(&list, member, &members, !removed.is_empty(), new)?;
             }
@@ -611,7 +618,18 @@ pub(crate) async fn change(
     if request.remove.is_empty() && request.add.iter().all(|(_, node)| list.votes(node.node_id)) {
         return Ok(list.into_members(false));
     }
-    Ok(commit(endpoints, &request, patience, progress).await?.into_members(true))
+    let after = commit(endpoints, &request, patience, progress).await?;
+    let is_asked = |id| list.votes(id) || request.add.iter().any(|(_, new)| new.node_id == id);
+    if matches!(change, Change::Replace { .. })
+        && after.members.iter().any(|member| member.is_voter && !is_asked(member.node_id))
+    {
+        return Err(Failure::other(format!(
+            "another command has added a member at the same time, so the cluster may have one too many: {}; remove it with \
+             `leasehold cluster remove`",
+            listing(&after.members)
+        )));
+    }
+    Ok(after.into_members(true))
 }
 
 /// The ids of the members whose place the node `new` takes. Empty if it has taken the place already. `text` has named

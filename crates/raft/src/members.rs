@@ -197,7 +197,22 @@ impl<RT: AsyncRuntime> Members<RT> {
         check_size(after.len())?;
         let stay = known.nodes().filter(|(id, _)| !remove.contains(id));
         let stay = stay.map(|(_, record)| record.member.clone());
-        check_names(&stay.chain(new.iter().cloned()).collect::<Vec<_>>())?;
+        let stay: Vec<Member> = stay.collect();
+        check_names(&[&stay[..], &new].concat())?;
+        for node in &new {
+            let is_there = |old: &&Member| {
+                self.leader_view.directory().member(old).peer_address == node.peer_address
+            };
+            if let Some(old) = stay.iter().find(is_there) {
+                let allowed = format!(
+                    "an address that no member has; to take the place of {0}, run `leasehold cluster replace {0}`",
+                    old.name
+                );
+                return Err(
+                    BadField::new("peer_address", node.peer_address.to_string(), allowed).into()
+                );
+            }
+        }
 
         let leaves = |id: &&NodeId| known.get_node(id).is_some() && !voters.contains(id);
         let learners: BTreeSet<NodeId> = remove.iter().filter(leaves).copied().collect();
