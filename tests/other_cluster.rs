@@ -3,6 +3,7 @@
 use std::process::{Output, Stdio};
 use std::time::Duration;
 
+use leasehold_api::pb::lease::v1::NodeRole;
 use leasehold_client::types::{Fault, WatchRefusal};
 use leasehold_client::{Client, ClientConfig, RequestError, WatchError};
 
@@ -184,6 +185,13 @@ async fn a_restored_cluster_that_grants_nothing_yet_is_not_called_healthy_or_hel
         let output = run(&cluster, &format!("--endpoints {} {verb}", cluster.address(node))).await;
         assert_fails(&output, 69, &["grants nothing for another 3"]);
     }
+    // A second restore must not forget the leases for which this cluster waits.
+    let (address, backup) = (cluster.address(node), cluster.directory().join("backup"));
+    let saved =
+        run(&cluster, &format!("--endpoints {address} cluster backup {}", backup.display())).await;
+    assert!(saved.status.success(), "{saved:?}");
+    let again = format!("cluster restore {} --single {address} --closed-for 1m", backup.display());
+    assert_fails(&run(&cluster, &again).await, 2, &["too short", "the cluster before"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -200,4 +208,37 @@ async fn a_ttl_above_the_limit_is_refused_and_the_default_is_at_most_the_limit()
     }
     let client = client(cluster.address(0), "");
     assert_eq!(client.acquire("s").await.unwrap().ttl(), Duration::from_secs(20));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stray_cluster_of_one_gets_no_claim_while_most_endpoints_hang() {
+    let mut cluster = Cluster::start(3).await;
+    let stray = cluster.start_new_node();
+    let other = found_alone(&cluster, stray, &[]).await;
+    (0..3).for_each(|node| cluster.pause(node));
+    let refused = run(&cluster, "--timeout 4s acquire r").await;
+    let pinned = run(&cluster, &format!("--timeout 30s --cluster-id {other} acquire r")).await;
+    (0..3).for_each(|node| cluster.resume(node));
+    assert_eq!(refused.status.code(), Some(69), "{refused:?}");
+    assert!(pinned.status.success(), "{pinned:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_whose_only_endpoint_was_removed_finds_the_other_members() {
+    let cluster = Cluster::start(3).await;
+    let removed = run(&cluster, "--timeout 30s cluster remove node-1").await;
+    assert!(removed.status.success(), "{removed:?}");
+    let deadline = tokio::time::Instant::now() + PATIENCE;
+    while wire::status(cluster.address(0)).await.is_none_or(|it| it.role() != NodeRole::Removed) {
+        assert!(tokio::time::Instant::now() < deadline, "the node has not noticed its removal");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    let lease = client(cluster.address(0), "").acquire("r").await.unwrap();
+    let leader = client(cluster.address(0), "").observe("r").next().await.unwrap();
+    assert_eq!(leader.map(|leader| leader.token), Some(lease.token()));
+    let status = run(&cluster, &format!("--endpoints {} status", cluster.address(0))).await;
+    assert!(
+        text(&status).contains("node-2") && !text(&status).contains("answers there"),
+        "{status:?}"
+    );
 }

@@ -61,8 +61,13 @@ impl Members {
     /// The error if the nodes belong to several clusters, or not to the one with the id `pinned`, unless that is empty.
     pub(crate) fn other_clusters(&self, pinned: &str) -> Option<Failure> {
         let mut clusters = BTreeMap::<&str, Vec<&str>>::new();
+        // A removed node grants nothing, so it counts only if no other node answers.
+        let only_removed = self.reports().next().is_none();
+        let counts = |node: &&NodeReport| {
+            !node.cluster_id.is_empty() && (only_removed || node.role != REMOVED)
+        };
         for (address, answer) in &self.nodes {
-            if let Some(node) = answer.as_ref().ok().filter(|node| !node.cluster_id.is_empty()) {
+            if let Some(node) = answer.as_ref().ok().filter(counts) {
                 clusters.entry(&node.cluster_id).or_default().push(address);
             }
         }
@@ -160,7 +165,8 @@ impl Members {
 
     /// The id of the cluster, as the nodes report it. `None` before it is founded.
     pub(crate) fn cluster_id(&self) -> Option<&str> {
-        self.reports().map(|node| node.cluster_id.as_str()).find(|id| !id.is_empty())
+        let nodes = self.reports().chain(self.answers());
+        nodes.map(|node| node.cluster_id.as_str()).find(|id| !id.is_empty())
     }
 
     /// A member that answers with an empty disk: its name and address.

@@ -17,6 +17,7 @@ use tonic::{Response, Status};
 use crate::backoff::Backoff;
 use crate::channel::Channels;
 use crate::config::CheckedConfig;
+use crate::endpoints::named_nodes;
 use crate::identity::{Identity, Purpose};
 use crate::random::Random;
 use crate::timeouts::Timeouts;
@@ -180,11 +181,13 @@ struct Route {
     at: usize,
     leader: Option<Address>,
     asked_leader: bool,
+    /// How many named nodes were asked, so that several take turns.
+    hints: usize,
 }
 
 impl Route {
     const fn new(at: usize) -> Self {
-        Self { at, leader: None, asked_leader: false }
+        Self { at, leader: None, asked_leader: false, hints: 0 }
     }
 
     fn address(&mut self, endpoints: &[Address]) -> Address {
@@ -193,13 +196,12 @@ impl Route {
         leader.unwrap_or_else(|| endpoints[self.at % endpoints.len()].clone())
     }
 
-    /// Handles a failed attempt. The next attempt goes to the leader if an endpoint has just named one,
-    /// otherwise to the next endpoint.
-    fn after(&mut self, fault: &Fault, may_ask_leader: bool) {
-        if let (Fault::NoLeader { leader_address }, true) =
-            (fault, may_ask_leader && !self.asked_leader)
-        {
-            self.leader.clone_from(leader_address);
+    /// Handles a failed attempt. The next attempt goes to a node that an endpoint has just named, otherwise to the next endpoint.
+    fn after(&mut self, fault: &Fault, may_leave_endpoints: bool) {
+        let named = named_nodes(fault);
+        if may_leave_endpoints && !self.asked_leader && !named.is_empty() {
+            self.leader = Some(named[self.hints % named.len()].clone());
+            self.hints += 1;
         }
         if self.leader.is_none() {
             self.at = self.at.wrapping_add(1);

@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use leasehold_types::Address;
+use leasehold_types::{Address, Fault};
 
 /// How long to avoid a leader after the client could not connect to it, or its stream failed. Until then, another node
 /// forwards the requests. A leader behind a firewall is tried again and again, which costs little.
@@ -52,6 +52,13 @@ impl Endpoints {
     pub(crate) fn learn(&mut self, members: &[Address]) {
         let others = members.iter().filter(|member| !self.configured.contains(member));
         self.others = others.cloned().collect();
+    }
+
+    /// Takes the members that a removed node has named, unless others are known. Those are likely to be newer.
+    pub(crate) fn learn_from(&mut self, fault: &Fault) {
+        if self.others.is_empty() {
+            self.learn(&named_nodes(fault));
+        }
     }
 
     /// The address to dial when there is no stream.
@@ -99,6 +106,17 @@ impl Endpoints {
 
     fn may_try(&self, address: &Address, at: Duration) -> bool {
         self.left_alone.get(address).is_none_or(|until| at >= *until)
+    }
+}
+
+/// The nodes that a fault names as better ones to ask: the leader, or the members that a removed node has left.
+pub(crate) fn named_nodes(fault: &Fault) -> Vec<Address> {
+    match fault {
+        Fault::NoLeader { leader_address } => leader_address.iter().cloned().collect(),
+        Fault::NodeRemoved { others } => {
+            others.split(',').filter_map(|address| Address::new("others", address).ok()).collect()
+        }
+        _ => Vec::new(),
     }
 }
 

@@ -2,6 +2,8 @@
 //!
 //! * The cluster's id comes from the configuration, or else from the configured endpoints. An address that a node has named never
 //!   changes it.
+//! * A new client does not choose a small cluster while most endpoints are silent, because it may be a node that was made a cluster
+//!   by mistake.
 //! * Endpoints of two clusters are a conflict. It stops new claims, but never renewals or releases.
 //! * The client follows a new cluster, as after a restore, only if it holds no lease, no id is configured, and every endpoint
 //!   answers for the new cluster. A silent endpoint could still belong to the old one.
@@ -14,14 +16,15 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use leasehold_api::pb::lease::v1::StatusRequest;
 use leasehold_api::pb::lease::v1::cluster_service_client::ClusterServiceClient;
+use leasehold_api::pb::lease::v1::{NodeRole, StatusRequest};
 use leasehold_net::endpoint;
 use leasehold_types::{Address, ClusterId, Fault};
 use tokio::time::Instant;
 
 use crate::channel::KEEPALIVE;
 use crate::config::CheckedConfig;
+use crate::wire::NodeStatus;
 
 /// When most endpoints have answered, the others get this long, plus the time that the survey has taken so far. So a node that
 /// hangs delays a new client only a little.
@@ -37,6 +40,16 @@ pub(crate) enum Purpose {
     /// The call reads.
     Read,
 }
+
+/// What a survey learns from one node.
+struct Answer {
+    cluster_id: ClusterId,
+    members: usize,
+    is_removed: bool,
+}
+
+/// A welcome message that the client has just got, and the address of its node.
+type Known<'a> = Option<(&'a Address, &'a NodeStatus)>;
 
 /// The cluster of one client. See the [module](self).
 #[derive(Debug)]
@@ -57,6 +70,8 @@ struct State {
     is_confirmed: bool,
     /// The cluster that last answered at each endpoint.
     seen: Vec<Option<ClusterId>>,
+    /// Why the last survey could not confirm the only cluster that answered.
+    doubt: Option<Fault>,
     surveyed_at: Option<Instant>,
     /// The last conflict that was logged.
     logged: Option<Fault>,
@@ -65,7 +80,8 @@ struct State {
 impl Identity {
     pub(crate) fn new(config: CheckedConfig) -> Self {
         let (own, seen) = (config.cluster_id.clone(), vec![None; config.endpoints.len()]);
-        let state = State { own, is_confirmed: false, seen, surveyed_at: None, logged: None };
+        let state =
+            State { own, is_confirmed: false, seen, doubt: None, surveyed_at: None, logged: None };
         Self { config, state: state.into(), surveying: Default::default(), leases: Arc::default() }
     }
 
@@ -100,7 +116,9 @@ impl Identity {
     /// Adds the conflict, if there is one, to the fault of a request that got no definite answer.
     pub(crate) fn explain(&self, fault: Fault, purpose: Purpose) -> Fault {
         match self.conflict() {
-            None => fault,
+            None => {
+                self.state().doubt.clone().filter(|_| fault.surely_not_applied()).unwrap_or(fault)
+            }
             Some(conflict) if purpose == Purpose::Read || fault.surely_not_applied() => conflict,
             Some(conflict) => Fault::OutcomeUnknown {
                 why: format!("no answer from the own cluster, and {conflict}"),
@@ -117,23 +135,27 @@ impl Identity {
         self.config.endpoints.contains(address)
     }
 
-    /// Decides whether the client may use a session with the node at `address`, which belongs to the cluster `found`.
+    /// Decides whether the client may use a session with the node at `address`.
     ///
     /// # Errors
-    /// [`Fault::OtherCluster`].
-    pub(crate) async fn admit(&self, address: &Address, found: &ClusterId) -> Result<(), Fault> {
+    /// [`Fault::OtherCluster`], or [`Fault::Unreachable`] if too few endpoints answer.
+    pub(crate) async fn admit(&self, address: &Address, welcome: &NodeStatus) -> Result<(), Fault> {
+        let found = &welcome.cluster_id;
         let is_endpoint = self.saw(address, found);
         // A holder makes no survey, because its renewals wait for a session.
-        if is_endpoint && (!self.is_confirmed() || !self.is_own(found) && self.may_follow()) {
-            self.survey(Some((address, found))).await;
+        if !self.is_confirmed() || is_endpoint && !self.is_own(found) && self.may_follow() {
+            self.survey(Some((address, welcome))).await;
         }
         if self.is_confirmed() && self.is_own(found) {
             return Ok(());
         }
-        let expected = self.state().own.clone().unwrap_or_else(|| found.clone());
-        let conflict = self.conflict().filter(|_| is_endpoint);
-        let fault = conflict.unwrap_or_else(|| other_cluster(address, found, &expected));
+        let conflict = self.conflict().filter(|_| is_endpoint || !self.is_confirmed());
         let mut state = self.state();
+        let Some(expected) = state.own.clone().filter(|own| own != found) else {
+            let silence = || Fault::Unreachable { why: "no endpoint has named its cluster".into() };
+            return Err(conflict.or_else(|| state.doubt.clone()).unwrap_or_else(silence));
+        };
+        let fault = conflict.unwrap_or_else(|| other_cluster(address, found, &expected));
         if state.is_confirmed && state.logged.replace(fault.clone()).as_ref() != Some(&fault) {
             let check = if is_endpoint { "the endpoints" } else { "the nodes' `client_address`" };
             tracing::error!(
@@ -146,7 +168,7 @@ impl Identity {
     /// The cluster that a unary call must name. `None` if no endpoint has answered yet.
     ///
     /// # Errors
-    /// [`Fault::OtherCluster`], if the endpoints have never agreed. A call about a claim fails only if the client cannot even
+    /// [`Fault::OtherCluster`], if the endpoints have never agreed, or [`Fault::Unreachable`] if too few answer. A call about a claim fails only if the client cannot even
     /// choose a cluster.
     pub(crate) async fn for_call(&self, purpose: Purpose) -> Result<Option<ClusterId>, Fault> {
         if purpose == Purpose::Read || self.state().own.is_none() {
@@ -154,11 +176,12 @@ impl Identity {
         }
         let own = self.state().own.clone();
         let goes_on = self.is_confirmed() || purpose == Purpose::Claim && own.is_some();
-        self.conflict().filter(|_| !goes_on).map_or(Ok(own), Err)
+        let fault = self.conflict().or_else(|| self.state().doubt.clone());
+        fault.filter(|_| !goes_on).map_or(Ok(own), Err)
     }
 
-    /// Asks all endpoints for their cluster, unless that is settled. `known` is an answer that the caller has just got.
-    pub(crate) async fn survey(&self, known: Option<(&Address, &ClusterId)>) {
+    /// Asks all endpoints for their cluster, unless that is settled.
+    pub(crate) async fn survey(&self, known: Known<'_>) {
         let (runtime, before) = (&self.config.runtime, self.state().surveyed_at);
         let is_needed = || match self.conflict() {
             None => !self.is_confirmed(),
@@ -171,7 +194,7 @@ impl Identity {
         if !is_needed() || known.is_none() && self.state().surveyed_at != before {
             return;
         }
-        let seen = self.ask_all(known).await;
+        let (seen, doubt) = self.ask_all(known).await;
         let (commonest, count) = commonest(&seen).unzip();
         let mut state = self.state();
         let all_agree = count == Some(seen.len());
@@ -183,14 +206,15 @@ impl Identity {
             }
             state.own = commonest.cloned();
         }
-        let mut answers = seen.iter().flatten().peekable();
-        state.is_confirmed |=
-            answers.peek().is_some() && answers.all(|id| state.own.as_ref() == Some(id));
+        let are_own = seen.iter().flatten().all(|id| state.own.as_ref() == Some(id));
+        state.is_confirmed |= count.is_some() && are_own && doubt.is_none();
+        state.doubt = doubt.filter(|_| !state.is_confirmed);
         (state.seen, state.surveyed_at) = (seen, Some(runtime.now()));
     }
 
-    /// The cluster of each endpoint. `None` for one that does not answer in time, or belongs to no cluster.
-    async fn ask_all(&self, known: Option<(&Address, &ClusterId)>) -> Vec<Option<ClusterId>> {
+    /// The cluster of each endpoint: `None` for one that does not answer in time, or belongs to no cluster. Also returns a fault if
+    /// these answers are too few to choose a cluster.
+    async fn ask_all(&self, known: Known<'_>) -> (Vec<Option<ClusterId>>, Option<Fault>) {
         let CheckedConfig { endpoints, runtime, connect_timeout, request_timeout, .. } =
             &self.config;
         let began = runtime.now();
@@ -199,28 +223,57 @@ impl Identity {
         for (at, address) in endpoints.iter().enumerate() {
             asked.push(async move {
                 match known {
-                    Some((known, cluster_id)) if known == address => (at, Some(cluster_id.clone())),
+                    Some((known, NodeStatus { cluster_id, members, .. })) if known == address => (
+                        at,
+                        Some(Answer {
+                            cluster_id: cluster_id.clone(),
+                            members: members.len(),
+                            is_removed: false,
+                        }),
+                    ),
                     _ => (at, self.ask(address).await),
                 }
             });
         }
-        let mut seen = vec![None; endpoints.len()];
-        while let Some(Some((at, cluster_id))) = runtime.timeout_at(until, asked.next()).await {
-            seen[at] = cluster_id;
+        let (mut seen, mut removed) = (vec![None; endpoints.len()], vec![None; endpoints.len()]);
+        let mut members = 0;
+        while let Some(Some((at, answer))) = runtime.timeout_at(until, asked.next()).await {
+            let Some(answer) = answer else { continue };
+            members = answer.members.max(members);
+            (if answer.is_removed { &mut removed } else { &mut seen })[at] =
+                Some(answer.cluster_id);
             if commonest(&seen).is_some_and(|(_, count)| count > endpoints.len() / 2) {
                 until = until.min(runtime.now() + (runtime.now() - began) + STRAGGLERS);
             }
         }
-        seen
+        // A removed node grants nothing, so it is no rival. Alone, it still shows which cluster the client belongs to.
+        if seen.iter().all(Option::is_none) && !self.is_confirmed() {
+            seen = removed;
+        }
+        let (silent, all) = (asked.len(), endpoints.len());
+        let is_too_small = !self.is_pinned() && silent * 2 > all && members * 2 < all;
+        let doubt = commonest(&seen).filter(|_| is_too_small).map(|(id, _)| Fault::Unreachable {
+            why: format!(
+                "{silent} of {all} endpoints do not answer, and cluster {id} is too small to be theirs; if it is the right \
+                 cluster, name only its nodes, or set LEASEHOLD_CLUSTER_ID"
+            ),
+        });
+        (seen, doubt)
     }
 
     /// Uses a connection of its own, because a client must not keep one to each node.
-    async fn ask(&self, address: &Address) -> Option<ClusterId> {
+    async fn ask(&self, address: &Address) -> Option<Answer> {
         let CheckedConfig { connector, connect_timeout, .. } = &self.config;
-        let channel = connector.connect_lazily(endpoint(address, *connect_timeout, KEEPALIVE));
+        // The survey's own time limit comes first, so that an endpoint that drops packets counts as silent.
+        let channel = connector.connect_lazily(endpoint(address, *connect_timeout * 2, KEEPALIVE));
         let answer = ClusterServiceClient::new(channel).status(StatusRequest {}).await;
         let answer = answer.inspect_err(|status| tracing::debug!(%address, %status, "no status"));
-        ClusterId::new(&answer.ok()?.into_inner().cluster_id).ok()
+        let status = answer.ok()?.into_inner();
+        Some(Answer {
+            cluster_id: ClusterId::new(&status.cluster_id).ok()?,
+            members: status.members.len(),
+            is_removed: status.role() == NodeRole::Removed,
+        })
     }
 
     fn may_follow(&self) -> bool {

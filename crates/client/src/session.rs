@@ -337,6 +337,9 @@ impl Session {
             Ok((connection, welcome)) => self.opened(&address, connection, &welcome, now),
             Err(problem) => {
                 tracing::debug!(%address, %problem, "cannot connect to a node");
+                if let Problem::Fault(fault) = &problem {
+                    self.endpoints.learn_from(fault);
+                }
                 match problem {
                     Problem::Fault(fault @ Fault::OtherCluster { .. }) => {
                         // Waiting cannot mend a configuration that was wrong from the start.
@@ -412,7 +415,7 @@ impl Session {
                 let (connection, welcome) =
                     Connection::dial(&*connector, &*runtime, address.clone(), connect_timeout)
                         .await?;
-                identity.admit(&address, &welcome.cluster_id).await?;
+                identity.admit(&address, &welcome).await?;
                 Ok((connection, welcome))
             };
             let outcome = outcome.await;
