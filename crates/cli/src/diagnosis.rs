@@ -61,11 +61,7 @@ impl Members {
     /// The error if the nodes belong to several clusters, or not to the one with the id `pinned`, unless that is empty.
     pub(crate) fn other_clusters(&self, pinned: &str) -> Option<Failure> {
         let mut clusters = BTreeMap::<&str, Vec<&str>>::new();
-        // A removed node grants nothing, so it counts only if no other node answers.
-        let only_removed = self.reports().next().is_none();
-        let counts = |node: &&NodeReport| {
-            !node.cluster_id.is_empty() && (only_removed || node.role != REMOVED)
-        };
+        let counts = |node: &&NodeReport| !node.cluster_id.is_empty() && self.is_relevant(node);
         for (address, answer) in &self.nodes {
             if let Some(node) = answer.as_ref().ok().filter(counts) {
                 clusters.entry(&node.cluster_id).or_default().push(address);
@@ -134,6 +130,11 @@ impl Members {
         self.nodes.iter().filter_map(|(_, answer)| answer.as_ref().ok())
     }
 
+    /// The answer of a removed node is relevant only if no other node answers, because a removed node grants nothing.
+    fn is_relevant(&self, node: &NodeReport) -> bool {
+        node.role != REMOVED || self.reports().next().is_none()
+    }
+
     /// The member that has this address, as the node with the longest log knows it.
     pub(crate) fn member_at(&self, address: &str) -> Option<&Member> {
         let newest = self.reports().max_by_key(|node| node.applied_index)?;
@@ -146,9 +147,8 @@ impl Members {
     fn unasked(&self) -> Vec<String> {
         let answered: BTreeSet<u64> = self.reports().map(|node| node.node_id).collect();
         let asked: BTreeSet<&str> = self.nodes.iter().map(|(address, _)| bare(address)).collect();
-        let only_removed = self.reports().next().is_none();
-        let known = self.answers().filter(|node| only_removed || node.role != REMOVED);
-        let known = known.flat_map(|node| &node.members);
+        let known =
+            self.answers().filter(|node| self.is_relevant(node)).flat_map(|node| &node.members);
         let missing = known.filter(|member| {
             !answered.contains(&member.node_id) && !asked.contains(bare(&member.client_address))
         });

@@ -244,7 +244,7 @@ pub(crate) async fn run(common: &Common, args: &ClusterArgs) -> Result<Exit, Fai
     Ok(Exit::Done)
 }
 
-/// Tells the operator that a command has found its work done.
+/// Prints `done` if the command has changed nothing.
 fn say_unless(changed: bool, done: &str) {
     if !changed {
         say(&format!("leasehold: {done}, so nothing was changed"));
