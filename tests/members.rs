@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use crate::harness::wire::{self, acquire};
 use crate::harness::{Cluster, PATIENCE, wait_for};
+use leasehold_api::pb::admin::v1::admin_service_client::AdminServiceClient;
+use leasehold_api::pb::admin::v1::{ChangeMembersRequest, DescribeRequest};
 use leasehold_api::pb::lease::v1::{Member, NodeRole, StatusResponse};
 use leasehold_client::{Client, ClientConfig, LeaseGuard};
 
@@ -287,6 +289,52 @@ async fn an_interrupted_change_is_completed_by_the_same_command() {
         kept.check().await;
         done(&cluster, &["remove", &name]).await;
         cluster.kill(new);
+    }
+}
+
+#[tokio::test]
+async fn a_replace_that_stopped_with_two_members_of_one_name_blocks_no_command() {
+    // The only member of a cluster stays until its successor votes.
+    for (size, new_votes) in [(3, false), (1, true)] {
+        let mut cluster = Cluster::start(size).await;
+        let new = cluster.start_new_node();
+        cluster.kill(new);
+        let own_name = format!("name = \"node-{}\"", new + 1);
+        cluster.configure(new, |config| config.replace(&own_name, "name = \"node-1\""));
+        cluster.start_node(new);
+        until(&cluster, new, |status| status.members.is_empty()).await;
+        let admin = |at| AdminServiceClient::new(wire::channel(cluster.address(at)));
+        let describe =
+            async |at| admin(at).describe(DescribeRequest {}).await.unwrap().into_inner();
+        let (old, successor) = (describe(0).await, describe(new).await);
+        let request = ChangeMembersRequest {
+            add: successor.node.into_iter().collect(),
+            remove_node_ids: vec![old.node_id],
+        };
+        // Each call takes one step.
+        let is_halfway =
+            |one: &Member| one.node_id == successor.node_id && one.is_voter == new_votes;
+        let steps = async {
+            loop {
+                let at = cluster.wait_for_leader().await;
+                let status = wire::status(cluster.address(at)).await.unwrap();
+                if status.members.iter().any(is_halfway) {
+                    break status.members;
+                }
+                drop(admin(at).change_members(request.clone()).await);
+            }
+        };
+        let members = tokio::time::timeout(PATIENCE, steps).await.unwrap();
+        assert_eq!(members.iter().filter(|member| member.name == "node-1").count(), 2);
+
+        done(&cluster, &["transfer-leader"]).await;
+        if !new_votes {
+            let complaint = refused(&cluster, &["add", cluster.address(new)]).await;
+            assert!(complaint.contains("two members would be called"), "{complaint}");
+        }
+        done(&cluster, &["replace", "node-1", cluster.address(new)]).await;
+        until(&cluster, new, |status| status.members.len() == size).await;
+        until(&cluster, 0, is_removed).await;
     }
 }
 

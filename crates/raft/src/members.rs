@@ -126,7 +126,7 @@ impl<RT: AsyncRuntime> Members<RT> {
             return Err(BadField::new("members", "other nodes", allowed).into());
         }
         check_size(members.len())?;
-        check_names(&members)?;
+        check_names(&members, &members)?;
         let secret = ClusterSecret::draw::<RT>();
         let id = ClusterId::founded(&self.cluster_name, RT::thread_rng().next_u64());
         self.gatekeeper.adopt(secret);
@@ -198,7 +198,7 @@ impl<RT: AsyncRuntime> Members<RT> {
         let stay = known.nodes().filter(|(id, _)| !remove.contains(id));
         let stay = stay.map(|(_, record)| record.member.clone());
         let stay: Vec<Member> = stay.collect();
-        check_names(&[&stay[..], &new].concat())?;
+        check_names(&add, &[&stay[..], &new].concat())?;
         for node in &new {
             let is_there = |old: &&Member| {
                 self.leader_view.directory().member(old).peer_address == node.peer_address
@@ -541,10 +541,10 @@ fn check_size(voters: usize) -> Result<(), MembersRefusal> {
     }
 }
 
-/// Refuses two members with the same name, because operators could not tell them apart.
-fn check_names(members: &[Member]) -> Result<(), MembersRefusal> {
-    let mut taken = BTreeSet::new();
-    match members.iter().find(|member| !taken.insert(&member.name)) {
+/// Refuses a node in `add` whose name occurs twice in `all`, because operators could not tell the two apart. Other names
+/// may occur twice, because a member and its successor are both listed until a replacement is complete.
+fn check_names(add: &[Member], all: &[Member]) -> Result<(), MembersRefusal> {
+    match add.iter().find(|node| all.iter().filter(|other| other.name == node.name).count() > 1) {
         Some(second) => Err(MembersRefusal::NameTaken { name: second.name.to_string() }),
         None => Ok(()),
     }
