@@ -134,10 +134,12 @@ async fn only_a_daemon_outlives_a_normal_exit() {
         timeout 600 sh -c 'trap "" TERM; echo $$; exec sleep 600' &
         wait"#;
     let mut job = Job::start(&cluster, &["lock", "r"], script, 3);
-    let session = |step: &u32| rustix::process::getsid(Some(pid(*step))).unwrap();
-    let steps = job.steps.iter().copied();
-    let leads = |step: &u32| job.steps.iter().any(|leader| pid(*leader) == session(step));
-    let daemons: Vec<u32> = steps.filter(leads).collect();
+    let is_daemon = |step: &u32| {
+        let step = nix::unistd::Pid::from_raw((*step).try_into().unwrap());
+        let session = nix::unistd::getsid(Some(step)).unwrap().as_raw();
+        job.steps.contains(&session.try_into().unwrap())
+    };
+    let daemons: Vec<u32> = job.steps.iter().copied().filter(is_daemon).collect();
     job.signal(Signal::USR1);
     assert_eq!(job.exit_code(), Some(3));
     assert_eq!((job.running(), daemons.len()), (daemons, 2));

@@ -114,7 +114,6 @@ impl Process {
 
     /// A process that the mount option `hidepid` hides. `None` if it has ended.
     fn hidden(pid: Pid, parent: i32) -> Option<Self> {
-        // Uses nix, because rustix cannot return the id 0 of a session in an outer pid namespace.
         let id = pid.as_raw_nonzero().get();
         let pid = Some(nix::unistd::Pid::from_raw(id));
         let group = nix::unistd::getpgid(pid).ok()?.as_raw();

@@ -8,7 +8,8 @@
 use std::io::{self, IsTerminal};
 
 use nix::sys::signal::{SigSet, SigmaskHow, Signal};
-use rustix::process::{Pid, getpgrp};
+use nix::unistd::getpgrp;
+use rustix::process::Pid;
 use rustix::termios::{tcgetpgrp, tcsetpgrp};
 
 /// A terminal whose foreground group was this process's group.
@@ -25,10 +26,9 @@ impl Terminal {
         if !stdin.is_terminal() || !stdout.is_terminal() {
             return None;
         }
-        // The terminal is asked first, because `getpgrp` panics for a group of an outer pid namespace.
         tcgetpgrp(stdin)
             .ok()
-            .filter(|foreground| *foreground == getpgrp())
+            .filter(|foreground| foreground.as_raw_nonzero().get() == getpgrp().as_raw())
             .map(|ours| Self { ours })
     }
 

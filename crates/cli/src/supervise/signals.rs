@@ -56,7 +56,6 @@ fn hooks() -> SigSet {
 /// The signals that stop a daemon. The signals of hooks are only logged. But HUP stops a daemon that was started
 /// in the foreground of a terminal, because the terminal sends HUP when it closes.
 pub(crate) fn stopping() -> io::Result<Signals> {
-    // In a container, the process group can be 0. The `getpgrp` of rustix does not allow this.
     let has_terminal = tcgetpgrp(io::stdin())
         .is_ok_and(|group| group.as_raw_nonzero().get() == getpgrp().as_raw());
     let (mut stopping, mut ignored) = (ending()?, Signals::catch(&FROM_HOOKS)?);
