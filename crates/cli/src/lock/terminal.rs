@@ -8,9 +8,10 @@
 use std::io::{self, IsTerminal};
 
 use nix::sys::signal::{SigSet, SigmaskHow, Signal};
-use nix::unistd::getpgrp;
 use rustix::process::Pid;
 use rustix::termios::{tcgetpgrp, tcsetpgrp};
+
+use crate::supervise::signals;
 
 /// A terminal whose foreground group was this process's group.
 #[derive(Debug)]
@@ -22,14 +23,10 @@ impl Terminal {
     /// The terminal that this process reads and writes. `None` if the group of this process is not in the
     /// foreground there.
     pub(crate) fn in_foreground() -> Option<Self> {
-        let (stdin, stdout) = (io::stdin(), io::stdout());
-        if !stdin.is_terminal() || !stdout.is_terminal() {
+        if !io::stdin().is_terminal() || !io::stdout().is_terminal() {
             return None;
         }
-        tcgetpgrp(stdin)
-            .ok()
-            .filter(|foreground| foreground.as_raw_nonzero().get() == getpgrp().as_raw())
-            .map(|ours| Self { ours })
+        signals::own_group_in_foreground().map(|ours| Self { ours })
     }
 
     /// Whether this process's group is in the foreground now.

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use nix::sys::signal::{SIGHUP, SIGUSR1, SIGUSR2, SigSet};
 use nix::unistd::getpgrp;
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal};
 use rustix::termios::tcgetpgrp;
 use tokio::signal::unix::{Signal as Stream, SignalKind, signal};
 
@@ -53,11 +53,15 @@ fn hooks() -> SigSet {
     SigSet::from_iter([SIGHUP, SIGUSR1, SIGUSR2])
 }
 
+/// The group of this process, if it is the foreground group of the terminal on standard input.
+pub(crate) fn own_group_in_foreground() -> Option<Pid> {
+    tcgetpgrp(io::stdin()).ok().filter(|group| group.as_raw_nonzero().get() == getpgrp().as_raw())
+}
+
 /// The signals that stop a daemon. The signals of hooks are only logged. But HUP stops a daemon that was started
 /// in the foreground of a terminal, because the terminal sends HUP when it closes.
 pub(crate) fn stopping() -> io::Result<Signals> {
-    let has_terminal = tcgetpgrp(io::stdin())
-        .is_ok_and(|group| group.as_raw_nonzero().get() == getpgrp().as_raw());
+    let has_terminal = own_group_in_foreground().is_some();
     let (mut stopping, mut ignored) = (ending()?, Signals::catch(&FROM_HOOKS)?);
     let without_hup = if has_terminal { &mut ignored } else { &mut stopping };
     without_hup.0.retain(|(signal, _)| *signal != Signal::HUP);
