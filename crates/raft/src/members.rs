@@ -544,7 +544,10 @@ fn check_size(voters: usize) -> Result<(), MembersRefusal> {
 /// Refuses a node in `add` whose name occurs twice in `all`, because operators could not tell the two apart. Other names
 /// may occur twice, because a member and its successor are both listed until a replacement is complete.
 fn check_names(add: &[Member], all: &[Member]) -> Result<(), MembersRefusal> {
-    match add.iter().find(|node| all.iter().filter(|other| other.name == node.name).count() > 1) {
+    let mut seen = BTreeSet::new();
+    let twice: BTreeSet<&Name> =
+        all.iter().map(|node| &node.name).filter(|name| !seen.insert(*name)).collect();
+    match add.iter().find(|node| twice.contains(&node.name)) {
         Some(second) => Err(MembersRefusal::NameTaken { name: second.name.to_string() }),
         None => Ok(()),
     }
