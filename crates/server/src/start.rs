@@ -181,8 +181,8 @@ fn services<RT: AsyncRuntime>(
     let Started { node, incarnation, feed } = started;
     let (hub, hub_task) = Hub::new(feed, config.limits.events_retained_max);
     let (waiting_room, waiting_task) = waiting_room(&node, config);
-    let (told, cluster) = watch::channel(Cluster::from(&node.status()));
-    let leadership = leadership::follow(node.clone(), health, stopping.clone(), told);
+    let (cluster_sender, cluster) = watch::channel(Cluster::from(&node.status()));
+    let leadership = leadership::follow(node.clone(), health, stopping.clone(), cluster_sender);
     let background = [
         ("hub", hub_task.run().boxed()),
         ("waiting room", waiting_task.run().boxed()),

@@ -76,11 +76,11 @@ where
 {
     let ended = runtime.block_on(async {
         let mut stop = signals::stopping().map_err(Failure::because)?;
-        let (tell, told) = oneshot::channel();
+        let (request_shutdown, shutdown_requested) = oneshot::channel();
         let parent_gone = with_stdin.then(follow_stdin);
         let shutdown = async {
             report_start();
-            told.map(drop).await;
+            shutdown_requested.map(drop).await;
         };
         let serving = serve(shutdown.boxed());
         tokio::pin!(serving);
@@ -90,7 +90,7 @@ where
             () = ended(parent_gone) => {}
         }
         // This fails only if `serve` has just ended by itself.
-        let _ = tell.send(());
+        let _ = request_shutdown.send(());
         tokio::select! {
             served = serving => served.map(|()| Exit::Done),
             _ = stop.next() => Err(Failure::other("a second signal interrupted the shutdown")),
@@ -120,14 +120,14 @@ fn follow_stdin() -> oneshot::Receiver<()> {
     {
         tracing::warn!(%error, "cannot request SIGKILL for the death of the parent process");
     }
-    let (tell, told) = oneshot::channel();
+    let (request_shutdown, shutdown_requested) = oneshot::channel();
     std::thread::spawn(move || {
         let mut nothing = [0_u8; 64];
         while matches!(std::io::stdin().read(&mut nothing), Ok(bytes) if bytes > 0) {}
         // The send fails if the daemon has already stopped.
-        let _ = tell.send(());
+        let _ = request_shutdown.send(());
     });
-    told
+    shutdown_requested
 }
 
 async fn ended(stdin: Option<oneshot::Receiver<()>>) {
