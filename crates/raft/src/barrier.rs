@@ -14,11 +14,12 @@ use leasehold_api::pb::peer::v1 as pb;
 use leasehold_core::Command;
 use leasehold_types::{Fault, Source};
 use openraft::errors::{LinearizableReadError, RaftError};
-use openraft::{Raft, ReadPolicy};
-use openraft_rt::{AsyncRuntime, Instant};
+use openraft::{LinearizerOption, Raft, ReadPolicy};
+use openraft_rt::{AsyncRuntime, Instant, Select2};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::Timing;
+use crate::latency::Latencies;
 use crate::leader_view::{LeaderView, LeaderWatch};
 use crate::peers::Peers;
 use crate::progress::Progress;
@@ -36,6 +37,7 @@ pub(crate) struct ReadPoints<RT: AsyncRuntime> {
     pub(crate) raft: Raft<Types<RT>, StateMachine<RT>>,
     pub(crate) leader_view: LeaderWatch<RT>,
     pub(crate) peers: Arc<Peers>,
+    pub(crate) latencies: Arc<Latencies<RT>>,
     pub(crate) intake: Intake<RT>,
     pub(crate) progress: Watched<RT, Progress>,
     pub(crate) timing: Timing,
@@ -43,11 +45,12 @@ pub(crate) struct ReadPoints<RT: AsyncRuntime> {
 
 impl<RT: AsyncRuntime> Clone for ReadPoints<RT> {
     fn clone(&self) -> Self {
-        let Self { raft, leader_view, peers, intake, progress, timing } = self;
+        let Self { raft, leader_view, peers, latencies, intake, progress, timing } = self;
         Self {
             raft: raft.clone(),
             leader_view: leader_view.clone(),
             peers: peers.clone(),
+            latencies: latencies.clone(),
             intake: intake.clone(),
             progress: progress.clone(),
             timing: timing.clone(),
@@ -64,7 +67,10 @@ impl<RT: AsyncRuntime> fmt::Debug for ReadPoints<RT> {
 impl<RT: AsyncRuntime> ReadPoints<RT> {
     /// Gets a read point from this node. Fails if this node does not lead.
     pub(crate) async fn as_leader(&self) -> Result<LogId, Fault> {
-        match self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
+        let is_slow = self.latencies.majority() >= self.timing.heartbeat;
+        let wait = if is_slow { Duration::ZERO } else { self.timing.election_max };
+        let option = LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(wait);
+        match self.raft.get_read_linearizer(option).await {
             Ok(point) => Ok(*point.read_log_id().log_id()),
             Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => {
                 self.through_the_log().await
@@ -76,7 +82,7 @@ impl<RT: AsyncRuntime> ReadPoints<RT> {
         }
     }
 
-    /// Gets a read point by committing a pulse, an entry without client commands. Needed on a slow network,
+    /// Gets a read point by committing a pulse, an entry without client commands. Needed with slow links or disks,
     /// where the library cannot confirm the leadership: it ignores answers to heartbeats that take longer
     /// than one heartbeat interval.
     async fn through_the_log(&self) -> Result<LogId, Fault> {
@@ -90,9 +96,15 @@ impl<RT: AsyncRuntime> ReadPoints<RT> {
 
     async fn ask_leader(&self, leader: &crate::Member) -> Result<LogId, Fault> {
         use pb::read_index_reply::Outcome;
-        let (rpc, within) = (rpc::ReadIndex(pb::ReadIndexRequest {}), self.timing.barrier_deadline);
-        let asked = self.peers.call(leader, Lane::Urgent, rpc, within).await;
-        match asked.ok().and_then(|reply| reply.outcome) {
+        let (rpc, within) = (rpc::ReadIndex(pb::ReadIndexRequest {}), self.timing.answer_max);
+        let asked = self.peers.call(leader, Lane::Urgent, rpc, within);
+        let asked =
+            self.latencies.timeout_at(RT::Instant::now() + self.timing.barrier_deadline, asked);
+        let asked = match RT::select2(asked, self.leader_view.clone().superseded(leader)).await {
+            Select2::First(asked) => asked,
+            Select2::Second(()) => None,
+        };
+        match asked.and_then(|reply| reply.ok()?.outcome) {
             Some(Outcome::ReadLogId(at)) => {
                 wire::log_id_from_wire(at).map_err(|_| self.no_leader())
             }
@@ -147,7 +159,9 @@ async fn pass_one<RT: AsyncRuntime>(
     let point = loop {
         match points.once().await {
             Ok(point) => break point,
-            Err(fault @ Fault::NoLeader { .. }) if RT::Instant::now() >= deadline => {
+            Err(fault @ Fault::NoLeader { .. })
+                if RT::Instant::now() >= deadline + points.latencies.allowance() =>
+            {
                 return Err(fault);
             }
             Err(Fault::NoLeader { .. }) => RT::sleep(points.timing.heartbeat / 2).await,
@@ -156,9 +170,7 @@ async fn pass_one<RT: AsyncRuntime>(
     };
     let caught_up =
         |progress: &Progress| progress.applied.is_some_and(|at| at.index >= point.index);
-    match RT::timeout_at(deadline, progress.wait_for(caught_up)).await {
-        Ok(Ok(_)) => Ok(()),
-        Ok(Err(_)) => Err(Fault::ShuttingDown),
-        Err(_) => Err(points.no_leader()),
-    }
+    let applied = async { progress.wait_for(caught_up).await.map(drop) };
+    let applied = points.latencies.timeout_at(deadline, applied).await;
+    applied.ok_or_else(|| points.no_leader())?.map_err(|_| Fault::ShuttingDown)
 }

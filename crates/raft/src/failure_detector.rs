@@ -4,16 +4,10 @@
 //! interval to the silence, even if more time has passed. After a pause of a second, a follower hears its
 //! leader again before it would start an election.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use openraft::Raft;
 use openraft_rt::{AsyncRuntime, Instant};
-
-use crate::peers::QuorumGate;
-use crate::state_machine::StateMachine;
-use crate::type_config::Types;
-use crate::watched::Watched;
 
 /// Measures how long another node has been silent.
 #[derive(Clone, Copy, Debug)]
@@ -44,13 +38,11 @@ impl<I: Instant> Silence<I> {
 pub(crate) struct LeaderDetector<RT: AsyncRuntime> {
     silence: Mutex<Option<Silence<RT::Instant>>>,
     tick: Duration,
-    trust: Duration,
 }
 
 impl<RT: AsyncRuntime> LeaderDetector<RT> {
-    /// A leader is trusted until it has been silent for `trust`.
-    pub(crate) fn new(tick: Duration, trust: Duration) -> Self {
-        Self { silence: Mutex::new(None), tick, trust }
+    pub(crate) fn new(tick: Duration) -> Self {
+        Self { silence: Mutex::new(None), tick }
     }
 
     /// Records that the leader was heard.
@@ -58,48 +50,21 @@ impl<RT: AsyncRuntime> LeaderDetector<RT> {
         *self.silence() = Some(Silence::since(RT::Instant::now()));
     }
 
-    /// Whether a leader was heard, and has been silent for less than `trust` since then.
+    /// Whether a leader was heard, and no tick has found it silent for too long since then.
     pub(crate) fn trusts(&self) -> bool {
-        let lasted = |silence: Silence<_>| silence.lasted(RT::Instant::now(), self.tick);
-        self.silence().map(lasted).is_some_and(|lasted| lasted < self.trust)
+        self.silence().is_some()
     }
 
-    fn tick(&self) {
-        if let Some(silence) = &mut *self.silence() {
+    /// Ends the trust in a leader that has been silent for `trust`.
+    pub(crate) fn tick(&self, trust: Duration) {
+        self.silence().take_if(|silence| {
             silence.tick(RT::Instant::now(), self.tick);
-        }
+            silence.lasted >= trust
+        });
     }
 
     fn silence(&self) -> std::sync::MutexGuard<'_, Option<Silence<RT::Instant>>> {
         self.silence.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// Runs both failure detectors of a node: one for its leader, one for its majority. The node may start an
-/// election only while it trusts no leader.
-pub(crate) struct Detectors<RT: AsyncRuntime> {
-    pub(crate) leader: Arc<LeaderDetector<RT>>,
-    pub(crate) quorum: Arc<QuorumGate<RT>>,
-    pub(crate) raft: Raft<Types<RT>, StateMachine<RT>>,
-    pub(crate) tick: Duration,
-    pub(crate) stop: Watched<RT, bool>,
-}
-
-impl<RT: AsyncRuntime> Detectors<RT> {
-    /// Runs until the node stops.
-    pub(crate) async fn run(mut self) {
-        let stopped = async { drop(self.stop.wait_for(|stop| *stop).await) };
-        tokio::pin!(stopped);
-        loop {
-            tokio::select! {
-                biased;
-                () = &mut stopped => return,
-                () = RT::sleep(self.tick) => {}
-            }
-            self.leader.tick();
-            self.quorum.tick();
-            self.raft.runtime_config().elect(!self.leader.trusts());
-        }
     }
 }
 
@@ -138,16 +103,16 @@ mod tests {
     #[test]
     fn a_leader_is_trusted_from_its_first_sign_of_life_until_it_has_been_silent_for_too_long() {
         SimRuntime::with_seed(1).block_on(async {
-            let detector = LeaderDetector::<SimRuntime>::new(ms(50), ms(300));
+            let detector = LeaderDetector::<SimRuntime>::new(ms(50));
             assert!(!detector.trusts());
             detector.heard();
             for _ in 0..5 {
                 SimRuntime::sleep(ms(50)).await;
-                detector.tick();
+                detector.tick(ms(300));
                 assert!(detector.trusts());
             }
             SimRuntime::sleep(ms(50)).await;
-            detector.tick();
+            detector.tick(ms(300));
             assert!(!detector.trusts());
         });
     }

@@ -11,8 +11,8 @@
 //! ```
 //!
 //! Reading order: `lease_clock` (what a stamp is), `proposer` (from a command to a log entry),
-//! `state_machine`, `log`, `belonging`, `peers`, `barrier`, then `start` (how they are put together) and
-//! `members`.
+//! `state_machine`, `log`, `belonging`, `peers`, `latency`, `election`, `barrier`, then `start` (how they are
+//! put together) and `members`.
 //!
 //! Invariants:
 //! * **Only the leader stamps entries with lease time.** The log accepts an entry only in the term in which
@@ -36,12 +36,14 @@ mod belonging;
 mod change;
 mod config;
 mod directory;
+mod election;
 mod execution;
 mod failure;
 mod failure_detector;
 #[cfg(feature = "fuzz")]
 #[doc(hidden)]
 pub mod fuzz;
+mod latency;
 mod leader_view;
 mod lease_clock;
 mod log;
@@ -67,6 +69,7 @@ mod wire;
 pub use change::{AppliedBatch, Change};
 pub use config::{Founding, Limits, Member, NodeConfig, SnapshotPolicy};
 pub use execution::Execution;
+pub use latency::{LatencyReport, SLOW};
 pub use leasehold_api::pb::peer::v1 as pb;
 pub use members::{CatchingUp, CommittedMembers, MembersChange};
 pub use node::{Node, TokioNode};

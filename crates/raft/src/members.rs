@@ -15,11 +15,12 @@
 
 mod emptied;
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
-use futures_util::future;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{StreamExt, future};
 use leasehold_api::Problem;
 use leasehold_api::pb::peer::v1 as pb;
 use leasehold_core::{DataVersion, LeaseState, Settings};
@@ -35,15 +36,16 @@ use rand::Rng;
 use crate::barrier::ReadPoints;
 use crate::belonging::ClusterKey;
 use crate::failure::Failure;
+use crate::latency::Latencies;
 use crate::leader_view::{LeaderView, LeaderWatch};
-use crate::peers::{Gatekeeper, Peers};
+use crate::peers::{Gatekeeper, Peers, QuorumGate};
 use crate::progress::Progress;
 use crate::secret::ClusterSecret;
 use crate::state_machine::StateMachine;
 use crate::transport::{Lane, PeerFault, rpc};
 use crate::type_config::{LogId, MemberRecord, Membership, Types, leavers};
 use crate::watched::Watched;
-use crate::{Founding, Member, NodeFailure, Timing};
+use crate::{Founding, Member, Timing};
 
 /// The largest number of voters. More would make every write slower, and no cluster safer.
 const VOTERS_MAX: u64 = 9;
@@ -101,6 +103,8 @@ pub(crate) struct Members<RT: AsyncRuntime> {
     pub(crate) leader_view: LeaderWatch<RT>,
     pub(crate) progress: Watched<RT, Progress>,
     pub(crate) read_points: ReadPoints<RT>,
+    pub(crate) quorum: Arc<QuorumGate<RT>>,
+    pub(crate) latencies: Arc<Latencies<RT>>,
     pub(crate) cluster_name: Name,
     /// The settings of a cluster that this node founds.
     pub(crate) settings: Settings,
@@ -153,7 +157,7 @@ impl<RT: AsyncRuntime> Members<RT> {
     /// Asks a node which members it knows. A node of another cluster refuses the call.
     async fn introduce_to(&self, node: &Member) -> Result<pb::IntroduceReply, PeerFault> {
         let call = rpc::Introduce(pb::IntroduceRequest {});
-        self.peers.call(node, Lane::Urgent, call, self.timing.connect).await
+        self.peers.call(node, Lane::Urgent, call, self.timing.answer_max).await
     }
 
     /// Calls all nodes that are to become members.
@@ -236,8 +240,7 @@ impl<RT: AsyncRuntime> Members<RT> {
         if after != voters {
             self.check_majority(&after).await?;
             if remove.contains(&metrics.id) {
-                let has_heir =
-                    successor(&metrics, &self.timing, |id| after.contains(&id)).is_some();
+                let has_heir = self.successor(&metrics, |id| after.contains(&id)).is_some();
                 if has_heir || after.is_subset(&voters) {
                     self.hand_over_to_one_of(&metrics, &after).await;
                     return Err(self.no_leader());
@@ -264,8 +267,8 @@ impl<RT: AsyncRuntime> Members<RT> {
             let applied = newer.wait_until(|now| now.last_applied >= Some(point)).await;
             applied.map(drop).map_err(|_| Fault::ShuttingDown)
         };
-        let caught_up = RT::timeout(self.timing.barrier_deadline, caught_up).await;
-        caught_up.map_err(|_| self.no_leader())??;
+        let deadline = RT::Instant::now() + self.timing.barrier_deadline;
+        self.latencies.timeout_at(deadline, caught_up).await.ok_or_else(|| self.no_leader())??;
         let committed = self.committed().map(|list| list.set_by);
         Ok(match committed == *metrics.membership_config.log_id() {
             true => MembersChange::Done,
@@ -326,35 +329,52 @@ impl<RT: AsyncRuntime> Members<RT> {
         lacking.collect()
     }
 
-    /// Refuses a change after which no majority would answer. Waits for the answers to the next heartbeats.
+    /// Refuses a change after which no majority would answer. It asks anew, because a member may have died just now.
     async fn check_majority(&self, after: &BTreeSet<NodeId>) -> Result<(), Problem> {
-        let began = RT::Instant::now();
-        loop {
-            let metrics = self.as_leader()?;
-            // A member may have died just now, so an answer from before does not count.
-            let answers = |id: &&NodeId| {
-                let silent = silence(&metrics, **id);
-                **id == metrics.id || silent.is_some_and(|silent| silent < began.elapsed())
-            };
-            let answering = after.iter().filter(answers).count() as u64;
-            let voters = after.len() as u64;
-            let needed = voters / 2 + 1;
-            if answering >= needed {
-                return Ok(());
-            }
-            if began.elapsed() > self.timing.election_max {
+        let mut others = self.others();
+        others.retain(|other| after.contains(&other.node_id()));
+        let mut calls: FuturesUnordered<_> =
+            others.iter().map(|to| self.introduce_to(to)).collect();
+        let deadline = RT::Instant::now() + self.timing.quorum_patience;
+        let voters = after.len() as u64;
+        let (needed, mut answering) = (voters / 2 + 1, voters - others.len() as u64);
+        while answering < needed {
+            let Some(Some(answer)) = self.latencies.timeout_at(deadline, calls.next()).await else {
                 return Err(
                     MembersRefusal::MajorityWouldBeLost { voters, needed, answering }.into()
                 );
-            }
-            RT::sleep(self.timing.heartbeat).await;
+            };
+            answering += u64::from(answer.is_ok());
         }
+        Ok(())
+    }
+
+    /// The other members, at their current addresses.
+    pub(crate) fn others(&self) -> Vec<Member> {
+        let listed = self.raft.metrics().borrow_watched().membership_config.clone();
+        let others = listed.nodes().filter(|(id, _)| **id != self.gatekeeper.own().node_id());
+        others.map(|(_, record)| self.leader_view.directory().member(&record.member)).collect()
+    }
+
+    /// The voter with the longest log, among those that answer this leader and that are `fit`.
+    pub(crate) fn successor(
+        &self,
+        metrics: &Metrics<RT>,
+        fit: impl Fn(NodeId) -> bool,
+    ) -> Option<NodeId> {
+        let reached = metrics.replication.as_ref()?;
+        let trust = self.timing.election_max + self.latencies.allowance();
+        let voters =
+            metrics.membership_config.voter_ids().filter(|id| *id != metrics.id && fit(*id));
+        let voters = voters.filter(|id| self.quorum.silence(*id) < trust);
+        let logs = voters.filter_map(|id| Some((reached.get(&id).copied().flatten()?, id)));
+        logs.max_by_key(|(log, id)| (*log, Reverse(self.quorum.silence(*id)))).map(|(_, id)| id)
     }
 
     /// Called on a leader that is to be removed. One of the members that stay completes the change, so that the cluster
     /// is not without a leader afterwards. So no node ever stores a list that removes it.
     async fn hand_over_to_one_of(&self, metrics: &Metrics<RT>, stay: &BTreeSet<NodeId>) {
-        if let Some(heir) = successor(metrics, &self.timing, |id| stay.contains(&id)) {
+        if let Some(heir) = self.successor(metrics, |id| stay.contains(&id)) {
             // Fails only if this node is stopping.
             let _ = self.raft.trigger().transfer_leader(heir).await;
         }
@@ -385,22 +405,25 @@ impl<RT: AsyncRuntime> Members<RT> {
         let known = Precondition::LastMembershipLogId { last_membership_log_id };
         let changed = self.raft.change_membership_if(change, false, [known]);
         let unknown = |why: String| Problem::from(Fault::OutcomeUnknown { why });
-        match RT::timeout(self.timing.proposal_deadline, changed).await {
-            Ok(Ok(_)) => Ok(()),
+        let deadline = RT::Instant::now() + self.timing.proposal_deadline;
+        match self.latencies.timeout_at(deadline, changed).await {
+            Some(Ok(_)) => Ok(()),
             // An earlier change is not committed yet, the members have changed, or this leadership has only begun. The
             // caller tries again.
-            Ok(Err(RaftError::APIError(
+            Some(Err(RaftError::APIError(
                 ClientWriteError::ChangeMembershipError(
                     ChangeMembershipError::InProgress(_)
                     | ChangeMembershipError::UncommittedLeaderLog(_),
                 )
                 | ClientWriteError::PreconditionFailed(_),
             ))) => Ok(()),
-            Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => {
+            Some(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => {
                 Err(self.no_leader())
             }
-            Ok(Err(error)) => Err(unknown(error.to_string())),
-            Err(_) => Err(unknown("no majority confirmed the change in time".to_owned())),
+            Some(Err(error)) => Err(unknown(error.to_string())),
+            None => {
+                Err(unknown(self.latencies.explain("no majority confirmed the change in time")))
+            }
         }
     }
 
@@ -417,9 +440,8 @@ impl<RT: AsyncRuntime> Members<RT> {
     }
 
     /// As leader, completes a joint change that an earlier leader began, and keeps names and addresses in the log up to
-    /// date. Without a leader, finds out whether this node was removed. Runs until the node stops.
+    /// date. Runs until the node stops.
     pub(crate) async fn run(self: Arc<Self>, mut stop: Watched<RT, bool>) {
-        let mut leadership = None;
         loop {
             let stopped = async { drop(stop.wait_for(|stop| *stop).await) };
             tokio::select! {
@@ -430,13 +452,9 @@ impl<RT: AsyncRuntime> Members<RT> {
             match self.leader_view.now() {
                 LeaderView::Leading { .. } => {
                     self.tidy().await;
-                    self.replace_emptied(&mut leadership).await;
+                    self.replace_emptied().await;
                 }
                 LeaderView::Following { .. } => self.forget_removed(),
-                LeaderView::Leaderless if self.was_removed().await => {
-                    self.failure.note(NodeFailure::Removed);
-                    return;
-                }
                 LeaderView::Leaderless => {}
             }
         }
@@ -483,19 +501,6 @@ impl<RT: AsyncRuntime> Members<RT> {
             set_by,
         })
     }
-
-    /// Whether another member has a committed list that names this node as removed. A list that only lacks this node proves
-    /// nothing, because the entry that adds this node may be lost or still to come.
-    async fn was_removed(&self) -> bool {
-        let own = self.gatekeeper.own().node_id();
-        let listed = self.raft.metrics().borrow_watched().membership_config.clone();
-        let others = listed.nodes().filter(|(id, _)| **id != own);
-        let others: Vec<Member> =
-            others.map(|(_, record)| self.leader_view.directory().member(&record.member)).collect();
-        let answers = future::join_all(others.iter().map(|other| self.introduce_to(other))).await;
-        let mut lists = answers.into_iter().filter_map(|answer| answer.ok()?.members);
-        lists.any(|list| list.removed_node_ids.contains(&own.0))
-    }
 }
 
 /// The members of a cluster, as they are written into its log.
@@ -509,28 +514,6 @@ fn records(
         (member.node_id(), MemberRecord { member, cluster, leavers })
     };
     members.into_iter().map(record).collect()
-}
-
-/// The voter with the longest log, among those that answer this leader and that are `fit`.
-pub(crate) fn successor<RT: AsyncRuntime>(
-    metrics: &Metrics<RT>,
-    timing: &Timing,
-    fit: impl Fn(NodeId) -> bool,
-) -> Option<NodeId> {
-    let reached = metrics.replication.as_ref()?;
-    let voters = metrics.membership_config.voter_ids();
-    let voters = voters.filter(|id| *id != metrics.id && fit(*id) && answers(metrics, timing, *id));
-    voters.max_by_key(|voter| reached.get(voter).copied().flatten())
-}
-
-/// Whether a member answered this leader within the last `election_max`.
-fn answers<RT: AsyncRuntime>(metrics: &Metrics<RT>, timing: &Timing, id: NodeId) -> bool {
-    silence(metrics, id).is_some_and(|silent| silent < timing.election_max)
-}
-
-/// How long ago this leader sent the last heartbeat that a member answered.
-fn silence<RT: AsyncRuntime>(metrics: &Metrics<RT>, id: NodeId) -> Option<Duration> {
-    Some(metrics.heartbeat.as_ref()?.get(&id)?.as_ref()?.elapsed())
 }
 
 fn check_size(voters: usize) -> Result<(), MembersRefusal> {

@@ -11,14 +11,14 @@ use leasehold_core::{Command, LeaseState};
 use leasehold_types::{ClusterId, Fault, NodeId, Source};
 use openraft::Raft;
 use openraft::async_runtime::WatchReceiver;
-use openraft_rt::AsyncRuntime;
+use openraft_rt::{AsyncRuntime, Instant};
 use openraft_rt_tokio::TokioRuntime;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{broadcast, mpsc, oneshot};
 
 use crate::barrier::BarrierWaiter;
 use crate::failure::Failure;
-use crate::members::{self, CommittedMembers, Members, MembersChange};
+use crate::members::{CommittedMembers, Members, MembersChange};
 use crate::peers::{Gatekeeper, Handler};
 use crate::proposal::Reply;
 use crate::proposer::{Intake, Origin};
@@ -27,7 +27,8 @@ use crate::transport::PeerHandler;
 use crate::type_config::Types;
 use crate::watched::{Changing, Watched};
 use crate::{
-    Change, Founding, Member, NodeConfig, NodeFailure, NodeStatus, Outcomes, Proposal, Role,
+    Change, Founding, LatencyReport, Member, NodeConfig, NodeFailure, NodeStatus, Outcomes,
+    Proposal, Role,
 };
 
 /// A node on the tokio runtime.
@@ -119,11 +120,9 @@ impl<RT: AsyncRuntime> Node<RT> {
             TrySendError::Full(_) => Fault::QueueFull { limit: crate::barrier::WAITERS_MAX as u64 },
             TrySendError::Closed(_) => Fault::ShuttingDown,
         })?;
-        match RT::timeout(self.inner.config.timing.barrier_deadline, passed).await {
-            Ok(Ok(outcome)) => outcome,
-            Ok(Err(_)) => Err(Fault::ShuttingDown),
-            Err(_) => Err(self.no_leader()),
-        }
+        let deadline = RT::Instant::now() + self.inner.config.timing.barrier_deadline;
+        let passed = self.inner.members.latencies.timeout_at(deadline, passed).await;
+        passed.ok_or_else(|| self.no_leader())?.map_err(|_| Fault::ShuttingDown)?
     }
 
     /// Runs `read` on this node's state, which may lag behind the leader's. After a [`Node::barrier`] the
@@ -159,6 +158,11 @@ impl<RT: AsyncRuntime> Node<RT> {
     /// This node's status. It may be outdated.
     pub fn status(&self) -> NodeStatus {
         self.inner.status.borrow().clone()
+    }
+
+    /// How slow this node's disk and its links to the other members are.
+    pub fn latencies(&self) -> LatencyReport {
+        self.inner.members.latencies.report()
     }
 
     /// Watches [`Node::status`] for changes.
@@ -230,7 +234,7 @@ impl<RT: AsyncRuntime> Node<RT> {
     pub async fn hand_over_to(&self, fit: impl Fn(NodeId) -> bool) -> bool {
         let successor = {
             let metrics = self.inner.raft.metrics();
-            members::successor(&metrics.borrow_watched(), &self.inner.config.timing, fit)
+            self.inner.members.successor(&metrics.borrow_watched(), fit)
         };
         let Some(successor) = successor else {
             return !self.leads();
@@ -242,8 +246,9 @@ impl<RT: AsyncRuntime> Node<RT> {
         let id = self.own().node_id();
         let mut metrics = self.inner.raft.server_metrics();
         let taken = metrics.wait_until(|now| now.current_leader.is_some_and(|leader| leader != id));
-        let taken = RT::timeout(self.inner.config.timing.hand_over, taken).await;
-        matches!(taken, Ok(Ok(_))) || !self.leads()
+        let deadline = RT::Instant::now() + self.inner.config.timing.hand_over;
+        let taken = self.inner.members.latencies.timeout_at(deadline, taken).await;
+        matches!(taken, Some(Ok(_))) || !self.leads()
     }
 
     /// Starts a snapshot in the background, even if none is due.

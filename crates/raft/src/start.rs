@@ -15,14 +15,16 @@ use tokio::sync::{broadcast, mpsc};
 use crate::barrier::{self, ReadPoints};
 use crate::belonging::Belonging;
 use crate::directory::Directory;
+use crate::election::{Candidacy, Elections};
 use crate::failure::Failure;
-use crate::failure_detector::{Detectors, LeaderDetector};
+use crate::failure_detector::LeaderDetector;
+use crate::latency::Latencies;
 use crate::leader_view::LeaderWatch;
 use crate::log::{LogReader, LogStore, Sealer, recover};
 use crate::members::Members;
 use crate::node::{Inner, Node};
 use crate::observer::Observer;
-use crate::peers::{Gatekeeper, Handler, NetworkFactory, Peers, QuorumGate};
+use crate::peers::{Gatekeeper, Handler, NetworkFactory, Peers, QuorumGate, prober};
 use crate::progress::Progress;
 use crate::proposer::{Intake, Proposer, Queue, TurnState};
 use crate::snapshot::SnapshotFile;
@@ -150,10 +152,13 @@ impl<RT: AsyncRuntime> Node<RT> {
         let (log, sealer) = (store.reader(), store.sealer());
 
         let peers = Arc::new(Peers::new(transport, gatekeeper.clone()));
-        let gate = Arc::new(QuorumGate::new(&config.timing));
+        let gate = Arc::new(QuorumGate::new(config.timing.clone()));
+        let latencies =
+            Arc::new(Latencies::new(own.node_id(), store.syncs(), config.timing.clone()));
         let network = NetworkFactory::new(
             peers.clone(),
             gate.clone(),
+            latencies.clone(),
             directory.clone(),
             log.clone(),
             &config,
@@ -161,7 +166,6 @@ impl<RT: AsyncRuntime> Node<RT> {
         let library = library_config(&config).map_err(storage)?;
         let raft = Raft::build(own.node_id(), Arc::new(library), network, store, machine);
         let raft = raft.await.map_err(|error| misfit(&error))?;
-        gate.watch(raft.metrics());
 
         let parts = Parts {
             config,
@@ -172,6 +176,7 @@ impl<RT: AsyncRuntime> Node<RT> {
             snapshots,
             peers,
             gate,
+            latencies,
             gatekeeper,
             clock,
             progress: told,
@@ -194,6 +199,7 @@ struct Parts<RT: AsyncRuntime> {
     snapshots: SnapshotFile,
     peers: Arc<Peers>,
     gate: Arc<QuorumGate<RT>>,
+    latencies: Arc<Latencies<RT>>,
     gatekeeper: Arc<Gatekeeper>,
     clock: Arc<dyn Clock>,
     progress: Watched<RT, Progress>,
@@ -208,25 +214,29 @@ impl<RT: AsyncRuntime> Parts<RT> {
     /// Connects the components and starts the node's tasks.
     fn assemble(self, log_ended: crate::node::Ended) -> Node<RT> {
         let Self { config, directory, raft, log, sealer, snapshots, .. } = self;
-        let Self { peers, gate, gatekeeper, .. } = self;
+        let Self { peers, gate, latencies, gatekeeper, .. } = self;
         let Self { clock, progress, feed, .. } = self;
         let Self { stop, stopped, failure, supervisor, .. } = self;
-        let Timing { heartbeat, election_max, .. } = config.timing;
-        let leader = Arc::new(LeaderDetector::new(heartbeat, election_max));
-        let detectors = Detectors {
-            leader: leader.clone(),
-            quorum: gate.clone(),
+        let leader = Arc::new(LeaderDetector::new(config.timing.heartbeat));
+        let leader_view = LeaderWatch::new(raft.server_metrics(), leader.clone(), directory);
+        let elections = Arc::new(Elections {
             raft: raft.clone(),
-            tick: heartbeat,
-            stop: stopped.clone(),
-        };
-        let leader_view = LeaderWatch::new(raft.server_metrics(), leader, directory);
+            leader,
+            leader_view: leader_view.clone(),
+            quorum: gate.clone(),
+            latencies: latencies.clone(),
+            peers: peers.clone(),
+            log: log.clone(),
+            timing: config.timing.clone(),
+            candidacy: Candidacy::new().into(),
+        });
         let queue = Arc::new(Queue::new(config.limits.clone()));
         let intake = Intake { queue: queue.clone() };
         let read_points = ReadPoints {
             raft: raft.clone(),
             leader_view: leader_view.clone(),
             peers: peers.clone(),
+            latencies: latencies.clone(),
             intake: intake.clone(),
             progress: progress.clone(),
             timing: config.timing.clone(),
@@ -238,6 +248,8 @@ impl<RT: AsyncRuntime> Parts<RT> {
             leader_view: leader_view.clone(),
             progress: progress.clone(),
             read_points: read_points.clone(),
+            quorum: gate.clone(),
+            latencies: latencies.clone(),
             cluster_name: config.cluster_name.clone(),
             settings: config.settings.clone(),
             timing: config.timing.clone(),
@@ -248,6 +260,7 @@ impl<RT: AsyncRuntime> Parts<RT> {
             raft: raft.clone(),
             gatekeeper: gatekeeper.clone(),
             members: members.clone(),
+            elections: elections.clone(),
             sealer,
             snapshots,
             intake: intake.clone(),
@@ -278,15 +291,15 @@ impl<RT: AsyncRuntime> Parts<RT> {
                 address = config.client_address
             ),
         }
-        let members_stop = stopped.clone();
         let proposer = Proposer {
             raft: raft.clone(),
             queue,
             leader_view,
             quorum: gate,
             progress: progress.clone(),
-            stop: stopped,
+            stop: stopped.clone(),
             peers,
+            latencies,
             clock,
             timing: config.timing.clone(),
             limits: config.limits.clone(),
@@ -300,8 +313,9 @@ impl<RT: AsyncRuntime> Parts<RT> {
         let barriers_served = barrier::serve(read_points, progress, waiting);
         drop(supervisor.spawn::<RT>("barriers", barriers_served));
         drop(supervisor.spawn::<RT>("observer", observer.run()));
-        drop(supervisor.spawn::<RT>("failure detectors", detectors.run()));
-        drop(supervisor.spawn::<RT>("members", members.clone().run(members_stop)));
+        drop(supervisor.spawn::<RT>("elections", elections.run(stopped.clone())));
+        drop(supervisor.spawn::<RT>("prober", prober::run(members.clone(), stopped.clone())));
+        drop(supervisor.spawn::<RT>("members", members.clone().run(stopped)));
         let handler = Arc::new(handler);
         let inner = Inner {
             config,
@@ -333,26 +347,29 @@ fn supervisor<RT: AsyncRuntime>(failure: &Failure<RT>, stopped: &Watched<RT, boo
     })
 }
 
+/// The library refuses writes if no heartbeat was answered within this time, and it ignores answers that take longer than
+/// one heartbeat interval. So the time is endless: ten years. [`QuorumGate`] and [`Elections`] decide in its place.
+const LIBRARY_TRUST_MS: u64 = 10 * 365 * 24 * 3600 * 1000;
+
 /// The consensus library's configuration. All other values keep the library's defaults.
 fn library_config(config: &NodeConfig) -> Result<Config, openraft::ConfigError> {
     let NodeConfig { timing, snapshots, .. } = config;
     let ms =
         |duration: std::time::Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-    let Timing { heartbeat, election_min, election_max, .. } = timing;
+    let Timing { heartbeat, election_max, answer_max, .. } = timing;
     let SnapshotPolicy { entries, keep, .. } = snapshots;
     let library = Config {
         cluster_name: config.cluster_name.to_string(),
         heartbeat_interval: ms(*heartbeat),
-        election_timeout_min: ms(*election_min),
-        election_timeout_max: ms(*election_max),
+        enable_elect: false,
+        // Without its own elections, the library uses this value only as the timeout of votes and transfers.
+        election_timeout_min: ms(*answer_max),
+        election_timeout_max: LIBRARY_TRUST_MS,
         install_snapshot_timeout: ms(timing.snapshot_whole),
         snapshot_policy: openraft::SnapshotPolicy::LogsSinceLast(*entries),
         max_in_snapshot_log_to_keep: *keep,
         // The library uses the value only for a learner that it waits for itself, which never happens here.
         replication_lag_threshold: entries.saturating_mul(2).saturating_add(*keep),
-        // Without a pre-vote, a node that cannot win an election could still depose a leader (Ongaro, PhD
-        // thesis, 9.6).
-        enable_pre_vote: Some(true),
         // A restarted leader must win a new election, because its lease clock was lost with the process.
         enable_leader_restore: Some(false),
         // The first retry waits one heartbeat interval, later ones up to `election_max`.

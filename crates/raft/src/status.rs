@@ -32,7 +32,7 @@ pub struct NodeStatus {
     pub claims: u64,
     /// The last fencing token issued in its state.
     pub last_token: Option<FencingToken>,
-    /// On the leader: whether a majority answered within the last `election_max`. On a follower:
+    /// On the leader: whether a majority answered lately. On a follower:
     /// whether it knows a leader.
     pub has_quorum: bool,
     /// Whether this node accepts requests now. A leader must have applied an entry of its term, and a

@@ -1,8 +1,9 @@
 //! All timeouts and intervals of a node.
 //!
-//! [`Timing::new`] derives most of them from three: the heartbeat interval and the two election bounds. So
-//! few changes adapt a cluster to slow machines. No timeout decides whether a lease has ended, because leases
-//! end by lease time.
+//! [`Timing::new`] derives most of them from three: the heartbeat interval and the two election bounds. They
+//! are the values for quick machines. The node adds a multiple of the latency that it measures, so slow disks
+//! and links need no other settings. No timeout decides whether a lease has ended, because leases end by lease
+//! time.
 //!
 //! The interval between stamps is not here. It is a replicated setting, so that every leader uses the same.
 
@@ -17,31 +18,25 @@ pub struct Timing {
     /// Interval between the leader's heartbeats. At most a third of `election_min`, so that one lost packet
     /// does not cause an election.
     pub heartbeat: Duration,
-    /// Shortest random delay before a follower that no longer trusts its leader starts an election. Choose it
-    /// well above the slowest disk sync plus a round trip.
+    /// Shortest random delay before a follower that no longer trusts its leader starts an election.
     pub election_min: Duration,
     /// Longest random delay before an election, and also how long a follower trusts a silent leader. So a
     /// failover takes `election_max`, plus the random delay, plus two round trips.
     pub election_max: Duration,
+    /// Interval between two probes, with which a node measures the link to another member.
+    pub probe: Duration,
     /// Timeout for connecting to a peer.
     pub connect: Duration,
-    /// Interval between pings on a connection to a peer, and the timeout for their answers. So a peer that
-    /// vanished silently is detected within twice this time.
+    /// Interval between pings on a connection to a peer, and the timeout for their answers. So a connection
+    /// that broke silently is replaced within twice this time. Failovers do not wait for it.
     pub keepalive: Duration,
-    /// Timeout for a reply on an append stream. At most `election_max`, because a leader that gets no replies
-    /// must stop sending: its appends would keep the followers from electing another leader.
-    pub append_reply: Duration,
-    /// Has no effect, because `snapshot_whole` limits the transfer of all chunks together.
-    pub snapshot_chunk: Duration,
-    /// Timeout for sending a snapshot to a peer and installing it there.
+    /// The longest wait for the answer to a vote, a probe or a heartbeat. The next attempt does not wait for it.
+    pub answer_max: Duration,
+    /// First timeout for sending a snapshot to a peer and installing it there.
     pub snapshot_whole: Duration,
     /// How long a leader continues although no majority answers. Four times `election_max`, because a disk
     /// that stalls for half a second is no reason to elect another leader.
     pub quorum_patience: Duration,
-    /// A leader that has lost its majority alternates between two phases of this length: first it sends
-    /// nothing, then it sends as usual. Twice `election_max`, so that the followers can elect another leader
-    /// while it is silent.
-    pub quorum_loss_phase: Duration,
     /// How long a request may wait for a leader before it fails with `NO_LEADER`. Three times `election_max`:
     /// long enough to hide an ordinary failover from clients, and short enough that a node that is cut off
     /// refuses them soon.
@@ -76,13 +71,12 @@ impl Timing {
             heartbeat,
             election_min,
             election_max,
-            connect: election_max,
-            keepalive: election_max,
-            append_reply: election_max,
-            snapshot_chunk: (election_max * 10).max(Duration::from_secs(5)),
+            probe: election_max * 3 / 2,
+            connect: (election_max * 4).max(Duration::from_secs(5)),
+            keepalive: (election_max * 2).max(Duration::from_secs(2)),
+            answer_max: (election_max * 8).max(Duration::from_secs(10)),
             snapshot_whole: (election_max * 100).max(Duration::from_secs(60)),
             quorum_patience: election_max * 4,
-            quorum_loss_phase: election_max * 2,
             leaderless_patience: election_max * 3,
             proposal_deadline: (election_max * 6).max(Duration::from_secs(2)),
             barrier_deadline: election_max * 3,
@@ -105,6 +99,17 @@ impl Timing {
         Self::new(Duration::from_millis(100), Duration::from_millis(500), Duration::from_secs(1))
     }
 
+    /// How long a silent leader, or a leader's silent majority, is trusted at this latency of the majority.
+    pub(crate) fn trust(&self, latency: Duration) -> Duration {
+        self.election_max + latency * 2
+    }
+
+    /// [`Timing::quorum_patience`] at this latency of the majority. The leader then stays quiet for the same time,
+    /// which is long enough for its followers to begin an election.
+    pub(crate) fn patience(&self, latency: Duration) -> Duration {
+        self.quorum_patience + latency * 4
+    }
+
     /// Checks that the durations are allowed and consistent.
     ///
     /// # Errors
@@ -119,13 +124,6 @@ impl Timing {
                 self.election_max - ONE_MS.min(self.election_max),
             ),
             ("election_max", self.election_max, Duration::from_millis(16), Duration::from_secs(60)),
-            ("append_reply", self.append_reply, self.heartbeat, self.election_max),
-            (
-                "quorum_loss_phase",
-                self.quorum_loss_phase,
-                self.election_max * 2,
-                Duration::from_secs(600),
-            ),
             ("turn", self.turn, ONE_MS, TURN_MAX),
         ];
         for (field, got, least, most) in bounds {

@@ -82,6 +82,12 @@ pub struct IntroduceReply {
     /// The callee itself. Only in the answer to an empty `Call`.
     #[prost(message, optional, tag = "2")]
     pub node: ::core::option::Option<Member>,
+    /// The longest of the callee's last writes to its log, with their syncs, in microseconds.
+    #[prost(uint64, tag = "3")]
+    pub sync_us: u64,
+    /// The members that do not answer the callee's calls.
+    #[prost(uint64, repeated, tag = "4")]
+    pub unreachable_node_ids: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KnownMembers {
@@ -512,8 +518,8 @@ pub mod peer_service_client {
             self
         }
         /// Asks a node whether it can take part in the caller's cluster, and which members it knows. Called before a
-        /// node becomes a member, and by a node that has had no leader for a while. Also asks which node answers at
-        /// the address of a silent member (`Call.to_disk_id`).
+        /// node becomes a member, and between all members at intervals, to measure the links. Also asks which node
+        /// answers at the address of a silent member (`Call.to_disk_id`).
         pub async fn introduce(
             &mut self,
             request: impl tonic::IntoRequest<super::IntroduceRequest>,
@@ -744,8 +750,8 @@ pub mod peer_service_server {
     #[async_trait]
     pub trait PeerService: std::marker::Send + std::marker::Sync + 'static {
         /// Asks a node whether it can take part in the caller's cluster, and which members it knows. Called before a
-        /// node becomes a member, and by a node that has had no leader for a while. Also asks which node answers at
-        /// the address of a silent member (`Call.to_disk_id`).
+        /// node becomes a member, and between all members at intervals, to measure the links. Also asks which node
+        /// answers at the address of a silent member (`Call.to_disk_id`).
         async fn introduce(
             &self,
             request: tonic::Request<super::IntroduceRequest>,

@@ -17,6 +17,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::record::LogRecord;
 use super::recover::{Segments, Summary};
 use crate::Execution;
+use crate::latency::SyncTimer;
 use crate::supervisor::{Supervised, Supervisor};
 use crate::type_config::Types;
 
@@ -66,6 +67,7 @@ pub(crate) fn start<RT: AsyncRuntime>(
     segments: Segments,
     summary: Summary,
     reached: Reached,
+    syncs: Arc<SyncTimer<RT::Instant>>,
     execution: Execution,
     supervisor: &Supervisor,
 ) -> io::Result<(mpsc::Sender<Job<RT>>, oneshot::Receiver<()>)> {
@@ -76,14 +78,14 @@ pub(crate) fn start<RT: AsyncRuntime>(
         Execution::Threads => {
             let supervisor = supervisor.clone();
             let run = move || {
-                supervisor.run(TASK, || write_on_a_thread(writer, queue));
+                supervisor.run(TASK, || write_on_a_thread(writer, queue, &syncs));
                 drop(ended);
             };
             std::thread::Builder::new().name("leasehold-log".to_owned()).spawn(run)?;
         }
         Execution::Tasks { sync } => {
             let run = async move {
-                write_on_a_task(writer, queue, sync).await;
+                write_on_a_task(writer, queue, &syncs, sync).await;
                 drop(ended);
             };
             drop(supervisor.start(TASK, || Supervised::<RT>::spawn(run)));
@@ -92,10 +94,16 @@ pub(crate) fn start<RT: AsyncRuntime>(
     Ok((jobs, end))
 }
 
-fn write_on_a_thread<RT: AsyncRuntime>(mut writer: Writer, mut queue: mpsc::Receiver<Job<RT>>) {
+fn write_on_a_thread<RT: AsyncRuntime>(
+    mut writer: Writer,
+    mut queue: mpsc::Receiver<Job<RT>>,
+    syncs: &SyncTimer<RT::Instant>,
+) {
     let mut jobs = Vec::new();
     while queue.blocking_recv_many(&mut jobs, GROUP_JOBS_MAX) > 0 {
+        syncs.begin();
         writer.write(jobs.drain(..).collect());
+        syncs.end();
         if queue.is_empty() {
             writer.prepare();
         }
@@ -105,12 +113,15 @@ fn write_on_a_thread<RT: AsyncRuntime>(mut writer: Writer, mut queue: mpsc::Rece
 async fn write_on_a_task<RT: AsyncRuntime>(
     mut writer: Writer,
     mut queue: mpsc::Receiver<Job<RT>>,
+    syncs: &SyncTimer<RT::Instant>,
     sync: std::time::Duration,
 ) {
     let mut jobs = Vec::new();
     while queue.recv_many(&mut jobs, GROUP_JOBS_MAX).await > 0 {
+        syncs.begin();
         RT::sleep(sync).await;
         writer.write(jobs.drain(..).collect());
+        syncs.end();
     }
 }
 

@@ -18,6 +18,7 @@ use super::record::LogRecord;
 use super::recover::Recovered;
 use crate::Execution;
 use crate::belonging::Belonging;
+use crate::latency::SyncTimer;
 use crate::supervisor::Supervisor;
 use crate::type_config::{Entry, LogId, Types, Vote};
 
@@ -43,6 +44,10 @@ impl LogReader {
     /// Whether all entries after `last` are still in the log. False if some of them were purged.
     pub(crate) fn reaches_back_to(&self, last: Option<&LogId>) -> bool {
         last.map_or(0, |last| last.index + 1) >= self.read().first_index()
+    }
+
+    pub(crate) fn last(&self) -> Option<LogId> {
+        self.read().last()
     }
 
     pub(crate) fn bytes(&self) -> u64 {
@@ -88,6 +93,10 @@ pub(crate) struct LogStore<RT: AsyncRuntime> {
     /// The commit index, if it changed since the last write. It is written with the next records, not by
     /// itself, because a restarted node can learn it again from the leader.
     committed: Option<Option<LogId>>,
+    /// A stored vote that has won its election since. This is also written with the next records, because the vote
+    /// itself is durable. It saves an election four of nine syncs.
+    won: Option<Vote>,
+    syncs: Arc<SyncTimer<RT::Instant>>,
 }
 
 impl<RT: AsyncRuntime> LogStore<RT> {
@@ -104,17 +113,29 @@ impl<RT: AsyncRuntime> LogStore<RT> {
         let Recovered { memory, stream, segments, report: _ } = recovered;
         memory.range(..).try_for_each(|entry| belong(&belonging, entry))?;
         let summary = memory.summary();
-        let (jobs, ended) =
-            flusher::start(stream, segments, summary, reached, execution, supervisor)?;
+        let syncs = Arc::new(SyncTimer::new());
+        let (jobs, ended) = flusher::start(
+            stream,
+            segments,
+            summary,
+            reached,
+            syncs.clone(),
+            execution,
+            supervisor,
+        )?;
         let reader = LogReader {
             memory: Arc::new(RwLock::new(memory)),
             append_bytes_max: append_bytes_max as u64,
         };
-        Ok((Self { reader, jobs, belonging, committed: None }, ended))
+        Ok((Self { reader, jobs, belonging, committed: None, won: None, syncs }, ended))
     }
 
     pub(crate) fn reader(&self) -> LogReader {
         self.reader.clone()
+    }
+
+    pub(crate) fn syncs(&self) -> Arc<SyncTimer<RT::Instant>> {
+        self.syncs.clone()
     }
 
     pub(crate) fn sealer(&self) -> Sealer<RT> {
@@ -127,6 +148,7 @@ impl<RT: AsyncRuntime> LogStore<RT> {
         seal: bool,
         done: Done<RT>,
     ) -> io::Result<()> {
+        records.splice(..0, self.won.take().map(LogRecord::Vote));
         records.extend(self.committed.take().map(LogRecord::Committed));
         let job = Job { records, seal, done };
         self.jobs.send(job).await.map_err(|_| io::Error::other("the log's writer has ended"))
@@ -154,6 +176,11 @@ impl<RT: AsyncRuntime> RaftLogStorage<Types<RT>> for LogStore<RT> {
     /// Returns when the vote is synced and a seal is written after it. Recovery never drops a sealed vote as
     /// an unfinished write.
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
+        let stored = self.reader.read().vote;
+        if vote.committed && stored.is_some_and(|stored| stored.leader_id == vote.leader_id) {
+            (self.won, self.reader.write().vote) = (Some(*vote), Some(*vote));
+            return Ok(());
+        }
         let (waiter, sealed) = oneshot::channel();
         self.submit(vec![LogRecord::Vote(*vote)], true, Done::Waiter(waiter)).await?;
         sealed.await.map_err(|_| io::Error::other("the log's writer has ended"))??;

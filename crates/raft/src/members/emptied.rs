@@ -5,35 +5,22 @@
 //! restart a node on an empty disk by themselves.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
-use openraft::Instant;
 use openraft_rt::AsyncRuntime;
 
-use super::{Members, silence};
+use super::Members;
 use crate::Member;
-
-/// When this node became the leader. Only the silence since then counts.
-pub(super) struct Leadership<RT: AsyncRuntime> {
-    pub(super) term: u64,
-    pub(super) since: RT::Instant,
-}
 
 impl<RT: AsyncRuntime> Members<RT> {
     /// Takes the next step of such a replacement, if this node leads.
-    pub(super) async fn replace_emptied(&self, leadership: &mut Option<Leadership<RT>>) {
+    pub(super) async fn replace_emptied(&self) {
         let patience = self.timing.replace_emptied;
-        let Ok(metrics) = self.as_leader() else { return };
-        let term = metrics.current_term;
-        if leadership.as_ref().is_none_or(|known| known.term != term) {
-            *leadership = Some(Leadership { term, since: RT::Instant::now() });
-        }
-        let Some(leadership) = leadership.as_ref().filter(|_| !patience.is_zero()) else { return };
+        let Some(metrics) = self.as_leader().ok().filter(|_| !patience.is_zero()) else { return };
         let members = metrics.membership_config.membership();
         let voters: BTreeSet<_> = members.voter_ids().collect();
         let learners = || members.nodes().filter(|(id, _)| !voters.contains(id));
         for old in voters.iter().filter(|id| **id != metrics.id) {
-            let silent = silence(&metrics, *old).unwrap_or_else(|| leadership.since.elapsed());
+            let silent = self.quorum.silence(*old);
             let Some(record) = members.get_node(old).filter(|_| silent >= patience) else {
                 continue;
             };
@@ -43,8 +30,7 @@ impl<RT: AsyncRuntime> Members<RT> {
             let waiting = self.peers.who_answers_for(&record, self.timing.connect).await;
             // After the first step, the new node is a learner. If its disk was emptied too, there are several.
             let learners = learners().filter(|(_, learner)| has_its_name(&learner.member));
-            let learner =
-                learners.min_by_key(|(id, _)| silence(&metrics, **id).unwrap_or(Duration::MAX));
+            let learner = learners.min_by_key(|(id, _)| self.quorum.silence(**id));
             let new = waiting.filter(has_its_name);
             let Some(new) = new.or_else(|| Some(learner?.1.member.clone())) else { continue };
             let same_name = members.nodes().filter(|(_, node)| node.member.name == record.name);

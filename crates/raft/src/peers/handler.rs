@@ -19,6 +19,7 @@ use openraft_rt::AsyncRuntime;
 
 use super::{Gatekeeper, forwarded};
 use crate::barrier::ReadPoints;
+use crate::election::Elections;
 use crate::log::Sealer;
 use crate::members::Members;
 use crate::proposer::Intake;
@@ -35,6 +36,7 @@ pub(crate) struct Handler<RT: AsyncRuntime> {
     pub(crate) raft: Raft<Types<RT>, StateMachine<RT>>,
     pub(crate) gatekeeper: Arc<Gatekeeper>,
     pub(crate) members: Arc<Members<RT>>,
+    pub(crate) elections: Arc<Elections<RT>>,
     pub(crate) sealer: Sealer<RT>,
     pub(crate) snapshots: SnapshotFile,
     pub(crate) intake: Intake<RT>,
@@ -110,16 +112,20 @@ impl<RT: AsyncRuntime> Handler<RT> {
     fn introduce(&self, call: pb::Call) -> Handled<pb::IntroduceReply> {
         if self.may_say_who_answers(&call) {
             let node = Some(wire::member_to_wire(self.gatekeeper.own()));
-            return ready(Ok(pb::IntroduceReply { members: None, node })).boxed();
+            return ready(Ok(pb::IntroduceReply { node, ..Default::default() })).boxed();
         }
         let members = self.members.clone();
         self.answer(&call, async move {
+            let latencies = &members.latencies;
+            let silent = latencies.report().round_trips.into_iter().filter(|(_, t)| t.is_none());
+            let unreachable_node_ids = silent.map(|(id, _)| id.0).collect();
+            let sync_us = u64::try_from(latencies.own_sync().as_micros()).unwrap_or(u64::MAX);
             let members = members.committed().map(|list| pb::KnownMembers {
                 node_ids: list.members.iter().map(|member| member.node_id().0).collect(),
                 log_id: Some(wire::log_id_to_wire(list.set_by)),
                 removed_node_ids: list.removed().map(|id| id.0).collect(),
             });
-            Ok(pb::IntroduceReply { members, node: None })
+            Ok(pb::IntroduceReply { members, node: None, sync_us, unreachable_node_ids })
         })
     }
 
@@ -181,17 +187,18 @@ impl<RT: AsyncRuntime> Handler<RT> {
     }
 
     fn vote(&self, call: pb::Call, request: pb::VoteRequest) -> Handled<pb::VoteReply> {
-        let raft = self.raft.clone();
+        let elections = self.elections.clone();
         self.answer(&call, async move {
-            let reply = raft.vote(wire::vote_request_from_wire(request)?).await?;
-            Ok(wire::vote_reply_to_wire(&reply))
+            let mut request = wire::vote_request_from_wire(request)?;
+            elections.admit_vote(&mut request);
+            Ok(wire::vote_reply_to_wire(&elections.raft.vote(request).await?))
         })
     }
 
     fn pre_vote(&self, call: pb::Call, request: pb::VoteRequest) -> Handled<pb::VoteReply> {
-        let raft = self.raft.clone();
+        let elections = self.elections.clone();
         self.answer(&call, async move {
-            let reply = raft.pre_vote(wire::vote_request_from_wire(request)?).await?;
+            let reply = elections.answer_pre_vote(&wire::vote_request_from_wire(request)?);
             Ok(wire::vote_reply_to_wire(&reply))
         })
     }
@@ -234,9 +241,11 @@ impl<RT: AsyncRuntime> Handler<RT> {
         call: pb::Call,
         request: pb::TransferLeaderRequest,
     ) -> Handled<pb::TransferLeaderReply> {
-        let raft = self.raft.clone();
+        let elections = self.elections.clone();
         self.answer(&call, async move {
-            let reply = raft.handle_transfer_leader(wire::transfer_from_wire(request)?).await?;
+            let request = wire::transfer_from_wire(request)?;
+            elections.expect_election();
+            let reply = elections.raft.handle_transfer_leader(request).await?;
             Ok(wire::transfer_reply_to_wire::<RT>(reply))
         })
     }

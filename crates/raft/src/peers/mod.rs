@@ -1,15 +1,15 @@
 //! Calls to and from the other nodes, and the verification of their identity.
 //!
 //! Reading order: [`gatekeeper`] verifies callers and answering nodes. [`Peers`] sends calls. [`network`] lets the
-//! consensus library send its calls. [`handler`] answers calls.
+//! consensus library send its calls. [`handler`] answers calls. [`prober`] measures the links.
 
 mod commit_news;
 mod forwarded;
 mod gatekeeper;
 mod handler;
 mod network;
+pub(crate) mod prober;
 mod quorum_gate;
-mod silence;
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Debug};

@@ -1,8 +1,9 @@
 //! The consensus library's network interface, implemented with [`Peers`].
 
+use std::collections::BTreeMap;
 use std::future::Future;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,14 +18,14 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
     StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
-use openraft::{Instant, LogIdOptionExt, OptionalSend};
-use openraft_rt::{AsyncRuntime, Select2};
+use openraft::{LogIdOptionExt, OptionalSend};
+use openraft_rt::{AsyncRuntime, Instant, Select2};
 use tokio::sync::oneshot;
 
 use super::commit_news::ride_on_entries;
-use super::silence::{Remark, SilenceLog};
 use super::{Peers, QuorumGate};
 use crate::directory::Directory;
+use crate::latency::Latencies;
 use crate::log::LogReader;
 use crate::state_machine::Snapshot;
 use crate::transport::{Lane, Messages, PeerFault, Replies, Rpc, rpc};
@@ -44,72 +45,84 @@ pub(crate) struct NetworkFactory<RT: AsyncRuntime> {
 struct Shared<RT: AsyncRuntime> {
     peers: Arc<Peers>,
     gate: Arc<QuorumGate<RT>>,
+    latencies: Arc<Latencies<RT>>,
     directory: Directory,
     log: LogReader,
     timing: Timing,
     limits: Limits,
+    /// How many transfers to a peer have timed out since the last one that succeeded. A new term does not reset it.
+    timeouts: Mutex<BTreeMap<(NodeId, Lane), u32>>,
 }
 
 impl<RT: AsyncRuntime> NetworkFactory<RT> {
     pub(crate) fn new(
         peers: Arc<Peers>,
         gate: Arc<QuorumGate<RT>>,
+        latencies: Arc<Latencies<RT>>,
         directory: Directory,
         log: LogReader,
         config: &NodeConfig,
     ) -> Self {
         let (timing, limits) = (config.timing.clone(), config.limits.clone());
-        Self { shared: Arc::new(Shared { peers, gate, directory, log, timing, limits }) }
+        let timeouts = Mutex::default();
+        let shared = Shared { peers, gate, latencies, directory, log, timing, limits, timeouts };
+        Self { shared: Arc::new(shared) }
+    }
+
+    fn network(&self, node: &MemberRecord, pipelined: bool) -> Network<RT> {
+        let (target, shared) = (node.member.clone(), self.shared.clone());
+        Network { target, shared, pipelined, heartbeats: Arc::default() }
     }
 }
+
+/// The timeout of a transfer doubles at most this often.
+const DOUBLINGS_MAX: u32 = 4;
 
 impl<RT: AsyncRuntime> Shared<RT> {
     async fn heartbeat(
         &self,
         target: &Member,
-        heartbeats: &Heartbeats<RT::Instant>,
+        heartbeats: &Heartbeats,
         request: AppendEntriesRequest<Types<RT>>,
-    ) -> Result<pb::AppendReply, PeerFault> {
+    ) -> RpcResult<StreamAppendResult<Types<RT>>, RT> {
         let edition = heartbeats.edition.load(Ordering::Relaxed);
         let news = self.peers.news(target.node_id(), edition);
         let (edition, known) = news.unwrap_or((edition, Vec::new()));
         let others = self.peers.reach(target.node_id());
         let request = pb::AppendRequest { known, others, ..wire::append_to_wire(request) };
-        let within = self.timing.election_max;
-        let answered = self.peers.call(target, Lane::Urgent, rpc::Append(request), within).await;
-        if answered.is_ok() {
-            self.gate.answered(target.node_id());
-            heartbeats.edition.store(edition, Ordering::Relaxed);
+        let within = self.timing.quorum_patience + self.latencies.allowance();
+        let within = within.min(self.timing.answer_max);
+        let reply = self.peers.call(target, Lane::Urgent, rpc::Append(request), within).await;
+        let reply = wire::append_reply_from_wire(reply.map_err(rpc_error)?).map_err(bad_reply)?;
+        heartbeats.edition.store(edition, Ordering::Relaxed);
+        match &reply {
+            Err(StreamAppendError::HigherVote(vote)) => drop(heartbeats.higher_vote.set(*vote)),
+            _ => self.gate.answered_heartbeat(target.node_id()),
         }
-        heartbeats.remark_on(target, answered.as_ref().err());
-        answered
+        Ok(reply)
     }
-}
 
-impl<I: Instant> Heartbeats<I> {
-    fn remark_on(&self, peer: &Member, fault: Option<&PeerFault>) {
-        let peer = &peer.name;
-        match (self.silence.note(I::now(), fault.is_none()), fault) {
-            (Some(Remark::Silent(silence)), Some(fault)) => {
-                tracing::warn!(%peer, ?silence, %fault, "a peer does not answer");
-            }
-            (Some(Remark::AnswersAgain(silence)), _) => {
-                tracing::info!(%peer, ?silence, "a peer answers again");
-            }
-            (Some(Remark::Silent(_)) | None, _) => {}
-        }
+    /// The timeout for a transfer of entries or of a snapshot. It doubles with each timeout, because the latencies say
+    /// nothing about the bandwidth.
+    fn timeout(&self, peer: NodeId, lane: Lane, first: Duration) -> Duration {
+        let doublings = self.timeouts().get(&(peer, lane)).copied().unwrap_or(0);
+        first * (1 << doublings.min(DOUBLINGS_MAX))
     }
-}
 
-impl<RT: AsyncRuntime> NetworkFactory<RT> {
-    fn network(&self, node: &MemberRecord, pipelined: bool) -> Network<RT> {
-        let silence = SilenceLog::new(self.shared.timing.quorum_patience);
-        Network {
-            target: node.member.clone(),
-            shared: self.shared.clone(),
-            pipelined,
-            heartbeats: Arc::new(Heartbeats { edition: AtomicU64::new(0), silence }),
+    /// Records the result of a transfer for [`Self::timeout`].
+    fn note<T>(&self, peer: NodeId, lane: Lane, result: Result<T, PeerFault>) -> RpcResult<T, RT> {
+        match &result {
+            Ok(_) => drop(self.timeouts().remove(&(peer, lane))),
+            Err(PeerFault::NoAnswer { .. }) => {
+                *self.timeouts().entry((peer, lane)).or_default() += 1
+            }
+            Err(_) => {}
         }
+        result.map_err(rpc_error)
+    }
+
+    fn timeouts(&self) -> MutexGuard<'_, BTreeMap<(NodeId, Lane), u32>> {
+        self.timeouts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -133,14 +146,15 @@ pub(crate) struct Network<RT: AsyncRuntime> {
     shared: Arc<Shared<RT>>,
     /// Whether all appends are sent on one stream. True for replication. Heartbeats are single calls.
     pipelined: bool,
-    heartbeats: Arc<Heartbeats<RT::Instant>>,
+    heartbeats: Arc<Heartbeats>,
 }
 
-#[derive(Debug)]
-struct Heartbeats<I> {
+#[derive(Debug, Default)]
+struct Heartbeats {
     /// The version of [`Peers::news`] that the peer received last. Only a newer version is sent.
     edition: AtomicU64,
-    silence: SilenceLog<I>,
+    /// A later vote that the peer has reported. It answers the next heartbeat too, because the library drops late answers.
+    higher_vote: OnceLock<Vote>,
 }
 
 impl<RT: AsyncRuntime> Network<RT> {
@@ -149,7 +163,8 @@ impl<RT: AsyncRuntime> Network<RT> {
         self.shared.directory.member(&self.target)
     }
 
-    async fn call<R: Rpc>(&self, lane: Lane, rpc: R, within: Duration) -> RpcResult<R::Reply, RT> {
+    async fn call<R: Rpc>(&self, lane: Lane, rpc: R) -> RpcResult<R::Reply, RT> {
+        let within = self.shared.timing.answer_max;
         self.shared.peers.call(&self.target(), lane, rpc, within).await.map_err(rpc_error)
     }
 
@@ -166,6 +181,9 @@ impl<RT: AsyncRuntime> Network<RT> {
         &self,
         request: AppendEntriesRequest<Types<RT>>,
     ) -> RpcResult<StreamAppendResult<Types<RT>>, RT> {
+        if let Some(vote) = self.heartbeats.higher_vote.get() {
+            return Ok(Err(StreamAppendError::HigherVote(*vote)));
+        }
         self.pass_gate()?;
         let (shared, target) = (self.shared.clone(), self.target());
         let heartbeats = self.heartbeats.clone();
@@ -177,8 +195,7 @@ impl<RT: AsyncRuntime> Network<RT> {
             // The library may have stopped waiting.
             let _ = give.send(answered);
         }));
-        let reply = answer.await.map_err(|_| Unreachable::from_string("this node is stopping"))?;
-        wire::append_reply_from_wire(reply.map_err(rpc_error)?).map_err(bad_reply)
+        answer.await.map_err(|_| Unreachable::from_string("this node is stopping"))?
     }
 
     /// Sends appends on one stream. Three properties of the consensus library shape this function:
@@ -219,13 +236,18 @@ impl<RT: AsyncRuntime> Network<RT> {
             let reached = peers.own_reached();
             pb::AppendRequest { reached, ..wire::append_to_wire(request) }
         });
-        let (requests, within) = (requests.boxed(), self.shared.timing.append_reply);
-        let replies = self.call(Lane::Log, rpc::StreamAppend(requests), within).await?;
-        let follower = self.shared.peers.reached_by(self.target.node_id());
-        let (gate, target) = (self.shared.gate.clone(), self.target.node_id());
-        let replies = bounded_silence::<RT>(replies, sent, within).map(move |reply| {
-            let reply = reply.map_err(rpc_error)?;
-            gate.answered(target);
+        let (shared, target) = (self.shared.clone(), self.target());
+        let id = target.node_id();
+        let within = shared.timeout(id, Lane::Log, shared.timing.quorum_patience);
+        let call = rpc::StreamAppend(requests.boxed());
+        let opens_within = within + shared.latencies.allowance();
+        let opened = shared.peers.call(&target, Lane::Log, call, opens_within).await;
+        let replies = opened.or_else(|fault| shared.note(id, Lane::Log, Err(fault)))?;
+        let follower = shared.peers.reached_by(id);
+        let replies = bounded_silence(replies, sent, within, shared.latencies.clone());
+        let replies = replies.map(move |reply| {
+            let reply = shared.note(id, Lane::Log, reply)?;
+            shared.gate.answered_append(id);
             follower.raise(reply.reached);
             wire::append_reply_from_wire(reply).map_err(bad_reply)
         });
@@ -256,8 +278,12 @@ impl<RT: AsyncRuntime> Network<RT> {
         snapshot: Snapshot,
     ) -> Result<SnapshotResponse<Types<RT>>, StreamingError<Types<RT>>> {
         let chunks = self.snapshot_chunks(&vote, &snapshot.snapshot);
-        let within = self.shared.timing.snapshot_whole;
-        let reply = self.call(Lane::Snapshot, rpc::InstallSnapshot(chunks), within).await?;
+        let (shared, target) = (&self.shared, self.target());
+        let (id, call) = (target.node_id(), rpc::InstallSnapshot(chunks));
+        let _under_way = shared.gate.sends_snapshot(id);
+        let within = shared.timeout(id, Lane::Snapshot, shared.timing.snapshot_whole);
+        let reply = shared.peers.call(&target, Lane::Snapshot, call, within).await;
+        let reply = shared.note(id, Lane::Snapshot, reply)?;
         let vote = wire::vote_from_wire(reply.vote).map_err(bad_reply)?;
         Ok(SnapshotResponse::new(vote))
     }
@@ -301,20 +327,10 @@ impl<RT: AsyncRuntime> RaftNetworkV2<Types<RT>> for Network<RT> {
     async fn vote(
         &mut self,
         request: VoteRequest<Types<RT>>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> RpcResult<VoteResponse<Types<RT>>, RT> {
-        let (request, within) = (wire::vote_request_to_wire(&request), option.soft_ttl());
-        let reply = self.call(Lane::Urgent, rpc::Vote(request), within).await?;
-        wire::vote_reply_from_wire(reply).map_err(bad_reply)
-    }
-
-    async fn pre_vote(
-        &mut self,
-        request: VoteRequest<Types<RT>>,
-        option: RPCOption,
-    ) -> RpcResult<VoteResponse<Types<RT>>, RT> {
-        let (request, within) = (wire::vote_request_to_wire(&request), option.soft_ttl());
-        let reply = self.call(Lane::Urgent, rpc::PreVote(request), within).await?;
+        let reply =
+            self.call(Lane::Urgent, rpc::Vote(wire::vote_request_to_wire(&request))).await?;
         wire::vote_reply_from_wire(reply).map_err(bad_reply)
     }
 
@@ -334,10 +350,10 @@ impl<RT: AsyncRuntime> RaftNetworkV2<Types<RT>> for Network<RT> {
     async fn transfer_leader(
         &mut self,
         request: TransferLeaderRequest<Types<RT>>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> RpcResult<TransferLeaderResponse<Types<RT>>, RT> {
-        let (request, within) = (wire::transfer_to_wire(&request), option.soft_ttl());
-        let reply = self.call(Lane::Urgent, rpc::TransferLeader(request), within).await?;
+        let request = rpc::TransferLeader(wire::transfer_to_wire(&request));
+        let reply = self.call(Lane::Urgent, request).await?;
         wire::transfer_reply_from_wire(reply).map_err(bad_reply)
     }
 }
@@ -346,32 +362,29 @@ fn purged<RT: AsyncRuntime>() -> RPCError<Types<RT>> {
     Unreachable::from_string("the entries for this peer were purged; it needs a snapshot").into()
 }
 
-/// Ends the replies with a fault if a request is unanswered and no reply comes for `silence`. The check runs
-/// only every half `silence`, so the fault may come after little more than half of that time.
+/// Ends the replies with a fault if a request is unanswered, and no reply comes for `silence` plus the allowance for slow
+/// disks and links. The check runs only every half `silence`, so the fault may come half of that time earlier.
 fn bounded_silence<RT: AsyncRuntime>(
     replies: Replies<pb::AppendReply>,
     sent: Arc<AtomicU64>,
     silence: Duration,
+    latencies: Arc<Latencies<RT>>,
 ) -> Replies<pb::AppendReply> {
-    let state = Some((replies, 0_u64));
-    stream::unfold(state, move |state| {
-        let sent = sent.clone();
-        async move {
-            let (mut replies, answered) = state?;
-            let mut was_due = false;
-            loop {
-                match RT::timeout(silence / 2, replies.next()).await {
-                    Ok(Some(Ok(reply))) => return Some((Ok(reply), Some((replies, answered + 1)))),
-                    Ok(Some(Err(fault))) => return Some((Err(fault), None)),
-                    Ok(None) => return None,
-                    Err(_) if was_due => {
-                        let why = format!("an append was not answered for {silence:?}");
-                        return Some((Err(PeerFault::NoAnswer { why }), None));
-                    }
-                    Err(_) => was_due = sent.load(Ordering::Relaxed) > answered,
-                }
+    let state = Some((replies, 0_u64, sent, latencies));
+    stream::unfold(state, move |state| async move {
+        let (mut replies, answered, sent, latencies) = state?;
+        let next = loop {
+            if let Ok(next) = RT::timeout(silence / 2, replies.next()).await {
+                break Some(next);
             }
-        }
+            if sent.load(Ordering::Relaxed) > answered {
+                break latencies.timeout_at(RT::Instant::now() + silence / 2, replies.next()).await;
+            }
+        };
+        let late = || PeerFault::NoAnswer { why: "an append was not answered in time".to_owned() };
+        let reply = next.unwrap_or_else(|| Some(Err(late())))?;
+        let state = reply.is_ok().then_some((replies, answered + 1, sent, latencies));
+        Some((reply, state))
     })
     .boxed()
 }

@@ -7,17 +7,15 @@
 //! repeats this until a majority answers. It matters for liveness only, never for safety.
 //!
 //! Every answer of a peer counts, even if the library no longer waits for it, because a slow follower is
-//! still alive.
+//! still alive. But heartbeats alone prove nothing: a follower that lacks entries must also answer appends.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use leasehold_types::NodeId;
-use openraft::async_runtime::WatchReceiver;
+use openraft::ServerState;
 use openraft::metrics::RaftMetrics;
-use openraft::type_config::alias::WatchReceiverOf;
 use openraft_rt::{AsyncRuntime, Instant};
 
 use crate::Timing;
@@ -25,122 +23,127 @@ use crate::failure_detector::Silence;
 use crate::type_config::Types;
 
 /// Measures how long the leader has had no answers from a majority, and decides whether it may send.
+#[derive(Debug)]
 pub(crate) struct QuorumGate<RT: AsyncRuntime> {
-    metrics: OnceLock<WatchReceiverOf<Types<RT>, RaftMetrics<Types<RT>>>>,
-    voters: Mutex<Voters<RT::Instant>>,
-    majority: Mutex<Majority>,
-    tick: Duration,
-    trust: Duration,
-    patience: Duration,
-    phase: Duration,
+    leadership: Mutex<Leadership<RT::Instant>>,
+    timing: Timing,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Majority {
-    /// A majority answered within the last `election_max`.
+    /// A majority answered within [`Timing::trust`].
     Answers,
-    /// No majority answered within `election_max`, but `quorum_patience` is not over yet.
+    /// No majority answered within that time, but [`Timing::patience`] is not over yet.
     Silent,
-    /// No majority has answered for `quorum_patience`, so clients should ask another node.
+    /// No majority has answered for [`Timing::patience`], so clients should ask another node.
     Lost,
 }
 
-/// How long each voter has been silent in the current term.
-struct Voters<I> {
+/// The state of the gate, as of the last tick. It starts anew in each term.
+#[derive(Debug)]
+struct Leadership<I> {
     term: u64,
-    /// How long the voters that have not answered in this term have been silent.
-    others: Silence<I>,
-    answered: BTreeMap<NodeId, Silence<I>>,
+    followers: BTreeMap<NodeId, Follower<I>>,
+    majority: Majority,
+    is_open: bool,
 }
 
-impl<I: Instant> Voters<I> {
-    fn new(term: u64, now: I) -> Self {
-        Self { term, others: Silence::since(now), answered: BTreeMap::new() }
+#[derive(Debug)]
+struct Follower<I> {
+    /// The time since its last answer of any kind.
+    silence: Silence<I>,
+    /// The time in which it has lacked entries and has answered no append.
+    stall: Silence<I>,
+    /// Has a second owner while the follower gets a snapshot.
+    snapshot: Arc<()>,
+}
+
+impl<I: Instant> Leadership<I> {
+    fn new(term: u64) -> Self {
+        Self { term, followers: BTreeMap::new(), majority: Majority::Answers, is_open: true }
     }
-}
 
-impl<RT: AsyncRuntime> fmt::Debug for QuorumGate<RT> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("QuorumGate")
+    fn follower(&mut self, id: NodeId) -> &mut Follower<I> {
+        self.followers.entry(id).or_insert_with(|| {
+            let silence = Silence::since(I::now());
+            Follower { silence, stall: silence, snapshot: Arc::default() }
+        })
     }
 }
 
 impl<RT: AsyncRuntime> QuorumGate<RT> {
-    pub(crate) fn new(timing: &Timing) -> Self {
-        let voters = Mutex::new(Voters::new(0, RT::Instant::now()));
-        let Timing { heartbeat, election_max, quorum_patience, quorum_loss_phase, .. } = *timing;
-        Self {
-            metrics: OnceLock::new(),
-            voters,
-            majority: Mutex::new(Majority::Answers),
-            tick: heartbeat,
-            trust: election_max,
-            patience: quorum_patience,
-            phase: quorum_loss_phase,
+    pub(crate) fn new(timing: Timing) -> Self {
+        Self { leadership: Mutex::new(Leadership::new(0)), timing }
+    }
+
+    pub(crate) fn answered_heartbeat(&self, peer: NodeId) {
+        self.leadership().follower(peer).silence = Silence::since(RT::Instant::now());
+    }
+
+    pub(crate) fn answered_append(&self, peer: NodeId) {
+        let (mut leadership, now) = (self.leadership(), Silence::since(RT::Instant::now()));
+        let follower = leadership.follower(peer);
+        (follower.silence, follower.stall) = (now, now);
+    }
+
+    /// The peer need not answer appends until the returned value is dropped, because it gets a snapshot.
+    pub(crate) fn sends_snapshot(&self, peer: NodeId) -> Arc<()> {
+        self.leadership().follower(peer).snapshot.clone()
+    }
+
+    /// Counts the silence of the followers. `latency` is that of the majority.
+    pub(crate) fn tick(&self, metrics: &RaftMetrics<Types<RT>>, latency: Duration) {
+        let (now, tick) = (RT::Instant::now(), self.timing.heartbeat);
+        let mut leadership = self.leadership();
+        let matched = metrics.replication.as_ref().filter(|_| metrics.state == ServerState::Leader);
+        if matched.is_none() || leadership.term != metrics.current_term {
+            *leadership = Leadership::new(metrics.current_term);
         }
-    }
-
-    /// Sets the metrics of the consensus library, which contain the term and the voters. The gate is open
-    /// until this is called.
-    pub(crate) fn watch(&self, metrics: WatchReceiverOf<Types<RT>, RaftMetrics<Types<RT>>>) {
-        // Cannot fail: each node has its own gate and calls this once.
-        let _ = self.metrics.set(metrics);
-    }
-
-    pub(crate) fn answered(&self, peer: NodeId) {
-        self.voters().answered.insert(peer, Silence::since(RT::Instant::now()));
-    }
-
-    pub(crate) fn tick(&self) {
-        let (now, tick) = (RT::Instant::now(), self.tick);
-        let mut voters = self.voters();
-        voters.others.tick(now, tick);
-        voters.answered.values_mut().for_each(|silence| silence.tick(now, tick));
-        drop(voters);
-        let majority = match self.silence() {
-            silence if silence < self.trust => Majority::Answers,
-            silence if silence < self.patience => Majority::Silent,
+        let Some(matched) = matched else { return };
+        let mut silences = BTreeMap::new();
+        for (id, matched) in matched.iter().filter(|(id, _)| **id != metrics.id) {
+            let follower = leadership.follower(*id);
+            follower.silence.tick(now, tick);
+            follower.stall.tick(now, tick);
+            let has_all = matched.map(|last| last.index) >= metrics.last_log_index;
+            if has_all || Arc::strong_count(&follower.snapshot) > 1 {
+                follower.stall = Silence::since(now);
+            }
+            let silence = follower.silence.lasted(now, tick);
+            silences.insert(*id, silence.max(follower.stall.lasted(now, tick)));
+        }
+        let of_majority = |set: &BTreeSet<NodeId>| {
+            majority_silence(
+                set.iter().map(|id| silences.get(id).copied().unwrap_or_default()).collect(),
+            )
+        };
+        let sets = metrics.membership_config.membership().get_joint_config();
+        let silence = sets.iter().map(of_majority).max().unwrap_or_default();
+        let patience = self.timing.patience(latency);
+        leadership.is_open = may_send(silence, patience);
+        leadership.majority = match silence {
+            silence if silence < self.timing.trust(latency) => Majority::Answers,
+            silence if silence < patience => Majority::Silent,
             _ => Majority::Lost,
         };
-        *self.majority.lock().unwrap_or_else(PoisonError::into_inner) = majority;
     }
 
     /// Whether a majority answered this leader, as of the last tick.
     pub(crate) fn majority(&self) -> Majority {
-        *self.majority.lock().unwrap_or_else(PoisonError::into_inner)
+        self.leadership().majority
     }
 
     pub(crate) fn is_open(&self) -> bool {
-        may_send(self.silence(), self.patience, self.phase)
+        self.leadership().is_open
     }
 
-    /// How long this leader has been without answers from a majority.
-    fn silence(&self) -> Duration {
-        let Some(metrics) = self.metrics.get() else {
-            return Duration::ZERO;
-        };
-        let (own, term, voter_sets) = {
-            let metrics = metrics.borrow_watched();
-            let membership = metrics.membership_config.membership();
-            (metrics.id, metrics.current_term, membership.get_joint_config().clone())
-        };
-        let now = RT::Instant::now();
-        let mut voters = self.voters();
-        if voters.term != term {
-            // Start from zero in a new term, because a majority has just voted for this leader.
-            *voters = Voters::new(term, now);
-        }
-        let silence_of = |voter: &NodeId| match *voter == own {
-            true => Duration::ZERO,
-            false => voters.answered.get(voter).unwrap_or(&voters.others).lasted(now, self.tick),
-        };
-        let of_majority =
-            |set: &BTreeSet<NodeId>| majority_silence(set.iter().map(silence_of).collect());
-        voter_sets.iter().map(of_majority).max().unwrap_or_default()
+    /// How long a member has not answered this leader. Only the time in this term counts.
+    pub(crate) fn silence(&self, peer: NodeId) -> Duration {
+        self.leadership().follower(peer).silence.lasted(RT::Instant::now(), self.timing.heartbeat)
     }
 
-    fn voters(&self) -> std::sync::MutexGuard<'_, Voters<RT::Instant>> {
-        self.voters.lock().unwrap_or_else(PoisonError::into_inner)
+    fn leadership(&self) -> MutexGuard<'_, Leadership<RT::Instant>> {
+        self.leadership.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -152,12 +155,8 @@ fn majority_silence(mut silences: Vec<Duration>) -> Duration {
 }
 
 /// Whether the leader may send after no majority has answered it for `silence`.
-fn may_send(silence: Duration, patience: Duration, phase: Duration) -> bool {
-    let Some(lost_for) = silence.checked_sub(patience) else {
-        return true;
-    };
-    let turn = lost_for.as_millis() / phase.as_millis().max(1);
-    turn % 2 == 1
+fn may_send(silence: Duration, patience: Duration) -> bool {
+    (silence.as_millis() / patience.as_millis().max(1)).is_multiple_of(2)
 }
 
 #[cfg(test)]
@@ -170,11 +169,11 @@ mod tests {
 
     #[test]
     fn a_leader_speaks_while_heard_then_is_quiet_and_speaks_in_turns() {
-        let speaks = |silence| may_send(ms(silence), ms(300), ms(600));
+        let speaks = |silence| may_send(ms(silence), ms(300));
         assert!(speaks(0) && speaks(299));
-        assert!(!speaks(300) && !speaks(899));
-        assert!(speaks(900) && speaks(1_499));
-        assert!(!speaks(1_500));
+        assert!(!speaks(300) && !speaks(599));
+        assert!(speaks(600) && speaks(899));
+        assert!(!speaks(900));
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! A batch in flight: it was sent to the log or to the leader, and its outcomes are not known yet.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_core::{Command, Outcome};
@@ -12,6 +13,7 @@ use openraft_rt::{AsyncRuntime, Instant};
 
 use super::Queued;
 use super::queued::Waiter;
+use crate::latency::Latencies;
 use crate::type_config::Types;
 
 pub(super) type Flight<I> = Pin<Box<dyn Future<Output = FlightResult<I>> + Send>>;
@@ -91,24 +93,25 @@ impl<I> Cargo<I> {
     }
 }
 
-/// Waits for the outcome of a proposed entry. The callers get an answer by `deadline` at the latest.
+/// Waits for the outcome of a proposed entry. The callers get an answer by `deadline`, or later if disks or links are slow.
 pub(super) async fn propose<RT: AsyncRuntime>(
     taken: Result<(), Fatal<Types<RT>>>,
     mut outcome: OneshotReceiverOf<Types<RT>, ClientWriteResult<Types<RT>>>,
     cargo: Cargo<RT::Instant>,
     deadline: RT::Instant,
+    latencies: Arc<Latencies<RT>>,
 ) -> FlightResult<RT::Instant> {
     if taken.is_err() {
         return FlightResult::refused(Purpose::Propose, cargo.unload());
     }
-    match RT::timeout_at(deadline, &mut outcome).await {
-        Ok(Ok(result)) => settle::<RT>(result, cargo),
-        Ok(Err(_)) => {
+    match latencies.timeout_at(deadline, &mut outcome).await {
+        Some(Ok(result)) => settle::<RT>(result, cargo),
+        Some(Err(_)) => {
             cargo.unknown("the node stopped");
             FlightResult::refused(Purpose::Propose, Vec::new())
         }
-        Err(_) => {
-            cargo.unknown("no majority confirmed the command in time");
+        None => {
+            cargo.unknown(&latencies.explain("no majority confirmed the command in time"));
             // The entry counts as in flight until the library reports its result.
             let _ = outcome.await;
             FlightResult::done(Purpose::Propose)

@@ -13,6 +13,7 @@ use openraft_rt::{AsyncRuntime, Instant, Select2};
 use super::flight::{Cargo, FlightResult, Purpose};
 use super::{Proposer, Queued, readable};
 use crate::Member;
+use crate::latency::Latencies;
 use crate::leader_view::LeaderWatch;
 use crate::peers::Peers;
 use crate::transport::{Lane, PeerFault, rpc};
@@ -34,6 +35,8 @@ impl<RT: AsyncRuntime> Proposer<RT> {
             let cargo = Cargo { commands, waiters };
             let route = Route {
                 peers: self.peers.clone(),
+                latencies: self.latencies.clone(),
+                answer_max: self.timing.answer_max,
                 leader: leader.clone(),
                 leader_view: self.leader_view.clone(),
             };
@@ -54,6 +57,8 @@ impl<RT: AsyncRuntime> Proposer<RT> {
 /// The leader, and a watch that shows when another node has taken over.
 struct Route<RT: AsyncRuntime> {
     peers: Arc<Peers>,
+    latencies: Arc<Latencies<RT>>,
+    answer_max: Duration,
     leader: Member,
     leader_view: LeaderWatch<RT>,
 }
@@ -85,10 +90,10 @@ async fn forward<RT: AsyncRuntime>(
         callers: sources().map(|source| source.caller.number()).collect(),
         connections: sources().map(|source| source.connection).collect(),
     };
-    let Route { peers, leader, mut leader_view } = route;
+    let Route { peers, latencies, answer_max, leader, mut leader_view } = route;
     let mut forwarded = Forwarded::new(cargo);
-    let answered = RT::timeout_at(deadline, async {
-        let sent = peers.call(&leader, Lane::Forward, rpc::Forward(request), left);
+    let answered = latencies.timeout_at(deadline, async {
+        let sent = peers.call(&leader, Lane::Forward, rpc::Forward(request), answer_max);
         let mut replies = match sent.await {
             Ok(replies) => replies,
             Err(fault) if is_not_taken(&fault) => return Ended::NotTaken(fault),
@@ -104,7 +109,7 @@ async fn forward<RT: AsyncRuntime>(
     });
     let ended = match RT::select2(answered, leader_view.superseded(&leader)).await {
         Select2::First(answered) => {
-            answered.unwrap_or_else(|_| Ended::Unknown(format!("timed out after {left:?}")))
+            answered.unwrap_or_else(|| Ended::Unknown(latencies.explain("timed out")))
         }
         Select2::Second(()) => Ended::Unknown("another node leads now".to_owned()),
     };

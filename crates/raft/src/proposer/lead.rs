@@ -96,7 +96,8 @@ impl<RT: AsyncRuntime> Proposer<RT> {
     async fn send(&mut self, term: u64, data: LogData, cargo: Cargo<RT::Instant>) {
         let (taken, outcome) = hand_in(&self.raft, term, data).await;
         let deadline = cargo.deadline(self.timing.proposal_deadline);
-        let flight = super::flight::propose::<RT>(taken, outcome, cargo, deadline);
+        let flight =
+            super::flight::propose::<RT>(taken, outcome, cargo, deadline, self.latencies.clone());
         self.state.flights.push(Box::pin(flight));
     }
 

@@ -31,6 +31,7 @@ use leasehold_types::{Fault, LeaseTime, Source};
 use openraft::Raft;
 use openraft_rt::{AsyncRuntime, Instant};
 
+use crate::latency::Latencies;
 use crate::leader_view::{LeaderView, LeaderWatch};
 use crate::lease_clock::LeaseClock;
 use crate::peers::{Majority, Peers, QuorumGate};
@@ -84,6 +85,7 @@ pub(crate) struct Proposer<RT: AsyncRuntime> {
     pub(crate) progress: Watched<RT, Progress>,
     pub(crate) stop: Watched<RT, bool>,
     pub(crate) peers: Arc<Peers>,
+    pub(crate) latencies: Arc<Latencies<RT>>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) timing: Timing,
     pub(crate) limits: Limits,
@@ -218,6 +220,7 @@ impl<RT: AsyncRuntime> Proposer<RT> {
             let limit = self.limits.queue_commands_max as u64;
             (self.timing.proposal_deadline, Fault::QueueFull { limit })
         };
+        let patience = patience + self.latencies.allowance();
         for queued in self.queue.overdue(|waiter| waiter.waited(now), patience) {
             queued.waiter.answer(Err(fault.clone()));
         }
