@@ -120,6 +120,10 @@ async fn write_on_a_task<RT: AsyncRuntime>(
     while queue.recv_many(&mut jobs, GROUP_JOBS_MAX).await > 0 {
         syncs.begin();
         RT::sleep(sync).await;
+        // A seal after records needs a sync of its own.
+        if jobs.iter().any(|job| job.seal) && jobs.iter().any(|job| !job.records.is_empty()) {
+            RT::sleep(sync).await;
+        }
         writer.write(jobs.drain(..).collect());
         syncs.end();
     }
