@@ -22,7 +22,7 @@ use tonic::body::Body;
 use tonic::codegen::{Service, http};
 use tonic::transport::Endpoint;
 
-use super::network::{Network, PipeEnd, Place, Session, pipe};
+use super::network::{Connection, Network, PipeEnd, Place, Session, pipe};
 use super::planted::Bug;
 use super::process::SimProcesses;
 
@@ -55,6 +55,7 @@ impl Connector for Dialler {
     fn connect(&self, endpoint: Endpoint) -> Connecting {
         let wire = self.wire(&endpoint);
         async move {
+            wire.connection.opened().await;
             match wire.network.dial(wire.from, wire.to, Box::new(())).await {
                 true => Ok(channel(wire)),
                 false => Err(ChannelError::new(refused())),
@@ -75,7 +76,8 @@ impl Dialler {
             Some(node) => Place::Node(node),
             None => Place::Store,
         };
-        Wire { network: self.network.clone(), from: self.from, to }
+        let connection = self.network.connection(self.from, to);
+        Wire { network: self.network.clone(), connection, from: self.from, to }
     }
 }
 
@@ -91,6 +93,7 @@ fn broken() -> Status {
 #[derive(Clone, Debug)]
 struct Wire {
     network: Network,
+    connection: Connection,
     from: Place,
     to: Place,
 }
@@ -105,13 +108,14 @@ impl Service<http::Request<Body>> for Wire {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        let Self { network, from, to } = self.clone();
+        let Self { network, connection, from, to } = self.clone();
         async move {
+            connection.opened().await;
             let (head, body) = request.into_parts();
             let is_session = head.uri.path().ends_with("/Session");
-            let (sending, request_body) = pipe(&network, from, to);
-            let (response, mut parts) = pipe(&network, to, from);
-            let (waits, client_waits) = pipe(&network, from, to);
+            let (sending, request_body) = pipe(&network, from, from, to);
+            let (response, mut parts) = pipe(&network, from, to, from);
+            let (waits, client_waits) = pipe(&network, from, from, to);
             let call = Call { from, head, body: request_body, response, client_waits };
             if !network.dial(from, to, Box::new(call)).await {
                 return Err(refused());

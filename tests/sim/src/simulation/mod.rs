@@ -6,7 +6,7 @@
 //!
 //! Reading order: `plan` (what a seed decides), `world` (machines and main loop), `faults`, `calls` (gRPC
 //! over the simulated network), `seen` (all events), `oracles` (the checks of each event), `healing` (the
-//! checks after the faults).
+//! checks after the faults), `slow` (runs that check progress during slowness).
 //!
 //! The same seed always gives the same run. There is one thread and no real time, each purpose has its own
 //! seeded random generator, and no iteration order depends on the machine.
@@ -20,6 +20,7 @@ mod calm;
 mod client;
 pub(crate) mod clocks;
 mod crowd;
+mod delays;
 mod faults;
 pub(crate) mod fingerprint;
 mod healing;
@@ -41,6 +42,7 @@ mod run;
 pub(crate) mod running;
 mod scale;
 mod seen;
+mod slow;
 mod store;
 mod story;
 pub(crate) mod transport;
@@ -52,3 +54,4 @@ pub use plan::{FaultClass, Plant};
 pub use report::Figures;
 pub use run::{Ended, Options, blame, run};
 pub use scale::{Cell, Measured, measure};
+pub use slow::SlowWorld;

@@ -6,15 +6,21 @@
 //! * A [`pipe`] is one direction of a connection. It delivers its items in order, each of them once. It
 //!   stalls while its path is cut, and breaks after a long stall. It ends when one of its two ends is
 //!   dropped.
+//!
+//! Both need an open [`Connection`]. A cut stops all messages in one direction. A firewall stops only those of the side that
+//! has opened the connection, so calls in the other direction still work.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, Shared};
 use leasehold_raft::transport::PeerHandler;
 use tokio::sync::{mpsc, oneshot};
 
+use super::delays::{Delays, Slowness};
 use super::process::{self, Pid, WORLD, true_time};
 
 /// A sender or receiver of messages.
@@ -62,6 +68,14 @@ pub(crate) struct Did {
     pub(crate) between_nodes: u64,
     /// Connections and calls that clients began.
     pub(crate) dials_of_clients: u64,
+    /// Messages on slow links.
+    pub(crate) on_slow_links: u64,
+    /// Connections that were slow to open.
+    pub(crate) slow_openings: u64,
+    /// Waits for a slow look-up.
+    pub(crate) slow_look_ups: u64,
+    /// Messages and connections that a firewall stopped, counted at each try.
+    pub(crate) barred: u64,
 }
 
 /// The sender of a lost message notices the loss after this time, because keepalives detect a dead
@@ -80,7 +94,12 @@ pub(crate) struct Network {
 struct State {
     seed: u64,
     weather: Weather,
+    slowness: Slowness,
+    /// When the first look-up of each path began. `None` after it has ended.
+    look_ups: BTreeMap<(Place, Place), Option<Duration>>,
     cuts: BTreeSet<(Place, Place)>,
+    /// The callers and the called places between which a firewall stands.
+    firewalls: BTreeSet<(Place, Place)>,
     /// Places whose replies to single messages are lost.
     unheard: BTreeSet<Place>,
     /// How often the connections of each path were broken.
@@ -108,7 +127,10 @@ impl Network {
         let state = State {
             seed,
             weather,
+            slowness: Slowness::new(),
+            look_ups: BTreeMap::new(),
             cuts: BTreeSet::new(),
+            firewalls: BTreeSet::new(),
             unheard: BTreeSet::new(),
             breaks: BTreeMap::new(),
             paths: BTreeMap::new(),
@@ -134,6 +156,59 @@ impl Network {
         self.state().weather = weather;
     }
 
+    pub(crate) fn set_slowness(&self, slowness: Slowness) {
+        self.state().slowness = slowness;
+    }
+
+    pub(crate) fn delays(&self, place: Place) -> Delays {
+        self.state().delays(place)
+    }
+
+    /// Starts or stops dropping the calls on these paths.
+    pub(crate) fn bar(&self, paths: &[(Place, Place)], bars: bool) {
+        match bars {
+            true => self.state().firewalls.extend(paths),
+            false => self.state().firewalls.retain(|path| !paths.contains(path)),
+        }
+    }
+
+    fn bars(&self, caller: Place, called: Place) -> bool {
+        let mut state = self.state();
+        let bars = state.firewalls.contains(&(caller, called));
+        state.did.barred += u64::from(bars);
+        bars
+    }
+
+    /// A connection that is not open yet.
+    pub(crate) fn connection(&self, from: Place, to: Place) -> Connection {
+        Connection { network: self.clone(), from, to, opening: Arc::default() }
+    }
+
+    /// Waits for the first look-up of a name. As in the shipped code, it goes on if its caller stops waiting, and later
+    /// connections use the known address.
+    pub(crate) async fn look_up(&self, from: Place, to: Place) {
+        let began = *self.state().look_ups.entry((from, to)).or_insert(Some(true_time()));
+        let Some(began) = began else { return };
+        let waited = wait_from(began, || self.delays(from).look_up).await;
+        let mut state = self.state();
+        state.did.slow_look_ups += u64::from(waited);
+        state.look_ups.insert((from, to), None);
+    }
+
+    /// A new process at this place knows no addresses.
+    pub(crate) fn forget_addresses(&self, place: Place) {
+        self.state().look_ups.retain(|(from, _), _| *from != place);
+    }
+
+    /// Waits for the look-up, and for the round trips of TCP and TLS. Returns the process that listens at `to`.
+    async fn open(self, from: Place, to: Place) -> Option<Pid> {
+        self.look_up(from, to).await;
+        let waited = wait_from(true_time(), || self.state().handshakes(from, to)).await;
+        let mut state = self.state();
+        state.did.slow_openings += u64::from(waited);
+        state.doors.get(&to).map(|(pid, _)| *pid)
+    }
+
     pub(crate) fn cut(&self, from: Place, to: Place) {
         self.state().cuts.insert((from, to));
     }
@@ -144,6 +219,7 @@ impl Network {
 
     pub(crate) fn mend_all(&self) {
         self.state().cuts.clear();
+        self.state().firewalls.clear();
         self.state().unheard.clear();
     }
 
@@ -215,9 +291,16 @@ impl Network {
     }
 
     /// Opens a connection: delivers `knock` to the process that listens at `to`. Returns false if no process
-    /// listens there, or if the message is lost.
+    /// listens there, or if the message is lost. Behind a firewall, the caller gets no refusal and tries again, as TCP does.
     pub(crate) async fn dial(&self, from: Place, to: Place, knock: Knock) -> bool {
         self.state().did.dials_of_clients += u64::from(matches!(from, Place::Client(_)));
+        let began = true_time();
+        while self.bars(from, to) {
+            if true_time() - began >= STALL_MAX {
+                return false;
+            }
+            process::sleep(Duration::from_secs(1)).await;
+        }
         let Some(delay) = self.single(from, to).first().copied() else { return false };
         process::sleep(delay).await;
         let door = self.state().doors.get(&to).cloned();
@@ -230,13 +313,14 @@ impl Network {
         let mut state = self.state();
         let State { weather, cuts, .. } = &*state;
         let (weather, cut) = (weather.clone(), cuts.contains(&(from, to)));
+        let link = state.cross_link(from, to);
         let mut did = state.did;
         let path = state.path(from, to);
         let chance = |path: &mut fastrand::Rng, per_mille| path.u32(0..1_000) < per_mille;
         let lost = chance(path, weather.lost_per_mille);
         let doubled = chance(path, weather.twice_per_mille);
         let copies = if doubled { 2 } else { 1 };
-        let delays = (0..copies).map(|_| weather.draw_delay(path, &mut did)).collect();
+        let delays = (0..copies).map(|_| link + weather.draw_delay(path, &mut did)).collect();
         did.lost += u64::from(lost && !cut);
         did.doubled += u64::from(doubled && !lost && !cut);
         did.between_nodes += are_nodes(from, to);
@@ -247,8 +331,9 @@ impl Network {
     /// Draws the delay of the next item of a connection.
     fn delay(&self, from: Place, to: Place) -> Duration {
         let mut state = self.state();
+        let link = state.cross_link(from, to);
         let (weather, mut did) = (state.weather.clone(), state.did);
-        let delay = weather.draw_delay(state.path(from, to), &mut did);
+        let delay = link + weather.draw_delay(state.path(from, to), &mut did);
         did.between_nodes += are_nodes(from, to);
         state.did = did;
         delay
@@ -265,7 +350,7 @@ impl Network {
             let (arrive, network) = (Arc::clone(&arrive), self.clone());
             process::spawn_in(WORLD, async move {
                 process::sleep(delay).await;
-                match network.is_cut(from, to) {
+                match network.is_cut(from, to) || network.bars(from, to) {
                     false => arrive(),
                     true => notice_later(arrive),
                 }
@@ -298,6 +383,32 @@ impl Network {
     }
 }
 
+/// A connection that is opened at its first use, and again after the process at its other end has died. Clones share it.
+#[derive(Clone, Debug)]
+pub(crate) struct Connection {
+    network: Network,
+    from: Place,
+    to: Place,
+    opening: Arc<Mutex<Option<Opening>>>,
+}
+
+type Opening = Shared<BoxFuture<'static, Option<Pid>>>;
+
+impl Connection {
+    /// Waits until the connection is open or refused. The opening goes on if the caller stops waiting.
+    pub(crate) fn opened(&self) -> Opening {
+        let mut opening = self.opening.lock().unwrap_or_else(PoisonError::into_inner);
+        opening
+            .take_if(|opening| opening.peek().is_some_and(|pid| !pid.is_some_and(process::lives)));
+        let open = || {
+            let opening = self.network.clone().open(self.from, self.to).boxed().shared();
+            process::spawn_in(WORLD, opening.clone().map(drop));
+            opening
+        };
+        opening.get_or_insert_with(open).clone()
+    }
+}
+
 /// An open session.
 pub(crate) struct Session {
     network: Network,
@@ -308,6 +419,16 @@ impl Drop for Session {
     fn drop(&mut self) {
         self.network.state().sessions.remove(&self.number);
     }
+}
+
+/// Waits until `delay` has passed since `began`, in steps, because the delay can change. Returns whether it had to wait.
+async fn wait_from(began: Duration, delay: impl Fn() -> Duration) -> bool {
+    let left = || (began + delay()).saturating_sub(true_time());
+    let waits = !left().is_zero();
+    while !left().is_zero() {
+        process::sleep(left().min(Duration::from_millis(100))).await;
+    }
+    waits
 }
 
 fn are_nodes(from: Place, to: Place) -> u64 {
@@ -336,6 +457,26 @@ impl Weather {
 }
 
 impl State {
+    fn delays(&self, place: Place) -> Delays {
+        self.slowness.get(&place).copied().unwrap_or_default()
+    }
+
+    fn link(&self, from: Place, to: Place) -> Duration {
+        self.delays(from).outbound.max(self.delays(to).inbound)
+    }
+
+    /// The delay of the link for one message, which is counted.
+    fn cross_link(&mut self, from: Place, to: Place) -> Duration {
+        let link = self.link(from, to);
+        self.did.on_slow_links += u64::from(!link.is_zero());
+        link
+    }
+
+    fn handshakes(&self, from: Place, to: Place) -> Duration {
+        let round_trip = self.link(from, to) + self.link(to, from);
+        round_trip * 2 + self.delays(to).accept
+    }
+
     fn path(&mut self, from: Place, to: Place) -> &mut fastrand::Rng {
         let seed = self.seed;
         let number = |place| match place {
@@ -348,9 +489,10 @@ impl State {
     }
 }
 
-/// Creates one direction of a connection, and returns its two ends.
+/// Creates one direction of a connection that `caller` has opened, and returns its two ends.
 pub(crate) fn pipe<T: Send + 'static>(
     network: &Network,
+    caller: Place,
     from: Place,
     to: Place,
 ) -> (PipeEnd<T>, mpsc::UnboundedReceiver<T>) {
@@ -365,7 +507,7 @@ pub(crate) fn pipe<T: Send + 'static>(
                 return;
             }
             let stalled_at = true_time();
-            while cable.is_cut(from, to) {
+            while cable.is_cut(from, to) || (from == caller && cable.bars(from, to)) {
                 if true_time() - stalled_at > STALL_MAX {
                     return;
                 }

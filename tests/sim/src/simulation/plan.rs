@@ -15,6 +15,7 @@ use leasehold_types::LeaseTtl;
 use super::network::Weather;
 use super::operator::SPARES;
 use super::random;
+use super::slow::SlowWorld;
 
 /// A class of faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, clap::ValueEnum)]
@@ -84,6 +85,10 @@ pub enum FaultClass {
     ClientKill,
     /// Clients are paused, also between the check of a lease and a write.
     ClientPause,
+    /// Disks, links, connections and look-ups turn slow for a while.
+    Slowness,
+    /// A node can call others but cannot be called, or the other way round.
+    Firewall,
 }
 
 impl FaultClass {
@@ -204,6 +209,7 @@ pub(crate) struct Plan {
     pub(crate) seed: u64,
     pub(crate) classes: BTreeSet<FaultClass>,
     pub(crate) plant: Option<Plant>,
+    pub(crate) slow: Option<SlowWorld>,
     /// Number of machines for nodes.
     pub(crate) nodes: u64,
     /// Number of machines with which the cluster is founded. The others are spare.
@@ -273,6 +279,7 @@ impl Plan {
         Self {
             seed,
             plant,
+            slow: None,
             nodes: if resizes { founders + SPARES } else { founders },
             founders,
             replaces,
@@ -319,6 +326,24 @@ impl Plan {
             calm: Duration::from_millis(chance.u64(300..4_000)),
             faults_last: Duration::from_millis(chance.u64(15_000..60_000)),
             classes,
+        }
+    }
+
+    /// The plan of a slow world, which has the default config and brings its own clients and faults.
+    pub(crate) fn slow(seed: u64, world: SlowWorld) -> Self {
+        let plan = Self::new(seed, None, &FaultClass::all().collect());
+        let Limits { segment_step_bytes, segment_bytes, .. } = plan.limits;
+        Self {
+            slow: Some(world),
+            nodes: plan.founders,
+            clients: 0,
+            timing: Timing::default(),
+            settings: Settings::default(),
+            snapshots: SnapshotPolicy::default(),
+            limits: Limits { segment_step_bytes, segment_bytes, ..Limits::default() },
+            services: LimitsSection::default(),
+            behind_max: Limits::default().feed_lag_max,
+            ..plan
         }
     }
 
@@ -391,6 +416,12 @@ fn word(value: &impl clap::ValueEnum) -> String {
 }
 
 impl fmt::Display for FaultClass {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&word(self))
+    }
+}
+
+impl fmt::Display for SlowWorld {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&word(self))
     }

@@ -41,6 +41,8 @@ enum State {
 struct Process {
     state: State,
     tasks: BTreeMap<u64, Waker>,
+    /// The usual duration of a sync, and what it takes longer now.
+    sync: (Duration, Duration),
 }
 
 #[derive(Default)]
@@ -48,6 +50,7 @@ struct Table {
     seed: u64,
     /// Whether tasks sometimes wait for a processor.
     is_busy: bool,
+    slow_syncs: u64,
     last_pid: u64,
     last_task: u64,
     processes: BTreeMap<Pid, Process>,
@@ -79,8 +82,36 @@ pub(crate) fn new_process() -> Pid {
     with_table(|table| {
         table.last_pid += 1;
         let pid = Pid(table.last_pid);
-        table.processes.insert(pid, Process { state: State::Running, tasks: BTreeMap::new() });
+        let (tasks, sync) = Default::default();
+        table.processes.insert(pid, Process { state: State::Running, tasks, sync });
         pid
+    })
+}
+
+/// A placeholder for the duration of a sync. The shipped code is configured with one fixed duration, so this runtime
+/// replaces a sleep of exactly this length by the current duration, from [`set_sync`].
+pub(crate) const SYNC: Duration = Duration::new(86_400, 1);
+
+pub(crate) fn set_sync(pid: Pid, usual: Duration, longer: Duration) {
+    with_table(|table| {
+        table.processes.entry(pid).and_modify(|process| process.sync = (usual, longer));
+    });
+}
+
+/// Number of syncs that took longer than usual.
+pub(crate) fn slow_syncs() -> u64 {
+    with_table(|table| table.slow_syncs)
+}
+
+fn replace_sync(duration: Duration) -> Duration {
+    if duration != SYNC {
+        return duration;
+    }
+    with_table(|table| {
+        let process = table.processes.get(&CURRENT.get());
+        let (usual, longer) = process.map(|process| process.sync).unwrap_or_default();
+        table.slow_syncs += u64::from(!longer.is_zero());
+        usual + longer
     })
 }
 
@@ -281,7 +312,7 @@ impl AsyncRuntime for SimProcesses {
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {
-        SimRuntime::sleep(duration)
+        SimRuntime::sleep(replace_sync(duration))
     }
 
     fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
@@ -349,7 +380,7 @@ impl Runtime for SimProcesses {
         // A clock that runs slowly may need a little more time. Without a minimum, the timer would then end
         // again and again at the same moment.
         let wait = time.saturating_duration_since(Runtime::now(self)).max(TIMER_MIN);
-        SimRuntime::sleep(wait).boxed()
+        SimRuntime::sleep(replace_sync(wait)).boxed()
     }
 }
 

@@ -59,6 +59,22 @@ const EXPECTED: [(&str, u64); 30] = [
     ("members replaced", 80),
     ("nodes that noticed their removal", 20),
 ];
+/// The same for slowness and firewalls, in ordinary runs and in slow worlds.
+const EXPECTED_SLOWNESS: [(&str, u64); 5] = [
+    ("slow syncs", 5_000),
+    ("messages on slow links", 50_000),
+    ("slow connections", 1_000),
+    ("slow look-ups", 100),
+    ("drops by firewalls", 10_000),
+];
+/// The same for slow worlds only.
+const EXPECTED_IN_SLOW_WORLDS: [(&str, u64); 5] = [
+    ("requests answered in time", 10_000),
+    ("leases kept", 500),
+    ("leaders replaced", 200),
+    ("bad followers", 100),
+    ("quick failovers", 50),
+];
 /// Minimum number of faults of each class, for a thousand seeds.
 const EXPECTED_OF_EACH_FAULT: u64 = 60;
 
@@ -157,9 +173,13 @@ impl Figures {
     /// Describes each count that is too small for this number of runs.
     pub fn missing(&self) -> Vec<String> {
         let least = |of_a_thousand: u64| (self.seeds * of_a_thousand / 1_000).max(1);
-        let counts = EXPECTED.iter().map(|(what, often)| (*what, self.of(what), least(*often)));
-        let faults =
-            FaultClass::all().map(|class| (class.to_string(), least(EXPECTED_OF_EACH_FAULT)));
+        let is_slow = self.of("slow worlds") > 0;
+        let expected = if is_slow { &EXPECTED_IN_SLOW_WORLDS[..] } else { &EXPECTED };
+        let counts = expected.iter().chain(&EXPECTED_SLOWNESS);
+        let counts = counts.map(|(what, often)| (*what, self.of(what), least(*often)));
+        let faults = FaultClass::all()
+            .filter(|_| !is_slow)
+            .map(|class| (class.to_string(), least(EXPECTED_OF_EACH_FAULT)));
         let faults = faults.map(|(class, least)| {
             let struck = self.faults.get(&class).copied().unwrap_or(0);
             (format!("fault {class}"), struck, least)

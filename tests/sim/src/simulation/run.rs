@@ -11,6 +11,7 @@ use super::panics;
 use super::plan::{FaultClass, Plan, Plant};
 use super::process::{self, true_time};
 use super::report::Figures;
+use super::slow::SlowWorld;
 use super::story::Story;
 use super::world::World;
 
@@ -21,10 +22,21 @@ pub struct Options {
     pub seed: u64,
     /// A known bug that the run must detect.
     pub plant: Option<Plant>,
+    /// A slow world in place of an ordinary run. It has no plant and no classes of faults.
+    pub slow: Option<SlowWorld>,
     /// Classes of faults to leave out.
     pub without: BTreeSet<FaultClass>,
     /// Whether to print each event as it happens.
     pub trace: bool,
+}
+
+impl Options {
+    fn plan(&self) -> Plan {
+        match self.slow {
+            Some(world) => Plan::slow(self.seed, world),
+            None => Plan::new(self.seed, self.plant, &self.without),
+        }
+    }
 }
 
 /// The result of a run.
@@ -44,7 +56,7 @@ pub struct Ended {
 
 /// Runs one seed on this thread.
 pub fn run(options: &Options) -> Ended {
-    let plan = Plan::new(options.seed, options.plant, &options.without);
+    let plan = options.plan();
     let classes = plan.names();
     process::reset(options.seed);
     process::keep_processors_busy();
@@ -76,8 +88,7 @@ pub fn run(options: &Options) -> Ended {
 pub fn blame(options: &Options, violation: &Violation) -> Vec<FaultClass> {
     let mut without = options.without.clone();
     let mut needed = Vec::new();
-    let on = Plan::new(options.seed, options.plant, &options.without).classes;
-    for class in on {
+    for class in options.plan().classes {
         without.insert(class);
         let again = run(&Options { without: without.clone(), trace: false, ..options.clone() });
         if again.violation.is_none_or(|again| again.oracle != violation.oracle) {

@@ -10,6 +10,7 @@ use leasehold_raft::{Execution, Limits, NodeConfig};
 
 use super::lying_disk::LyingDisk;
 use super::members::{cluster_name, founders, member};
+use super::network::Place;
 use super::plan::{FaultClass, Plan, Plant};
 use super::process;
 use super::random::{self, PoorRandom, SeededRandom};
@@ -54,6 +55,8 @@ impl World {
             look_every: plan.look_every,
         };
         process::spawn_in(pid, machine::run(boot));
+        self.set_sync(Place::Node(id));
+        self.network.forget_addresses(Place::Node(id));
     }
 
     /// Simulates SIGKILL, or a power failure if `power` is true or one is planned for the disk.
@@ -81,12 +84,13 @@ impl World {
             file: self.store.file.clone(),
             network: self.network.clone(),
             reporter: self.reporter.clone(),
-            commit: self.plan.sync,
+            commit: process::SYNC,
             queue_max: self.plan.store_queue_max,
             plant: self.plan.plant,
             memory: self.store.memory.clone(),
         };
         process::spawn_in(pid, store::run(boot));
+        self.set_sync(Place::Store);
     }
 
     pub(crate) fn kill_store(&mut self) {
@@ -127,6 +131,7 @@ impl World {
             progress: self.progress.clone(),
         };
         process::spawn_in(pid, client::run(boot));
+        self.network.forget_addresses(Place::Client(id));
         if plan.plant == Some(Plant::ClientNeverEnds) {
             process::spawn_in(pid, std::future::pending());
         }
@@ -178,7 +183,7 @@ fn node_config(plan: &Plan, id: u64, disk_id: DiskId) -> NodeConfig {
         timing: plan.timing.clone(),
         limits: plan.limits.clone(),
         snapshots: plan.snapshots.clone(),
-        execution: Execution::Tasks { sync: plan.sync },
+        execution: Execution::Tasks { sync: process::SYNC },
         settings: match plan.plant {
             Some(Plant::EndedIdsStay) => {
                 Settings { ended_memory_ms: 3_600_000, ..plan.settings.clone() }

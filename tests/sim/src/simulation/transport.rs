@@ -13,7 +13,7 @@ use leasehold_raft::{AsyncRuntime, Member, pb};
 use tokio::sync::{mpsc, oneshot};
 
 use super::members::machine_of;
-use super::network::{Network, Place, pipe};
+use super::network::{Connection, Network, Place, pipe};
 use super::process::{self, SimProcesses};
 
 /// The transport of one machine. It finds the other machines by the addresses of the members.
@@ -29,13 +29,16 @@ impl Transport for Port {
         // Messages on these lanes can arrive twice. A forwarded command cannot, because a second copy would
         // be a second request, and a real connection does not repeat messages.
         let repeats = lane == Lane::Urgent || lane == Lane::Log;
-        Arc::new(Link { network, from: node, to: machine_of(member), repeats })
+        let to = machine_of(member);
+        let connection = network.connection(Place::Node(node), Place::Node(to));
+        Arc::new(Link { network, connection, from: node, to, repeats })
     }
 }
 
 #[derive(Clone)]
 struct Link {
     network: Network,
+    connection: Connection,
     from: u64,
     to: u64,
     repeats: bool,
@@ -60,7 +63,7 @@ impl Link {
         there: Place,
         mut items: Messages<T>,
     ) -> Messages<T> {
-        let (mut inlet, arrived) = pipe(&self.network, here, there);
+        let (mut inlet, arrived) = pipe(&self.network, Place::Node(self.from), here, there);
         drop(SimProcesses::spawn(async move {
             while let Some(item) = items.next().await {
                 if !inlet.send(item) {
@@ -123,7 +126,8 @@ impl PeerLink for Link {
         let (here, there) = (Place::Node(self.from), Place::Node(self.to));
         let again = self.repeats.then(|| repeated(&request)).flatten();
         let first = self.departs(request);
-        async move {
+        let answer = async move {
+            link.connection.opened().await;
             let (asker, answer) = oneshot::channel();
             let to_deliver = std::sync::Mutex::new((Some((asker, first)), again));
             let (network, far) = (link.network.clone(), link.clone());
@@ -155,6 +159,9 @@ impl PeerLink for Link {
                     }
                 });
             });
+            answer.await
+        };
+        async move {
             match SimProcesses::timeout(within, answer).await {
                 Ok(Ok(answer)) => answer,
                 Ok(Err(gone)) => Err(lost(gone)),

@@ -4,7 +4,7 @@
 //! order, and the oracles check each event at once. After the time of faults, it repairs everything, and the
 //! cluster must recover (see `healing`).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -24,7 +24,7 @@ use super::operator::Operator;
 use super::oracles::{Court, Violation};
 use super::plan::{FaultClass, Plan, Plant};
 use super::planted::Memory;
-use super::process::{Pid, SimProcesses, true_time};
+use super::process::{self, Pid, SimProcesses, true_time};
 use super::random;
 use super::report::Figures;
 use super::seen::{Reporter, Seen};
@@ -101,6 +101,8 @@ pub(crate) enum Due {
     WakeUp(Place),
     Mend(Vec<(Place, Place)>),
     Cut(Vec<(Place, Place)>),
+    EndFirewall(Vec<(Place, Place)>),
+    EndSlowness,
     HearReplies(Place),
     EndSlew(Place),
     RoomAgain(u64),
@@ -131,8 +133,8 @@ pub(crate) struct World {
     agenda_count: u64,
     /// The records of the clients, by journal.
     pub(crate) records: BTreeMap<u64, Vec<Record>>,
-    /// The terms in which a leader has served requests.
-    terms_led: BTreeSet<u64>,
+    /// The terms in which a leader has served requests, and when it began to.
+    pub(crate) terms_led: BTreeMap<u64, Duration>,
     /// The smallest log index for the next check of all disks.
     look_at_disks_from: u64,
 }
@@ -155,7 +157,7 @@ impl World {
             agenda: BTreeMap::new(),
             agenda_count: 0,
             records: BTreeMap::new(),
-            terms_led: BTreeSet::new(),
+            terms_led: BTreeMap::new(),
             look_at_disks_from: 1,
             progress: Arc::default(),
             operator: Operator::new(&plan),
@@ -171,6 +173,11 @@ impl World {
     /// recovers.
     pub(crate) async fn run(&mut self) -> Result<(), Violation> {
         self.people();
+        if let Some(world) = self.plan.slow {
+            let held = self.be_slow(world).await;
+            self.count_weather();
+            return held;
+        }
         let faults_end = self.plan.faults_last;
         self.later(self.plan.calm_before, Due::Strike);
         self.later(Duration::from_secs(1), Due::Operate);
@@ -196,7 +203,12 @@ impl World {
 
     /// Counts the faults that act during the whole run. `strike` counts the others.
     fn count_weather(&mut self) {
-        let Did { lost, slowed, doubled, .. } = self.network.did();
+        let did @ Did { lost, slowed, doubled, .. } = self.network.did();
+        self.figures.count_many("slow syncs", process::slow_syncs());
+        self.figures.count_many("messages on slow links", did.on_slow_links);
+        self.figures.count_many("slow connections", did.slow_openings);
+        self.figures.count_many("slow look-ups", did.slow_look_ups);
+        self.figures.count_many("drops by firewalls", did.barred);
         self.figures.fault(FaultClass::Loss, lost);
         self.figures.fault(FaultClass::Delay, slowed);
         self.figures.fault(FaultClass::Repeat, doubled);
@@ -316,7 +328,7 @@ impl World {
                 self.later(Duration::from_millis(500), Due::StartNode(node));
             }
             Seen::Stands { term, role: Role::Leader, serves: true, .. } => {
-                self.terms_led.insert(term);
+                self.terms_led.entry(term).or_insert(at);
             }
             Seen::Recorded { journal, record } => {
                 self.records.entry(journal).or_default().push(record);

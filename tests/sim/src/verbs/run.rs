@@ -4,7 +4,7 @@ use super::print_log;
 use std::process::ExitCode;
 use tracing_subscriber::filter::Targets;
 
-use leasehold_sim::simulation::{self, Ended, FaultClass, Options, Plant};
+use leasehold_sim::simulation::{self, Ended, FaultClass, Options, Plant, SlowWorld};
 
 /// Runs the simulated cluster with one seed
 #[derive(Debug, clap::Args)]
@@ -34,6 +34,10 @@ pub(crate) struct RunArgs {
     #[arg(long)]
     plant: Option<Plant>,
 
+    /// Run a slow world, which checks that the cluster serves during slowness
+    #[arg(long, value_name = "WORLD", num_args = 0..=1, default_missing_value = "random", conflicts_with = "plant")]
+    slow: Option<SlowWorld>,
+
     /// Classes of faults to leave out
     #[arg(long, value_delimiter = ',')]
     without: Vec<FaultClass>,
@@ -52,6 +56,7 @@ pub(crate) fn run(args: &RunArgs) -> ExitCode {
     let options = Options {
         seed: args.seed,
         plant: args.plant,
+        slow: args.slow,
         without: args.without.iter().copied().collect(),
         trace: args.trace,
     };
@@ -88,6 +93,9 @@ fn command(options: &Options) -> String {
     let mut command = format!("leasehold-sim run --seed {}", options.seed);
     if let Some(plant) = options.plant {
         command += &format!(" --plant {plant}");
+    }
+    if let Some(world) = options.slow {
+        command += &format!(" --slow {world}");
     }
     if !options.without.is_empty() {
         let without: Vec<_> = options.without.iter().map(FaultClass::to_string).collect();

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use leasehold_sim::simulation::{self, Figures, Options, Plant};
+use leasehold_sim::simulation::{self, Figures, Options, Plant, SlowWorld};
 use serde_json::json;
 
 use super::{figures, seeds};
@@ -36,6 +36,10 @@ pub(crate) struct SweepArgs {
     #[arg(long)]
     plant: Option<Plant>,
 
+    /// Run slow worlds, which check that the cluster serves during slowness
+    #[arg(long, value_name = "WORLD", num_args = 0..=1, default_missing_value = "random", conflicts_with = "plant")]
+    slow: Option<SlowWorld>,
+
     /// Stop after this many failures
     #[arg(long, default_value_t = 5)]
     failures: u64,
@@ -52,7 +56,7 @@ pub(crate) struct SweepArgs {
 pub(crate) fn run(args: &SweepArgs) -> ExitCode {
     let started = Instant::now();
     let (mut figures, mut failed) = (Figures::default(), 0);
-    let options = |seed| Options { seed, plant: args.plant, ..Options::default() };
+    let options = |seed| Options { seed, plant: args.plant, slow: args.slow, ..Options::default() };
     let work = |seed| simulation::run(&options(seed));
     seeds::each(&args.seeds, args.threads, work, |seed, ended| {
         figures.add(&ended.figures);

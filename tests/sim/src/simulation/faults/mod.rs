@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use leasehold_raft::{NodeFailure, Role};
 
+use super::delays::Slowness;
 use super::network::{Place, Weather};
 use super::plan::FaultClass;
 use super::process::{self, Pid};
@@ -40,6 +41,8 @@ impl World {
             Due::GoOn(pid) => process::go_on(pid),
             Due::WakeUp(place) => self.wake_up(place),
             Due::Mend(paths) => paths.iter().for_each(|(from, to)| self.network.mend(*from, *to)),
+            Due::EndFirewall(paths) => self.network.bar(&paths, false),
+            Due::EndSlowness => self.set_slowness(Slowness::new()),
             Due::HearReplies(place) => self.network.lose_replies(place, false),
             Due::Cut(paths) => paths.iter().for_each(|(from, to)| self.network.cut(*from, *to)),
             Due::EndSlew(place) => self.slew(place, 0),
@@ -80,6 +83,8 @@ impl World {
             FaultClass::Flap => self.flap(node),
             FaultClass::CutClients => self.cut_clients(node),
             FaultClass::LostReplies => self.lose_replies(node),
+            FaultClass::Slowness => self.strike_slowness(),
+            FaultClass::Firewall => self.strike_firewall(node),
             FaultClass::ClockSlew => self.strike_slew(),
             FaultClass::FailedSync | FaultClass::FailedWrite | FaultClass::FullDisk => {
                 self.hurt_disk(node, class)
@@ -125,6 +130,7 @@ impl World {
         self.forget_planned();
         self.end_failed();
         self.network.mend_all();
+        self.set_slowness(Slowness::new());
         self.network.set_weather(Weather::calm());
         for id in 1..=self.plan.nodes {
             self.machines[&id].disk.set_capacity(None);

@@ -1,4 +1,4 @@
-//! Faults of the network: cut paths and lost replies.
+//! Faults of the network: cut paths, firewalls, slowness and lost replies.
 
 use std::time::Duration;
 
@@ -33,6 +33,29 @@ impl World {
         let paths = self.others(node).map(path).collect();
         let long = self.cut_for(paths, 100..8_000);
         Some(format!("node {node} is {} for {long:?}", if deaf { "deaf" } else { "mute" }))
+    }
+
+    pub(super) fn strike_firewall(&mut self, node: u64) -> Option<String> {
+        let (here, inbound) = (Place::Node(node), self.chance.bool());
+        let clients = (1..=self.plan.clients).map(Place::Client);
+        let others = self.others(node).map(Place::Node).chain(clients);
+        let paths: Vec<_> =
+            others.map(|other| if inbound { (other, here) } else { (here, other) }).collect();
+        let long = self.ms(100..12_000);
+        self.network.bar(&paths, true);
+        self.later(long, Due::EndFirewall(paths));
+        Some(format!(
+            "node {node} cannot {} for {long:?}",
+            if inbound { "be called" } else { "call" }
+        ))
+    }
+
+    pub(super) fn strike_slowness(&mut self) -> Option<String> {
+        let (slowness, long) = (self.draw_slowness(), self.ms(500..12_000));
+        let what = format!("for up to {long:?}: {slowness:?}");
+        self.set_slowness(slowness);
+        self.later(long, Due::EndSlowness);
+        Some(what)
     }
 
     pub(super) fn bridge(&mut self, middle: u64) -> Option<String> {

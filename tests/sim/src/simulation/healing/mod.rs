@@ -43,7 +43,7 @@ const CALM_FOR: Duration = Duration::from_secs(5);
 /// Timeout for all changes of members that the operator has not completed yet.
 const CHANGED_WITHIN: Duration = Duration::from_secs(30);
 
-fn broken(oracle: &str, what: String) -> Violation {
+pub(super) fn broken(oracle: &str, what: String) -> Violation {
     Violation { oracle: oracle.to_owned(), at: true_time(), what }
 }
 
@@ -102,7 +102,7 @@ impl World {
         Ok(())
     }
 
-    fn leading_machine(&self) -> Option<Place> {
+    pub(super) fn leading_machine(&self) -> Option<Place> {
         let leader = self.leader()?.status().node_id;
         let leads = |machine: &Machine| {
             machine.node.as_ref().is_some_and(|node| node.status().node_id == leader)
@@ -202,7 +202,7 @@ impl World {
     }
 
     /// Waits for an answer until `end`, while the run goes on and is checked.
-    async fn while_living<T: Send + 'static>(
+    pub(super) async fn while_living<T: Send + 'static>(
         &mut self,
         answer: impl Future<Output = T> + Send + 'static,
         end: Duration,
