@@ -36,7 +36,7 @@ use crate::wire::fault_from_wire;
 pub(crate) struct ReadPoints<RT: AsyncRuntime> {
     pub(crate) raft: Raft<Types<RT>, StateMachine<RT>>,
     pub(crate) leader_view: LeaderWatch<RT>,
-    pub(crate) peers: Arc<Peers>,
+    pub(crate) peers: Arc<Peers<RT>>,
     pub(crate) latencies: Arc<Latencies<RT>>,
     pub(crate) intake: Intake<RT>,
     pub(crate) progress: Watched<RT, Progress>,

@@ -50,7 +50,7 @@ pub(crate) struct Elections<RT: AsyncRuntime> {
     pub(crate) leader_view: LeaderWatch<RT>,
     pub(crate) quorum: Arc<QuorumGate<RT>>,
     pub(crate) latencies: Arc<Latencies<RT>>,
-    pub(crate) peers: Arc<Peers>,
+    pub(crate) peers: Arc<Peers<RT>>,
     pub(crate) log: LogReader,
     pub(crate) timing: Timing,
     pub(crate) candidacy: Mutex<Candidacy<RT::Instant>>,

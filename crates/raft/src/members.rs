@@ -98,7 +98,7 @@ impl CommittedMembers {
 /// Founds the cluster and changes its members, one change at a time.
 pub(crate) struct Members<RT: AsyncRuntime> {
     pub(crate) raft: Raft<Types<RT>, StateMachine<RT>>,
-    pub(crate) peers: Arc<Peers>,
+    pub(crate) peers: Arc<Peers<RT>>,
     pub(crate) gatekeeper: Arc<Gatekeeper>,
     pub(crate) leader_view: LeaderWatch<RT>,
     pub(crate) progress: Watched<RT, Progress>,

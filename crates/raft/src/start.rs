@@ -151,7 +151,7 @@ impl<RT: AsyncRuntime> Node<RT> {
         .map_err(storage)?;
         let (log, sealer) = (store.reader(), store.sealer());
 
-        let peers = Arc::new(Peers::new(transport, gatekeeper.clone()));
+        let peers = Arc::new(Peers::new(transport, gatekeeper.clone(), execution));
         let gate = Arc::new(QuorumGate::new(config.timing.clone()));
         let latencies =
             Arc::new(Latencies::new(own.node_id(), store.syncs(), config.timing.clone()));
@@ -197,7 +197,7 @@ struct Parts<RT: AsyncRuntime> {
     log: LogReader,
     sealer: Sealer<RT>,
     snapshots: SnapshotFile,
-    peers: Arc<Peers>,
+    peers: Arc<Peers<RT>>,
     gate: Arc<QuorumGate<RT>>,
     latencies: Arc<Latencies<RT>>,
     gatekeeper: Arc<Gatekeeper>,

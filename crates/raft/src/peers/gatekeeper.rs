@@ -23,6 +23,9 @@
 //! The comparison ignores how far a node's log is synced, because this number grows with every sync. An
 //! atomic counter for each peer holds the number. It is written to disk each time it has grown by
 //! [`Limits::groups_unnoted_max`](crate::Limits::groups_unnoted_max).
+//!
+//! Functions that may write to the disk say so. [`Peers`](super::Peers) runs them on another thread, and the other functions
+//! never wait for them, because a slow disk must not stop the heartbeats.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -52,6 +55,9 @@ pub(crate) struct Gatekeeper {
     early_secret: Mutex<Option<ClusterSecret>>,
     directory: Directory,
     known: Mutex<Known>,
+    /// The last accepted identity of each peer. It is a cache: while a peer presents the same identity,
+    /// `known` need not check it again.
+    believed: Mutex<BTreeMap<NodeId, Believed>>,
     note_every: u64,
     /// A disk error that the consensus library does not see. Once it is set, the node stops.
     storage_fault: OnceLock<String>,
@@ -63,9 +69,6 @@ struct Known {
     /// The version of `memory`. It starts at 1 and grows each time this node learns that a peer was
     /// started.
     edition: u64,
-    /// The last accepted identity of each peer. It is a cache: while a peer presents the same identity,
-    /// `memory` need not check it again.
-    believed: BTreeMap<NodeId, Believed>,
 }
 
 #[derive(Debug)]
@@ -84,7 +87,7 @@ impl Gatekeeper {
         directory: Directory,
         note_every: u64,
     ) -> Self {
-        let known = Mutex::new(Known { memory, edition: 1, believed: BTreeMap::new() });
+        let known = Mutex::new(Known { memory, edition: 1 });
         directory.hear(own.node_id(), own.clone(), DataVersion::NEWEST);
         let facts = pb::Facts {
             name: own.name.to_string(),
@@ -101,6 +104,7 @@ impl Gatekeeper {
             early_secret: Mutex::default(),
             directory,
             known,
+            believed: Mutex::default(),
             note_every,
             storage_fault: OnceLock::new(),
         }
@@ -184,8 +188,7 @@ impl Gatekeeper {
     /// A counter that says how far the log of `peer` is synced. The caller raises the counter when the peer
     /// reports progress in a stream of appends.
     pub(crate) fn reached_by(&self, peer: NodeId) -> Reached {
-        let known = self.known();
-        known.believed.get(&peer).map_or_else(Reached::default, |peer| peer.reached.clone())
+        self.believed().get(&peer).map_or_else(Reached::default, |peer| peer.reached.clone())
     }
 
     pub(crate) fn call_to(&self, member: &Member) -> pb::Call {
@@ -193,7 +196,7 @@ impl Gatekeeper {
         pb::Call { from: Some(self.facts()), to_disk_id }
     }
 
-    /// Verifies a caller that [`Self::admit`] has accepted.
+    /// Verifies a caller that [`Self::admit`] has accepted. May write to the disk, unless [`Self::recognises`] the caller.
     pub(crate) fn believe_call(&self, call: &pb::Call) -> Result<(), PeerFault> {
         let from = call.from.as_ref().ok_or_else(|| malformed("call.from", "missing"))?;
         // First, because the caller may have moved to the address of the node that it wants to reach.
@@ -206,7 +209,7 @@ impl Gatekeeper {
         Ok(())
     }
 
-    /// Verifies the node that answered a call to `expected`.
+    /// Verifies the node that answered a call to `expected`. May write to the disk, unless [`Self::recognises`] that node.
     pub(crate) fn believe_answer(
         &self,
         expected: &Member,
@@ -227,19 +230,22 @@ impl Gatekeeper {
         self.believe(by)
     }
 
+    /// Whether this start of a peer was accepted before. If so, records how far its log is synced.
+    pub(crate) fn recognises(&self, facts: &pb::Facts) -> bool {
+        let believed = self.believed();
+        let same = believed.get(&NodeId(facts.node_id)).filter(|old| is_same(&old.facts, facts));
+        same.inspect(|peer| peer.reached.raise(facts.reached)).is_some()
+    }
+
     fn believe(&self, facts: &pb::Facts) -> Result<(), PeerFault> {
         if facts.node_id == self.facts.node_id {
             let why = "two nodes run on copies of one disk; stop the one that runs on the copy";
             return Err(PeerFault::NotBelieved { why: why.to_owned() });
         }
-        let node_id = NodeId(facts.node_id);
-        let mut known = self.known();
-        if let Some(believed) = known.believed.get(&node_id)
-            && is_same(&believed.facts, facts)
-        {
-            believed.reached.raise(facts.reached);
-            return self.note_if_due(&mut known, node_id);
+        if self.recognises(facts) {
+            return Ok(());
         }
+        let (node_id, mut known) = (NodeId(facts.node_id), self.known());
         let (start, told) = (start_in(facts)?, self.described(facts)?);
         // If this start of the peer is new, `admit` writes a small file to disk before it returns.
         let admitted = known.memory.admit(node_id, start);
@@ -253,7 +259,7 @@ impl Gatekeeper {
         known.edition += u64::from(admitted == Admitted::Remembered);
         if let Some(reached) = known.memory.reached(node_id).cloned() {
             reached.raise(facts.reached);
-            known.believed.insert(node_id, Believed { facts: facts.clone(), reached });
+            self.believed().insert(node_id, Believed { facts: facts.clone(), reached });
         }
         self.directory.hear(node_id, told, DataVersion::shared_with(facts.data_version));
         Ok(())
@@ -276,11 +282,19 @@ impl Gatekeeper {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn note_if_due(&self, known: &mut Known, node_id: NodeId) -> Result<(), PeerFault> {
-        match known.memory.is_due(node_id, self.note_every) {
-            true => known.memory.note().map_err(|fault| self.forgets(&fault)),
-            false => Ok(()),
-        }
+    fn believed(&self) -> MutexGuard<'_, BTreeMap<NodeId, Believed>> {
+        self.believed.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether the log of a peer has grown so much that [`Self::note`] should be called.
+    pub(crate) fn is_note_due(&self) -> bool {
+        let Ok(known) = self.known.try_lock() else { return false };
+        known.memory.seen().any(|(node_id, _)| known.memory.is_due(node_id, self.note_every))
+    }
+
+    /// Writes to the disk how far the logs of the peers are synced.
+    pub(crate) fn note(&self) -> Result<(), PeerFault> {
+        self.known().memory.note().map_err(|fault| self.forgets(&fault))
     }
 
     fn forgets(&self, fault: &DiskFault) -> PeerFault {
@@ -291,15 +305,15 @@ impl Gatekeeper {
 
     /// Forgets the starts of all nodes that are not members.
     pub(crate) fn forget_all_but(&self, members: &BTreeSet<NodeId>) {
-        let mut known = self.known();
+        let Ok(mut known) = self.known.try_lock() else { return };
         known.memory.forget_all_but(members);
-        known.believed.retain(|node_id, _| members.contains(node_id));
+        self.believed().retain(|node_id, _| members.contains(node_id));
     }
 
     /// What this node knows about the latest starts of the other members, with the version of this knowledge. It is
     /// sent to the peer `to`. `None` if that peer already has this version (`told`).
     pub(crate) fn news(&self, to: NodeId, told: u64) -> Option<(u64, Vec<pb::Facts>)> {
-        let known = self.known();
+        let known = self.known.try_lock().ok()?;
         let others = || known.memory.seen().filter(|(node_id, _)| *node_id != to);
         let facts = |(node_id, start)| {
             let reached = known.memory.reached(node_id).map_or(0, Reached::get);
@@ -311,7 +325,7 @@ impl Gatekeeper {
     /// How far the logs of the other members are synced. This is sent to the peer `to`, so it leaves out
     /// `to`.
     pub(crate) fn reach(&self, to: NodeId) -> Vec<pb::PeerReach> {
-        let known = self.known();
+        let Ok(known) = self.known.try_lock() else { return Vec::new() };
         let others = known.memory.seen().filter(|(node_id, _)| *node_id != to);
         let reach = others.map(|(node_id, start)| pb::PeerReach {
             node_id: node_id.0,
@@ -323,8 +337,8 @@ impl Gatekeeper {
 
     /// Records how far the logs of the other members are synced, as a leader reports it. Ignores a report
     /// about an unknown run, because that run may have used another disk.
-    pub(crate) fn hear_reach(&self, told: &[pb::PeerReach]) -> Result<(), PeerFault> {
-        let mut known = self.known();
+    pub(crate) fn hear_reach(&self, told: &[pb::PeerReach]) {
+        let Ok(known) = self.known.try_lock() else { return };
         for pb::PeerReach { node_id, boot_id, reached } in told {
             let node_id = NodeId(*node_id);
             let run = known.memory.seen().find(|(seen, _)| *seen == node_id);
@@ -333,9 +347,16 @@ impl Gatekeeper {
             {
                 known.raise(*reached);
             }
-            self.note_if_due(&mut known, node_id)?;
         }
-        Ok(())
+    }
+
+    /// Whether [`Self::hear`] may have to write, or to wait for another write.
+    pub(crate) fn is_news(&self, told: &[pb::Facts]) -> bool {
+        told.iter().any(|facts| {
+            let Ok(known) = self.known.try_lock() else { return true };
+            let mut seen = known.memory.seen();
+            !seen.any(|(id, start)| id.0 == facts.node_id && start.incarnation >= facts.incarnation)
+        })
     }
 
     /// Writes to disk what a leader knows about the latest starts of the other members. So this node can
@@ -347,7 +368,7 @@ impl Gatekeeper {
             let heard = known.memory.hear(NodeId(facts.node_id), start);
             if heard.map_err(|fault| self.forgets(&fault))? {
                 known.edition += 1;
-                known.believed.remove(&NodeId(facts.node_id));
+                self.believed().remove(&NodeId(facts.node_id));
                 self.directory.restarted(NodeId(facts.node_id));
             }
         }
@@ -496,7 +517,10 @@ mod tests {
         for (group, noted) in [(9, false), (10, true), (19, false), (20, true)] {
             reached.raise(group);
             assert_eq!(says(&node, &leader), Ok(()));
-            peer.hear_reach(&leader.reach(NodeId(1))).expect("the disk is well");
+            peer.hear_reach(&leader.reach(NodeId(1)));
+            if peer.is_note_due() {
+                peer.note().expect("the disk is well");
+            }
             assert_eq!(ours.writes() > writes, noted, "{group}");
             writes = ours.writes();
         }
@@ -514,7 +538,7 @@ mod tests {
         assert_eq!(says(&node, &peer), Ok(()));
         let boot_id = Bytes::copy_from_slice(&[9; 16]);
         let told = [pb::PeerReach { node_id: 2, boot_id, reached: 1_000 }];
-        peer.hear_reach(&told).expect("the disk is well");
+        peer.hear_reach(&told);
         assert_eq!(says(&start(&theirs, 2, 3, 7).0, &peer), Ok(()));
     }
 

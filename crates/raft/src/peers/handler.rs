@@ -65,10 +65,13 @@ impl<RT: AsyncRuntime> Handler<RT> {
         T: Send + 'static,
         F: Future<Output = Result<T, PeerFault>> + Send + 'static,
     {
-        match self.gatekeeper.admit(call).and_then(|()| self.gatekeeper.believe_call(call)) {
-            Ok(()) => answer.boxed(),
-            Err(refused) => ready(Err(refused)).boxed(),
-        }
+        let (admitted, peers) = (self.gatekeeper.admit(call), self.members.peers.clone());
+        let (from, call) = (call.from.clone().unwrap_or_default(), call.clone());
+        Box::pin(async move {
+            admitted?;
+            peers.verify(&from, move |gatekeeper| gatekeeper.believe_call(&call)).await?;
+            answer.await
+        })
     }
 }
 
@@ -131,13 +134,16 @@ impl<RT: AsyncRuntime> Handler<RT> {
 
     fn append(&self, call: pb::Call, mut request: pb::AppendRequest) -> Handled<pb::AppendReply> {
         let (raft, leader_view) = (self.raft.clone(), self.read_points.leader_view.clone());
-        let gatekeeper = self.gatekeeper.clone();
+        let (gatekeeper, peers) = (self.gatekeeper.clone(), self.members.peers.clone());
         self.answer(&call, async move {
             let (known, others) = (take(&mut request.known), take(&mut request.others));
             let request = read_append::<RT>(&gatekeeper, request)?;
             leader_view.heard_leader_of(&request.vote);
-            gatekeeper.hear(&known)?;
-            gatekeeper.hear_reach(&others)?;
+            let told = known.clone();
+            let hear = move |gatekeeper: &Gatekeeper| gatekeeper.hear(&told);
+            peers.with_gatekeeper(|gatekeeper| gatekeeper.is_news(&known), hear).await?;
+            gatekeeper.hear_reach(&others);
+            peers.note_if_due().await?;
             let previous = request.prev_log_id;
             let last = request.entries.last().map(|entry| entry.log_id).or(previous);
             let result = match raft.append_entries(request).await? {

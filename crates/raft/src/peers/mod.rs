@@ -13,12 +13,14 @@ mod quorum_gate;
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Debug};
+use std::marker::PhantomData;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use leasehold_api::pb::peer::v1 as pb;
 use leasehold_disk::Reached;
 use leasehold_types::{Address, NodeId};
+use openraft_rt::AsyncRuntime;
 
 pub(crate) use gatekeeper::Gatekeeper;
 pub(crate) use handler::Handler;
@@ -31,14 +33,18 @@ pub(crate) use network::NetworkFactory;
 pub(crate) use quorum_gate::{Majority, QuorumGate};
 
 use crate::transport::{Lane, PeerFault, PeerLink, Rpc, Transport, rpc};
-use crate::{Member, wire};
+use crate::{Execution, Member, wire};
 
 /// Sends calls to peers, and verifies the node behind every answer.
 #[derive(Debug)]
-pub(crate) struct Peers {
+pub(crate) struct Peers<RT> {
     transport: Arc<dyn Transport>,
     gatekeeper: Arc<Gatekeeper>,
     links: Mutex<BTreeMap<(NodeId, Lane), Link>>,
+    execution: Execution,
+    /// Held while the gatekeeper writes, so that a disk that hangs blocks only one thread.
+    writing: Arc<tokio::sync::Mutex<()>>,
+    runtime: PhantomData<fn() -> RT>,
 }
 
 struct Link {
@@ -52,9 +58,49 @@ impl Debug for Link {
     }
 }
 
-impl Peers {
-    pub(crate) fn new(transport: Arc<dyn Transport>, gatekeeper: Arc<Gatekeeper>) -> Self {
-        Self { transport, gatekeeper, links: Mutex::default() }
+impl<RT: AsyncRuntime> Peers<RT> {
+    pub(crate) fn new(
+        transport: Arc<dyn Transport>,
+        gatekeeper: Arc<Gatekeeper>,
+        execution: Execution,
+    ) -> Self {
+        let (links, writing, runtime) = Default::default();
+        Self { transport, gatekeeper, links, execution, writing, runtime }
+    }
+
+    /// Runs a function of the gatekeeper. If it `writes` to the disk, it runs on another thread.
+    pub(super) async fn with_gatekeeper(
+        &self,
+        writes: impl Fn(&Gatekeeper) -> bool,
+        work: impl FnOnce(&Gatekeeper) -> Result<(), PeerFault> + Send + 'static,
+    ) -> Result<(), PeerFault> {
+        if writes(&self.gatekeeper) {
+            let writing = self.writing.clone().lock_owned().await;
+            // The call before this one may have written the same.
+            if writes(&self.gatekeeper) {
+                let held = (self.gatekeeper.clone(), writing);
+                let done = self.execution.run::<RT, _, _>(move || work(&{ held }.0)).await;
+                return done.map_err(|error| PeerFault::Stopping { why: error.to_string() })?;
+            }
+        }
+        work(&self.gatekeeper)
+    }
+
+    /// Runs `check` for a peer that presents `facts`, and saves how far the peers are if that is due.
+    pub(super) async fn verify(
+        &self,
+        facts: &pb::Facts,
+        check: impl FnOnce(&Gatekeeper) -> Result<(), PeerFault> + Send + 'static,
+    ) -> Result<(), PeerFault> {
+        self.with_gatekeeper(|gatekeeper| !gatekeeper.recognises(facts), check).await?;
+        self.note_if_due().await
+    }
+
+    pub(super) async fn note_if_due(&self) -> Result<(), PeerFault> {
+        match self.gatekeeper.is_note_due() && self.writing.try_lock().is_ok() {
+            true => self.with_gatekeeper(|_| true, Gatekeeper::note).await,
+            false => Ok(()),
+        }
     }
 
     /// Returns the link to `member` for this lane. Makes a new one if the member's address has changed.
@@ -80,7 +126,9 @@ impl Peers {
     ) -> Result<R::Reply, PeerFault> {
         let call = self.gatekeeper.call_to(member);
         let answered = self.link(member, lane).call(call, rpc, within).await?;
-        let believed = self.gatekeeper.believe_answer(member, &answered.by);
+        let (expected, by) = (member.clone(), answered.by.clone());
+        let check = move |gatekeeper: &Gatekeeper| gatekeeper.believe_answer(&expected, &by);
+        let believed = self.verify(&answered.by, check).await;
         believed.map_err(|fault| PeerFault::AnswerNotBelieved { why: fault.to_string() })?;
         Ok(answered.reply)
     }

@@ -43,7 +43,7 @@ pub(crate) struct NetworkFactory<RT: AsyncRuntime> {
 
 #[derive(Debug)]
 struct Shared<RT: AsyncRuntime> {
-    peers: Arc<Peers>,
+    peers: Arc<Peers<RT>>,
     gate: Arc<QuorumGate<RT>>,
     latencies: Arc<Latencies<RT>>,
     directory: Directory,
@@ -56,7 +56,7 @@ struct Shared<RT: AsyncRuntime> {
 
 impl<RT: AsyncRuntime> NetworkFactory<RT> {
     pub(crate) fn new(
-        peers: Arc<Peers>,
+        peers: Arc<Peers<RT>>,
         gate: Arc<QuorumGate<RT>>,
         latencies: Arc<Latencies<RT>>,
         directory: Directory,

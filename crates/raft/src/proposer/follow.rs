@@ -56,7 +56,7 @@ impl<RT: AsyncRuntime> Proposer<RT> {
 
 /// The leader, and a watch that shows when another node has taken over.
 struct Route<RT: AsyncRuntime> {
-    peers: Arc<Peers>,
+    peers: Arc<Peers<RT>>,
     latencies: Arc<Latencies<RT>>,
     answer_max: Duration,
     leader: Member,

@@ -84,7 +84,7 @@ pub(crate) struct Proposer<RT: AsyncRuntime> {
     pub(crate) quorum: Arc<QuorumGate<RT>>,
     pub(crate) progress: Watched<RT, Progress>,
     pub(crate) stop: Watched<RT, bool>,
-    pub(crate) peers: Arc<Peers>,
+    pub(crate) peers: Arc<Peers<RT>>,
     pub(crate) latencies: Arc<Latencies<RT>>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) timing: Timing,
