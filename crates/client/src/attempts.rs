@@ -2,18 +2,21 @@
 //! a request. A request that is sent again is a new attempt.
 //!
 //! An answer is matched by the number of its attempt, and only once. So a duplicate answer, a pushed event,
-//! or an answer from an earlier stream matches nothing and cannot extend a lease.
+//! or an answer to a forgotten attempt matches nothing and cannot extend a lease.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::Duration;
 
 use leasehold_clock::Reading;
 
-/// The unanswered attempts of one stream. Each one carries data `T` of the caller, which is returned with the
+/// The unanswered attempts of all streams. Each one carries data `T` of the caller, which is returned with the
 /// answer.
 #[derive(Debug)]
 pub(crate) struct Attempts<T> {
     last: u64,
+    /// The number of the first attempt on the current stream.
+    first_of_stream: u64,
     open: BTreeMap<u64, Open<T>>,
     /// Deadlines of attempts that have not timed out yet.
     timeouts: BTreeSet<(Duration, u64)>,
@@ -37,7 +40,7 @@ pub(crate) struct Answered<T> {
 
 impl<T> Default for Attempts<T> {
     fn default() -> Self {
-        Self { last: 0, open: BTreeMap::new(), timeouts: BTreeSet::new() }
+        Self { last: 0, first_of_stream: 1, open: BTreeMap::new(), timeouts: BTreeSet::new() }
     }
 }
 
@@ -82,14 +85,30 @@ impl<T> Attempts<T> {
         self.timeouts.first().map(|(at, _)| *at)
     }
 
-    /// Removes and returns all attempts, because their stream is lost. The numbers of later attempts continue
-    /// from here.
-    pub(crate) fn abandon(&mut self) -> Vec<(u64, T)> {
+    /// The unanswered attempts with these numbers, oldest first.
+    pub(crate) fn among(&self, numbers: Range<u64>) -> impl Iterator<Item = (u64, &T)> {
+        self.open.range(numbers).map(|(number, open)| (*number, &open.about))
+    }
+
+    /// The numbers of the attempts on the current stream.
+    pub(crate) const fn of_stream(&self) -> Range<u64> {
+        self.first_of_stream..self.last + 1
+    }
+
+    /// Begins the next stream, and returns the numbers of the previous one. Its attempts no longer time out, but their answers
+    /// are still accepted.
+    pub(crate) fn change_stream(&mut self) -> Range<u64> {
         self.timeouts.clear();
-        std::mem::take(&mut self.open)
-            .into_iter()
-            .map(|(number, open)| (number, open.about))
-            .collect()
+        let numbers = self.of_stream();
+        self.first_of_stream = numbers.end;
+        numbers
+    }
+
+    /// Removes attempts of earlier streams.
+    pub(crate) fn forget(&mut self, numbers: Range<u64>) {
+        while let Some((&number, _)) = self.open.range(numbers.clone()).next() {
+            self.open.remove(&number);
+        }
     }
 }
 
@@ -130,7 +149,8 @@ mod tests {
     fn what_was_asked_on_a_lost_stream_is_never_answered_and_its_numbers_never_return() {
         let mut attempts = Attempts::default();
         let old = attempts.open(sent(1), SECOND, |_| "old");
-        assert_eq!(attempts.abandon(), [(old, "old")]);
+        let numbers = attempts.change_stream();
+        attempts.forget(numbers);
         assert_eq!(attempts.answered(old), None);
         assert!(attempts.open(sent(2), SECOND, |_| "new") > old);
         assert_eq!(attempts.next_timeout(), Some(SECOND));

@@ -2,16 +2,21 @@
 //!
 //! Retries are safe, because every request is idempotent: a claim has a request id, a release names its
 //! token, a write has a sequence number, and a read changes nothing.
+//!
+//! A timeout starts another attempt and does not end the first, because the node may only be slow. The first definite answer
+//! counts.
 
-use std::future::Future;
+use std::future::{Future, pending};
+use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{join_all, select_all};
 use leasehold_api::Problem;
 use leasehold_net::{Channel, Runtime, for_cluster};
 use leasehold_types::{Address, ClusterId, Fault};
+use tokio::time::Instant;
 use tonic::{Response, Status};
 
 use crate::backoff::Backoff;
@@ -25,6 +30,8 @@ use crate::timeouts::Timeouts;
 const PAUSE_FIRST: Duration = Duration::from_millis(20);
 const ANSWER_OF_EACH_MAX: Duration = Duration::from_secs(1);
 const PAUSE_LONGEST: Duration = Duration::from_millis(500);
+/// Limit on the unanswered attempts of one call. The oldest ones stay, because a slow node answers them first.
+const OPEN_ATTEMPTS_MAX: usize = 4;
 
 #[derive(Debug)]
 pub(crate) struct Caller {
@@ -37,6 +44,7 @@ pub(crate) struct Caller {
     preferred: AtomicUsize,
     /// Computes timeouts from the round trips of all calls. The lock is never held across an await.
     timeouts: Mutex<Timeouts>,
+    started: Instant,
 }
 
 impl Caller {
@@ -52,6 +60,7 @@ impl Caller {
             channels,
             request_timeout,
             random,
+            started: runtime.now(),
             runtime,
             preferred: AtomicUsize::new(0),
             timeouts: Mutex::default(),
@@ -69,7 +78,7 @@ impl Caller {
     }
 
     /// Repeats a call until there is a definite answer, the request timeout passes, or `keep_on` returns
-    /// false after a fault.
+    /// false after a fault or timeout. In the last case it still waits for the attempts under way.
     ///
     /// If there is no definite answer, returns the first fault after which the request may have been applied.
     /// If there is no such fault, returns the last one.
@@ -81,15 +90,13 @@ impl Caller {
     where
         Fut: Future<Output = Result<Response<T>, Status>>,
     {
-        self.call_with(None, true, ask, keep_on).await
+        self.call_with(None, ask, keep_on).await
     }
 
-    /// Like [`call`](Self::call). A request that is not repeatable waits the whole request timeout for its answer. With a
-    /// `cluster`, only its nodes accept the request.
+    /// Like [`call`](Self::call). With a `cluster`, only its nodes accept the request.
     pub(crate) async fn call_with<T, Fut>(
         &self,
         cluster: Option<(&Identity, Purpose)>,
-        is_repeatable: bool,
         ask: impl Fn(Channel) -> Fut,
         keep_on: impl Fn(&Fault) -> bool,
     ) -> Result<T, Problem>
@@ -103,55 +110,85 @@ impl Caller {
         let mut route = Route::new(self.preferred.load(Ordering::Relaxed));
         let mut unknown: Option<Fault> = None;
         let mut other_clusters_in_a_row = 0;
+        let mut open: Vec<Attempt<Fut>> = Vec::new();
         loop {
             let own = match cluster {
                 Some((identity, purpose)) => identity.for_call(purpose).await,
                 None => Ok(None),
             };
-            let own = own.map_err(|conflict| unknown.clone().unwrap_or(conflict))?;
+            let own = own.map_err(|last| self.give_up(unknown.clone(), &open, last))?;
+            if open.len() == OPEN_ATTEMPTS_MAX {
+                unknown.get_or_insert_with(|| self.silence(&open[0]));
+                open.pop();
+            }
             let address = route.address(&self.endpoints);
-            let channel = for_cluster(self.channels.to(&address), own.as_ref());
-            let sent = runtime.now();
-            let until =
-                if is_repeatable { deadline.min(sent + timeouts.current()) } else { deadline };
-            let fault = match runtime.timeout_at(until, ask(channel)).await {
-                Some(Ok(response)) => {
-                    self.timeouts().answered(runtime.now() - sent);
-                    self.preferred.store(route.at, Ordering::Relaxed);
-                    return Ok(response.into_inner());
+            let answer = Box::pin(ask(for_cluster(self.channels.to(&address), own.as_ref())));
+            let (sent, timeout) = (runtime.now(), timeouts.within(self.request_timeout));
+            open.push(Attempt { address: address.clone(), endpoint: route.at, sent, answer });
+            let (mut until, mut is_backing_off) = (deadline.min(sent + timeout), false);
+            loop {
+                let fault = match runtime.timeout_at(until, first_answer(&mut open)).await {
+                    Some((at, Ok(response))) => {
+                        let now = runtime.now();
+                        self.timeouts().answered(now - open[at].sent, now - self.started);
+                        self.preferred.store(open[at].endpoint, Ordering::Relaxed);
+                        return Ok(response.into_inner());
+                    }
+                    Some((at, Err(status))) => {
+                        let fault = match Problem::from(&status) {
+                            Problem::Fault(fault) => fault,
+                            definite => return Err(definite),
+                        };
+                        if !fault.surely_not_applied() {
+                            unknown.get_or_insert_with(|| fault.clone());
+                        }
+                        open.remove(at);
+                        // The timeout of this attempt has already caused a retry.
+                        if is_backing_off || at < open.len() {
+                            continue;
+                        }
+                        fault
+                    }
+                    None if is_backing_off => break,
+                    None => {
+                        timeouts.timed_out(timeout);
+                        self.timeouts().timed_out(timeout);
+                        self.silence(&open[0])
+                    }
+                };
+                tracing::debug!(%address, %fault, "a call failed");
+                if let (Fault::OtherCluster { found, .. }, Some((identity, purpose))) =
+                    (&fault, cluster)
+                    && ClusterId::new(found).is_ok_and(|found| identity.saw(&address, &found))
+                {
+                    other_clusters_in_a_row += 1;
+                    let may_follow = purpose == Purpose::Read && !identity.is_pinned();
+                    if other_clusters_in_a_row >= self.endpoints.len() && !may_follow {
+                        return Err(self.give_up(unknown, &open, fault));
+                    }
+                } else {
+                    other_clusters_in_a_row = 0;
                 }
-                Some(Err(status)) => match Problem::from(&status) {
-                    Problem::Fault(fault) => fault,
-                    definite => return Err(definite),
-                },
-                None => {
-                    timeouts.timed_out();
-                    Fault::OutcomeUnknown { why: format!("{address} did not answer in time") }
+                // Without the cluster's id, nothing would show that another cluster answers at the leader's address.
+                route.after(&fault, own.is_some());
+                let again = runtime.now() + backoff.pause(&*self.random);
+                is_backing_off = again < deadline && keep_on(&fault);
+                if !is_backing_off && (open.is_empty() || runtime.now() >= deadline) {
+                    return Err(self.give_up(unknown, &open, fault));
                 }
-            };
-            tracing::debug!(%address, %fault, "a call failed");
-            let mut is_hopeless = false;
-            if let (Fault::OtherCluster { found, .. }, Some((identity, purpose))) =
-                (&fault, cluster)
-                && ClusterId::new(found).is_ok_and(|found| identity.saw(&address, &found))
-            {
-                other_clusters_in_a_row += 1;
-                let may_follow = purpose == Purpose::Read && !identity.is_pinned();
-                is_hopeless = other_clusters_in_a_row >= self.endpoints.len() && !may_follow;
-            } else {
-                other_clusters_in_a_row = 0;
+                until = if is_backing_off { again } else { deadline };
             }
-            // Without the cluster's id, nothing would show that another cluster answers at the leader's address.
-            route.after(&fault, own.is_some());
-            if !fault.surely_not_applied() && unknown.is_none() {
-                unknown = Some(fault.clone());
-            }
-            let again = runtime.now() + backoff.pause(&*self.random);
-            if again >= deadline || is_hopeless || !keep_on(&fault) {
-                return Err(unknown.unwrap_or(fault).into());
-            }
-            runtime.sleep_until(again).await;
         }
+    }
+
+    /// The error of a call without a definite answer. An unanswered attempt may still be applied.
+    fn give_up<F>(&self, unknown: Option<Fault>, open: &[Attempt<F>], last: Fault) -> Problem {
+        unknown.or_else(|| open.first().map(|oldest| self.silence(oldest))).unwrap_or(last).into()
+    }
+
+    fn silence<F>(&self, attempt: &Attempt<F>) -> Fault {
+        let waited = self.runtime.now() - attempt.sent;
+        Fault::OutcomeUnknown { why: self.timeouts().describe(&attempt.address, waited) }
     }
 
     /// Calls every endpoint once. Returns the answers that come within a second. The next call begins with an endpoint that has answered.
@@ -174,6 +211,24 @@ impl Caller {
     fn timeouts(&self) -> std::sync::MutexGuard<'_, Timeouts> {
         self.timeouts.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// An attempt under way.
+struct Attempt<F> {
+    address: Address,
+    /// The index of the endpoint whose turn it was.
+    endpoint: usize,
+    sent: Instant,
+    answer: Pin<Box<F>>,
+}
+
+/// Waits for the answer to any attempt, and returns it with the index of the attempt. Cancel safe.
+async fn first_answer<F: Future>(open: &mut [Attempt<F>]) -> (usize, F::Output) {
+    if open.is_empty() {
+        return pending().await;
+    }
+    let (answer, at, _) = select_all(open.iter_mut().map(|attempt| &mut attempt.answer)).await;
+    (at, answer)
 }
 
 /// Chooses the node for the next attempt: the leader if a node has named it, otherwise the endpoints in turn.

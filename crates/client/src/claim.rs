@@ -136,7 +136,7 @@ pub(crate) struct Claim {
     met_embargo: bool,
     /// The attempt under way. Nothing else is sent until it is answered or times out.
     in_flight: Option<u64>,
-    /// An event was pushed during the attempt under way, so its answer can be older than the event.
+    /// An event was pushed or a stream was opened since the last attempt, so the next answer can be outdated.
     must_ask_again: bool,
     send_at: Duration,
     /// Earliest time of the next message, which limits the message rate.
@@ -293,10 +293,11 @@ impl Claim {
     /// Renews the claim as soon as possible, because the node has pushed an event about it or a new stream
     /// was opened.
     pub(crate) fn ask_soon(&mut self, turn: &Turn<'_>) {
-        if matches!(self.phase, Phase::Accepted | Phase::Held { .. }) {
+        let is_accepted = matches!(self.phase, Phase::Accepted | Phase::Held { .. });
+        if is_accepted {
             self.send_at = self.send_at.min(turn.at);
-            self.must_ask_again = self.in_flight.is_some();
         }
+        self.must_ask_again = is_accepted || self.in_flight.is_none();
     }
 
     fn hold(&mut self, token: FencingToken, seat: Option<u32>, turn: &mut Turn<'_>) {

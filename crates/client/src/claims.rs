@@ -5,12 +5,13 @@
 //! the changes to the application before it sends anything new.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_api::{Problem, RENEW_ITEMS_MAX};
 use leasehold_clock::Reading;
-use leasehold_types::{Acquire, ClaimAnswer, Fault, RequestId};
+use leasehold_types::{Acquire, Address, ClaimAnswer, Fault, RequestId};
 
 use crate::AcquireError;
 use crate::attempts::{Answered, Attempts};
@@ -23,7 +24,7 @@ use crate::timeouts::Timeouts;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClaimKey(pub u64);
 
-/// The client gives up the stream after this many consecutive timeouts, even if the node still sends other
+/// The client looks for another stream after this many consecutive timeouts, even if the node still sends other
 /// messages.
 const TIMEOUTS_IN_A_ROW_MAX: u32 = 2;
 
@@ -61,6 +62,7 @@ struct Tracked {
 #[derive(Debug)]
 struct Attempt {
     sent_at: Duration,
+    timeout: Duration,
     to_send: ToSend,
     about: Vec<(ClaimKey, RequestId)>,
 }
@@ -127,7 +129,6 @@ impl Claims {
     pub fn stream_opened(&mut self, request_memory: Duration, now: Reading) {
         self.move_to(&now);
         self.settings.request_memory = request_memory;
-        self.timeouts.path_changed();
         self.heard_at = self.at;
         self.timeouts_in_a_row = 0;
         self.suspect = false;
@@ -161,15 +162,46 @@ impl Claims {
     }
 
     /// Handles the loss of the stream. Unanswered messages are repeated on the next stream. A lease with an
-    /// unanswered renewal becomes uncertain, unless the client itself left the stream for a better one.
-    pub fn stream_lost(&mut self, left_for_a_better: bool, now: Reading) {
-        self.move_to(&now);
-        for (number, attempt) in self.attempts.abandon() {
-            self.unanswered(number, attempt.about, !left_for_a_better, now);
-        }
+    /// unanswered renewal becomes uncertain.
+    pub fn stream_lost(&mut self, now: Reading) {
+        let numbers = self.end_stream(true, now);
+        self.forget(numbers);
     }
 
-    /// Whether the stream should be given up, because messages on it go unanswered.
+    /// Handles the move to another stream. Unanswered messages are repeated there, but late answers on the old stream still
+    /// count. Returns the numbers of the old stream's attempts.
+    pub fn stream_left(&mut self, now: Reading) -> Range<u64> {
+        self.end_stream(false, now)
+    }
+
+    fn end_stream(&mut self, in_doubt: bool, now: Reading) -> Range<u64> {
+        self.move_to(&now);
+        let numbers = self.attempts.change_stream();
+        let open = self.attempts.among(numbers.clone());
+        for (number, about) in open.map(|(n, it)| (n, it.about.clone())).collect::<Vec<_>>() {
+            self.unanswered(number, about, in_doubt, now);
+        }
+        numbers
+    }
+
+    /// Whether one of these attempts is unanswered.
+    pub fn awaits(&self, numbers: Range<u64>) -> bool {
+        self.attempts.among(numbers).next().is_some()
+    }
+
+    /// Forgets the attempts of a stream that was left, because the stream is closed.
+    pub fn forget(&mut self, numbers: Range<u64>) {
+        self.attempts.forget(numbers);
+    }
+
+    /// Describes the wait for the oldest of these attempts, which went to `address`. `None` unless it has timed out.
+    pub fn slowness(&self, address: &Address, numbers: Range<u64>) -> Option<String> {
+        let (_, oldest) = self.attempts.among(numbers).next()?;
+        let waited = self.at - oldest.sent_at;
+        (waited >= oldest.timeout).then(|| self.timeouts.describe(address, waited))
+    }
+
+    /// Whether the client should look for another stream, because messages on this one go unanswered.
     pub const fn is_stream_suspect(&self) -> bool {
         self.suspect
     }
@@ -190,10 +222,21 @@ impl Claims {
 
     /// Handles the answer to an attempt. An answer that matches no attempt is ignored.
     pub fn answered(&mut self, number: u64, answer: Reply, now: Reading) {
-        self.heard(now);
+        self.move_to(&now);
         let Some(answered) = self.attempts.answered(number) else { return };
-        self.timeouts.answered(self.at.saturating_sub(answered.about.sent_at));
-        self.timeouts_in_a_row = 0;
+        let is_definite = answer.fault().is_none();
+        if is_definite {
+            self.timeouts.answered(self.at - answered.about.sent_at, self.at);
+        }
+        let of_stream = self.attempts.of_stream();
+        if of_stream.contains(&number) {
+            (self.heard_at, self.timeouts_in_a_row) = (self.at, 0);
+            // The current stream works, and carries a repetition of each older attempt.
+            if is_definite {
+                self.suspect = false;
+                self.forget(0..of_stream.start);
+            }
+        }
         self.settle(number, answered, answer, now);
     }
 
@@ -326,23 +369,23 @@ impl Claims {
     /// Registers an attempt. The timeout of a renewal is shorter if the lease is not valid for much longer,
     /// so that there is time to try another node.
     fn open(&mut self, to_send: ToSend, about: Vec<(ClaimKey, RequestId)>, now: Reading) -> u64 {
-        let urgent = about
+        let left = about
             .iter()
             .filter_map(|(key, _)| self.entries.get(key)?.claim.validity())
-            .map(|validity| validity.bound().remaining(&now) / 3)
-            .min()
-            .filter(|_| to_send == ToSend::Renew);
-        let usual = self.timeouts.current();
-        let timeout = urgent.map_or(usual, |urgent| usual.min(urgent.max(Timeouts::FLOOR)));
+            .map(|validity| validity.bound().remaining(&now))
+            // A waiting claim can outlive its validity, and haste would then only flood a slow cluster.
+            .filter(|left| to_send == ToSend::Renew && !left.is_zero())
+            .min();
+        let timeout = self.timeouts.within(left.unwrap_or(Duration::MAX));
         let sent_at = self.at;
-        self.attempts.open(now, sent_at + timeout, |_| Attempt { sent_at, to_send, about })
+        self.attempts.open(now, sent_at + timeout, |_| Attempt { sent_at, timeout, to_send, about })
     }
 
     fn timed_out(&mut self, number: u64, now: Reading) {
         let Some((_, attempt)) = self.attempts.get(number) else { return };
         let silent_since = attempt.sent_at >= self.heard_at;
         let about = attempt.about.clone();
-        self.timeouts.timed_out();
+        self.timeouts.timed_out(attempt.timeout);
         self.timeouts_in_a_row += 1;
         self.suspect |= silent_since || self.timeouts_in_a_row >= TIMEOUTS_IN_A_ROW_MAX;
         self.unanswered(number, about, true, now);

@@ -86,7 +86,7 @@ impl Client {
         Fut: Future<Output = Result<Response<T>, Status>>,
     {
         let Inner { identity, caller, .. } = &*self.inner;
-        match caller.call_with(Some((identity, purpose)), true, ask, |_| true).await {
+        match caller.call_with(Some((identity, purpose)), ask, |_| true).await {
             Err(Problem::Fault(fault)) => Err(identity.explain(fault, purpose).into()),
             answer => answer,
         }

@@ -77,7 +77,8 @@
 //! A timeout means that the outcome is unknown, not that the request failed. So the client repeats a request
 //! until there is a definite answer or the request timeout passes. That is safe, because the server
 //! recognizes a repeated request: an acquire has a request id, a write has a sequence number, and a release
-//! names its token.
+//! names its token. Timeouts follow the measured round trips. A timeout starts another attempt, and a late answer to the first
+//! one still counts.
 //!
 //! * A [`Fault`](types::Fault) means that there was no definite answer in time.
 //! * A [`Refusal`](types::Refusal) is a definite no. After it, no earlier attempt of the same request can

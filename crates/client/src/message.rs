@@ -1,7 +1,7 @@
 //! Messages between the client and the cluster, as checked types without the wire format.
 
 use leasehold_api::Problem;
-use leasehold_types::{Acquire, ClaimAnswer, FencingToken, RequestId, ResourceName};
+use leasehold_types::{Acquire, ClaimAnswer, Fault, FencingToken, RequestId, ResourceName};
 use std::time::Duration;
 
 /// A request to the cluster. Each attempt carries one.
@@ -53,4 +53,14 @@ pub enum Reply {
         /// How long to wait before a retry, if waiting can help.
         retry_after: Option<Duration>,
     },
+}
+
+impl Reply {
+    /// The fault, if this is no definite answer.
+    pub const fn fault(&self) -> Option<&Fault> {
+        match self {
+            Self::Failed { problem: Problem::Fault(fault), .. } => Some(fault),
+            _ => None,
+        }
+    }
 }

@@ -5,13 +5,18 @@
 //!
 //! Each step first reports leases that are no longer valid to the application, and only then sends messages.
 //! Otherwise a Release could let another client get the resource while the application still uses it.
+//!
+//! A timeout closes no stream, because the node may only be slow. The session dials another node, and uses its stream until the
+//! new one is open. Even then it listens on the old stream for late answers.
 
 use std::future::{Future, ready};
+use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use futures_util::future::select_all;
 use leasehold_api::Problem;
 use leasehold_clock::Reading;
 use leasehold_types::{Acquire, Address, Fault};
@@ -19,7 +24,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::AcquireError;
 use crate::backoff::Backoff;
-use crate::claim::Settings;
+use crate::claim::{News, Settings};
 use crate::claims::{ClaimKey, Claims};
 use crate::config::CheckedConfig;
 use crate::connection::Connection;
@@ -44,6 +49,8 @@ const PAUSE_FIRST: Duration = Duration::from_millis(20);
 const PAUSE_LONGEST: Duration = Duration::from_secs(1);
 /// The client leaves a node after this many consecutive answers with a fault.
 const FAULTS_IN_A_ROW_MAX: u32 = 3;
+/// Limit on the old streams. The oldest ones stay, because a slow cluster answers them first.
+const OLD_STREAMS_MAX: usize = 4;
 
 #[derive(Debug)]
 pub(crate) struct Request {
@@ -73,6 +80,9 @@ impl SessionHandle {
 type Dialled = (Address, Result<(Connection, NodeStatus), Problem>);
 type Dial = Pin<Box<dyn Future<Output = Dialled> + Send>>;
 
+/// A stream that the session has left, with the numbers of its attempts.
+type OldStream = (Connection, Range<u64>);
+
 struct Session {
     config: CheckedConfig,
     identity: Arc<Identity>,
@@ -83,8 +93,13 @@ struct Session {
     started: Reading,
     endpoints: Endpoints,
     connection: Option<Connection>,
-    /// A connection attempt in progress: for a first stream, or for a stream to the leader that replaces the
-    /// current one.
+    /// Whether the session looks for another node, because the current one is slow or keeps failing.
+    is_leaving: bool,
+    /// Earlier streams with unanswered attempts, oldest first.
+    old_streams: Vec<OldStream>,
+    /// Whether the log has named the current slowness.
+    is_slowness_logged: bool,
+    /// A connection attempt in progress: for a first stream, or for a stream that replaces the current one.
     dial: Option<Dial>,
     redial: Backoff,
     /// Pause before the next connection attempt, if there is no stream.
@@ -98,6 +113,8 @@ enum Event {
     Requested(Option<Request>),
     Ending(Option<Ending>),
     NodeMessage(Result<NodeMessage, Fault>),
+    /// A message on the old stream with this index.
+    LateMessage(usize, Result<NodeMessage, Fault>),
     Dialled(Box<Dialled>),
     /// A timer has fired, or the full send queue has room again.
     Woken,
@@ -129,6 +146,9 @@ impl Session {
             endings: Some(endings),
             started,
             connection: None,
+            is_leaving: false,
+            old_streams: Vec::new(),
+            is_slowness_logged: false,
             dial: None,
             redial: Backoff::new(PAUSE_FIRST, PAUSE_LONGEST),
             redial_pause: Duration::ZERO,
@@ -162,11 +182,12 @@ impl Session {
     /// Waits for the next event, or until `wake` completes.
     async fn next_event(&mut self, wake: impl Future<Output = ()>) -> Event {
         let idle = self.claims.is_empty();
-        let Self { requests, endings, connection, dial, .. } = self;
+        let Self { requests, endings, connection, old_streams, dial, .. } = self;
         tokio::select! {
             biased;
             dialled = finish(dial) => Event::Dialled(Box::new(dialled)),
             ending = receive_ending(endings) => Event::Ending(ending),
+            late = listen_to_old(old_streams), if !old_streams.is_empty() => late,
             said = listen(connection, idle) => said,
             request = receive_request(requests) => Event::Requested(request),
             () = wake => Event::Woken,
@@ -211,6 +232,12 @@ impl Session {
                 self.welcomed(&welcome, now);
             }
             Event::NodeMessage(Err(fault)) => self.stream_failed(&fault, now),
+            Event::LateMessage(_, Ok(NodeMessage::Answered(attempt, answer))) => {
+                self.claims.answered(attempt, answer, now)
+            }
+            // The current stream brings the same events.
+            Event::LateMessage(_, Ok(_)) => {}
+            Event::LateMessage(at, Err(_)) => self.claims.forget(self.old_streams.remove(at).1),
             Event::Dialled(dialled) => self.dialled(*dialled, now),
             Event::Woken => self.follow(now),
         }
@@ -220,16 +247,14 @@ impl Session {
     fn step(&mut self) {
         let now = self.config.clock.read();
         self.claims.tick(now);
-        if self.claims.is_stream_suspect() && self.connection.is_some() {
-            let silent = Fault::OutcomeUnknown { why: "the node does not answer".into() };
-            self.stream_failed(&silent, now);
+        if self.claims.is_stream_suspect() {
+            self.leave(&Fault::OutcomeUnknown { why: "the node does not answer".into() }, now);
         }
-        // A read can make the client follow a new cluster.
-        if self.owners.cluster_id.as_ref().is_some_and(|id| !self.identity.is_own(id)) {
-            self.stream_failed(&Fault::NoLeader { leader_address: None }, now);
-        }
+        self.close_other_cluster(now);
         self.tell(now);
-        if self.connection.is_none() && self.dial.is_none() && !self.claims.is_empty() {
+        self.old_streams.retain(|(_, numbers)| self.claims.awaits(numbers.clone()));
+        let needs_stream = self.connection.is_none() || self.is_leaving;
+        if needs_stream && self.dial.is_none() && !self.claims.is_empty() {
             let address = self.endpoints.pick(self.at(&now));
             self.dial_after(self.redial_pause, address);
         }
@@ -263,17 +288,46 @@ impl Session {
         }
     }
 
+    /// Closes all streams if the client has followed a new cluster, which a read or a dial can cause.
+    fn close_other_cluster(&mut self, now: Reading) {
+        if self.owners.cluster_id.as_ref().is_some_and(|id| !self.identity.is_own(id)) {
+            self.stream_failed(&Fault::NoLeader { leader_address: None }, now);
+            self.old_streams.drain(..).for_each(|(_, numbers)| self.claims.forget(numbers));
+        }
+    }
+
     fn tell(&mut self, now: Reading) {
         loop {
             let changes = self.claims.take_changes();
             if changes.is_empty() {
                 return;
             }
-            for (key, change) in changes {
+            for (key, mut change) in changes {
+                self.name_slowness(&mut change);
                 if !self.owners.tell(key, change) {
                     self.claims.give_up(key, now);
                 }
             }
+        }
+    }
+
+    /// Adds the slow node and the measured times to an error, or logs them when a lease ends.
+    fn name_slowness(&mut self, change: &mut News) {
+        let old = self.old_streams.iter().map(|(old, numbers)| (old, numbers.clone()));
+        let mut streams = old.chain(self.connection.iter().map(|current| (current, 0..u64::MAX)));
+        let mut find = || streams.find_map(|(it, its)| self.claims.slowness(&it.address, its));
+        match change {
+            News::Failed(AcquireError::Fault(Fault::OutcomeUnknown { why }))
+            | News::Over(Err(Fault::OutcomeUnknown { why })) => {
+                why.extend(find().map(|slowness| format!(": {slowness}")));
+            }
+            // The application can give up a lease just before its validity runs out.
+            News::Lost(_) if !self.is_slowness_logged => {
+                let Some(slowness) = find() else { return };
+                tracing::error!("a lease ends while the cluster is slow: {slowness}");
+                self.is_slowness_logged = true;
+            }
+            _ => {}
         }
     }
 
@@ -288,15 +342,15 @@ impl Session {
     }
 
     fn answered(&mut self, attempt: u64, answer: Reply, now: Reading) {
-        let fault = match &answer {
-            Reply::Failed { problem: Problem::Fault(fault), .. } => Some(fault.clone()),
-            _ => None,
-        };
+        let fault = answer.fault().cloned();
         self.claims.answered(attempt, answer, now);
         match fault {
             None => {
-                self.faults_in_a_row = 0;
+                (self.faults_in_a_row, self.is_slowness_logged) = (0, false);
                 self.redial.reset();
+                if std::mem::take(&mut self.is_leaving) {
+                    self.dial = None;
+                }
             }
             Some(fault) => self.answered_with(&fault, now),
         }
@@ -327,7 +381,7 @@ impl Session {
         }
         self.faults_in_a_row += 1;
         if self.faults_in_a_row >= FAULTS_IN_A_ROW_MAX && self.dial.is_none() {
-            self.stream_failed(fault, now);
+            self.leave(fault, now);
         }
     }
 
@@ -364,10 +418,15 @@ impl Session {
     ) {
         // Leases that the previous stream has granted belong to its cluster.
         self.tell(now);
+        self.close_other_cluster(now);
         self.owners.cluster_id = Some(welcome.cluster_id.clone());
-        if self.connection.replace(connection).is_some() {
-            self.claims.stream_lost(true, now);
+        if let Some(old) = self.connection.replace(connection) {
+            if self.old_streams.len() == OLD_STREAMS_MAX {
+                self.claims.forget(self.old_streams.remove(OLD_STREAMS_MAX - 1).1);
+            }
+            self.old_streams.push((old, self.claims.stream_left(now)));
         }
+        self.is_leaving = false;
         let leads = welcome.leader_id == Some(welcome.node_id);
         tracing::debug!(%address, node_id = %welcome.node_id, leads, "connected to a node");
         self.endpoints.opened(address, leads);
@@ -395,10 +454,20 @@ impl Session {
     }
 
     fn stream_failed(&mut self, fault: &Fault, now: Reading) {
-        let Some(connection) = self.connection.take() else { return };
-        tracing::debug!(address = %connection.address, %fault, "the stream to a node failed");
+        self.leave(fault, now);
+        if self.connection.take().is_some() {
+            self.claims.stream_lost(now);
+        }
+    }
+
+    /// Begins to look for another node. A definite answer from the current node ends the search.
+    fn leave(&mut self, fault: &Fault, now: Reading) {
+        let Some(connection) = self.connection.as_ref().filter(|_| !self.is_leaving) else {
+            return;
+        };
+        tracing::debug!(address = %connection.address, %fault, "the client looks for another node");
         self.endpoints.failed(&connection.address, self.at(&now));
-        self.claims.stream_lost(false, now);
+        self.is_leaving = true;
         self.leader_elsewhere = None;
         self.faults_in_a_row = 0;
         self.redial_pause = self.redial.pause(&*self.config.random);
@@ -437,6 +506,12 @@ async fn listen(connection: &mut Option<Connection>, idle: bool) -> Event {
         Some(connection) => Event::NodeMessage(connection.next().await),
         None => std::future::pending().await,
     }
+}
+
+/// Waits for a message on any of one or more old streams. Cancel safe.
+async fn listen_to_old(streams: &mut [OldStream]) -> Event {
+    let (message, at, _) = select_all(streams.iter_mut().map(|(it, _)| it.next().boxed())).await;
+    Event::LateMessage(at, message)
 }
 
 async fn receive_request(requests: &mut Option<mpsc::Receiver<Request>>) -> Option<Request> {

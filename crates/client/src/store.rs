@@ -301,17 +301,15 @@ impl StoreClient {
     ) -> Result<Written, StoreError> {
         let request = pb::WriteRequest { database_id: self.database_id().await?, ..request };
         let in_doubt = AtomicBool::new(false);
-        let is_repeatable = keep_on(&Fault::OutcomeUnknown { why: String::new() });
-        let call = self.inner.caller.call_with(
-            None,
-            is_repeatable,
+        let call = self.inner.caller.call(
             |channel| {
                 let request = request.clone();
                 async move { client(channel).write(request).await }
             },
             |fault| {
-                in_doubt.fetch_or(!fault.surely_not_applied(), Ordering::Relaxed);
-                keep_on(fault)
+                let is_repeated = keep_on(fault);
+                in_doubt.fetch_or(is_repeated && !fault.surely_not_applied(), Ordering::Relaxed);
+                is_repeated
             },
         );
         match call.await.map_err(StoreError::from) {

@@ -3,67 +3,72 @@
 //! This is the estimator of RFC 6298: `timeout = smoothed + 4 * variation`, from a smoothed round trip and
 //! its variation. Each unanswered attempt doubles the timeout, until a new round trip is measured (Karn and
 //! Partridge, SIGCOMM 1987). Repeated attempts are measured too, because each one has its own number,
-//! which the answer contains.
+//! which the answer contains. Faults are not measured, because they come quickly even from a slow cluster.
 //!
 //! The shortest timeout is 200 ms, enough for a disk sync and a commit. The RFC's minimum of 1 s is for the
 //! coarse timers of TCP.
 
 use std::time::Duration;
 
+use leasehold_types::Address;
+
 const FIRST: Duration = Duration::from_secs(1);
 const FLOOR: Duration = Duration::from_millis(200);
 const CEILING: Duration = Duration::from_secs(5);
 const GRAIN: Duration = Duration::from_millis(1);
-const DOUBLINGS_MAX: u32 = 8;
+/// An estimate of this age is replaced by the next round trip. The RFC's averages alone would remember past slowness for
+/// minutes, because a holder measures only three round trips in a ttl.
+const ESTIMATE_AGE_MAX: Duration = Duration::from_secs(30);
 
 /// Estimates the timeout for the next attempt.
 #[derive(Clone, Debug, Default)]
 pub struct Timeouts {
     measured: Option<Measured>,
-    doublings: u32,
+    /// Twice the longest timeout that has passed since the last measurement.
+    doubled: Duration,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Measured {
     smoothed: Duration,
     variation: Duration,
+    last: Duration,
+    began_at: Duration,
 }
 
 impl Timeouts {
-    /// The shortest timeout: 200 ms.
-    pub const FLOOR: Duration = FLOOR;
-
-    /// The timeout for the next attempt: 200 ms to 5 s, and 1 s before any round trip was measured.
-    pub fn current(&self) -> Duration {
-        let base = match self.measured {
-            None => FIRST,
-            Some(Measured { smoothed, variation }) => smoothed + GRAIN.max(variation * 4),
-        };
-        base.max(FLOOR).saturating_mul(1 << self.doublings).min(CEILING)
+    /// The timeout for the next attempt: 200 ms to 5 s, and 1 s before any round trip was measured. It takes at most a third of
+    /// the time that is `left`, so that the client can still try other nodes.
+    pub fn within(&self, left: Duration) -> Duration {
+        let base = self.measured.map_or(FIRST, |it| it.smoothed + GRAIN.max(it.variation * 4));
+        base.max(self.doubled).min(left / 3).clamp(FLOOR, CEILING)
     }
 
-    /// Records the round trip of an answered attempt.
-    pub fn answered(&mut self, round_trip: Duration) {
-        let round_trip = round_trip.min(Duration::from_secs(3_600));
-        self.measured = Some(match self.measured {
-            None => Measured { smoothed: round_trip, variation: round_trip / 2 },
-            Some(Measured { smoothed, variation }) => Measured {
-                variation: variation * 3 / 4 + smoothed.abs_diff(round_trip) / 4,
-                smoothed: smoothed * 7 / 8 + round_trip / 8,
-            },
-        });
-        self.doublings = 0;
+    /// Records the round trip of an attempt that got a definite answer. `at` is the time since the client started.
+    pub fn answered(&mut self, round_trip: Duration, at: Duration) {
+        let last = round_trip.min(Duration::from_secs(3_600));
+        self.measured =
+            Some(match self.measured.filter(|it| at < it.began_at + ESTIMATE_AGE_MAX) {
+                None => Measured { smoothed: last, variation: last / 2, last, began_at: at },
+                Some(Measured { smoothed, variation, began_at, .. }) => Measured {
+                    variation: variation * 3 / 4 + smoothed.abs_diff(last) / 4,
+                    smoothed: smoothed * 7 / 8 + last / 8,
+                    last,
+                    began_at,
+                },
+            });
+        self.doubled = Duration::ZERO;
     }
 
-    /// Records that an attempt timed out, which doubles the next timeout.
-    pub fn timed_out(&mut self) {
-        self.doublings = (self.doublings + 1).min(DOUBLINGS_MAX);
+    /// Records that an attempt got no answer within `timeout`. Attempts that time out together double the next timeout only once.
+    pub fn timed_out(&mut self, timeout: Duration) {
+        self.doubled = self.doubled.max(timeout.saturating_mul(2));
     }
 
-    /// Ends the doubling after the client has connected to another node. The measured round trip is kept as a
-    /// first estimate.
-    pub fn path_changed(&mut self) {
-        self.doublings = 0;
+    /// Describes a slow node with the measured values, for errors and the log.
+    pub fn describe(&self, address: &Address, waited: Duration) -> String {
+        let last = self.measured.map(|it| format!(", and the last answer took {:.1?}", it.last));
+        format!("{address} has not answered for {waited:.1?}{}", last.unwrap_or_default())
     }
 }
 
@@ -75,61 +80,68 @@ mod tests {
         Duration::from_millis(ms)
     }
 
+    impl Timeouts {
+        fn current(&self) -> Duration {
+            self.within(Duration::MAX)
+        }
+    }
+
     #[test]
     fn the_first_timeout_is_a_second_and_then_follows_what_is_measured() {
         let mut timeouts = Timeouts::default();
         assert_eq!(timeouts.current(), ms(1_000));
-        timeouts.answered(ms(400));
+        timeouts.answered(ms(400), ms(0));
         assert_eq!(timeouts.current(), ms(400 + 4 * 200), "RFC 6298, rule 2.2");
-        timeouts.answered(ms(400));
+        timeouts.answered(ms(400), ms(0));
         assert_eq!(timeouts.current(), ms(400 + 4 * 150), "RFC 6298, rule 2.3");
     }
 
     #[test]
     fn a_round_trip_that_differs_counts_a_quarter_in_the_variation_and_an_eighth_in_the_mean() {
         let mut timeouts = Timeouts::default();
-        timeouts.answered(ms(400));
-        timeouts.answered(ms(600));
+        timeouts.answered(ms(400), ms(0));
+        timeouts.answered(ms(600), ms(0));
         assert_eq!(timeouts.current(), ms(350 + 75 + 4 * (150 + 50)));
     }
 
     #[test]
-    fn doubling_is_about_the_path_and_ends_with_it() {
-        let mut timeouts = Timeouts::default();
-        timeouts.answered(ms(400));
-        let measured = timeouts.current();
-        timeouts.timed_out();
-        assert_eq!(timeouts.current(), measured * 2);
-        timeouts.path_changed();
-        assert_eq!(timeouts.current(), measured);
+    fn a_holder_has_its_short_timeout_again_within_a_minute_after_slowness() {
+        for slow_renewals in 1..10 {
+            let mut timeouts = Timeouts::default();
+            for renewal in 0..slow_renewals + 5 {
+                let round_trip = if renewal < slow_renewals { ms(2_500) } else { ms(2) };
+                timeouts.answered(round_trip, ms(10_000) * renewal);
+            }
+            assert_eq!(timeouts.current(), FLOOR, "after {slow_renewals} slow renewals");
+        }
     }
 
     #[test]
     fn a_steady_path_comes_down_to_the_floor() {
         let mut timeouts = Timeouts::default();
-        (0..50).for_each(|_| timeouts.answered(ms(2)));
+        (0..50).for_each(|_| timeouts.answered(ms(2), ms(0)));
         assert_eq!(timeouts.current(), FLOOR);
     }
 
     #[test]
     fn a_timeout_stays_doubled_until_a_round_trip_is_measured() {
         let mut timeouts = Timeouts::default();
-        (0..50).for_each(|_| timeouts.answered(ms(2)));
-        timeouts.timed_out();
-        assert_eq!(timeouts.current(), FLOOR * 2);
-        timeouts.timed_out();
+        (0..50).for_each(|_| timeouts.answered(ms(2), ms(0)));
+        (0..10).for_each(|_| timeouts.timed_out(FLOOR));
+        assert_eq!(timeouts.current(), FLOOR * 2, "ten attempts that were sent together");
+        timeouts.timed_out(FLOOR * 2);
         assert_eq!(timeouts.current(), FLOOR * 4);
-        timeouts.answered(ms(2));
+        timeouts.answered(ms(2), ms(0));
         assert_eq!(timeouts.current(), FLOOR);
     }
 
     #[test]
     fn doubling_ends_at_the_ceiling_and_extremes_do_not_overflow() {
         let mut timeouts = Timeouts::default();
-        (0..100).for_each(|_| timeouts.timed_out());
+        (0..100).for_each(|_| timeouts.timed_out(timeouts.current()));
         assert_eq!(timeouts.current(), CEILING);
-        timeouts.answered(Duration::MAX);
-        timeouts.answered(Duration::ZERO);
+        timeouts.answered(Duration::MAX, ms(0));
+        timeouts.answered(Duration::ZERO, ms(0));
         assert_eq!(timeouts.current(), CEILING);
     }
 
@@ -137,7 +149,7 @@ mod tests {
     fn a_slow_path_has_a_longer_timeout_than_its_round_trip() {
         let mut timeouts = Timeouts::default();
         for round_trip in [900, 1_100, 950, 1_300, 1_000] {
-            timeouts.answered(ms(round_trip));
+            timeouts.answered(ms(round_trip), ms(0));
             assert!(timeouts.current() > ms(round_trip));
         }
     }

@@ -192,8 +192,9 @@ impl World {
                 self.claims.pushed(request, now);
             }
             Step::Opened { memory } => self.claims.stream_opened(*memory, now),
-            Step::Lost { for_a_better } => {
-                self.claims.stream_lost(*for_a_better, now);
+            Step::Lost { for_a_better: true } => _ = self.claims.stream_left(now),
+            Step::Lost { for_a_better: false } => {
+                self.claims.stream_lost(now);
                 self.open.clear();
             }
             Step::GiveUp { key } => _ = self.claims.give_up(self.key(*key), now),

@@ -103,12 +103,12 @@ impl Claim {
         match problem {
             Problem::Refusal(Refusal::Ended { why }) => self.id_ended(*why, turn),
             Problem::Refusal(Refusal::NotHolder { .. }) => self.not_known(turn),
-            _ => {
+            _ if awaited => {
                 self.doubt(turn);
-                if awaited {
-                    self.plan_retry(retry_after, turn);
-                }
+                self.plan_retry(retry_after, turn);
             }
+            // A late fault says nothing about the attempts that have followed.
+            _ => {}
         }
     }
 

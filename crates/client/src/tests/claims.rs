@@ -315,7 +315,7 @@ fn a_push_that_overtakes_the_answer_to_a_renewal_causes_another_one() {
 fn a_grant_that_is_too_old_when_it_is_heard_of_is_renewed_first() {
     let mut desk = Desk::asking(60_000);
     let (attempt, command) = desk.one_at(0);
-    desk.claims.stream_lost(false, desk.now);
+    desk.claims.stream_lost(desk.now);
     let (again, _) = desk.one_at(10);
     assert_eq!(desk.answer(attempt, acquired(&command, held(6), TTL)), [], "another stream's");
     desk.now = at(TTL);
@@ -643,7 +643,7 @@ fn a_lease_that_is_left_is_neither_renewed_nor_released() {
 fn what_was_asked_on_a_lost_stream_is_asked_again_on_the_next_at_once() {
     let mut desk = Desk::holding();
     let (sent_at, (lost, command)) = desk.next_message();
-    desk.claims.stream_lost(false, desk.now);
+    desk.claims.stream_lost(desk.now);
     let changes = desk.changes();
     assert!(matches!(changes[..], [News::Proven(validity)] if validity.is_doubted()));
     desk.claims.stream_opened(Duration::from_secs(60), desk.now);
@@ -659,7 +659,7 @@ fn a_new_stream_hears_of_every_claim_at_once_so_that_it_can_push() {
     let (attempt, command) = desk.one_at(0);
     desk.answer(attempt, acquired(&command, WAITING, TTL));
     assert_eq!(desk.at(1_000), [], "nothing is due");
-    desk.claims.stream_lost(false, desk.now);
+    desk.claims.stream_lost(desk.now);
     desk.claims.stream_opened(Duration::from_secs(60), desk.now);
     assert!(matches!(desk.one_at(1_000).1, Command::Renew(_)));
 }
@@ -668,8 +668,42 @@ fn a_new_stream_hears_of_every_claim_at_once_so_that_it_can_push() {
 fn a_stream_left_for_a_better_one_casts_no_doubt() {
     let mut desk = Desk::holding();
     desk.next_message();
-    desk.claims.stream_lost(true, desk.now);
+    desk.claims.stream_left(desk.now);
     assert_eq!(desk.changes(), []);
+}
+
+#[test]
+fn only_a_definite_answer_makes_the_timeout_small_again() {
+    let mut desk = Desk::holding();
+    desk.claims.give_up(KEY, desk.now);
+    let gap = |desk: &mut Desk| {
+        let (sent_at, _) = desk.next_message();
+        let (again_at, (again, _)) = desk.next_message();
+        desk.answer(again, failed(no_leader()));
+        desk.claims.stream_left(desk.now);
+        desk.claims.stream_opened(Duration::from_secs(60), desk.now);
+        again_at - sent_at
+    };
+    assert_eq!([gap(&mut desk), gap(&mut desk), gap(&mut desk)], [200, 400, 800]);
+}
+
+#[test]
+fn a_claim_that_was_accepted_on_an_old_stream_is_still_presented_to_the_new_one() {
+    let mut desk = Desk::asking(60_000);
+    let (attempt, command) = desk.one_at(0);
+    desk.claims.stream_left(desk.now);
+    desk.claims.stream_opened(Duration::from_secs(60), desk.now);
+    desk.answer(attempt, acquired(&command, WAITING, TTL));
+    assert!(matches!(desk.one_at(10).1, Command::Renew(_)));
+}
+
+#[test]
+fn a_late_fault_casts_no_doubt_on_a_later_renewal() {
+    let mut desk = Desk::holding();
+    let (first, command) = desk.next_message().1;
+    let (second, _) = desk.next_message().1;
+    desk.answer(second, renewed(&command, held(5), TTL));
+    assert_eq!(desk.answer(first, failed(unknown())), []);
 }
 
 #[test]

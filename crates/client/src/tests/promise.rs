@@ -57,7 +57,6 @@ struct Machine {
     rate_ppm: i64,
     suspended_us: u64,
     stopped_until: u64,
-    stream: u64,
     key: ClaimKey,
     asked: bool,
     belief: Option<(FencingToken, Validity)>,
@@ -84,8 +83,8 @@ impl Machine {
 }
 
 enum Packet {
-    Up { client: usize, stream: u64, attempt: u64, command: Command },
-    Down { client: usize, stream: u64, attempt: u64, answer: Reply },
+    Up { client: usize, attempt: u64, command: Command },
+    Down { client: usize, attempt: u64, answer: Reply },
 }
 
 struct World {
@@ -115,7 +114,6 @@ impl World {
             rate_ppm: i64::try_from(dice.roll(2_001)).unwrap() - 1_000,
             suspended_us: 0,
             stopped_until: 0,
-            stream: 1,
             key: ClaimKey(0),
             asked: false,
             belief: None,
@@ -168,9 +166,11 @@ impl World {
             }
             1 => machine.stopped_until = real_us + dice.roll(4_000_000),
             2..4 => {
-                machine.stream += 1;
                 let now = machine.reading(real_us);
-                machine.claims.stream_lost(dice.roll(2) == 0, now);
+                match dice.roll(2) {
+                    0 => _ = machine.claims.stream_left(now),
+                    _ => machine.claims.stream_lost(now),
+                }
                 machine.claims.stream_opened(Duration::from_secs(60), now);
             }
             _ => {}
@@ -184,12 +184,11 @@ impl World {
         machine.claims.tick(now);
         self.tell(client);
         let machine = &mut self.machines[client];
-        let stream = machine.stream;
         for (attempt, command) in machine.claims.take_messages(now, 10) {
             if let Command::Acquire(ask) = &command {
                 self.machines[client].request = Some(ask.request);
             }
-            self.send(Packet::Up { client, stream, attempt, command });
+            self.send(Packet::Up { client, attempt, command });
         }
         self.tell(client);
     }
@@ -260,13 +259,13 @@ impl World {
         for packet in due.into_values() {
             match packet {
                 // The cluster applies a request that has arrived, even if its stream has ended since.
-                Packet::Up { client, stream, attempt, command } => {
+                Packet::Up { client, attempt, command } => {
                     let answer = self.apply(&command);
-                    self.send(Packet::Down { client, stream, attempt, answer });
+                    self.send(Packet::Down { client, attempt, answer });
                 }
-                Packet::Down { client, stream, attempt, answer } => {
+                Packet::Down { client, attempt, answer } => {
                     let machine = &mut self.machines[client];
-                    if stream == machine.stream && machine.stopped_until <= self.real_us {
+                    if machine.stopped_until <= self.real_us {
                         let now = machine.reading(self.real_us);
                         machine.claims.answered(attempt, answer, now);
                         self.tell(client);

@@ -374,6 +374,38 @@ async fn a_stream_that_is_silent_is_left_for_another_node_before_the_lease_is_lo
 }
 
 #[tokio::test]
+async fn a_late_answer_on_a_stream_that_was_left_counts_from_its_own_attempt() {
+    let (cluster, clock) = FakeCluster::start(2).await;
+    cluster.say_leader_is_at("nowhere");
+    let client = client(cluster.endpoints(), &clock);
+    let guard = within(client.acquire("r").ttl(TTL)).await.unwrap();
+    let (bound, slow) = (guard.bound(), cluster.log()[0].node);
+    cluster.harm(slow, |faults| faults.slow = true);
+    cluster.harm(3 - slow, |faults| faults.mute = true);
+    renew(&cluster, &clock).await;
+    let sent = clock.read();
+    let has_moved = || yes(cluster.log().last().unwrap().node != slow);
+    until_as_time_passes("a renewal elsewhere", &clock, ms(2), has_moved).await;
+    // The slow node answers nothing but the first renewal.
+    cluster.harm(slow, |faults| (faults.slow, faults.mute) = (false, true));
+    until("the bound moves on", || yes(guard.bound() != bound)).await;
+    assert_eq!(guard.bound(), crate::proven_until(sent, TTL));
+}
+
+#[tokio::test]
+async fn a_slow_node_is_used_while_no_other_stream_opens() {
+    let (cluster, clock) = FakeCluster::start(1).await;
+    let client = client(cluster.endpoints(), &clock);
+    let guard = within(client.acquire("r").ttl(TTL)).await.unwrap();
+    cluster.harm(1, |faults| (faults.slow, faults.down) = (true, true));
+    renew(&cluster, &clock).await;
+    clock.advance(ms(300));
+    until("the timeout", || yes(matches!(guard.state(), LeaseState::Uncertain { .. }))).await;
+    cluster.harm(1, |faults| faults.slow = false);
+    assert!(within(guard.release()).await.unwrap());
+}
+
+#[tokio::test]
 async fn a_leader_that_is_cut_off_from_the_others_is_left_though_it_answers() {
     let (cluster, clock) = FakeCluster::start(2).await;
     let client = client(cluster.endpoints(), &clock);
@@ -437,7 +469,9 @@ async fn a_cluster_that_never_answers_is_a_fault_and_not_a_no() {
     let pending = tokio::spawn(client.acquire("r").ttl(TTL).into_future());
     until_as_time_passes("patience ends", &clock, STEP, || yes(pending.is_finished())).await;
     match within(pending).await.unwrap().unwrap_err() {
-        AcquireError::Fault(fault) => assert!(!fault.surely_not_applied(), "{fault}"),
+        AcquireError::Fault(Fault::OutcomeUnknown { why }) => {
+            assert!(why.contains(&format!("{} has not answered for", cluster.endpoint(1))), "{why}")
+        }
         other => panic!("{other}"),
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::support::fake_lease::{CLUSTER_ID, FakeCluster};
-use super::support::{client, ms};
+use super::support::{client, ms, until, within};
 use crate::message::Command;
 use crate::{Client, ClientConfig, RequestError};
 use leasehold_types::{
@@ -68,6 +68,19 @@ async fn a_lost_answer_is_asked_for_again() {
     assert!(!released.was_held, "the first attempt did it");
     let nodes: Vec<_> = cluster.log().iter().map(|logged| logged.node).collect();
     assert_eq!(nodes, [1, 2], "and the next node was asked");
+}
+
+#[tokio::test]
+async fn a_late_answer_counts_after_its_attempt_has_timed_out() {
+    let (cluster, clock) = FakeCluster::start(2).await;
+    cluster.apply(&claim_by(ID));
+    cluster.harm(1, |faults| faults.slow = true);
+    cluster.harm(2, |faults| faults.mute = true);
+    let client = client(cluster.endpoints(), &clock);
+    let release = tokio::spawn(async move { client.release("r", token(1)).await });
+    until("a second attempt", || (cluster.log().len() >= 2).then_some(())).await;
+    cluster.harm(1, |faults| faults.slow = false);
+    assert!(within(release).await.unwrap().unwrap().was_held, "the first attempt's answer");
 }
 
 #[tokio::test]

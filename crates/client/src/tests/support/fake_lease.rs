@@ -32,6 +32,8 @@ pub const CLUSTER_ID: &str = "test-cluster";
 pub struct Faults {
     /// Neither applies nor answers requests.
     pub mute: bool,
+    /// Applies requests, but sends their answers only after this fault has ended.
+    pub slow: bool,
     /// The number of answers to lose. Their commands are applied.
     pub answers_to_lose: u32,
     /// The number of Acquires to hold back until [`FakeCluster::wake_held_back`] applies them.
@@ -381,7 +383,9 @@ impl LeaseService for FakeNode {
         tokio::spawn(async move {
             while let Some(Ok(request)) = requests.next().await {
                 let Some(sender) = weak.upgrade() else { return };
-                for answer in node.answers(request) {
+                let answers = node.answers(request);
+                node.while_slow().await;
+                for answer in answers {
                     let _ = sender.send(Ok(answer)).await;
                 }
             }
@@ -518,8 +522,15 @@ impl FakeNode {
         vec![response(request.attempt, answer); if twice { 2 } else { 1 }]
     }
 
+    async fn while_slow(&self) {
+        let is_slow = || self.cluster.lock().nodes[&self.node].faults.slow;
+        super::until("the slowness ends", || (!is_slow()).then_some(())).await;
+    }
+
     async fn unary(&self, command: Command) -> Result<Reply, Status> {
-        match self.cluster.take(self.node, command) {
+        let answer = self.cluster.take(self.node, command);
+        self.while_slow().await;
+        match answer {
             Some(Reply::Failed { problem, .. }) => Err(problem.into()),
             Some(answer) => Ok(answer),
             None => std::future::pending().await,
