@@ -17,7 +17,7 @@ from contextlib import contextmanager
 import grpc
 import psycopg
 
-from servers import AS_POSTGRES, LEASEHOLD, PATIENCE, PGBOUNCER, ROOT, Server, add_standby, pooler, programs, wait_for
+from servers import AS_POSTGRES, LEASEHOLD, PATIENCE, PGBOUNCER, ROOT, Server, add_standby, distant, pooler, programs, wait_for
 from smoke import channel, refused, store_pb, store_rpc
 
 SUCCESSOR = 1 << 40
@@ -190,6 +190,12 @@ def uses_every_path(replica, resource):
     append(store, resource, 1, 1, "a")
     assert [log_of(store, resource), log_of(store, resource, token=2)] == ["a", "a"]
     store.Status(store_pb.StatusRequest(), timeout=PATIENCE)
+
+
+def a_store_serves_from_a_distant_primary_beside_a_near_standby_and_names_the_delay(folder, primary, standby):
+    with distant(primary, connect=5, round_trip=0.4) as slow, replicas(folder, slow.url("store", standby), name="distant") as [store]:
+        uses_every_path(store, "distant")
+        assert "the database is slow" in (said := store.log.read_text()), said
 
 
 def a_store_does_not_depend_on_the_defaults_of_its_sessions(folder, primary, standby):
@@ -569,6 +575,7 @@ def tests(folder, primary, standby, embedded):
     primary.sql("create role store login", *[line.removeprefix("--") for line in head if line.endswith(" to store;")])
     yield a_store_leaves_nothing_in_the_sessions_of_a_pooler_and_works_or_names_it, folder, primary
     yield a_store_does_not_depend_on_the_defaults_of_its_sessions, folder, primary, standby
+    yield a_store_serves_from_a_distant_primary_beside_a_near_standby_and_names_the_delay, folder, primary, standby
     yield late_and_impatient_writers_leave_a_right_history, store_rpc.StoreServiceStub(channel(embedded))
     with replicas(folder, *2 * [primary.url("store", standby)]) as stores:
         yield late_and_impatient_writers_leave_a_right_history, stores[0].stub(), stores[1].stub()

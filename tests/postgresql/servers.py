@@ -4,11 +4,13 @@ import os
 import pathlib
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 import tempfile
+import threading
 import time
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from urllib.parse import quote
 
 import psycopg
@@ -117,6 +119,36 @@ def pooler(server, *settings):
             yield pool
         finally:
             process.kill()
+
+
+@contextmanager
+def distant(server, connect, round_trip):
+    """A slow link to this server, with its delays in seconds. Yields it as a server."""
+    link = Server(server.folder, f"link-{time.monotonic_ns()}")
+    start = lambda work, *arguments: threading.Thread(target=work, args=arguments, daemon=True).start()
+
+    def copy(source, target, delay):
+        with suppress(OSError):
+            while data := source.recv(1 << 20):
+                time.sleep(delay)
+                target.sendall(data)
+            target.shutdown(socket.SHUT_WR)
+
+    def serve(near):
+        with near, socket.socket(socket.AF_UNIX) as far:
+            time.sleep(connect)
+            far.connect(f"{server.folder}/.s.PGSQL.{server.port}")
+            start(copy, near, far, 0)
+            copy(far, near, round_trip)
+
+    def accept():
+        with suppress(OSError):
+            while True:
+                start(serve, listener.accept()[0])
+
+    with socket.create_server(f"{server.folder}/.s.PGSQL.{link.port}", family=socket.AF_UNIX) as listener:
+        start(accept)
+        yield link
 
 
 def start_pair(folder):

@@ -7,13 +7,13 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
 use leasehold_net::Runtime;
 use leasehold_types::{StoreRefusal, with_causes};
 use tokio::sync::oneshot;
-use tracing::error;
+use tracing::{error, warn};
 
 use crate::engine::Engine;
 use crate::execution::Execution;
@@ -30,6 +30,25 @@ pub(crate) const BYTES_MAX: u64 = 1 << 20;
 /// A transaction that has reached this size takes no more requests, because even a small call can rewrite
 /// long values.
 const BYTES_MAX_OF_ALL: u64 = 4 << 20;
+
+/// A transaction that takes this long is logged, but only one in [`SLOW_LOG_GAP`].
+const SLOW: Duration = Duration::from_millis(200);
+const SLOW_LOG_GAP: Duration = Duration::from_secs(30);
+
+/// A rate-limited log of slow transactions. It holds the time of its last line.
+#[derive(Default)]
+pub(crate) struct SlowLog(Option<Instant>);
+
+impl SlowLog {
+    /// Records a transaction that has just ended. `storage` names the disk or the database.
+    pub(crate) fn record(&mut self, storage: &str, began: Instant) {
+        let took = began.elapsed();
+        if took >= SLOW && self.0.is_none_or(|logged| logged.elapsed() >= SLOW_LOG_GAP) {
+            warn!("{storage} is slow: a transaction with its sync took {took:.1?}");
+            self.0 = Some(Instant::now());
+        }
+    }
+}
 
 pub(crate) struct Writer<E> {
     pub(crate) engine: E,
@@ -67,8 +86,11 @@ impl<E: Engine> Writer<E> {
     }
 
     fn run_on_a_thread(mut self) -> Result<(), StorageFault> {
+        let mut slow_log = SlowLog::default();
         while self.orders.blocking_wait() {
+            let began = Instant::now();
             self.serve_group()?;
+            slow_log.record("the disk", began);
         }
         self.close()
     }

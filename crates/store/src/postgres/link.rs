@@ -12,7 +12,7 @@ use futures_util::stream::FuturesUnordered;
 use leasehold_net::LoadError;
 use leasehold_types::{Fault, with_causes};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 use tokio_postgres::config::Host;
 use tokio_postgres::error::{Severity, SqlState};
 use tokio_postgres::tls::NoTls;
@@ -25,15 +25,17 @@ use super::transact::TransactionError;
 use super::url;
 use crate::config::PostgresConfig;
 
-/// Time limit for one attempt to connect to one server.
-const CONNECT_MAX: Duration = Duration::from_secs(3);
-/// How long other servers may take to show that a primary is an old one.
+/// Time limit for finding a server, with all attempts. A connection takes about 14 round trips and a look-up.
+const CONNECT_MAX: Duration = Duration::from_secs(30);
+/// The shortest time between two attempts to connect to one server. A new attempt does not end the earlier ones.
+const ROUND: Duration = Duration::from_secs(3);
+/// Other servers get this long to show that a primary is an old one, plus a quarter of the time that the primary took.
 const OTHERS_MAX: Duration = Duration::from_millis(300);
 /// After this time without an answer, the store looks whether another server has taken over.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 /// A connection that was silent for so long is probed, every second, and is closed after four probes without a reply.
 const KEEPALIVE: Duration = Duration::from_secs(5);
-/// Limits on the probes for a pooler. The time limit keeps a distant database within [`CONNECT_MAX`].
+/// Limits on the probes for a pooler. The time limit spares a distant database most of them.
 const PROBES_MAX: usize = 20;
 const PROBING_MAX: Duration = Duration::from_millis(200);
 /// PostgreSQL 15 is the first that the statements are tested with.
@@ -89,8 +91,8 @@ pub enum OpenError {
     #[error("no server of postgres.url can be used")]
     Connect(#[source] Error),
     /// The servers in the URL do not answer.
-    #[error("no server of postgres.url answers")]
-    Silence,
+    #[error("no server of postgres.url answers within {0:.1?}")]
+    Silence(Duration),
     /// The tables are missing.
     #[error(
         "the database has no tables for the store, or those of another version: run `leasehold data install-sql URL` as their owner"
@@ -207,35 +209,54 @@ impl Connector {
     /// An old primary can wake up after a failover, and accept connections again. Each failover begins a new timeline with a larger
     /// number, so the store uses the primary with the largest one.
     pub(super) async fn connect(&self, for_writes: bool) -> Result<Link, OpenError> {
-        let mut asked: FuturesUnordered<_> = (0..self.is_checked.len())
-            .map(|at| async move {
-                let connected = timeout(CONNECT_MAX, self.connect_to(at)).await;
-                connected.unwrap_or(Err(OpenError::Silence))
-            })
-            .collect();
+        self.connect_from(u64::from(for_writes)).await
+    }
+
+    /// Like [`connect`](Self::connect), and waits for a server with at least this timeline. A standby has timeline 0.
+    async fn connect_from(&self, least: u64) -> Result<Link, OpenError> {
+        let (began, for_writes) = (Instant::now(), least > 0);
         let newest = self.timeline.load(Ordering::SeqCst);
-        let mut until = Instant::now() + CONNECT_MAX;
-        let (mut best, mut failed) = (None::<Link>, OpenError::Standby);
-        while let Ok(Some(answer)) = timeout_at(until, asked.next()).await {
-            match answer {
-                // A replaced primary has old data.
-                Ok(link) if (1..newest).contains(&link.timeline) => failed = OpenError::Replaced,
-                Ok(link) if best.as_ref().is_none_or(|best| link.timeline > best.timeline) => {
-                    if link.timeline > 0 {
-                        until = until.min(Instant::now() + OTHERS_MAX);
-                    }
-                    best = Some(link);
+        let (mut asked, mut open) = (FuturesUnordered::new(), vec![0; self.is_checked.len()]);
+        let (mut best, mut failed) = (None::<Link>, None);
+        for round in 1_u32.. {
+            // Each unanswered attempt doubles the time until the next one to its server.
+            for (at, open) in open.iter_mut().enumerate() {
+                if round.is_multiple_of(1 << *open) {
+                    *open += 1;
+                    let sent = Instant::now();
+                    asked.push(async move { (at, self.connect_to(at).await, sent.elapsed()) });
                 }
-                Ok(_) => {}
-                // The reason of a server that has answered is more useful.
-                Err(OpenError::Silence | OpenError::Connect(_))
-                    if !matches!(failed, OpenError::Standby | OpenError::Silence) => {}
-                Err(error) => failed = error,
             }
+            let mut until = began + CONNECT_MAX.min(ROUND * round);
+            while let Ok(Some((at, answer, took))) = timeout_at(until, asked.next()).await {
+                open[at] -= 1;
+                match answer {
+                    // A replaced primary has old data.
+                    Ok(link) if (1..newest).contains(&link.timeline) => {
+                        failed = Some(OpenError::Replaced)
+                    }
+                    Ok(link) if best.as_ref().is_none_or(|best| link.timeline > best.timeline) => {
+                        if link.timeline >= least.max(1) {
+                            until = Instant::now() + OTHERS_MAX + took / 4;
+                        }
+                        best = Some(link);
+                    }
+                    Ok(_) => {}
+                    // The reason of a server that has answered is more useful.
+                    Err(OpenError::Connect(_)) if failed.is_some() => {}
+                    Err(error) => failed = Some(error),
+                }
+            }
+            let is_found = best.as_ref().is_some_and(|link| link.timeline >= least);
+            if is_found || asked.is_empty() || began.elapsed() >= CONNECT_MAX {
+                break;
+            }
+            warn!("a server of postgres.url has not answered for {:.1?}", began.elapsed());
         }
         let newest = self.timeline.load(Ordering::SeqCst);
         let Some(link) = best.filter(|link| !for_writes || link.timeline >= newest.max(1)) else {
-            return Err(failed);
+            let silence = (!asked.is_empty()).then(|| OpenError::Silence(began.elapsed()));
+            return Err(failed.or(silence).unwrap_or(OpenError::Standby));
         };
         if for_writes && !link.waits_for_standby(&link.standbys) {
             return Err(OpenError::Single);
@@ -342,11 +363,11 @@ impl Connector {
         link: &Link,
         work: impl Future<Output = Result<T, TransactionError>>,
     ) -> Result<T, TransactionError> {
-        let mut work = pin!(work);
+        let (mut work, began) = (pin!(work), Instant::now());
         loop {
             tokio::select! {
                 done = &mut work => return done,
-                is_replaced = self.is_replaced(link) => if is_replaced {
+                is_replaced = self.is_replaced(link, began) => if is_replaced {
                     let why = "another server has taken over the database";
                     return Err(TransactionError::unknown(why.into()));
                 },
@@ -355,12 +376,15 @@ impl Connector {
     }
 
     /// After a while, looks whether another server has taken over.
-    async fn is_replaced(&self, link: &Link) -> bool {
+    async fn is_replaced(&self, link: &Link, began: Instant) -> bool {
         sleep(ANSWER_MAX).await;
         warn!(
+            waited = ?began.elapsed(),
             "the database does not answer; if commits wait for a standby, start one (see pg_stat_replication)"
         );
-        self.connect(true).await.is_ok_and(|newest| newest.timeline > link.timeline)
+        self.connect_from(link.timeline + 1)
+            .await
+            .is_ok_and(|newest| newest.timeline > link.timeline)
     }
 
     /// Identifies the database. 0 before the first connection.

@@ -15,7 +15,7 @@ use tokio_postgres::Error;
 use super::group::number;
 use super::link::{Connector, Link, OpenError};
 use super::transact::{
-    BUSY, PAUSE, TRIES_BEFORE_WAIT, TRIES_MAX, TransactionError, transact, wait_for_mark,
+    BUSY, PAUSE, TRIES_MAX, TransactionError, WAIT_AFTER, transact, wait_for_mark,
 };
 use crate::rules::{Request, pass_cluster};
 use crate::snapshot::{Counters, Entry, Page};
@@ -177,9 +177,9 @@ impl Reads {
         range: Range,
     ) -> Result<Read<Page>, Problem> {
         let (raise, range) = (Arc::new(raise), Arc::new(range));
-        let (mut errors, mut has_waited) = (0, false);
-        for tries in 0..TRIES_MAX {
-            let may_wait = tries >= TRIES_BEFORE_WAIT && !has_waited;
+        let (mut errors, mut has_waited, began) = (0, false, Instant::now());
+        for _ in 0..TRIES_MAX {
+            let may_wait = began.elapsed() >= WAIT_AFTER && !has_waited;
             let wait =
                 may_wait.then(|| self.0.lock_waits.clone().try_acquire_owned().ok()).flatten();
             has_waited |= wait.is_some();

@@ -40,8 +40,9 @@ pub(super) const BUSY: &str = "another transaction holds the resource; try again
 /// How often a request is tried while another transaction holds its resource. This takes one to three seconds.
 pub(super) const TRIES_MAX: u32 = 1_000;
 pub(super) const PAUSE: Duration = Duration::from_millis(2);
-/// After this many tries, a request uses [`wait_for_mark`].
+/// A request uses [`wait_for_mark`] after this many tries or, if the database is slow, after this time.
 pub(super) const TRIES_BEFORE_WAIT: u32 = 25;
+pub(super) const WAIT_AFTER: Duration = Duration::from_millis(100);
 
 /// Waits a few seconds in the database's queue for the lock on a mark. If the result is true, the connection holds the lock, and
 /// the next [`transact`] continues this transaction.

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
 
 use leasehold_types::Fault;
 use tokio::sync::oneshot;
@@ -13,13 +14,13 @@ use tokio::task::JoinSet;
 
 use super::link::{Connector, Link};
 use super::transact::{
-    BUSY, NotTried, PAUSE, TRIES_BEFORE_WAIT, TRIES_MAX, TransactionError, Tried, transact,
-    wait_for_mark,
+    BUSY, NotTried, PAUSE, TRIES_BEFORE_WAIT, TRIES_MAX, TransactionError, Tried, WAIT_AFTER,
+    transact, wait_for_mark,
 };
 use crate::fault::StorageFault;
 use crate::latch::Latch;
 use crate::queue::{Job, Orders};
-use crate::writer::{Alarm, BYTES_MAX, REQUESTS_MAX, is_stale};
+use crate::writer::{Alarm, BYTES_MAX, REQUESTS_MAX, SlowLog, is_stale};
 
 /// Limit on the extra connections that wait for locked marks.
 const LOCK_WAITS_MAX: usize = 4;
@@ -65,6 +66,7 @@ pub(crate) fn write_for(
 
 impl Writer {
     async fn run(mut self) {
+        let mut slow_log = SlowLog::default();
         loop {
             let with_lock = tokio::select! {
                 biased;
@@ -80,15 +82,17 @@ impl Writer {
                 continue;
             }
             self.link = with_lock.or(self.link.take());
+            let began = Instant::now();
             match self.transact(&jobs).await {
                 Ok(outcomes) => {
+                    slow_log.record("the database", began);
                     self.room = (2 * self.room).min(REQUESTS_MAX);
                     if outcomes.iter().all(Result::is_err) {
                         tokio::time::sleep(PAUSE).await;
                     }
                     // In reverse, because each job that is given back comes before the last one.
                     for (job, outcome) in jobs.into_iter().zip(outcomes).rev() {
-                        self.finish(job, outcome);
+                        self.finish(job, outcome, began);
                     }
                 }
                 Err(TransactionError::RolledBack(_)) if jobs.len() > 1 => {
@@ -153,7 +157,7 @@ impl Writer {
         });
     }
 
-    fn finish(&mut self, mut job: Job, tried: Tried) {
+    fn finish(&mut self, mut job: Job, tried: Tried, began: Instant) {
         match tried {
             Ok(outcome) => {
                 if outcome.as_ref().is_err_and(is_stale) {
@@ -166,7 +170,7 @@ impl Writer {
             }
             Err(NotTried::Busy) => {
                 job.tries += 1;
-                if job.tries.is_multiple_of(TRIES_BEFORE_WAIT) {
+                if job.tries.is_multiple_of(TRIES_BEFORE_WAIT) || began.elapsed() >= WAIT_AFTER {
                     self.start_lock_wait(job.request.resource());
                 }
                 self.orders.give_back(job);
