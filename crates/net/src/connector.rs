@@ -1,29 +1,32 @@
 //! How clients and peers make connections.
 
 use std::fmt::Debug;
-use std::future::Future;
-use std::io;
+use std::future::ready;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
 use leasehold_types::{Address, ClusterId};
+use tokio::task::JoinSet;
 use tonic::body::Body;
 use tonic::codegen::http::{HeaderValue, Uri, header};
 use tonic::codegen::{Service, StdError, http};
 use tonic::transport::Endpoint;
 use tower::ServiceExt;
-use tower::util::BoxCloneSyncService;
+use tower::util::{BoxCloneSyncService, BoxService};
 
+use crate::dial::Dial;
+use crate::names;
 use crate::reloaded::{LoadError, Reloaded};
 use crate::serve::ByteStream;
 use crate::tls::{TlsClient, TlsFiles};
 
-/// The endpoint for an address. An attempt to connect fails after `connect`. The connection is pinged at
-/// intervals of `keepalive`, idle or not, and closed if a ping is not answered within the same time.
+/// The endpoint for an address. An attempt to open a TCP connection fails after `connect`, which grows after each such failure.
+/// The look-up of a name does not count. The connection is pinged at intervals of `keepalive`, idle or not, and closed if a
+/// ping is not answered within the same time.
 pub fn endpoint(address: &Address, connect: Duration, keepalive: Duration) -> Endpoint {
     Endpoint::from_shared(format!("http://{address}"))
         .expect("a checked address makes a URI")
@@ -89,6 +92,16 @@ pub trait Connector: Debug + Send + Sync + 'static {
     /// Connects when first used, and again when the connection was lost.
     fn connect_lazily(&self, endpoint: Endpoint) -> Channel;
 
+    /// The addresses that an endpoint stands for. A name with several IP addresses gives one for each, written `name@ip:port`.
+    /// Pass each to [`endpoint`] and connect with this connector, which checks the certificate against the name. Any other
+    /// endpoint gives itself, also if its look-up fails: connecting then gives the error.
+    ///
+    /// Waits without a time limit for the first look-up of a name, and is ready at once afterwards. The look-up goes on if the
+    /// future is dropped. [`no_answer`](crate::no_answer) has the error text for that case.
+    fn addresses(&self, endpoint: &Address) -> BoxFuture<'static, Vec<Address>> {
+        ready(vec![endpoint.clone()]).boxed()
+    }
+
     /// Whether connections are encrypted.
     fn is_encrypted(&self) -> bool {
         false
@@ -101,12 +114,38 @@ pub struct TcpConnector;
 
 impl Connector for TcpConnector {
     fn connect(&self, endpoint: Endpoint) -> Connecting {
-        async move { endpoint.connect().await.map(channel).map_err(ChannelError::new) }.boxed()
+        let (endpoint, dial) = with_dial(endpoint, None);
+        async move {
+            endpoint.connect_with_connector(dial).await.map(channel).map_err(ChannelError::new)
+        }
+        .boxed()
     }
 
     fn connect_lazily(&self, endpoint: Endpoint) -> Channel {
-        channel(endpoint.connect_lazy())
+        let (endpoint, dial) = with_dial(endpoint, None);
+        channel(endpoint.connect_with_connector_lazy(dial))
     }
+
+    fn addresses(&self, endpoint: &Address) -> BoxFuture<'static, Vec<Address>> {
+        names::addresses(endpoint.clone()).boxed()
+    }
+}
+
+type DialService = BoxService<Uri, TokioIo<Box<dyn ByteStream>>, std::io::Error>;
+
+/// Prepares the endpoint for a [`Dial`], and returns the service that opens its connections.
+fn with_dial(endpoint: Endpoint, tls: Option<&TlsConnector>) -> (Endpoint, DialService) {
+    let (tls, plain_text) = (tls.map(|it| it.tls.clone()), tls.is_some_and(|it| it.plain_text));
+    let dial = Arc::new(Dial::new(endpoint.uri(), endpoint.get_connect_timeout(), tls, plain_text));
+    // tonic's own timeout would include the look-up.
+    let endpoint = endpoint.origin(dial.origin()).connect_timeout(Duration::MAX);
+    let service = tower::service_fn(move |_| {
+        // A task, because tonic polls this future only while a call waits. Dropping the set ends the task.
+        let (dial, mut task) = (Arc::clone(&dial), JoinSet::new());
+        task.spawn(async move { dial.open().await.map(TokioIo::new) });
+        async move { task.join_next().await.expect("the set has a task")? }
+    });
+    (endpoint, BoxService::new(service))
 }
 
 /// Connects over TLS. Certificates and bearer tokens are read again when their files change, for new connections and new
@@ -142,14 +181,6 @@ impl TlsConnector {
         Self { plain_text, ..self }
     }
 
-    /// With the scheme `https`, which the requests name and which proxies need.
-    fn encrypted(endpoint: Endpoint) -> Endpoint {
-        let mut parts = endpoint.uri().clone().into_parts();
-        parts.scheme = Some(http::uri::Scheme::HTTPS);
-        let origin = Uri::from_parts(parts).expect("the parts of a URI with another scheme");
-        endpoint.origin(origin)
-    }
-
     fn channel(&self, tonic: tonic::transport::Channel) -> Channel {
         let Some(bearer) = self.bearer.clone() else { return channel(tonic) };
         channel(tonic.map_request(move |mut request: http::Request<Body>| {
@@ -157,71 +188,25 @@ impl TlsConnector {
             request
         }))
     }
-
-    fn dial(
-        &self,
-        endpoint: &Endpoint,
-    ) -> impl Service<Uri, Response = TokioIo<Box<dyn ByteStream>>, Error = StdError, Future: Send>
-    + Clone
-    + Send
-    + use<> {
-        let (connector, timeout) = (self.clone(), endpoint.get_connect_timeout());
-        tower::service_fn(move |uri: Uri| {
-            let connector = connector.clone();
-            async move { connector.open(uri, timeout).await.map(TokioIo::new) }
-        })
-    }
-
-    async fn open(
-        &self,
-        uri: Uri,
-        timeout: Option<Duration>,
-    ) -> Result<Box<dyn ByteStream>, StdError> {
-        let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
-        match self.tls.connect(host, tcp(uri.clone(), timeout).await?).await {
-            Ok(stream) => Ok(Box::new(stream)),
-            Err(error) if self.plain_text && speaks_no_tls(&error) => {
-                Ok(Box::new(tcp(uri, timeout).await?))
-            }
-            Err(error) => Err(error.into()),
-        }
-    }
-}
-
-/// Whether this error shows that the other side does not speak TLS. A refused certificate does not.
-fn speaks_no_tls(error: &io::Error) -> bool {
-    use tokio_rustls::rustls::Error::InvalidMessage;
-    let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
-    matches!(cause, Some(InvalidMessage(_)))
-        || matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset)
-}
-
-/// `timeout` is for all addresses of the host together.
-fn tcp(
-    uri: Uri,
-    timeout: Option<Duration>,
-) -> impl Future<Output = Result<tokio::net::TcpStream, StdError>> {
-    let mut connector = HttpConnector::new();
-    connector.set_nodelay(true);
-    connector.set_connect_timeout(timeout);
-    connector.enforce_http(false);
-    async move { Ok(connector.oneshot(uri).await?.into_inner()) }
 }
 
 impl Connector for TlsConnector {
     fn connect(&self, endpoint: Endpoint) -> Connecting {
-        let this = self.clone();
+        let (this, (endpoint, dial)) = (self.clone(), with_dial(endpoint, Some(self)));
         async move {
-            let dial = this.dial(&endpoint);
-            let connected = Self::encrypted(endpoint).connect_with_connector(dial).await;
+            let connected = endpoint.connect_with_connector(dial).await;
             connected.map(|tonic| this.channel(tonic)).map_err(ChannelError::new)
         }
         .boxed()
     }
 
     fn connect_lazily(&self, endpoint: Endpoint) -> Channel {
-        let dial = self.dial(&endpoint);
-        self.channel(Self::encrypted(endpoint).connect_with_connector_lazy(dial))
+        let (endpoint, dial) = with_dial(endpoint, Some(self));
+        self.channel(endpoint.connect_with_connector_lazy(dial))
+    }
+
+    fn addresses(&self, endpoint: &Address) -> BoxFuture<'static, Vec<Address>> {
+        TcpConnector.addresses(endpoint)
     }
 
     fn is_encrypted(&self) -> bool {

@@ -8,15 +8,16 @@
 //! no progress, and limits the bytes held for each. So one client cannot use up a port's connections or its
 //! memory.
 //!
-//! Not in this crate: the choice of the address and retries (the caller's task), and name resolution (the
-//! connector's).
+//! Not in this crate: the choice of the node, and retries.
 
 mod answer;
 mod arriving;
 mod call;
 mod connection;
 mod connector;
+mod dial;
 mod files;
+mod names;
 mod place;
 mod reloaded;
 mod request;
@@ -35,6 +36,7 @@ pub use connector::{
     channel, endpoint, for_cluster,
 };
 pub use files::{TooFewFiles, connections_within_files};
+pub use names::no_answer;
 pub use reloaded::{LoadError, Reloaded};
 pub use requester::{Requester, source_of};
 pub use runtime::{Runtime, Tokio};

@@ -5,7 +5,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use core::fmt;
-use core::net::Ipv6Addr;
+use core::net::{IpAddr, Ipv6Addr};
 
 use crate::BadField;
 use crate::table::{Fact, Facts, FindFact};
@@ -49,6 +49,33 @@ impl Address {
     /// The address as text.
     pub fn as_str(&self) -> &str {
         &self.0
+    }
+
+    /// The name or IP address, without brackets and port.
+    pub fn host(&self) -> &str {
+        let host = self.0.split_once('@').or_else(|| self.0.rsplit_once(':'));
+        host.unwrap_or_default().0.trim_matches(['[', ']'])
+    }
+
+    /// One of the IP addresses of this name, written `name@ip:port`. It is only for connecting: [`Self::new`] refuses this form.
+    #[must_use]
+    pub fn pinned_to(&self, ip: IpAddr) -> Self {
+        let ip = if ip.is_ipv6() { format!("[{ip}]") } else { ip.to_string() };
+        Self(format!("{}@{ip}:{}", self.host(), self.port()).into())
+    }
+
+    /// Whether this address comes from [`Self::pinned_to`].
+    pub fn is_pinned(&self) -> bool {
+        self.0.contains('@')
+    }
+
+    /// Whether both have the same host and port, pinned or not.
+    pub fn has_name_of(&self, other: &Self) -> bool {
+        (self.host(), self.port()) == (other.host(), other.port())
+    }
+
+    fn port(&self) -> &str {
+        self.0.rsplit_once(':').unwrap_or_default().1
     }
 }
 

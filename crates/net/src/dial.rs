@@ -1,0 +1,260 @@
+//! Opens the byte stream of a connection: the look-up, TCP, and perhaps TLS.
+//!
+//! The addresses of a name are tried as in RFC 8305 ("happy eyeballs"): a slow attempt starts the next one, and goes on.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use tokio::net::TcpStream;
+use tokio::time::{Instant, timeout};
+use tonic::codegen::http::Uri;
+
+use crate::names::Name;
+use crate::serve::ByteStream;
+use crate::tls::TlsClient;
+
+/// The head start of each address over the next one.
+const HEAD_START: Duration = Duration::from_millis(250);
+/// A shorter connect timeout grows up to this time.
+const CONNECT_CEILING: Duration = Duration::from_secs(5);
+/// Time limit for a TLS handshake.
+const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
+
+/// Opens the connections of one channel.
+#[derive(Debug)]
+pub(crate) struct Dial {
+    /// The host that the certificate must name.
+    name: String,
+    /// The only address to try, if the URI has one.
+    ip: Option<IpAddr>,
+    port: u16,
+    tls: Option<TlsClient>,
+    or_plain_text: bool,
+    connect_timeout: Duration,
+    /// How often the connect timeout is doubled.
+    doublings: AtomicU32,
+}
+
+impl Dial {
+    pub(crate) fn new(
+        uri: &Uri,
+        connect_timeout: Option<Duration>,
+        tls: Option<TlsClient>,
+        or_plain_text: bool,
+    ) -> Self {
+        let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
+        let pinned = uri.authority().and_then(|authority| authority.as_str().split_once('@'));
+        Self {
+            name: pinned.map_or(host, |(name, _)| name).to_owned(),
+            ip: host.parse().ok(),
+            port: uri.port_u16().unwrap_or(80),
+            tls,
+            or_plain_text,
+            connect_timeout: connect_timeout.unwrap_or(CONNECT_CEILING),
+            doublings: AtomicU32::new(0),
+        }
+    }
+
+    /// The URI that requests name. Proxies need the right scheme and the host's name.
+    pub(crate) fn origin(&self) -> Uri {
+        let Self { name, port, .. } = self;
+        let scheme = if self.tls.is_some() { "https" } else { "http" };
+        let host = if name.contains(':') { format!("[{name}]") } else { name.clone() };
+        format!("{scheme}://{host}:{port}").parse().expect("the parts of a URI")
+    }
+
+    pub(crate) async fn open(&self) -> io::Result<Box<dyn ByteStream>> {
+        if let Some(ip) = self.ip {
+            if self.name.parse::<IpAddr>().is_err() {
+                // So the client notices when the name has moved.
+                Name::of(&self.name).refresh(&self.name);
+            }
+            return self.open_at(SocketAddr::new(ip, 0)).await;
+        }
+        let name = Name::of(&self.name);
+        let first = name.begin_dial(&self.name).await?;
+        let (mut tried, mut attempts) = (Vec::new(), FuturesUnordered::new());
+        let mut error = io::Error::from(io::ErrorKind::AddrNotAvailable);
+        loop {
+            // Read in each round, because a slow look-up may have found new addresses.
+            let mut known = name.known();
+            let turn = first.checked_rem(known.len()).unwrap_or(0);
+            known.rotate_left(turn);
+            if let Some(next) = known.into_iter().find(|one| !tried.contains(one)) {
+                tried.push(next);
+                attempts.push(self.open_at(next));
+            }
+            match timeout(HEAD_START, attempts.next()).await {
+                Ok(Some(Ok(stream))) => return Ok(stream),
+                // A refused certificate says more than a dead address.
+                Ok(Some(Err(new))) if error.kind() != io::ErrorKind::InvalidData => error = new,
+                Ok(None) => return Err(error),
+                Ok(Some(Err(_))) | Err(_) => {}
+            }
+        }
+    }
+
+    async fn open_at(&self, mut address: SocketAddr) -> io::Result<Box<dyn ByteStream>> {
+        address.set_port(self.port);
+        let stream = self.tcp(address).await?;
+        let Some(tls) = &self.tls else { return Ok(Box::new(stream)) };
+        let handshake = timeout(HANDSHAKE_MAX, tls.connect(&self.name, stream)).await;
+        match handshake.map_err(|_| late("TLS handshake", HANDSHAKE_MAX))? {
+            Ok(stream) => Ok(Box::new(stream)),
+            Err(error) if self.or_plain_text && speaks_no_tls(&error) => {
+                Ok(Box::new(self.tcp(address).await?))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Each timeout doubles the next one, until a connection is made within the configured time.
+    async fn tcp(&self, address: SocketAddr) -> io::Result<TcpStream> {
+        let (began, doublings) = (Instant::now(), self.doublings.load(Ordering::Relaxed));
+        let doubled = self.connect_timeout.saturating_mul(2_u32.saturating_pow(doublings));
+        let limit = doubled.min(CONNECT_CEILING).max(self.connect_timeout);
+        let Ok(stream) = timeout(limit, TcpStream::connect(address)).await else {
+            self.doublings.store(doublings.saturating_add(1), Ordering::Relaxed);
+            return Err(late("connection", limit));
+        };
+        let stream = stream?;
+        if began.elapsed() < self.connect_timeout {
+            self.doublings.store(0, Ordering::Relaxed);
+        }
+        stream.set_nodelay(true)?;
+        Ok(stream)
+    }
+}
+
+fn late(what: &str, limit: Duration) -> io::Error {
+    io::Error::new(io::ErrorKind::TimedOut, format!("no {what} within {limit:?}"))
+}
+
+/// Whether this error shows that the other side does not speak TLS. A refused certificate does not.
+fn speaks_no_tls(error: &io::Error) -> bool {
+    use tokio_rustls::rustls::Error::InvalidMessage;
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+    matches!(cause, Some(InvalidMessage(_)))
+        || matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset)
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use std::collections::BTreeMap;
+    use std::sync::{Mutex, mpsc};
+
+    use leasehold_types::Address;
+    use tokio::net::{TcpListener, TcpSocket};
+    use tonic::codegen::http::Request;
+    use tower::ServiceExt;
+
+    use super::*;
+    use crate::{Connector, TcpConnector, endpoint, no_answer};
+
+    const PATIENCE: Duration = Duration::from_secs(60);
+    const SHORT: Duration = Duration::from_millis(20);
+
+    /// The answers for each name. A look-up takes one, and waits if there is none.
+    static ANSWERS: Mutex<BTreeMap<String, mpsc::Receiver<&str>>> = Mutex::new(BTreeMap::new());
+
+    pub(crate) fn ask_system(host: &str) -> io::Result<Vec<SocketAddr>> {
+        let answers = ANSWERS.lock().unwrap().remove(host).expect("one look-up at a time");
+        let answer = answers.recv().unwrap_or_default();
+        ANSWERS.lock().unwrap().insert(host.to_owned(), answers);
+        let found = answer.split(' ').map(|ip| ip.parse().map(|ip| SocketAddr::new(ip, 0)));
+        found.collect::<Result<_, _>>().map_err(|_| io::Error::other("no such name"))
+    }
+
+    /// A name with the port of a new listener on 127.0.0.1, and the sender of the name server's answers.
+    async fn name(host: &str) -> (Address, TcpListener, mpsc::Sender<&'static str>) {
+        let (answer, answers) = mpsc::channel();
+        ANSWERS.lock().unwrap().insert(host.to_owned(), answers);
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        (Address::new("address", &format!("{host}:{port}")).unwrap(), listener, answer)
+    }
+
+    fn dial(address: &Address, connect_timeout: Duration) -> Dial {
+        Dial::new(&format!("http://{address}").parse().unwrap(), Some(connect_timeout), None, false)
+    }
+
+    /// A port of 127.0.0.2 that drops new connections, because its backlog is full.
+    async fn dead(port: u16) -> (TcpListener, Vec<TcpStream>) {
+        let (socket, address) = (TcpSocket::new_v4().unwrap(), ([127, 0, 0, 2], port).into());
+        socket.bind(address).unwrap();
+        let (listener, mut backlog) = (socket.listen(1).unwrap(), Vec::new());
+        while let Ok(stream) = timeout(HEAD_START, TcpStream::connect(address)).await {
+            backlog.push(stream.unwrap());
+        }
+        (listener, backlog)
+    }
+
+    #[tokio::test]
+    async fn a_slow_look_up_is_named_and_outlasts_the_connect_timeout_and_the_calls_that_wait() {
+        let (address, listener, answer) = name("slow").await;
+        let channel = TcpConnector.connect_lazily(endpoint(&address, SHORT, PATIENCE));
+        let calls = async {
+            while !no_answer(&address).contains("the look-up of slow is still running after") {
+                let call = channel.clone().oneshot(Request::default());
+                assert!(timeout(SHORT, call).await.is_err(), "the call waits");
+            }
+        };
+        timeout(PATIENCE, calls).await.unwrap();
+        answer.send("127.0.0.1").unwrap();
+        timeout(PATIENCE, listener.accept()).await.expect("without another call").unwrap();
+        assert!(no_answer(&address).contains("the look-up of slow took"));
+    }
+
+    #[test]
+    fn a_look_up_that_never_ends_does_not_keep_the_runtime_from_shutting_down() {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let (address, _listener, _answer) = runtime.block_on(name("endless"));
+        let look_up = async { timeout(SHORT, TcpConnector.addresses(&address)).await };
+        assert!(runtime.block_on(look_up).is_err());
+        drop(runtime);
+    }
+
+    #[tokio::test]
+    async fn the_last_known_address_is_used_until_a_look_up_finds_another() {
+        let (address, old, answer) = name("moving").await;
+        let new = TcpListener::bind(("127.0.0.2", old.local_addr().unwrap().port())).await.unwrap();
+        let dial = dial(&address, PATIENCE);
+        answer.send("127.0.0.1").unwrap();
+        answer.send("a failure").unwrap();
+        let moves = async {
+            while !no_answer(&address).contains("still running") {
+                dial.open().await.unwrap();
+                old.accept().await.unwrap();
+                tokio::time::sleep(SHORT).await;
+            }
+            answer.send("127.0.0.2").unwrap();
+            dial.open().await.unwrap();
+            while timeout(SHORT, new.accept()).await.is_err() {
+                dial.open().await.unwrap();
+            }
+        };
+        timeout(PATIENCE, moves).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn addresses_that_refuse_or_drop_packets_do_not_hide_the_one_that_works() {
+        let (address, listener, answer) = name("several").await;
+        let _dead = dead(listener.local_addr().unwrap().port()).await;
+        answer.send("127.0.0.2 127.0.0.3 127.0.0.1").unwrap();
+        timeout(PATIENCE, dial(&address, PATIENCE * 2).open()).await.unwrap().unwrap();
+
+        let each = TcpConnector.addresses(&address).await;
+        assert_eq!(each.len(), 3);
+        assert_eq!(dial(&each[2], SHORT).origin(), *format!("http://{address}"));
+        dial(&each[2], PATIENCE).open().await.unwrap();
+        let dropped = dial(&each[0], SHORT);
+        for limit in ["20ms", "40ms", "80ms"] {
+            let error = dropped.open().await.err().unwrap().to_string();
+            assert_eq!(error, format!("no connection within {limit}"));
+        }
+    }
+}
