@@ -34,7 +34,7 @@ use crate::request::RequestBody;
 use crate::requester::Requester;
 use crate::source::{ConnectionInfo, Remote, source_of_new};
 use crate::tls::TlsServer;
-use crate::window::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES};
+use crate::window::{CONNECTION_WINDOW_BYTES, MEMBER_WINDOW_BYTES, STREAM_WINDOW_BYTES};
 
 /// The largest headers of a request. Normal ones have a few hundred bytes.
 const HEADER_BYTES_MAX: u32 = 16 << 10;
@@ -126,9 +126,10 @@ pub fn serve(
 ) -> BoxFuture<'static, Result<(), tonic::transport::Error>> {
     let Terms { members_only, access, .. } = terms.clone();
     let service = Counting { routes: routes.prepare(), members_only, access };
+    let window = if members_only { MEMBER_WINDOW_BYTES } else { STREAM_WINDOW_BYTES };
     Server::builder()
         .max_concurrent_streams(terms.streams_per_connection_max)
-        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_stream_window_size(window)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .http2_keepalive_interval(Some(terms.keepalive))
         .http2_keepalive_timeout(Some(terms.keepalive_timeout))

@@ -21,6 +21,9 @@
 /// round trips at most.
 pub const STREAM_WINDOW_BYTES: u32 = 65_535;
 
+/// The same on a port for members, because a leader can send only one window of entries or of a snapshot in each round trip.
+pub(crate) const MEMBER_WINDOW_BYTES: u32 = 1 << 20;
+
 /// The unread bytes that one connection may have. This is enough for the overhead limit of `h2` when the
 /// windows of [`STREAMS_FULL`] streams are full of the smallest messages.
 pub const CONNECTION_WINDOW_BYTES: u32 = 2 * STREAMS_FULL * STREAM_OVERHEAD_BYTES;

@@ -33,8 +33,8 @@ const PEER_CONNECTIONS_MAX: usize = 96;
 /// Maximum number of calls on one connection from a member, which needs one stream and a few unary calls.
 const PEER_STREAMS_MAX: u32 = 256;
 
-/// Unary calls that are processed at one time. More would not make batches larger, but each call would take
-/// longer.
+/// Unary calls that are processed at one time. With more, each call would take longer. A call that waits for a slow
+/// commit does not count: see [`in_turn`](crate::timer::in_turn).
 const CALLS_AT_WORK: usize = 64;
 /// List pages that are built at one time. A page can take a megabyte of memory.
 const LISTS_AT_ONCE: usize = 2;

@@ -30,9 +30,7 @@ impl<RT: AsyncRuntime> Services<RT> {
             true => None,
             false => Some(self.waiting_room.take_place(source.caller)?),
         };
-        let turn = self.other_calls.enter(source).await?;
-        let outcome = self.node.propose(source, Command::Acquire(acquire))?.await?;
-        drop(turn);
+        let outcome = self.outcome_of(source, Command::Acquire(acquire)).await?;
         let acquired = answers::acquired(outcome)?;
         match acquired.claim.standing {
             Standing::Held { .. } => self.granted(acquired.claim, acquired.revision),

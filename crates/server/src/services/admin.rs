@@ -24,7 +24,7 @@ use super::{GrpcResult, Services, answer};
 use crate::config::{spelled, with_setting, with_settings};
 
 /// How long a transfer of leadership may take.
-const TAKE_OVER: Duration = Duration::from_secs(2);
+const TAKE_OVER: Duration = Duration::from_secs(5);
 /// How many claims a backup names.
 const LONGEST_MAX: usize = 10;
 /// The longest time for which a new cluster may be closed.

@@ -10,6 +10,7 @@ use leasehold_types::{RequestId, Source, Standing};
 
 use super::Services;
 use super::answers::{self, Renewed};
+use crate::timer::in_turn;
 
 impl<RT: AsyncRuntime> Services<RT> {
     pub(super) async fn renew_many(
@@ -78,13 +79,17 @@ impl<RT: AsyncRuntime> Services<RT> {
         }
     }
 
-    async fn outcome_of(&self, source: Source, command: Command) -> Result<Outcome, Problem> {
+    pub(super) async fn outcome_of(
+        &self,
+        source: Source,
+        command: Command,
+    ) -> Result<Outcome, Problem> {
         self.refuse_when_stopping()?;
         let turnstile = match command {
             Command::Renew(_) => &self.renewals,
             _ => &self.other_calls,
         };
-        let _place = turnstile.enter(source).await?;
-        Ok(self.node.propose(source, command)?.await?)
+        let permit = turnstile.enter(source).await?;
+        Ok(in_turn::<RT, _>(permit, self.node.propose(source, command)?).await?)
     }
 }

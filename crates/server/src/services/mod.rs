@@ -215,7 +215,7 @@ impl<RT: AsyncRuntime> pb::lease_service_server::LeaseService for Services<RT> {
         let request = request.into_inner();
         client.may(&rpcs::LIST, &request.prefix).map_err(Problem::from)?;
         self.count(source)?;
-        Ok(self.list_page(call, request).await?)
+        Ok(self.list_page(call, source, request).await?)
     }
 
     type WatchStream = watch::WatchStream;

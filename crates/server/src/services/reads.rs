@@ -11,6 +11,7 @@ use leasehold_types::{ClaimAnswer, QuarantinedLease, RequestId, ResourceName, So
 use tonic::Response;
 
 use super::Services;
+use crate::timer::in_turn;
 
 /// Maximum number of other holders and of waiting claims in the answer to a Get.
 const CROWD_MAX: usize = 100;
@@ -25,8 +26,7 @@ impl<RT: AsyncRuntime> Services<RT> {
         request: pb::GetRequest,
     ) -> Result<Response<pb::GetResponse>, Problem> {
         let resource = ResourceName::try_from(request)?;
-        let place = self.other_calls.enter(source).await?;
-        self.catch_up().await?;
+        in_turn::<RT, _>(self.other_calls.enter(source).await?, self.catch_up()).await?;
         let answer = self.look_at(&resource, CROWD_SMALL).await?;
         let crowd = answer
             .state
@@ -35,7 +35,6 @@ impl<RT: AsyncRuntime> Services<RT> {
         if crowd <= CROWD_SMALL as u64 {
             return Ok(Response::new(answer));
         }
-        drop(place);
         let place = self.lists.enter_to_answer(&call).await?;
         Ok(place.respond(self.look_at(&resource, CROWD_MAX).await?))
     }
@@ -72,11 +71,12 @@ impl<RT: AsyncRuntime> Services<RT> {
     pub(super) async fn list_page(
         &self,
         call: CallInfo,
+        source: Source,
         request: pb::ListRequest,
     ) -> Result<Response<pb::ListResponse>, Problem> {
         let CheckedList { prefix, page_size, after } = request.try_into()?;
+        in_turn::<RT, _>(self.other_calls.enter(source).await?, self.catch_up()).await?;
         let place = self.lists.enter_to_answer(&call).await?;
-        self.catch_up().await?;
         // Asks for one more than the page holds, to learn whether there is a next page.
         let (mut views, revision) = self
             .node
