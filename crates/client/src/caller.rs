@@ -14,13 +14,13 @@ use std::time::Duration;
 
 use futures_util::future::{join_all, select_all};
 use leasehold_api::Problem;
-use leasehold_net::{Channel, Runtime, for_cluster};
+use leasehold_net::{Channel, Runtime, for_cluster, no_answer, slow_look_up};
 use leasehold_types::{Address, ClusterId, Fault};
 use tokio::time::Instant;
 use tonic::{Response, Status};
 
 use crate::backoff::Backoff;
-use crate::channel::Channels;
+use crate::channel::{Channels, known_addresses};
 use crate::config::CheckedConfig;
 use crate::endpoints::named_nodes;
 use crate::identity::{Identity, Purpose};
@@ -28,7 +28,7 @@ use crate::random::Random;
 use crate::timeouts::Timeouts;
 
 const PAUSE_FIRST: Duration = Duration::from_millis(20);
-const ANSWER_OF_EACH_MAX: Duration = Duration::from_secs(1);
+const ANSWER_OF_EACH_MIN: Duration = Duration::from_secs(1);
 const PAUSE_LONGEST: Duration = Duration::from_millis(500);
 /// Limit on the unanswered attempts of one call. The oldest ones stay, because a slow node answers them first.
 const OPEN_ATTEMPTS_MAX: usize = 4;
@@ -113,7 +113,7 @@ impl Caller {
         let mut open: Vec<Attempt<Fut>> = Vec::new();
         loop {
             let own = match cluster {
-                Some((identity, purpose)) => identity.for_call(purpose).await,
+                Some((identity, purpose)) => identity.for_call(purpose, deadline).await,
                 None => Ok(None),
             };
             let own = own.map_err(|last| self.give_up(unknown.clone(), &open, last))?;
@@ -121,8 +121,10 @@ impl Caller {
                 unknown.get_or_insert_with(|| self.silence(&open[0]));
                 open.pop();
             }
-            let address = route.address(&self.endpoints);
-            let answer = Box::pin(ask(for_cluster(self.channels.to(&address), own.as_ref())));
+            let addresses = known_addresses(&*self.channels.connector, &self.endpoints);
+            let address = route.address(&addresses);
+            let channel = self.channels.to(&address, runtime.now());
+            let answer = Box::pin(ask(for_cluster(channel, own.as_ref())));
             let (sent, timeout) = (runtime.now(), timeouts.within(self.request_timeout));
             open.push(Attempt { address: address.clone(), endpoint: route.at, sent, answer });
             let (mut until, mut is_backing_off) = (deadline.min(sent + timeout), false);
@@ -157,13 +159,14 @@ impl Caller {
                     }
                 };
                 tracing::debug!(%address, %fault, "a call failed");
+                self.channels.failed(&address, sent, &fault);
                 if let (Fault::OtherCluster { found, .. }, Some((identity, purpose))) =
                     (&fault, cluster)
                     && ClusterId::new(found).is_ok_and(|found| identity.saw(&address, &found))
                 {
                     other_clusters_in_a_row += 1;
                     let may_follow = purpose == Purpose::Read && !identity.is_pinned();
-                    if other_clusters_in_a_row >= self.endpoints.len() && !may_follow {
+                    if other_clusters_in_a_row >= addresses.len() && !may_follow {
                         return Err(self.give_up(unknown, &open, fault));
                     }
                 } else {
@@ -188,19 +191,30 @@ impl Caller {
 
     fn silence<F>(&self, attempt: &Attempt<F>) -> Fault {
         let waited = self.runtime.now() - attempt.sent;
-        Fault::OutcomeUnknown { why: self.timeouts().describe(&attempt.address, waited) }
+        let mut why = self.timeouts().describe(&attempt.address, waited);
+        why.extend(slow_look_up(&attempt.address).map(|slowness| format!(": {slowness}")));
+        Fault::OutcomeUnknown { why }
     }
 
-    /// Calls every endpoint once. Returns the answers that come within a second. The next call begins with an endpoint that has answered.
+    /// Whether the endpoints stand for more than one address. Waits for the look-up of a single name.
+    pub(crate) async fn has_several_addresses(&self) -> Result<bool, Problem> {
+        let [only] = &self.endpoints[..] else { return Ok(true) };
+        let look_up = self.channels.connector.addresses(only);
+        let addresses = self.runtime.timeout(self.request_timeout, look_up).await;
+        Ok(addresses.ok_or_else(|| Fault::Unreachable { why: no_answer(only) })?.len() > 1)
+    }
+
+    /// Calls every address once. Returns the answers that come within a second, or within the measured timeout if that is
+    /// longer. The next call begins with an address that has answered.
     pub(crate) async fn ask_each<T, Fut>(&self, ask: impl Fn(Channel) -> Fut) -> Vec<T>
     where
         Fut: Future<Output = Result<Response<T>, Status>>,
     {
-        let until = self.runtime.now() + ANSWER_OF_EACH_MAX.min(self.request_timeout);
-        let asked = self
-            .endpoints
-            .iter()
-            .map(|address| self.runtime.timeout_at(until, ask(self.channels.to(address))));
+        let (now, measured) = (self.runtime.now(), self.timeouts().within(self.request_timeout));
+        let until = now + ANSWER_OF_EACH_MIN.max(measured).min(self.request_timeout);
+        let asked = known_addresses(&*self.channels.connector, &self.endpoints)
+            .into_iter()
+            .map(|address| self.runtime.timeout_at(until, ask(self.channels.to(&address, now))));
         let answers = join_all(asked).await;
         if let Some(at) = answers.iter().position(|answer| matches!(answer, Some(Ok(_)))) {
             self.preferred.store(at, Ordering::Relaxed);

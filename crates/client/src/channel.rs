@@ -4,19 +4,30 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use leasehold_net::{Channel, Connector, endpoint};
-use leasehold_types::Address;
+use leasehold_types::{Address, Fault};
+use tokio::time::Instant;
 
 /// Interval of keepalive probes, and time limit for their answers. A peer that vanished is noticed within
 /// twice this time.
 pub(crate) const KEEPALIVE: Duration = Duration::from_secs(5);
 
-/// The channel of each address, created when it is first used. The lock is never held across an await.
+/// A dial or a survey goes on for at most this many connect timeouts, not counting the look-up.
+pub(crate) const CONNECT_TIMEOUTS_MAX: u32 = 10;
+
+/// The addresses of these endpoints, as far as they are known now. Starts the look-up of each new name.
+pub(crate) fn known_addresses(connector: &dyn Connector, endpoints: &[Address]) -> Vec<Address> {
+    let known = |one| connector.addresses(one).now_or_never().unwrap_or_else(|| vec![one.clone()]);
+    endpoints.iter().flat_map(known).collect()
+}
+
+/// The channel of each address, and when it was created. The lock is never held across an await.
 #[derive(Debug)]
 pub(crate) struct Channels {
-    connector: Arc<dyn Connector>,
+    pub(crate) connector: Arc<dyn Connector>,
     connect_timeout: Duration,
-    open: Mutex<BTreeMap<Address, Channel>>,
+    open: Mutex<BTreeMap<Address, (Channel, Instant)>>,
 }
 
 /// Maximum number of channels. When the map is full, it is cleared. The number is above the limit of 64
@@ -28,15 +39,24 @@ impl Channels {
         Self { connector, connect_timeout, open: Mutex::default() }
     }
 
-    pub(crate) fn to(&self, address: &Address) -> Channel {
+    pub(crate) fn to(&self, address: &Address, now: Instant) -> Channel {
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         if open.len() >= CHANNELS_MAX && !open.contains_key(address) {
             open.clear();
         }
-        open.entry(address.clone())
-            .or_insert_with(|| {
-                self.connector.connect_lazily(endpoint(address, self.connect_timeout, KEEPALIVE))
-            })
-            .clone()
+        let endpoint = || endpoint(address, self.connect_timeout, KEEPALIVE);
+        let create = || (self.connector.connect_lazily(endpoint()), now);
+        open.entry(address.clone()).or_insert_with(create).0.clone()
+    }
+
+    /// Gives the next call a new connection, because a balancer may lead that one to a healthy node. Calls under way keep the
+    /// old connection. `sent` is the start of the failed attempt: attempts that fail together replace the channel only once.
+    pub(crate) fn failed(&self, address: &Address, sent: Instant, fault: &Fault) {
+        let is_busy = matches!(fault, Fault::QueueFull { .. } | Fault::TooManyRequests { .. });
+        // A channel that could not connect dials again by itself, with a longer timeout.
+        if !is_busy && !matches!(fault, Fault::Unreachable { .. }) {
+            let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+            open.retain(|to, (_, created)| to != address || *created > sent);
+        }
     }
 }

@@ -14,6 +14,7 @@ use crate::random::{Random, SystemRandom};
 pub struct ClientConfig {
     /// Addresses of 1 to 64 nodes, as `host:port`, `http://host:port` or, with TLS, `https://host:port`. One node is enough to
     /// hold leases, because it names the other members. Name all, so that reads, notes and watches also survive the loss of a node.
+    /// A name stands for all its IP addresses, and an address may be that of a TCP balancer.
     pub endpoints: Vec<String>,
     /// The id of the cluster, as `leasehold status` shows it. The client uses no other cluster, not even a restored one. At most
     /// 256 bytes. Default: the environment variable `LEASEHOLD_CLUSTER_ID`. Empty: the cluster that answers at the endpoints.
@@ -24,7 +25,7 @@ pub struct ClientConfig {
     /// Time limit for a request with its retries. The time that an acquire waits in the queue does not count.
     /// 1 ms to 1 h. Default: 10 s.
     pub request_timeout: Duration,
-    /// Time limit for connecting to one node, before trying the next. 1 ms to 1 min. Default: 1 s.
+    /// How long to wait for one node before the client also tries the next. A slow connection is still used. 1 ms to 1 min. Default: 1 s.
     pub connect_timeout: Duration,
     /// Source of clock readings. Default: the machine's clocks.
     pub clock: Arc<dyn Clock>,

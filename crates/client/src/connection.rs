@@ -6,7 +6,7 @@ use futures_util::StreamExt;
 use leasehold_api::Problem;
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
-use leasehold_net::{Connector, Runtime, endpoint};
+use leasehold_net::{Connector, Runtime, endpoint, no_answer};
 use leasehold_types::{Address, Fault, with_causes};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -31,7 +31,7 @@ pub(crate) struct Connection {
 
 impl Connection {
     /// Connects to a node and waits for its welcome message. Each of the two steps may take
-    /// `connect_timeout`.
+    /// `limit`. The look-up before them has no time limit.
     ///
     /// # Errors
     /// [`Problem::Access`], if the node does not let this client in. Else a fault.
@@ -39,16 +39,18 @@ impl Connection {
         connector: &dyn Connector,
         runtime: &dyn Runtime,
         address: Address,
-        connect_timeout: Duration,
+        limit: Duration,
     ) -> Result<(Self, NodeStatus), Problem> {
         let unreachable = |why| Fault::Unreachable { why };
-        let late = || unreachable(format!("{address} did not answer in time"));
-        let endpoint = endpoint(&address, connect_timeout, KEEPALIVE);
-        let channel = runtime
-            .timeout(connect_timeout, connector.connect(endpoint))
-            .await
-            .ok_or_else(late)?
-            .map_err(|error| unreachable(format!("{address}: {}", with_causes(&error))))?;
+        let late = || unreachable(no_answer(&address));
+        connector.addresses(&address).await;
+        let endpoint = endpoint(&address, limit, KEEPALIVE);
+        let channel =
+            runtime
+                .timeout(limit, connector.connect(endpoint))
+                .await
+                .ok_or_else(late)?
+                .map_err(|error| unreachable(format!("{address}: {}", with_causes(&error))))?;
         let (outgoing, requests) = mpsc::channel(OUTGOING_MAX);
         let greet = async {
             let mut client = LeaseServiceClient::new(channel);
@@ -57,8 +59,7 @@ impl Connection {
             let first = incoming.next().await;
             Ok::<_, Problem>((incoming, first))
         };
-        let (incoming, first) =
-            runtime.timeout(connect_timeout, greet).await.ok_or_else(late)??;
+        let (incoming, first) = runtime.timeout(limit, greet).await.ok_or_else(late)??;
         match read(first)? {
             NodeMessage::Welcome(welcome) => Ok((
                 Self { address, knows_kinds: welcome.knows_kinds, outgoing, incoming },
@@ -109,9 +110,8 @@ pub(crate) async fn node_status(
     address: &Address,
     limit: Duration,
 ) -> Result<NodeStatus, Problem> {
-    Connection::dial(connector, runtime, address.clone(), limit)
-        .await
-        .map(|(_connection, status)| status)
+    let dial = runtime.timeout(limit, Connection::dial(connector, runtime, address.clone(), limit));
+    Ok(dial.await.ok_or_else(|| Fault::Unreachable { why: no_answer(address) })??.1)
 }
 
 fn read(message: Option<Result<pb::SessionResponse, tonic::Status>>) -> Result<NodeMessage, Fault> {

@@ -48,6 +48,11 @@ impl Endpoints {
         }
     }
 
+    /// Takes the addresses that the configured endpoints stand for now.
+    pub(crate) fn set_configured(&mut self, addresses: Vec<Address>) {
+        self.configured = addresses;
+    }
+
     /// Takes the members that a node has named.
     pub(crate) fn learn(&mut self, members: &[Address]) {
         let others = members.iter().filter(|member| !self.configured.contains(member));
@@ -79,7 +84,7 @@ impl Endpoints {
     /// Whether to connect to `leader`, which the node at `current` has named.
     pub(crate) fn moves_to(&mut self, leader: &Address, current: &Address, at: Duration) -> bool {
         let moved_lately = self.moved_at.is_some_and(|moved| at < moved + MOVE_GAP);
-        let moves = leader != current && !moved_lately && self.may_try(leader, at);
+        let moves = !leader.has_name_of(current) && !moved_lately && self.may_try(leader, at);
         if moves {
             self.moved_at = Some(at);
         }

@@ -9,24 +9,25 @@
 //!   answers for the new cluster. A silent endpoint could still belong to the old one.
 //!
 //! To apply these rules, the client asks all endpoints for their cluster: a *survey*. It does so before its first request, and
-//! again while there is a conflict.
+//! again while there is a conflict. Each address of a name counts as an endpoint.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use leasehold_api::pb::lease::v1::cluster_service_client::ClusterServiceClient;
 use leasehold_api::pb::lease::v1::{NodeRole, StatusRequest};
-use leasehold_net::endpoint;
+use leasehold_net::{endpoint, no_answer};
 use leasehold_types::{Address, ClusterId, Fault};
 use tokio::time::Instant;
 
-use crate::channel::KEEPALIVE;
+use crate::channel::{CONNECT_TIMEOUTS_MAX, KEEPALIVE};
 use crate::config::CheckedConfig;
 use crate::wire::NodeStatus;
 
-/// When most endpoints have answered, the others get this long, plus the time that the survey has taken so far. So a node that
+/// When most endpoints have answered, the others get this long, plus the time that the last answer took. So a node that
 /// hangs delays a new client only a little.
 const STRAGGLERS: Duration = Duration::from_millis(200);
 /// The shortest time between two surveys during a conflict.
@@ -41,12 +42,20 @@ pub(crate) enum Purpose {
     Read,
 }
 
-/// What a survey learns from one node.
-struct Answer {
-    cluster_id: ClusterId,
-    members: usize,
-    is_removed: bool,
+/// What a survey knows about one address.
+enum Answer {
+    Silence,
+    /// The address refuses, or its node belongs to no cluster.
+    NoCluster,
+    Cluster {
+        id: ClusterId,
+        members: usize,
+        is_removed: bool,
+    },
 }
+
+/// The cluster that has answered at each address.
+type Seen = BTreeMap<Address, ClusterId>;
 
 /// A welcome message that the client has just got, and the address of its node.
 type Known<'a> = Option<(&'a Address, &'a NodeStatus)>;
@@ -68,8 +77,7 @@ struct State {
     own: Option<ClusterId>,
     /// Whether a survey has found the own cluster, and no other one.
     is_confirmed: bool,
-    /// The cluster that last answered at each endpoint.
-    seen: Vec<Option<ClusterId>>,
+    seen: Seen,
     /// Why the last survey could not confirm the only cluster that answered.
     doubt: Option<Fault>,
     surveyed_at: Option<Instant>,
@@ -79,7 +87,7 @@ struct State {
 
 impl Identity {
     pub(crate) fn new(config: CheckedConfig) -> Self {
-        let (own, seen) = (config.cluster_id.clone(), vec![None; config.endpoints.len()]);
+        let (own, seen) = (config.cluster_id.clone(), Seen::new());
         let state =
             State { own, is_confirmed: false, seen, doubt: None, surveyed_at: None, logged: None };
         Self { config, state: state.into(), surveying: Default::default(), leases: Arc::default() }
@@ -106,11 +114,9 @@ impl Identity {
     /// The error for an endpoint at which another cluster has answered.
     pub(crate) fn conflict(&self) -> Option<Fault> {
         let state = self.state();
-        let expected = state.own.as_ref().or_else(|| state.seen.iter().flatten().next())?;
-        self.config.endpoints.iter().zip(&state.seen).find_map(|(address, seen)| {
-            let found = seen.as_ref().filter(|found| *found != expected)?;
-            Some(other_cluster(address, found, expected))
-        })
+        let expected = state.own.as_ref().or_else(|| state.seen.values().next())?;
+        let (address, found) = state.seen.iter().find(|(_, found)| *found != expected)?;
+        Some(other_cluster(address, found, expected))
     }
 
     /// Adds the conflict, if there is one, to the fault of a request that got no definite answer.
@@ -128,11 +134,11 @@ impl Identity {
 
     /// Records that this cluster has answered at this address. Returns false if the address is not an endpoint.
     pub(crate) fn saw(&self, address: &Address, cluster_id: &ClusterId) -> bool {
-        let mut state = self.state();
-        let each = self.config.endpoints.iter().zip(&mut state.seen);
-        each.filter(|(endpoint, _)| *endpoint == address)
-            .for_each(|(_, seen)| *seen = Some(cluster_id.clone()));
-        self.config.endpoints.contains(address)
+        let is_endpoint = self.config.endpoints.iter().any(|one| one.has_name_of(address));
+        if is_endpoint {
+            self.state().seen.insert(address.clone(), cluster_id.clone());
+        }
+        is_endpoint
     }
 
     /// Decides whether the client may use a session with the node at `address`.
@@ -170,9 +176,16 @@ impl Identity {
     /// # Errors
     /// [`Fault::OtherCluster`], if the endpoints have never agreed, or [`Fault::Unreachable`] if too few answer. A call about a claim fails only if the client cannot even
     /// choose a cluster.
-    pub(crate) async fn for_call(&self, purpose: Purpose) -> Result<Option<ClusterId>, Fault> {
+    pub(crate) async fn for_call(
+        &self,
+        purpose: Purpose,
+        deadline: Instant,
+    ) -> Result<Option<ClusterId>, Fault> {
         if purpose == Purpose::Read || self.state().own.is_none() {
-            self.survey(None).await;
+            let surveyed = self.config.runtime.timeout_at(deadline, self.survey(None)).await;
+            if surveyed.is_none() && !self.is_confirmed() {
+                return Err(Fault::Unreachable { why: no_answer(&self.config.endpoints[0]) });
+            }
         }
         let own = self.state().own.clone();
         let goes_on = self.is_confirmed() || purpose == Purpose::Claim && own.is_some();
@@ -194,10 +207,11 @@ impl Identity {
         if !is_needed() || known.is_none() && self.state().surveyed_at != before {
             return;
         }
-        let (seen, doubt) = self.ask_all(known).await;
+        let answers = self.ask_all(known).await;
+        let (seen, doubt) = self.judge(&answers);
         let (commonest, count) = commonest(&seen).unzip();
         let mut state = self.state();
-        let all_agree = count == Some(seen.len());
+        let all_agree = count == Some(answers.len());
         if self.may_follow() && (!state.is_confirmed || all_agree) {
             if let (true, Some(old), Some(new)) = (state.is_confirmed, &state.own, commonest)
                 && old != new
@@ -206,51 +220,80 @@ impl Identity {
             }
             state.own = commonest.cloned();
         }
-        let are_own = seen.iter().flatten().all(|id| state.own.as_ref() == Some(id));
+        let are_own = seen.values().all(|id| state.own.as_ref() == Some(id));
         state.is_confirmed |= count.is_some() && are_own && doubt.is_none();
         state.doubt = doubt.filter(|_| !state.is_confirmed);
         (state.seen, state.surveyed_at) = (seen, Some(runtime.now()));
     }
 
-    /// The cluster of each endpoint: `None` for one that does not answer in time, or belongs to no cluster. Also returns a fault if
-    /// these answers are too few to choose a cluster.
-    async fn ask_all(&self, known: Known<'_>) -> (Vec<Option<ClusterId>>, Option<Fault>) {
-        let CheckedConfig { endpoints, runtime, connect_timeout, request_timeout, .. } =
-            &self.config;
-        let began = runtime.now();
-        let mut until = began + (*connect_timeout).min(*request_timeout / 2);
-        let mut asked = FuturesUnordered::new();
-        for (at, address) in endpoints.iter().enumerate() {
-            asked.push(async move {
-                match known {
-                    Some((known, NodeStatus { cluster_id, members, .. })) if known == address => (
-                        at,
-                        Some(Answer {
-                            cluster_id: cluster_id.clone(),
-                            members: members.len(),
-                            is_removed: false,
-                        }),
-                    ),
-                    _ => (at, self.ask(address).await),
+    /// Asks each address of each endpoint. An address without a cluster is asked again after each connect timeout, because a
+    /// balancer may then choose another node. The first answer shows how long the others may take.
+    async fn ask_all(&self, known: Known<'_>) -> BTreeMap<Address, Answer> {
+        let CheckedConfig { endpoints, connector, runtime, connect_timeout, .. } = &self.config;
+        let longest =
+            (*connect_timeout * CONNECT_TIMEOUTS_MAX).min(self.config.request_timeout / 2);
+        let look_up = |name| connector.addresses(name).map(move |addresses| (name, addresses));
+        let mut look_ups: FuturesUnordered<_> = endpoints.iter().map(look_up).collect();
+        let mut answers: BTreeMap<_, _> =
+            endpoints.iter().map(|name| (name.clone(), Answer::Silence)).collect();
+        let (mut asked, mut again) = (FuturesUnordered::new(), runtime.now() + *connect_timeout);
+        // No time limit runs before the first look-up has ended.
+        let mut until: Option<Instant> = None;
+        while answers.values().any(|answer| matches!(answer, Answer::Silence)) {
+            tokio::select! {
+                biased;
+                Some((name, addresses)) = look_ups.next() => {
+                    until.get_or_insert(runtime.now() + longest);
+                    answers.remove(name);
+                    for address in addresses {
+                        let welcome = known.filter(|(at, _)| **at == address);
+                        let answer = welcome.map_or(Answer::Silence, |(_, it)| Answer::Cluster {
+                            id: it.cluster_id.clone(), members: it.members.len(), is_removed: false,
+                        });
+                        answers.insert(address.clone(), answer);
+                        asked.push(self.ask(address));
+                    }
                 }
-            });
+                Some((address, answer, took)) = asked.next() => {
+                    let names_cluster = matches!(answer, Answer::Cluster { .. });
+                    if let Some(old @ (Answer::Silence | Answer::NoCluster)) = answers.get_mut(&address) {
+                        *old = answer;
+                    }
+                    if let (true, (seen, None)) = (names_cluster, self.judge(&answers)) {
+                        let are_most = commonest(&seen).is_some_and(|(_, count)| count > answers.len() / 2);
+                        let rest = took + if are_most { STRAGGLERS } else { *connect_timeout };
+                        until = until.map(|until| until.min(runtime.now() + rest));
+                    }
+                }
+                () = runtime.sleep_until(until.unwrap_or(again).min(again)) => {
+                    if until.is_some_and(|until| until <= again) {
+                        break;
+                    }
+                    again = runtime.now() + *connect_timeout;
+                    let open = answers.iter().filter(|(_, it)| !matches!(it, Answer::Cluster { .. }));
+                    asked.extend(open.map(|(address, _)| self.ask(address.clone())));
+                }
+            }
         }
-        let (mut seen, mut removed) = (vec![None; endpoints.len()], vec![None; endpoints.len()]);
-        let mut members = 0;
-        while let Some(Some((at, answer))) = runtime.timeout_at(until, asked.next()).await {
-            let Some(answer) = answer else { continue };
-            members = answer.members.max(members);
-            (if answer.is_removed { &mut removed } else { &mut seen })[at] =
-                Some(answer.cluster_id);
-            if commonest(&seen).is_some_and(|(_, count)| count > endpoints.len() / 2) {
-                until = until.min(runtime.now() + (runtime.now() - began) + STRAGGLERS);
+        answers
+    }
+
+    /// The clusters in these answers. Also returns a fault if the answers are too few to choose a cluster.
+    fn judge(&self, answers: &BTreeMap<Address, Answer>) -> (Seen, Option<Fault>) {
+        let (mut seen, mut removed, mut members, mut silent) = (Seen::new(), Seen::new(), 0, 0);
+        for (address, answer) in answers {
+            silent += usize::from(matches!(answer, Answer::Silence));
+            if let Answer::Cluster { id, members: count, is_removed } = answer {
+                members = members.max(*count);
+                (if *is_removed { &mut removed } else { &mut seen })
+                    .insert(address.clone(), id.clone());
             }
         }
         // A removed node grants nothing, so it is no rival. Alone, it still shows which cluster the client belongs to.
-        if seen.iter().all(Option::is_none) && !self.is_confirmed() {
+        if seen.is_empty() && !self.is_confirmed() {
             seen = removed;
         }
-        let (silent, all) = (asked.len(), endpoints.len());
+        let all = answers.len();
         let is_too_small = !self.is_pinned() && silent * 2 > all && members * 2 < all;
         let doubt = commonest(&seen).filter(|_| is_too_small).map(|(id, _)| Fault::Unreachable {
             why: format!(
@@ -262,18 +305,24 @@ impl Identity {
     }
 
     /// Uses a connection of its own, because a client must not keep one to each node.
-    async fn ask(&self, address: &Address) -> Option<Answer> {
-        let CheckedConfig { connector, connect_timeout, .. } = &self.config;
-        // The survey's own time limit comes first, so that an endpoint that drops packets counts as silent.
-        let channel = connector.connect_lazily(endpoint(address, *connect_timeout * 2, KEEPALIVE));
-        let answer = ClusterServiceClient::new(channel).status(StatusRequest {}).await;
-        let answer = answer.inspect_err(|status| tracing::debug!(%address, %status, "no status"));
-        let status = answer.ok()?.into_inner();
-        Some(Answer {
-            cluster_id: ClusterId::new(&status.cluster_id).ok()?,
-            members: status.members.len(),
-            is_removed: status.role() == NodeRole::Removed,
-        })
+    async fn ask(&self, address: Address) -> (Address, Answer, Duration) {
+        let CheckedConfig { connector, runtime, connect_timeout, .. } = &self.config;
+        let (began, limit) = (runtime.now(), *connect_timeout * CONNECT_TIMEOUTS_MAX);
+        let channel = connector.connect_lazily(endpoint(&address, limit, KEEPALIVE));
+        let status = ClusterServiceClient::new(channel).status(StatusRequest {}).await;
+        let took = runtime.now() - began;
+        let answer = match status.map(tonic::Response::into_inner) {
+            Ok(status) => ClusterId::new(&status.cluster_id).map_or(Answer::NoCluster, |id| {
+                let is_removed = status.role() == NodeRole::Removed;
+                Answer::Cluster { id, members: status.members.len(), is_removed }
+            }),
+            Err(status) => {
+                tracing::debug!(%address, %status, "no status");
+                // An address that drops packets fails too, but late.
+                if took < *connect_timeout { Answer::NoCluster } else { Answer::Silence }
+            }
+        };
+        (address, answer, took)
     }
 
     fn may_follow(&self) -> bool {
@@ -286,8 +335,8 @@ impl Identity {
 }
 
 /// The cluster that has answered at more endpoints than any other one, and the number of these endpoints.
-fn commonest(seen: &[Option<ClusterId>]) -> Option<(&ClusterId, usize)> {
-    let answers = || seen.iter().flatten();
+fn commonest(seen: &Seen) -> Option<(&ClusterId, usize)> {
+    let answers = || seen.values();
     let counted = || answers().map(|id| (id, answers().filter(|other| *other == id).count()));
     let (first, most) = counted().max_by_key(|(_, count)| *count)?;
     counted().all(|(id, count)| id == first || count < most).then_some((first, most))

@@ -11,19 +11,21 @@
 
 use std::future::{Future, ready};
 use std::ops::Range;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt;
-use futures_util::future::select_all;
+use futures_util::future::{BoxFuture, select_all};
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use leasehold_api::Problem;
 use leasehold_clock::Reading;
+use leasehold_net::no_answer;
 use leasehold_types::{Acquire, Address, Fault};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::AcquireError;
 use crate::backoff::Backoff;
+use crate::channel::{CONNECT_TIMEOUTS_MAX, known_addresses};
 use crate::claim::{News, Settings};
 use crate::claims::{ClaimKey, Claims};
 use crate::config::CheckedConfig;
@@ -78,7 +80,9 @@ impl SessionHandle {
 }
 
 type Dialled = (Address, Result<(Connection, NodeStatus), Problem>);
-type Dial = Pin<Box<dyn Future<Output = Dialled> + Send>>;
+type LateDial = BoxFuture<'static, Dialled>;
+/// Ends at the connect timeout at the latest, and then also returns the unfinished attempt.
+type Dial = BoxFuture<'static, (Dialled, Option<LateDial>)>;
 
 /// A stream that the session has left, with the numbers of its attempts.
 type OldStream = (Connection, Range<u64>);
@@ -101,6 +105,8 @@ struct Session {
     is_slowness_logged: bool,
     /// A connection attempt in progress: for a first stream, or for a stream that replaces the current one.
     dial: Option<Dial>,
+    /// Attempts that go on after their timeout, because the node or the look-up may only be slow.
+    late_dials: FuturesUnordered<LateDial>,
     redial: Backoff,
     /// Pause before the next connection attempt, if there is no stream.
     redial_pause: Duration,
@@ -150,6 +156,7 @@ impl Session {
             old_streams: Vec::new(),
             is_slowness_logged: false,
             dial: None,
+            late_dials: FuturesUnordered::new(),
             redial: Backoff::new(PAUSE_FIRST, PAUSE_LONGEST),
             redial_pause: Duration::ZERO,
             leader_elsewhere: None,
@@ -182,10 +189,15 @@ impl Session {
     /// Waits for the next event, or until `wake` completes.
     async fn next_event(&mut self, wake: impl Future<Output = ()>) -> Event {
         let idle = self.claims.is_empty();
-        let Self { requests, endings, connection, old_streams, dial, .. } = self;
+        let Self { requests, endings, connection, old_streams, dial, late_dials, .. } = self;
         tokio::select! {
             biased;
-            dialled = finish(dial) => Event::Dialled(Box::new(dialled)),
+            (dialled, unfinished) = finish(dial) => {
+                *dial = None;
+                late_dials.extend(unfinished);
+                Event::Dialled(Box::new(dialled))
+            }
+            Some(dialled) = late_dials.next() => Event::Dialled(Box::new(dialled)),
             ending = receive_ending(endings) => Event::Ending(ending),
             late = listen_to_old(old_streams), if !old_streams.is_empty() => late,
             said = listen(connection, idle) => said,
@@ -255,6 +267,8 @@ impl Session {
         self.old_streams.retain(|(_, numbers)| self.claims.awaits(numbers.clone()));
         let needs_stream = self.connection.is_none() || self.is_leaving;
         if needs_stream && self.dial.is_none() && !self.claims.is_empty() {
+            let addresses = known_addresses(&*self.config.connector, &self.config.endpoints);
+            self.endpoints.set_configured(addresses);
             let address = self.endpoints.pick(self.at(&now));
             self.dial_after(self.redial_pause, address);
         }
@@ -350,6 +364,7 @@ impl Session {
                 self.redial.reset();
                 if std::mem::take(&mut self.is_leaving) {
                     self.dial = None;
+                    self.late_dials.clear();
                 }
             }
             Some(fault) => self.answered_with(&fault, now),
@@ -386,7 +401,6 @@ impl Session {
     }
 
     fn dialled(&mut self, (address, outcome): Dialled, now: Reading) {
-        self.dial = None;
         match outcome {
             Ok((connection, welcome)) => self.opened(&address, connection, &welcome, now),
             Err(problem) => {
@@ -426,7 +440,11 @@ impl Session {
             }
             self.old_streams.push((old, self.claims.stream_left(now)));
         }
-        self.is_leaving = false;
+        (self.is_leaving, self.dial) = (false, None);
+        // A node without a leader may be cut off, so a slower node can still be the better one.
+        if welcome.leader_id.is_some() {
+            self.late_dials.clear();
+        }
         let leads = welcome.leader_id == Some(welcome.node_id);
         tracing::debug!(%address, node_id = %welcome.node_id, leads, "connected to a node");
         self.endpoints.opened(address, leads);
@@ -438,7 +456,8 @@ impl Session {
     fn welcomed(&mut self, welcome: &NodeStatus, now: Reading) {
         let elsewhere = welcome.leader_id.is_some_and(|leader| leader != welcome.node_id);
         self.leader_elsewhere = welcome.leader_address.clone().filter(|_| elsewhere);
-        self.endpoints.learn(&welcome.members);
+        // This starts the look-ups of their names, so that a failover need not wait for them.
+        self.endpoints.learn(&known_addresses(&*self.config.connector, &welcome.members));
         self.follow(now);
     }
 
@@ -474,21 +493,27 @@ impl Session {
     }
 
     fn dial_after(&mut self, pause: Duration, address: Address) {
-        let connect_timeout = self.config.connect_timeout;
-        let connector = Arc::clone(&self.config.connector);
-        let runtime = Arc::clone(&self.config.runtime);
-        let identity = Arc::clone(&self.identity);
+        let CheckedConfig { connector, runtime, connect_timeout, endpoints, .. } =
+            self.config.clone();
+        // An address that a node has named is often unreachable from here, and must not keep the client from its endpoints.
+        let is_endpoint = endpoints.iter().any(|endpoint| endpoint.has_name_of(&address));
+        let timeout = if is_endpoint { connect_timeout } else { connect_timeout / 5 };
+        let (identity, timers, to) = (self.identity.clone(), runtime.clone(), address.clone());
+        let limit = connect_timeout * CONNECT_TIMEOUTS_MAX;
+        let dial = async move { Connection::dial(&*connector, &*timers, to, limit).await };
+        let admit = async move |address, outcome: Result<(Connection, NodeStatus), Problem>| {
+            let Ok((connection, welcome)) = outcome else { return (address, outcome) };
+            let admitted = identity.admit(&address, &welcome).await;
+            (address, admitted.map(|()| (connection, welcome)).map_err(Problem::from))
+        };
         self.dial = Some(Box::pin(async move {
             runtime.sleep(pause).await;
-            let outcome = async {
-                let (connection, welcome) =
-                    Connection::dial(&*connector, &*runtime, address.clone(), connect_timeout)
-                        .await?;
-                identity.admit(&address, &welcome).await?;
-                Ok((connection, welcome))
-            };
-            let outcome = outcome.await;
-            (address, outcome)
+            let mut dial = dial.boxed();
+            if let Some(outcome) = runtime.timeout(timeout, &mut dial).await {
+                return (admit(address, outcome).await, None);
+            }
+            let late = Err(Fault::Unreachable { why: no_answer(&address) }.into());
+            ((address.clone(), late), Some(async move { admit(address, dial.await).await }.boxed()))
         }));
     }
 
@@ -528,7 +553,7 @@ async fn receive_ending(endings: &mut Option<mpsc::UnboundedReceiver<Ending>>) -
     }
 }
 
-async fn finish(dial: &mut Option<Dial>) -> Dialled {
+async fn finish(dial: &mut Option<Dial>) -> (Dialled, Option<LateDial>) {
     match dial {
         Some(dial) => dial.await,
         None => std::future::pending().await,

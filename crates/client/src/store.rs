@@ -40,7 +40,7 @@ pub struct StoreConfig {
     pub cluster_id: String,
     /// Time limit for a request with its retries. 1 ms to 1 h. Default: 10 s.
     pub request_timeout: Duration,
-    /// Time limit for one attempt to connect. 1 ms to 1 min. Default: 1 s.
+    /// Time limit for the first attempt to connect, not counting the look-up. It grows after each timeout. 1 ms to 1 min. Default: 1 s.
     pub connect_timeout: Duration,
     /// Source of retry jitter. Default: the operating system's random generator.
     pub random: Arc<dyn Random>,
@@ -242,20 +242,22 @@ impl StoreClient {
     /// # Errors
     /// [`StoreRefusal::WrongDatabase`] if the stores have different databases, or another [`StoreError`].
     pub async fn database_id(&self) -> Result<u64, StoreError> {
-        let Inner { addresses, caller, database_id, .. } = &*self.inner;
+        let Inner { caller, database_id, .. } = &*self.inner;
         match database_id.get() {
             Some(id) => return Ok(*id),
-            None if addresses.len() == 1 => return Ok(0),
+            None if !caller.has_several_addresses().await? => return Ok(0),
             None => {}
         }
         let request = pb::StatusRequest { only_database_id: true };
         let status = |channel| async move { client(channel).status(request).await };
-        let mut found = caller.ask_each(status).await.into_iter().map(|status| status.database_id);
-        let id = match found.next() {
-            Some(id) => id,
-            None => caller.call(status, |_| true).await?.database_id,
-        };
-        if found.any(|other| other != id) {
+        let mut found = caller.ask_each(status).await;
+        if found.is_empty() {
+            // The stores may only be slow. This call measures how long the second round must wait.
+            found.push(caller.call(status, |_| true).await?);
+            found.extend(caller.ask_each(status).await);
+        }
+        let id = found[0].database_id;
+        if found.iter().any(|other| other.database_id != id) {
             return Err(StoreRefusal::WrongDatabase.into());
         }
         Ok(*database_id.get_or_init(|| id))

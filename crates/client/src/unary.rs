@@ -279,11 +279,11 @@ impl Client {
     ///
     /// # Errors
     /// [`RequestError::BadField`] if `endpoint` is not an address, or the fault if the node does not answer
-    /// in time.
+    /// within the request timeout.
     pub async fn status(&self, endpoint: &str) -> Result<NodeStatus, RequestError> {
         let address = config::endpoint("endpoint", endpoint, &*self.config().connector)?;
-        let CheckedConfig { connector, runtime, connect_timeout, .. } = self.config();
-        let status = node_status(&**connector, &**runtime, &address, *connect_timeout);
+        let CheckedConfig { connector, runtime, request_timeout, .. } = self.config();
+        let status = node_status(&**connector, &**runtime, &address, *request_timeout);
         Ok(status.await?)
     }
 }

@@ -36,7 +36,7 @@ pub use connector::{
     channel, endpoint, for_cluster,
 };
 pub use files::{TooFewFiles, connections_within_files};
-pub use names::no_answer;
+pub use names::{no_answer, slow_look_up};
 pub use reloaded::{LoadError, Reloaded};
 pub use requester::{Requester, source_of};
 pub use runtime::{Runtime, Tokio};

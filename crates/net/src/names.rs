@@ -163,11 +163,14 @@ pub(crate) async fn addresses(address: Address) -> Vec<Address> {
     }
 }
 
-/// The error text for an address that has not answered in time. Names a slow look-up, with its duration.
-pub fn no_answer(address: &Address) -> String {
+/// Describes the look-up of this address, with its duration, if it is or was slow.
+pub fn slow_look_up(address: &Address) -> Option<String> {
     let names = NAMES.lock().unwrap_or_else(PoisonError::into_inner);
-    match names.get(address.host()).and_then(|name| name.0.borrow().slowness(address.host())) {
-        Some(slowness) => format!("{address} did not answer in time: {slowness}"),
-        None => format!("{address} did not answer in time"),
-    }
+    names.get(address.host())?.0.borrow().slowness(address.host())
+}
+
+/// The error text for an address that has not answered in time. Names a slow look-up.
+pub fn no_answer(address: &Address) -> String {
+    let cause = slow_look_up(address).map(|slowness| format!(": {slowness}"));
+    format!("{address} did not answer in time{}", cause.unwrap_or_default())
 }

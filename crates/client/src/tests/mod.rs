@@ -1,5 +1,6 @@
 //! Tests of the client with a simulated clock, and with a cluster and a store that the tests play themselves.
 
+mod addresses;
 mod claims;
 mod fenced;
 mod promise;

@@ -1,0 +1,139 @@
+//! Tests with a name that has several addresses, with a balancer, and with slow connections.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use leasehold_net::{Channel, Connecting, Connector, TcpConnector};
+use leasehold_types::{Address, FencingToken, StoreRefusal};
+use tokio::net::{TcpListener, TcpStream};
+use tonic::transport::Endpoint;
+
+use super::support::fake_lease::{CLUSTER_ID, FakeCluster};
+use super::support::fake_store::FakeStore;
+use super::support::{ManualClock, ms, within};
+use crate::{Client, ClientConfig, StoreClient, StoreConfig, StoreError};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(200);
+const TTL: Duration = Duration::from_secs(9);
+
+/// The name `localhost` with one address for each list of servers. Each address is a round-robin balancer.
+#[derive(Debug)]
+struct Name {
+    endpoint: String,
+    ips: Vec<IpAddr>,
+    /// The connections that have gone to the first server of the first address.
+    to_first: Arc<AtomicUsize>,
+}
+
+impl Name {
+    /// Each new connection is silent for `delay`.
+    async fn start(addresses: &[&[&str]], delay: Duration) -> Arc<Self> {
+        let (mut port, mut ips, to_first) = (0, Vec::new(), Arc::<AtomicUsize>::default());
+        for (last, servers) in (2..).zip(addresses) {
+            let ip = IpAddr::from([127, 0, 0, last]);
+            let listener = TcpListener::bind((ip, port)).await.unwrap();
+            port = listener.local_addr().unwrap().port();
+            ips.push(ip);
+            let servers: Vec<String> = servers.iter().map(ToString::to_string).collect();
+            let (first, to_first) = (addresses[0][0].to_owned(), to_first.clone());
+            tokio::spawn(async move {
+                for server in servers.into_iter().cycle() {
+                    let (mut client, _) = listener.accept().await.unwrap();
+                    to_first.fetch_add(usize::from(server == first), Ordering::Relaxed);
+                    tokio::spawn(async move {
+                        tokio::time::sleep(delay).await;
+                        let mut server = TcpStream::connect(server).await?;
+                        tokio::io::copy_bidirectional(&mut client, &mut server).await
+                    });
+                }
+            });
+        }
+        Arc::new(Self { endpoint: format!("localhost:{port}"), ips, to_first })
+    }
+
+    fn client(self: &Arc<Self>, clock: &Arc<ManualClock>) -> Client {
+        let config = ClientConfig {
+            endpoints: vec![self.endpoint.clone()],
+            connect_timeout: CONNECT_TIMEOUT,
+            connector: self.clone(),
+            clock: clock.clone(),
+            ..ClientConfig::default()
+        };
+        Client::new(config).unwrap()
+    }
+}
+
+impl Connector for Name {
+    fn connect(&self, endpoint: Endpoint) -> Connecting {
+        TcpConnector.connect(endpoint)
+    }
+
+    fn connect_lazily(&self, endpoint: Endpoint) -> Channel {
+        TcpConnector.connect_lazily(endpoint)
+    }
+
+    fn addresses(&self, endpoint: &Address) -> BoxFuture<'static, Vec<Address>> {
+        let addresses = match endpoint.as_str() == self.endpoint {
+            true => self.ips.iter().map(|ip| endpoint.pinned_to(*ip)).collect(),
+            false => vec![endpoint.clone()],
+        };
+        std::future::ready(addresses).boxed()
+    }
+}
+
+#[tokio::test]
+async fn a_node_that_hangs_or_refuses_does_not_hide_the_others_behind_a_name_or_a_balancer() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let hangs = listener.local_addr().unwrap().to_string();
+    let (cluster, clock) = FakeCluster::start(2).await;
+    cluster.say_leader_is_at(&hangs);
+    let good = &*cluster.endpoint(2);
+    for (at, bad) in [&*hangs, "127.0.0.1:1"].into_iter().enumerate() {
+        let shapes: [&[&[&str]]; 2] = [&[&[bad], &[good], &[good]], &[&[bad, good]]];
+        for shape in shapes {
+            let name = Name::start(shape, Duration::ZERO).await;
+            within(name.client(&clock).get("r")).await.unwrap();
+            let resource = format!("r{at}-{}", shape.len());
+            within(name.client(&clock).acquire(&resource).ttl(TTL)).await.unwrap();
+            assert!(name.to_first.load(Ordering::Relaxed) >= 2, "{shape:?}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn connections_that_are_slower_than_the_connect_timeout_are_used() {
+    let (cluster, clock) = FakeCluster::start(1).await;
+    let name = Name::start(&[&[&cluster.endpoint(1)]], CONNECT_TIMEOUT * 3).await;
+    within(name.client(&clock).acquire("r").ttl(TTL)).await.unwrap();
+    within(name.client(&clock).get("r")).await.unwrap();
+}
+
+#[tokio::test]
+async fn two_clusters_behind_one_name_are_an_error_even_if_they_are_slow() {
+    let (mine, clock) = FakeCluster::start(1).await;
+    let other = FakeCluster::of("another", 1, &clock).await;
+    let name =
+        Name::start(&[&[&mine.endpoint(1)], &[&other.endpoint(1)]], CONNECT_TIMEOUT * 3).await;
+    let read = within(name.client(&clock).get("r")).await.unwrap_err().to_string();
+    let claim = within(name.client(&clock).acquire("r").ttl(TTL)).await.unwrap_err().to_string();
+    for error in [read, claim] {
+        assert!(error.contains("another") && error.contains(CLUSTER_ID), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn two_databases_behind_one_name_are_an_error_even_if_they_are_slow() {
+    let ((first, one), (second, other)) = (FakeStore::start().await, FakeStore::start().await);
+    first.has_database(7);
+    second.has_database(8);
+    let name = Name::start(&[&[&one], &[&other]], ms(1_200)).await;
+    let endpoints = vec![name.endpoint.clone()];
+    let store = StoreClient::with(StoreConfig { endpoints, connector: name, ..Default::default() });
+    let written =
+        within(store.unwrap().write_with("r", FencingToken::new(5).unwrap(), 1, vec![])).await;
+    assert_eq!(written, Err(StoreError::Refused(StoreRefusal::WrongDatabase)));
+}
