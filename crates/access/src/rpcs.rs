@@ -62,6 +62,8 @@ rpcs! {
         DESCRIBE = "Describe" Server(Admin);
         FOUND = "Found" Server(Admin);
         CHANGE_MEMBERS = "ChangeMembers" Server(Admin);
+        READDRESS = "Readdress" Server(Admin);
+        PING = "Ping" AnyRight;
         CONFIGURE = "Configure" Server(Admin);
         CLUSTER_BACKUP = "Backup" Server(Admin);
         TRANSFER_LEADER = "TransferLeader" Server(Admin);

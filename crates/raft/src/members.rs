@@ -155,7 +155,10 @@ impl<RT: AsyncRuntime> Members<RT> {
     }
 
     /// Asks a node which members it knows. A node of another cluster refuses the call.
-    async fn introduce_to(&self, node: &Member) -> Result<pb::IntroduceReply, PeerFault> {
+    pub(crate) async fn introduce_to(
+        &self,
+        node: &Member,
+    ) -> Result<pb::IntroduceReply, PeerFault> {
         let call = rpc::Introduce(pb::IntroduceRequest {});
         self.peers.call(node, Lane::Urgent, call, self.timing.answer_max).await
     }
@@ -171,6 +174,28 @@ impl<RT: AsyncRuntime> Members<RT> {
         });
         future::join_all(calls).await.into_iter().collect::<Result<Vec<_>, _>>()?;
         Ok(())
+    }
+
+    /// Calls members at new addresses. Both sides of such a call verify each other, and then put the other's addresses
+    /// into their directories. So they can elect a leader, which writes the addresses to the log ([`Self::tidy`]).
+    pub(crate) async fn readdress(&self, nodes: &[Member]) -> Result<bool, Problem> {
+        let listed = self.raft.metrics().borrow_watched().membership_config.clone();
+        let logged = |node: &Member| Some(&listed.membership().get_node(&node.node_id())?.member);
+        let left = leavers(listed.membership());
+        let has_left = |node: &Member| left.iter().any(|old| old.disk_id == node.disk_id);
+        if let Some(removed) = nodes.iter().find(|node| logged(node).is_none() && has_left(node)) {
+            return Err(MembersRefusal::WasRemoved { name: removed.name.to_string() }.into());
+        }
+        // A node that knows only a member's id gets no call, because the call carries the cluster's secret.
+        let is_member =
+            |node: &&Member| logged(node).is_some_and(|old| old.disk_id == node.disk_id);
+        let (members, own) = (nodes.iter().filter(is_member), self.gatekeeper.own());
+        let reached = self.introduce_to_all(members.clone().filter(|node| *node != own)).await;
+        if members.into_iter().all(|node| logged(node) == Some(node)) {
+            return Ok(true);
+        }
+        self.tidy().await;
+        reached.map(|()| false)
     }
 
     /// Takes the next steps of a change. Members in `add` and other nodes in `remove` change nothing.

@@ -219,6 +219,21 @@ impl<RT: AsyncRuntime> Node<RT> {
         self.inner.members.change(add, remove).await
     }
 
+    /// Calls members at new addresses. Returns true if the log had these addresses already.
+    ///
+    /// # Errors
+    /// [`Problem::Members`], if a node does not answer there or was removed.
+    pub async fn readdress(&self, nodes: &[Member]) -> Result<bool, Problem> {
+        self.inner.members.readdress(nodes).await
+    }
+
+    /// Whether another member answers a call of this node now.
+    pub async fn ping(&self, node_id: NodeId) -> bool {
+        let member = self.status().members.into_iter().find(|member| member.node_id() == node_id);
+        let Some(member) = member.filter(|_| node_id != self.own().node_id()) else { return false };
+        self.inner.members.introduce_to(&member).await.is_ok()
+    }
+
     /// The members as this node knows them. `None` while its newest list is not known to be committed.
     pub fn committed_members(&self) -> Option<CommittedMembers> {
         self.inner.members.committed()

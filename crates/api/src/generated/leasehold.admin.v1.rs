@@ -143,6 +143,30 @@ pub struct CatchingUp {
     #[prost(uint64, tag = "3")]
     pub entries_behind: u64,
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReaddressRequest {
+    /// Members, as they describe themselves. Nodes that this node does not know are ignored.
+    #[prost(message, repeated, tag = "1")]
+    pub nodes: ::prost::alloc::vec::Vec<Node>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReaddressResponse {
+    /// Whether the log of this node had these addresses already.
+    #[prost(bool, tag = "1")]
+    pub done: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PingRequest {
+    /// The member to call.
+    #[prost(uint64, tag = "1")]
+    pub node_id: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PingResponse {
+    /// Whether the node is a member, and has answered at its address for other nodes.
+    #[prost(bool, tag = "1")]
+    pub answered: bool,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ConfigureRequest {
     /// The setting to change, as the section \[cluster\] of the config names it. Empty to change nothing.
@@ -372,6 +396,55 @@ pub mod admin_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
+        /// Makes this node call other members at new addresses, at which they must prove who they are. Needs no leader, and
+        /// changes no voter. Send the same request to all these members, and repeat it until one answer says `done`.
+        /// Errors: CANNOT_JOIN if a member does not answer there, WAS_REMOVED.
+        pub async fn readdress(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReaddressRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReaddressResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/leasehold.admin.v1.AdminService/Readdress",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("leasehold.admin.v1.AdminService", "Readdress"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Makes this node call another member. So a client can tell a dead member from one that it cannot reach.
+        pub async fn ping(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PingRequest>,
+        ) -> std::result::Result<tonic::Response<super::PingResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/leasehold.admin.v1.AdminService/Ping",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("leasehold.admin.v1.AdminService", "Ping"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Changes one of the cluster's settings, or only reads them.
         pub async fn configure(
             &mut self,
@@ -512,6 +585,21 @@ pub mod admin_service_server {
             tonic::Response<super::ChangeMembersResponse>,
             tonic::Status,
         >;
+        /// Makes this node call other members at new addresses, at which they must prove who they are. Needs no leader, and
+        /// changes no voter. Send the same request to all these members, and repeat it until one answer says `done`.
+        /// Errors: CANNOT_JOIN if a member does not answer there, WAS_REMOVED.
+        async fn readdress(
+            &self,
+            request: tonic::Request<super::ReaddressRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReaddressResponse>,
+            tonic::Status,
+        >;
+        /// Makes this node call another member. So a client can tell a dead member from one that it cannot reach.
+        async fn ping(
+            &self,
+            request: tonic::Request<super::PingRequest>,
+        ) -> std::result::Result<tonic::Response<super::PingResponse>, tonic::Status>;
         /// Changes one of the cluster's settings, or only reads them.
         async fn configure(
             &self,
@@ -739,6 +827,94 @@ pub mod admin_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ChangeMembersSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/leasehold.admin.v1.AdminService/Readdress" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReaddressSvc<T: AdminService>(pub Arc<T>);
+                    impl<
+                        T: AdminService,
+                    > tonic::server::UnaryService<super::ReaddressRequest>
+                    for ReaddressSvc<T> {
+                        type Response = super::ReaddressResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReaddressRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as AdminService>::readdress(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReaddressSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/leasehold.admin.v1.AdminService/Ping" => {
+                    #[allow(non_camel_case_types)]
+                    struct PingSvc<T: AdminService>(pub Arc<T>);
+                    impl<T: AdminService> tonic::server::UnaryService<super::PingRequest>
+                    for PingSvc<T> {
+                        type Response = super::PingResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::PingRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as AdminService>::ping(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PingSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

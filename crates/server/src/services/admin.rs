@@ -103,6 +103,24 @@ impl<RT: AsyncRuntime> pb::admin_service_server::AdminService for Services<RT> {
         answer(change.await)
     }
 
+    async fn readdress(
+        &self,
+        request: Request<pb::ReaddressRequest>,
+    ) -> GrpcResult<pb::ReaddressResponse> {
+        let client = self.operator(&request, &rpcs::READDRESS)?;
+        let nodes = nodes_from_wire("nodes", request.into_inner().nodes).map_err(Problem::from)?;
+        let each = nodes.iter().map(|node| format!("{} at {}", node.name, node.peer_address));
+        client.goes_on("readdresses members", &each.collect::<Vec<_>>().join(", "));
+        answer(self.node.readdress(&nodes).await.map(|done| pb::ReaddressResponse { done }))
+    }
+
+    async fn ping(&self, request: Request<pb::PingRequest>) -> GrpcResult<pb::PingResponse> {
+        self.operator(&request, &rpcs::PING)?;
+        let _place = self.other_calls.enter(source_of(&request)).await.map_err(Problem::from)?;
+        let answered = self.node.ping(NodeId(request.into_inner().node_id)).await;
+        answer(Ok(pb::PingResponse { answered }))
+    }
+
     async fn configure(
         &self,
         request: Request<pb::ConfigureRequest>,
