@@ -149,6 +149,61 @@ async fn status_tells_a_missing_member_from_a_lost_majority() {
     assert!(said.contains("still trying"), "{said}");
 }
 
+/// Starts a balancer that leads each connection to the next of `backends`, after `delay`. Returns its address.
+async fn balancer(backends: Vec<String>, delay: std::time::Duration) -> String {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    tokio::spawn(async move {
+        for backend in backends.into_iter().cycle() {
+            let (mut client, _) = listener.accept().await.unwrap();
+            tokio::spawn(async move {
+                tokio::time::sleep(delay).await;
+                let mut server = tokio::net::TcpStream::connect(backend).await?;
+                tokio::io::copy_bidirectional(&mut client, &mut server).await
+            });
+        }
+    });
+    address
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn behind_a_slow_balancer_only_a_dead_node_is_called_dead() {
+    let node_keys = "client_address = \"127.0.0.1:9\"".to_owned();
+    let cluster = Cluster::start_with(3, Options { node_keys, ..Options::default() }).await;
+    let nodes =
+        |first: usize| (first..first + 3).map(|at| cluster.address(at % 3).to_owned()).collect();
+    let slow = balancer(nodes(0), std::time::Duration::from_millis(2_500)).await;
+    let (status, health) =
+        (["status", "--endpoints", &slow, "--timeout=30s"], ["health", &slow, "--timeout=30s"]);
+    let (status, health) = tokio::join!(cluster.cli(&status), cluster.cli(&health));
+    assert_eq!((code(&status), code(&health)), (0, 0), "{status:?} {health:?}");
+    assert_eq!(
+        text(&status).matches("127.0.0.1:9 cannot be reached from here").count(),
+        2,
+        "{status:?}"
+    );
+    assert!(text(&status).contains("slow: the answer of node-"), "{status:?}");
+
+    let hung = (cluster.wait_for_leader().await + 1) % 3;
+    let quick = balancer(nodes(hung), std::time::Duration::ZERO).await;
+    cluster.pause(hung);
+    // The timeout is so long that a command that waited for the hung node would never end.
+    let status = cluster.cli(&["status", "--endpoints", &quick, "--timeout=1h"]).await;
+    cluster.resume(hung);
+    let said = String::from_utf8_lossy(&status.stderr);
+    assert!(code(&status) == 1 && said.contains("1 of 3 nodes does not answer"), "{status:?}");
+    let settings = cluster.cli(&["cluster", "set", "--endpoints", &quick, "--timeout=30s"]).await;
+    assert_eq!(code(&settings), 0, "{settings:?}");
+}
+
+#[tokio::test]
+async fn the_wait_for_a_first_leader_ends_with_the_timeout() {
+    let cluster = Cluster::start(1).await;
+    let output = cluster.cli(&["observe", "r", "--first", "--timeout", "1s"]).await;
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(code(&output) == 69 && said.contains("no leader of r"), "{output:?}");
+}
+
 #[tokio::test]
 async fn health_asks_one_server_and_nobody_else() {
     let mut cluster = Cluster::start(3).await;

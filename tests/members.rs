@@ -5,7 +5,7 @@ use std::process::{Output, Stdio};
 use std::time::Duration;
 
 use crate::harness::wire::{self, acquire};
-use crate::harness::{Cluster, PATIENCE, wait_for};
+use crate::harness::{Cluster, PATIENCE, free_ports, wait_for};
 use leasehold_api::pb::admin::v1::admin_service_client::AdminServiceClient;
 use leasehold_api::pb::admin::v1::{ChangeMembersRequest, DescribeRequest};
 use leasehold_api::pb::lease::v1::{Member, NodeRole, StatusResponse};
@@ -162,11 +162,54 @@ async fn the_only_member_is_replaced_and_stays_up_to_refuse_calls() {
             "{health:?}"
         );
         done_before(&cluster, &replace).await;
+        let complaint = refused(&cluster, &["readdress", &old, &new]).await;
+        assert!(complaint.contains("node-1 was removed"), "{complaint}");
         let complaint = refused(&cluster, &["add", &old]).await;
         assert!(complaint.contains("empty its data directory"), "{complaint}");
         assert!(cluster.terminate(0).success());
         cluster.start_node(0);
     }
+}
+
+#[tokio::test]
+async fn nodes_that_return_on_new_addresses_are_readdressed_and_keep_their_leases() {
+    let mut cluster = Cluster::start(3).await;
+    let token =
+        cluster.acquire(acquire("kept", "ann", PATIENCE * 10)).await.unwrap().token.to_string();
+    let [one, two, three] = [0, 1, 2].map(|at| cluster.address(at).to_owned());
+    for (at, port) in free_ports(3).into_iter().enumerate() {
+        cluster.kill(at);
+        cluster.configure(at, |config| {
+            format!("peer_listen = \"127.0.0.1:{port}\"\n{}", config.replace("peer_listen", "#"))
+        });
+    }
+    for at in 0..2 {
+        cluster.start_node(at);
+        until(&cluster, at, |status| status.members.len() == 3 && status.leader_id == 0).await;
+    }
+    for verb in [&["status"][..], &["cluster", "found", &one, &two, &three, "--timeout=2s"]] {
+        let output = cluster.cli(verb).await;
+        assert!(
+            output.status.code() == Some(69) && text(&output).contains("cluster readdress"),
+            "{output:?}"
+        );
+    }
+    let minority = cluster.cli(&["cluster", "readdress", &one, "--timeout=1s"]).await;
+    assert_eq!(minority.status.code(), Some(69), "{minority:?}");
+
+    done(&cluster, &["readdress", &one, &two]).await;
+    assert!(cluster.cli(&["renew", "kept", "--token", &token]).await.status.success());
+    cluster.start_node(2);
+    done(&cluster, &["readdress", &one, &two, &three]).await;
+    done_before(&cluster, &["readdress", &one, &two, &three]).await;
+
+    // The log has the addresses, so a restart needs no command.
+    (0..3).for_each(|at| cluster.kill(at));
+    (0..3).for_each(|at| cluster.start_node(at));
+    wait_for("all nodes to commit", || {
+        cluster.command(&["status"]).output().unwrap().status.success().then_some(())
+    });
+    assert!(cluster.cli(&["renew", "kept", "--token", &token]).await.status.success());
 }
 
 #[tokio::test]
@@ -187,7 +230,7 @@ async fn a_slip_of_the_operator_is_refused_and_changes_nothing() {
     let backup = cluster.directory().join("backup").display().to_string();
     done(&cluster, &["--endpoints", &foreign, "backup", &backup]).await;
     let restore = ["restore", &backup, "--closed-for=0s"];
-    let slips: [(&[&str], &str); 17] = [
+    let slips: [(&[&str], &str); 18] = [
         (&["found", &new], "--single"),
         (&[&restore[..], &[&new]].concat(), "--single"),
         (&["found", "--single", &new, &three], "--single is for one node"),
@@ -197,6 +240,7 @@ async fn a_slip_of_the_operator_is_refused_and_changes_nothing() {
         (&["found", &one, &foreign], "different clusters"),
         (&["found", &foreign, &new], "is founded already, without"),
         (&[&restore[..], &["--single", &foreign]].concat(), "of which this is a backup"),
+        (&["readdress", &one, &three], "its disk is empty"),
         (&["add", &foreign], "belongs to cluster"),
         (&["add", &misnamed], "cluster_name"),
         (&["remove", "nobody"], &format!("node-3 ({three}, id ")),
@@ -209,6 +253,7 @@ async fn a_slip_of_the_operator_is_refused_and_changes_nothing() {
     for (slip, reason) in slips {
         mistaken(&cluster, &[&[ours.as_str()], slip].concat(), reason).await;
     }
+    assert!(refused(&cluster, &["readdress", &one, &foreign]).await.contains(&foreign));
     assert!(
         done_before(&cluster, &[&ours, "add", &one]).await.ends_with(": node-1, node-2, node-3\n")
     );

@@ -1,6 +1,9 @@
 //! Tests of the command line without a cluster: help, usage errors, configs and completions.
 
+use std::net::TcpListener;
 use std::process::{Command, Output, Stdio};
+
+use crate::harness::{binary, wait_for};
 
 const VERBS: [&str; 16] = [
     "acquire",
@@ -124,19 +127,29 @@ fn a_value_that_its_field_does_not_allow_exits_2_and_names_the_field() {
 }
 
 #[test]
-fn a_cluster_that_is_not_there_exits_69_within_the_timeout() {
-    let lock = ["lock", "r", "--", "true"];
-    for verb in
-        [&["acquire", "r"][..], &["get", "r"], &["status"], &lock, &["bench", "pair", "floor"]]
-    {
-        let common = ["--endpoints", "127.0.0.1:9", "--timeout", "300ms"];
-        let output = leasehold(&[&common, verb].concat());
-        assert_eq!(code(&output), Some(69), "{verb:?}: {output:?}");
-        assert!(!output.stderr.is_empty(), "{verb:?}");
+fn every_verb_gives_up_on_a_server_that_hangs_is_dead_or_does_not_exist() {
+    let verbs = "acquire r, acquire r --wait 1s, lock r -- true, once r --wait 1s -- true, elect r --wait 1s -- true, \
+        renew r --token 1, release r --token 1, describe r note --request-id 0123456789abcdef0123456789abcdef, \
+        force-release r --token 1 --reason test, get r, list, watch, observe r, observe r --first, status, health @, \
+        cluster found --single @, cluster add @, cluster remove n, cluster replace n, cluster readdress @, cluster set, \
+        cluster transfer-leader, cluster backup file, data get r k, data list r, data put r k v --token 1, \
+        data append r k v --token 1, data delete r k --token 1, data fence r --token 1, data backup file, data adopt c, \
+        data reset-mark r, bench pair floor";
+    let (folder, hung) = (tempfile::tempdir().unwrap(), TcpListener::bind("127.0.0.1:0").unwrap());
+    for server in [&hung.local_addr().unwrap().to_string(), "127.0.0.1:9", "absent.invalid:9"] {
+        let start = |verb: &str| {
+            let line =
+                format!("--endpoints @ --store @ --timeout 300ms {verb}").replace('@', server);
+            let mut command = Command::new(binary());
+            command.args(line.split(' ')).current_dir(&folder).stdin(Stdio::null());
+            (line, command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap())
+        };
+        for (line, mut child) in verbs.split(", ").map(start).collect::<Vec<_>>() {
+            wait_for(&line, || child.try_wait().unwrap());
+            let output = child.wait_with_output().unwrap();
+            assert!(code(&output) == Some(69) && !output.stderr.is_empty(), "{line}: {output:?}");
+        }
     }
-    let output =
-        leasehold(&["--store", "127.0.0.1:9", "--timeout", "300ms", "data", "get", "r", "k"]);
-    assert_eq!(code(&output), Some(69), "{output:?}");
 }
 
 #[test]

@@ -1,27 +1,88 @@
-//! Diagnoses a cluster: asks each member for its status, and derives from the answers what is wrong.
+//! Diagnoses a cluster: asks each member for its status, commits through it, and derives from the answers what is wrong.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use leasehold_types::Refusal;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use leasehold_api::pb::admin::v1::PingRequest;
+use leasehold_net::Channel;
+use leasehold_types::{Address, Refusal};
+use tokio::time::{Instant, timeout_at};
 
 use crate::common::Common;
+use crate::connect::connector;
 use crate::exit::{Failure, OTHER};
-use crate::supervise::node::{Member, NodeReport, REMOVED, ask_all, bare};
+use crate::members::Admin;
+use crate::output::human;
+use crate::supervise::node::{
+    Contact, Member, NO_ANSWER, NodeReport, REMOVED, bare, grace, hedged, test_commit,
+};
 
-/// How long a member may take to answer. A diagnosis asks in at most three rounds: the given addresses, the other members, and
-/// a read. So it takes less than 2 s.
-const MEMBER_PATIENCE: Duration = Duration::from_millis(600);
-/// A resource that is never claimed. Reading it changes nothing, and succeeds only if there is a leader with
-/// a majority.
-const PROBE: &str = "leasehold/status";
+/// A look-up, an answer or a commit that takes this long is named as slow.
+const SLOW: Duration = Duration::from_millis(200);
+/// How often an endpoint is asked until a member answers there, because a balancer may first choose a node that is down.
+const ATTEMPTS: usize = 3;
+/// What to do about nodes that call each other at old addresses.
+pub(crate) const MOVED: &str = "nodes have new addresses that the others do not know: run `leasehold cluster readdress` with \
+                                the addresses of all nodes";
 
 /// The members of a cluster, each with its answer.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Members {
     nodes: Vec<(String, Result<NodeReport, String>)>,
-    /// Whether the cluster answered a read, although this machine cannot reach a majority of its members.
-    answers: bool,
+    /// For each node id, how long a commit through this node took, or why it failed.
+    commits: BTreeMap<u64, Result<Duration, String>>,
+    /// The members that have answered another member.
+    pinged: BTreeSet<u64>,
+    /// What was slow, with the measured time.
+    slow: Vec<String>,
+}
+
+/// A finished step of a diagnosis.
+enum Step {
+    /// An endpoint, and the addresses that it stands for.
+    LookUp(String, Vec<String>),
+    Answer(String, Result<Contact, String>),
+    /// The node's status after the commit, and the outcome.
+    Commit(NodeReport, Result<Duration, String>),
+    /// The id of the member, if it has answered.
+    Ping(Option<u64>),
+}
+
+impl Step {
+    async fn look_up(endpoint: String) -> Self {
+        let addresses = match Address::new("endpoint", bare(&endpoint)) {
+            Ok(name) => connector().addresses(&name).await.iter().map(Address::to_string).collect(),
+            Err(_) => vec![endpoint.clone()],
+        };
+        Self::LookUp(endpoint, addresses)
+    }
+
+    async fn ask(name: String, address: String, attempts: usize) -> Self {
+        let mut answer = Err(String::new());
+        for _ in 0..attempts {
+            answer = hedged(|| Contact::with(&address)).await;
+            if answer.as_ref().is_ok_and(|node| !node.report.members.is_empty()) {
+                break;
+            }
+        }
+        Self::Answer(name, answer)
+    }
+
+    async fn commit(node: Contact) -> Self {
+        let committed = test_commit(node.channel.clone()).await;
+        // The commit may have waited for an election.
+        Self::Commit(
+            Contact::on(node.channel).await.map_or(node.report, |now| now.report),
+            committed,
+        )
+    }
+
+    async fn ping(through: Channel, node_id: u64) -> Self {
+        let pinged = Admin::new(through).ping(PingRequest { node_id }).await;
+        Self::Ping(pinged.is_ok_and(|pinged| pinged.get_ref().answered).then_some(node_id))
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,29 +94,176 @@ pub(crate) struct Problem {
 }
 
 impl Members {
-    /// Asks the endpoints, and then the members that these nodes list and that were not asked yet.
+    /// Asks the endpoints and the members that they list, all at the same time. Waits up to `--timeout`. When it is decided
+    /// whether the cluster serves, the nodes that are still silent get only a [`grace`].
     pub(crate) async fn ask(common: &Common) -> Self {
-        let patience = common.timeout.min(MEMBER_PATIENCE);
-        let answers = ask_all(&common.endpoints, patience).await;
-        let nodes = common.endpoints.iter().cloned().zip(answers).collect();
-        let mut members = Self { nodes, answers: false };
-        if members.other_clusters(&common.cluster_id).is_some() {
-            return members;
-        }
-        let (unasked, own) = (members.unasked(), members.cluster_id().map(str::to_owned));
-        let answers = ask_all(&unasked, patience).await.into_iter().map(|answer| match answer {
-            Ok(node) if !node.cluster_id.is_empty() && Some(&node.cluster_id) != own.as_ref() => {
-                Err(format!("cluster {} answers there", node.cluster_id))
+        let (began, endpoints) = (Instant::now(), &common.endpoints);
+        let silent = |address: &String| (address.clone(), Err(NO_ANSWER.to_owned()));
+        let mut members = Self { nodes: endpoints.iter().map(silent).collect(), ..Self::default() };
+        let mut steps: FuturesUnordered<_> = endpoints
+            .iter()
+            .map(|endpoint| Step::look_up(endpoint.clone()).boxed_local())
+            .collect();
+        let (mut open_endpoints, mut open_commits) = (endpoints.len(), 0);
+        let (mut untested, mut asked_at) = (Vec::new(), BTreeMap::new());
+        let (mut measured, mut limit) = (Duration::ZERO, common.timeout);
+        while let Ok(Some(step)) = timeout_at(began + limit, steps.next()).await {
+            if let Step::Answer(_, Ok(_)) | Step::Commit(_, Ok(_)) | Step::Ping(Some(_)) = step {
+                measured = began.elapsed();
             }
-            answer => answer,
-        });
-        members.nodes.extend(unasked.into_iter().zip(answers));
-        if members.is_doubtful()
-            && let Ok(client) = (Common { timeout: patience, ..common.clone() }).client()
-        {
-            members.answers = client.get(PROBE).await.is_ok();
+            match step {
+                Step::LookUp(endpoint, addresses) => {
+                    members.measure(format!("the look-up of {endpoint}"), began.elapsed());
+                    asked_at.insert(endpoint.clone(), Instant::now());
+                    open_endpoints += addresses.len() - 1;
+                    let ask =
+                        |address| Step::ask(endpoint.clone(), address, ATTEMPTS).boxed_local();
+                    steps.extend(addresses.into_iter().map(ask));
+                }
+                Step::Answer(address, mut answer) => {
+                    if endpoints.contains(&address) {
+                        open_endpoints -= 1;
+                    } else if let Ok(Contact { report: NodeReport { cluster_id, .. }, .. }) =
+                        &answer
+                        && !["", members.cluster_id().unwrap_or_default()]
+                            .contains(&cluster_id.as_str())
+                    {
+                        answer = Err(format!("cluster {cluster_id} answers there"));
+                    }
+                    let is_new = answer
+                        .as_ref()
+                        .is_ok_and(|node| !members.has_answered(node.report.node_id));
+                    members.record(&address, answer.clone().map(|node| node.report));
+                    if let Some(node) =
+                        answer.ok().filter(|node| is_new && node.report.role != REMOVED)
+                    {
+                        let what = format!("the answer of {} at {address}", node.report.name);
+                        members.measure(what, asked_at[&address].elapsed());
+                        let others = node.report.members.iter().map(|member| member.node_id);
+                        let others = others.filter(|id| !members.has_answered(*id));
+                        steps.extend(
+                            others.map(|id| Step::ping(node.channel.clone(), id).boxed_local()),
+                        );
+                        untested.extend(Some(node).filter(|node| !node.report.members.is_empty()));
+                    }
+                }
+                Step::Commit(report, committed) => {
+                    open_commits -= 1;
+                    let took = committed.clone().unwrap_or_default();
+                    members.measure(format!("a commit through {}", report.name), took);
+                    members.commits.insert(report.node_id, committed);
+                    let answers = members.nodes.iter_mut().flat_map(|(_, answer)| answer);
+                    answers
+                        .filter(|old| old.node_id == report.node_id)
+                        .for_each(|old| *old = report.clone());
+                }
+                Step::Ping(answered) => members.pinged.extend(answered),
+            }
+            let is_mixed = members.other_clusters(&common.cluster_id).is_some();
+            // The list of a removed node counts only if no other endpoint answers.
+            if !is_mixed && (open_endpoints == 0 || members.reports().next().is_some()) {
+                for address in members.unasked() {
+                    members.nodes.push(silent(&address));
+                    asked_at.insert(address.clone(), Instant::now());
+                    steps.push(Step::ask(address.clone(), address, 1).boxed_local());
+                }
+            }
+            if !is_mixed && members.leader_id().is_some() {
+                for node in untested.drain(..) {
+                    open_commits += 1;
+                    members.commits.insert(node.report.node_id, Err(NO_ANSWER.to_owned()));
+                    steps.push(Step::commit(node).boxed_local());
+                }
+            }
+            if open_endpoints + open_commits == 0 && members.unheard().next().is_none() {
+                break;
+            }
+            let is_decided =
+                is_mixed || members.serves() || members.answering() >= members.majority();
+            limit = match is_decided && open_commits == 0 {
+                true => common.timeout.min(measured + grace(measured)),
+                false => common.timeout,
+            };
         }
+        for endpoint in endpoints.iter().filter(|endpoint| !asked_at.contains_key(*endpoint)) {
+            members.record(endpoint, Err(format!("the look-up takes more than {}", human(limit))));
+        }
+        members.keep_each_node_once(endpoints);
         members
+    }
+
+    fn measure(&mut self, what: String, took: Duration) {
+        self.slow.extend((took >= SLOW).then(|| format!("slow: {what} took {}", human(took))));
+    }
+
+    /// Records an answer. One address can lead to several nodes, so only an error is replaced.
+    fn record(&mut self, address: &str, answer: Result<NodeReport, String>) {
+        match self.nodes.iter_mut().find(|(known, old)| known == address && old.is_err()) {
+            Some((_, old)) => *old = answer,
+            None if answer.is_ok() => self.nodes.push((address.to_owned(), answer)),
+            None => {}
+        }
+    }
+
+    /// Drops second answers of a member, and the errors of announced addresses whose members have answered elsewhere. Adds an
+    /// error for a member at whose address another member answers.
+    fn keep_each_node_once(&mut self, endpoints: &[String]) {
+        let unheard: BTreeSet<String> =
+            self.unheard().map(|member| member.client_address.clone()).collect();
+        let mut seen = BTreeSet::new();
+        self.nodes.retain(|(address, answer)| match answer {
+            Ok(node) => node.members.is_empty() || seen.insert(node.node_id),
+            Err(_) => endpoints.contains(address) || unheard.contains(address),
+        });
+        for address in unheard {
+            if self.error_at(&address).is_none()
+                && self.lost_disk().is_none_or(|(_, at)| at != address)
+            {
+                self.nodes.push((address, Err("another node answers there".to_owned())));
+            }
+        }
+    }
+
+    fn error_at(&self, address: &str) -> Option<&String> {
+        let there = self.nodes.iter().filter(|(known, _)| bare(known) == address);
+        there.filter_map(|(_, answer)| answer.as_ref().err()).next()
+    }
+
+    fn has_answered(&self, node_id: u64) -> bool {
+        self.answers().any(|node| node.node_id == node_id)
+    }
+
+    /// The listed members that have not answered this machine. A member occurs once for each node that lists it.
+    fn unheard(&self) -> impl Iterator<Item = &Member> {
+        let listed =
+            self.answers().filter(|node| self.is_relevant(node)).flat_map(|node| &node.members);
+        listed.filter(|member| !self.has_answered(member.node_id))
+    }
+
+    /// Whether the member at this address has answered another member.
+    pub(crate) fn is_up(&self, address: &str) -> bool {
+        self.member_at(address).is_some_and(|member| self.pinged.contains(&member.node_id))
+    }
+
+    /// How long a commit through this node took, if it succeeded.
+    pub(crate) fn commit_time(&self, node_id: u64) -> Option<Duration> {
+        self.commits.get(&node_id)?.clone().ok()
+    }
+
+    fn serves(&self) -> bool {
+        self.commits.values().any(Result::is_ok)
+    }
+
+    /// What an operator should know, although it is no failure.
+    pub(crate) fn notes(&self) -> Vec<String> {
+        let hidden = self.unheard().filter(|member| self.pinged.contains(&member.node_id));
+        let hidden = hidden.filter_map(|Member { name, client_address, .. }| {
+            let why = self.error_at(client_address)?;
+            Some(format!(
+                "{name} answers other nodes, but its announced address {client_address} cannot be reached from here ({why})"
+            ))
+        });
+        hidden.collect::<BTreeSet<_>>().into_iter().chain(self.slow.clone()).collect()
     }
 
     /// The error if the nodes belong to several clusters, or not to the one with the id `pinned`, unless that is empty.
@@ -91,19 +299,20 @@ impl Members {
         (remaining_ms > 0).then_some(Refusal::Embargo { remaining_ms })
     }
 
-    /// Whether a node names a leader although no majority answers. Either this machine cannot reach the other
-    /// nodes, or the leader has just lost its majority. A read through the cluster shows which.
-    fn is_doubtful(&self) -> bool {
-        self.leader_id().is_some() && self.answering() < self.majority()
+    /// Whether a node calls another one at an address that the other one no longer has.
+    fn has_moved(&self) -> bool {
+        let mut own =
+            self.reports().filter_map(|node| node.peer_addresses.get_key_value(&node.node_id));
+        own.any(|(node_id, address)| self.reports().any(|other| other.misses(*node_id, address)))
     }
 
+    /// The number of voters that answer this machine or another member.
     fn answering(&self) -> usize {
         let members: BTreeSet<u64> =
             self.reports().flat_map(voters).map(|member| member.node_id).collect();
         let counts = |id: &u64| members.is_empty() || members.contains(id);
-        let answering: BTreeSet<u64> =
-            self.reports().map(|node| node.node_id).filter(counts).collect();
-        answering.len()
+        let answering = self.reports().map(|node| node.node_id).chain(self.pinged.iter().copied());
+        answering.filter(counts).collect::<BTreeSet<u64>>().len()
     }
 
     /// The number of members that the nodes report. If no node answers, the number of addresses asked.
@@ -139,19 +348,14 @@ impl Members {
     pub(crate) fn member_at(&self, address: &str) -> Option<&Member> {
         let newest = self.reports().max_by_key(|node| node.applied_index)?;
         let there = newest.members.iter().filter(|member| member.client_address == bare(address));
-        there.max_by_key(|member| member.is_voter)
+        there.max_by_key(|member| (!self.has_answered(member.node_id), member.is_voter))
     }
 
     /// The addresses of listed members that were not asked yet. Leaves out members that have already answered
     /// at another address.
     fn unasked(&self) -> Vec<String> {
-        let answered: BTreeSet<u64> = self.reports().map(|node| node.node_id).collect();
         let asked: BTreeSet<&str> = self.nodes.iter().map(|(address, _)| bare(address)).collect();
-        let known =
-            self.answers().filter(|node| self.is_relevant(node)).flat_map(|node| &node.members);
-        let missing = known.filter(|member| {
-            !answered.contains(&member.node_id) && !asked.contains(bare(&member.client_address))
-        });
+        let missing = self.unheard().filter(|member| !asked.contains(bare(&member.client_address)));
         let addresses: BTreeSet<&String> = missing.map(|member| &member.client_address).collect();
         addresses.into_iter().cloned().collect()
     }
@@ -188,6 +392,7 @@ impl Members {
             let why = match answer {
                 Ok(node) if node.role == REMOVED && answering == 0 => "removed from its cluster",
                 Ok(_) => return None,
+                Err(_) if self.is_up(address) => return None,
                 Err(why) => why.as_str(),
             };
             Some(format!("{address} ({why})"))
@@ -205,13 +410,23 @@ impl Members {
             )),
             None => silence,
         };
-        let serves = self.leader_id().is_some() && (answering >= majority || self.answers);
+        let failed = self.reports().filter_map(|node| {
+            Some(format!("{} ({})", node.name, self.commits.get(&node.node_id)?.as_ref().err()?))
+        });
+        let failed = Some(failed.collect::<Vec<_>>().join(", ")).filter(|text| !text.is_empty());
+        let failed = failed.map(|nodes| format!("nothing is committed through {nodes}"));
+        let serves = self.serves();
         let clauses = if answering == 0 {
             let question = "are the addresses right, and do the nodes run?".to_owned();
             [Some(format!("no lease node answers: {silent}")), Some(question)]
         } else if serves {
             let spare = if answering > majority { "" } else { ", but not if another node fails" };
-            [Some(silence?), Some(format!("the cluster still serves{spare}"))]
+            let wrong =
+                silence.into_iter().chain(failed).reduce(|one, other| format!("{one}; {other}"))?;
+            let wrong = if self.has_moved() { format!("{wrong}; {MOVED}") } else { wrong };
+            [Some(wrong), Some(format!("the cluster still serves{spare}"))]
+        } else if self.has_moved() {
+            [Some(MOVED.to_owned()), silence]
         } else if self.reports().all(|node| node.members.is_empty()) {
             let reason = "the nodes belong to no cluster yet: if other nodes have the cluster, put them into --endpoints, and \
                           use `leasehold cluster replace` or `add`; otherwise run `leasehold cluster found`, or `restore` for a \
@@ -223,10 +438,15 @@ impl Members {
                 needed => format!("{needed} more are needed for a majority"),
             };
             [silence, Some(needed)]
+        } else if let Some(failed) = failed {
+            [
+                Some(format!("{answering} of {size} nodes answer, but {failed}; check their logs")),
+                silence,
+            ]
         } else {
             let reason = format!(
-                "{answering} of {size} nodes answer, but there is no leader: an election takes less than a \
-                 second; if this lasts, check that the nodes reach each other at their peer addresses"
+                "{answering} of {size} nodes answer, but there is no leader; if this lasts, check that the nodes \
+                 reach each other at their peer addresses, and whether their logs name a slow disk or link"
             );
             [Some(reason), silence]
         };
@@ -265,6 +485,7 @@ mod tests {
             last_token: 0,
             incarnation: 1,
             members: (1..=members).map(member).collect(),
+            peer_addresses: BTreeMap::new(),
             version: "0".to_owned(),
             access_digest: String::new(),
             accepts_plain_text: true,
@@ -276,7 +497,21 @@ mod tests {
         let nodes = (1..).zip(answers);
         let nodes =
             nodes.map(|(n, answer)| (format!("lease-{n}:7100"), answer.map_err(str::to_owned)));
-        Members { nodes: nodes.collect(), answers: false }.problem()
+        let mut members = Members { nodes: nodes.collect(), ..Members::default() };
+        let led = members.reports().filter(|node| node.leader_id.is_some());
+        members.commits = led.map(|node| (node.node_id, Ok(Duration::ZERO))).collect();
+        members.problem()
+    }
+
+    #[test]
+    fn a_cluster_with_a_leader_serves_only_if_a_commit_succeeds() {
+        let nodes = (1..=3).map(|id| (format!("lease-{id}:7100"), Ok(node(id, 3, Some(1)))));
+        let commits = (1..=3).map(|id| (id, Err("no answer".to_owned()))).collect();
+        let mut members = Members { nodes: nodes.collect(), commits, ..Members::default() };
+        assert!(members.problem().is_some_and(|problem| !problem.serves));
+        members.commits.insert(1, Ok(Duration::ZERO));
+        let found = members.problem().expect("two nodes commit nothing");
+        assert!(found.serves && found.message.contains("through node-2 (no answer), node-3"));
     }
 
     #[test]
@@ -321,7 +556,7 @@ mod tests {
     #[test]
     fn a_member_that_no_endpoint_names_is_asked_too() {
         let nodes = vec![("http://lease-1:7100".to_owned(), Ok(node(1, 2, Some(1))))];
-        let members = Members { nodes, answers: false };
+        let members = Members { nodes, ..Members::default() };
         assert_eq!(members.unasked(), ["lease-2:7100"]);
     }
 }

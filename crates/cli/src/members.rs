@@ -5,11 +5,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use futures_util::future::{join_all, ready, try_join_all};
+use futures_util::stream::FuturesUnordered;
+use futures_util::{StreamExt, TryFutureExt};
 use leasehold_api::Problem;
 use leasehold_api::pb::admin::v1::admin_service_client::AdminServiceClient;
 use leasehold_api::pb::admin::v1::{
     BackupRequest, BackupResponse, ChangeMembersRequest, ChangeMembersResponse, ConfigureRequest,
-    DescribeRequest, DescribeResponse, FoundRequest, ListedNode, TransferLeaderRequest,
+    DescribeRequest, DescribeResponse, FoundRequest, ListedNode, ReaddressRequest,
+    TransferLeaderRequest,
 };
 use leasehold_clock::{clocks_differ, first_token_now, time_of_first_token};
 use leasehold_net::{Channel, for_cluster};
@@ -18,16 +22,13 @@ use serde::Serialize;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::common::Common;
+use crate::diagnosis::MOVED;
 use crate::exit::{Failure, UNAVAILABLE};
 use crate::output::{human, ms};
-use crate::supervise::node::{Member, NodeReport, ask, ask_all, bare, dial};
+use crate::supervise::node::{
+    Contact, Member, NO_ANSWER, NodeReport, ask, ask_all, bare, dial, grace, hedged, test_commit,
+};
 
-/// How long one node may take to answer.
-const NODE_PATIENCE: Duration = Duration::from_secs(2);
-/// How long one step of a change may take.
-const STEP_PATIENCE: Duration = Duration::from_secs(15);
-/// A change after which too few members would answer is tried again until it has been refused for this long.
-const SETTLES: Duration = Duration::from_secs(2);
 /// How often new numbers in a text of progress are reported.
 const REPORT_EVERY: Duration = Duration::from_secs(2);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
@@ -148,8 +149,15 @@ impl Progress {
         }
     }
 
-    /// Waits a moment. Fails if nothing has changed for `patience`.
-    async fn pause(&self, patience: Duration) -> Result<(), Failure> {
+    /// Reports a state that has lasted `since` then, and waits a moment. Fails if the state has lasted for `patience`.
+    async fn wait(
+        &mut self,
+        state: String,
+        since: Instant,
+        patience: Duration,
+    ) -> Result<(), Failure> {
+        self.note(state);
+        self.changed = self.changed.min(since);
         if self.changed.elapsed() > patience {
             let why = format!(
                 "no progress within {patience:?}: {}; the outcome is unknown, so run the command again",
@@ -164,27 +172,25 @@ impl Progress {
 
 pub(crate) type Admin = AdminServiceClient<Channel>;
 
-/// With a `cluster_id`, a node of another cluster refuses each call.
-async fn admin(address: &str, cluster_id: Option<&ClusterId>) -> Result<Admin, String> {
-    Ok(AdminServiceClient::new(for_cluster(dial(address).await?, cluster_id)))
-}
-
-/// Asks a node to describe itself.
-async fn describe(address: &str) -> Described {
-    let asked = async {
-        let answer = admin(address, None).await?.describe(DescribeRequest {}).await;
-        answer.map(tonic::Response::into_inner).map_err(|status| status.message().to_owned())
-    };
-    timeout(NODE_PATIENCE, asked).await.unwrap_or_else(|_| Err("no answer".to_owned()))
+/// Asks a node to describe itself. Fails if the node denies the call, because a retry cannot help.
+async fn describe(address: &str, patience: Duration) -> Result<Described, Failure> {
+    let ask = async || Ok(Admin::new(dial(address).await?).describe(DescribeRequest {}).await);
+    match timeout(patience, hedged(ask)).await.unwrap_or_else(|_| Err(NO_ANSWER.to_owned())) {
+        Ok(Ok(answer)) => Ok(Ok(answer.into_inner())),
+        Ok(Err(status)) => match Problem::from(&status) {
+            denied @ Problem::Access(_) => Err(denied.into()),
+            _ => Ok(Err(status.message().to_owned())),
+        },
+        Err(why) => Ok(Err(why)),
+    }
 }
 
 /// A node's description, or the reason why there is none.
 type Described = Result<DescribeResponse, String>;
 
 /// Asks nodes to describe themselves. Fails if two addresses lead to the same node.
-async fn describe_all(addresses: &[String]) -> Result<Vec<Described>, Failure> {
-    let asked = addresses.iter().map(|address| describe(address));
-    let nodes = futures_util::future::join_all(asked).await;
+async fn describe_all(addresses: &[String], patience: Duration) -> Result<Vec<Described>, Failure> {
+    let nodes = try_join_all(addresses.iter().map(|address| describe(address, patience))).await?;
     let mut seen = BTreeMap::new();
     for (address, node) in answering(addresses, &nodes) {
         if let Some(first) = seen.insert(node.node_id, address) {
@@ -224,18 +230,23 @@ pub(crate) async fn found(
 ) -> Result<ClusterMembers, Failure> {
     let mut changed = false;
     loop {
-        let nodes = describe_all(addresses).await?;
+        let mut since = Instant::now();
+        let nodes = describe_all(addresses, patience).await?;
         let state = match look(addresses, &nodes)? {
             Look::Founded { address, node } => {
                 beginning.check_founded(address, node)?;
                 let cluster_id = &node.cluster_id;
                 // The node's own list comes first, because a cluster that has lost its majority confirms nothing.
-                let listed = ask(address, NODE_PATIENCE).await.map(|report| report.members);
-                let listed = listed.unwrap_or_default();
+                let report = ask(address, patience).await.ok();
+                let is_cut_off = report.as_ref().is_some_and(|report| is_cut_off(report, &nodes));
+                let listed = report.map(|report| report.members).unwrap_or_default();
                 if listed.is_empty() {
+                    since = Instant::now();
                     format!("cluster {cluster_id} is founded and elects its leader")
                 } else if let Some(missing) = unlisted(cluster_id, &listed, addresses, &nodes)? {
                     format!("waiting for {missing}")
+                } else if is_cut_off {
+                    format!("cluster {cluster_id} is founded, but {MOVED}")
                 } else {
                     let founded = Endpoints { addresses, cluster_id: ClusterId::new(cluster_id)? };
                     let list = commit(&founded, &Request::default(), patience, progress).await?;
@@ -245,25 +256,26 @@ pub(crate) async fn found(
                     }
                 }
             }
-            Look::Missing(missing) => {
-                let ask = async |mut admin: Admin| admin.describe(DescribeRequest {}).await;
-                if let Err(problem @ Problem::Access(_)) = step(&addresses[0], None, ask).await {
-                    return Err(problem.into());
-                }
-                format!("waiting for {missing}")
-            }
+            Look::Missing(missing) => format!("waiting for {missing}"),
             Look::Ready(nodes) => {
                 changed = true;
-                match start_founding(nodes, beginning).await? {
+                since = Instant::now();
+                match start_founding(nodes, beginning, patience).await? {
                     Ok(()) => continue,
                     Err(problem) if may_pass(&problem) => problem.to_string(),
                     Err(problem) => return Err(problem.into()),
                 }
             }
         };
-        progress.note(state);
-        progress.pause(patience).await?;
+        progress.wait(state, since, patience).await?;
     }
+}
+
+/// Whether a node has no leader, and calls one of `nodes` at an old address.
+fn is_cut_off(report: &NodeReport, nodes: &[Described]) -> bool {
+    let mut nodes =
+        nodes.iter().flatten().filter_map(|one| Some((one.node_id, one.node.as_ref()?)));
+    report.leader_id.is_none() && nodes.any(|(id, node)| report.misses(id, &node.peer_address))
 }
 
 /// The state of the nodes that are to form a cluster.
@@ -330,15 +342,25 @@ fn founded_without(cluster_id: &str, members: &[Member], address: &str) -> Failu
 pub(crate) async fn refuse_emptied_members(
     endpoints: &[String],
     addresses: &[String],
+    patience: Duration,
+    progress: &mut Progress,
 ) -> Result<(), Failure> {
-    let Some((_, NodeReport { cluster_id, members, .. })) = leader(endpoints, None).await else {
+    let began = Instant::now();
+    let (leader, nodes) =
+        tokio::join!(leader(endpoints, None, patience), describe_all(addresses, patience));
+    let nodes = nodes?;
+    if let Some(missing) = silent(addresses, &nodes, |_| nodes.iter().all(Result::is_err)) {
+        progress.wait(format!("waiting for {missing}"), began, patience).await?;
+    }
+    let Some(Contact { report: NodeReport { cluster_id, members, .. }, .. }) = leader else {
         return Ok(());
     };
     // A member that answers has not lost its disk. Its address only leads elsewhere from this machine.
-    let alive: BTreeSet<u64> = reports(endpoints).await.map(|(_, node)| node.node_id).collect();
+    let alive = ask_all(endpoints, grace(began.elapsed()).min(patience)).await;
+    let alive: BTreeSet<u64> = alive.into_iter().flatten().map(|node| node.node_id).collect();
     let mut lost = members.clone();
     lost.retain(|member| !alive.contains(&member.node_id));
-    for (address, node) in answering(addresses, &describe_all(addresses).await?) {
+    for (address, node) in answering(addresses, &nodes) {
         let own = node.node.as_ref().map(|node| &node.client_address);
         if members.iter().all(|member| member.node_id != node.node_id)
             && lost.iter().any(|member| Some(&member.client_address) == own)
@@ -353,6 +375,7 @@ pub(crate) async fn refuse_emptied_members(
 async fn start_founding(
     mut nodes: Vec<(String, DescribeResponse)>,
     beginning: &Beginning,
+    patience: Duration,
 ) -> Result<Result<(), Problem>, Failure> {
     nodes.sort_unstable_by_key(|(_, node)| node.node_id);
     let request = FoundRequest {
@@ -364,7 +387,7 @@ async fn start_founding(
     let mut refused = Ok(());
     for (address, _) in &nodes {
         let request = request.clone();
-        match step(address, None, async |mut admin| admin.found(request).await).await {
+        match step(dial(address), patience, async |mut admin| admin.found(request).await).await {
             Err(Problem::Members(MembersRefusal::HasVoted)) => {
                 refused = Err(MembersRefusal::HasVoted.into());
             }
@@ -387,23 +410,23 @@ fn may_pass(problem: &Problem) -> bool {
 
 /// Makes one call to a node.
 async fn step<T>(
-    address: &str,
-    cluster_id: Option<&ClusterId>,
+    connect: impl Future<Output = Result<Channel, String>>,
+    patience: Duration,
     call: impl AsyncFnOnce(Admin) -> Result<tonic::Response<T>, tonic::Status>,
 ) -> Result<T, Problem> {
     let unknown = |why: String| Problem::from(Fault::OutcomeUnknown { why });
     let asked = async {
-        let admin = admin(address, cluster_id).await.map_err(unknown)?;
+        let admin = Admin::new(connect.await.map_err(unknown)?);
         call(admin).await.map(tonic::Response::into_inner).map_err(|status| Problem::from(&status))
     };
-    let late = || unknown(format!("{address} did not answer"));
-    timeout(STEP_PATIENCE, asked).await.unwrap_or_else(|_| Err(late()))
+    let late = || unknown(format!("the node did not answer within {}", human(patience)));
+    timeout(patience, asked).await.unwrap_or_else(|_| Err(late()))
 }
 
 /// The committed members of a cluster, as its leader has confirmed them.
 struct Committed {
-    /// The address of the leader.
-    address: String,
+    /// The connection to the leader.
+    channel: Channel,
     leader: NodeReport,
     members: Vec<Member>,
     /// The last nodes whose removal was begun, the oldest first.
@@ -421,7 +444,11 @@ impl Committed {
 
     /// The nodes that have `text` as their name, id or address: first the members, then the removed nodes. Fails if there
     /// is none.
-    async fn named(&self, text: &str) -> Result<(Vec<&Member>, Vec<&Member>), Failure> {
+    async fn named(
+        &self,
+        text: &str,
+        patience: Duration,
+    ) -> Result<(Vec<&Member>, Vec<&Member>), Failure> {
         let is_named = |node: &Member| {
             node.name == text
                 || node.node_id.to_string() == text
@@ -429,7 +456,7 @@ impl Committed {
         };
         // The operator may reach a node at another address than the one that it announces.
         let reached = match text.contains(':') && !self.members.iter().any(is_named) {
-            true => describe(text).await.ok().map(|node| node.node_id),
+            true => describe(text, patience).await?.ok().map(|node| node.node_id),
             false => None,
         };
         let matches = |node: &&Member| is_named(node) || reached == Some(node.node_id);
@@ -484,9 +511,9 @@ struct Request {
 
 impl Request {
     /// Names a new member that no longer answers.
-    async fn missing(&self) -> Option<String> {
+    async fn missing(&self, patience: Duration) -> Option<String> {
         for (address, node) in &self.add {
-            match describe(address).await {
+            match describe(address, patience).await.unwrap_or_else(|denied| Err(denied.message)) {
                 Ok(now) if now.node_id == node.node_id => {}
                 Ok(_) => return Some(format!("another node answers at {address} now")),
                 Err(why) => return Some(format!("waiting for {address} ({why})")),
@@ -511,11 +538,15 @@ async fn commit(
     };
     loop {
         let refused_before: Option<Instant> = refused_since.take();
-        let state = match leader(addresses, Some(cluster_id)).await {
+        let mut since = Instant::now();
+        let state = match leader(addresses, Some(cluster_id), patience).await {
             None => "waiting for a leader".to_owned(),
-            Some((address, leader)) => {
+            Some(Contact { report: leader, channel }) => {
                 let ask = async |mut admin: Admin| admin.change_members(wire.clone()).await;
-                match step(&address, Some(cluster_id), ask).await {
+                let answer = step(ready(Ok(channel.clone())), patience, ask).await;
+                // If this leader hangs, the next one gets its own time.
+                since = Instant::now();
+                match answer {
                     Ok(answer) if answer.done && answer.members.is_empty() => {
                         return Err(Failure::other(format!(
                             "the leader {} runs an older version, which does not confirm its members; upgrade all nodes first",
@@ -526,9 +557,9 @@ async fn commit(
                         let (mut members, leavers) =
                             (listed(answer.members), listed(answer.leavers));
                         members.sort_by(|one, other| one.name.cmp(&other.name));
-                        return Ok(Committed { address, leader, members, leavers });
+                        return Ok(Committed { channel, leader, members, leavers });
                     }
-                    Ok(answer) => match request.missing().await {
+                    Ok(answer) => match request.missing(patience).await {
                         Some(missing) => missing,
                         // A large snapshot can take longer than `patience`, and shows no progress.
                         None => {
@@ -540,7 +571,7 @@ async fn commit(
                     Err(problem) if may_pass(&problem) => problem.to_string(),
                     // A new leader has not heard from all members yet. An addition is half done by now, so it is not refused.
                     Err(problem @ Problem::Members(MembersRefusal::MajorityWouldBeLost { .. }))
-                        if refused_before.is_none_or(|since| since.elapsed() < SETTLES)
+                        if refused_before.is_none_or(|since| since.elapsed() < patience / 2)
                             || !wire.add.is_empty() =>
                     {
                         refused_since = refused_before.or(Some(Instant::now()));
@@ -550,8 +581,7 @@ async fn commit(
                 }
             }
         };
-        progress.note(state);
-        progress.pause(patience).await?;
+        progress.wait(state, since, patience).await?;
     }
 }
 
@@ -597,11 +627,11 @@ pub(crate) async fn change(
             request.add = new_nodes(&list, addresses, patience, progress).await?;
         }
         Change::Remove { member } => {
-            let (members, _) = list.named(member).await?;
+            let (members, _) = list.named(member, patience).await?;
             request.remove.extend(at_most_one(member, &members)?.map(|member| member.node_id));
         }
         Change::Replace { member, address } => {
-            let (members, removed) = list.named(member).await?;
+            let (members, removed) = list.named(member, patience).await?;
             let old = members.iter().find(|member| member.is_voter);
             let old = old.or(members.first()).or(removed.first());
             let address = address.or(old.map(|old| &old.client_address));
@@ -609,7 +639,7 @@ pub(crate) async fn change(
             request.add = new_nodes(&list, &addresses, patience, progress).await?;
             // Another command may have replaced the member while this one waited for the new node.
             list = commit(endpoints, &Request::default(), patience, progress).await?;
-            let (members, removed) = list.named(member).await?;
+            let (members, removed) = list.named(member, patience).await?;
             for new in &request.add {
                 request.remove = replaced(&list, member, &members, !removed.is_empty(), new)?;
             }
@@ -672,7 +702,8 @@ async fn new_nodes(
     // The id of a cluster is its name and a random number.
     let cluster_name = cluster_id.rsplit_once('-').map_or("", |(name, _)| name);
     loop {
-        let nodes = describe_all(addresses).await?;
+        let since = Instant::now();
+        let nodes = describe_all(addresses, patience).await?;
         for (address, node) in answering(addresses, &nodes) {
             if node.cluster_id.is_empty() && node.cluster_name != cluster_name {
                 return Err(Failure::usage(format!(
@@ -692,9 +723,80 @@ async fn new_nodes(
         let Some(missing) = silent(addresses, &nodes, |_| true) else {
             return Ok(addresses.iter().cloned().zip(nodes.into_iter().flatten()).collect());
         };
-        progress.note(format!("waiting for {missing}"));
-        progress.pause(patience).await?;
+        progress.wait(format!("waiting for {missing}"), since, patience).await?;
     }
+}
+
+/// Tells the nodes at these addresses where the others listen now, and waits until the cluster has committed the addresses.
+/// Leaves out nodes that are silent for `--timeout`.
+pub(crate) async fn readdress(
+    common: &Common,
+    addresses: &[String],
+    progress: &mut Progress,
+) -> Result<ClusterMembers, Failure> {
+    let (began, patience) = (Instant::now(), common.timeout);
+    let mut pinned = ClusterId::if_told(&common.cluster_id)?;
+    let (nodes, cluster_id) = loop {
+        let nodes = describe_all(addresses, patience).await?;
+        for (address, DescribeResponse { cluster_id, .. }) in answering(addresses, &nodes) {
+            if cluster_id.is_empty() {
+                return Err(Failure::usage(format!(
+                    "{address} belongs to no cluster, because its disk is empty; leave it out, and give it the place of its \
+                     member afterwards with `leasehold cluster replace NAME {address}`"
+                )));
+            }
+            let expected = pinned.get_or_insert(ClusterId::new(cluster_id)?).to_string();
+            if *cluster_id != expected {
+                let (address, found) = (address.clone(), cluster_id.clone());
+                return Err(Fault::OtherCluster { address, found, expected }.into());
+            }
+        }
+        if let Some(missing) = silent(addresses, &nodes, |_| true) {
+            match progress.wait(format!("waiting for {missing}"), began, patience).await {
+                Ok(()) => continue,
+                Err(late) if nodes.iter().all(Result::is_err) => return Err(late),
+                Err(_) => progress
+                    .note(format!("going on without {missing}; run this again when all are back")),
+            }
+        }
+        break (nodes, pinned.expect("a node has answered"));
+    };
+    let present: Vec<String> = answering(addresses, &nodes).map(|(at, _)| at.clone()).collect();
+    let endpoints = Endpoints { addresses: &present, cluster_id };
+    let request = ReaddressRequest {
+        nodes: nodes.iter().flatten().filter_map(|one| one.node.clone()).collect(),
+    };
+    let (mut changed, mut since) = (false, None);
+    loop {
+        let tell = async |mut admin: Admin| admin.readdress(request.clone()).await;
+        let answers =
+            join_all(present.iter().map(|address| step(endpoints.dial(address), patience, &tell)))
+                .await;
+        let is_done = answers.iter().flatten().any(|answer| answer.done);
+        let mut state =
+            "waiting for a leader, which needs the addresses of a majority of the members"
+                .to_owned();
+        for problem in answers.into_iter().filter_map(Result::err) {
+            state =
+                if may_pass(&problem) { problem.to_string() } else { return Err(problem.into()) };
+        }
+        if is_done {
+            break;
+        }
+        changed = true;
+        progress.wait(state, *since.get_or_insert_with(Instant::now), patience).await?;
+    }
+    let list = commit(&endpoints, &Request::default(), patience, progress).await?;
+    if let Some((address, _)) =
+        answering(addresses, &nodes).find(|(_, node)| list.member(node.node_id).is_none())
+    {
+        return Err(list.no_member(address));
+    }
+    let committed = timeout(patience, test_commit(list.channel.clone())).await;
+    committed
+        .unwrap_or_else(|_| Err(NO_ANSWER.to_owned()))
+        .map_err(|why| Fault::OutcomeUnknown { why })?;
+    Ok(list.into_members(changed))
 }
 
 /// Makes the member `to`, or any other one, the leader. Returns the name of the leader, and whether it is a new one.
@@ -709,7 +811,7 @@ pub(crate) async fn transfer_leader(
     let to_node_id = match to {
         None => 0,
         Some(text) => {
-            let member = at_most_one(text, &list.named(text).await?.0)?;
+            let member = at_most_one(text, &list.named(text, patience).await?.0)?;
             member.ok_or_else(|| list.no_member(text))?.node_id
         }
     };
@@ -728,7 +830,7 @@ pub(crate) async fn transfer_leader(
             return Err(Failure::new(UNAVAILABLE, "NO_PROGRESS", why));
         }
         let transfer = TransferLeaderRequest { to_node_id };
-        match step(&list.address, Some(&endpoints.cluster_id), async |mut admin| {
+        match step(ready(Ok(list.channel.clone())), patience, async |mut admin| {
             admin.transfer_leader(transfer).await
         })
         .await
@@ -766,13 +868,18 @@ pub(crate) async fn ask_leader<T>(
     let Endpoints { addresses, cluster_id } = endpoints;
     let deadline = Instant::now() + patience;
     loop {
-        // Without a leader, any node says what is wrong.
-        let leader = leader(addresses, Some(cluster_id)).await.map(|(address, _)| address);
-        let problem =
-            match step(leader.as_ref().unwrap_or(&addresses[0]), Some(cluster_id), &call).await {
-                Ok(answer) => return Ok(answer),
-                Err(problem) => problem,
-            };
+        let answer = match leader(addresses, Some(cluster_id), patience).await {
+            Some(leader) => step(ready(Ok(leader.channel)), patience, &call).await,
+            None if Instant::now() >= deadline => {
+                Err(Fault::NoLeader { leader_address: None }.into())
+            }
+            // Without a leader, any node says what is wrong.
+            None => step(endpoints.dial(&addresses[0]), patience, &call).await,
+        };
+        let problem = match answer {
+            Ok(answer) => return Ok(answer),
+            Err(problem) => problem,
+        };
         if !may_pass(&problem) || Instant::now() > deadline {
             return Err(problem.into());
         }
@@ -805,43 +912,52 @@ pub(crate) struct Endpoints<'a> {
     cluster_id: ClusterId,
 }
 
+impl Endpoints<'_> {
+    /// Connects to a node. A node of another cluster refuses each call.
+    fn dial(&self, address: &str) -> impl Future<Output = Result<Channel, String>> {
+        dial(address).map_ok(|channel| for_cluster(channel, Some(&self.cluster_id)))
+    }
+}
+
 /// The endpoints in the options. Waits until one answers. Fails if they belong to several clusters, or not to --cluster-id.
 pub(crate) async fn endpoints(common: &Common) -> Result<Endpoints<'_>, Failure> {
     Ok(Endpoints { addresses: &common.endpoints, cluster_id: common.client()?.cluster_id().await? })
 }
 
-/// The address of the leader, and what it says. Asks the endpoints, and then the leader that they name. If they name none,
+/// The first node that says that it leads. Asks the endpoints, and then the leader that they name. If they name none,
 /// asks the members that they list, because the endpoints may have been removed. With a `cluster_id`, ignores the nodes of other
 /// clusters.
 async fn leader(
     endpoints: &[String],
     cluster_id: Option<&ClusterId>,
-) -> Option<(String, NodeReport)> {
-    let leads = |report: &NodeReport| report.leader_id == Some(report.node_id);
-    let rank = |(_, report): &(String, NodeReport)| {
-        (report.leader_id.is_some(), report.term, leads(report))
+    patience: Duration,
+) -> Option<Contact> {
+    let leads = |node: &NodeReport| node.leader_id == Some(node.node_id);
+    let through = async |endpoint: &String| {
+        let first = Contact::with(endpoint).await.ok()?;
+        let NodeReport { cluster_id: found, leader_id, members, .. } = &first.report;
+        if cluster_id.is_some_and(|id| id.as_str() != found) {
+            return None;
+        }
+        if leads(&first.report) {
+            return Some(first);
+        }
+        let may_lead = |member: &&Member| match leader_id {
+            Some(leader_id) => member.node_id == *leader_id,
+            None => !endpoints.contains(&member.client_address),
+        };
+        let ask = async |member: &Member| {
+            let other = Contact::with(&member.client_address).await.ok();
+            other.filter(|other| leads(&other.report) && other.report.cluster_id == *found)
+        };
+        first_found(members.iter().filter(may_lead).map(ask)).await
     };
-    let is_own = |(_, report): &(String, NodeReport)| {
-        cluster_id.is_none_or(|id| id.as_str() == report.cluster_id)
-    };
-    let (address, first) = reports(endpoints).await.filter(is_own).max_by_key(rank)?;
-    if leads(&first) {
-        return Some((address, first));
-    }
-    let may_lead = |member: &&Member| match first.leader_id {
-        Some(leader_id) => member.node_id == leader_id,
-        None => !endpoints.contains(&member.client_address),
-    };
-    let others = first.members.iter().filter(may_lead).map(|member| member.client_address.clone());
-    let others: Vec<String> = others.collect();
-    let others = reports(&others).await;
-    others
-        .filter(|(_, report)| leads(report) && report.cluster_id == first.cluster_id)
-        .max_by_key(rank)
+    // Hedged, because the nodes may still name a leader that hangs.
+    let search = hedged(|| first_found(endpoints.iter().map(&through)));
+    let Contact { report, channel } = timeout(patience, search).await.ok()??;
+    Some(Contact { report, channel: for_cluster(channel, cluster_id) })
 }
 
-/// The nodes that answer, each with its address.
-async fn reports(addresses: &[String]) -> impl Iterator<Item = (String, NodeReport)> {
-    let asked = addresses.iter().cloned().zip(ask_all(addresses, NODE_PATIENCE).await);
-    asked.filter_map(|(address, report)| Some((address, report.ok()?)))
+async fn first_found<T>(searches: impl Iterator<Item: Future<Output = Option<T>>>) -> Option<T> {
+    searches.collect::<FuturesUnordered<_>>().filter_map(ready).next().await
 }

@@ -207,7 +207,7 @@ pub(crate) async fn reset_mark(common: &Common, resource: &str) -> Result<MarkRe
         done = reset.await.unwrap_or_else(|_| Err(late(common.timeout))).map(drop);
     }
     // If the release fails, the lease expires.
-    let _ = lease.release().await;
+    let _ = timeout(common.timeout, lease.release()).await;
     done?;
     Ok(MarkReset { resource: resource.to_owned(), token, was_needed })
 }

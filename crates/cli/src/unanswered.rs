@@ -1,22 +1,20 @@
 //! Explains why a request gets no answer: first while it is retried, and again when it fails.
 
 use std::future::Future;
+use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::future::{FutureExt, LocalBoxFuture};
-use leasehold_client::{StoreClient, StoreConfig};
+use tokio::time::{Instant, sleep};
 
 use crate::common::Common;
-use crate::connect::connector;
 use crate::diagnosis::Members;
 use crate::exit::{Exit, Failure, OTHER, UNAVAILABLE};
 use crate::output::{Format, say};
-use crate::supervise::node::{self, NOT_A_LEASE_NODE};
+use crate::supervise::node::{self, NOT_A_LEASE_NODE, grace};
 
-/// After this time without an answer, this module looks for the reason. An election takes less.
+/// After this time without an answer, this module begins to look for the reason. The verb goes on meanwhile.
 const SOON: Duration = Duration::from_secs(1);
-/// How long a server may take to say what kind of server it is.
-const PATIENCE: Duration = Duration::from_millis(500);
 
 pub(crate) enum Reason {
     /// The address belongs to another kind of server. A retry cannot help.
@@ -30,7 +28,7 @@ pub(crate) async fn of_cluster(
     common: &Common,
     verb: impl Future<Output = Result<Exit, Failure>>,
 ) -> Result<Exit, Failure> {
-    explained(common, verb.boxed_local(), async || cluster_reason(common).await).await
+    explained(common, verb.boxed_local(), cluster_reason).await
 }
 
 /// Runs a verb that needs the store. If the store does not answer, reports the reason.
@@ -38,37 +36,40 @@ pub(crate) async fn of_store(
     common: &Common,
     verb: impl Future<Output = Result<Exit, Failure>>,
 ) -> Result<Exit, Failure> {
-    explained(common, verb.boxed_local(), async || store_reason(common).await).await
+    explained(common, verb.boxed_local(), store_reason).await
 }
 
 async fn explained(
     common: &Common,
     mut verb: LocalBoxFuture<'_, Result<Exit, Failure>>,
-    reason: impl AsyncFn() -> Option<Reason>,
+    reason: impl AsyncFn(&Common) -> Option<Reason>,
 ) -> Result<Exit, Failure> {
-    let soon = async {
-        tokio::time::sleep(SOON).await;
-        reason().await
-    };
-    let ended = tokio::select! {
-        ended = &mut verb => ended,
-        found = soon => match found {
-            Some(Reason::WrongServer(message)) => return Err(wrong_server(message)),
-            Some(Reason::Silence(message)) => {
+    let (began, delay) = (Instant::now(), SOON.min(common.timeout / 2));
+    let mut first_search = pin!(sleep(delay).then(|()| reason(common)));
+    let (ended, searched_for) = tokio::select! {
+        ended = &mut verb => (ended, None),
+        found = &mut first_search => {
+            let took = began.elapsed().saturating_sub(delay);
+            match found {
+                Some(Reason::WrongServer(message)) => return Err(wrong_server(message)),
                 // With JSON output, stderr gets exactly one object: the final error.
-                if common.output != Format::Json {
+                Some(Reason::Silence(message)) if common.output != Format::Json => {
                     say(&format!("leasehold: {message}; still trying"));
                 }
-                verb.await
+                _ => {}
             }
-            None => verb.await,
+            (verb.await, Some(took))
         }
     };
     match ended {
-        Err(failure) if failure.code == UNAVAILABLE => Err(match reason().await {
-            Some(found) => failure.because_of(found),
-            None => failure,
-        }),
+        Err(failure) if failure.code == UNAVAILABLE => {
+            // The verb has used up its timeout, so the search does not get a whole new one.
+            let found = match searched_for.map(|took| grace(took).min(common.timeout)) {
+                Some(timeout) => reason(&Common { timeout, ..common.clone() }).await,
+                None => first_search.await,
+            };
+            Err(found.into_iter().fold(failure, Failure::because_of))
+        }
         ended => ended,
     }
 }
@@ -93,7 +94,7 @@ async fn cluster_reason(common: &Common) -> Option<Reason> {
     let (first, _) = members.nodes().first()?;
     let is_other =
         |answer: &Result<_, String>| answer.as_ref().is_err_and(|why| why == NOT_A_LEASE_NODE);
-    if members.nodes().iter().all(|(_, answer)| is_other(answer)) && is_store(first).await {
+    if members.nodes().iter().all(|(_, answer)| is_other(answer)) && is_store(common, first).await {
         return Some(Reason::WrongServer(format!(
             "{first} is a store, not a lease node (it does not serve leasehold.lease.v1.LeaseService); check \
              --endpoints"
@@ -106,7 +107,7 @@ async fn cluster_reason(common: &Common) -> Option<Reason> {
 /// Finds out why the store does not answer.
 pub(crate) async fn store_reason(common: &Common) -> Option<Reason> {
     let address = common.store.first()?;
-    match node::ask(address, PATIENCE).await {
+    match node::ask(address, common.timeout).await {
         Ok(node) => Some(Reason::WrongServer(format!(
             "{address} is the lease node {}, not a store (it does not serve leasehold.store.v1.StoreService); \
              check --store",
@@ -125,15 +126,8 @@ fn wrong_server(message: String) -> Failure {
     Failure::new(OTHER, "WRONG_SERVER", message)
 }
 
-async fn is_store(address: &str) -> bool {
-    let config = StoreConfig {
-        endpoints: vec![address.to_owned()],
-        request_timeout: PATIENCE,
-        connect_timeout: PATIENCE,
-        connector: connector(),
-        ..StoreConfig::default()
-    };
-    match StoreClient::with(config) {
+async fn is_store(common: &Common, address: &str) -> bool {
+    match (Common { store: vec![address.to_owned()], ..common.clone() }).store_client("") {
         Ok(client) => client.status().await.is_ok(),
         Err(_) => false,
     }

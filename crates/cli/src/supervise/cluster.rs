@@ -8,18 +8,19 @@ use std::process::ExitStatus;
 use std::time::Duration;
 
 use leasehold_client::{Client, ClientConfig, StoreClient, StoreConfig};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::daemon::Daemon;
 use super::layout::{Layout, certificates, log_file};
 use super::node::{NodeReport, ask, ask_all};
 use crate::common::Tls;
 use crate::connect::{connector, use_tls};
-use crate::exit::{Failure, UNAVAILABLE};
+use crate::exit::Failure;
 use crate::members::{self, Beginning, Progress};
 
 const START_PATIENCE: Duration = Duration::from_secs(30);
 const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// For a status, which a node on this machine answers from its memory. The callers ask again.
 const NODE_PATIENCE: Duration = Duration::from_secs(1);
 /// A resource that is never claimed. Reading it changes nothing, and succeeds only if there is a leader with
 /// a majority.
@@ -83,7 +84,6 @@ impl Cluster {
         let nodes = nodes.map_err(Failure::because)?;
         let store = Daemon::start(&folder, "store", "store").map_err(Failure::because)?;
         let mut cluster = Self { folder, layout, tls, nodes, store, _lock: lock, temporary };
-        cluster.found().await?;
         cluster.wait_until_ready().await?;
         cluster.write_pids()?;
         Ok(cluster)
@@ -190,53 +190,36 @@ impl Cluster {
         fs::write(folder.join("pids"), text).map_err(Failure::because)
     }
 
-    /// Founds the cluster, unless an earlier run did.
-    async fn found(&mut self) -> Result<(), Failure> {
-        let endpoints = self.endpoints();
-        let mut progress = Progress::new(|text| tracing::debug!("{text}"));
-        let beginning = Beginning { ignores_clock: true, ..Beginning::default() };
-        let mut founding =
-            pin!(members::found(&endpoints, &beginning, START_PATIENCE, &mut progress));
-        loop {
-            tokio::select! {
-                founded = &mut founding => {
-                    let with_logs = |failure: Failure| {
-                        Failure { message: format!("{failure}\n{}", self.logs()), ..failure }
-                    };
-                    return founded.map(drop).map_err(with_logs);
-                }
-                () = sleep(LOOK_EVERY) => self.fail_if_anybody_died()?,
-            }
-        }
-    }
-
+    /// Founds the cluster, unless an earlier run did. Then waits until it and the store answer.
     async fn wait_until_ready(&mut self) -> Result<(), Failure> {
+        let endpoints = self.endpoints();
         let client = Client::new(ClientConfig {
-            endpoints: self.endpoints(),
+            endpoints: endpoints.clone(),
             cluster_id: String::new(),
-            request_timeout: NODE_PATIENCE,
+            request_timeout: START_PATIENCE,
             connector: connector(),
             ..ClientConfig::default()
         })?;
         let store = StoreClient::with(StoreConfig {
             endpoints: vec![self.store_address().to_owned()],
+            request_timeout: START_PATIENCE,
             connector: connector(),
             ..StoreConfig::default()
         })?;
-        let deadline = Instant::now() + START_PATIENCE;
+        let mut ready = pin!(async {
+            let mut progress = Progress::new(|text| tracing::debug!("{text}"));
+            let beginning = Beginning { ignores_clock: true, ..Beginning::default() };
+            members::found(&endpoints, &beginning, START_PATIENCE, &mut progress).await?;
+            client.get(PROBE).await?;
+            store.status().await.map(drop).map_err(Failure::from)
+        });
         loop {
-            self.fail_if_anybody_died()?;
-            let status = tokio::time::timeout(NODE_PATIENCE, store.status());
-            let (read, status) = tokio::join!(client.get(PROBE), status);
-            if read.is_ok() && matches!(status, Ok(Ok(_))) {
-                return Ok(());
+            tokio::select! {
+                ready = &mut ready => {
+                    return ready.map_err(|failure| Failure { message: format!("{failure}\n{}", self.logs()), ..failure });
+                }
+                () = sleep(LOOK_EVERY) => self.fail_if_anybody_died()?,
             }
-            if Instant::now() > deadline {
-                let message =
-                    format!("the cluster was not ready within {START_PATIENCE:?}\n{}", self.logs());
-                return Err(Failure::new(UNAVAILABLE, "NOT_READY", message));
-            }
-            sleep(LOOK_EVERY).await;
         }
     }
 

@@ -1,15 +1,20 @@
 //! Asks one lease node for its status. The answer is only a hint, because the node may be out of date.
 
+use std::collections::BTreeMap;
 use std::error::Error;
 use std::io;
 use std::time::Duration;
 
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::cluster_service_client::ClusterServiceClient;
-use leasehold_api::pb::lease::v1::{NodeRole, StatusRequest, StatusResponse};
+use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
+use leasehold_api::pb::lease::v1::{NodeRole, RenewRequest, StatusRequest, StatusResponse};
 use leasehold_api::status_text;
 use leasehold_net::Channel;
 use serde::Serialize;
+use tokio::time::{Instant, timeout};
 use tonic::Code;
 use tonic::transport::Endpoint;
 
@@ -17,6 +22,12 @@ use crate::connect::connector;
 
 /// The error for a server that is not a lease node, such as a store.
 pub(crate) const NOT_A_LEASE_NODE: &str = "not a lease node";
+
+/// The error for a server that has not answered in time.
+pub(crate) const NO_ANSWER: &str = "no answer";
+
+/// After this time without an answer, a second attempt starts beside the first.
+const HEDGE_AFTER: Duration = Duration::from_millis(500);
 
 /// The role of a node that was removed from its cluster.
 pub(crate) const REMOVED: &str = "removed";
@@ -43,6 +54,9 @@ pub(crate) struct NodeReport {
     pub(crate) incarnation: u64,
     /// The members of its cluster; none before it is founded.
     pub(crate) members: Vec<Member>,
+    /// The addresses at which this node calls the members, by their ids. They include its own.
+    #[serde(skip)]
+    pub(crate) peer_addresses: BTreeMap<u64, String>,
     pub(crate) version: String,
     /// A hash of the access file. Empty if the node checks no rights.
     pub(crate) access_digest: String,
@@ -79,6 +93,11 @@ impl From<StatusResponse> for NodeReport {
             client_address: member.client_address,
             is_voter: member.is_voter,
         };
+        let peer_addresses = said
+            .members
+            .iter()
+            .map(|member| (member.node_id, member.peer_address.clone()))
+            .collect();
         let mut members: Vec<Member> = said.members.into_iter().map(member).collect();
         members.sort_by(|one, other| one.name.cmp(&other.name));
         let leader = members.iter().find(|member| member.node_id == said.leader_id);
@@ -96,10 +115,41 @@ impl From<StatusResponse> for NodeReport {
             last_token: said.last_token,
             incarnation: said.incarnation,
             members,
+            peer_addresses,
             version: said.version,
             access_digest: said.access_digest,
             accepts_plain_text: said.accepts_plain_text,
             closed_for_ms: said.closed_for_ms,
+        }
+    }
+}
+
+impl NodeReport {
+    /// Whether this node calls a member at another address than the member has now.
+    pub(crate) fn misses(&self, node_id: u64, peer_address: &str) -> bool {
+        self.peer_addresses.get(&node_id).is_some_and(|known| known != peer_address)
+    }
+}
+
+/// A node's status, and the connection on which it came. Further calls use this connection, because a new one needs
+/// another look-up, and a balancer may lead it to another node.
+#[derive(Clone, Debug)]
+pub(crate) struct Contact {
+    pub(crate) report: NodeReport,
+    pub(crate) channel: Channel,
+}
+
+impl Contact {
+    /// Asks the node at `address`, without a time limit. The error is a text for people.
+    pub(crate) async fn with(address: &str) -> Result<Self, String> {
+        Self::on(dial(address).await?).await
+    }
+
+    pub(crate) async fn on(channel: Channel) -> Result<Self, String> {
+        match ClusterServiceClient::new(channel.clone()).status(StatusRequest {}).await {
+            Ok(said) => Ok(Self { report: said.into_inner().into(), channel }),
+            Err(status) if status.code() == Code::Unimplemented => Err(NOT_A_LEASE_NODE.to_owned()),
+            Err(status) => Err(explained(status_text(&status))),
         }
     }
 }
@@ -109,16 +159,36 @@ impl From<StatusResponse> for NodeReport {
 /// # Errors
 /// The reason why there is no answer, as a text for people.
 pub(crate) async fn ask(address: &str, patience: Duration) -> Result<NodeReport, String> {
-    let asked = async {
-        let channel = dial(address).await?;
-        let answer = ClusterServiceClient::new(channel).status(StatusRequest {}).await;
-        answer.map(|said| said.into_inner().into()).map_err(|status| match status.code() {
-            Code::Unimplemented => NOT_A_LEASE_NODE.to_owned(),
-            _ => explained(status_text(&status)),
-        })
-    };
-    let timed = tokio::time::timeout(patience, asked).await;
-    timed.unwrap_or_else(|_| Err("no answer".to_owned()))
+    let asked = timeout(patience, hedged(|| Contact::with(address))).await;
+    Ok(asked.map_err(|_| NO_ANSWER)??.report)
+}
+
+/// Commits a log entry through the node on `channel`, and returns how long that took. The entry renews a request id that
+/// no claim has, because that changes nothing and needs no right.
+pub(crate) async fn test_commit(channel: Channel) -> Result<Duration, String> {
+    let mut id = vec![0; 16];
+    getrandom::fill(&mut id).map_err(|error| error.to_string())?;
+    let request = RenewRequest { tokens: Vec::new(), request_ids: vec![id.into()] };
+    let began = Instant::now();
+    let renewed = LeaseServiceClient::new(channel).renew(request).await;
+    renewed.map(|_| began.elapsed()).map_err(|status| status_text(&status))
+}
+
+/// A hedged request: starts further attempts at growing intervals, and returns the first result. A slow attempt goes on.
+pub(crate) async fn hedged<F: Future>(attempt: impl Fn() -> F) -> F::Output {
+    let (mut attempts, mut interval) = (FuturesUnordered::new(), HEDGE_AFTER);
+    loop {
+        attempts.push(attempt());
+        if let Ok(Some(result)) = timeout(interval, attempts.next()).await {
+            return result;
+        }
+        interval += interval / 2;
+    }
+}
+
+/// How much longer to wait for stragglers, when the answers that decide a question have taken `measured`.
+pub(crate) fn grace(measured: Duration) -> Duration {
+    Duration::from_secs(1) + measured * 2
 }
 
 /// Connects to the server at `address`: `host:port`, with or without a scheme.
@@ -150,7 +220,7 @@ pub(crate) async fn connect(endpoint: &Endpoint) -> Result<Channel, String> {
     }
     Err(match cause.downcast_ref::<io::Error>().map(io::Error::kind) {
         Some(io::ErrorKind::ConnectionRefused) => "connection refused".to_owned(),
-        Some(io::ErrorKind::TimedOut) => "no answer".to_owned(),
+        Some(io::ErrorKind::TimedOut) => NO_ANSWER.to_owned(),
         _ => explained(cause.to_string()),
     })
 }

@@ -31,6 +31,7 @@ Examples:
   leasehold cluster remove lease-4                   # or its address, or its id
   leasehold cluster replace lease-2                  # its data directory was emptied
   leasehold cluster replace lease-2 10.0.0.6:7100    # another machine takes its place
+  leasehold cluster readdress 10.1.0.1:7100 10.1.0.2:7100 10.1.0.3:7100    # all nodes have moved
   leasehold cluster transfer-leader lease-3
   leasehold cluster set                              # shows all settings
   leasehold cluster set ttl_min 2s
@@ -90,6 +91,18 @@ enum Verb {
         /// The new node's address for clients; without it, the address of the old member
         #[arg(value_name = "HOST:PORT", value_parser = address)]
         node: Option<String>,
+    },
+    /// Repair a cluster whose nodes have returned with their disks on new addresses. All leases are kept
+    ///
+    /// Tells the members where the others listen now, and changes nothing else. A majority must be among the nodes. A node
+    /// that is silent for --timeout is left out. Exits with 0 when the cluster commits again, and has the addresses in its log.
+    #[command(after_long_help = "\
+Examples:
+  leasehold cluster readdress 10.1.0.1:7100 10.1.0.2:7100 10.1.0.3:7100")]
+    Readdress {
+        /// The present addresses for clients of all nodes that run, also of those that have not moved
+        #[arg(required = true, value_name = "HOST:PORT", value_delimiter = ',', value_parser = address)]
+        nodes: Vec<String>,
     },
     /// Make another member the leader
     TransferLeader {
@@ -209,6 +222,12 @@ pub(crate) async fn run(common: &Common, args: &ClusterArgs) -> Result<Exit, Fai
             ));
             return Ok(Exit::Done);
         }
+        Verb::Readdress { nodes } => {
+            let members = members::readdress(common, nodes, &mut progress).await?;
+            say_unless(members.changed, "the cluster has these addresses already");
+            common.output.show(&members)?;
+            return Ok(Exit::Done);
+        }
         Verb::TransferLeader { member } => {
             let (endpoints, to) = (&endpoints(common).await?, member.as_deref());
             let (leader, changed) =
@@ -273,7 +292,7 @@ async fn found(
         }
         _ => {}
     }
-    members::refuse_emptied_members(&common.endpoints, nodes).await?;
+    members::refuse_emptied_members(&common.endpoints, nodes, common.timeout, progress).await?;
     let members = members::found(nodes, beginning, common.timeout, progress).await?;
     if *single && members.members.len() > 1 {
         return Err(Failure::usage(format!(

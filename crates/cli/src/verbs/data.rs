@@ -276,7 +276,7 @@ pub(crate) async fn run(common: &Common, args: &DataArgs) -> Result<Exit, Failur
             common.output.show(&reset).map(|()| Exit::Done)
         }
         DataVerb::InstallSql { url: None } => print_bytes(SQL).map(|()| Exit::Done),
-        DataVerb::InstallSql { url: Some(url) } => install_sql(url).map(|()| Exit::Done),
+        DataVerb::InstallSql { url: Some(url) } => install_sql(common, url).map(|()| Exit::Done),
         DataVerb::Adopt { cluster } => {
             let floor = store_admin::adopt(common, cluster).await?.get();
             common.output.show(&Adopted { cluster_id: cluster.clone(), floor })?;
@@ -294,9 +294,11 @@ const SQL: &[u8] = include_bytes!("../../../fence/postgresql.sql");
 /// The exit status of psql if it has no connection.
 const PSQL_NOT_CONNECTED: i32 = 2;
 
-fn install_sql(url: &str) -> Result<(), Failure> {
+fn install_sql(common: &Common, url: &str) -> Result<(), Failure> {
     let mut psql = Command::new("psql")
         .args(["--no-psqlrc", "--quiet", "--set=ON_ERROR_STOP=1", "--dbname", url])
+        // In whole seconds. A `connect_timeout` in the URL comes first.
+        .env("PGCONNECT_TIMEOUT", common.timeout.as_secs().max(1).to_string())
         .stdin(Stdio::piped())
         // Translated messages have other quotation marks.
         .env("LC_ALL", "C")

@@ -1,7 +1,5 @@
 //! `leasehold health`: checks one server, for container engines and load balancers.
 
-use std::time::Duration;
-
 use leasehold_api::pb::lease::v1::lease_service_server;
 use leasehold_api::pb::store::v1::store_service_server;
 use tonic::Code;
@@ -12,16 +10,15 @@ use tonic_health::pb::health_client::HealthClient;
 
 use crate::common::Common;
 use crate::exit::{Exit, Failure, UNAVAILABLE};
+use crate::output::human;
 use crate::store_admin::refuse_other_cluster;
-use crate::supervise::node::{bare, connect};
-
-/// How long the server may take to answer.
-const PATIENCE: Duration = Duration::from_secs(2);
+use crate::supervise::node::{NO_ANSWER, bare, connect, test_commit};
 
 /// Check whether one server takes requests
 ///
 /// Asks only the lease node or store at HOST:PORT, with the gRPC health protocol. A lease node takes
-/// requests while it knows a leader that has a majority.
+/// requests if an entry that changes nothing can be committed through it. A slow server passes if it answers within --timeout.
+/// This is a check of readiness: a restart does not help a node that has lost its majority.
 /// Exits with 0 if the server takes requests, with 69 if not, and with 1 if it does not belong to --cluster-id.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
@@ -40,11 +37,15 @@ pub(crate) async fn run(common: &Common, args: &HealthArgs) -> Result<Exit, Fail
         |why: String| Failure::new(UNAVAILABLE, "NOT_SERVING", format!("{address}: {why}"));
     let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(Failure::usage)?;
     let asked = async {
-        let mut health = HealthClient::new(connect(&endpoint).await.map_err(unhealthy)?);
+        let channel = connect(&endpoint).await.map_err(unhealthy)?;
+        let mut health = HealthClient::new(channel.clone());
         for service in [lease_service_server::SERVICE_NAME, store_service_server::SERVICE_NAME] {
             let request = HealthCheckRequest { service: service.to_owned() };
             match health.check(request).await {
                 Ok(answer) if answer.get_ref().status() == ServingStatus::Serving => {
+                    if service == lease_service_server::SERVICE_NAME {
+                        test_commit(channel).await.map_err(unhealthy)?;
+                    }
                     return of_pinned_cluster(common, service, &args.address).await;
                 }
                 Ok(_) => {
@@ -59,8 +60,9 @@ pub(crate) async fn run(common: &Common, args: &HealthArgs) -> Result<Exit, Fail
         }
         Err(unhealthy("neither a lease node nor a store".to_owned()))
     };
-    let asked = tokio::time::timeout(PATIENCE.min(common.timeout), asked).await;
-    asked.unwrap_or_else(|_| Err(unhealthy("no answer".to_owned())))
+    let asked = tokio::time::timeout(common.timeout, asked).await;
+    asked
+        .unwrap_or_else(|_| Err(unhealthy(format!("{NO_ANSWER} within {}", human(common.timeout)))))
 }
 
 /// Fails if a cluster id is given, and the server that has this service belongs to another cluster.

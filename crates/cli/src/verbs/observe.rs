@@ -3,8 +3,8 @@
 use serde::Serialize;
 
 use crate::common::Common;
-use crate::exit::{Exit, Failure};
-use crate::output::Show;
+use crate::exit::{Exit, Failure, UNAVAILABLE};
+use crate::output::{Show, human};
 use crate::supervise::signals;
 
 /// Print the leader of an election, and each change, until stopped
@@ -19,7 +19,7 @@ Examples:
 pub(crate) struct ObserveArgs {
     /// Name of the election
     name: String,
-    /// Wait until there is a leader, print it, and exit
+    /// Wait until there is a leader, print it, and exit; exit with 69 if there is none within --timeout
     #[arg(long)]
     first: bool,
 }
@@ -41,9 +41,15 @@ impl Show for LeaderLine {
 pub(crate) async fn run(common: &Common, args: &ObserveArgs) -> Result<Exit, Failure> {
     let mut stop = signals::ending().map_err(Failure::because)?;
     let mut observer = common.client()?.observe(&args.name);
+    let deadline = tokio::time::Instant::now() + common.timeout;
     loop {
         let leader = tokio::select! {
             leader = observer.next() => leader?,
+            () = tokio::time::sleep_until(deadline), if args.first => {
+                let (name, timeout) = (&args.name, human(common.timeout));
+                let why = format!("no leader of {name} was seen within {timeout}; start a candidate, or raise --timeout");
+                return Err(Failure::new(UNAVAILABLE, "NOT_ELECTED", why));
+            }
             signal = stop.next() => return Ok(match args.first {
                 true => Exit::signalled(signal.as_raw()),
                 false => Exit::Done,

@@ -1,31 +1,29 @@
 //! `leasehold status`: shows the state of every node and of the store, and what is wrong with the cluster.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use leasehold_client::{StoreError, StoreStatus};
-use leasehold_types::StoreRefusal;
+use leasehold_types::{Fault, StoreRefusal};
 use serde::Serialize;
 
 use crate::common::Common;
 use crate::diagnosis::{Members, Problem};
 use crate::exit::{Exit, Failure, OTHER, UNAVAILABLE};
-use crate::output::{Format, Show, print_line};
+use crate::output::{Format, Show, ms, print_line};
 use crate::supervise::node::{Member, NodeReport};
 use crate::unanswered::store_reason;
-
-const STORE_PATIENCE: Duration = Duration::from_millis(1_200);
 
 /// Show the nodes, the leader and the store
 ///
 /// Asks the nodes in --endpoints, the other members of their cluster, and the store in --store. One of the
-/// two options is enough. Takes less than 2 s.
+/// two options is enough. Commits an entry that changes nothing through each node, and shows how long that took.
+/// Waits up to --timeout, but only briefly for a silent node once the others have shown whether the cluster serves.
 ///
 /// Text: a table. JSON: one line per node (kind "node"), one for the store (kind "store"), and one for the
-/// cluster (kind "cluster": cluster_id, leader_id, majority, problem).
-/// Exits with 1 if the cluster works but a member does not answer, or if a node or the store belongs to another cluster. Exits with 69 if no
-/// leader has a majority, a restored cluster grants nothing yet, or the store does not answer.
+/// cluster (kind "cluster": cluster_id, leader_id, majority, problem, notes).
+/// Exits with 1 if the cluster works but a member is down or commits nothing, or if a node or the store belongs to another
+/// cluster. Exits with 69 if the cluster cannot commit now, a restored cluster grants nothing yet, or the store does not answer.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -39,6 +37,9 @@ struct Node<'a> {
     kind: &'static str,
     address: &'a str,
     reachable: bool,
+    /// Whether the node answers this machine or another member.
+    up: bool,
+    commit_ms: Option<u64>,
     #[serde(flatten)]
     report: Option<&'a NodeReport>,
     /// A member that does not answer, as the others know it.
@@ -78,6 +79,7 @@ struct Cluster<'a> {
     leader_id: Option<u64>,
     majority: bool,
     problem: Option<&'a str>,
+    notes: Vec<String>,
 }
 
 pub(crate) async fn run(common: &Common, _args: &StatusArgs) -> Result<Exit, Failure> {
@@ -102,13 +104,13 @@ pub(crate) async fn run(common: &Common, _args: &StatusArgs) -> Result<Exit, Fai
     let cluster_id = cluster_id.or(members.cluster_id());
     for (common, asked) in stores {
         let shown = match asked {
-            Err(error) => show_missing_store(&common, error.into()).await,
+            Err(failure) => show_missing_store(&common, failure),
             Ok(status) => show_store(&common, status, cluster_id),
         };
         store = store.and(shown);
     }
     if common.output == Format::Text {
-        protection.iter().try_for_each(|line| print_line(line))?;
+        members.notes().iter().chain(&protection).try_for_each(|line| print_line(line))?;
     }
     match (cluster, store) {
         (Err(cluster), Err(store)) => {
@@ -147,13 +149,17 @@ fn protection(nodes: &[Addressed], stores: &[AskedStore]) -> Vec<String> {
 }
 
 /// The options with only one store, and its answer.
-type AskedStore = (Common, Result<StoreStatus, StoreError>);
+type AskedStore = (Common, Result<StoreStatus, Failure>);
 
 async fn ask_stores(common: &Common) -> Result<Vec<AskedStore>, Failure> {
     let asked = common.store.iter().map(|address| async {
         let one = Common { store: vec![address.clone()], ..common.clone() };
-        let patient = Common { timeout: common.timeout.min(STORE_PATIENCE), ..one.clone() };
-        let status = patient.store_client("")?.status().await;
+        let store = one.store_client("")?;
+        // The client would try an address that refuses connections until the timeout.
+        let status = tokio::select! {
+            Some(reason) = store_reason(&one) => Err(Failure::from(Fault::Unreachable { why: String::new() }).because_of(reason)),
+            status = store.status() => status.map_err(Failure::from),
+        };
         Ok((one, status))
     });
     try_join_all(asked).await
@@ -189,6 +195,7 @@ fn show_cluster(common: &Common, members: &Members) -> Result<(), Failure> {
             leader_id,
             majority,
             problem,
+            notes: members.notes(),
         })?;
     }
     failure.map_or(Ok(()), Err)
@@ -209,11 +216,7 @@ fn show_store(common: &Common, status: StoreStatus, cluster: Option<&str>) -> Re
     problem.map_or(Ok(()), |problem| Err(Failure::new(OTHER, "WRONG_CLUSTER", problem)))
 }
 
-async fn show_missing_store(common: &Common, failure: Failure) -> Result<(), Failure> {
-    let failure = match store_reason(common).await {
-        Some(reason) => failure.because_of(reason),
-        None => failure,
-    };
+fn show_missing_store(common: &Common, failure: Failure) -> Result<(), Failure> {
     let address = common.first_store();
     let error = Some(failure.message.clone());
     common.output.show(&Store { kind: "store", address, reachable: false, report: None, error })?;
@@ -230,6 +233,12 @@ fn show_nodes(format: Format, members: &Members) -> Result<(), Failure> {
                 kind: "node",
                 address,
                 reachable: asked.is_ok(),
+                up: asked.is_ok() || members.is_up(address),
+                commit_ms: asked
+                    .as_ref()
+                    .ok()
+                    .and_then(|node| members.commit_time(node.node_id))
+                    .map(ms),
                 report: asked.as_ref().ok(),
                 member: members.member_at(address).filter(|_| asked.is_err()),
                 error: asked.as_ref().err().map(String::as_str),
@@ -238,26 +247,27 @@ fn show_nodes(format: Format, members: &Members) -> Result<(), Failure> {
     }
 }
 
-const HEADER: [&str; 8] =
-    ["NODE", "ADDRESS", "ROLE", "TERM", "LEADER", "APPLIED", "CLAIMS", "LAST TOKEN"];
+const HEADER: [&str; 9] =
+    ["NODE", "ADDRESS", "ROLE", "TERM", "LEADER", "APPLIED", "CLAIMS", "LAST TOKEN", "COMMIT"];
 
 fn table(members: &Members) -> String {
+    let none = || "-".to_owned();
     let row = |(address, asked): &Addressed| match asked {
         Ok(node) => [
             node.name.clone(),
             address.clone(),
             node.role.to_owned(),
             node.term.to_string(),
-            node.leader.clone().unwrap_or_else(|| "-".to_owned()),
+            node.leader.clone().unwrap_or_else(none),
             node.applied_index.to_string(),
             node.claims.to_string(),
             node.last_token.to_string(),
+            members.commit_time(node.node_id).map_or_else(none, |took| format!("{}ms", ms(took))),
         ],
         Err(why) => {
-            let none = || "-".to_owned();
-            let role = format!("({why})");
+            let role = if members.is_up(address) { "(up)".to_owned() } else { format!("({why})") };
             let name = members.member_at(address).map_or_else(none, |member| member.name.clone());
-            [name, address.clone(), role, none(), none(), none(), none(), none()]
+            [name, address.clone(), role, none(), none(), none(), none(), none(), none()]
         }
     };
     let mut rows = vec![HEADER.map(str::to_owned)];
