@@ -212,7 +212,9 @@ impl Members {
             self.unheard().map(|member| member.client_address.clone()).collect();
         let mut seen = BTreeSet::new();
         self.nodes.retain(|(address, answer)| match answer {
-            Ok(node) => node.members.is_empty() || seen.insert(node.node_id),
+            Ok(node) => {
+                seen.insert(node.node_id) || node.members.is_empty() && unheard.contains(address)
+            }
             Err(_) => endpoints.contains(address) || unheard.contains(address),
         });
         for address in unheard {

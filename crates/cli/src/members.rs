@@ -221,9 +221,10 @@ fn silent(
 }
 
 /// Founds a cluster of the nodes at these addresses, and waits until it has a leader. If they are the members of a
-/// cluster already, this changes nothing.
+/// cluster already, this changes nothing. `endpoints` may lead to a cluster that exists.
 pub(crate) async fn found(
     addresses: &[String],
+    mut endpoints: &[String],
     beginning: &Beginning,
     patience: Duration,
     progress: &mut Progress,
@@ -231,7 +232,15 @@ pub(crate) async fn found(
     let mut changed = false;
     loop {
         let mut since = Instant::now();
-        let nodes = describe_all(addresses, patience).await?;
+        let (leader, nodes) =
+            tokio::join!(leader(endpoints, None, patience), describe_all(addresses, patience));
+        let nodes = nodes?;
+        if let Some(leader) = leader {
+            let wait = grace(since.elapsed()).min(patience);
+            refuse_emptied_members(&leader.report, endpoints, addresses, &nodes, wait).await?;
+        }
+        // Only once, because later the endpoints may lead to the new cluster.
+        endpoints = &[];
         let state = match look(addresses, &nodes)? {
             Look::Founded { address, node } => {
                 beginning.check_founded(address, node)?;
@@ -337,35 +346,25 @@ fn founded_without(cluster_id: &str, members: &[Member], address: &str) -> Failu
     ))
 }
 
-/// Fails if the cluster at `endpoints` has a leader, and one of these nodes has taken over the address of a member. A new
-/// cluster at that address would serve the same clients.
-pub(crate) async fn refuse_emptied_members(
+/// Fails if one of these nodes has taken over the address of a member of the cluster at `endpoints`. A new cluster at that
+/// address would serve the same clients.
+async fn refuse_emptied_members(
+    NodeReport { cluster_id, members, .. }: &NodeReport,
     endpoints: &[String],
     addresses: &[String],
+    nodes: &[Described],
     patience: Duration,
-    progress: &mut Progress,
 ) -> Result<(), Failure> {
-    let began = Instant::now();
-    let (leader, nodes) =
-        tokio::join!(leader(endpoints, None, patience), describe_all(addresses, patience));
-    let nodes = nodes?;
-    if let Some(missing) = silent(addresses, &nodes, |_| nodes.iter().all(Result::is_err)) {
-        progress.wait(format!("waiting for {missing}"), began, patience).await?;
-    }
-    let Some(Contact { report: NodeReport { cluster_id, members, .. }, .. }) = leader else {
-        return Ok(());
-    };
-    // A member that answers has not lost its disk. Its address only leads elsewhere from this machine.
-    let alive = ask_all(endpoints, grace(began.elapsed()).min(patience)).await;
-    let alive: BTreeSet<u64> = alive.into_iter().flatten().map(|node| node.node_id).collect();
-    let mut lost = members.clone();
-    lost.retain(|member| !alive.contains(&member.node_id));
-    for (address, node) in answering(addresses, &nodes) {
+    let is_member = |id| members.iter().any(|member| member.node_id == id);
+    for (address, node) in answering(addresses, nodes).filter(|(_, node)| !is_member(node.node_id))
+    {
+        // A member that answers has not lost its disk. Its address only leads elsewhere from this machine.
+        let alive: Vec<_> = ask_all(endpoints, patience).await.into_iter().flatten().collect();
+        let mut lost =
+            members.iter().filter(|member| alive.iter().all(|one| one.node_id != member.node_id));
         let own = node.node.as_ref().map(|node| &node.client_address);
-        if members.iter().all(|member| member.node_id != node.node_id)
-            && lost.iter().any(|member| Some(&member.client_address) == own)
-        {
-            return Err(founded_without(&cluster_id, &members, address));
+        if lost.any(|member| Some(&member.client_address) == own) {
+            return Err(founded_without(cluster_id, members, address));
         }
     }
     Ok(())

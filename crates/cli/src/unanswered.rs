@@ -45,7 +45,9 @@ async fn explained(
     reason: impl AsyncFn(&Common) -> Option<Reason>,
 ) -> Result<Exit, Failure> {
     let (began, delay) = (Instant::now(), SOON.min(common.timeout / 2));
-    let mut first_search = pin!(sleep(delay).then(|()| reason(common)));
+    // The first search ends when the verb's own timeout does.
+    let rest = Common { timeout: common.timeout - delay, ..common.clone() };
+    let mut first_search = pin!(sleep(delay).then(|()| reason(&rest)));
     let (ended, searched_for) = tokio::select! {
         ended = &mut verb => (ended, None),
         found = &mut first_search => {

@@ -209,7 +209,7 @@ impl Cluster {
         let mut ready = pin!(async {
             let mut progress = Progress::new(|text| tracing::debug!("{text}"));
             let beginning = Beginning { ignores_clock: true, ..Beginning::default() };
-            members::found(&endpoints, &beginning, START_PATIENCE, &mut progress).await?;
+            members::found(&endpoints, &[], &beginning, START_PATIENCE, &mut progress).await?;
             client.get(PROBE).await?;
             store.status().await.map(drop).map_err(Failure::from)
         });

@@ -292,8 +292,8 @@ async fn found(
         }
         _ => {}
     }
-    members::refuse_emptied_members(&common.endpoints, nodes, common.timeout, progress).await?;
-    let members = members::found(nodes, beginning, common.timeout, progress).await?;
+    let members =
+        members::found(nodes, &common.endpoints, beginning, common.timeout, progress).await?;
     if *single && members.members.len() > 1 {
         return Err(Failure::usage(format!(
             "{} is not single, but a member of {}; check the address",
