@@ -3,7 +3,7 @@
 
 use std::process::Command;
 
-use leasehold_sim::simulation::{Ended, Options, Plant, run};
+use leasehold_sim::simulation::{Ended, Options, Plant, SlowWorld, run};
 
 fn ended(seed: u64, plant: Option<Plant>) -> Ended {
     run(&Options { seed, plant, ..Options::default() })
@@ -47,4 +47,31 @@ fn too_little_in_too_many_seeds_is_said() {
 fn a_node_whose_syncs_are_lies_is_noticed_before_any_power_is_cut() {
     let noticed = (0..60).find_map(|seed| ended(seed, Some(Plant::SyncLies)).violation);
     assert_eq!(noticed.expect("noticed").oracle, "S11 applied is on a majority's disks");
+}
+
+/// Runs a slow world, and checks that its fault had an effect.
+fn holds(world: SlowWorld, effect: &str) {
+    let ended = run(&Options { slow: Some(world), ..Options::default() });
+    assert_eq!(ended.violation, None, "leasehold-sim run --seed 0 --slow {world}");
+    assert!(ended.figures.of(effect) > 0, "no {effect}");
+}
+
+#[test]
+fn a_holder_keeps_its_lease_when_answers_turn_slow() {
+    holds(SlowWorld::SlowAnswers, "messages on slow links");
+}
+
+#[test]
+fn nodes_with_slow_disks_elect_a_leader_and_replace_it() {
+    holds(SlowWorld::SlowDisks, "slow syncs");
+}
+
+#[test]
+fn an_idle_cluster_serves_although_the_links_of_its_leader_are_slow() {
+    holds(SlowWorld::SlowLeader, "messages on slow links");
+}
+
+#[test]
+fn a_leader_that_cannot_be_called_is_replaced_and_no_lease_is_lost() {
+    holds(SlowWorld::UnreachableLeader, "drops by firewalls");
 }
