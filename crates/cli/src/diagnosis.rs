@@ -265,7 +265,14 @@ impl Members {
                 "{name} answers other nodes, but its announced address {client_address} cannot be reached from here ({why})"
             ))
         });
-        hidden.collect::<BTreeSet<_>>().into_iter().chain(self.slow.clone()).collect()
+        let cut = self.reports().flat_map(|node| {
+            let silent = node.cannot_call().filter(|member| self.has_answered(member.node_id));
+            silent
+                .map(|member| format!("{} does not answer the calls of {}", member.name, node.name))
+        });
+        let notes: BTreeSet<_> =
+            hidden.chain(cut).chain(self.reports().flat_map(NodeReport::slowness)).collect();
+        notes.into_iter().chain(self.slow.clone()).collect()
     }
 
     /// The error if the nodes belong to several clusters, or not to the one with the id `pinned`, unless that is empty.
@@ -446,10 +453,12 @@ impl Members {
                 silence,
             ]
         } else {
-            let reason = format!(
-                "{answering} of {size} nodes answer, but there is no leader; if this lasts, check that the nodes \
-                 reach each other at their peer addresses, and whether their logs name a slow disk or link"
-            );
+            let advice =
+                "if this lasts, check that the nodes reach each other at their peer addresses";
+            let slow = self.reports().flat_map(NodeReport::slowness).next();
+            let cause = slow.as_deref().unwrap_or(advice);
+            let reason =
+                format!("{answering} of {size} nodes answer, but there is no leader; {cause}");
             [Some(reason), silence]
         };
         let message = clauses.into_iter().flatten().collect::<Vec<_>>().join("; ");
@@ -488,6 +497,8 @@ mod tests {
             incarnation: 1,
             members: (1..=members).map(member).collect(),
             peer_addresses: BTreeMap::new(),
+            sync_us: 0,
+            round_trips_us: (1..=members).map(|id| (id, 100)).collect(),
             version: "0".to_owned(),
             access_digest: String::new(),
             accepts_plain_text: true,
@@ -514,6 +525,19 @@ mod tests {
         members.commits.insert(1, Ok(Duration::ZERO));
         let found = members.problem().expect("two nodes commit nothing");
         assert!(found.serves && found.message.contains("through node-2 (no answer), node-3"));
+    }
+
+    #[test]
+    fn a_slow_disk_a_slow_link_and_a_cut_link_are_named() {
+        let round_trips_us = [(2, 60_000)].into();
+        let slow = NodeReport { sync_us: 70_000, round_trips_us, ..node(1, 3, None) };
+        let nodes = [slow, node(2, 3, None), node(3, 3, None)];
+        let nodes = nodes.map(|node| (format!("lease-{}:7100", node.node_id), Ok(node)));
+        let members = Members { nodes: nodes.into(), ..Members::default() };
+        let disk = "slow: syncing the disk of node-1 takes 70ms";
+        let link = "slow: the round trip from node-1 to node-2 takes 60ms";
+        assert_eq!(members.notes(), ["node-3 does not answer the calls of node-1", disk, link]);
+        assert!(members.problem().is_some_and(|problem| problem.message.ends_with(disk)));
     }
 
     #[test]

@@ -20,7 +20,7 @@ const LATENCY_MAX: Duration = Duration::from_secs(5);
 const SYNCS_KEPT: Duration = Duration::from_secs(20);
 
 /// A disk or a link is reported as slow from this latency on.
-pub const SLOW: Duration = Duration::from_millis(50);
+const SLOW: Duration = Duration::from_millis(50);
 
 /// A single sync of this length is reported, even if the others are quick.
 const STALL: Duration = Duration::from_secs(1);

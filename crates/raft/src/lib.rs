@@ -69,7 +69,7 @@ mod wire;
 pub use change::{AppliedBatch, Change};
 pub use config::{Founding, Limits, Member, NodeConfig, SnapshotPolicy};
 pub use execution::Execution;
-pub use latency::{LatencyReport, SLOW};
+pub use latency::LatencyReport;
 pub use leasehold_api::pb::peer::v1 as pb;
 pub use members::{CatchingUp, CommittedMembers, MembersChange};
 pub use node::{Node, TokioNode};

@@ -57,6 +57,13 @@ pub struct StatusResponse {
     /// For how much longer the cluster refuses claims with EMBARGO, in ms of lease time, as far as this node knows.
     #[prost(uint64, tag = "19")]
     pub closed_for_ms: u64,
+    /// How long this node's last writes to its log took, with their syncs, in microseconds. 0 if it wrote nothing for 20 s.
+    #[prost(uint64, tag = "20")]
+    pub sync_us: u64,
+    /// The round trip from this node to each other member, by node id, in microseconds. A member that does not answer this node's
+    /// calls has no entry.
+    #[prost(map = "uint64, uint64", tag = "21")]
+    pub round_trips_us: ::std::collections::HashMap<u64, u64>,
 }
 /// One member of the cluster.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -29,6 +29,9 @@ pub(crate) const NO_ANSWER: &str = "no answer";
 /// After this time without an answer, a second attempt starts beside the first.
 const HEDGE_AFTER: Duration = Duration::from_millis(500);
 
+/// A disk or a link between nodes is named as slow from this time on, as in the logs of the nodes.
+const SLOW_US: u64 = 50_000;
+
 /// The role of a node that was removed from its cluster.
 pub(crate) const REMOVED: &str = "removed";
 
@@ -57,6 +60,10 @@ pub(crate) struct NodeReport {
     /// The addresses at which this node calls the members, by their ids. They include its own.
     #[serde(skip)]
     pub(crate) peer_addresses: BTreeMap<u64, String>,
+    /// How long its last writes to the log took.
+    pub(crate) sync_us: u64,
+    /// The round trips to the members that answer it, by their ids.
+    pub(crate) round_trips_us: BTreeMap<u64, u64>,
     pub(crate) version: String,
     /// A hash of the access file. Empty if the node checks no rights.
     pub(crate) access_digest: String,
@@ -116,6 +123,8 @@ impl From<StatusResponse> for NodeReport {
             incarnation: said.incarnation,
             members,
             peer_addresses,
+            sync_us: said.sync_us,
+            round_trips_us: said.round_trips_us.into_iter().collect(),
             version: said.version,
             access_digest: said.access_digest,
             accepts_plain_text: said.accepts_plain_text,
@@ -125,6 +134,24 @@ impl From<StatusResponse> for NodeReport {
 }
 
 impl NodeReport {
+    /// Names this node's disk and links if they are slow, with the measured times.
+    pub(crate) fn slowness(&self) -> impl Iterator<Item = String> {
+        let links = self.members.iter().filter_map(|Member { node_id, name, .. }| {
+            let took = self.round_trips_us.get(node_id)?;
+            Some((format!("the round trip from {} to {name}", self.name), *took))
+        });
+        let all =
+            [(format!("syncing the disk of {}", self.name), self.sync_us)].into_iter().chain(links);
+        all.filter(|(_, us)| *us >= SLOW_US)
+            .map(|(what, us)| format!("slow: {what} takes {}ms", us / 1_000))
+    }
+
+    /// The members that do not answer this node's calls.
+    pub(crate) fn cannot_call(&self) -> impl Iterator<Item = &Member> {
+        let others = self.members.iter().filter(|member| member.node_id != self.node_id);
+        others.filter(|member| !self.round_trips_us.contains_key(&member.node_id))
+    }
+
     /// Whether this node calls a member at another address than the member has now.
     pub(crate) fn misses(&self, node_id: u64, peer_address: &str) -> bool {
         self.peer_addresses.get(&node_id).is_some_and(|known| known != peer_address)

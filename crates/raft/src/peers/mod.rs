@@ -117,6 +117,11 @@ impl<RT: AsyncRuntime> Peers<RT> {
         }
     }
 
+    /// Makes the next calls to this peer look its address up and connect anew. The calls under way go on.
+    pub(super) fn reconnect(&self, peer: NodeId) {
+        self.links.lock().unwrap_or_else(PoisonError::into_inner).retain(|(id, _), _| *id != peer);
+    }
+
     pub(crate) async fn call<R: Rpc>(
         &self,
         member: &Member,

@@ -17,7 +17,7 @@ use openraft_rt::{AsyncRuntime, Instant};
 use crate::election::is_majority;
 use crate::leader_view::LeaderView;
 use crate::members::Members;
-use crate::transport::{Lane, rpc};
+use crate::transport::{Lane, PeerFault, rpc};
 use crate::watched::Watched;
 use crate::{Member, NodeFailure};
 
@@ -60,7 +60,13 @@ async fn probe<RT: AsyncRuntime>(members: &Members<RT>, peer: Member) {
     let call = rpc::Introduce(pb::IntroduceRequest {});
     let reply = match members.peers.call(&peer, lane, call, members.timing.answer_max).await {
         Ok(reply) => reply,
-        Err(fault) => return members.latencies.failed(id, fault.to_string()),
+        Err(fault) => {
+            // Another node may answer at an address that the peer's name no longer has.
+            if let PeerFault::NotBelieved { .. } | PeerFault::AnswerNotBelieved { .. } = fault {
+                members.peers.reconnect(id);
+            }
+            return members.latencies.failed(id, fault.to_string());
+        }
     };
     let unreachable = reply.unreachable_node_ids.into_iter().map(NodeId).collect();
     let sync = Duration::from_micros(reply.sync_us);

@@ -1,11 +1,12 @@
 //! The Status call: what this node knows about itself and its cluster.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use leasehold_access::rpcs;
 use leasehold_api::Problem;
 use leasehold_api::pb::lease::v1 as pb;
-use leasehold_raft::{AsyncRuntime, Member, NodeStatus, Role};
+use leasehold_raft::{AsyncRuntime, LatencyReport, Member, NodeStatus, Role};
 use leasehold_types::{FencingToken, NodeId};
 use tonic::{Request, Response, Status};
 
@@ -37,7 +38,12 @@ impl<RT: AsyncRuntime> pb::cluster_service_server::ClusterService for Services<R
 impl<RT: AsyncRuntime> Services<RT> {
     fn describe(&self, status: NodeStatus, role: pb::NodeRole) -> pb::StatusResponse {
         let founded = self.node.founding_state();
+        let LatencyReport { sync, round_trips } = self.node.latencies();
+        let us = |duration: Duration| u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
+        let round_trips = round_trips.into_iter().filter_map(|(id, took)| Some((id.0, us(took?))));
         pb::StatusResponse {
+            sync_us: us(sync),
+            round_trips_us: round_trips.collect(),
             closed_for_ms: founded.map_or(0, |state| state.closed_until().since_ms(status.at)),
             cluster_id: self.cluster_id(),
             node_id: status.node_id.0,
