@@ -365,6 +365,7 @@ impl Session {
                 if std::mem::take(&mut self.is_leaving) {
                     self.dial = None;
                     self.late_dials.clear();
+                    self.follow(now);
                 }
             }
             Some(fault) => self.answered_with(&fault, now),
@@ -487,7 +488,6 @@ impl Session {
         tracing::debug!(address = %connection.address, %fault, "the client looks for another node");
         self.endpoints.failed(&connection.address, self.at(&now));
         self.is_leaving = true;
-        self.leader_elsewhere = None;
         self.faults_in_a_row = 0;
         self.redial_pause = self.redial.pause(&*self.config.random);
     }
