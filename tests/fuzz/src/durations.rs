@@ -151,16 +151,16 @@ fn told(known: Validity, now: Reading) {
 fn timeouts(round_trips: &[Option<Duration>]) {
     let mut timeouts = Timeouts::default();
     for measured in round_trips.iter().take(64) {
-        let before = timeouts.current();
+        let before = timeouts.within(Duration::MAX);
         match measured {
-            Some(round_trip) => timeouts.answered(*round_trip),
+            Some(round_trip) => timeouts.answered(*round_trip, Duration::ZERO),
             None => {
-                timeouts.timed_out();
-                assert!(timeouts.current() >= before, "no sooner after a timeout");
+                timeouts.timed_out(before);
+                assert!(timeouts.within(Duration::MAX) >= before, "no sooner after a timeout");
             }
         }
-        let bounds = Timeouts::FLOOR..=Duration::from_secs(5);
-        assert!(bounds.contains(&timeouts.current()));
+        let bounds = Duration::from_millis(200)..=Duration::from_secs(5);
+        assert!(bounds.contains(&timeouts.within(Duration::MAX)));
     }
 }
 
