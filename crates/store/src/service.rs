@@ -25,7 +25,7 @@ use crate::write_stream::{mark_to_wire, write_stream, written_to_wire};
 
 /// Limit on concurrent read calls. Each one needs up to 3 MiB of memory until its answer is sent.
 const READS_AT_ONCE: usize = 4;
-/// The same for reads with a token. They have places of their own, because they may have to wait until the mark is durable.
+/// The same for reads with a token. They have places of their own, because in PostgreSQL they wait until the mark is durable.
 const FENCED_READS_AT_ONCE: usize = 8;
 /// Limit on the read calls that wait while [`READS_AT_ONCE`] others run. Further ones fail with `QUEUE_FULL`.
 const READS_WAITING_MAX: usize = 4_096;
@@ -67,33 +67,36 @@ impl Service {
     async fn list_page(
         &self,
         request: Request<pb::ListRequest>,
-    ) -> Result<pb::ListResponse, Problem> {
+    ) -> Result<Response<pb::ListResponse>, Problem> {
         let (store, client) = (self.store.of(source_of(&request)), self.client_of(&request));
-        let raw = request.into_inner();
+        let (call, raw) = (CallInfo::of(&request), request.into_inner());
         let (of, by) = ((&*raw.cluster_id, &*raw.resource), (raw.token, &*raw.proof));
         self.protection.check_read(&client, &rpcs::STORE_LIST, of, by)?;
         store.pass_database(raw.database_id)?;
-        let read = store.list(CheckedStoreList::try_from(raw)?).await?;
+        let (token, ask) = (raw.token, CheckedStoreList::try_from(raw)?);
+        let (read, place) = store.list_with(ask, || self.enter(&call, token)).await?;
         let next_page_token = match read.found.entries.last() {
             Some(last) if read.found.more => last.key.clone(),
             _ => String::new(),
         };
         let entries = read.found.entries.into_iter().map(entry_to_wire).collect();
-        Ok(pb::ListResponse { entries, next_page_token, mark: Some(mark_to_wire(read.mark)) })
+        let mark = Some(mark_to_wire(read.mark));
+        Ok(place.respond(pb::ListResponse { entries, next_page_token, mark }))
     }
 
     async fn get_entry(
         &self,
         request: Request<pb::GetRequest>,
-    ) -> Result<pb::GetResponse, Problem> {
+    ) -> Result<Response<pb::GetResponse>, Problem> {
         let (store, client) = (self.store.of(source_of(&request)), self.client_of(&request));
-        let raw = request.into_inner();
+        let (call, raw) = (CallInfo::of(&request), request.into_inner());
         let (of, by) = ((&*raw.cluster_id, &*raw.resource), (raw.token, &*raw.proof));
         self.protection.check_read(&client, &rpcs::STORE_GET, of, by)?;
         store.pass_database(raw.database_id)?;
-        let read = store.get(CheckedStoreGet::try_from(raw)?).await?;
+        let (token, ask) = (raw.token, CheckedStoreGet::try_from(raw)?);
+        let (read, place) = store.get_with(ask, || self.enter(&call, token)).await?;
         let entry = read.found.map(entry_to_wire);
-        Ok(pb::GetResponse { entry, mark: Some(mark_to_wire(read.mark)) })
+        Ok(place.respond(pb::GetResponse { entry, mark: Some(mark_to_wire(read.mark)) }))
     }
 
     async fn write_one(
@@ -137,16 +140,14 @@ impl StoreService for Service {
         &self,
         request: Request<pb::GetRequest>,
     ) -> Result<Response<pb::GetResponse>, Status> {
-        let place = self.enter(&CallInfo::of(&request), request.get_ref().token).await?;
-        Ok(place.respond(self.get_entry(request).await?))
+        Ok(self.get_entry(request).await?)
     }
 
     async fn list(
         &self,
         request: Request<pb::ListRequest>,
     ) -> Result<Response<pb::ListResponse>, Status> {
-        let place = self.enter(&CallInfo::of(&request), request.get_ref().token).await?;
-        Ok(place.respond(self.list_page(request).await?))
+        Ok(self.list_page(request).await?)
     }
 
     async fn status(

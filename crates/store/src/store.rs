@@ -1,5 +1,6 @@
 //! The store without a network. Writes go through a bounded queue to the writer, and reads to the engine.
 
+use std::future::ready;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -267,16 +268,26 @@ impl Store {
     /// # Errors
     /// A refusal by the store, or a fault.
     pub async fn get(&self, ask: CheckedStoreGet) -> Result<Read<Option<Entry>>, Problem> {
+        Ok(self.get_with(ask, || ready(Ok(()))).await?.0)
+    }
+
+    /// Like [`Self::get`], but each look at the data first gets a permit from `enter`. Returns the last permit.
+    pub(crate) async fn get_with<P, F: Future<Output = Result<P, Problem>>>(
+        &self,
+        ask: CheckedStoreGet,
+        enter: impl Fn() -> F,
+    ) -> Result<(Read<Option<Entry>>, P), Problem> {
         let CheckedStoreGet { resource, key, token, cluster_id } = ask;
         #[cfg(feature = "postgres")]
         if let Reads::Postgres(reads) = &self.shared.reads {
             let range = postgres::Range::of_key(resource.as_str(), &key);
+            let permit = enter().await?;
             let Read { mut found, mark } =
                 self.read_postgres(reads, range, resource, token, cluster_id).await?;
-            return Ok(Read { found: found.entries.pop(), mark });
+            return Ok((Read { found: found.entries.pop(), mark }, permit));
         }
         let guard = Guard { resource: resource.as_str().to_owned(), token, cluster_id };
-        self.read_guarded(guard, move |snapshot| snapshot.get(resource.as_str(), &key)).await
+        self.read_guarded(guard, enter, move |snapshot| snapshot.get(resource.as_str(), &key)).await
     }
 
     /// Reads one page of keys.
@@ -284,18 +295,31 @@ impl Store {
     /// # Errors
     /// As [`Self::get`].
     pub async fn list(&self, ask: CheckedStoreList) -> Result<Read<Page>, Problem> {
+        Ok(self.list_with(ask, || ready(Ok(()))).await?.0)
+    }
+
+    /// Like [`Self::list`], with permits as in [`Self::get_with`].
+    pub(crate) async fn list_with<P, F: Future<Output = Result<P, Problem>>>(
+        &self,
+        ask: CheckedStoreList,
+        enter: impl Fn() -> F,
+    ) -> Result<(Read<Page>, P), Problem> {
         #[cfg(feature = "postgres")]
         if let Reads::Postgres(reads) = &self.shared.reads {
             let range = postgres::Range::of_page(&ask);
             let CheckedStoreList { resource, token, cluster_id, .. } = ask;
-            return self.read_postgres(reads, range, resource, token, cluster_id).await;
+            let permit = enter().await?;
+            return Ok((
+                self.read_postgres(reads, range, resource, token, cluster_id).await?,
+                permit,
+            ));
         }
         let guard = Guard {
             resource: ask.resource.as_str().to_owned(),
             token: ask.token,
             cluster_id: ask.cluster_id.clone(),
         };
-        self.read_guarded(guard, move |snapshot| snapshot.list(&ask)).await
+        self.read_guarded(guard, enter, move |snapshot| snapshot.list(&ask)).await
     }
 
     #[cfg(feature = "postgres")]
@@ -357,21 +381,26 @@ impl Store {
     }
 
     /// Checks the token and the cluster id of the request, then reads. If the token is larger than the stored
-    /// one, the writer first stores it durably, and the read starts again.
-    async fn read_guarded<T: Send + 'static>(
+    /// one, the writer first stores it durably, and the read starts again. It has no permit meanwhile, because a sync can be slow.
+    async fn read_guarded<T: Send + 'static, P, F: Future<Output = Result<P, Problem>>>(
         &self,
         guard: Guard,
+        enter: impl Fn() -> F,
         find: impl Fn(&Snapshot) -> Result<T, StorageFault> + Clone + Send + 'static,
-    ) -> Result<Read<T>, Problem> {
+    ) -> Result<(Read<T>, P), Problem> {
         let embedded = self.embedded().expect("other engines read in their own way");
         loop {
+            let permit = enter().await?;
             match embedded.look(self.source, guard.clone(), find.clone()).await? {
-                Lookup::Found(read) => return Ok(read),
+                Lookup::Found(read) => return Ok((read, permit)),
                 Lookup::Refused(problem) => {
                     self.count(&problem);
                     return Err(problem);
                 }
-                Lookup::MarkIsBelow(raise) => drop(self.submit(raise).await?),
+                Lookup::MarkIsBelow(raise) => {
+                    drop(permit);
+                    self.submit(raise).await?;
+                }
             }
         }
     }

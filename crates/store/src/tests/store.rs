@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use leasehold_api::Problem;
 use leasehold_types::{Caller, CheckedStoreGet, CheckedStoreList, Fault, Source};
+use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -108,6 +109,31 @@ async fn what_gathers_while_the_disk_syncs_shares_the_next_commit() {
     }
     let made = commits(&store).await - before;
     assert!((1..=2).contains(&made), "fifty writes made {made} commits");
+    keeper.stop().await.expect("closes");
+}
+
+#[tokio::test]
+async fn reads_that_wait_for_the_sync_of_their_marks_hold_no_permit() {
+    let (backend, store, keeper) = store(100);
+    let (permits, (entered, mut count)) = (Semaphore::new(1), watch::channel(0));
+    let enter = || async {
+        let permit = permits.acquire().await.expect("open");
+        entered.send_modify(|count| *count += 1);
+        Ok(permit)
+    };
+    let read = async |number: u64| {
+        let resource = ResourceName::new(&format!("r{number}")).expect("a good name");
+        let (key, token) = ("k".to_owned(), Some(token(1)));
+        let ask = CheckedStoreGet { resource, key, token, cluster_id: None };
+        drop(store.get_with(ask, enter).await.expect("accepted"));
+    };
+    backend.hold();
+    let release = async {
+        let all_entered = timeout(BOUND, count.wait_for(|count| *count >= 3)).await.is_ok();
+        backend.release();
+        all_entered
+    };
+    assert!(tokio::join!(release, read(1), read(2), read(3)).0);
     keeper.stop().await.expect("closes");
 }
 
