@@ -1,6 +1,8 @@
 //! Options that every verb accepts.
 
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use crate::output::Format;
@@ -9,6 +11,10 @@ use crate::output::Format;
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Common options")]
 pub(crate) struct Common {
+    /// Whether the verb has got its lease. From then on it runs long because of its job, not because of the cluster.
+    #[arg(skip)]
+    pub(crate) has_acquired: Arc<AtomicBool>,
+
     /// Addresses of one or more lease nodes; the client finds the leader from any of them
     #[arg(
         long,

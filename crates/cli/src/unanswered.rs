@@ -2,15 +2,16 @@
 
 use std::future::Future;
 use std::pin::pin;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::{FutureExt, LocalBoxFuture};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::common::Common;
 use crate::diagnosis::Members;
 use crate::exit::{Exit, Failure, OTHER, UNAVAILABLE};
-use crate::output::{Format, say};
+use crate::output::{Format, human, say};
 use crate::supervise::node::{self, NOT_A_LEASE_NODE, grace};
 
 /// After this time without an answer, this module begins to look for the reason. The verb goes on meanwhile.
@@ -47,18 +48,30 @@ async fn explained(
     let (began, delay) = (Instant::now(), SOON.min(common.timeout / 2));
     // The first search ends when the verb's own timeout does.
     let rest = Common { timeout: common.timeout - delay, ..common.clone() };
-    let mut first_search = pin!(sleep(delay).then(|()| reason(&rest)));
+    let waits = || !common.has_acquired.load(Ordering::Relaxed);
+    // With JSON output, stderr gets exactly one object: the final error.
+    let notify = |message: &str| {
+        if waits() && common.output != Format::Json {
+            say(&format!("leasehold: {message}; still trying"));
+        }
+    };
+    let mut first_search = pin!(async {
+        sleep(delay).await;
+        let mut search = pin!(waits().then(|| reason(&rest))?);
+        if let Ok(found) = timeout(SOON * 3, &mut search).await {
+            return found;
+        }
+        notify(&format!("no answer for {}", human(delay + SOON * 3)));
+        search.await
+    });
     let (ended, searched_for) = tokio::select! {
         ended = &mut verb => (ended, None),
         found = &mut first_search => {
             let took = began.elapsed().saturating_sub(delay);
             match found {
                 Some(Reason::WrongServer(message)) => return Err(wrong_server(message)),
-                // With JSON output, stderr gets exactly one object: the final error.
-                Some(Reason::Silence(message)) if common.output != Format::Json => {
-                    say(&format!("leasehold: {message}; still trying"));
-                }
-                _ => {}
+                Some(Reason::Silence(message)) => notify(&message),
+                None => {}
             }
             (verb.await, Some(took))
         }

@@ -2,6 +2,7 @@
 
 use std::ffi::OsString;
 use std::io;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use leasehold_client::{LeaseGuard, LeaseState};
@@ -115,6 +116,7 @@ impl JobArgs {
             (NOT_ACQUIRED, Some(code)) => Failure { code, ..failure },
             _ => failure,
         })?;
+        common.has_acquired.store(true, Ordering::Relaxed);
         if let Claimed::Held(lease) = &claimed
             && lease.ttl() < OUTLASTS_A_CHANGE_OF_LEADER
         {
