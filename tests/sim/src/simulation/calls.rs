@@ -15,7 +15,7 @@ use futures_util::future::BoxFuture;
 use http_body::{Body as _, Frame};
 use leasehold_net::{Channel, ChannelError, Connecting, Connector, channel};
 use leasehold_raft::AsyncRuntime;
-use leasehold_types::{Caller, Source};
+use leasehold_types::{Address, Caller, Source};
 use tokio::sync::mpsc::UnboundedReceiver;
 use tonic::Status;
 use tonic::body::Body;
@@ -67,18 +67,28 @@ impl Connector for Dialler {
     fn connect_lazily(&self, endpoint: Endpoint) -> Channel {
         channel(self.wire(&endpoint))
     }
+
+    fn addresses(&self, endpoint: &Address) -> BoxFuture<'static, Vec<Address>> {
+        let (Self { network, from }, endpoint) = (self.clone(), endpoint.clone());
+        async move {
+            network.look_up(from, place_of(endpoint.as_str().trim_end_matches(":1"))).await;
+            vec![endpoint]
+        }
+        .boxed()
+    }
 }
 
 impl Dialler {
     fn wire(&self, endpoint: &Endpoint) -> Wire {
-        let host = endpoint.uri().host().unwrap_or_default();
-        let to = match host.strip_prefix("client-").and_then(|number| number.parse().ok()) {
-            Some(node) => Place::Node(node),
-            None => Place::Store,
-        };
+        let to = place_of(endpoint.uri().host().unwrap_or_default());
         let connection = self.network.connection(self.from, to);
         Wire { network: self.network.clone(), connection, from: self.from, to }
     }
+}
+
+fn place_of(host: &str) -> Place {
+    let node = host.strip_prefix("client-").and_then(|number| number.parse().ok());
+    node.map_or(Place::Store, Place::Node)
 }
 
 fn refused() -> Status {
