@@ -130,7 +130,9 @@ impl<RT: AsyncRuntime> Elections<RT> {
         self.latencies.tick(&metrics.membership_config.voter_ids().collect());
         let latency = self.latencies.majority();
         self.leader.tick(self.timing.trust(latency));
-        self.quorum.tick(&metrics, latency);
+        let answers = |id| self.latencies.can_call(metrics.id, id);
+        let is_heard = is_majority(metrics.membership_config.membership(), answers);
+        self.quorum.tick(&metrics, latency, is_heard);
         drop(metrics);
         self.candidacy().since.tick(RT::Instant::now(), self.timing.heartbeat);
     }

@@ -2,8 +2,8 @@
 //!
 //! If the network loses only the messages to the leader, the followers still receive its appends. They keep
 //! following this leader and start no election, although the leader can commit nothing. So this gate blocks
-//! the leader's heartbeats and entries for some time, in which the followers may elect another leader. Then
-//! the gate opens for the same time, so that the leader can go on if a majority answers again. The gate
+//! the leader's heartbeats and entries for some time, in which the followers may elect another leader. If a
+//! majority answers the probes, the gate then opens for the same time, so that the leader can go on. The gate
 //! repeats this until a majority answers. It matters for liveness only, never for safety.
 //!
 //! Every answer of a peer counts, even if the library no longer waits for it, because a slow follower is
@@ -91,8 +91,9 @@ impl<RT: AsyncRuntime> QuorumGate<RT> {
         self.leadership().follower(peer).snapshot.clone()
     }
 
-    /// Counts the silence of the followers. `latency` is that of the majority.
-    pub(crate) fn tick(&self, metrics: &RaftMetrics<Types<RT>>, latency: Duration) {
+    /// Counts the silence of the followers. `latency` is that of the majority, and `is_heard` says whether a majority
+    /// answers the probes.
+    pub(crate) fn tick(&self, metrics: &RaftMetrics<Types<RT>>, latency: Duration, is_heard: bool) {
         let (now, tick) = (RT::Instant::now(), self.timing.heartbeat);
         let mut leadership = self.leadership();
         let matched = metrics.replication.as_ref().filter(|_| metrics.state == ServerState::Leader);
@@ -120,7 +121,8 @@ impl<RT: AsyncRuntime> QuorumGate<RT> {
         let sets = metrics.membership_config.membership().get_joint_config();
         let silence = sets.iter().map(of_majority).max().unwrap_or_default();
         let patience = self.timing.patience(latency);
-        leadership.is_open = may_send(silence, patience);
+        // A leader without answers cannot measure how long an election takes, so it stays quiet.
+        leadership.is_open = silence < patience || (is_heard && may_send(silence, patience));
         leadership.majority = match silence {
             silence if silence < self.timing.trust(latency) => Majority::Answers,
             silence if silence < patience => Majority::Silent,
