@@ -28,6 +28,7 @@ const ROUNDS_BEFORE_HAND_OVER: u32 = 3;
 /// Runs until the node stops. A probe that is not answered in one interval goes on beside the next ones.
 pub(crate) async fn run<RT: AsyncRuntime>(members: Arc<Members<RT>>, mut stop: Watched<RT, bool>) {
     let (mut probes, mut next_round, mut rounds) = (FuturesUnordered::new(), RT::Instant::now(), 0);
+    let mut next_hand_over = next_round;
     loop {
         let stopped = async { drop(stop.wait_for(|stop| *stop).await) };
         tokio::select! {
@@ -42,7 +43,10 @@ pub(crate) async fn run<RT: AsyncRuntime>(members: Arc<Members<RT>>, mut stop: W
         probes.extend(peers.into_iter().map(|peer| probe(&members, peer)));
         let better = better_leader(&members);
         rounds = if better.is_some() { rounds + 1 } else { 0 };
-        if let Some(successor) = better.filter(|_| rounds % ROUNDS_BEFORE_HAND_OVER == 0) {
+        let is_due = rounds >= ROUNDS_BEFORE_HAND_OVER && next_round >= next_hand_over;
+        if let Some(successor) = better.filter(|_| is_due) {
+            // A second successor would split the votes while the first one still writes its own.
+            next_hand_over = next_round + members.timing.hand_over + members.latencies.allowance();
             tracing::warn!(%successor, "the majority cannot call this leader: it hands over");
             // Fails only if this node is stopping.
             let _ = members.raft.trigger().transfer_leader(successor).await;
