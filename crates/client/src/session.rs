@@ -338,7 +338,7 @@ impl Session {
             // The application can give up a lease just before its validity runs out.
             News::Lost(_) if !self.is_slowness_logged => {
                 let Some(slowness) = find() else { return };
-                tracing::error!("a lease ends while the cluster is slow: {slowness}");
+                tracing::error!("a lease ends without an answer to its renewal: {slowness}");
                 self.is_slowness_logged = true;
             }
             _ => {}
