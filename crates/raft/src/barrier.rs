@@ -85,7 +85,7 @@ impl<RT: AsyncRuntime> ReadPoints<RT> {
     /// Gets a read point by committing a pulse, an entry without client commands. Needed with slow links or disks,
     /// where the library cannot confirm the leadership: it ignores answers to heartbeats that take longer
     /// than one heartbeat interval.
-    async fn through_the_log(&self) -> Result<LogId, Fault> {
+    pub(crate) async fn through_the_log(&self) -> Result<LogId, Fault> {
         let (reply, proposal) = Proposal::promised();
         self.intake.take_in(Command::Pulse, Source::NODE, Origin::Peer, Duration::ZERO, reply)?;
         // After `NoLeader` the caller retries. That is safe even if the outcome is unknown, because a second

@@ -142,6 +142,8 @@ impl<RT: AsyncRuntime> Elections<RT> {
         let (may_stand, is_alone) = self.may_stand();
         let latency = self.latencies.majority().max(self.latencies.own_sync());
         let election = self.timing.election_min + latency * LATENCIES_PER_ELECTION;
+        // A node that the majority cannot call would have to hand over again, so the others go first.
+        let delay = if self.can_be_called() { delay } else { (delay + election) * 2 };
         let mut candidacy = self.candidacy();
         let lasted = candidacy.since.lasted(RT::Instant::now(), self.timing.heartbeat);
         let next = match candidacy.phase {
@@ -155,6 +157,11 @@ impl<RT: AsyncRuntime> Elections<RT> {
         candidacy.has_yielded &= may_stand && next != Phase::Voting;
         candidacy.enter(next);
         Some(next)
+    }
+
+    fn can_be_called(&self) -> bool {
+        let members = self.raft.server_metrics().borrow_watched().membership_config.clone();
+        is_majority(members.membership(), |voter| !self.latencies.misses_this_node(voter))
     }
 
     /// Whether this node may stand for election, and whether it is the only voter. A removed voter may stand until its

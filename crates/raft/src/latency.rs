@@ -283,6 +283,17 @@ impl<RT: AsyncRuntime> Latencies<RT> {
         unreachable.is_some_and(|unreachable| !unreachable.contains(&to))
     }
 
+    /// Whether `from` has reported that it cannot call this node.
+    pub(crate) fn misses_this_node(&self, from: NodeId) -> bool {
+        self.can_call(from, from) && !self.can_call(from, self.own)
+    }
+
+    /// Whether a write to this member's log has lately taken [`LATENCY_MAX`] or more.
+    pub(crate) fn disk_hangs(&self, id: NodeId) -> bool {
+        let of_peer = self.state().peers.get(&id).map(|peer| peer.sync);
+        of_peer.or_else(|| (id == self.own).then(|| self.own_sync())) >= Some(LATENCY_MAX)
+    }
+
     pub(crate) fn report(&self) -> LatencyReport {
         let state = self.state();
         let peers = state.peers.iter();

@@ -18,9 +18,9 @@ mod emptied;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
-use futures_util::stream::FuturesUnordered;
-use futures_util::{StreamExt, future};
+use futures_util::future;
 use leasehold_api::Problem;
 use leasehold_api::pb::peer::v1 as pb;
 use leasehold_core::{DataVersion, LeaseState, Settings};
@@ -354,24 +354,28 @@ impl<RT: AsyncRuntime> Members<RT> {
         lacking.collect()
     }
 
-    /// Refuses a change after which no majority would answer. It asks anew, because a member may have died just now.
+    /// Refuses a change after which no majority would store entries. It tests that with a new entry, because a member may have
+    /// died just now, or may answer calls while its disk hangs.
     async fn check_majority(&self, after: &BTreeSet<NodeId>) -> Result<(), Problem> {
-        let mut others = self.others();
-        others.retain(|other| after.contains(&other.node_id()));
-        let mut calls: FuturesUnordered<_> =
-            others.iter().map(|to| self.introduce_to(to)).collect();
+        let pulse = Some(self.read_points.through_the_log().await?);
         let deadline = RT::Instant::now() + self.timing.quorum_patience;
-        let voters = after.len() as u64;
-        let (needed, mut answering) = (voters / 2 + 1, voters - others.len() as u64);
-        while answering < needed {
-            let Some(Some(answer)) = self.latencies.timeout_at(deadline, calls.next()).await else {
+        let (voters, needed) = (after.len() as u64, after.len() as u64 / 2 + 1);
+        loop {
+            let reached = self.as_leader()?.replication.unwrap_or_default();
+            let has_it = |id: &&NodeId| reached.get(id).is_some_and(|last| *last >= pulse);
+            let answering = after.iter().filter(has_it).count() as u64;
+            if answering >= needed {
+                return Ok(());
+            }
+            let hangs = after.iter().any(|id| self.latencies.disk_hangs(*id));
+            let allowance = if hangs { Duration::ZERO } else { self.latencies.allowance() };
+            if RT::Instant::now() > deadline + allowance {
                 return Err(
                     MembersRefusal::MajorityWouldBeLost { voters, needed, answering }.into()
                 );
-            };
-            answering += u64::from(answer.is_ok());
+            }
+            RT::sleep(self.timing.heartbeat / 10).await;
         }
-        Ok(())
     }
 
     /// The other members, at their current addresses.
@@ -391,7 +395,8 @@ impl<RT: AsyncRuntime> Members<RT> {
         let trust = self.timing.election_max + self.latencies.allowance();
         let voters =
             metrics.membership_config.voter_ids().filter(|id| *id != metrics.id && fit(*id));
-        let voters = voters.filter(|id| self.quorum.silence(*id) < trust);
+        let voters =
+            voters.filter(|id| self.quorum.silence(*id) < trust && !self.latencies.disk_hangs(*id));
         let logs = voters.filter_map(|id| Some((reached.get(&id).copied().flatten()?, id)));
         logs.max_by_key(|(log, id)| (*log, Reverse(self.quorum.silence(*id)))).map(|(_, id)| id)
     }
@@ -433,12 +438,15 @@ impl<RT: AsyncRuntime> Members<RT> {
         let deadline = RT::Instant::now() + self.timing.proposal_deadline;
         match self.latencies.timeout_at(deadline, changed).await {
             Some(Ok(_)) => Ok(()),
-            // An earlier change is not committed yet, the members have changed, or this leadership has only begun. The
-            // caller tries again.
+            Some(Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(
+                ChangeMembershipError::InProgress(_),
+            )))) => {
+                Err(unknown("an earlier change of the members is not committed yet".to_owned()))
+            }
+            // The members have changed, or this leadership has only begun. The caller tries again.
             Some(Err(RaftError::APIError(
                 ClientWriteError::ChangeMembershipError(
-                    ChangeMembershipError::InProgress(_)
-                    | ChangeMembershipError::UncommittedLeaderLog(_),
+                    ChangeMembershipError::UncommittedLeaderLog(_),
                 )
                 | ClientWriteError::PreconditionFailed(_),
             ))) => Ok(()),

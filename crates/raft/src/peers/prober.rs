@@ -2,7 +2,7 @@
 //!
 //! Heartbeats go only from the leader to its followers. The probes add the other directions. They measure every link, keep
 //! the connections open that an election needs, and show which member can call which. A leader that the majority cannot
-//! call gets no forwarded requests, so it hands over to a member that is better connected.
+//! call gets no forwarded requests, so it hands over to a member that is better connected. So does a leader whose disk hangs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,7 +47,7 @@ pub(crate) async fn run<RT: AsyncRuntime>(members: Arc<Members<RT>>, mut stop: W
         if let Some(successor) = better.filter(|_| is_due) {
             // A second successor would split the votes while the first one still writes its own.
             next_hand_over = next_round + members.timing.hand_over + members.latencies.allowance();
-            tracing::warn!(%successor, "the majority cannot call this leader: it hands over");
+            tracing::warn!(%successor, "the majority cannot call this leader, or its disk hangs: it hands over");
             // Fails only if this node is stopping.
             let _ = members.raft.trigger().transfer_leader(successor).await;
         }
@@ -83,8 +83,8 @@ async fn probe<RT: AsyncRuntime>(members: &Members<RT>, peer: Member) {
     }
 }
 
-/// If this node leads without connections in both directions to a majority: a voter that has them. Without such a voter
-/// the leader stays, because it can still serve its own clients.
+/// A voter that should lead in place of this node. A leader needs a working disk, and connections in both directions to a
+/// majority. Without such a voter the leader stays, because it can still serve some clients.
 fn better_leader<RT: AsyncRuntime>(members: &Members<RT>) -> Option<NodeId> {
     let metrics = members.raft.metrics().borrow_watched().clone();
     let can_call = |from, to| members.latencies.can_call(from, to);
@@ -92,5 +92,7 @@ fn better_leader<RT: AsyncRuntime>(members: &Members<RT>) -> Option<NodeId> {
         let voters = metrics.membership_config.membership();
         is_majority(voters, |other| can_call(node, other) && can_call(other, node))
     };
-    members.successor(&metrics, is_connected).filter(|_| !is_connected(metrics.id))
+    members
+        .successor(&metrics, is_connected)
+        .filter(|_| !is_connected(metrics.id) || members.latencies.disk_hangs(metrics.id))
 }

@@ -10,6 +10,7 @@
 //! still alive. But heartbeats alone prove nothing: a follower that lacks entries must also answer appends.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem::replace;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -56,6 +57,7 @@ struct Follower<I> {
     stall: Silence<I>,
     /// Has a second owner while the follower gets a snapshot.
     snapshot: Arc<()>,
+    is_stall_logged: bool,
 }
 
 impl<I: Instant> Leadership<I> {
@@ -66,7 +68,7 @@ impl<I: Instant> Leadership<I> {
     fn follower(&mut self, id: NodeId) -> &mut Follower<I> {
         self.followers.entry(id).or_insert_with(|| {
             let silence = Silence::since(I::now());
-            Follower { silence, stall: silence, snapshot: Arc::default() }
+            Follower { silence, stall: silence, snapshot: Arc::default(), is_stall_logged: false }
         })
     }
 }
@@ -110,8 +112,20 @@ impl<RT: AsyncRuntime> QuorumGate<RT> {
             if has_all || Arc::strong_count(&follower.snapshot) > 1 {
                 follower.stall = Silence::since(now);
             }
-            let silence = follower.silence.lasted(now, tick);
-            silences.insert(*id, silence.max(follower.stall.lasted(now, tick)));
+            let (silence, stall) =
+                (follower.silence.lasted(now, tick), follower.stall.lasted(now, tick));
+            follower.is_stall_logged &= stall > self.timing.answer_max;
+            if stall > silence + self.timing.answer_max
+                && !replace(&mut follower.is_stall_logged, true)
+            {
+                let peer = metrics.membership_config.get_node(id).map(|it| it.member.name.as_str());
+                tracing::warn!(
+                    peer,
+                    ?stall,
+                    "a peer answers heartbeats, but no entries; check the MTU of the link"
+                );
+            }
+            silences.insert(*id, silence.max(stall));
         }
         let of_majority = |set: &BTreeSet<NodeId>| {
             majority_silence(

@@ -206,12 +206,16 @@ async fn a_change_that_would_lose_the_majority_is_refused_with_numbers() {
     let mut cluster = Cluster::start(Options::default()).await;
     let leader = cluster.leader().await;
     let [dead, other] = cluster.others(leader)[..] else { panic!("three nodes") };
-    cluster.kill(dead).await;
-    // A member counts as dead when it has not answered for this long.
-    tokio::time::sleep(Timing::quick().election_max * 2).await;
-    let refused = step(&cluster, leader, &[], &[other]).await;
     let numbers = MembersRefusal::MajorityWouldBeLost { voters: 2, needed: 2, answering: 1 };
-    assert_eq!(refused, Err(Problem::Members(numbers)));
+    let refused = Err(Problem::Members(numbers));
+    cluster.net.hold_entries(dead);
+    assert_eq!(
+        step(&cluster, leader, &[], &[other]).await,
+        refused,
+        "it answers, but stores nothing"
+    );
+    cluster.kill(dead).await;
+    assert_eq!(step(&cluster, leader, &[], &[other]).await, refused);
     grant(cluster.node(leader), "goes on", 10_000).await;
     cluster.shutdown().await;
 }

@@ -40,7 +40,10 @@ impl<RT: AsyncRuntime> Services<RT> {
         let founded = self.node.founding_state();
         let LatencyReport { sync, round_trips } = self.node.latencies();
         let us = |duration: Duration| u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
-        let round_trips = round_trips.into_iter().filter_map(|(id, took)| Some((id.0, us(took?))));
+        let others = status.members.iter().map(Member::node_id).filter(|id| *id != status.node_id);
+        // A new member counts as quick until its first probe.
+        let took = |id| round_trips.get(&id).copied().unwrap_or(Some(Duration::ZERO));
+        let round_trips = others.filter_map(|id| Some((id.0, us(took(id)?))));
         pb::StatusResponse {
             sync_us: us(sync),
             round_trips_us: round_trips.collect(),
