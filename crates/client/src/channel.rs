@@ -22,6 +22,11 @@ pub(crate) fn known_addresses(connector: &dyn Connector, endpoints: &[Address]) 
     endpoints.iter().flat_map(known).collect()
 }
 
+/// Whether the first look-up of this address has ended. Before that, a second attempt would only wait for it too.
+pub(crate) fn is_looked_up(connector: &dyn Connector, address: &Address) -> bool {
+    connector.addresses(address).now_or_never().is_some()
+}
+
 /// The channel of each address, and when it was created. The lock is never held across an await.
 #[derive(Debug)]
 pub(crate) struct Channels {

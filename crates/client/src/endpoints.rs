@@ -5,7 +5,8 @@
 //! configured nodes are tried in turn, without limit.
 //!
 //! If all configured nodes have failed lately, the client tries the members that the last node has named. So it finds a
-//! cluster of which every configured node was replaced.
+//! cluster of which every configured node was replaced. Every second attempt still goes to a configured one, because behind a
+//! balancer no other address works.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,6 +29,8 @@ pub(crate) struct Endpoints {
     /// The members that a node has named and that are not configured.
     others: Vec<Address>,
     next: usize,
+    /// Whether the last pick was one of `others`.
+    picked_other: bool,
     leader: Option<Address>,
     /// Nodes to avoid: the address of each, and until when to avoid it.
     left_alone: BTreeMap<Address, Duration>,
@@ -42,6 +45,7 @@ impl Endpoints {
             configured,
             others: Vec::new(),
             next: first,
+            picked_other: false,
             leader: None,
             left_alone: BTreeMap::new(),
             moved_at: None,
@@ -74,10 +78,11 @@ impl Endpoints {
         }
         let first = self.next % self.configured.len();
         let (before, after) = self.configured.split_at(first);
-        let in_turn = || after.iter().chain(before).chain(&self.others);
-        let address = in_turn().find(|address| self.may_try(address, at)).unwrap_or(&after[0]);
+        let others = self.others.iter().filter(|_| !self.picked_other);
+        let mut in_turn = after.iter().chain(before).chain(others);
+        let address = in_turn.find(|address| self.may_try(address, at)).unwrap_or(&after[0]);
         let address = address.clone();
-        self.next = first + 1;
+        (self.next, self.picked_other) = (first + 1, !self.configured.contains(&address));
         address
     }
 
@@ -154,6 +159,7 @@ mod tests {
             endpoints.failed(&address(failed), SECOND);
         }
         assert_eq!(endpoints.pick(SECOND).to_string(), "d:1");
+        assert_ne!(endpoints.pick(SECOND).to_string(), "d:1", "it may be unreachable from here");
         assert_ne!(endpoints.pick(SECOND + AVOIDED_FOR).to_string(), "d:1");
     }
 

@@ -23,7 +23,7 @@ use leasehold_net::{endpoint, no_answer};
 use leasehold_types::{Address, ClusterId, Fault};
 use tokio::time::Instant;
 
-use crate::channel::{CONNECT_TIMEOUTS_MAX, KEEPALIVE};
+use crate::channel::{CONNECT_TIMEOUTS_MAX, KEEPALIVE, is_looked_up};
 use crate::config::CheckedConfig;
 use crate::wire::NodeStatus;
 
@@ -244,6 +244,7 @@ impl Identity {
                 biased;
                 Some((name, addresses)) = look_ups.next() => {
                     until.get_or_insert(runtime.now() + longest);
+                    again = runtime.now() + *connect_timeout;
                     answers.remove(name);
                     for address in addresses {
                         let welcome = known.filter(|(at, _)| **at == address);
@@ -271,6 +272,7 @@ impl Identity {
                     }
                     again = runtime.now() + *connect_timeout;
                     let open = answers.iter().filter(|(_, it)| !matches!(it, Answer::Cluster { .. }));
+                    let open = open.filter(|(address, _)| is_looked_up(&**connector, address));
                     asked.extend(open.map(|(address, _)| self.ask(address.clone())));
                 }
             }

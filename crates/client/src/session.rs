@@ -25,7 +25,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::AcquireError;
 use crate::backoff::Backoff;
-use crate::channel::{CONNECT_TIMEOUTS_MAX, known_addresses};
+use crate::channel::{CONNECT_TIMEOUTS_MAX, is_looked_up, known_addresses};
 use crate::claim::{News, Settings};
 use crate::claims::{ClaimKey, Claims};
 use crate::config::CheckedConfig;
@@ -270,6 +270,10 @@ impl Session {
             let addresses = known_addresses(&*self.config.connector, &self.config.endpoints);
             self.endpoints.set_configured(addresses);
             let address = self.endpoints.pick(self.at(&now));
+            // The first session needs a survey of all endpoints, which need not wait for the dial.
+            if self.redial_pause.is_zero() && self.config.endpoints.len() > 1 {
+                self.survey_in_background();
+            }
             self.dial_after(self.redial_pause, address);
         }
         if let Some(connection) = &self.connection {
@@ -296,10 +300,14 @@ impl Session {
             }
             // Only a survey shows that a conflict is over.
             if is_stopped {
-                let identity = Arc::clone(&self.identity);
-                self.config.runtime.spawn(async move { identity.survey(None).await }.boxed());
+                self.survey_in_background();
             }
         }
+    }
+
+    fn survey_in_background(&self) {
+        let identity = Arc::clone(&self.identity);
+        self.config.runtime.spawn(async move { identity.survey(None).await }.boxed());
     }
 
     /// Closes all streams if the client has followed a new cluster, which a read or a dial can cause.
@@ -500,7 +508,8 @@ impl Session {
         let timeout = if is_endpoint { connect_timeout } else { connect_timeout / 5 };
         let (identity, timers, to) = (self.identity.clone(), runtime.clone(), address.clone());
         let limit = connect_timeout * CONNECT_TIMEOUTS_MAX;
-        let dial = async move { Connection::dial(&*connector, &*timers, to, limit).await };
+        let (dialler, has_enough) = (connector.clone(), self.late_dials.len() >= endpoints.len());
+        let dial = async move { Connection::dial(&*dialler, &*timers, to, limit).await };
         let admit = async move |address, outcome: Result<(Connection, NodeStatus), Problem>| {
             let Ok((connection, welcome)) = outcome else { return (address, outcome) };
             let admitted = identity.admit(&address, &welcome).await;
@@ -513,7 +522,9 @@ impl Session {
                 return (admit(address, outcome).await, None);
             }
             let late = Err(Fault::Unreachable { why: no_answer(&address) }.into());
-            ((address.clone(), late), Some(async move { admit(address, dial.await).await }.boxed()))
+            let goes_on = !has_enough || is_looked_up(&*connector, &address);
+            let outcome = (address.clone(), late);
+            (outcome, goes_on.then(|| async move { admit(address, dial.await).await }.boxed()))
         }));
     }
 

@@ -130,7 +130,9 @@ impl Name {
 impl State {
     fn slowness(&self, host: &str) -> Option<String> {
         let running = self.running_since.map(|since| ("is still running after", since.elapsed()));
-        let times = [running, self.last.map(|(_, took)| ("took", took))];
+        let mut times = [running, self.last.map(|(_, took)| ("took", took))];
+        // With known addresses, no connection waits for the running look-up.
+        times.rotate_left(usize::from(!self.known.is_empty()));
         let (how, time) = times.into_iter().flatten().find(|(_, time)| *time >= SLOW)?;
         Some(format!("the look-up of {host} {how} {time:.1?}; check the name servers"))
     }
