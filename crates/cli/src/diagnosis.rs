@@ -7,21 +7,20 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use leasehold_api::pb::admin::v1::PingRequest;
 use leasehold_net::Channel;
-use leasehold_types::{Address, Refusal};
+use leasehold_types::Refusal;
 use tokio::time::{Instant, timeout_at};
 
 use crate::common::Common;
-use crate::connect::connector;
 use crate::exit::{Failure, OTHER};
 use crate::members::Admin;
 use crate::output::human;
 use crate::supervise::node::{
-    Contact, Member, NO_ANSWER, NodeReport, REMOVED, bare, grace, hedged, test_commit,
+    Contact, Member, NO_ANSWER, NodeReport, REMOVED, addresses_of, bare, grace, hedged,
 };
 
 /// A look-up, an answer or a commit that takes this long is named as slow.
 const SLOW: Duration = Duration::from_millis(200);
-/// How often an endpoint is asked until a member answers there, because a balancer may first choose a node that is down.
+/// How often an endpoint is asked until a node with a leader answers, because a balancer may first choose one that is down or cut off.
 const ATTEMPTS: usize = 3;
 /// What to do about nodes that call each other at old addresses.
 pub(crate) const MOVED: &str = "nodes have new addresses that the others do not know: run `leasehold cluster readdress` with \
@@ -52,31 +51,28 @@ enum Step {
 
 impl Step {
     async fn look_up(endpoint: String) -> Self {
-        let addresses = match Address::new("endpoint", bare(&endpoint)) {
-            Ok(name) => connector().addresses(&name).await.iter().map(Address::to_string).collect(),
-            Err(_) => vec![endpoint.clone()],
-        };
+        let addresses = addresses_of(&endpoint).await;
         Self::LookUp(endpoint, addresses)
     }
 
     async fn ask(name: String, address: String, attempts: usize) -> Self {
         let mut answer = Err(String::new());
         for _ in 0..attempts {
-            answer = hedged(|| Contact::with(&address)).await;
-            if answer.as_ref().is_ok_and(|node| !node.report.members.is_empty()) {
+            let next = hedged(|| Contact::with(&address)).await;
+            let rank = |it: &Result<Contact, _>| Some(it.as_ref().ok()?.report.members.len());
+            if answer.is_err() || rank(&next) >= rank(&answer) {
+                answer = next;
+            }
+            if answer.as_ref().is_ok_and(|node| node.report.leader_id.is_some()) {
                 break;
             }
         }
         Self::Answer(name, answer)
     }
 
-    async fn commit(node: Contact) -> Self {
-        let committed = test_commit(node.channel.clone()).await;
-        // The commit may have waited for an election.
-        Self::Commit(
-            Contact::on(node.channel).await.map_or(node.report, |now| now.report),
-            committed,
-        )
+    async fn commit(mut node: Contact) -> Self {
+        let committed = node.test().await;
+        Self::Commit(node.report, committed)
     }
 
     async fn ping(through: Channel, node_id: u64) -> Self {
@@ -453,15 +449,17 @@ impl Members {
                 silence,
             ]
         } else {
-            let advice =
-                "if this lasts, check that the nodes reach each other at their peer addresses";
-            let slow = self.reports().flat_map(NodeReport::slowness).next();
-            let cause = slow.as_deref().unwrap_or(advice);
-            let reason =
-                format!("{answering} of {size} nodes answer, but there is no leader; {cause}");
+            let reason = format!(
+                "{answering} of {size} nodes answer, but there is no leader; if this lasts, check that the nodes \
+                 reach each other at their peer addresses"
+            );
             [Some(reason), silence]
         };
-        let message = clauses.into_iter().flatten().collect::<Vec<_>>().join("; ");
+        // The diagnosis may only have run out of time.
+        let slow =
+            [self.slow.first().cloned(), self.reports().flat_map(NodeReport::slowness).next()];
+        let slow = slow.into_iter().filter(|_| !serves);
+        let message = clauses.into_iter().chain(slow).flatten().collect::<Vec<_>>().join("; ");
         Some(Problem { serves, message })
     }
 }

@@ -26,7 +26,8 @@ use crate::diagnosis::MOVED;
 use crate::exit::{Failure, UNAVAILABLE};
 use crate::output::{human, ms};
 use crate::supervise::node::{
-    Contact, Member, NO_ANSWER, NodeReport, ask, ask_all, bare, dial, grace, hedged, test_commit,
+    Contact, Member, NO_ANSWER, NodeReport, addresses_of, ask, ask_all, bare, dial, grace, hedged,
+    no_answer, test_commit,
 };
 
 /// How often new numbers in a text of progress are reported.
@@ -175,10 +176,13 @@ pub(crate) type Admin = AdminServiceClient<Channel>;
 /// Asks a node to describe itself. Fails if the node denies the call, because a retry cannot help.
 async fn describe(address: &str, patience: Duration) -> Result<Described, Failure> {
     let ask = async || Ok(Admin::new(dial(address).await?).describe(DescribeRequest {}).await);
-    match timeout(patience, hedged(ask)).await.unwrap_or_else(|_| Err(NO_ANSWER.to_owned())) {
+    match timeout(patience, hedged(ask)).await.unwrap_or_else(|_| Err(no_answer(address))) {
         Ok(Ok(answer)) => Ok(Ok(answer.into_inner())),
         Ok(Err(status)) => match Problem::from(&status) {
             denied @ Problem::Access(_) => Err(denied.into()),
+            _ if status.code() == tonic::Code::Unimplemented => {
+                Ok(Err("not a lease node's port for clients".to_owned()))
+            }
             _ => Ok(Err(status.message().to_owned())),
         },
         Err(why) => Ok(Err(why)),
@@ -735,6 +739,8 @@ pub(crate) async fn readdress(
 ) -> Result<ClusterMembers, Failure> {
     let (began, patience) = (Instant::now(), common.timeout);
     let mut pinned = ClusterId::if_told(&common.cluster_id)?;
+    let each = timeout(patience, join_all(addresses.iter().map(|name| addresses_of(name)))).await;
+    let addresses = &each.map_or_else(|_| addresses.to_vec(), |each| each.concat());
     let (nodes, cluster_id) = loop {
         let nodes = describe_all(addresses, patience).await?;
         for (address, DescribeResponse { cluster_id, .. }) in answering(addresses, &nodes) {

@@ -12,7 +12,7 @@ use crate::common::Common;
 use crate::diagnosis::Members;
 use crate::exit::{Exit, Failure, OTHER, UNAVAILABLE};
 use crate::output::{Format, human, say};
-use crate::supervise::node::{self, NOT_A_LEASE_NODE, grace};
+use crate::supervise::node::{self, NOT_A_LEASE_NODE};
 
 /// After this time without an answer, this module begins to look for the reason. The verb goes on meanwhile.
 const SOON: Duration = Duration::from_secs(1);
@@ -45,7 +45,7 @@ async fn explained(
     mut verb: LocalBoxFuture<'_, Result<Exit, Failure>>,
     reason: impl AsyncFn(&Common) -> Option<Reason>,
 ) -> Result<Exit, Failure> {
-    let (began, delay) = (Instant::now(), SOON.min(common.timeout / 2));
+    let delay = SOON.min(common.timeout / 2);
     // The first search ends when the verb's own timeout does.
     let rest = Common { timeout: common.timeout - delay, ..common.clone() };
     let waits = || !common.has_acquired.load(Ordering::Relaxed);
@@ -64,24 +64,25 @@ async fn explained(
         notify(&format!("no answer for {}", human(delay + SOON * 3)));
         search.await
     });
-    let (ended, searched_for) = tokio::select! {
+    let (ended, first) = tokio::select! {
         ended = &mut verb => (ended, None),
         found = &mut first_search => {
-            let took = began.elapsed().saturating_sub(delay);
-            match found {
-                Some(Reason::WrongServer(message)) => return Err(wrong_server(message)),
-                Some(Reason::Silence(message)) => notify(&message),
+            let found_at = Instant::now();
+            match &found {
+                Some(Reason::WrongServer(message)) => return Err(wrong_server(message.clone())),
+                Some(Reason::Silence(message)) => notify(message),
                 None => {}
             }
-            (verb.await, Some(took))
+            (verb.await, Some((found, found_at)))
         }
     };
     match ended {
         Err(failure) if failure.code == UNAVAILABLE => {
-            // The verb has used up its timeout, so the search does not get a whole new one.
-            let found = match searched_for.map(|took| grace(took).min(common.timeout)) {
-                Some(timeout) => reason(&Common { timeout, ..common.clone() }).await,
+            let found = match first {
                 None => first_search.await,
+                Some((found, at)) if at.elapsed() < SOON * 2 => found,
+                // The verb has used up its timeout, so this search must be short.
+                Some(_) => reason(&Common { timeout: delay, ..common.clone() }).await,
             };
             Err(found.into_iter().fold(failure, Failure::because_of))
         }
@@ -94,6 +95,9 @@ impl Failure {
     pub(crate) fn because_of(self, found: Reason) -> Self {
         match found {
             Reason::WrongServer(message) => wrong_server(message),
+            Reason::Silence(message) if self.reason == "OUTCOME_UNKNOWN" => {
+                Self { message: format!("{message}; the request may have taken effect"), ..self }
+            }
             Reason::Silence(message) => Self { message, ..self },
         }
     }

@@ -12,9 +12,10 @@ use leasehold_api::pb::lease::v1::cluster_service_client::ClusterServiceClient;
 use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
 use leasehold_api::pb::lease::v1::{NodeRole, RenewRequest, StatusRequest, StatusResponse};
 use leasehold_api::status_text;
-use leasehold_net::Channel;
+use leasehold_net::{Channel, slow_look_up};
+use leasehold_types::Address;
 use serde::Serialize;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::Code;
 use tonic::transport::Endpoint;
 
@@ -31,6 +32,8 @@ const HEDGE_AFTER: Duration = Duration::from_millis(500);
 
 /// A disk or a link between nodes is named as slow from this time on, as in the logs of the nodes.
 const SLOW_US: u64 = 50_000;
+/// A node whose sync takes this long counts as failed.
+const HANGS_US: u64 = 5_000_000;
 
 /// The role of a node that was removed from its cluster.
 pub(crate) const REMOVED: &str = "removed";
@@ -172,6 +175,28 @@ impl Contact {
         Self::on(dial(address).await?).await
     }
 
+    /// Commits an entry through this node, and checks that the node stores and applies entries itself. Returns how long the
+    /// commit took, and updates the report.
+    pub(crate) async fn test(&mut self) -> Result<Duration, String> {
+        let (before, committed) =
+            (self.report.applied_index, test_commit(self.channel.clone()).await);
+        let (began, limit) = (Instant::now(), grace(committed.clone().unwrap_or_default()));
+        loop {
+            // Also after a failure, because the commit may have waited for an election.
+            *self = Self::on(self.channel.clone()).await?;
+            let (took, NodeReport { applied_index, sync_us, .. }) =
+                (committed.clone()?, &self.report);
+            if *sync_us >= HANGS_US {
+                return Err(format!("its disk has not synced for {}s", sync_us / 1_000_000));
+            } else if *applied_index > before {
+                return Ok(took);
+            } else if began.elapsed() > limit {
+                return Err(format!("its own log stays at entry {before}"));
+            }
+            sleep(Duration::from_millis(10)).await;
+        }
+    }
+
     pub(crate) async fn on(channel: Channel) -> Result<Self, String> {
         match ClusterServiceClient::new(channel.clone()).status(StatusRequest {}).await {
             Ok(said) => Ok(Self { report: said.into_inner().into(), channel }),
@@ -187,7 +212,21 @@ impl Contact {
 /// The reason why there is no answer, as a text for people.
 pub(crate) async fn ask(address: &str, patience: Duration) -> Result<NodeReport, String> {
     let asked = timeout(patience, hedged(|| Contact::with(address))).await;
-    Ok(asked.map_err(|_| NO_ANSWER)??.report)
+    Ok(asked.map_err(|_| no_answer(address))??.report)
+}
+
+/// The error for an address that has not answered in time. Names a slow look-up.
+pub(crate) fn no_answer(address: &str) -> String {
+    let slowness = Address::new("address", bare(address)).ok().and_then(|it| slow_look_up(&it));
+    slowness.map_or_else(|| NO_ANSWER.to_owned(), |slowness| format!("{NO_ANSWER}: {slowness}"))
+}
+
+/// The addresses that an endpoint stands for: one for each node behind a name.
+pub(crate) async fn addresses_of(endpoint: &str) -> Vec<String> {
+    match Address::new("endpoint", bare(endpoint)) {
+        Ok(name) => connector().addresses(&name).await.iter().map(Address::to_string).collect(),
+        Err(_) => vec![endpoint.to_owned()],
+    }
 }
 
 /// Commits a log entry through the node on `channel`, and returns how long that took. The entry renews a request id that

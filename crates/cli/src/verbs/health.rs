@@ -12,7 +12,7 @@ use crate::common::Common;
 use crate::exit::{Exit, Failure, UNAVAILABLE};
 use crate::output::human;
 use crate::store_admin::refuse_other_cluster;
-use crate::supervise::node::{NO_ANSWER, bare, connect, test_commit};
+use crate::supervise::node::{Contact, bare, connect, no_answer, test_commit};
 
 /// Check whether one server takes requests
 ///
@@ -44,7 +44,12 @@ pub(crate) async fn run(common: &Common, args: &HealthArgs) -> Result<Exit, Fail
             match health.check(request).await {
                 Ok(answer) if answer.get_ref().status() == ServingStatus::Serving => {
                     if service == lease_service_server::SERVICE_NAME {
-                        test_commit(channel).await.map_err(unhealthy)?;
+                        // A caller without any right cannot read the node's status.
+                        let committed = match Contact::on(channel.clone()).await {
+                            Ok(mut node) => node.test().await,
+                            Err(_) => test_commit(channel).await,
+                        };
+                        committed.map_err(unhealthy)?;
                     }
                     return of_pinned_cluster(common, service, &args.address).await;
                 }
@@ -61,8 +66,9 @@ pub(crate) async fn run(common: &Common, args: &HealthArgs) -> Result<Exit, Fail
         Err(unhealthy("neither a lease node nor a store".to_owned()))
     };
     let asked = tokio::time::timeout(common.timeout, asked).await;
-    asked
-        .unwrap_or_else(|_| Err(unhealthy(format!("{NO_ANSWER} within {}", human(common.timeout)))))
+    asked.unwrap_or_else(|_| {
+        Err(unhealthy(format!("{} (within {})", no_answer(address), human(common.timeout))))
+    })
 }
 
 /// Fails if a cluster id is given, and the server that has this service belongs to another cluster.

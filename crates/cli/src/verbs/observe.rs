@@ -47,7 +47,7 @@ pub(crate) async fn run(common: &Common, args: &ObserveArgs) -> Result<Exit, Fai
             leader = observer.next() => leader?,
             () = tokio::time::sleep_until(deadline), if args.first => {
                 let (name, timeout) = (&args.name, human(common.timeout));
-                let why = format!("no leader of {name} was seen within {timeout}; start a candidate, or raise --timeout");
+                let why = format!("no leader of {name} was seen within {timeout}; start a candidate, or raise --timeout if `leasehold status` is slow");
                 return Err(Failure::new(UNAVAILABLE, "NOT_ELECTED", why));
             }
             signal = stop.next() => return Ok(match args.first {
