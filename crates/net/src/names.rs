@@ -75,10 +75,8 @@ impl Name {
         self.0.send_modify(|state| {
             let took = state.running_since.take().map_or(Duration::ZERO, |since| since.elapsed());
             state.last = Some((Instant::now(), took));
-            state.error = found
-                .as_ref()
-                .err()
-                .map(|error| format!("the look-up of {host} failed after {took:.1?}: {error}"));
+            state.error =
+                found.as_ref().err().map(|error| format!("the look-up of {host} failed: {error}"));
             // The old order stays, because name servers rotate their answers, and clients remember an address by its position.
             if let Ok(found) = found {
                 state.known.retain(|old| found.contains(old));
