@@ -71,7 +71,13 @@ impl<RT: AsyncRuntime> NetworkFactory<RT> {
 
     fn network(&self, node: &MemberRecord, pipelined: bool) -> Network<RT> {
         let (target, shared) = (node.member.clone(), self.shared.clone());
-        Network { target, shared, pipelined, heartbeats: Arc::default() }
+        Network {
+            target,
+            shared,
+            pipelined,
+            heartbeats: Arc::default(),
+            acknowledged: Arc::default(),
+        }
     }
 }
 
@@ -147,6 +153,8 @@ pub(crate) struct Network<RT: AsyncRuntime> {
     /// Whether all appends are sent on one stream. True for replication. Heartbeats are single calls.
     pipelined: bool,
     heartbeats: Arc<Heartbeats>,
+    /// How many entries the peer has acknowledged.
+    acknowledged: Arc<AtomicU64>,
 }
 
 #[derive(Debug, Default)]
@@ -243,13 +251,20 @@ impl<RT: AsyncRuntime> Network<RT> {
         let opens_within = within + shared.latencies.allowance();
         let opened = shared.peers.call(&target, Lane::Log, call, opens_within).await;
         let replies = opened.or_else(|fault| shared.note(id, Lane::Log, Err(fault)))?;
-        let follower = shared.peers.reached_by(id);
+        let (follower, acknowledged) = (shared.peers.reached_by(id), self.acknowledged.clone());
         let replies = bounded_silence(replies, sent, within, shared.latencies.clone());
         let replies = replies.map(move |reply| {
-            let reply = shared.note(id, Lane::Log, reply)?;
-            shared.gate.answered_append(id);
+            let reply = reply.or_else(|fault| shared.note(id, Lane::Log, Err(fault)))?;
             follower.raise(reply.reached);
-            wire::append_reply_from_wire(reply).map_err(bad_reply)
+            let reply = wire::append_reply_from_wire(reply).map_err(bad_reply)?;
+            // An append without entries proves no more than a heartbeat, because it passes where large packets are lost.
+            let next = reply.as_ref().map(LogIdOptionExt::next_index);
+            if next.is_ok_and(|next| acknowledged.fetch_max(next, Ordering::Relaxed) >= next) {
+                shared.gate.answered_heartbeat(id);
+                return Ok(reply);
+            }
+            shared.gate.answered_append(id);
+            shared.note(id, Lane::Log, Ok(reply))
         });
         // If the entries were purged, this error follows the replies to all earlier requests.
         let end = stream::once(async move { gone.load(Ordering::Relaxed) });

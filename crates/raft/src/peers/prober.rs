@@ -1,14 +1,14 @@
 //! The prober task: calls every other member at intervals, and records the answers in [`Latencies`].
 //!
 //! Heartbeats go only from the leader to its followers. The probes add the other directions. They measure every link, keep
-//! the connections open that an election needs, and show which member can call which. A leader that the majority cannot
+//! the connections open that a failover needs, and show which member can call which. A leader that the majority cannot
 //! call gets no forwarded requests, so it hands over to a member that is better connected. So does a leader whose disk hangs.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use leasehold_api::pb::peer::v1 as pb;
 use leasehold_types::NodeId;
 use openraft::async_runtime::WatchReceiver;
@@ -28,7 +28,7 @@ const ROUNDS_BEFORE_HAND_OVER: u32 = 3;
 /// Runs until the node stops. A probe that is not answered in one interval goes on beside the next ones.
 pub(crate) async fn run<RT: AsyncRuntime>(members: Arc<Members<RT>>, mut stop: Watched<RT, bool>) {
     let (mut probes, mut next_round, mut rounds) = (FuturesUnordered::new(), RT::Instant::now(), 0);
-    let mut next_hand_over = next_round;
+    let (mut next_hand_over, mut next_warm_up) = (next_round, next_round);
     loop {
         let stopped = async { drop(stop.wait_for(|stop| *stop).await) };
         tokio::select! {
@@ -40,7 +40,11 @@ pub(crate) async fn run<RT: AsyncRuntime>(members: Arc<Members<RT>>, mut stop: W
         next_round = RT::Instant::now() + members.timing.probe;
         let peers = members.others();
         members.latencies.track(&peers);
-        probes.extend(peers.into_iter().map(|peer| probe(&members, peer)));
+        if RT::Instant::now() >= next_warm_up && !peers.is_empty() {
+            next_warm_up = next_round + members.timing.answer_max;
+            probes.extend(peers.iter().map(|peer| warm_up(&members, peer.clone()).left_future()));
+        }
+        probes.extend(peers.into_iter().map(|peer| probe(&members, peer).right_future()));
         let better = better_leader(&members);
         rounds = if better.is_some() { rounds + 1 } else { 0 };
         let is_due = rounds >= ROUNDS_BEFORE_HAND_OVER && next_round >= next_hand_over;
@@ -52,6 +56,14 @@ pub(crate) async fn run<RT: AsyncRuntime>(members: Arc<Members<RT>>, mut stop: W
             let _ = members.raft.trigger().transfer_leader(successor).await;
         }
     }
+}
+
+/// Opens the connections that a new leader and its followers need, because that takes several round trips.
+async fn warm_up<RT: AsyncRuntime>(members: &Members<RT>, peer: Member) {
+    let (hello, within) = (|| rpc::Introduce(pb::IntroduceRequest {}), members.timing.answer_max);
+    let call = |lane| members.peers.call(&peer, lane, hello(), within);
+    // The probes report a peer that does not answer.
+    let _ = tokio::join!(call(Lane::Log), call(Lane::Forward));
 }
 
 async fn probe<RT: AsyncRuntime>(members: &Members<RT>, peer: Member) {
