@@ -1,6 +1,7 @@
 //! The simulated network, which delays and loses messages and can be cut.
 //!
-//! Each directed pair of places has its own random generator. There are two ways to send:
+//! Each directed pair of places and each pipe has its own random generator, because tokio wakes the receivers of a watch in
+//! random order. There are two ways to send:
 //!
 //! * A single message is delayed. It can be lost, or arrive twice.
 //! * A [`pipe`] is one direction of a connection. It delivers its items in order, each of them once. It
@@ -329,11 +330,11 @@ impl Network {
     }
 
     /// Draws the delay of the next item of a connection.
-    fn delay(&self, from: Place, to: Place) -> Duration {
+    fn delay(&self, from: Place, to: Place, chance: &mut fastrand::Rng) -> Duration {
         let mut state = self.state();
         let link = state.cross_link(from, to);
         let (weather, mut did) = (state.weather.clone(), state.did);
-        let delay = link + weather.draw_delay(state.path(from, to), &mut did);
+        let delay = link + weather.draw_delay(chance, &mut did);
         did.between_nodes += are_nodes(from, to);
         state.did = did;
         delay
@@ -518,7 +519,8 @@ pub(crate) fn pipe<T: Send + 'static>(
             }
         }
     });
-    (PipeEnd { network: network.clone(), from, to, inlet, last: Duration::ZERO }, arrived)
+    let chance = network.state().path(from, to).fork();
+    (PipeEnd { network: network.clone(), from, to, inlet, chance, last: Duration::ZERO }, arrived)
 }
 
 /// The sending end of a [`pipe`].
@@ -528,13 +530,14 @@ pub(crate) struct PipeEnd<T> {
     from: Place,
     to: Place,
     inlet: mpsc::UnboundedSender<(Duration, T)>,
+    chance: fastrand::Rng,
     last: Duration,
 }
 
 impl<T> PipeEnd<T> {
     /// Sends an item. Returns false if the connection is broken.
     pub(crate) fn send(&mut self, item: T) -> bool {
-        let at = true_time() + self.network.delay(self.from, self.to);
+        let at = true_time() + self.network.delay(self.from, self.to, &mut self.chance);
         self.last = self.last.max(at);
         self.inlet.send((self.last, item)).is_ok()
     }

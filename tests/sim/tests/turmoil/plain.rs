@@ -7,7 +7,8 @@ use leasehold_api::{Problem, duration_from_std};
 use leasehold_types::Fault;
 use tonic::Status;
 
-pub(crate) const TTL: Duration = Duration::from_secs(3);
+/// Longer than a node needs to replace a connection that has lost packets for good.
+pub(crate) const TTL: Duration = Duration::from_secs(10);
 
 /// A request for `resource` with this request id.
 pub(crate) fn acquire(resource: &str, id: u128, wait: Duration) -> pb::AcquireRequest {
