@@ -336,12 +336,29 @@ async fn a_member_that_was_away_accepts_one_that_was_added_meanwhile() {
     cluster.shutdown().await;
 }
 
+/// Polls a change of the voters until it has proposed the entry that tests the majority, and waits until these followers have
+/// applied it. The change goes on at its next poll.
+async fn commit_the_test_entry(
+    cluster: &Cluster,
+    change: &mut (impl Future + Unpin),
+    followers: &[u64],
+) {
+    let before = cluster.node(followers[0]).status().applied_index;
+    assert!(futures_util::FutureExt::now_or_never(change).is_none(), "the change waits");
+    for node in followers {
+        until(cluster.node(*node), "the test entry", |status| status.applied_index > before).await;
+    }
+}
+
 #[tokio::test]
 async fn the_next_leader_completes_a_change_whose_leader_died_between_its_two_steps() {
     let mut cluster = Cluster::start(Options { nodes: 5, ..Options::default() }).await;
     let leader = cluster.leader().await;
     let others = cluster.others(leader);
     let removed = [others[0]];
+    cluster.settle().await;
+    let mut change = Box::pin(step(&cluster, leader, &[], &removed));
+    commit_the_test_entry(&cluster, &mut change, &others).await;
     let before = cluster.settle().await;
     others.iter().for_each(|other| cluster.net.hold_entries(*other));
     let first_step = async {
@@ -358,7 +375,7 @@ async fn the_next_leader_completes_a_change_whose_leader_died_between_its_two_st
         }
     };
     tokio::select! {
-        answer = step(&cluster, leader, &[], &removed) => panic!("{answer:?}"),
+        answer = change => panic!("{answer:?}"),
         () = first_step => {}
     }
     cluster.kill(leader).await;
@@ -388,6 +405,8 @@ async fn a_change_that_is_taken_back_does_not_make_two_clusters_that_grant() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
+    let mut replace = Box::pin(replace);
+    commit_the_test_entry(&cluster, &mut replace, &stay).await;
     stay.iter().for_each(|node| cluster.net.cut(*node, old_leader));
     let first_step = async {
         for node in &stay {
