@@ -206,8 +206,8 @@ impl Scene<'_> {
     async fn episode(&mut self, episode: Episode) -> Result<(), Violation> {
         let Episode { slowness, holds, pause, fault } = episode;
         let (began, bounds) = (true_time(), self.bounds_with(slowness.iter().flatten()));
-        // If the leader fails meanwhile, the holder must also connect to other nodes.
-        let reconnects = if fault.is_some_and(|(_, hits_leader)| hits_leader) { 2 } else { 0 };
+        // If the leader fails meanwhile, the holder must also connect to other nodes, in the last two thirds of its ttl.
+        let reconnects = if fault.is_some_and(|(_, hits_leader)| hits_leader) { 5 } else { 0 };
         let reconnects = Duration::from_millis(bounds.connection().as_millis() as u64) * reconnects;
         let ttl = bounds.ttl() + reconnects;
         let lease = match holds {
