@@ -229,8 +229,8 @@ impl<RT: AsyncRuntime> Node<RT> {
 
     /// Whether another member answers a call of this node now.
     pub async fn ping(&self, node_id: NodeId) -> bool {
-        let member = self.status().members.into_iter().find(|member| member.node_id() == node_id);
-        let Some(member) = member.filter(|_| node_id != self.own().node_id()) else { return false };
+        let mut others = self.inner.members.others().into_iter();
+        let Some(member) = others.find(|other| other.node_id() == node_id) else { return false };
         self.inner.members.introduce_to(&member).await.is_ok()
     }
 
