@@ -239,9 +239,13 @@ pub(crate) async fn found(
         let (leader, nodes) =
             tokio::join!(leader(endpoints, None, patience), describe_all(addresses, patience));
         let nodes = nodes?;
-        if let Some(leader) = leader {
-            let wait = grace(since.elapsed()).min(patience);
-            refuse_emptied_members(&leader.report, endpoints, addresses, &nodes, wait).await?;
+        let wait = grace(since.elapsed()).min(patience);
+        let living = match leader {
+            Some(leader) => Some(leader.report),
+            None => node_with_majority(endpoints, wait).await,
+        };
+        if let Some(living) = living {
+            refuse_emptied_members(&living, endpoints, addresses, &nodes, wait).await?;
         }
         // Only once, because later the endpoints may lead to the new cluster.
         endpoints = &[];
@@ -282,6 +286,17 @@ pub(crate) async fn found(
         };
         progress.wait(state, since, patience).await?;
     }
+}
+
+/// A node of a cluster whose majority answers at `endpoints`. Such a cluster is not lost, even if it is electing its leader.
+async fn node_with_majority(endpoints: &[String], patience: Duration) -> Option<NodeReport> {
+    let alive: Vec<_> = ask_all(endpoints, patience).await.into_iter().flatten().collect();
+    let answers = |member: &&Member| alive.iter().any(|node| node.node_id == member.node_id);
+    let has_majority = |node: &&NodeReport| {
+        let voters = || node.members.iter().filter(|member| member.is_voter);
+        voters().filter(answers).count() > voters().count() / 2
+    };
+    alive.iter().find(has_majority).cloned()
 }
 
 /// Whether a node has no leader, and calls one of `nodes` at an old address.
