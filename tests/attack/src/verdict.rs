@@ -1,4 +1,4 @@
-//! Prints the results, and writes the line of JSON for `tests/prove`.
+//! Prints the results, and writes the line of JSON for `tests/run`.
 
 use std::collections::BTreeMap;
 use std::error::Error;

@@ -21,7 +21,7 @@ enum Verb {
     Run(verbs::run::RunArgs),
     Sweep(verbs::sweep::SweepArgs),
     Meta(verbs::meta::MetaArgs),
-    Plants(verbs::plants::PlantsArgs),
+    Mutations(verbs::mutations::MutationsArgs),
     Damage(verbs::damage::DamageArgs),
     Scale(verbs::scale::ScaleArgs),
 }
@@ -33,7 +33,7 @@ fn main() -> ExitCode {
         Verb::Run(args) => verbs::run::run(&args),
         Verb::Sweep(args) => verbs::sweep::run(&args),
         Verb::Meta(args) => verbs::meta::run(&args),
-        Verb::Plants(args) => verbs::plants::run(&args),
+        Verb::Mutations(args) => verbs::mutations::run(&args),
         Verb::Damage(args) => verbs::damage::run(&args),
         Verb::Scale(args) => verbs::scale::run(&args),
     }

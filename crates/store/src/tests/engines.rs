@@ -84,7 +84,7 @@ mod postgres {
     use super::*;
     use crate::config::{Config, PostgresConfig};
 
-    /// The database is emptied. `tests/postgresql` makes one.
+    /// The database is emptied. `tests/e2e/postgresql` makes one.
     fn database() -> PostgresConfig {
         let url = std::env::var("LEASEHOLD_TEST_POSTGRES")
             .expect("LEASEHOLD_TEST_POSTGRES is the URL of a database for tests");

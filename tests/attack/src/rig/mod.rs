@@ -2,7 +2,7 @@
 
 mod cluster;
 mod daemon;
-#[path = "../../../harness/ports.rs"]
+#[path = "../../../e2e/harness/ports.rs"]
 mod ports;
 
 use std::path::{Path, PathBuf};

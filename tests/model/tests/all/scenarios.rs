@@ -1,4 +1,4 @@
-//! Scenarios of `tests/known-bugs.md` that only the model covers completely. A mutant repeats the bug of
+//! Scenarios of `tests/mutations/known-bugs.md` that only the model covers completely. A mutant repeats the bug of
 //! another system, and must break the same promise. The unchanged protocol must not break anything in the
 //! same configuration.
 

@@ -1,6 +1,6 @@
 //! Applications that use the client library and record what they see as a [history](crate::history).
 //!
-//! `leasehold-fire` runs them as processes against real daemons, and the [simulator](crate::simulation) runs
+//! `leasehold-chaos` runs them as processes against real daemons, and the [simulator](crate::simulation) runs
 //! them on virtual time. What differs is in the trait [`Notes`].
 //!
 //! * [`Worker`] increments counters in the store under leases.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::harm::Harm;
 use super::history::History;
 use super::image::{FileKind, Image};
-use super::plant::Plant;
+use super::mutation::Mutation;
 use super::trial::Trial;
 use crate::simulation::random;
 
@@ -161,8 +161,8 @@ fn swaps(image: &Image, harms: &mut Vec<Harm>) {
 }
 
 /// The cases of a planted bug: one on the follower and one on the leader.
-pub(crate) fn planted(history: &History, plant: Plant) -> Vec<(u64, Harm)> {
-    [history.follower, history.leader].map(|node| (node, Harm::Planted(plant))).into()
+pub(crate) fn planted(history: &History, mutation: Mutation) -> Vec<(u64, Harm)> {
+    [history.follower, history.leader].map(|node| (node, Harm::Planted(mutation))).into()
 }
 
 impl Case {
@@ -186,9 +186,9 @@ impl Case {
         if !self.harm.strike(image, self.node, history) {
             return None;
         }
-        if let Harm::Planted(plant) = self.harm {
+        if let Harm::Planted(mutation) = self.harm {
             let others = images.iter_mut().filter(|(id, _)| **id != self.node);
-            others.for_each(|(_, image)| plant.strike_others(image));
+            others.for_each(|(_, image)| mutation.strike_others(image));
         }
         let knowing = [history.leader, history.follower];
         Some(Trial {

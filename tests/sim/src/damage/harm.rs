@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::history::History;
 use super::image::Image;
-use super::plant;
+use super::mutation;
 
 /// One damage to one disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,7 +32,7 @@ pub(crate) enum Harm {
     /// The power fails before the operation with this number.
     PowerCut { photograph: usize, all: bool },
     /// Damage that only one check could detect, made invisible to that check.
-    Planted(plant::Plant),
+    Planted(mutation::Mutation),
 }
 
 /// The kinds of damage, for the report.
@@ -151,7 +151,7 @@ impl Harm {
                 true
             }
             Self::PowerCut { .. } => true,
-            Self::Planted(plant) => plant.strike(image, node, history),
+            Self::Planted(mutation) => mutation.strike(image, node, history),
         }
     }
 }
@@ -193,7 +193,7 @@ impl fmt::Display for Harm {
                 let whose = if *all { "of all" } else { "of one" };
                 write!(f, "power {whose} cut at step {photograph}")
             }
-            Self::Planted(plant) => write!(f, "planted: {plant}"),
+            Self::Planted(mutation) => write!(f, "planted: {mutation}"),
         }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! A script runs once on a simulated cluster ([`history`]). Then each case damages one disk in one way
 //! ([`harm`], [`cases`]). Nodes start on copies of the disks, and a trial decides whether they detect the
-//! damage ([`trial`]). The store is tested in the same way ([`store`]). [`plant`] has known bugs that the
+//! damage ([`trial`]). The store is tested in the same way ([`store`]). [`mutation`] has known bugs that the
 //! trials must detect.
 //!
 //! Deliberately absent: two faults at once, except a power cut of all nodes. `tests/sim/damage.md` says what
@@ -14,14 +14,14 @@ mod cluster;
 mod harm;
 mod history;
 mod image;
+mod mutation;
 mod notes;
-mod plant;
 mod report;
 mod run;
 mod store;
 mod trial;
 
-pub use plant::Plant;
+pub use mutation::Mutation;
 pub use report::Report;
 pub use run::{Depth, Options, run};
 pub use trial::Verdict;

@@ -10,7 +10,7 @@ use openraft_rt_sim::SimRuntime;
 
 use super::cases::{Case, Sampling, Which, cases, planted};
 use super::history::History;
-use super::plant::Plant;
+use super::mutation::Mutation;
 use super::report::{Report, Row, WHOLE};
 use super::store;
 use super::trial::Verdict;
@@ -37,7 +37,7 @@ pub struct Options {
     /// Runs only the case with this number.
     pub case: Option<usize>,
     /// Runs only the cases of this known bug, which must be detected.
-    pub plant: Option<Plant>,
+    pub mutation: Option<Mutation>,
 }
 
 impl Options {
@@ -141,14 +141,14 @@ impl World<'_> {
     }
 
     fn cases(&self) -> Vec<AnyCase> {
-        let Options { seed, case, plant, .. } = *self.options;
+        let Options { seed, case, mutation, .. } = *self.options;
         let sampling = self.options.sampling();
         let mut all = Vec::new();
         for which in [Which::Three, Which::One] {
             let history = self.history(which);
-            let harms = match plant {
+            let harms = match mutation {
                 None => cases(history, which, seed, sampling),
-                Some(plant) if which == Which::Three => planted(history, plant),
+                Some(mutation) if which == Which::Three => planted(history, mutation),
                 Some(_) => Vec::new(),
             };
             all.extend(harms.into_iter().map(|(node, harm)| (which, node, harm)));
@@ -158,7 +158,7 @@ impl World<'_> {
             .into_iter()
             .enumerate()
             .map(|(number, (which, node, harm))| AnyCase::Node(Case { number, which, node, harm }));
-        let store_cases = self.store.cases(seed, sampling, plant).into_iter().enumerate();
+        let store_cases = self.store.cases(seed, sampling, mutation).into_iter().enumerate();
         let store_cases = store_cases.map(|(number, case)| AnyCase::Store(nodes + number, case));
         let chosen = |any: &AnyCase| case.is_none_or(|case| case == any.number());
         node_cases.chain(store_cases).filter(chosen).collect()
@@ -216,9 +216,10 @@ impl World<'_> {
     }
 
     fn again(&self, number: usize) -> String {
-        let Options { seed, depth, plant, .. } = self.options;
+        let Options { seed, depth, mutation, .. } = self.options;
         let few = if *depth == Depth::Few { " --few" } else { "" };
-        let plant = plant.map(|plant| format!(" --plant {plant}")).unwrap_or_default();
-        format!("leasehold-sim damage --seed {seed}{few}{plant} --case {number}")
+        let mutation =
+            mutation.map(|mutation| format!(" --mutation {mutation}")).unwrap_or_default();
+        format!("leasehold-sim damage --seed {seed}{few}{mutation} --case {number}")
     }
 }

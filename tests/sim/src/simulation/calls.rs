@@ -22,8 +22,8 @@ use tonic::body::Body;
 use tonic::codegen::{Service, http};
 use tonic::transport::Endpoint;
 
+use super::mutations::Bug;
 use super::network::{Connection, Network, PipeEnd, Place, Session, pipe};
-use super::planted::Bug;
 use super::process::SimProcesses;
 
 /// A part of a request or a response.

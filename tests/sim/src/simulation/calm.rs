@@ -64,7 +64,7 @@ impl Calm {
             clocks: clocks(),
             network: self.network.clone(),
             reporter: self.reporter.clone(),
-            plant: None,
+            mutation: None,
             started_before: false,
             is_new: false,
             look_every: u64::MAX,

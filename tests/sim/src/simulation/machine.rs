@@ -20,9 +20,9 @@ use super::bad_voter::{BadVoter, Wrong};
 use super::calls::{self, Call};
 use super::clocks::MachineClocks;
 use super::fingerprint::digest;
+use super::mutations::Bug;
 use super::network::{Knock, Network, Place};
-use super::plan::Plant;
-use super::planted::Bug;
+use super::plan::Mutation;
 use super::process::{self, Pid, SimProcesses, WORLD};
 use super::seen::{Reporter, Seen, StateSeen};
 use super::transport::Port;
@@ -48,7 +48,7 @@ pub(crate) struct Boot {
     pub(crate) clocks: MachineClocks,
     pub(crate) network: Network,
     pub(crate) reporter: Reporter,
-    pub(crate) plant: Option<Plant>,
+    pub(crate) mutation: Option<Mutation>,
     pub(crate) started_before: bool,
     /// Whether the node was not a member when the cluster was founded.
     pub(crate) is_new: bool,
@@ -60,7 +60,7 @@ pub(crate) struct Boot {
 pub(crate) async fn run(boot: Boot) {
     let (id, reporter, look_every) = (boot.machine, boot.reporter.clone(), boot.look_every);
     let founds = boot.founds.clone();
-    let (network, pid, plant) = (boot.network.clone(), boot.pid, boot.plant);
+    let (network, pid, mutation) = (boot.network.clone(), boot.pid, boot.mutation);
     let (clocks, started_before, is_new) = (boot.clocks.clone(), boot.started_before, boot.is_new);
     let late = boot.config.timing.election_max * 2;
     let (feed, changes) = broadcast::channel(boot.config.limits.feed_lag_max);
@@ -70,7 +70,7 @@ pub(crate) async fn run(boot: Boot) {
     match start(boot, feed).await {
         Err(why) => reporter.say(Seen::Booted { node: id, outcome: Err(why) }),
         Ok(node) => {
-            network.attach(id, pid, voter(node.peer_handler(), plant, started_before, is_new));
+            network.attach(id, pid, voter(node.peer_handler(), mutation, started_before, is_new));
             let knocks = network.listen(Place::Node(id), pid);
             let feed = node.applied();
             if let Some(members) = founds {
@@ -79,11 +79,11 @@ pub(crate) async fn run(boot: Boot) {
             process::spawn_in(pid, audit(node.clone(), feed, id, reporter.clone(), look_every));
             process::spawn_in(pid, watch_role(node.clone(), id, reporter.clone()));
             process::spawn_in(pid, watch_failure(node.clone(), id, reporter.clone()));
-            if plant == Some(Plant::NewLeaderCountsLate) {
+            if mutation == Some(Mutation::NewLeaderCountsLate) {
                 process::spawn_in(pid, count_late(node.clone(), clocks, late));
             }
             reporter.say(Seen::Booted { node: id, outcome: Ok(node.clone()) });
-            serve_clients(node, for_clients, &config, knocks, plant).await;
+            serve_clients(node, for_clients, &config, knocks, mutation).await;
         }
     }
 }
@@ -117,7 +117,7 @@ async fn serve_clients(
     changes: broadcast::Receiver<Arc<Change>>,
     config: &Config,
     mut knocks: mpsc::UnboundedReceiver<Knock>,
-    plant: Option<Plant>,
+    mutation: Option<Mutation>,
 ) {
     let (_stopper, stopping) = leasehold_host::stopping();
     let (service, tasks) = lease_service(node.clone(), changes, config, &stopping);
@@ -126,26 +126,26 @@ async fn serve_clients(
     while let Some(knock) = knocks.recv().await {
         let Ok(call) = knock.downcast::<Call>() else { continue };
         connection += 1;
-        let (bug, service, node) = (Bug::of_node(plant, &memory), service.clone(), node.clone());
+        let (bug, service, node) = (Bug::of_node(mutation, &memory), service.clone(), node.clone());
         drop(SimProcesses::spawn(async move {
             calls::answer(service, *call, connection, bug.clone()).await;
             if let Some(bug) = bug {
-                ended(node, bug.claims(), plant).await;
+                ended(node, bug.claims(), mutation).await;
             }
         }));
     }
 }
 
 /// Only the client ends or renews its claims, also when its connection breaks, unless a bug is planted.
-async fn ended(node: Node<SimProcesses>, claims: Vec<RequestId>, plant: Option<Plant>) {
-    match plant {
-        Some(Plant::NodeCancelsWhenAConnectionBreaks) => {
+async fn ended(node: Node<SimProcesses>, claims: Vec<RequestId>, mutation: Option<Mutation>) {
+    match mutation {
+        Some(Mutation::NodeCancelsWhenAConnectionBreaks) => {
             for request in claims {
                 let cancel = Command::Cancel { request, caller: Caller::NODE, work_stopped: false };
                 drop(node.propose(Source::NODE, cancel));
             }
         }
-        Some(Plant::NodeRenewsForTheDead) if !claims.is_empty() => loop {
+        Some(Mutation::NodeRenewsForTheDead) if !claims.is_empty() => loop {
             let renew =
                 Renew { tokens: Vec::new(), requests: claims.clone(), caller: Caller::NODE };
             let outcome = match node.propose(Source::NODE, Command::Renew(renew)) {
@@ -213,14 +213,14 @@ async fn found(node: Node<SimProcesses>, members: Vec<Member>) {
 /// The handler that answers a node's peers. It votes wrongly if such a bug is planted.
 fn voter(
     node: Arc<dyn PeerHandler>,
-    plant: Option<Plant>,
+    mutation: Option<Mutation>,
     started_before: bool,
     is_new: bool,
 ) -> Arc<dyn PeerHandler> {
-    let wrong = match plant {
-        Some(Plant::RestartedNodeGivesNoVotes) if started_before => Wrong::Silent,
-        Some(Plant::VotesDeposeALeader) => Wrong::Disloyal,
-        Some(Plant::NewMemberLacksTheLog) if is_new => Wrong::Forgetful,
+    let wrong = match mutation {
+        Some(Mutation::RestartedNodeGivesNoVotes) if started_before => Wrong::Silent,
+        Some(Mutation::VotesDeposeALeader) => Wrong::Disloyal,
+        Some(Mutation::NewMemberLacksTheLog) if is_new => Wrong::Forgetful,
         _ => return node,
     };
     Arc::new(BadVoter::new(node, wrong))

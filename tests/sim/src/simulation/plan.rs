@@ -114,7 +114,7 @@ impl FaultClass {
 
 /// A bug that can be planted, to test whether the checks detect it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, clap::ValueEnum)]
-pub enum Plant {
+pub enum Mutation {
     /// The disks of nodes report syncs that they did not do.
     SyncLies,
     /// The clocks of nodes run 50 % too fast, and so does lease time.
@@ -171,7 +171,7 @@ pub enum Plant {
     LeaderIsNotNamed,
 }
 
-impl Plant {
+impl Mutation {
     /// The first word of the name of the oracle that must detect this bug. `None` if any oracle may detect
     /// it.
     ///
@@ -208,7 +208,7 @@ pub(crate) enum Trial {
 pub(crate) struct Plan {
     pub(crate) seed: u64,
     pub(crate) classes: BTreeSet<FaultClass>,
-    pub(crate) plant: Option<Plant>,
+    pub(crate) mutation: Option<Mutation>,
     pub(crate) slow: Option<SlowWorld>,
     /// Number of machines for nodes.
     pub(crate) nodes: u64,
@@ -251,7 +251,11 @@ pub(crate) struct Plan {
 
 impl Plan {
     /// Derives the plan from the seed. The classes in `without` are disabled.
-    pub(crate) fn new(seed: u64, plant: Option<Plant>, without: &BTreeSet<FaultClass>) -> Self {
+    pub(crate) fn new(
+        seed: u64,
+        mutation: Option<Mutation>,
+        without: &BTreeSet<FaultClass>,
+    ) -> Self {
         let mut swarm = random::stream(seed, "swarm");
         let mut classes: BTreeSet<FaultClass> =
             FaultClass::all().filter(|_| swarm.bool()).collect();
@@ -278,7 +282,7 @@ impl Plan {
         };
         Self {
             seed,
-            plant,
+            mutation,
             slow: None,
             nodes: if resizes { founders + SPARES } else { founders },
             founders,
@@ -427,7 +431,7 @@ impl fmt::Display for SlowWorld {
     }
 }
 
-impl fmt::Display for Plant {
+impl fmt::Display for Mutation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&word(self))
     }

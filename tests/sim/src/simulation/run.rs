@@ -8,7 +8,7 @@ use openraft_rt_sim::SimRuntime;
 
 use super::oracles::Violation;
 use super::panics;
-use super::plan::{FaultClass, Plan, Plant};
+use super::plan::{FaultClass, Mutation, Plan};
 use super::process::{self, true_time};
 use super::report::Figures;
 use super::slow::SlowWorld;
@@ -21,8 +21,8 @@ pub struct Options {
     /// The seed, which decides everything else.
     pub seed: u64,
     /// A known bug that the run must detect.
-    pub plant: Option<Plant>,
-    /// A slow world in place of an ordinary run. It has no plant and no classes of faults.
+    pub mutation: Option<Mutation>,
+    /// A slow world in place of an ordinary run. It has no mutation and no classes of faults.
     pub slow: Option<SlowWorld>,
     /// Classes of faults to leave out.
     pub without: BTreeSet<FaultClass>,
@@ -34,7 +34,7 @@ impl Options {
     fn plan(&self) -> Plan {
         match self.slow {
             Some(world) => Plan::slow(self.seed, world),
-            None => Plan::new(self.seed, self.plant, &self.without),
+            None => Plan::new(self.seed, self.mutation, &self.without),
         }
     }
 }

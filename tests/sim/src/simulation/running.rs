@@ -11,7 +11,7 @@ use leasehold_raft::{Execution, Limits, NodeConfig};
 use super::lying_disk::LyingDisk;
 use super::members::{cluster_name, founders, member};
 use super::network::Place;
-use super::plan::{FaultClass, Plan, Plant};
+use super::plan::{FaultClass, Mutation, Plan};
 use super::process;
 use super::random::{self, PoorRandom, SeededRandom};
 use super::world::{Machine, PowerCut, World};
@@ -33,7 +33,7 @@ impl World {
         if machine.boots > 1 && tears(machine, &plan.limits) {
             self.figures.count("torn tails cut");
         }
-        let lies = plan.plant == Some(Plant::SyncLies);
+        let lies = plan.mutation == Some(Mutation::SyncLies);
         let mount = machine.disk.mount();
         let disk: Arc<dyn Disk> = if lies { Arc::new(LyingDisk(mount)) } else { mount };
         let boot = machine::Boot {
@@ -49,7 +49,7 @@ impl World {
             clocks: machine.clocks.clone(),
             network,
             reporter,
-            plant: plan.plant,
+            mutation: plan.mutation,
             started_before: machine.boots > 1,
             is_new: id > plan.founders || machine.disks > 0,
             look_every: plan.look_every,
@@ -86,7 +86,7 @@ impl World {
             reporter: self.reporter.clone(),
             commit: process::SYNC,
             queue_max: self.plan.store_queue_max,
-            plant: self.plan.plant,
+            mutation: self.plan.mutation,
             memory: self.store.memory.clone(),
         };
         process::spawn_in(pid, store::run(boot));
@@ -111,7 +111,7 @@ impl World {
         let pid = process::new_process();
         machine.pid = Some(pid);
         let stream = |what: &str| random::stream(plan.seed, &format!("{what} {id} {life}"));
-        let poor = plan.plant == Some(Plant::RequestIdsRepeat);
+        let poor = plan.mutation == Some(Mutation::RequestIdsRepeat);
         let ids: Arc<dyn Random> = match poor {
             true => Arc::new(PoorRandom::default()),
             false => Arc::new(SeededRandom::new(stream("ids"))),
@@ -132,7 +132,7 @@ impl World {
         };
         process::spawn_in(pid, client::run(boot));
         self.network.forget_addresses(Place::Client(id));
-        if plan.plant == Some(Plant::ClientNeverEnds) {
+        if plan.mutation == Some(Mutation::ClientNeverEnds) {
             process::spawn_in(pid, std::future::pending());
         }
     }
@@ -169,7 +169,7 @@ fn habits(plan: &Plan) -> Habits {
         stops_one_in: if plan.has(FaultClass::ClientPause) { 8 } else { 0 },
         pause: Duration::from_millis(800),
         increments_only: false,
-        never_checks: plan.plant == Some(Plant::ApplicationNeverChecks),
+        never_checks: plan.mutation == Some(Mutation::ApplicationNeverChecks),
     }
 }
 
@@ -184,8 +184,8 @@ fn node_config(plan: &Plan, id: u64, disk_id: DiskId) -> NodeConfig {
         limits: plan.limits.clone(),
         snapshots: plan.snapshots.clone(),
         execution: Execution::Tasks { sync: process::SYNC },
-        settings: match plan.plant {
-            Some(Plant::EndedIdsStay) => {
+        settings: match plan.mutation {
+            Some(Mutation::EndedIdsStay) => {
                 Settings { ended_memory_ms: 3_600_000, ..plan.settings.clone() }
             }
             _ => plan.settings.clone(),

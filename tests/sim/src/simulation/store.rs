@@ -11,9 +11,9 @@ use leasehold_types::with_causes;
 use redb::StorageBackend;
 
 use super::calls::{self, Call};
+use super::mutations::{Bug, Memory};
 use super::network::{Network, Place};
-use super::plan::Plant;
-use super::planted::{Bug, Memory};
+use super::plan::Mutation;
 use super::process::{Pid, SimProcesses};
 use super::seen::{Reporter, Seen};
 
@@ -25,13 +25,13 @@ pub(crate) struct Boot {
     pub(crate) commit: Duration,
     /// Maximum number of requests in each queue of the store.
     pub(crate) queue_max: usize,
-    pub(crate) plant: Option<Plant>,
+    pub(crate) mutation: Option<Mutation>,
     pub(crate) memory: Arc<Mutex<Memory>>,
 }
 
 /// Runs the store's process until its disk fails.
 pub(crate) async fn run(boot: Boot) {
-    let Boot { pid, file, network, reporter, commit, queue_max, plant, memory } = boot;
+    let Boot { pid, file, network, reporter, commit, queue_max, mutation, memory } = boot;
     memory.lock().unwrap_or_else(PoisonError::into_inner).restarted();
     let execution = Execution::Tasks { commit, runtime: Arc::new(SimProcesses) };
     let config = Config { queue_max, ..Config::default() };
@@ -53,7 +53,7 @@ pub(crate) async fn run(boot: Boot) {
     while let Some(knock) = knocks.recv().await {
         if let Ok(call) = knock.downcast::<Call>() {
             connection += 1;
-            let bug = Bug::of_store(plant, &memory);
+            let bug = Bug::of_store(mutation, &memory);
             drop(SimProcesses::spawn(calls::answer(service.clone(), *call, connection, bug)));
         }
     }

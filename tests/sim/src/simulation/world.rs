@@ -19,11 +19,11 @@ use tokio::sync::mpsc;
 use super::client::Progress;
 use super::clocks::MachineClocks;
 use super::members::disk_id;
+use super::mutations::Memory;
 use super::network::{Did, Network, Place};
 use super::operator::Operator;
 use super::oracles::{Court, Violation};
-use super::plan::{FaultClass, Plan, Plant};
-use super::planted::Memory;
+use super::plan::{FaultClass, Mutation, Plan};
 use super::process::{self, Pid, SimProcesses, true_time};
 use super::random;
 use super::report::Figures;
@@ -148,7 +148,7 @@ impl World {
             machines: BTreeMap::new(),
             clients: BTreeMap::new(),
             store: StoreMachine {
-                file: StoreFile::new(plan.plant == Some(Plant::StoreAnswersBeforeSync)),
+                file: StoreFile::new(plan.mutation == Some(Mutation::StoreAnswersBeforeSync)),
                 pid: None,
                 memory: Arc::default(),
             },
@@ -258,12 +258,12 @@ impl World {
         };
         let start = Duration::from_millis(self.chance.u64(0..100_000_000));
         let mut rates = [self.chance.i64(-most..=most), self.chance.i64(-most..=most)];
-        match (self.plan.plant, place) {
-            (Some(Plant::LeaderClockRunsFast), Place::Node(_)) => rates = [500_000; 2],
-            (Some(Plant::LeaderClockRunsSlow), Place::Node(_)) => rates = [-500_000; 2],
+        match (self.plan.mutation, place) {
+            (Some(Mutation::LeaderClockRunsFast), Place::Node(_)) => rates = [500_000; 2],
+            (Some(Mutation::LeaderClockRunsSlow), Place::Node(_)) => rates = [-500_000; 2],
             _ => {}
         }
-        let counts_sleep = self.plan.plant != Some(Plant::HolderForgetsSuspension);
+        let counts_sleep = self.plan.mutation != Some(Mutation::HolderForgetsSuspension);
         MachineClocks::new(start, rates[0], rates[1], counts_sleep)
     }
 

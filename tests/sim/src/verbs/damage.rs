@@ -9,7 +9,7 @@ use clap::ValueEnum;
 use serde_json::json;
 use tracing_subscriber::filter::Targets;
 
-use leasehold_sim::damage::{self, Depth, Options, Plant};
+use leasehold_sim::damage::{self, Depth, Mutation, Options};
 
 /// Damages every durable file of nodes and stores; each damage must be detected or harmless
 #[derive(Debug, clap::Args)]
@@ -21,7 +21,7 @@ Exit codes:
 Examples:
   leasehold-sim damage --seed 7
   leasehold-sim damage --seed 7 --case 1234
-  leasehold-sim damage --plant sealed-tail-cut")]
+  leasehold-sim damage --mutation sealed-tail-cut")]
 pub(crate) struct DamageArgs {
     /// Seed of the histories and of the sampling in large files
     #[arg(long, default_value_t = 1)]
@@ -37,7 +37,7 @@ pub(crate) struct DamageArgs {
 
     /// Plant a known bug; exit code 1 means that it was detected
     #[arg(long)]
-    plant: Option<Plant>,
+    mutation: Option<Mutation>,
 
     /// Print the log of the nodes, with a filter such as info or leasehold_raft=debug
     #[arg(long, value_name = "FILTER")]
@@ -68,7 +68,7 @@ pub(crate) fn run(args: &DamageArgs) -> ExitCode {
         depth: if args.few { Depth::Few } else { Depth::Full },
         threads: args.threads,
         case: args.case,
-        plant: args.plant,
+        mutation: args.mutation,
     };
     let report = match damage::run(&options, &|line| println!("{line}")) {
         Ok(report) => report,
@@ -84,27 +84,27 @@ pub(crate) fn run(args: &DamageArgs) -> ExitCode {
         args.threads,
         args.seed
     );
-    let is_whole = !args.few && args.case.is_none() && args.plant.is_none();
+    let is_whole = !args.few && args.case.is_none() && args.mutation.is_none();
     let lacks = match is_whole {
         true => report.lacks(args.corruptions, args.power_cuts),
         false => Vec::new(),
     };
     lacks.iter().for_each(|what| println!("TOO LITTLE: {what}"));
-    let plants = if is_whole { Plant::value_variants() } else { &[] };
-    let noticed = plants.iter().filter(|plant| is_noticed(**plant)).count();
+    let mutations = if is_whole { Mutation::value_variants() } else { &[] };
+    let noticed = mutations.iter().filter(|mutation| is_noticed(**mutation)).count();
     let mut found = report.to_json(args.seed);
     found["planted_bugs_noticed"] = json!(noticed);
     let is_written = figures::write(args.json.as_deref(), &found);
-    let is_good = report.violations.is_empty() && lacks.is_empty() && noticed == plants.len();
+    let is_good = report.violations.is_empty() && lacks.is_empty() && noticed == mutations.len();
     if is_good && is_written { ExitCode::SUCCESS } else { ExitCode::from(1) }
 }
 
 /// Whether a few cases notice a known bug.
-fn is_noticed(plant: Plant) -> bool {
+fn is_noticed(mutation: Mutation) -> bool {
     let options =
-        Options { seed: 3, depth: Depth::Few, threads: 2, case: None, plant: Some(plant) };
+        Options { seed: 3, depth: Depth::Few, threads: 2, case: None, mutation: Some(mutation) };
     let is_noticed =
         damage::run(&options, &|_| {}).is_ok_and(|report| !report.violations.is_empty());
-    println!("planted {plant}: {}", if is_noticed { "noticed" } else { "NOT NOTICED" });
+    println!("planted {mutation}: {}", if is_noticed { "noticed" } else { "NOT NOTICED" });
     is_noticed
 }

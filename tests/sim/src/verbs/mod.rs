@@ -5,7 +5,7 @@ pub(crate) mod crowd;
 pub(crate) mod damage;
 mod figures;
 pub(crate) mod meta;
-pub(crate) mod plants;
+pub(crate) mod mutations;
 pub(crate) mod run;
 pub(crate) mod scale;
 mod seeds;

@@ -4,7 +4,7 @@ use super::print_log;
 use std::process::ExitCode;
 use tracing_subscriber::filter::Targets;
 
-use leasehold_sim::simulation::{self, Ended, FaultClass, Options, Plant, SlowWorld};
+use leasehold_sim::simulation::{self, Ended, FaultClass, Mutation, Options, SlowWorld};
 
 /// Runs the simulated cluster with one seed
 #[derive(Debug, clap::Args)]
@@ -16,7 +16,7 @@ Exit codes:
 Examples:
   leasehold-sim run --seed 81
   leasehold-sim run --seed 81 --trace
-  leasehold-sim run --seed 1 --plant store-forgets-marks")]
+  leasehold-sim run --seed 1 --mutation store-forgets-marks")]
 pub(crate) struct RunArgs {
     /// Seed that decides everything in the run
     #[arg(long)]
@@ -32,10 +32,10 @@ pub(crate) struct RunArgs {
 
     /// Plant a known bug, to test whether it is detected
     #[arg(long)]
-    plant: Option<Plant>,
+    mutation: Option<Mutation>,
 
     /// Run a slow world, which checks that the cluster serves during slowness
-    #[arg(long, value_name = "WORLD", num_args = 0..=1, default_missing_value = "random", conflicts_with = "plant")]
+    #[arg(long, value_name = "WORLD", num_args = 0..=1, default_missing_value = "random", conflicts_with = "mutation")]
     slow: Option<SlowWorld>,
 
     /// Classes of faults to leave out
@@ -55,7 +55,7 @@ pub(crate) fn run(args: &RunArgs) -> ExitCode {
     print_log(args.log.as_ref());
     let options = Options {
         seed: args.seed,
-        plant: args.plant,
+        mutation: args.mutation,
         slow: args.slow,
         without: args.without.iter().copied().collect(),
         trace: args.trace,
@@ -91,8 +91,8 @@ pub(super) fn tell(options: &Options, ended: &Ended, blame: bool) {
 
 fn command(options: &Options) -> String {
     let mut command = format!("leasehold-sim run --seed {}", options.seed);
-    if let Some(plant) = options.plant {
-        command += &format!(" --plant {plant}");
+    if let Some(mutation) = options.mutation {
+        command += &format!(" --mutation {mutation}");
     }
     if let Some(world) = options.slow {
         command += &format!(" --slow {world}");

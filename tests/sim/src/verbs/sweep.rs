@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use leasehold_sim::simulation::{self, Figures, Options, Plant, SlowWorld};
+use leasehold_sim::simulation::{self, Figures, Mutation, Options, SlowWorld};
 use serde_json::json;
 
 use super::{figures, seeds};
@@ -22,7 +22,7 @@ The last line is the figures as one JSON object.
 
 Examples:
   leasehold-sim sweep --seeds 0..2000 --json figures.json
-  leasehold-sim sweep --seeds 0..100 --few --plant sync-lies")]
+  leasehold-sim sweep --seeds 0..100 --few --mutation sync-lies")]
 pub(crate) struct SweepArgs {
     /// Range of seeds, without the last one
     #[arg(long, value_name = "FROM..TO", value_parser = seeds::parse)]
@@ -34,10 +34,10 @@ pub(crate) struct SweepArgs {
 
     /// Plant a known bug, and print every seed that detects it
     #[arg(long)]
-    plant: Option<Plant>,
+    mutation: Option<Mutation>,
 
     /// Run slow worlds, which check that the cluster serves during slowness
-    #[arg(long, value_name = "WORLD", num_args = 0..=1, default_missing_value = "random", conflicts_with = "plant")]
+    #[arg(long, value_name = "WORLD", num_args = 0..=1, default_missing_value = "random", conflicts_with = "mutation")]
     slow: Option<SlowWorld>,
 
     /// Stop after this many failures
@@ -56,13 +56,14 @@ pub(crate) struct SweepArgs {
 pub(crate) fn run(args: &SweepArgs) -> ExitCode {
     let started = Instant::now();
     let (mut figures, mut failed) = (Figures::default(), 0);
-    let options = |seed| Options { seed, plant: args.plant, slow: args.slow, ..Options::default() };
+    let options =
+        |seed| Options { seed, mutation: args.mutation, slow: args.slow, ..Options::default() };
     let work = |seed| simulation::run(&options(seed));
     seeds::each(&args.seeds, args.threads, work, |seed, ended| {
         figures.add(&ended.figures);
         if let Some(violation) = &ended.violation {
             failed += 1;
-            match args.plant {
+            match args.mutation {
                 Some(_) => {
                     println!("seed {seed} noticed it: {}: {}", violation.oracle, violation.what);
                 }

@@ -5,7 +5,7 @@ use leasehold_sim::damage::{Depth, Options, run};
 
 #[test]
 fn damage_is_detected_or_harmless_whatever_the_file_and_never_wrong() {
-    let options = Options { seed: 3, depth: Depth::Few, threads: 2, case: None, plant: None };
+    let options = Options { seed: 3, depth: Depth::Few, threads: 2, case: None, mutation: None };
     let report = run(&options, &|line| println!("{line}")).expect("the script ends");
     assert_eq!(report.violations, Vec::<String>::new());
     // Each kind of file and damage was tested, and both verdicts occurred.

@@ -1,12 +1,12 @@
 //! Tests the simulator with a few seeds and one planted bug. `leasehold-sim sweep` runs many seeds, and
-//! `leasehold-sim plants` plants all bugs.
+//! `leasehold-sim mutations` plants all bugs.
 
 use std::process::Command;
 
-use leasehold_sim::simulation::{Ended, Options, Plant, SlowWorld, run};
+use leasehold_sim::simulation::{Ended, Mutation, Options, SlowWorld, run};
 
-fn ended(seed: u64, plant: Option<Plant>) -> Ended {
-    run(&Options { seed, plant, ..Options::default() })
+fn ended(seed: u64, mutation: Option<Mutation>) -> Ended {
+    run(&Options { seed, mutation, ..Options::default() })
 }
 
 #[test]
@@ -45,7 +45,7 @@ fn too_little_in_too_many_seeds_is_said() {
 
 #[test]
 fn a_node_whose_syncs_are_lies_is_noticed_before_any_power_is_cut() {
-    let noticed = (0..60).find_map(|seed| ended(seed, Some(Plant::SyncLies)).violation);
+    let noticed = (0..60).find_map(|seed| ended(seed, Some(Mutation::SyncLies)).violation);
     assert_eq!(noticed.expect("noticed").oracle, "S11 applied is on a majority's disks");
 }
 

@@ -1,6 +1,6 @@
 //! A cluster whose nodes communicate by gRPC on loopback.
 
-#[path = "../../../../../tests/harness/ports.rs"]
+#[path = "../../../../../tests/e2e/harness/ports.rs"]
 mod ports;
 
 use std::collections::BTreeMap;

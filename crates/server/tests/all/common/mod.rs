@@ -1,6 +1,6 @@
 //! Starts nodes in the test's process, with real ports, real disks and short timings.
 
-#[path = "../../../../../tests/harness/ports.rs"]
+#[path = "../../../../../tests/e2e/harness/ports.rs"]
 mod ports;
 
 use std::future::Future;

@@ -18,7 +18,7 @@ use leasehold_types::{FencingToken, ResourceName, StoreRefusal};
 
 use super::cases::Sampling;
 use super::harm::HarmKind;
-use super::plant::Plant;
+use super::mutation::Mutation;
 use super::report::Row;
 use super::trial::Verdict;
 use crate::simulation::random;
@@ -108,12 +108,12 @@ impl Story {
         &self,
         seed: u64,
         sampling: Sampling,
-        plant: Option<Plant>,
+        mutation: Option<Mutation>,
     ) -> Vec<StoreCase> {
-        if let Some(plant) = plant {
+        if let Some(mutation) = mutation {
             let harm = StoreHarm::Planted;
             let planted = StoreCase { stopped: false, file: DATABASE, harm };
-            return if plant == Plant::WitnessForgotten { vec![planted] } else { Vec::new() };
+            return if mutation == Mutation::WitnessForgotten { vec![planted] } else { Vec::new() };
         }
         let mut cases = Vec::new();
         for stopped in [false, true] {

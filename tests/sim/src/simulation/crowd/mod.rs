@@ -133,7 +133,7 @@ fn play(
                 reporter,
                 commit: SYNC,
                 queue_max: writes_max,
-                plant: None,
+                mutation: None,
                 memory: Arc::default(),
             }),
         );

@@ -7,7 +7,7 @@ use leasehold_disk::{BootId, DiskId, Identity};
 
 use super::super::members::disk_id;
 use super::super::old_copy;
-use super::super::plan::{FaultClass, Plant};
+use super::super::plan::{FaultClass, Mutation};
 use super::super::seen::Seen;
 use super::super::world::{Due, Machine, PowerCut, World};
 
@@ -61,7 +61,7 @@ impl World {
     /// majority loses its data.
     pub(super) fn lose_memory(&mut self, class: FaultClass) -> Option<String> {
         let victim = self.plan.seed % self.plan.founders + 1;
-        let lies = self.plan.plant == Some(Plant::WipedNodeKeepsItsIdentity);
+        let lies = self.plan.mutation == Some(Mutation::WipedNodeKeepsItsIdentity);
         // The cluster could never be founded if a member lost its data before. And while the members change, a second
         // node must not lose its data.
         if self.leaderships() == 0 || !self.members_are_settled() {

@@ -29,7 +29,7 @@ use leasehold_types::{
 use super::machine;
 use super::network::Place;
 use super::oracles::Violation;
-use super::plan::{Plant, Trial};
+use super::plan::{Mutation, Trial};
 use super::process::{self, SimProcesses, true_time};
 use super::seen::{Seen, StateSeen};
 use super::world::{Machine, World};
@@ -88,7 +88,7 @@ impl World {
         let settled = ttl.max(self.plan.timing.barrier_deadline + Duration::from_secs(2));
         self.live_until(true_time() + settled).await?;
         // A bug for a later check must not be detected here.
-        let aim = self.plan.plant.and_then(Plant::aims_at);
+        let aim = self.plan.mutation.and_then(Mutation::aims_at);
         if aim.is_none_or(|oracle| ["L8", "L9"].contains(&oracle)) {
             self.see(true_time(), Seen::Calm { is_calm: true })?;
             let leader = self.leading_machine();

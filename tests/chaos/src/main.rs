@@ -1,0 +1,119 @@
+//! Tests release builds of nodes, stores and clients under faults: kills, pauses, partitions, full disks.
+//!
+//! Each process has its own network namespace. Clients take leases and increment counters in a store that
+//! compares fencing tokens. A run passes if:
+//! - no acknowledged increment is missing;
+//! - the recorded answers are consistent (see [`leasehold_sim::history`]);
+//! - the control has lost increments. The control writes without fencing. If it loses nothing, the faults
+//!   were too weak to show anything.
+//!
+//! Reading order: [`profile`] (duration and load), [`mod@run`], [`nemesis`] (the faults), [`rig`] (processes
+//! and network), [`client`] (the application), [`judge`] with [`counters`].
+
+mod client;
+mod counters;
+mod eio;
+mod judge;
+mod nemesis;
+mod paths;
+mod power;
+mod prerequisites;
+mod profile;
+mod rig;
+mod run;
+mod tally;
+mod traced;
+mod verdict;
+
+use std::error::Error;
+use std::process::ExitCode;
+
+use clap::{Parser, Subcommand};
+use tokio::signal::unix::{SignalKind, signal};
+
+/// The result of a step of a run. An error means that the run has no verdict.
+pub(crate) type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
+
+/// Tests real processes under faults
+#[derive(Debug, Parser)]
+#[command(
+    name = "leasehold-chaos",
+    version,
+    max_term_width = 100,
+    after_help = "\
+Exit codes:
+  0  every promise was kept, and enough happened to mean something
+  1  a promise was broken, or too little happened
+  2  there is no verdict: something is missing, or broke in the run itself"
+)]
+struct Arguments {
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+#[derive(Debug, Subcommand)]
+enum Verb {
+    /// Runs clusters under faults and checks what clients saw (needs root, iproute2, nftables, a C compiler)
+    Run(run::RunArgs),
+    /// Fails every sync of a node and of a store once (also needs strace)
+    Eio(eio::EioArgs),
+    /// Cuts the power of a node and of a store at every sync (also needs strace)
+    Power(power::PowerArgs),
+    /// One client of a run
+    #[command(hide = true)]
+    Client(client::ClientArgs),
+}
+
+fn main() -> ExitCode {
+    let arguments = Arguments::parse();
+    // Uses one thread, because only the thread that created the network is in its namespace.
+    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+        Ok(runtime) => runtime,
+        Err(error) => return no_verdict(&error),
+    };
+    match runtime.block_on(run(arguments.verb)) {
+        Ok(true) => ExitCode::SUCCESS,
+        Ok(false) => ExitCode::from(1),
+        Err(error) => no_verdict(&*error),
+    }
+}
+
+fn no_verdict(error: &dyn Error) -> ExitCode {
+    eprintln!("leasehold-chaos: {error}");
+    ExitCode::from(2)
+}
+
+async fn run(verb: Verb) -> Outcome<bool> {
+    match verb {
+        Verb::Run(args) => {
+            prerequisites::check(&[NETWORK, COMPILER].concat())?;
+            until_interrupted(run::run(args)).await
+        }
+        Verb::Eio(args) => {
+            prerequisites::check(&[NETWORK, STRACE].concat())?;
+            until_interrupted(eio::run(args)).await
+        }
+        Verb::Power(args) => {
+            prerequisites::check(&[NETWORK, STRACE].concat())?;
+            until_interrupted(power::run(args)).await
+        }
+        Verb::Client(args) => client::run(args).await.map(|()| true),
+    }
+}
+
+const NETWORK: &[(&str, &str)] =
+    &[("ip", "iproute2"), ("nft", "nftables"), ("setpriv", "util-linux")];
+const COMPILER: &[(&str, &str)] = &[("cc", "gcc")];
+const STRACE: &[(&str, &str)] =
+    &[("ip", "iproute2"), ("nft", "nftables"), ("setpriv", "util-linux"), ("strace", "strace")];
+
+/// Runs until the end or a signal. A signal drops the run, because dropping it cleans up.
+async fn until_interrupted(run: impl Future<Output = Outcome<bool>>) -> Outcome<bool> {
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    tokio::select! {
+        outcome = run => outcome,
+        _ = interrupt.recv() => Err("interrupted".into()),
+        _ = terminate.recv() => Err("told to end".into()),
+    }
+}

@@ -1,0 +1,178 @@
+//! The virtual network of a run: one network namespace for each host, and one for the bridge between them.
+//!
+//! This process is in the namespace of the bridge, so partitions do not affect its own requests. On each
+//! host, the names of the other hosts resolve to loopback addresses. A [`proxy`](super::proxy) listens there
+//! and can disturb each directed link. Packets between hosts carry real addresses, which a
+//! [`partition`](super::partition) matches.
+//!
+//! The names of the namespaces contain the process id of the run. Dropping the network removes them.
+
+use std::fs::File;
+use std::io::Write as _;
+use std::os::fd::AsFd as _;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+
+use super::dates::Dates;
+use crate::Outcome;
+
+/// The prefix of all namespaces. The process id of the run follows.
+const PREFIX: &str = "leasehold-chaos-";
+
+/// A machine of the run.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct Host {
+    /// The name that other hosts use, such as `node-1`.
+    pub(crate) name: String,
+    /// The last byte of the host's addresses.
+    pub(crate) octet: u8,
+}
+
+impl Host {
+    /// The address on the bridge.
+    pub(crate) fn address(&self) -> String {
+        format!("10.77.0.{}", self.octet)
+    }
+
+    /// The loopback address where other hosts reach this host, through their proxy.
+    pub(crate) fn loopback(&self) -> String {
+        format!("127.0.1.{}", self.octet)
+    }
+}
+
+/// The network namespaces of all hosts and of the bridge.
+#[derive(Debug)]
+pub(crate) struct Network {
+    prefix: String,
+    hosts: Vec<Host>,
+    /// If `None`, every host has the date of the machine.
+    pub(crate) dates: Option<Dates>,
+}
+
+impl Network {
+    /// Creates the namespaces and moves this thread into that of the bridge. Threads started later inherit
+    /// it.
+    pub(crate) fn create(hosts: Vec<Host>) -> Outcome<Self> {
+        sweep()?;
+        let network =
+            Self { prefix: format!("{PREFIX}{}", std::process::id()), hosts, dates: None };
+        let bridge = network.bridge();
+        ip(&["netns", "add", &bridge], "")?;
+        ip(
+            &["-n", &bridge, "-batch", "-"],
+            "link set lo up\nlink add br0 type bridge forward_delay 0\n\
+             addr add 10.77.0.1/16 dev br0\nlink set br0 up\n",
+        )?;
+        for host in &network.hosts {
+            network.attach(host)?;
+        }
+        enter(&bridge)?;
+        Ok(network)
+    }
+
+    fn bridge(&self) -> String {
+        format!("{}-bridge", self.prefix)
+    }
+
+    /// The name of a host's namespace.
+    pub(crate) fn namespace(&self, host: &Host) -> String {
+        format!("{}-{}", self.prefix, host.name)
+    }
+
+    pub(crate) fn hosts(&self) -> &[Host] {
+        &self.hosts
+    }
+
+    fn attach(&self, host: &Host) -> Outcome<()> {
+        let (namespace, bridge) = (self.namespace(host), self.bridge());
+        let Host { octet, .. } = host;
+        std::fs::create_dir_all(names_of(&namespace))?;
+        let mut names = String::from("127.0.0.1 localhost\n");
+        for other in &self.hosts {
+            names += &format!("{} {}\n", other.loopback(), other.name);
+        }
+        std::fs::write(names_of(&namespace).join("hosts"), names)?;
+        ip(&["netns", "add", &namespace], "")?;
+        let bridge_side = format!(
+            "link add p{octet} type veth peer name eth0 netns {namespace}\n\
+             link set p{octet} master br0\nlink set p{octet} up\n"
+        );
+        ip(&["-n", &bridge, "-batch", "-"], &bridge_side)?;
+        let host_side =
+            format!("link set lo up\naddr add {}/16 dev eth0\nlink set eth0 up\n", host.address());
+        ip(&["-n", &namespace, "-batch", "-"], &host_side)
+    }
+
+    /// A command that runs on a host and is killed when this process ends.
+    pub(crate) fn command(&self, host: &Host, program: &std::path::Path) -> Command {
+        let mut command = Command::new("ip");
+        command.args(["netns", "exec", &self.namespace(host)]);
+        command.args(["setpriv", "--pdeathsig", "KILL", "--"]).arg(program);
+        if let Some(dates) = &self.dates {
+            dates.tell(host, &mut command);
+        }
+        command
+    }
+}
+
+impl Drop for Network {
+    fn drop(&mut self) {
+        let namespaces = self.hosts.iter().map(|host| self.namespace(host)).chain([self.bridge()]);
+        for namespace in namespaces {
+            // Fails if the namespace was never created, which is harmless.
+            let _ = ip(&["netns", "delete", &namespace], "");
+            let _ = std::fs::remove_dir_all(names_of(&namespace));
+        }
+    }
+}
+
+/// Removes the namespaces of earlier runs that were killed.
+fn sweep() -> Outcome<()> {
+    // The directory does not exist before the first namespace is created.
+    let Ok(entries) = std::fs::read_dir("/run/netns") else { return Ok(()) };
+    for entry in entries {
+        let name = entry?.file_name().to_string_lossy().into_owned();
+        let owner = name.strip_prefix(PREFIX).and_then(|rest| rest.split('-').next());
+        if owner.is_some_and(|id| !PathBuf::from("/proc").join(id).exists()) {
+            ip(&["netns", "delete", &name], "")?;
+            let _ = std::fs::remove_dir_all(names_of(&name));
+        }
+    }
+    Ok(())
+}
+
+/// The directory whose files `ip netns exec` shows to a host instead of those in `/etc`.
+fn names_of(namespace: &str) -> PathBuf {
+    PathBuf::from("/etc/netns").join(namespace)
+}
+
+pub(crate) fn enter(namespace: &str) -> Outcome<()> {
+    let file = File::open(PathBuf::from("/run/netns").join(namespace))?;
+    Ok(move_into_link_name_space(file.as_fd(), Some(LinkNameSpaceType::Network))?)
+}
+
+fn ip(arguments: &[&str], input: &str) -> Outcome<()> {
+    feed("ip", arguments, input).map(|_| ())
+}
+
+/// Runs a tool with this input and returns its output.
+pub(crate) fn feed(tool: &str, arguments: &[&str], input: &str) -> Outcome<String> {
+    let mut child = Command::new(tool)
+        .args(arguments)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .map_err(|error| format!("{tool}: {error}"))?;
+    let mut stdin = child.stdin.take().expect("it was asked for");
+    stdin.write_all(input.as_bytes())?;
+    drop(stdin);
+    let output = child.wait_with_output()?;
+    if !output.status.success() {
+        let said = String::from_utf8_lossy(&output.stderr);
+        return Err(format!("{tool} {}: {}", arguments.join(" "), said.trim()).into());
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}

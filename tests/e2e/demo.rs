@@ -1,0 +1,26 @@
+//! Runs the demo, because it is the first command that new users try.
+
+use crate::harness::{binary, text};
+
+/// The picture in the documentation is drawn from a run of the demo. Its description quotes the output.
+#[test]
+fn the_demo_observes_every_step() {
+    let arguments = ["--output", "json", "demo"];
+    let output = std::process::Command::new(binary()).args(arguments).output().unwrap();
+    assert!(output.status.success(), "{}\n{output:?}", text(&output));
+
+    let events = text(&output);
+    let events = events.lines().filter_map(|line| {
+        let event: serde_json::Value = serde_json::from_str(line).unwrap();
+        Some(format!("{}: {}", event["who"].as_str()?, event["what"].as_str()?))
+    });
+    let mut events = events.skip_while(|event| !event.contains("token 3"));
+    let picture = include_str!("../../docs/late-write.svg");
+    let quoted = picture.split("desc>").nth(1).unwrap().trim_end_matches("</");
+    let quoted: Vec<_> = quoted.trim().lines().collect();
+    assert!(quoted.len() >= 8, "{quoted:?}");
+    for line in quoted {
+        let line = line.replace("&quot;", "\"").replace("&#x27;", "'");
+        assert!(events.any(|event| event == line), "draw it again with docs/draw-demo: {line}");
+    }
+}

@@ -1,0 +1,87 @@
+#!/usr/bin/env python3
+"""How fast the store is with PostgreSQL, beside the embedded engine and beside plain writes of the same server.
+
+    cargo build --release --features postgres
+    (cd tests/comparison && cargo build --release)      # needs protoc, for the client of etcd
+    target/release/leasehold dev -- target/python/bin/python tests/e2e/postgresql/measure.py
+
+Prints the tables of docs/performance.md. Each figure is the median of --rounds rounds, in which all take turns.
+"""
+
+import argparse
+import json
+import os
+import pathlib
+import statistics
+import subprocess
+import sys
+
+sys.path.insert(0, str(pathlib.Path(__file__).parents[2] / "conformance"))
+
+from replicas import replicas
+from servers import LEASEHOLD, ROOT, programs, start_pair, temporary_folder
+
+PEERS = ROOT / "tests" / "comparison" / "target" / "release" / "leasehold-peers"
+SECONDS = 3
+UPDATE = "\\set id random(1, 1000)\nbegin;\n{fence}update accounts set balance = balance + 1 where id = :id;\ncommit;\n"
+# A resource for each row, as in the application that the fence protects.
+FENCE = "select leasehold.fence('account/' || :id, 1);\n"
+
+
+def output(*command):
+    return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout
+
+
+def through_a_store(address, clients):
+    rows = output(LEASEHOLD, "--store", address, "--output", "json", "bench", "store", "--clients", str(clients), "--duration", f"{SECONDS}s")
+    return json.loads(rows.splitlines()[0])["per_second"]
+
+
+def plain(way, server, clients):
+    """The better of one and two connections."""
+    load = [PEERS, "load", way, "store", "--endpoints", f"{server.folder}:{server.port}", "--clients", str(clients),
+            "--seconds", str(SECONDS)]
+    return max(json.loads(output(*load, "--connections", str(links)).splitlines()[0])["per_second"] for links in (1, 2))
+
+
+def transactions(server, fence, clients):
+    script = server.folder / "transaction.sql"
+    script.write_text(UPDATE.format(fence=fence))
+    load = ["-n", "-M", "prepared", "-f", script, "-c", str(clients), "-T", str(SECONDS), "-h", server.folder, "-p", str(server.port), "-U", "postgres"]
+    return float(output(programs() / "pgbench", *load, "postgres").split("tps = ")[1].split()[0])
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--rounds", type=int, default=5)
+    rounds = parser.parse_args().rounds
+    with temporary_folder() as folder:
+        primary, _ = start_pair(folder)
+        subprocess.run([LEASEHOLD, "data", "install-sql", primary.url()], check=True)
+        primary.sql("create table accounts (id int primary key, balance int) with (fillfactor = 50)",
+                    "insert into accounts select g, 0 from generate_series(1, 1000) g")
+        with replicas(folder, primary.url()) as [store]:
+            figures = {}
+            for _ in range(rounds):
+                for clients in (1, 64, 512):
+                    for name, measured in [("embedded", through_a_store(os.environ["LEASEHOLD_STORE"], clients)),
+                                           ("postgres", through_a_store(store.address(), clients)),
+                                           ("upserts", plain("postgres-upserts", primary, clients)),
+                                           ("at once", plain("postgres-at-once", primary, clients))]:
+                        figures.setdefault((clients, name), []).append(measured)
+                for clients in 3 * (1, 16):
+                    for name, fence in [("without", ""), ("with", FENCE)]:
+                        figures.setdefault((clients, name), []).append(transactions(primary, fence, clients))
+        of = {name: statistics.median(measured) for name, measured in figures.items()}
+    print("| writes a second | embedded | PostgreSQL | plain upserts | as one statement |\n|---|---:|---:|---:|---:|")
+    for clients in (1, 64, 512):
+        figures = " | ".join(f"{of[clients, name]:,.0f}" for name in ("embedded", "postgres", "upserts", "at once"))
+        print(f"| {clients} client{'s' * (clients > 1)} | {figures} |")
+    print("\n| one-row transactions a second | plain | with `fence` | cost |\n|---|---:|---:|---:|")
+    for clients in (1, 16):
+        without, fenced = of[clients, "without"], of[clients, "with"]
+        print(f"| {clients} client{'s' * (clients > 1)} | {without:,.0f} | {fenced:,.0f} | {1 - fenced / without:.0%} |")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,273 @@
+//! Planted bugs of the servers. The shipped services have no bugs to switch on, so these change the messages
+//! between client and server.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use leasehold_api::pb::lease::v1 as lease;
+use leasehold_api::pb::lease::v1::session_request::Command;
+use leasehold_api::pb::lease::v1::session_response::Message;
+use leasehold_api::pb::store::v1 as store;
+use leasehold_types::RequestId;
+use prost::Message as _;
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::http;
+
+use super::plan::Mutation;
+
+/// The planted bug of a server, and what it remembers. Clones share the memory.
+#[derive(Clone, Debug)]
+pub(crate) struct Bug {
+    mutation: Mutation,
+    memory: Arc<Mutex<Memory>>,
+    /// The path of the call and the claims named in it. Each call has its own.
+    call: Arc<Mutex<CallNotes>>,
+}
+
+/// What a server with a planted bug remembers between calls.
+#[derive(Debug, Default)]
+pub(crate) struct Memory {
+    /// The mark of each resource, from the store's answers.
+    marks: BTreeMap<String, (u64, u64)>,
+    /// The marks from before the store was last restarted.
+    old_marks: BTreeMap<String, (u64, u64)>,
+    /// The first answer to a Get of each resource.
+    reads: BTreeMap<String, lease::GetResponse>,
+}
+
+impl Memory {
+    /// Is called when the store starts.
+    pub(crate) fn restarted(&mut self) {
+        self.old_marks.clone_from(&self.marks);
+    }
+}
+
+#[derive(Debug, Default)]
+struct CallNotes {
+    path: String,
+    resource: String,
+    claims: BTreeSet<RequestId>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Bug {
+    /// The bug for one call to the store, if a bug of the store is planted.
+    pub(crate) fn of_store(
+        mutation: Option<Mutation>,
+        memory: &Arc<Mutex<Memory>>,
+    ) -> Option<Self> {
+        let mutation = mutation.filter(|mutation| is_of_store(*mutation))?;
+        Some(Self { mutation, memory: memory.clone(), call: Arc::default() })
+    }
+
+    /// The bug for one call to a node, if a bug of another part than the store is planted.
+    pub(crate) fn of_node(mutation: Option<Mutation>, memory: &Arc<Mutex<Memory>>) -> Option<Self> {
+        let mutation = mutation.filter(|mutation| !is_of_store(*mutation))?;
+        Some(Self { mutation, memory: memory.clone(), call: Arc::default() })
+    }
+
+    pub(crate) fn called(&self, path: &str) {
+        lock(&self.call).path = path.rsplit('/').next().unwrap_or_default().to_owned();
+    }
+
+    fn path(&self) -> String {
+        lock(&self.call).path.clone()
+    }
+
+    /// The claims that were acquired or renewed in a Session call.
+    pub(crate) fn claims(&self) -> Vec<RequestId> {
+        lock(&self.call).claims.iter().copied().collect()
+    }
+
+    /// Changes messages of a request.
+    pub(crate) fn request(&self, data: Bytes) -> Bytes {
+        match self.path().as_str() {
+            "Session" => rewrite(data, |message: &mut lease::SessionRequest| self.note(message)),
+            "Write" => rewrite(data, |write: &mut store::WriteRequest| self.write(write)),
+            "Get" if is_of_store(self.mutation) => rewrite(data, |get: &mut store::GetRequest| {
+                lock(&self.call).resource.clone_from(&get.resource);
+                if self.mutation == Mutation::StoreReadsRaiseNothing {
+                    get.token = None;
+                }
+            }),
+            "Get" => rewrite(data, |get: &mut lease::GetRequest| {
+                lock(&self.call).resource.clone_from(&get.resource);
+            }),
+            _ => data,
+        }
+    }
+
+    fn note(&self, request: &lease::SessionRequest) {
+        let ids = match &request.command {
+            Some(Command::Acquire(acquire)) => std::slice::from_ref(&acquire.request_id),
+            Some(Command::Renew(renew)) => renew.request_ids.as_slice(),
+            _ => return,
+        };
+        let ids = ids.iter().filter_map(|id| RequestId::from_slice(id).ok());
+        lock(&self.call).claims.extend(ids);
+    }
+
+    /// Makes the store accept a write that it would refuse: as a write just above the mark.
+    fn write(&self, write: &mut store::WriteRequest) {
+        lock(&self.call).resource.clone_from(&write.resource);
+        let memory = lock(&self.memory);
+        let Some((token, sequence)) = memory.marks.get(&write.resource).copied() else { return };
+        let is_old = write.token < token;
+        let is_repeated = write.token == token && write.sequence <= sequence;
+        let accepts = match self.mutation {
+            Mutation::StoreTakesAnyToken => is_old,
+            Mutation::StoreForgetsMarks => {
+                is_old && memory.old_marks.get(&write.resource) == Some(&(token, sequence))
+            }
+            Mutation::StoreTakesAnySequence => is_repeated,
+            _ => false,
+        };
+        if accepts {
+            (write.token, write.sequence) = (token, sequence + 1);
+        }
+    }
+
+    /// Changes messages of a response.
+    pub(crate) fn response(&self, data: Bytes) -> Bytes {
+        match self.path().as_str() {
+            "Session" => rewrite(data, |message: &mut lease::SessionResponse| self.say(message)),
+            "Write" => rewrite(data, |written: &mut store::WriteResponse| {
+                self.remember(written.mark.as_ref());
+            }),
+            "Get" if is_of_store(self.mutation) => rewrite(data, |got: &mut store::GetResponse| {
+                self.remember(got.mark.as_ref());
+                if let (Mutation::StoreKeepsAnotherToken, Some(entry)) =
+                    (self.mutation, &mut got.entry)
+                {
+                    entry.token += 1;
+                }
+            }),
+            "Get" if self.mutation == Mutation::ReadsAskNobody => {
+                rewrite(data, |got: &mut lease::GetResponse| {
+                    let resource = lock(&self.call).resource.clone();
+                    let first =
+                        lock(&self.memory).reads.entry(resource).or_insert(got.clone()).clone();
+                    *got = first;
+                })
+            }
+            _ => data,
+        }
+    }
+
+    fn remember(&self, mark: Option<&store::Mark>) {
+        let resource = lock(&self.call).resource.clone();
+        if let Some(mark) = mark {
+            let mark = (mark.token, mark.sequence);
+            let mut memory = lock(&self.memory);
+            let known = memory.marks.entry(resource).or_default();
+            *known = mark.max(*known);
+        }
+    }
+
+    fn say(&self, response: &mut lease::SessionResponse) {
+        let change = |claim: &mut lease::Claim| {
+            let Some(lease::claim::Standing::Lease(lease)) = &mut claim.standing else { return };
+            match self.mutation {
+                Mutation::AnswersPromiseAWholeTtl => lease.valid_for = lease.ttl,
+                Mutation::AnswersNameAnotherToken => lease.token |= 1,
+                _ => {}
+            }
+        };
+        match &mut response.message {
+            Some(Message::Pushed(event)) if self.mutation == Mutation::EventsNameAnotherClaim => {
+                event.request_id = vec![0; 16].into();
+            }
+            Some(Message::Welcome(welcome)) if self.mutation == Mutation::LeaderIsNotNamed => {
+                (welcome.leader_id, welcome.leader_address) = (0, String::new());
+            }
+            Some(Message::Acquired(acquired)) => acquired.claim.iter_mut().for_each(change),
+            Some(Message::Renewed(renewed)) => {
+                for item in &mut renewed.results {
+                    if let Some(lease::renew_result::Result::Claim(claim)) = &mut item.result {
+                        change(claim);
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Turns the refusal of a write into a success.
+    pub(crate) fn answer(&self, answer: http::Response<Body>) -> http::Response<Body> {
+        let is_refused = Status::from_header_map(answer.headers()).is_some();
+        if self.mutation != Mutation::StoreSaysYesToStale || self.path() != "Write" || !is_refused {
+            return answer;
+        }
+        let resource = lock(&self.call).resource.clone();
+        let (token, sequence) =
+            lock(&self.memory).marks.get(&resource).copied().unwrap_or_default();
+        let mark = Some(store::Mark { token, sequence });
+        let written = store::WriteResponse { mark, revision: 1 };
+        success(written.encode_to_vec())
+    }
+}
+
+/// A response of the gRPC library with one message.
+fn success(message: Vec<u8>) -> http::Response<Body> {
+    let mut data = BytesMut::new();
+    put(&mut data, 0, &message);
+    let mut trailers = http::HeaderMap::new();
+    trailers.insert("grpc-status", http::HeaderValue::from_static("0"));
+    let frames = [http_body::Frame::data(data.freeze()), http_body::Frame::trailers(trailers)];
+    let mut response = http::Response::new(Body::new(Frames(frames.into_iter())));
+    let kind = http::HeaderValue::from_static("application/grpc");
+    response.headers_mut().insert(http::header::CONTENT_TYPE, kind);
+    response
+}
+
+/// A body that is already complete.
+struct Frames(std::array::IntoIter<http_body::Frame<Bytes>, 2>);
+
+impl http_body::Body for Frames {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: std::pin::Pin<&mut Self>,
+        _: &mut std::task::Context<'_>,
+    ) -> std::task::Poll<Option<Result<http_body::Frame<Bytes>, Status>>> {
+        std::task::Poll::Ready(self.0.next().map(Ok))
+    }
+}
+
+const fn is_of_store(mutation: Mutation) -> bool {
+    matches!(
+        mutation,
+        Mutation::StoreForgetsMarks
+            | Mutation::StoreTakesAnyToken
+            | Mutation::StoreTakesAnySequence
+            | Mutation::StoreAnswersBeforeSync
+            | Mutation::StoreReadsRaiseNothing
+            | Mutation::StoreSaysYesToStale
+            | Mutation::StoreKeepsAnotherToken
+    )
+}
+
+/// Changes all messages in a frame. The gRPC library puts only whole messages into a frame.
+fn rewrite<M: prost::Message + Default>(mut data: Bytes, mut change: impl FnMut(&mut M)) -> Bytes {
+    let mut changed = BytesMut::with_capacity(data.len());
+    while data.has_remaining() {
+        let (is_compressed, length) = (data.get_u8(), data.get_u32() as usize);
+        let mut message =
+            M::decode(data.split_to(length)).expect("the services send valid messages");
+        change(&mut message);
+        put(&mut changed, is_compressed, &message.encode_to_vec());
+    }
+    changed.freeze()
+}
+
+fn put(frame: &mut BytesMut, is_compressed: u8, message: &[u8]) {
+    frame.put_u8(is_compressed);
+    frame.put_u32(u32::try_from(message.len()).expect("a message is shorter than 4 GiB"));
+    frame.put_slice(message);
+}

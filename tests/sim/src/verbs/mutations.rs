@@ -1,0 +1,81 @@
+//! `leasehold-sim mutations`: tests whether every known bug is detected. Some bugs must be detected by a certain
+//! oracle.
+
+use std::ops::Range;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use clap::ValueEnum;
+use leasehold_sim::simulation::{self, Mutation, Options};
+use serde_json::json;
+
+use super::{figures, seeds};
+
+/// Plants each known bug and searches for a seed that detects it
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Exit codes:
+  0  every bug was noticed
+  1  one was not
+  2  the arguments are wrong, or the figures cannot be written
+
+Example:
+  leasehold-sim mutations --seeds 0..300")]
+pub(crate) struct MutationsArgs {
+    /// Range of seeds to search, without the last one
+    #[arg(long, value_name = "FROM..TO", value_parser = seeds::parse)]
+    seeds: Range<u64>,
+
+    /// Number of threads
+    #[arg(long, default_value_t = seeds::all_cores())]
+    threads: usize,
+
+    /// Write the figures to this file as JSON
+    #[arg(long, value_name = "FILE")]
+    json: Option<PathBuf>,
+}
+
+pub(crate) fn run(args: &MutationsArgs) -> ExitCode {
+    let mut missed = 0;
+    for mutation in Mutation::value_variants() {
+        match first_noticed(args, *mutation) {
+            Some((seed, oracle)) => println!("{mutation}: seed {seed}: {oracle}"),
+            None => {
+                println!("{mutation}: NOT NOTICED");
+                missed += 1;
+            }
+        }
+    }
+    let all = Mutation::value_variants().len();
+    println!("{missed} of {all} planted bugs went unnoticed");
+    if !figures::write(args.json.as_deref(), &json!({ "planted_bugs_noticed": all - missed })) {
+        return ExitCode::from(2);
+    }
+    if missed == 0 { ExitCode::SUCCESS } else { ExitCode::from(1) }
+}
+
+/// Finds a seed with which the right oracle detects the bug. Also returns the name of the oracle.
+fn first_noticed(args: &MutationsArgs, mutation: Mutation) -> Option<(u64, String)> {
+    let done = AtomicBool::new(false);
+    let look = |seed| {
+        // Another seed has already detected the bug.
+        if done.load(Ordering::Relaxed) {
+            return None;
+        }
+        let options = Options { seed, mutation: Some(mutation), ..Options::default() };
+        let aim = mutation.aims_at().unwrap_or_default();
+        let noticed = simulation::run(&options).violation;
+        let noticed = noticed.filter(|violation| violation.oracle.starts_with(aim));
+        done.fetch_or(noticed.is_some(), Ordering::Relaxed);
+        noticed
+    };
+    let mut first = None;
+    seeds::each(&args.seeds, args.threads, look, |seed, violation| {
+        if let Some(violation) = violation {
+            first.get_or_insert((seed, violation.oracle));
+        }
+        first.is_none()
+    });
+    first
+}
