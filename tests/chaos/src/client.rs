@@ -1,4 +1,4 @@
-//! The clients of a run: [applications](leasehold_sim::clients) in processes of their own, so that they can be
+//! The clients of a run: [applications](leasehold_testkit::clients) in processes of their own, so that they can be
 //! stopped and killed.
 
 use std::path::{Path, PathBuf};
@@ -12,9 +12,9 @@ use futures_util::future::BoxFuture;
 use leasehold_client::{
     Client, ClientConfig, Connector, StoreClient, StoreConfig, TcpConnector, Tokio,
 };
-use leasehold_sim::clients::{self, Habits, Journal, Notes, Prober, Worker};
-use leasehold_sim::history::record::Record;
-use leasehold_sim::history::{History, Recorder};
+use leasehold_history::record::Record;
+use leasehold_history::{History, Recorder};
+use leasehold_testkit::clients::{self, Habits, Journal, Notes, Prober, Worker};
 use rustix::process::{Signal, getpid, kill_process};
 use tokio::signal::unix::{SignalKind, signal};
 use tonic::transport::Endpoint;
@@ -190,7 +190,7 @@ fn terminated() -> Outcome<Arc<AtomicBool>> {
 
 #[cfg(test)]
 mod tests {
-    use leasehold_sim::history::record::{Done, Increment, Outcome as Answer};
+    use leasehold_history::record::{Done, Increment, Outcome as Answer};
 
     use super::*;
 

@@ -8,7 +8,7 @@
 
 use std::collections::HashMap;
 
-use leasehold_sim::history::record::{Fate, Increment, Outcome as Answer, Total};
+use leasehold_history::record::{Fate, Increment, Outcome as Answer, Total};
 
 fn fate<T>(outcome: &Answer<T>) -> Fate {
     match outcome {
@@ -71,7 +71,7 @@ impl Account {
 
 #[cfg(test)]
 mod tests {
-    use leasehold_sim::history::record::{Done, Refused};
+    use leasehold_history::record::{Done, Refused};
 
     use super::*;
 

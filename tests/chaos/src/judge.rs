@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::io::{BufWriter, Write as _};
 use std::path::Path;
 
-use leasehold_sim::history::record::{Increment, Record, Total};
-use leasehold_sim::history::{self, History};
+use leasehold_history::record::{Increment, Record, Total};
+use leasehold_history::{self as history, History};
 
 use crate::Outcome;
 use crate::client::read_journal;

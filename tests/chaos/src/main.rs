@@ -3,7 +3,7 @@
 //! Each process has its own network namespace. Clients take leases and increment counters in a store that
 //! compares fencing tokens. A run passes if:
 //! - no acknowledged increment is missing;
-//! - the recorded answers are consistent (see [`leasehold_sim::history`]);
+//! - the recorded answers are consistent (see [`leasehold_history`]);
 //! - the control has lost increments. The control writes without fencing. If it loses nothing, the faults
 //!   were too weak to show anything.
 //!

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use leasehold_client::{StoreClient, StoreConfig};
-use leasehold_sim::clients::{places, total};
+use leasehold_testkit::clients::{places, total};
 
 use crate::Outcome;
 use crate::nemesis::Nemesis;

@@ -12,7 +12,6 @@
 
 pub mod daemon;
 pub mod history;
-mod ports;
 pub mod wire;
 
 use std::ffi::OsStr;
@@ -25,6 +24,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use leasehold_api::pb::lease::v1::{AcquireRequest, Lease};
+use leasehold_testkit::ports;
 use rustix::process::Signal;
 use tonic::Status;
 

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use leasehold_sim::history::{History, Property, check as check_history, search};
+use leasehold_history::{History, Property, check as check_history, search};
 
 const LINES_MAX: usize = 64;
 const SEARCHED_MAX: usize = 8;
@@ -28,7 +28,7 @@ pub fn check(bytes: &[u8]) {
     }
 }
 
-fn json(record: &leasehold_sim::history::record::Record) -> String {
+fn json(record: &leasehold_history::record::Record) -> String {
     serde_json::to_string(record).expect("a record can be written")
 }
 

@@ -16,7 +16,6 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    Check(verbs::check::CheckArgs),
     Crowd(verbs::crowd::CrowdArgs),
     Run(verbs::run::RunArgs),
     Sweep(verbs::sweep::SweepArgs),
@@ -28,7 +27,6 @@ enum Verb {
 
 fn main() -> ExitCode {
     match Cli::parse().verb {
-        Verb::Check(args) => verbs::check::run(&args),
         Verb::Crowd(args) => verbs::crowd::run(&args),
         Verb::Run(args) => verbs::run::run(&args),
         Verb::Sweep(args) => verbs::sweep::run(&args),

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use leasehold_client::{Client, LeaseGuard};
-use leasehold_sim::history::record::{
+use leasehold_history::record::{
     Acquire, Belief, Outcome as Answer, Record, Release, Released, Standing,
 };
 

@@ -6,7 +6,7 @@
 use std::time::{Duration, Instant};
 
 use leasehold_client::{AcquireError, Client, LeaseGuard, StoreClient};
-use leasehold_sim::history::record::{self, Outcome as Answer, Record, Write, Written};
+use leasehold_history::record::{self, Outcome as Answer, Record, Write, Written};
 use tokio::task::JoinSet;
 
 use super::holders::{acquire, release};

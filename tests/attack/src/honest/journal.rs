@@ -5,8 +5,8 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-use leasehold_sim::history::record::Record;
-use leasehold_sim::history::{self, History};
+use leasehold_history::record::Record;
+use leasehold_history::{self as history, History};
 
 use crate::Outcome;
 use crate::evidence::Evidence;

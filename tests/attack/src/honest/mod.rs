@@ -12,7 +12,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use leasehold_client::{AcquireError, Client, ClientConfig, StoreError};
-use leasehold_sim::history::record::{Outcome as Answer, Refused};
+use leasehold_history::record::{Outcome as Answer, Refused};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 

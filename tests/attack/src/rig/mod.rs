@@ -2,8 +2,7 @@
 
 mod cluster;
 mod daemon;
-#[path = "../../../e2e/harness/ports.rs"]
-mod ports;
+use leasehold_testkit::ports;
 
 use std::path::{Path, PathBuf};
 

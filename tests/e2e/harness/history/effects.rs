@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use leasehold_sim::history::record::{EventKind, Record, Token};
+use leasehold_history::record::{EventKind, Record, Token};
 
 /// The token of a lease, and whether the lease ended.
 type Effect = (Token, bool);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
-use leasehold_sim::history::record::{Outcome, Standing};
+use leasehold_history::record::{Outcome, Standing};
 use tokio_stream::Stream;
 use tonic::Status;
 use tonic::service::interceptor::InterceptedService;

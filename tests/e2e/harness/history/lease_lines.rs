@@ -2,7 +2,7 @@
 
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::{Failure, claim_number, std_from_duration};
-use leasehold_sim::history::record::{
+use leasehold_history::record::{
     self, Cancelled, Event, EventKind, Held, Listed, Outcome, Record, Released, Seen, Standing,
     Token,
 };
@@ -57,7 +57,7 @@ pub(super) fn of_event(client: &str, event: &pb::Event, received_ns: u64) -> Eve
         token: Token::new(event.token).filter(|_| event.kind() != pb::EventKind::Described),
         revision: event.revision,
         received_ns,
-        terms: leasehold_sim::history::record::Terms::of(
+        terms: leasehold_history::record::Terms::of(
             leasehold_api::kind_from_wire(event.lease_kind, event.seats).unwrap(),
             event.seat,
         ),

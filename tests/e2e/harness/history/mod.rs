@@ -1,7 +1,7 @@
 //! Records the requests and answers of a cluster's clients, and checks them at the end.
 //!
 //! The clients of a test have the methods of the generated clients. Each call becomes lines of a history
-//! (`tests/sim/history-format.md`). The outcome of a call without an answer is unknown. When the cluster is
+//! (`tests/history/README.md`). The outcome of a call without an answer is unknown. When the cluster is
 //! dropped, the history is read back from its file and checked. A wrong history fails the test, and its file
 //! is kept.
 //!
@@ -34,8 +34,8 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use leasehold_sim::history::Recorder;
-use leasehold_sim::history::record::{Outcome, Record, Watched};
+use leasehold_history::Recorder;
+use leasehold_history::record::{Outcome, Record, Watched};
 use tonic::{Response, Status};
 
 pub use lease::LeaseClient;

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use leasehold_sim::history::record::{Record, Token};
+use leasehold_history::record::{Record, Token};
 
 #[derive(Default)]
 pub(super) struct Names {

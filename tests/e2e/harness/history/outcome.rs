@@ -1,7 +1,7 @@
 //! Converts gRPC answers into the outcomes of a history: ok, refused or unknown.
 
 use leasehold_api::{Failure, Problem};
-use leasehold_sim::history::record::{Outcome, Refused, Token};
+use leasehold_history::record::{Outcome, Refused, Token};
 use tonic::{Response, Status};
 
 /// The outcome of a unary call. It is unknown if the error does not come from a Leasehold server.

@@ -1,9 +1,7 @@
 //! Converts requests to a store into lines of a history.
 
 use leasehold_api::pb::store::v1 as pb;
-use leasehold_sim::history::record::{
-    self, Entry, Found, Mutation, Outcome, Record, Token, Written,
-};
+use leasehold_history::record::{self, Entry, Found, Mutation, Outcome, Record, Token, Written};
 
 use super::outcome::map;
 use super::{Asks, At};

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use leasehold_api::Failure;
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::store::v1 as store;
-use leasehold_sim::history::record::{Outcome, Record, Watched};
+use leasehold_history::record::{Outcome, Record, Watched};
 use tokio_stream::{Stream, StreamExt};
 use tonic::{Status, Streaming};
 

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
-use leasehold_sim::history::record::Record;
-use leasehold_sim::history::search::{Verdict, search};
-use leasehold_sim::history::{self, Counts};
+use leasehold_history::record::Record;
+use leasehold_history::search::{Verdict, search};
+use leasehold_history::{self as history, Counts};
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
@@ -59,7 +59,7 @@ impl History {
         }
         verdict.map_err(|broken| {
             let path = self.path.display();
-            format!("{broken}\nthe history is {path}: `leasehold-sim check` tells the same")
+            format!("{broken}\nthe history is {path}: `leasehold-history` tells the same")
         })
     }
 

@@ -4,7 +4,7 @@ use std::error::Error;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use leasehold_sim::history::record::{
+use leasehold_history::record::{
     Acquire, Belief, Done, Event, EventKind, Increment, Outcome, Record, Refused, Release,
     Released, Renew, Standing, Token, Total, Watched, Write, Written,
 };

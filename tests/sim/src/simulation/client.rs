@@ -18,8 +18,8 @@ use super::clocks::MachineClocks;
 use super::network::{Network, Place};
 use super::process::{self, Pid, SimProcesses, WORLD, true_time};
 use super::seen::{Reporter, Seen};
-use crate::clients::{self, Habits, Journal, Notes, Outcome, Prober, Worker};
-use crate::history::record::Record;
+use leasehold_history::record::Record;
+use leasehold_testkit::clients::{self, Habits, Journal, Notes, Outcome, Prober, Worker};
 
 /// What a client's process is started with.
 pub(crate) struct Boot {

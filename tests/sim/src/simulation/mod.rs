@@ -2,7 +2,7 @@
 //!
 //! Nodes, store and clients are the shipped code, with their gRPC services. Clocks, disks, network and
 //! processes are simulated, and have faults. After the time of faults, the cluster must recover. At the end,
-//! the records of the clients are checked as a [history](crate::history).
+//! the records of the clients are checked as a [history](leasehold_history).
 //!
 //! Reading order: `plan` (what a seed decides), `world` (machines and main loop), `faults`, `calls` (gRPC
 //! over the simulated network), `seen` (all events), `oracles` (the checks of each event), `healing` (the

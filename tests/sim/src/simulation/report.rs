@@ -9,7 +9,7 @@ use leasehold_types::{EndReason, EventKind, LeaseKind};
 
 use super::plan::FaultClass;
 use super::seen::{Seen, is_removal};
-use crate::history::Counts;
+use leasehold_history::Counts;
 
 /// Counts of events and faults, for one run or for several together.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

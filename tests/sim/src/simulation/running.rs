@@ -16,7 +16,7 @@ use super::process;
 use super::random::{self, PoorRandom, SeededRandom};
 use super::world::{Machine, PowerCut, World};
 use super::{client, machine, store};
-use crate::clients::Habits;
+use leasehold_testkit::clients::Habits;
 
 impl World {
     pub(crate) fn start_node(&mut self, id: u64) {

@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 
 use super::log_on_disk::Kept;
 use super::process::{SimProcesses, true_time};
-use crate::history::record::Record;
+use leasehold_history::record::Record;
 
 /// An event.
 #[derive(Clone, Debug)]

@@ -30,7 +30,7 @@ use super::report::Figures;
 use super::seen::{Reporter, Seen};
 use super::store::StoreFile;
 use super::story::Story;
-use crate::history::record::Record;
+use leasehold_history::record::Record;
 
 /// Number of log entries between two checks of all disks. Checks after every entry would take most of the
 /// time of a run.

@@ -1,6 +1,5 @@
 //! The subcommands, one file each, with their arguments and help.
 
-pub(crate) mod check;
 pub(crate) mod crowd;
 pub(crate) mod damage;
 mod figures;

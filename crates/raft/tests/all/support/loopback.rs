@@ -1,7 +1,6 @@
 //! A cluster whose nodes communicate by gRPC on loopback.
 
-#[path = "../../../../../tests/e2e/harness/ports.rs"]
-mod ports;
+use leasehold_testkit::ports;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

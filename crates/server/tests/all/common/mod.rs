@@ -1,7 +1,6 @@
 //! Starts nodes in the test's process, with real ports, real disks and short timings.
 
-#[path = "../../../../../tests/e2e/harness/ports.rs"]
-mod ports;
+use leasehold_testkit::ports;
 
 use std::future::Future;
 use std::path::PathBuf;

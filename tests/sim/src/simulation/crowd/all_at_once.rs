@@ -19,7 +19,7 @@ use super::{
     CLIENTS, LONG, NODES, Outcome, SHORT, SOON, Scene, VERY_LATE, Wrong, all, kind_of, read,
     request, soon, start, wrong,
 };
-use crate::history::record::EventKind;
+use leasehold_history::record::EventKind;
 
 /// All of them wait or hold for this long, which takes several renewals.
 const STAYS: Duration = VERY_LATE;

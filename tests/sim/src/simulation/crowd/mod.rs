@@ -37,8 +37,8 @@ use super::random::{self, SeededRandom};
 use super::seen::Reporter;
 use super::{panics, store};
 use crate::HEAP;
-use crate::clients::kind_and_token;
-use crate::history::record::EventKind;
+use leasehold_history::record::EventKind;
+use leasehold_testkit::clients::kind_and_token;
 
 const NODES: u64 = 3;
 /// Number of client addresses.

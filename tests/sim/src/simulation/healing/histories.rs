@@ -1,4 +1,4 @@
-//! S1 to S10: the records of all clients are a correct [history](crate::history).
+//! S1 to S10: the records of all clients are a correct [history](leasehold_history).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,9 +12,9 @@ use super::super::process::true_time;
 use super::super::random::{self, SeededRandom};
 use super::super::world::World;
 use super::broken;
-use crate::clients::{Outcome, counter, latest, total};
-use crate::history::record::Record;
-use crate::history::{self, History, Property};
+use leasehold_history::record::Record;
+use leasehold_history::{self as history, History, Property};
+use leasehold_testkit::clients::{Outcome, counter, latest, total};
 
 /// Time to read all counters.
 const READ_WITHIN: Duration = Duration::from_secs(20);

@@ -7,8 +7,8 @@ use leasehold_raft::AppliedBatch;
 use leasehold_types::{EventKind, RequestId, ResourceName};
 
 use super::Oracle;
-use crate::history::kinds::Lease;
-use crate::history::record::Terms;
+use leasehold_history::kinds::Lease;
+use leasehold_history::record::Terms;
 
 #[derive(Default)]
 pub(super) struct Exclusion {

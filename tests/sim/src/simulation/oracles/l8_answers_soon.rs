@@ -11,8 +11,8 @@ use leasehold_raft::AppliedBatch;
 use leasehold_types::{EventKind, FencingToken, ResourceName};
 
 use super::Oracle;
-use crate::history::record::Record;
 use crate::simulation::seen::Seen;
+use leasehold_history::record::Record;
 
 pub(super) struct AnswersSoon {
     within: Duration,

@@ -1,0 +1,264 @@
+//! S2, S3 and S4 for resources with shared leases, seats or quarantines.
+//!
+//! The files `s03`, `s04` and `s09` assume that each lease ends before the next one begins. So they get only the other resources.
+//! The checks here compare each lease with those beside it, which takes O(n k) for n lines and k leases at a time.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::History;
+use super::evidence::Evidence;
+use super::record::{Belief, EventKind, Outcome, Record, Terms, Token};
+use super::report::{Property, Violation};
+use super::tenures::surely_valid_ns;
+use super::watches::SeenEvent;
+
+fn resources_with_terms(history: &History) -> BTreeSet<&str> {
+    let claims = history.lines.iter().filter_map(|line| match &line.record {
+        Record::Acquire(call) => Some((&call.resource, call.terms)),
+        Record::Event(event) => Some((&event.resource, event.terms)),
+        Record::Belief(belief) => Some((&belief.resource, belief.terms)),
+        _ => None,
+    });
+    claims.filter(|(_, terms)| !terms.are_plain()).map(|(name, _)| name.as_str()).collect()
+}
+
+/// The lines about leases of the other resources. `None` if there are only those.
+pub(super) fn plain_part(history: &History) -> Option<History> {
+    let special = resources_with_terms(history);
+    special.first()?;
+    let is_plain = |resource: &str| !special.contains(resource);
+    let lines = history.lines.iter().filter(|line| match &line.record {
+        Record::Acquire(call) => is_plain(&call.resource),
+        Record::Renew(call) => is_plain(&call.resource),
+        Record::Release(call) => is_plain(&call.resource),
+        Record::Cancel(call) => is_plain(&call.resource),
+        Record::Get(call) => is_plain(&call.resource),
+        Record::Event(event) => is_plain(&event.resource),
+        Record::Belief(belief) => is_plain(&belief.resource),
+        Record::List(_) | Record::Watched(_) => true,
+        Record::Write(_) | Record::Read(_) | Record::Increment(_) | Record::Total(_) => false,
+    });
+    let mut lines: Vec<_> = lines.cloned().collect();
+    for line in &mut lines {
+        if let Record::List(call) = &mut line.record
+            && let Outcome::Ok(page) = &mut call.outcome
+        {
+            page.resources.retain(|held| is_plain(&held.resource));
+        }
+    }
+    Some(History { lines })
+}
+
+/// A lease of any kind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Lease {
+    /// The token of its grant.
+    pub token: Token,
+    /// The terms of its claim.
+    pub terms: Terms,
+}
+
+impl Lease {
+    /// Explains why this lease must not be granted beside the `held` ones.
+    pub fn misfit(&self, held: impl Iterator<Item = Self>) -> Option<String> {
+        let Self { token, terms } = self;
+        let mut count = 0;
+        for other in held {
+            if terms.excludes(&other.terms) {
+                return Some(format!(
+                    "token {token} beside token {}, which excludes it",
+                    other.token
+                ));
+            }
+            if terms.shared && other.token != *token {
+                return Some(format!("readers with the tokens {} and {token}", other.token));
+            }
+            count += 1;
+        }
+        match (terms.seat, terms.seats) {
+            (None, None) => None,
+            (Some(seat), Some(seats)) if seat.max(count) < seats => None,
+            (seat, seats) => Some(format!("seat {seat:?} of {seats:?} beside {count} others")),
+        }
+    }
+}
+
+pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Violation> {
+    let resources = resources_with_terms(evidence.history);
+    let mut beliefs: BTreeMap<_, _> =
+        resources.into_iter().map(|name| (name, Vec::new())).collect();
+    for line in &evidence.history.lines {
+        if let Record::Belief(belief) = &line.record
+            && let Some(beliefs) = beliefs.get_mut(belief.resource.as_str())
+            && belief.from_ns < belief.until_ns
+        {
+            beliefs.push((line.number, belief));
+        }
+    }
+    let mut violations = Vec::new();
+    for (resource, beliefs) in beliefs {
+        for stretch in evidence.watches.stretches(resource) {
+            replay(evidence.watches.events_in(resource, stretch), &mut violations);
+        }
+        compare_beliefs(beliefs, &mut violations);
+    }
+    violations
+}
+
+/// Checks each grant against the leases that are known to be held, and against the grant before it.
+fn replay<'a>(events: impl Iterator<Item = SeenEvent<'a>>, violations: &mut Vec<Violation>) {
+    let mut held: BTreeMap<&str, Lease> = BTreeMap::new();
+    let mut last = None;
+    for SeenEvent { line, event } in events {
+        let Some(token) = event.token else { continue };
+        if event.event != EventKind::Granted {
+            held.remove(event.request_id.as_str());
+            continue;
+        }
+        let lease = Lease { token, terms: event.terms };
+        if let Some(misfit) = lease.misfit(held.values().copied()) {
+            let story = format!("{} at revision {}: {misfit}", event.resource, event.revision);
+            violations.push(Violation::new(Property::S3Exclusion, &[line], story));
+        }
+        violations.extend(out_of_order(last.replace((line, lease)), (line, lease)));
+        held.insert(&event.request_id, lease);
+    }
+}
+
+/// Only readers can have the token of the lease before them.
+fn out_of_order(last: Option<(usize, Lease)>, (line, lease): (usize, Lease)) -> Option<Violation> {
+    let (earlier, last) = last?;
+    let is_same_group = lease.token == last.token && lease.terms.shared && last.terms.shared;
+    (lease.token <= last.token && !is_same_group).then(|| {
+        let story =
+            format!("a lease with token {} came after one with {}", lease.token, last.token);
+        Violation::new(Property::S2RealTime, &[earlier, line], story)
+    })
+}
+
+fn compare_beliefs(mut beliefs: Vec<(usize, &Belief)>, violations: &mut Vec<Violation>) {
+    beliefs.sort_by_key(|(_, belief)| belief.from_ns);
+    let lease = |belief: &Belief| Lease { token: belief.token, terms: belief.terms };
+    // The beliefs that last, or whose quarantine does.
+    let mut open: Vec<(usize, &Belief)> = Vec::new();
+    let mut last_of_seat = BTreeMap::new();
+    for (line, belief) in beliefs {
+        let mut report = |lines: &[usize], what: &str| {
+            let story = format!("{} relied on {}: {what}", belief.client, belief.resource);
+            violations.push(Violation::new(Property::S4Beliefs, lines, story));
+        };
+        open.retain(|(_, old)| {
+            belief.from_ns < old.until_ns.saturating_add(surely_valid_ns(old.terms.quarantine_ms))
+        });
+        for (earlier, old) in &open {
+            let is_over = old.until_ns <= belief.from_ns;
+            if old.terms.excludes(&belief.terms) {
+                let what = if is_over { "quarantine" } else { "lease" };
+                report(&[*earlier, line], &format!("the {what} of {} excludes that", old.client));
+            } else if !is_over && belief.terms.shared && old.token != belief.token {
+                report(&[*earlier, line], "another reader had another token");
+            }
+        }
+        // Different seats below n are at most n.
+        if let Some(misfit) = lease(belief).misfit(std::iter::empty()) {
+            report(&[line], &misfit);
+        }
+        let this = (line, lease(belief));
+        if let Some(found) = out_of_order(last_of_seat.insert(belief.terms.seat, this), this) {
+            report(&found.lines, &found.story);
+        }
+        open.push((line, belief));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Property::{self, S2RealTime, S3Exclusion, S4Beliefs, S10Fifo};
+    use crate::{History, check};
+
+    const WRITER: &str = "{}";
+    const READER: &str = r#"{"shared":true}"#;
+
+    fn seat(number: u32, of: u32) -> String {
+        format!(r#"{{"seat":{number},"seats":{of}}}"#)
+    }
+
+    fn broken(lines: &[String]) -> Vec<Property> {
+        let watched = r#"{"kind":"watched","client":"w","prefix":"","after_revision":1,"through_revision":9}"#;
+        let text = format!("{watched}\n{}", lines.join("\n"));
+        let report = check(&History::read(text.as_bytes()).expect("a history"));
+        Property::ALL.into_iter().filter(|property| report.breaks(*property)).collect()
+    }
+
+    fn event(revision: u64, request: &str, what: &str, token: &str, terms: &str) -> String {
+        format!(
+            r#"{{"kind":"event","client":"w","resource":"r","request_id":"{request}","event":"{what}","token":{token},"terms":{terms},"revision":{revision},"received_ns":{revision}0}}"#
+        )
+    }
+
+    /// Lasts 10 ms.
+    fn belief(from_ms: u64, token: &str, terms: &str) -> String {
+        let (from, until) = (from_ms * 1_000_000, (from_ms + 10) * 1_000_000);
+        format!(
+            r#"{{"kind":"belief","client":"c","resource":"r","token":{token},"terms":{terms},"from_ns":{from},"until_ns":{until}}}"#
+        )
+    }
+
+    #[test]
+    fn events_and_beliefs_both_show_leases_that_must_not_be_held_together() {
+        for (first, second, token, is_allowed) in [
+            (READER, READER, "1", true),
+            (READER, READER, "2", false),
+            (READER, WRITER, "2", false),
+            (WRITER, READER, "2", false),
+            (&seat(0, 2), &seat(1, 2), "2", true),
+            (&seat(0, 2), &seat(0, 2), "2", false),
+            (&seat(0, 2), &seat(2, 2), "2", false),
+            (&seat(0, 2), WRITER, "2", false),
+        ] {
+            let expected = |property| Vec::from_iter((!is_allowed).then_some(property));
+            let events =
+                [event(2, "a", "granted", "1", first), event(3, "b", "granted", token, second)];
+            assert_eq!(broken(&events), expected(S3Exclusion), "{first} {second}");
+            let beliefs = [belief(0, "1", first), belief(5, token, second)];
+            assert_eq!(broken(&beliefs), expected(S4Beliefs), "{first} {second}");
+        }
+    }
+
+    #[test]
+    fn a_writer_needs_a_larger_token_than_the_readers_before_it() {
+        let story = |token| {
+            [
+                event(2, "a", "granted", "5", READER),
+                event(3, "a", "released", "5", READER),
+                event(4, "b", "granted", token, WRITER),
+            ]
+        };
+        assert_eq!(broken(&story("6")), []);
+        assert_eq!(broken(&story("5")), [S2RealTime]);
+        assert_eq!(broken(&[belief(0, "5", READER), belief(20, "5", WRITER)]), [S4Beliefs]);
+    }
+
+    #[test]
+    fn a_lease_within_a_quarantine_is_found() {
+        let story = |at| [belief(0, "1", r#"{"quarantine_ms":100}"#), belief(at, "2", WRITER)];
+        assert_eq!(broken(&story(110)), []);
+        assert_eq!(broken(&story(100)), [S4Beliefs]);
+    }
+
+    #[test]
+    fn a_reader_that_overtakes_a_waiting_writer_is_found() {
+        let story = |asked_ns: u64| {
+            [
+                event(2, "a", "granted", "1", READER),
+                event(3, "b", "queued", "null", WRITER),
+                format!(
+                    r#"{{"kind":"acquire","client":"c","request_id":"c","resource":"r","terms":{READER},"invoked_ns":{asked_ns},"outcome":"unknown"}}"#
+                ),
+                event(4, "c", "granted", "1", READER),
+            ]
+        };
+        assert_eq!(broken(&story(1)), [], "it may have waited since before the watch");
+        assert_eq!(broken(&story(35)), [S10Fifo]);
+    }
+}

@@ -1,0 +1,98 @@
+//! Checks histories: recorded requests of clients, with times and answers.
+//!
+//! A history is a list of [`record::Record`]s with times from one clock. A [`Recorder`] writes it, or any
+//! program that follows `tests/history/README.md`. [`check`] finds broken promises.
+//!
+//! Each of the files `s01` to `s10` and `revision_order` checks one property, in O(n log n) for n lines. This
+//! is possible because every token and every revision is a position in a total order. Without such positions,
+//! deciding linearizability is NP-complete (Gibbons and Korach, 1997). [`search`] decides it for small
+//! histories, without revisions. It tests the fast checks.
+//!
+//! A call with an unknown outcome may have taken effect at any time after it was sent, or never. The checks
+//! report only contradictions. So every violation is a proof, but a clean report is not.
+//!
+//! Reading order: [`record`] (the format), [`parse`](HistoryError), `evidence` with `grants`, `lives`,
+//! `tenures` and `watches` (shared by the checks), `s01` to `s10`, `kinds`, `revision_order` with `greedy`,
+//! [`search`].
+
+mod counts;
+mod evidence;
+mod grants;
+mod greedy;
+mod highest;
+pub mod kinds;
+mod lives;
+mod parse;
+pub mod record;
+mod recorder;
+mod report;
+mod revision_order;
+mod s01_uniqueness;
+mod s02_real_time;
+mod s03_exclusion;
+mod s04_beliefs;
+mod s05_fenced_store;
+mod s06_end_to_end;
+mod s07_idempotence;
+mod s08_definite;
+mod s09_reads;
+mod s10_fifo;
+pub mod search;
+mod tenures;
+mod watches;
+
+pub use counts::Counts;
+pub use parse::HistoryError;
+pub use recorder::Recorder;
+pub use report::{Property, Report, Violation};
+
+use evidence::Evidence;
+use record::Record;
+
+/// The recorded lines in any order. Their positions have no meaning.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct History {
+    /// The lines.
+    pub lines: Vec<Line>,
+}
+
+/// One line of a history.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Line {
+    /// The line number in the file, from 1.
+    pub number: usize,
+    /// The content of the line.
+    pub record: Record,
+}
+
+impl History {
+    /// The history of these records, numbered from 1.
+    pub fn from_records(records: impl IntoIterator<Item = Record>) -> Self {
+        let numbered = (1..).zip(records);
+        Self { lines: numbered.map(|(number, record)| Line { number, record }).collect() }
+    }
+}
+
+/// Checks every property.
+pub fn check(history: &History) -> Report {
+    let evidence = Evidence::gather(history);
+    let checks = [
+        s01_uniqueness::check,
+        s02_real_time::check,
+        s05_fenced_store::check,
+        s06_end_to_end::check,
+        s07_idempotence::check,
+        s08_definite::check,
+        kinds::check,
+        s10_fifo::check,
+        revision_order::check,
+    ];
+    let mut violations: Vec<_> = checks.iter().flat_map(|check| check(&evidence)).collect();
+    let plain = kinds::plain_part(history);
+    let plain = plain.as_ref().map(Evidence::gather);
+    for check in [s03_exclusion::check, s04_beliefs::check, s09_reads::check] {
+        violations.extend(check(plain.as_ref().unwrap_or(&evidence)));
+    }
+    violations.sort_by_key(|violation| violation.property);
+    Report { counts: Counts::of(&evidence), violations }
+}

@@ -1,0 +1,226 @@
+//! Increments of a counter in the store.
+//!
+//! An increment reads the count. Then one atomic write puts the next count and appends the increment's name
+//! to a log. So a lost increment can be found in two ways: in the count, and by its name.
+
+use leasehold_client::{
+    Entry, FencedStore, LeaseGuard, Mutation, StoreClient, StoreError, Written,
+};
+use leasehold_types::{FencingToken, StoreRefusal};
+
+use super::Outcome;
+use super::journal::Journal;
+use leasehold_history::record as line;
+use leasehold_history::record::{Outcome as Answer, Record, Refused, Token, Total};
+
+const COUNT: &str = "count";
+const LOG: &str = "log/";
+/// Names in one key of the log. A short value makes an append cheap.
+const NAMES_PER_KEY: u64 = 64;
+
+/// How a worker writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Manner {
+    /// Through [`FencedStore`], which checks the lease again before each write.
+    Library,
+    /// With explicit token and sequence number, like a client in another language. The store must refuse what
+    /// is sent too late.
+    Explicit,
+    /// With the same token from every worker, so that the store refuses nothing.
+    Unprotected,
+}
+
+/// The increments under one lease.
+pub(super) struct Tenure<'a> {
+    pub(super) journal: &'a Journal,
+    pub(super) store_name: String,
+    pub(super) store: &'a StoreClient,
+    pub(super) fenced: FencedStore,
+    pub(super) guard: &'a LeaseGuard,
+    pub(super) manner: Manner,
+    /// Number of writes sent under this lease.
+    pub(super) writes: u64,
+    pub(super) increments_only: bool,
+    pub(super) never_checks: bool,
+    /// The last time at which the lease was valid.
+    pub(super) believed_ns: u64,
+}
+
+impl Tenure<'_> {
+    /// Makes one increment, and returns whether it was acknowledged. If not, the worker must give up the lease,
+    /// because an unanswered write may still be applied until the store has seen a larger token.
+    pub(super) async fn increment(&mut self, id: &str, stops: bool) -> Outcome<bool> {
+        let Some(count) = self.read().await? else { return Ok(false) };
+        if !self.believes() {
+            return Ok(false);
+        }
+        if stops {
+            // Stops between check and write, where no check helps. The process continues later, perhaps after
+            // the lease has expired.
+            self.journal.notes.stop().await?;
+            // Updates `believed_ns`. The result is ignored, because the write must be late.
+            self.believes();
+        }
+        self.write(count, id).await
+    }
+
+    fn believes(&mut self) -> bool {
+        let before = self.journal.begin();
+        let believes = self.guard.check().is_ok() || self.never_checks;
+        if believes {
+            self.believed_ns = before;
+        }
+        believes
+    }
+
+    async fn read(&self) -> Outcome<Option<u64>> {
+        let token = (self.manner != Manner::Unprotected).then(|| self.guard.token());
+        let mut call = line::Read {
+            client: self.journal.client(),
+            store: self.store_name.clone(),
+            resource: self.guard.resource().to_owned(),
+            key: COUNT.to_owned(),
+            token: token.map(Token::from),
+            invoked_ns: self.journal.begin(),
+            answered_ns: None,
+            outcome: Answer::Unknown,
+        };
+        self.note(|| Record::Read(call.clone()))?;
+        let answer = match self.manner {
+            Manner::Library => self.fenced.get(COUNT).await,
+            Manner::Explicit | Manner::Unprotected => {
+                let got = self.store.get(self.guard.resource(), COUNT, token).await;
+                got.map(|got| got.entry)
+            }
+        };
+        call.answered_ns = Some(self.journal.now());
+        let count = answer.as_ref().ok().map(|entry| count_in(entry.as_ref())).transpose()?;
+        call.outcome = answered(answer, found)?;
+        self.note(|| Record::Read(call))?;
+        Ok(count)
+    }
+
+    async fn write(&mut self, count: u64, id: &str) -> Outcome<bool> {
+        self.writes += 1;
+        let (next, key) = ((count + 1).to_string(), format!("{LOG}{:08}", count / NAMES_PER_KEY));
+        let name = format!("{id};");
+        let mutations =
+            vec![Mutation::put(COUNT, next.clone()), Mutation::append(&key, name.clone())];
+        let invoked_ns = self.journal.begin();
+        let mut call = line::Write {
+            client: self.journal.client(),
+            store: self.store_name.clone(),
+            resource: self.guard.resource().to_owned(),
+            token: self.guard.token().into(),
+            sequence: self.writes,
+            mutations: vec![
+                line::Mutation::Put { key: COUNT.to_owned(), value: next },
+                line::Mutation::Append { key, value: name },
+            ],
+            invoked_ns,
+            answered_ns: None,
+            outcome: Answer::Unknown,
+        };
+        let mut increment = line::Increment {
+            client: self.journal.client(),
+            counter: self.guard.resource().to_owned(),
+            id: id.to_owned(),
+            invoked_ns,
+            answered_ns: None,
+            outcome: Answer::Unknown,
+        };
+        self.note(|| Record::Write(call.clone()))?;
+        self.journal.write(&Record::Increment(increment.clone()))?;
+        let answer = self.send(mutations).await;
+        call.answered_ns = Some(self.journal.now());
+        call.outcome = answered(answer, |written| line::Written { revision: written.revision })?;
+        increment.answered_ns = call.answered_ns;
+        increment.outcome = match &call.outcome {
+            Answer::Ok(_) => Answer::Ok(line::Done {}),
+            Answer::Refused(no) => Answer::Refused(no.clone()),
+            Answer::Unknown => Answer::Unknown,
+        };
+        let acknowledged = increment.outcome.ok().is_some();
+        self.note(|| Record::Write(call))?;
+        self.journal.write(&Record::Increment(increment))?;
+        Ok(acknowledged)
+    }
+
+    async fn send(&self, mutations: Vec<Mutation>) -> Result<Written, StoreError> {
+        let resource = self.guard.resource();
+        match self.manner {
+            Manner::Library => self.fenced.write(mutations).await,
+            Manner::Explicit => {
+                let token = self.guard.token();
+                self.store.write_with(resource, token, self.writes, mutations).await
+            }
+            Manner::Unprotected => {
+                let token = FencingToken::new(1).expect("1 is a token");
+                self.store.write_with(resource, token, 0, mutations).await
+            }
+        }
+    }
+
+    /// Records a call to the store. Calls without protection are left out, because they break the store's
+    /// rules on purpose.
+    fn note(&self, record: impl FnOnce() -> Record) -> Outcome<()> {
+        if self.manner != Manner::Unprotected && !self.increments_only {
+            self.journal.write(&record())?;
+        }
+        Ok(())
+    }
+}
+
+fn count_in(entry: Option<&Entry>) -> Outcome<u64> {
+    let Some(entry) = entry else { return Ok(0) };
+    Ok(std::str::from_utf8(&entry.value)?.parse()?)
+}
+
+fn found(entry: Option<Entry>) -> line::Found {
+    let entry = entry.and_then(|entry| {
+        let value = String::from_utf8_lossy(&entry.value).into_owned();
+        Some(line::Entry { value, version: entry.version, token: Token::new(entry.token)? })
+    });
+    line::Found { entry }
+}
+
+/// The store's answer as a history records it. A fault is unknown, unless it says that nothing was applied.
+fn answered<T, A>(answer: Result<T, StoreError>, say: impl FnOnce(T) -> A) -> Outcome<Answer<A>> {
+    Ok(match answer {
+        Ok(answer) => Answer::Ok(say(answer)),
+        Err(StoreError::StaleToken { mark_token, mark_sequence, .. }) => Answer::Refused(Refused {
+            mark_token: Token::new(mark_token),
+            mark_sequence: Some(mark_sequence),
+            ..Refused::because("STALE_TOKEN")
+        }),
+        Err(StoreError::Refused(StoreRefusal::StaleSequence {
+            mark_token, mark_sequence, ..
+        })) => Answer::Refused(Refused {
+            mark_token: Token::new(mark_token),
+            mark_sequence: Some(mark_sequence),
+            ..Refused::because("STALE_SEQUENCE")
+        }),
+        Err(StoreError::Refused(no)) => Answer::Refused(Refused::because(no.reason())),
+        Err(StoreError::Lost(_)) => Answer::Refused(Refused::because("NOT_SENT")),
+        Err(StoreError::Fault(fault)) if fault.surely_not_applied() => {
+            Answer::Refused(Refused::because("NOT_APPLIED"))
+        }
+        Err(StoreError::Fault(_)) => Answer::Unknown,
+        Err(StoreError::BadField(bad)) => return Err(bad.into()),
+        Err(StoreError::Denied(no)) => return Err(no.into()),
+    })
+}
+
+/// Reads the final value of a counter, without a token.
+///
+/// # Errors
+/// The store does not answer, or the counter is not a number.
+pub async fn total(store: &StoreClient, resource: &str) -> Outcome<Total> {
+    let value = count_in(store.get(resource, COUNT, None).await?.entry.as_ref())?;
+    let mut ids = Vec::new();
+    for entry in store.list(resource, LOG, None).await? {
+        let names = std::str::from_utf8(&entry.value)?;
+        ids.extend(names.split_terminator(';').map(str::to_owned));
+    }
+    Ok(Total { counter: resource.to_owned(), value, ids: Some(ids) })
+}

@@ -1,0 +1,353 @@
+//! An application that acquires a lease on a counter, increments it a few times, and releases the lease.
+
+use std::future::IntoFuture;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use leasehold_client::{AcquireError, Client, LeaseGuard, StoreClient};
+
+use super::increments::{Manner, Tenure};
+use super::journal::Journal;
+use super::{Outcome, claim_name};
+use leasehold_history::record::{
+    Acquire, Belief, Outcome as Answer, Record, Refused, Release, Released, Standing, Terms,
+};
+
+/// Pause after a failed turn.
+const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(20);
+/// Number of counters without protection.
+const CONTROLS: u64 = 2;
+/// The resource of readers and writers, and the resource with seats.
+const FILE: &str = "kinds/file";
+const POOL: &str = "kinds/pool";
+
+/// What a worker does, and how often.
+#[derive(Clone, Debug)]
+pub struct Habits {
+    /// Number of counters.
+    pub counters: u64,
+    /// The end of every resource name. It can make names long.
+    pub suffix: String,
+    /// One turn in this many uses a counter that the store does not protect; 0 means none. These counters must
+    /// lose increments, which shows that the check can find a loss.
+    pub unprotected_one_in: u32,
+    /// Shortest and longest ttl.
+    pub ttl: (Duration, Duration),
+    /// How long an acquire may wait in the queue. The worker picks one of these.
+    pub waits: Vec<Duration>,
+    /// One acquire in this many is dropped after up to two seconds; 0 means none.
+    pub drops_one_in: u32,
+    /// Maximum number of increments under one lease.
+    pub increments_per_lease: u32,
+    /// One increment in this many stops the process between check and write; 0 means none.
+    pub stops_one_in: u32,
+    /// Longest pause before a turn, and before each increment.
+    pub pause: Duration,
+    /// Whether to record only increments, without the calls that they consist of.
+    pub increments_only: bool,
+    /// A planted bug: the worker uses a lease without checking it.
+    pub never_checks: bool,
+}
+
+/// An application that increments counters under leases.
+#[derive(Debug)]
+pub struct Worker {
+    habits: Habits,
+    /// Unique among all workers of a run.
+    name: String,
+    client: Client,
+    stores: Vec<StoreClient>,
+    journal: Journal,
+    random: fastrand::Rng,
+    asked: u64,
+    increments: u64,
+}
+
+impl Worker {
+    /// A worker with a name that no other worker of the run has.
+    pub fn new(
+        habits: Habits,
+        name: String,
+        client: Client,
+        stores: Vec<StoreClient>,
+        journal: Journal,
+        random: fastrand::Rng,
+    ) -> Self {
+        Self { habits, name, client, stores, journal, random, asked: 0, increments: 0 }
+    }
+
+    /// Increments random counters until `ending` is set.
+    ///
+    /// # Errors
+    /// A record could not be written.
+    pub async fn work(mut self, ending: Arc<AtomicBool>) -> Outcome<()> {
+        while !ending.load(Ordering::Relaxed) {
+            pause(&self.journal, &mut self.random, self.habits.pause).await;
+            let manner = match self.random.u8(..100) {
+                _ if self.one_in(self.habits.unprotected_one_in) => Manner::Unprotected,
+                ..60 => Manner::Library,
+                _ => Manner::Explicit,
+            };
+            let counters =
+                if manner == Manner::Unprotected { CONTROLS } else { self.habits.counters };
+            let counter = self.random.u64(..counters);
+            let times = self.random.u32(1..=self.habits.increments_per_lease);
+            if self.turn(manner, counter, times).await? == 0 {
+                self.journal.runtime.sleep(PAUSE_AFTER_FAILURE).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Holds leases of all kinds until `ending` is set.
+    ///
+    /// # Errors
+    /// As [`Self::work`].
+    pub async fn mix_kinds(mut self, ending: Arc<AtomicBool>) -> Outcome<()> {
+        self.habits.pause = self.habits.pause.max(Duration::from_millis(100));
+        while !ending.load(Ordering::Relaxed) {
+            pause(&self.journal, &mut self.random, self.habits.pause * 2).await;
+            let quarantine_ms = if self.one_in(2) { self.random.u64(1..1_000) } else { 0 };
+            let terms = Terms { quarantine_ms, ..Terms::default() };
+            let (resource, terms) = match self.random.u8(..20) {
+                ..7 => (FILE, Terms { shared: true, ..terms }),
+                7..10 => (FILE, terms),
+                10 => (POOL, terms),
+                11 => (POOL, Terms { seats: Some(1), ..terms }),
+                _ => (POOL, Terms { seats: Some(2), ..terms }),
+            };
+            if let Some(guard) = self.acquire(resource, terms).await? {
+                self.hold(guard, terms).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Relies on a lease for a while. Then releases or drops it.
+    async fn hold(&mut self, guard: Arc<LeaseGuard>, mut terms: Terms) -> Outcome<()> {
+        let from_ns = self.journal.begin();
+        let mut until_ns = from_ns;
+        for step in 0..4 {
+            pause(&self.journal, &mut self.random, self.habits.pause).await;
+            if self.one_in(10) {
+                // A failure changes nothing that the history checks.
+                let _ = guard.describe(&format!("step {step}")).await;
+            }
+            let now_ns = self.journal.now();
+            if guard.check().is_err() {
+                break;
+            }
+            until_ns = now_ns;
+        }
+        let releases = !self.one_in(3);
+        terms.seat = guard.seat();
+        if releases && guard.check().is_ok() {
+            terms.quarantine_ms = 0;
+        }
+        let (client, resource) = (self.journal.client(), guard.resource().to_owned());
+        let token = guard.token().into();
+        self.journal.write(&Record::Belief(Belief {
+            client,
+            resource,
+            token,
+            terms,
+            from_ns,
+            until_ns,
+        }))?;
+        if let (true, Some(guard)) = (releases, Arc::into_inner(guard)) {
+            // Without an answer, the lease expires.
+            let _ = guard.release().await;
+        }
+        Ok(())
+    }
+
+    /// Increments every counter once, without stopping the process, because nothing would continue it.
+    ///
+    /// # Errors
+    /// As [`Self::work`].
+    pub async fn close(mut self) -> Outcome<()> {
+        self.habits.stops_one_in = 0;
+        for number in 0..self.habits.counters {
+            while self.turn(Manner::Library, number, 1).await? == 0 {
+                self.journal.runtime.sleep(PAUSE_AFTER_FAILURE).await;
+            }
+        }
+        Ok(())
+    }
+
+    fn one_in(&mut self, many: u32) -> bool {
+        many > 0 && self.random.u32(..many) == 0
+    }
+
+    /// Acquires one lease and makes up to `times` increments under it. Returns the number of acknowledged
+    /// increments.
+    async fn turn(&mut self, manner: Manner, number: u64, times: u32) -> Outcome<u32> {
+        let (resource, store) = self.place(manner, number);
+        let Some(guard) = self.acquire(&resource, Terms::default()).await? else { return Ok(0) };
+        let from_ns = self.journal.begin();
+        let fenced = self.stores[store].fenced(&guard);
+        let mut tenure = Tenure {
+            journal: &self.journal,
+            store_name: format!("store-{}", store + 1),
+            store: &self.stores[store],
+            fenced,
+            guard: &guard,
+            manner,
+            writes: 0,
+            increments_only: self.habits.increments_only,
+            never_checks: self.habits.never_checks,
+            believed_ns: from_ns,
+        };
+        let mut acknowledged = 0;
+        for _ in 0..times {
+            pause(&self.journal, &mut self.random, self.habits.pause).await;
+            self.increments += 1;
+            let id = format!("{}.{}", self.name, self.increments);
+            // Unprotected counters lose something only if a process stops, so this happens more often.
+            let stops_one_in = match manner {
+                Manner::Unprotected => self.habits.stops_one_in.min(600) / 6,
+                Manner::Library | Manner::Explicit => self.habits.stops_one_in,
+            };
+            let stops = stops_one_in > 0 && self.random.u32(..stops_one_in) == 0;
+            if !tenure.increment(&id, stops).await? {
+                break;
+            }
+            acknowledged += 1;
+        }
+        let believed_ns = tenure.believed_ns;
+        drop(tenure);
+        self.journal.write(&Record::Belief(Belief {
+            client: self.journal.client(),
+            resource: resource.clone(),
+            token: guard.token().into(),
+            from_ns,
+            until_ns: believed_ns,
+            terms: Default::default(),
+        }))?;
+        // One lease in ten is only dropped. Then the client library must release it.
+        if self.random.u8(..10) > 0 {
+            self.release(guard, resource, believed_ns).await?;
+        }
+        Ok(acknowledged)
+    }
+
+    async fn acquire(&mut self, resource: &str, terms: Terms) -> Outcome<Option<Arc<LeaseGuard>>> {
+        self.asked += 1;
+        let (shortest, longest) = self.habits.ttl;
+        let ttl = shortest + (longest - shortest).mul_f64(self.random.f64());
+        let wait = self.habits.waits[self.random.usize(..self.habits.waits.len())];
+        let limit = match self.one_in(self.habits.drops_one_in) {
+            true => Duration::from_millis(self.random.u64(1..2_000)),
+            false => Duration::from_secs(3_600),
+        };
+        let mut call = Acquire {
+            client: self.journal.client(),
+            request_id: format!("{}-{}", self.name, self.asked),
+            resource: resource.to_owned(),
+            wait_ms: wait.as_millis().try_into()?,
+            retried: true,
+            terms,
+            invoked_ns: self.journal.begin(),
+            answered_ns: None,
+            outcome: Answer::Unknown,
+        };
+        self.journal.write(&Record::Acquire(call.clone()))?;
+        let asked = self.client.acquire(resource).ttl(ttl).wait(wait);
+        let asked = match terms.seats {
+            Some(seats) => asked.seats(seats),
+            None if terms.shared => asked.shared(),
+            None => asked,
+        };
+        let answer = asked.quarantine(Duration::from_millis(terms.quarantine_ms)).into_future();
+        let Some(answer) = self.journal.runtime.timeout(limit, answer).await else {
+            return Ok(None);
+        };
+        call.answered_ns = Some(self.journal.now());
+        let (outcome, guard) = match answer {
+            Ok(guard) => {
+                call.request_id = claim_name(guard.request_id().as_bytes());
+                let token = Some(guard.token().into());
+                (Answer::Ok(Standing { token, ..Standing::default() }), Some(Arc::new(guard)))
+            }
+            Err(AcquireError::Refused(no)) => {
+                (Answer::Refused(Refused::because(no.reason())), None)
+            }
+            Err(AcquireError::Fault(_)) => (Answer::Unknown, None),
+            Err(AcquireError::BadField(bad)) => return Err(bad.into()),
+            Err(AcquireError::Denied(no)) => return Err(no.into()),
+        };
+        call.outcome = outcome;
+        self.journal.write(&Record::Acquire(call))?;
+        if let Some(guard) = &guard {
+            self.journal.notes.granted(guard);
+        }
+        Ok(guard)
+    }
+
+    /// Releases the lease. If it was lost, the library has released it already. Then the release began at any
+    /// time after the worker last relied on the lease.
+    async fn release(
+        &self,
+        guard: Arc<LeaseGuard>,
+        resource: String,
+        believed_ns: u64,
+    ) -> Outcome<()> {
+        let now_ns = self.journal.begin();
+        let mut call = Release {
+            client: self.journal.client(),
+            resource,
+            token: guard.token().into(),
+            invoked_ns: if guard.check().is_ok() { now_ns } else { believed_ns },
+            answered_ns: None,
+            outcome: Answer::Unknown,
+        };
+        self.journal.write(&Record::Release(call.clone()))?;
+        let guard = Arc::into_inner(guard).ok_or("another part of the program keeps the guard")?;
+        let answer = guard.release().await;
+        call.answered_ns = Some(self.journal.now());
+        if let Ok(was_held) = answer {
+            call.outcome = Answer::Ok(Released { was_held, revision: None });
+        }
+        Ok(self.journal.write(&Record::Release(call))?)
+    }
+
+    fn place(&self, manner: Manner, number: u64) -> (String, usize) {
+        let (name, store) = place(manner, number, self.stores.len());
+        (name + &self.habits.suffix, store)
+    }
+}
+
+/// Pauses for a random time.
+async fn pause(journal: &Journal, random: &mut fastrand::Rng, longest: Duration) {
+    if !longest.is_zero() {
+        journal.runtime.sleep(longest.mul_f64(random.f64())).await;
+    }
+}
+
+/// The resource of a counter, and the index of its store.
+fn place(manner: Manner, number: u64, stores: usize) -> (String, usize) {
+    let store = usize::try_from(number).unwrap_or_default() % stores;
+    match manner {
+        Manner::Unprotected => (control(number), store),
+        Manner::Library | Manner::Explicit => (counter(number), store),
+    }
+}
+
+/// The resource of a counter, in the lease cluster and in the store.
+pub fn counter(number: u64) -> String {
+    format!("counter/{number}")
+}
+
+/// The resource of a counter without protection.
+pub fn control(number: u64) -> String {
+    format!("control/{number}")
+}
+
+/// The resources of all counters, each with the index of its store.
+pub fn places(counters: u64, stores: usize) -> Vec<(String, usize)> {
+    let protected = (0..counters).map(|number| place(Manner::Library, number, stores));
+    protected
+        .chain((0..CONTROLS).map(|number| place(Manner::Unprotected, number, stores)))
+        .collect()
+}

@@ -1,0 +1,4 @@
+//! What the suites share.
+
+pub mod clients;
+pub mod ports;
