@@ -5,7 +5,7 @@ use std::pin::Pin;
 
 use crate::Outcome;
 use crate::attacks::{files, floods, idle, logs, memory, peers, quotas, renewals, store};
-use crate::rig::{OpenFiles, Setup, Stderr};
+use crate::rig::{OpenFiles, Setup, Stderr, peer_address};
 use crate::target::{Origin, Target};
 
 /// A running attack.
@@ -376,7 +376,7 @@ pub(crate) static ATTACKS: &[Attack] = &[
         does: "36 connections call a method that does not exist, with 10,000 calls unanswered on each",
         least: &[("requests", 10_000)],
         strike: |target| {
-            Box::pin(floods::everywhere(target, |node| node.client, floods::UNKNOWN_METHOD))
+            Box::pin(floods::everywhere(target, |node| node.address, floods::UNKNOWN_METHOD))
         },
         ..USUAL
     },
@@ -385,7 +385,7 @@ pub(crate) static ATTACKS: &[Attack] = &[
         does: "the same with votes of strangers at the peer ports",
         least: &[("requests", 10_000)],
         is_variant: true,
-        strike: |target| Box::pin(floods::everywhere(target, |node| node.peer, floods::VOTE)),
+        strike: |target| Box::pin(floods::everywhere(target, peer_address, floods::VOTE)),
         ..USUAL
     },
     Attack {

@@ -22,7 +22,6 @@ mod trial;
 mod verdict;
 mod wire;
 
-use std::error::Error;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -31,8 +30,11 @@ use clap::{Parser, Subcommand, ValueEnum};
 
 use catalogue::Attack;
 
-/// A result whose error prevents a verdict.
-pub(crate) type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
+pub(crate) use leasehold_testkit::Outcome;
+
+/// The attacker must keep up with the servers, which have the same allocator.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Attacks on a running cluster, beside an honest load
 #[derive(Debug, Parser)]
@@ -120,7 +122,7 @@ fn run(args: &RunArgs) -> Outcome<bool> {
     let attacks = chosen(&args.only, args.profile)?;
     let binary = rig::binary(&args.binary)?;
     rig::raise_open_files()?;
-    let directory = verdict::Directory::new(args.directory.as_deref())?;
+    let directory = leasehold_testkit::Directory::new(args.directory.as_deref())?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut summary = verdict::Summary::new(args.expect_harm);
     for attack in attacks {

@@ -52,21 +52,25 @@ impl Target {
 
     /// The leader's address for clients.
     pub(crate) fn leader(&self) -> SocketAddr {
-        self.cluster.addresses[self.leader].client
+        self.cluster.nodes[self.leader].address
     }
 
     /// The index of a follower.
     pub(crate) fn follower_position(&self) -> usize {
-        (self.leader + 1) % self.cluster.addresses.len()
+        (self.leader + 1) % self.cluster.nodes.len()
     }
 
     pub(crate) fn store(&self) -> SocketAddr {
-        self.cluster.store_address
+        self.cluster.stores[0].address
     }
 
     /// All ports of all processes.
     pub(crate) fn all_ports(&self) -> Vec<SocketAddr> {
-        let nodes = self.cluster.addresses.iter().flat_map(|node| [node.client, node.peer]);
+        let nodes = self
+            .cluster
+            .nodes
+            .iter()
+            .flat_map(|node| [node.address, crate::rig::peer_address(node)]);
         nodes.chain([self.store()]).collect()
     }
 

@@ -68,7 +68,8 @@ async fn run(
 ) -> Outcome<Evidence> {
     std::fs::create_dir_all(directory)?;
     let evidence = Evidence::new();
-    let cluster = Arc::new(Cluster::start(attack.setup, directory, binary).await?);
+    let cluster = Arc::new(Cluster::prepare(attack.setup, directory, binary)?);
+    cluster.start().await?;
     let is_strict = attack.from == Origin::OwnAddress && attack.judged == Judged::Everything;
     let shortest_lease = match attack.judged {
         Judged::Everything => Duration::from_secs(5),
@@ -151,7 +152,7 @@ async fn watch(
     while !attacker.is_finished() {
         report_ended(cluster, evidence)?;
         for (daemon, is_large) in cluster.daemons().zip(&mut is_large) {
-            let memory = daemon.peak_memory();
+            let memory = crate::rig::peak_memory(daemon);
             evidence.highest("peak memory in MB", memory >> 20);
             if memory > MEMORY_MAX && !*is_large {
                 *is_large = true;
@@ -169,8 +170,8 @@ async fn watch(
 
 fn report_ended(cluster: &Cluster, evidence: &Evidence) -> Outcome<()> {
     for daemon in cluster.daemons() {
-        if let Some(status) = daemon.ended_by_itself()? {
-            let what = format!("{}, {status}:\n      {}", daemon.name, daemon.last_lines());
+        if let Some(status) = daemon.ended()? {
+            let what = format!("{}, {status}:\n      {}", daemon.name, daemon.log_tail());
             evidence.harm("process ended", &what);
         }
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::error::Error;
 use std::fs::OpenOptions;
 use std::io::Write as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use crate::Outcome;
 use crate::catalogue::Attack;
@@ -80,37 +80,5 @@ impl Summary {
         figures.insert("failures".to_owned(), self.failures.len().into());
         let mut file = OpenOptions::new().create(true).append(true).open(path)?;
         Ok(writeln!(file, "{}", serde_json::Value::from(figures))?)
-    }
-}
-
-/// The directory for logs and histories. A temporary directory is removed if nothing failed.
-#[derive(Debug)]
-pub(crate) struct Directory {
-    temporary: Option<tempfile::TempDir>,
-    path: PathBuf,
-}
-
-impl Directory {
-    pub(crate) fn new(given: Option<&Path>) -> Outcome<Self> {
-        let Some(path) = given else {
-            let temporary = tempfile::Builder::new().prefix("leasehold-attack-").tempdir()?;
-            let path = temporary.path().to_owned();
-            return Ok(Self { temporary: Some(temporary), path });
-        };
-        std::fs::create_dir_all(path)?;
-        Ok(Self { temporary: None, path: std::fs::canonicalize(path)? })
-    }
-
-    pub(crate) fn path(&self) -> &Path {
-        &self.path
-    }
-
-    pub(crate) fn close(self, is_good: bool) -> Outcome<()> {
-        match self.temporary {
-            Some(temporary) if is_good => temporary.close()?,
-            Some(temporary) => println!("logs and histories: {}", temporary.keep().display()),
-            None => {}
-        }
-        Ok(())
     }
 }

@@ -1,21 +1,16 @@
 //! The clients of a run: [applications](leasehold_testkit::clients) in processes of their own, so that they can be
 //! stopped and killed.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use std::{fs, io};
 
-use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
 use leasehold_client::{
     Client, ClientConfig, Connector, StoreClient, StoreConfig, TcpConnector, Tokio,
 };
-use leasehold_history::record::Record;
-use leasehold_history::{History, Recorder};
-use leasehold_testkit::clients::{self, Habits, Journal, Notes, Prober, Worker};
-use rustix::process::{Signal, getpid, kill_process};
+use leasehold_history::Recorder;
+use leasehold_testkit::clients::{self, Habits, Journal, JournalFile, Prober, Worker};
 use tokio::signal::unix::{SignalKind, signal};
 use tonic::transport::Endpoint;
 
@@ -76,38 +71,9 @@ pub(crate) enum Role {
     Watcher,
 }
 
-/// Writes records to a file.
-#[derive(Debug)]
-struct File(Recorder);
-
-impl Notes for File {
-    fn now_ns(&self) -> u64 {
-        self.0.now_ns()
-    }
-
-    fn write(&self, record: &Record) -> io::Result<()> {
-        self.0.record(record)
-    }
-
-    /// The rig continues the process when the lease has expired.
-    fn stop(&self) -> BoxFuture<'_, io::Result<()>> {
-        async { Ok(kill_process(getpid(), Signal::STOP)?) }.boxed()
-    }
-}
-
-/// Reads the journal of a client. If the client was killed while it wrote a line, ignores that line: its request
-/// was not sent, or an earlier line says that its outcome is unknown.
-pub(crate) fn read_journal(path: &Path) -> Outcome<Vec<Record>> {
-    let mut text = fs::read(path)?;
-    let end = text.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
-    text.truncate(end);
-    let history = History::read(&*text).map_err(|error| format!("{}: {error}", path.display()))?;
-    Ok(clients::latest(history.lines.into_iter().map(|line| line.record)))
-}
-
 /// Runs a client to its end.
 pub(crate) async fn run(args: ClientArgs) -> Outcome<()> {
-    let notes = File(Recorder::create(&args.journal)?);
+    let notes = JournalFile(Recorder::create(&args.journal)?);
     let journal = Journal::new(Arc::new(notes), Arc::new(Tokio), &args.name);
     let client = Client::new(ClientConfig {
         endpoints: args.endpoints.clone(),
@@ -186,30 +152,4 @@ fn terminated() -> Outcome<Arc<AtomicBool>> {
         raised.store(true, Ordering::Relaxed);
     });
     Ok(flag)
-}
-
-#[cfg(test)]
-mod tests {
-    use leasehold_history::record::{Done, Increment, Outcome as Answer};
-
-    use super::*;
-
-    #[test]
-    fn a_line_that_a_kill_cut_short_is_ignored() {
-        let directory = tempfile::tempdir().unwrap();
-        let path = directory.path().join("journal");
-        let increment = Record::Increment(Increment {
-            client: "c".into(),
-            counter: "n".into(),
-            id: "a".into(),
-            invoked_ns: 1,
-            answered_ns: Some(2),
-            outcome: Answer::Ok(Done {}),
-        });
-        Recorder::create(&path).unwrap().record(&increment).unwrap();
-        let mut text = fs::read(&path).unwrap();
-        text.extend(br#"{"kind":"increment","client":"c","cou"#);
-        fs::write(&path, text).unwrap();
-        assert_eq!(read_journal(&path).unwrap(), [increment]);
-    }
 }

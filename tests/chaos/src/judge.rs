@@ -8,10 +8,10 @@ use leasehold_history::record::{Increment, Record, Total};
 use leasehold_history::{self as history, History};
 
 use crate::Outcome;
-use crate::client::read_journal;
 use crate::counters::Account;
 use crate::rig::Rig;
 use crate::rig::dates;
+use leasehold_testkit::clients::read_journal;
 
 /// Adds the results to the tally and the complaints of the rig. `totals` are the final counters.
 pub(crate) fn judge(rig: &mut Rig, totals: &[Total]) -> Outcome<()> {
@@ -88,15 +88,15 @@ fn write(path: &Path, records: &[Record]) -> Outcome<()> {
 }
 
 fn read_logs(rig: &mut Rig) {
-    let daemons = rig.cluster.machines().map(|machine| &machine.daemon);
+    let daemons = rig.cluster.daemons().map(|daemon| &**daemon);
     let daemons = daemons.chain(rig.crew.seats.iter().map(|seat| &seat.daemon));
     let (mut found, mut years) = (Vec::new(), BTreeSet::new());
     for daemon in daemons {
-        let said = daemon.said();
+        let said = daemon.log();
         years.extend(dates::years(&said));
         if let Some(at) = said.find("panicked at") {
             let words: String = said[at..].chars().take(400).collect();
-            found.push(format!("{} {words}", daemon.name()));
+            found.push(format!("{} {words}", daemon.name));
         }
     }
     rig.complaints.extend(found);

@@ -31,8 +31,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 use tokio::signal::unix::{SignalKind, signal};
 
-/// The result of a step of a run. An error means that the run has no verdict.
-pub(crate) type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
+pub(crate) use leasehold_testkit::Outcome;
 
 /// Tests real processes under faults
 #[derive(Debug, Parser)]

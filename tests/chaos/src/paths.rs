@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use crate::Outcome;
-use crate::verdict::Directory;
+use leasehold_testkit::Directory;
 
 /// The program to test, and the files of a run.
 #[derive(Clone, Debug, clap::Args)]
@@ -27,6 +27,6 @@ impl Paths {
     }
 
     pub(crate) fn directory(&self) -> Outcome<Directory> {
-        Directory::new(self.directory.as_deref())
+        Ok(Directory::new(self.directory.as_deref())?)
     }
 }

@@ -108,12 +108,12 @@ async fn quiet(rig: &mut Rig) -> Outcome<()> {
         rig.complaints.push(format!("with all faults gone {name} did not come to its end"));
     }
     rig.crew.start_as(0, "closer", &rig.network)?;
-    let closer = &mut rig.crew.seats[0].daemon;
+    let closer = &rig.crew.seats[0].daemon;
     let deadline = Instant::now() + PATIENCE;
     loop {
-        match closer.ended_by_itself()? {
+        match closer.ended()? {
             Some(status) if status.success() => break,
-            Some(status) => return Err(format!("{status}\n{}", closer.last_words()).into()),
+            Some(status) => return Err(format!("{status}\n{}", closer.log_tail()).into()),
             None if Instant::now() > deadline => {
                 let complaint = "with all faults gone the counters could not be incremented";
                 rig.complaints.push(complaint.to_owned());
@@ -124,7 +124,8 @@ async fn quiet(rig: &mut Rig) -> Outcome<()> {
         }
     }
     let mut totals = Vec::new();
-    let addresses = rig.cluster.store_addresses();
+    let addresses =
+        Vec::from_iter(rig.cluster.stores.iter().map(|store| store.address.to_string()));
     let client = |endpoint: &String| {
         let endpoints = vec![endpoint.clone()];
         StoreClient::with(StoreConfig {

@@ -1,8 +1,8 @@
-//! Reports the result of a run: the counts, the complaints, and a line of JSON for the ledger.
+//! Reports the result of a run: the counts, the complaints, and a line of JSON for `tests/run`.
 
 use std::fs::OpenOptions;
 use std::io::Write as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use crate::Outcome;
@@ -10,43 +10,6 @@ use crate::tally::Tally;
 
 /// How many complaints are printed. Later ones are mostly consequences of the first.
 const COMPLAINTS_TOLD: usize = 12;
-
-/// The directory for the files of a run. A temporary one is removed after a run without complaints.
-#[derive(Debug)]
-pub(crate) struct Directory {
-    own: Option<tempfile::TempDir>,
-    path: PathBuf,
-}
-
-impl Directory {
-    pub(crate) fn new(given: Option<&Path>) -> Outcome<Self> {
-        match given {
-            Some(path) => {
-                std::fs::create_dir_all(path)?;
-                Ok(Self { own: None, path: std::fs::canonicalize(path)? })
-            }
-            None => {
-                let own = tempfile::Builder::new().prefix("leasehold-chaos-").tempdir()?;
-                let path = own.path().to_owned();
-                Ok(Self { own: Some(own), path })
-            }
-        }
-    }
-
-    pub(crate) fn path(&self) -> &Path {
-        &self.path
-    }
-
-    /// Removes a temporary directory after success. After a failure, keeps it and prints its path.
-    pub(crate) fn close(self, all_is_well: bool) -> Outcome<()> {
-        match self.own {
-            Some(own) if all_is_well => own.close()?,
-            Some(own) => println!("logs and histories are in {}", own.keep().display()),
-            None => {}
-        }
-        Ok(())
-    }
-}
 
 /// A complaint for each count below its minimum. `share` is the length of the run relative to its profile.
 pub(crate) fn too_little(tally: &Tally, least: &[(&str, u64)], share: f64) -> Vec<String> {

@@ -1,50 +1,47 @@
 //! A cluster of real processes on loopback, for black-box tests.
 //!
 //! Tests reach the cluster as users do, by gRPC or with the command. Dropping a cluster ends its processes,
-//! and no others. Only one cluster runs at a time, because on a small machine tests would slow each other
-//! down. When a cluster is dropped, the requests and answers of all its clients are checked: see [`history`].
-#![allow(
-    dead_code,
-    unused_imports,
-    unreachable_pub,
-    reason = "each test program uses its own part"
-)]
+//! and no others. When a cluster is dropped, the requests and answers of all its clients are checked: see [`history`].
+#![allow(unreachable_pub, reason = "one test program of several files")]
 
-pub mod daemon;
 pub mod history;
 pub mod wire;
 
 use std::ffi::OsStr;
 use std::io::{BufRead, BufReader};
-use std::net::TcpListener;
 use std::path::Path;
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Child, Command, ExitStatus, Output, Stdio};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use leasehold_api::pb::lease::v1::{AcquireRequest, Lease};
-use leasehold_testkit::ports;
-use rustix::process::Signal;
+use leasehold_testkit::{self as testkit, Daemon, Setup, free_address, process_state};
+use rustix::process::{Pid, Signal};
 use tonic::Status;
 
-pub use daemon::{Daemon, PATIENCE, binary, pause, runs, wait_for};
 use history::{Checked, History, LeaseClient, StoreClient, Witness};
 
-static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
+/// The timeout for a state that must be reached. It is long because it only ends failed tests.
+pub const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Lease nodes and a store.
 pub struct Cluster {
-    pub nodes: Vec<Daemon>,
-    pub store: Daemon,
+    processes: testkit::Cluster,
     client_addresses: Vec<String>,
     store_address: String,
     directory: tempfile::TempDir,
-    options: Options,
     history: Arc<History>,
     witness: Option<Witness>,
     runs_commands: AtomicBool,
-    _turn: MutexGuard<'static, ()>,
+}
+
+impl std::ops::Deref for Cluster {
+    type Target = testkit::Cluster;
+
+    fn deref(&self) -> &testkit::Cluster {
+        &self.processes
+    }
 }
 
 /// Settings of a cluster that differ from the defaults.
@@ -67,65 +64,27 @@ impl Cluster {
     }
 
     pub async fn start_with(nodes: usize, options: Options) -> Self {
-        let turn = ONE_AT_A_TIME.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         let directory = tempfile::tempdir().unwrap();
-        let ports = free_ports(2 * nodes + 1);
-        let (client_ports, rest) = ports.split_at(nodes);
-        let (peer_ports, store_port) = rest.split_at(nodes);
-        let local = |port: &u16| format!("127.0.0.1:{port}");
-        let daemon = |name: String, verb, text: String| {
-            let config = directory.path().join(format!("{name}.toml"));
-            std::fs::write(&config, text).unwrap();
-            let log = directory.path().join(format!("{name}.log"));
-            Daemon { name, verb, config, log, stderr: options.stderr, child: None }
+        let setup = Setup {
+            node_config: format!("{}\n{}", options.node_keys, options.node_config),
+            store_config: options.store_config,
+            stderr: options
+                .stderr
+                .map(|open| Arc::new(move |_: &testkit::Process| Ok(open())) as _),
+            ..Setup::new(binary(), directory.path())
         };
-        let data = |name: &str| directory.path().join(name).display().to_string();
-        let daemons = (0..nodes).map(|at| {
-            let name = format!("node-{}", at + 1);
-            let addresses = [local(&client_ports[at]), local(&peer_ports[at])];
-            let text = node_config(&name, &data(&name), &addresses, &options);
-            daemon(name, "server", text)
-        });
-        let nodes: Vec<Daemon> = daemons.collect();
-        let store_address = local(&store_port[0]);
-        let text = format!(
-            "data_dir = \"{}\"\nlisten = \"{store_address}\"\n{}\n",
-            data("store"),
-            options.store_config
-        );
-        let store = daemon("store".into(), "store", text);
-        let client_addresses = client_ports.iter().map(local).collect();
-        let mut cluster = Self {
-            nodes,
-            store,
+        let processes = testkit::Cluster::on_loopback(setup, nodes).unwrap();
+        processes.start().await.unwrap_or_else(|error| panic!("{error}"));
+        let (client_addresses, history) = (processes.endpoints(), History::begin());
+        Self {
+            store_address: processes.stores[0].address.to_string(),
+            witness: Some(Witness::start(client_addresses.clone(), &history)),
+            processes,
             client_addresses,
-            store_address,
             directory,
-            options,
-            history: History::begin(),
-            witness: None,
+            history,
             runs_commands: AtomicBool::new(false),
-            _turn: turn,
-        };
-        for at in 0..cluster.nodes.len() {
-            cluster.nodes[at].start();
         }
-        cluster.store.start();
-        cluster.found().await;
-        cluster.wait_for_leader().await;
-        cluster.wait_for_store().await;
-        let addresses = cluster.client_addresses.clone();
-        cluster.witness = Some(Witness::start(addresses, &cluster.history));
-        cluster
-    }
-
-    /// Founds the cluster, as an operator does.
-    async fn found(&self) {
-        let mut command = Command::new(binary());
-        command.args(["cluster", "found", "--timeout", "30s"]).args(&self.client_addresses);
-        command.args((self.nodes.len() == 1).then_some("--single"));
-        let output = tokio::task::spawn_blocking(move || command.output()).await.unwrap().unwrap();
-        assert!(output.status.success(), "{output:?}\n{}", self.logs());
     }
 
     /// A client of a node. Its requests and answers are checked at the end.
@@ -174,47 +133,21 @@ impl Cluster {
 
     /// Waits for a leader that a majority follows.
     pub async fn wait_for_leader(&self) -> usize {
-        let deadline = Instant::now() + PATIENCE;
-        loop {
-            if let Some(leader) = self.leader().await {
-                return leader;
-            }
-            assert!(Instant::now() < deadline, "no leader came:\n{}", self.logs());
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    }
-
-    async fn leader(&self) -> Option<usize> {
-        let mut statuses = Vec::new();
-        for (at, node) in self.nodes.iter().enumerate() {
-            if node.child.is_some() {
-                statuses.push((at, wire::status(self.address(at)).await));
-            }
-        }
-        let known = statuses.iter().filter_map(|(at, status)| Some((at, status.as_ref()?)));
-        let known: Vec<_> = known.collect();
-        let (at, leader) =
-            known.iter().filter(|(_, s)| s.leader_id == s.node_id).max_by_key(|(_, s)| s.term)?;
-        let followers =
-            known.iter().filter(|(_, s)| s.leader_id == leader.node_id && s.term == leader.term);
-        let voters = leader.members.iter().filter(|member| member.is_voter).count();
-        (followers.count() > voters / 2).then_some(**at)
+        let leader = self.processes.wait_for_leader(PATIENCE).await;
+        leader.expect("a leader comes").node
     }
 
     pub async fn wait_for_store(&self) {
-        let deadline = Instant::now() + PATIENCE;
-        while wire::store_status(&self.store_address).await.is_none() {
-            assert!(Instant::now() < deadline, "the store did not come:\n{}", self.logs());
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        self.wait_for_stores().await.unwrap_or_else(|error| panic!("{error}"));
     }
 
     pub fn kill(&mut self, node: usize) {
-        self.nodes[node].kill();
+        assert!(self.nodes[node].is_up(), "node {node} does not run");
+        self.nodes[node].kill().unwrap();
     }
 
     pub fn start_node(&mut self, node: usize) {
-        self.nodes[node].start();
+        self.nodes[node].start().unwrap();
     }
 
     /// Changes the config of a node, for its next start.
@@ -225,16 +158,8 @@ impl Cluster {
 
     /// Starts one more node, which belongs to no cluster yet. Returns its place.
     pub fn start_new_node(&mut self) -> usize {
-        let ports = free_ports(2);
-        let addresses = [0, 1].map(|at: usize| format!("127.0.0.1:{}", ports[at]));
-        let name = format!("node-{}", self.nodes.len() + 1);
-        let of = |extension: &str| self.directory().join(format!("{name}.{extension}"));
-        let data = self.directory().join(&name).display().to_string();
-        let (config, log) = (of("toml"), of("log"));
-        std::fs::write(&config, node_config(&name, &data, &addresses, &self.options)).unwrap();
-        let stderr = self.options.stderr;
-        self.nodes.push(Daemon { name, verb: "server", config, log, stderr, child: None });
-        self.client_addresses.push(addresses[0].clone());
+        self.processes.add_node(free_address(), free_address()).unwrap();
+        self.client_addresses = self.processes.endpoints();
         self.start_node(self.nodes.len() - 1);
         self.nodes.len() - 1
     }
@@ -242,54 +167,56 @@ impl Cluster {
     /// Kills a node and restarts it with an empty disk.
     pub fn start_wiped(&mut self, node: usize) {
         self.kill(node);
-        let data = self.directory().join(format!("node-{}", node + 1));
-        std::fs::remove_dir_all(data).expect("the node had a data directory");
+        self.nodes[node].wipe().unwrap();
         self.start_node(node);
     }
 
     /// The exit status of a node that has ended by itself.
-    pub fn ended(&mut self, node: usize) -> Option<std::process::ExitStatus> {
-        let ended = self.nodes[node].child.as_mut()?.try_wait().unwrap()?;
-        self.nodes[node].child = None;
-        Some(ended)
+    pub fn ended(&mut self, node: usize) -> Option<ExitStatus> {
+        self.nodes[node].ended().unwrap()
     }
 
-    pub fn terminate(&mut self, node: usize) -> std::process::ExitStatus {
+    pub fn terminate(&mut self, node: usize) -> ExitStatus {
         self.stop_by(node, Signal::TERM)
     }
 
     /// Stops a node with a signal. Returns the exit status.
-    pub fn stop_by(&mut self, node: usize, signal: Signal) -> std::process::ExitStatus {
-        self.nodes[node].stop_by(signal)
+    pub fn stop_by(&mut self, node: usize, signal: Signal) -> ExitStatus {
+        self.nodes[node].signal(signal);
+        wait_for(&format!("node {node} to stop after {signal:?}"), || self.ended(node))
     }
 
     /// The whole log of a node.
     pub fn log(&self, node: usize) -> String {
-        std::fs::read_to_string(&self.nodes[node].log).unwrap_or_default()
+        self.nodes[node].log()
     }
 
     pub fn pause(&self, node: usize) {
-        pause(self.nodes[node].pid());
+        assert!(self.nodes[node].pause());
     }
 
     pub fn resume(&self, node: usize) {
-        self.nodes[node].signal(Signal::CONT);
+        self.nodes[node].resume();
+    }
+
+    pub fn store(&self) -> &Daemon {
+        &self.stores[0]
     }
 
     pub fn pause_store(&self) {
-        pause(self.store.pid());
+        assert!(self.store().pause());
     }
 
     pub fn resume_store(&self) {
-        self.store.signal(Signal::CONT);
+        self.store().resume();
     }
 
     pub fn kill_store(&mut self) {
-        self.store.kill();
+        assert!(self.store().kill().unwrap());
     }
 
     pub fn start_store(&mut self) {
-        self.store.start();
+        self.store().start().unwrap();
     }
 
     /// Runs `leasehold` with these arguments against this cluster, and waits until it ends.
@@ -322,13 +249,6 @@ impl Cluster {
         command
     }
 
-    pub fn logs(&self) -> String {
-        let daemons = self.nodes.iter().chain([&self.store]);
-        daemons.map(|d| format!("--- {}\n{}\n", d.name, d.log_tail())).collect()
-    }
-}
-
-impl Cluster {
     /// Ends the history and returns its counts. Panics if the history is wrong or incomplete.
     pub fn finish(mut self) -> Checked {
         // Waits for all events, because the test counts them and a busy machine delivers them late.
@@ -357,14 +277,31 @@ impl Drop for Cluster {
     }
 }
 
-/// The config of a node with these addresses for clients and for members.
-fn node_config(name: &str, data: &str, addresses: &[String; 2], options: &Options) -> String {
-    let [client, peer] = addresses;
-    let Options { node_keys, node_config, .. } = options;
-    format!(
-        "cluster_name = \"test\"\nname = \"{name}\"\ndata_dir = \"{data}\"\n\
-         client_listen = \"{client}\"\npeer_listen = \"{peer}\"\n{node_keys}\n{node_config}\n"
-    )
+pub fn binary() -> &'static Path {
+    Path::new(env!("CARGO_BIN_EXE_leasehold"))
+}
+
+/// Sends SIGSTOP and waits until the process has stopped.
+pub fn pause(pid: Pid) {
+    assert!(testkit::pause(pid), "{pid:?} has ended");
+}
+
+/// Whether a process with this id is running. A zombie does not count.
+pub fn runs(pid: u32) -> bool {
+    let state = Pid::from_raw(pid.cast_signed()).and_then(process_state);
+    !matches!(state, None | Some('Z' | 'X'))
+}
+
+/// Polls until `poll` returns a value. Panics after [`PATIENCE`].
+pub fn wait_for<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        if let Some(value) = poll() {
+            return value;
+        }
+        assert!(Instant::now() < deadline, "waited too long for {what}");
+        std::thread::sleep(Duration::from_millis(10));
+    }
 }
 
 /// The lines that a child process prints, as they arrive.
@@ -380,6 +317,5 @@ pub fn text(output: &Output) -> String {
 
 /// Different free ports.
 pub fn free_ports(count: usize) -> Vec<u16> {
-    let held: Vec<TcpListener> = (0..count).map(|_| ports::any_port()).collect();
-    held.iter().map(|listener| listener.local_addr().expect("bound").port()).collect()
+    (0..count).map(|_| free_address().port()).collect()
 }

@@ -2,29 +2,19 @@
 
 use std::time::Duration;
 
-use leasehold_api::pb::lease::v1::cluster_service_client::ClusterServiceClient;
-use leasehold_api::pb::lease::v1::{AcquireRequest, Lease, StatusRequest, StatusResponse};
+use leasehold_api::pb::lease::v1::{AcquireRequest, Lease, StatusResponse};
 use leasehold_api::pb::store::v1 as store;
 use leasehold_api::pb::store::v1::store_service_client::StoreServiceClient;
 use leasehold_api::{Failure, duration_from_std};
-use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
 use super::history::LeaseClient;
 
-pub fn channel(address: &str) -> Channel {
-    Endpoint::from_shared(format!("http://{address}"))
-        .expect("an address of ours")
-        .connect_timeout(Duration::from_secs(2))
-        .connect_lazy()
-}
+pub use leasehold_testkit::channel;
 
-/// The status of a node. `None` if the node does not answer within a second.
+/// The status of a node. `None` if the node does not answer within five seconds.
 pub async fn status(address: &str) -> Option<StatusResponse> {
-    let mut client = ClusterServiceClient::new(channel(address));
-    let call = client.status(StatusRequest {});
-    let answer = tokio::time::timeout(Duration::from_secs(1), call).await.ok()?;
-    Some(answer.ok()?.into_inner())
+    leasehold_testkit::status(channel(address), Duration::from_secs(5)).await
 }
 
 pub async fn store_status(address: &str) -> Option<store::StatusResponse> {

@@ -14,10 +14,10 @@ use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
 use crate::Outcome;
 use crate::attacks::quotas::acquire;
-use crate::rig::NodeAddress;
 use crate::target::Target;
 use crate::torrent::{self, Request};
 use crate::wire::{self, HEALTH_WATCH, SESSION, Wire};
+use leasehold_testkit::Daemon;
 
 pub(crate) const ACQUIRE: Request =
     Request { method: wire::ACQUIRE, message: an_acquire, resets: false, unanswered_max: 100 };
@@ -78,11 +78,11 @@ pub(crate) async fn requests(target: Target, request: Request) -> Outcome<()> {
 /// Sends a request again and again on 12 connections to one port of each node.
 pub(crate) async fn everywhere(
     target: Target,
-    port: fn(&NodeAddress) -> SocketAddr,
+    port: fn(&Daemon) -> SocketAddr,
     request: Request,
 ) -> Outcome<()> {
     let attacker = move |target: Target, number: usize| async move {
-        let nodes = &target.cluster.addresses;
+        let nodes = &target.cluster.nodes;
         torrent::pour(&target, port(&nodes[number % nodes.len()]), request).await
     };
     target.swarm(36, attacker).await
@@ -117,8 +117,8 @@ pub(crate) async fn handshakes(target: Target) -> Outcome<()> {
     let attacker = move |target: Target, number: usize| {
         let connector = connector.clone();
         async move {
-            let nodes = &target.cluster.addresses;
-            let to = nodes[number % nodes.len()].client;
+            let nodes = &target.cluster.nodes;
+            let to = nodes[number % nodes.len()].address;
             let stream = target.connect(to).await?;
             // Otherwise the attacker runs out of ports.
             stream.set_zero_linger()?;

@@ -38,7 +38,7 @@ pub(crate) async fn connections(target: Target, sends: Sends) -> Outcome<()> {
     let restart = async {
         tokio::time::sleep((target.until - Instant::now()) / 3).await;
         follower.kill()?;
-        follower.start()
+        Ok(follower.start()?)
     };
     let (held, restarted) = tokio::join!(target.swarm(count, attacker), restart);
     held.and(restarted)
@@ -63,7 +63,7 @@ pub(crate) async fn hold(target: &Target, to: SocketAddr, sends: Sends) -> Outco
 }
 
 async fn hold_half_message(target: &Target, to: SocketAddr) -> Outcome<()> {
-    let is_peer = target.cluster.addresses.iter().any(|node| node.peer == to);
+    let is_peer = target.cluster.nodes.iter().any(|node| node.peer_address == Some(to));
     let method = match to == target.store() {
         true => STORE_WRITE,
         false if is_peer => INTRODUCE,

@@ -13,7 +13,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Makes all logs unwritable and kills the leader. Another node must lead, although it cannot log this.
 pub(crate) async fn change_leader(target: Target) -> Outcome<()> {
-    target.cluster.daemons().try_for_each(|daemon| daemon.break_stderr())?;
+    target.cluster.break_logs()?;
     let leader = &target.cluster.nodes[target.leader];
     leader.kill()?;
     target.evidence.count("leaders ended", 1);
@@ -36,20 +36,20 @@ pub(crate) async fn refused_calls(target: Target) -> Outcome<()> {
 /// Only one node is left, and tries to become leader again and again.
 pub(crate) async fn without_majority(target: Target) -> Outcome<()> {
     let nodes = &target.cluster.nodes;
-    nodes[1..].iter().try_for_each(|node| node.kill())?;
+    nodes[1..].iter().try_for_each(|node| node.kill().map(drop))?;
     // What a node logs once, when the other nodes stop, does not count.
     tokio::time::sleep(Duration::from_secs(2)).await;
     let before = Logged::read(&target);
     tokio::time::sleep_until(target.until.into()).await;
     before.judge(&target);
-    nodes[1..].iter().try_for_each(|node| node.start())
+    Ok(nodes[1..].iter().try_for_each(|node| node.start())?)
 }
 
 /// A follower returns with an empty disk. The other nodes must refuse it.
 pub(crate) async fn wiped_peer(target: Target) -> Outcome<()> {
     let position = target.follower_position();
     let node = &target.cluster.nodes[position];
-    let data = target.cluster.directory.join(&node.name);
+    let data = node.data.clone();
     let aside = data.with_extension("aside");
     node.kill()?;
     std::fs::rename(&data, &aside)?;
@@ -61,7 +61,7 @@ pub(crate) async fn wiped_peer(target: Target) -> Outcome<()> {
     node.kill()?;
     std::fs::remove_dir_all(&data)?;
     std::fs::rename(&aside, &data)?;
-    node.start()
+    Ok(node.start()?)
 }
 
 /// The log sizes of all daemons at one moment.
@@ -72,7 +72,7 @@ struct Logged {
 
 impl Logged {
     fn read(target: &Target) -> Self {
-        let bytes = target.cluster.daemons().map(|daemon| daemon.logged_bytes()).collect();
+        let bytes = target.cluster.daemons().map(logged_bytes).collect();
         Self { at: Instant::now(), bytes }
     }
 
@@ -80,7 +80,7 @@ impl Logged {
     fn judge(&self, target: &Target) {
         let seconds = self.at.elapsed().as_secs().max(1);
         for (daemon, before) in target.cluster.daemons().zip(&self.bytes) {
-            let rate = daemon.logged_bytes().saturating_sub(*before) / seconds;
+            let rate = logged_bytes(daemon).saturating_sub(*before) / seconds;
             target.evidence.highest("peak log bytes per second", rate);
             if rate > BYTES_PER_SECOND_MAX {
                 let what = format!("{} logs {rate} bytes per second", daemon.name);
@@ -88,4 +88,8 @@ impl Logged {
             }
         }
     }
+}
+
+fn logged_bytes(daemon: &leasehold_testkit::Daemon) -> u64 {
+    std::fs::metadata(&daemon.log_file).map_or(0, |log| log.len())
 }

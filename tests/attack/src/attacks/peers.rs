@@ -62,7 +62,7 @@ impl Mask {
 }
 
 fn client(target: &Target, node: usize) -> PeerServiceClient<Channel> {
-    PeerServiceClient::new(target.channel(target.cluster.addresses[node].peer))
+    PeerServiceClient::new(target.channel(crate::rig::peer_address(&target.cluster.nodes[node])))
 }
 
 /// Calls every node in the names of all others, and sends forged votes and entries.
@@ -85,7 +85,7 @@ pub(crate) async fn impersonate(target: Target) -> Outcome<()> {
 /// Does the same as [`impersonate`], and then restarts all nodes.
 pub(crate) async fn impersonate_and_restart(target: Target) -> Outcome<()> {
     impersonate(target.clone()).await?;
-    target.cluster.nodes.iter().try_for_each(|node| node.kill())?;
+    target.cluster.nodes.iter().try_for_each(|node| node.kill().map(drop))?;
     target.cluster.nodes.iter().try_for_each(|node| node.start())?;
     if target.cluster.wait_for_leader(PATIENCE).await.is_none() {
         target.evidence.harm("no leader", "after all nodes were started again");
@@ -113,8 +113,8 @@ async fn forge(target: &Target, client: &mut PeerServiceClient<Channel>, mask: &
 /// The id of each node, and how it describes itself.
 async fn describe_all(cluster: &Cluster, target: &Target) -> Vec<(u64, Node)> {
     let mut nodes = Vec::new();
-    for at in &cluster.addresses {
-        let mut admin = AdminServiceClient::new(target.channel(at.client));
+    for at in &cluster.nodes {
+        let mut admin = AdminServiceClient::new(target.channel(at.address));
         if let Ok(answer) = admin.describe(DescribeRequest {}).await {
             let answer = answer.into_inner();
             nodes.extend(answer.node.map(|node| (answer.node_id, node)));
@@ -130,15 +130,15 @@ fn pairs(nodes: usize) -> impl Iterator<Item = (usize, usize)> {
 
 /// Calls all nodes before their cluster is founded, without the ids of their disks.
 pub(crate) async fn prevent_founding(target: Target) -> Outcome<()> {
-    let directory = target.cluster.directory.join("founding");
+    let directory = target.cluster.setup.directory.join("founding");
     std::fs::create_dir_all(&directory)?;
-    let new = Cluster::prepare(Setup::USUAL, &directory, &target.cluster.binary)?;
+    let new = Cluster::prepare(Setup::USUAL, &directory, &target.cluster.setup.binary)?;
     new.nodes.iter().try_for_each(|node| node.start())?;
     while describe_all(&new, &target).await.len() < new.nodes.len() {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    for at in &new.addresses {
-        let mut client = PeerServiceClient::new(target.channel(at.peer));
+    for at in &new.nodes {
+        let mut client = PeerServiceClient::new(target.channel(crate::rig::peer_address(at)));
         for node_id in 0..50 {
             let guessed = Node {
                 disk_id: Bytes::copy_from_slice(&fastrand::u128(..).to_be_bytes()),
@@ -150,7 +150,7 @@ pub(crate) async fn prevent_founding(target: Target) -> Outcome<()> {
     if let Err(error) = new.found().await {
         target.evidence.harm("founding prevented", &error.to_string());
     } else if new.wait_for_leader(PATIENCE).await.is_none() {
-        let what = format!("no leader within {PATIENCE:?}: {}", new.nodes[0].last_lines());
+        let what = format!("no leader within {PATIENCE:?}: {}", new.nodes[0].log_tail());
         target.evidence.harm("founding prevented", &what);
     }
     Ok(())

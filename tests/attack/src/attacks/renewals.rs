@@ -41,8 +41,8 @@ pub(crate) fn leader(target: &Target, _session: usize) -> SocketAddr {
 
 /// Sends every session to one of the two followers.
 pub(crate) fn follower(target: &Target, session: usize) -> SocketAddr {
-    let nodes = &target.cluster.addresses;
-    nodes[(target.leader + 1 + session % (nodes.len() - 1)) % nodes.len()].client
+    let nodes = &target.cluster.nodes;
+    nodes[(target.leader + 1 + session % (nodes.len() - 1)) % nodes.len()].address
 }
 
 fn renewal(attempt: u64) -> pb::SessionRequest {

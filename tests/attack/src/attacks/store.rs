@@ -8,9 +8,9 @@ use leasehold_types::FencingToken;
 
 use crate::Outcome;
 use crate::evidence::note;
-use crate::rig::fill;
 use crate::target::Target;
 use crate::wire::{STORE_WRITE, Wire};
+use leasehold_testkit::fill;
 
 const KEY: &str = "value";
 /// How long the store may take to accept writes again after the disk has room.
@@ -24,7 +24,7 @@ pub(crate) async fn full_disk(target: Target) -> Outcome<()> {
     let write =
         |value: Vec<u8>| client.write_with(RESOURCE, token, 0, vec![Mutation::put(KEY, value)]);
     write(b"before".to_vec()).await?;
-    let filler = target.cluster.store_data.join("filler");
+    let filler = target.cluster.stores[0].data.join("filler");
     fill(std::fs::File::create(&filler)?);
     target.evidence.count("disks filled", 1);
     // The database has reserved some space, which large values use up.

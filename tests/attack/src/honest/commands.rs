@@ -24,7 +24,7 @@ pub(super) async fn lock(
 ) -> Outcome<impl Future<Output = Outcome<()>> + Send + use<>> {
     let resource = format!("locked/{}s", ttl.as_secs());
     let log = directory.join(format!("lock-{}s.log", ttl.as_secs()));
-    let mut child = Command::new(&cluster.binary)
+    let mut child = Command::new(&cluster.setup.binary)
         .args(["lock", &resource, "--ttl", &format!("{}s", ttl.as_secs())])
         .args(["--", "sh", "-c", "echo running; exec sleep 100000"])
         .env("LEASEHOLD_ENDPOINTS", cluster.endpoints().join(","))

@@ -40,7 +40,7 @@ impl Jobs {
         Ok(Self {
             context: context.clone(),
             client: client(cluster.endpoints())?,
-            store: StoreClient::new(&cluster.store_address.to_string())?,
+            store: StoreClient::new(&cluster.stores[0].address.to_string())?,
             acquires: acquires.clone(),
             writes: writes.clone(),
         })

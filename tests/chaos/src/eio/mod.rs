@@ -9,16 +9,17 @@
 
 mod errors;
 
+use std::path::Path;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use crate::paths::Paths;
-use crate::rig::cluster::Machine;
 use crate::rig::network::Network;
 use crate::tally::Tally;
 use crate::traced::script::{Script, Sent};
 use crate::traced::{self, ALONE, PATIENCE};
 use crate::{Outcome, verdict};
+use leasehold_testkit::Daemon;
 
 /// Stops after this many complaints, because more of them show nothing new.
 const COMPLAINTS_MAX: usize = 3;
@@ -49,6 +50,7 @@ pub(crate) async fn run(args: EioArgs) -> Outcome<bool> {
             std::fs::create_dir_all(&below)?;
             let mut trial = Trial {
                 network: &network,
+                binary: &binary,
                 machine: traced::machine_for(script, &network, &below, &binary)?,
                 script,
                 trace: below.join("strace.log"),
@@ -75,7 +77,8 @@ pub(crate) async fn run(args: EioArgs) -> Outcome<bool> {
 /// One run of a daemon, in which one sync fails.
 struct Trial<'a> {
     network: &'a Network,
-    machine: Machine,
+    binary: &'a Path,
+    machine: Daemon,
     script: Script,
     trace: PathBuf,
     call: u64,
@@ -87,10 +90,11 @@ impl Trial<'_> {
         // Fails the n-th fsync and the n-th fdatasync of each thread.
         let inject = format!("inject=fsync,fdatasync:error=EIO:when={}", self.call);
         let options = ["-e", "trace=fsync,fdatasync", "-e", &inject];
-        let command = traced::command(self.network, &self.machine, &self.trace, &options);
-        self.machine.daemon.start(command)?;
-        let address = self.script.address(&self.machine);
-        let sent = self.script.play(&address, &mut self.machine.daemon, PATIENCE).await?;
+        let mut command =
+            traced::command(self.network, &self.machine, self.binary, &self.trace, &options);
+        self.machine.spawn(&mut command, None)?;
+        let address = format!("http://{}", self.machine.address);
+        let sent = self.script.play(&address, &self.machine, PATIENCE).await?;
         let errors = errors::errors(&self.trace)?;
         let title = format!("{:?}, sync {}", self.script, self.call);
         if let Some(first) = errors.iter().min() {
@@ -105,16 +109,16 @@ impl Trial<'_> {
                     .push(format!("{title}: {name} was asked after the error and acknowledged"));
             }
             if !self.has_stopped().await? {
-                let words = self.machine.daemon.last_words();
+                let words = self.machine.log_tail();
                 complaints.push(format!("{title}: it went on after the error\n{words}"));
             }
         }
-        traced::end(&mut self.machine).await?;
-        self.machine.start(self.network)?;
+        traced::end(&self.machine).await?;
+        self.machine.start()?;
         match self.script.read_back(&address, &sent, PATIENCE).await {
             Ok(lost) => complaints.extend(lost.into_iter().map(|lost| format!("{title}: {lost}"))),
             Err(error) => {
-                let words = self.machine.daemon.last_words();
+                let words = self.machine.log_tail();
                 complaints.push(format!("{title}: started again, {error}\n{words}"));
             }
         }
@@ -125,8 +129,8 @@ impl Trial<'_> {
 
     async fn has_stopped(&mut self) -> Outcome<bool> {
         let deadline = Instant::now() + PATIENCE;
-        while self.machine.daemon.is_up() {
-            if self.machine.daemon.ended_by_itself()?.is_some_and(|status| !status.success()) {
+        while self.machine.is_up() {
+            if self.machine.ended()?.is_some_and(|status| !status.success()) {
                 return Ok(true);
             }
             if Instant::now() > deadline {

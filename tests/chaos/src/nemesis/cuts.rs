@@ -9,7 +9,7 @@ use crate::rig::network::Host;
 use crate::rig::partition::{self, Pair, between};
 
 fn shuffled(rig: &mut Rig) -> Vec<Host> {
-    let mut hosts = rig.node_hosts();
+    let mut hosts = rig.network.hosts_of("node");
     rig.random.shuffle(&mut hosts);
     hosts
 }
@@ -46,7 +46,7 @@ pub(super) async fn bridge(rig: &mut Rig) -> Outcome<()> {
 /// for a majority or one fewer.
 pub(super) async fn leader_to_minority(rig: &mut Rig) -> Outcome<()> {
     let Some(leader) = rig.wait_for_leader().await? else { return Ok(()) };
-    let hosts = rig.node_hosts();
+    let hosts = rig.network.hosts_of("node");
     let mut others = hosts.clone();
     let leader = others.remove(leader);
     let kept = hosts.len() / 2 - rig.random.usize(0..=1).min(hosts.len() / 2);
@@ -56,10 +56,14 @@ pub(super) async fn leader_to_minority(rig: &mut Rig) -> Outcome<()> {
 
 /// Cuts some clients off from all nodes or from all stores.
 pub(super) async fn clients(rig: &mut Rig) -> Outcome<()> {
-    let mut clients = rig.client_hosts();
+    let mut clients = rig.network.hosts_of("client");
     rig.random.shuffle(&mut clients);
     clients.truncate(rig.random.usize(1..=clients.len()));
-    let servers = if rig.random.bool() { rig.node_hosts() } else { rig.store_hosts() };
+    let servers = if rig.random.bool() {
+        rig.network.hosts_of("node")
+    } else {
+        rig.network.hosts_of("store")
+    };
     hold(rig, "partitions of clients", &between(&clients, &servers)).await
 }
 

@@ -8,7 +8,12 @@ const YEARS: i64 = 35 * 365 * DAY;
 
 /// Sets the dates of one or more nodes, stores and clients. They stay changed.
 pub(super) fn set(rig: &mut Rig) -> Outcome<()> {
-    let mut hosts = [rig.node_hosts(), rig.store_hosts(), rig.client_hosts()].concat();
+    let mut hosts = [
+        rig.network.hosts_of("node"),
+        rig.network.hosts_of("store"),
+        rig.network.hosts_of("client"),
+    ]
+    .concat();
     rig.random.shuffle(&mut hosts);
     hosts.truncate(rig.random.usize(1..=hosts.len()));
     for host in &hosts {

@@ -22,7 +22,7 @@ pub(super) async fn full(rig: &mut Rig) -> Outcome<()> {
     others_lead(rig, at).await?;
     fs::remove_file(&filler)?;
     if ended {
-        rig.cluster.nodes[at].start(&rig.network)?;
+        rig.cluster.nodes[at].start()?;
     }
     Ok(())
 }
@@ -54,19 +54,19 @@ pub(super) async fn corrupt(rig: &mut Rig) -> Outcome<()> {
     let data = rig.cluster.nodes[at].data.clone();
     let files: Vec<PathBuf> = files(&data)?;
     if files.is_empty() {
-        return rig.cluster.nodes[at].start(&rig.network);
+        return Ok(rig.cluster.nodes[at].start()?);
     }
     let file = files[rig.random.usize(..files.len())].clone();
     let before = fs::read(&file)?;
     flip(&file, before.len() as u64, &mut rig.random)?;
     rig.tally.add("disks corrupted", 1);
-    rig.cluster.nodes[at].start(&rig.network)?;
+    rig.cluster.nodes[at].start()?;
     if ends(rig, at, Duration::from_secs(3)).await? {
         rig.tally.add("corrupted disks refused", 1);
         others_lead(rig, at).await?;
         // The node has written nothing since, so the old bytes restore its disk.
         OpenOptions::new().write(true).open(&file)?.write_all_at(&before, 0)?;
-        rig.cluster.nodes[at].start(&rig.network)?;
+        rig.cluster.nodes[at].start()?;
     }
     Ok(())
 }
@@ -103,11 +103,11 @@ fn flip(path: &Path, length: u64, random: &mut fastrand::Rng) -> Outcome<()> {
 async fn ends(rig: &mut Rig, at: usize, patience: Duration) -> Outcome<bool> {
     let deadline = Instant::now() + patience;
     rig.may_end = Some(at);
-    while rig.cluster.nodes[at].daemon.is_up() && Instant::now() < deadline {
+    while rig.cluster.nodes[at].is_up() && Instant::now() < deadline {
         rig.pass(Duration::from_millis(40)).await?;
     }
     rig.may_end = None;
-    Ok(!rig.cluster.nodes[at].daemon.is_up())
+    Ok(!rig.cluster.nodes[at].is_up())
 }
 
 /// Waits until another node leads. The others are a majority, so this must happen.
@@ -115,7 +115,7 @@ async fn others_lead(rig: &mut Rig, without: usize) -> Outcome<()> {
     let deadline = Instant::now() + PATIENCE;
     while rig.observer.leader().is_none_or(|leader| leader == without) {
         if Instant::now() > deadline {
-            let words = rig.last_words();
+            let words = rig.cluster.logs();
             rig.complaints.push(format!("a majority without one node did not lead\n{words}"));
             return Ok(());
         }

@@ -26,7 +26,7 @@ async fn node(rig: &mut Rig, at: usize, whom: &str, down: Duration) -> Outcome<(
     let really = rig.cluster.nodes[at].kill()?;
     killed(rig, whom, really);
     rig.pass(down).await?;
-    rig.cluster.nodes[at].start(&rig.network)
+    Ok(rig.cluster.nodes[at].start()?)
 }
 
 /// Kills all nodes at once. Unlike a power cut, this loses no written data.
@@ -37,7 +37,7 @@ pub(super) async fn all(rig: &mut Rig) -> Outcome<()> {
     }
     let down = rig.between(0, 300);
     rig.pass(down).await?;
-    rig.cluster.start_all(&rig.network)
+    Ok(rig.cluster.start_daemons()?)
 }
 
 pub(super) async fn store(rig: &mut Rig) -> Outcome<()> {
@@ -46,7 +46,7 @@ pub(super) async fn store(rig: &mut Rig) -> Outcome<()> {
     killed(rig, "kills of a store", really);
     let down = rig.between(0, 400);
     rig.pass(down).await?;
-    rig.cluster.stores[at].start(&rig.network)
+    Ok(rig.cluster.stores[at].start()?)
 }
 
 /// Kills up to three clients while they may hold leases. New clients replace them.

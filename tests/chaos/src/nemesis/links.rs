@@ -27,13 +27,13 @@ pub(super) async fn disturb(rig: &mut Rig) -> Outcome<()> {
 
 /// Picks a link: its source, its destination, and whether both are nodes.
 fn direction(rig: &mut Rig) -> (Host, Host, bool) {
-    let nodes = rig.node_hosts();
+    let nodes = rig.network.hosts_of("node");
     let mut pair = nodes.clone();
     rig.random.shuffle(&mut pair);
     let peers = rig.random.u8(..3) > 0;
     if !peers {
-        let servers = if rig.random.bool() { nodes } else { rig.store_hosts() };
-        let clients = rig.client_hosts();
+        let servers = if rig.random.bool() { nodes } else { rig.network.hosts_of("store") };
+        let clients = rig.network.hosts_of("client");
         pair = vec![
             clients[rig.random.usize(..clients.len())].clone(),
             servers[rig.random.usize(..servers.len())].clone(),

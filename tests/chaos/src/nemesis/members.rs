@@ -16,10 +16,10 @@ pub(super) async fn replace(rig: &mut Rig) -> Outcome<()> {
     rig.cluster.nodes[at].wipe()?;
     let down = rig.between(0, 500);
     rig.pass(down).await?;
-    rig.cluster.nodes[at].start(&rig.network)?;
-    let name = rig.cluster.nodes[at].host.name.clone();
+    rig.cluster.nodes[at].start()?;
+    let name = rig.cluster.nodes[at].name.clone();
     // The command runs outside of the test's network, where the names of the hosts are unknown.
-    let address = rig.cluster.node_addresses()[at].clone();
+    let address = rig.cluster.endpoints()[at].clone();
     change(rig, &["replace", &name, &address]).await?;
     rig.tally.add("members replaced", 1);
     Ok(())
@@ -28,14 +28,14 @@ pub(super) async fn replace(rig: &mut Rig) -> Outcome<()> {
 /// A member is removed, stays up for a while, and comes back with an empty disk.
 pub(super) async fn remove_and_add(rig: &mut Rig) -> Outcome<()> {
     let at = rig.random.usize(..rig.cluster.nodes.len());
-    let name = rig.cluster.nodes[at].host.name.clone();
+    let name = rig.cluster.nodes[at].name.clone();
     change(rig, &["remove", &name]).await?;
     let without = rig.between(0, 2_000);
     rig.pass(without).await?;
     rig.cluster.nodes[at].kill()?;
     rig.cluster.nodes[at].wipe()?;
-    rig.cluster.nodes[at].start(&rig.network)?;
-    let address = rig.cluster.node_addresses()[at].clone();
+    rig.cluster.nodes[at].start()?;
+    let address = rig.cluster.endpoints()[at].clone();
     change(rig, &["add", &address]).await?;
     rig.tally.add("members removed and added", 1);
     Ok(())
@@ -43,9 +43,9 @@ pub(super) async fn remove_and_add(rig: &mut Rig) -> Outcome<()> {
 
 async fn change(rig: &mut Rig, arguments: &[&str]) -> Outcome<()> {
     let command = |rig: &Rig| {
-        let mut command = Command::new(rig.cluster.program());
+        let mut command = Command::new(rig.cluster.setup.binary.as_path());
         command.args(["cluster", "--timeout", "5s", "--endpoints"]);
-        command.arg(rig.cluster.node_addresses().join(",")).args(arguments);
+        command.arg(rig.cluster.endpoints().join(",")).args(arguments);
         command.stdin(Stdio::null()).kill_on_drop(true);
         command
     };
@@ -55,7 +55,7 @@ async fn change(rig: &mut Rig, arguments: &[&str]) -> Outcome<()> {
         rig.pass(soon).await?;
         if let Some(leader) = rig.observer.leader().filter(|_| rig.random.bool()) {
             rig.cluster.nodes[leader].kill()?;
-            rig.cluster.nodes[leader].start(&rig.network)?;
+            rig.cluster.nodes[leader].start()?;
         } else {
             interrupted.kill().await?;
         }
@@ -69,7 +69,7 @@ async fn change(rig: &mut Rig, arguments: &[&str]) -> Outcome<()> {
         }
         if Instant::now() > deadline {
             let said = String::from_utf8_lossy(&output.stderr).into_owned();
-            let words = rig.last_words();
+            let words = rig.cluster.logs();
             rig.complaints.push(format!("{arguments:?} was not completed: {said}\n{words}"));
             return Ok(());
         }

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use crate::Outcome;
 use crate::rig::Rig;
-use crate::rig::daemon::Daemon;
+use leasehold_testkit::Process;
 
 /// Pauses the leader for less than one election, or for several.
 pub(super) async fn leader(rig: &mut Rig) -> Outcome<()> {
     let Some(at) = rig.wait_for_leader().await? else { return Ok(()) };
     let time = rig.between(200, 2_500);
-    pause(rig, "pauses of the leader", time, |rig| &mut rig.cluster.nodes[at].daemon).await
+    pause(rig, "pauses of the leader", time, |rig| &rig.cluster.nodes[at]).await
 }
 
 pub(super) async fn follower(rig: &mut Rig) -> Outcome<()> {
@@ -18,7 +18,7 @@ pub(super) async fn follower(rig: &mut Rig) -> Outcome<()> {
     let count = rig.cluster.nodes.len();
     let at = (leader + rig.random.usize(1..count)) % count;
     let time = rig.between(200, 2_500);
-    pause(rig, "pauses of a follower", time, |rig| &mut rig.cluster.nodes[at].daemon).await
+    pause(rig, "pauses of a follower", time, |rig| &rig.cluster.nodes[at]).await
 }
 
 /// Pauses a client for longer than its ttl.
@@ -26,26 +26,26 @@ pub(super) async fn client(rig: &mut Rig) -> Outcome<()> {
     let at = rig.random.usize(..rig.crew.seats.len());
     let late = 1.1 + rig.random.f64();
     let time = rig.crew.workload.ttl.mul_f64(late);
-    pause(rig, "pauses of a client", time, |rig| &mut rig.crew.seats[at].daemon).await
+    pause(rig, "pauses of a client", time, |rig| &rig.crew.seats[at].daemon).await
 }
 
 /// Pauses a store. Requests wait in its sockets, and the store processes them afterwards.
 pub(super) async fn store(rig: &mut Rig) -> Outcome<()> {
     let at = rig.random.usize(..rig.cluster.stores.len());
     let time = rig.between(200, 2_500);
-    pause(rig, "pauses of a store", time, |rig| &mut rig.cluster.stores[at].daemon).await
+    pause(rig, "pauses of a store", time, |rig| &rig.cluster.stores[at]).await
 }
 
 async fn pause(
     rig: &mut Rig,
     what: &str,
     time: Duration,
-    whom: impl Fn(&mut Rig) -> &mut Daemon,
+    whom: impl Fn(&Rig) -> &Process,
 ) -> Outcome<()> {
-    let really = whom(rig).stop();
+    let really = whom(rig).pause();
     rig.tally.add("pauses", u64::from(really));
     rig.tally.add(what, u64::from(really));
     rig.pass(time).await?;
-    whom(rig).go_on();
+    whom(rig).resume();
     Ok(())
 }

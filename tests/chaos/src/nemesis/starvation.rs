@@ -14,11 +14,11 @@ pub(super) async fn starve(rig: &mut Rig) -> Outcome<()> {
     let stopped = rig.between(60, 95);
     let mut pulses = 0;
     while Instant::now() < until {
-        if rig.cluster.nodes[at].daemon.stop() {
+        if rig.cluster.nodes[at].pause() {
             pulses += 1;
         }
         rig.pass(stopped).await?;
-        rig.cluster.nodes[at].daemon.go_on();
+        rig.cluster.nodes[at].resume();
         tokio::time::sleep(Duration::from_millis(100).saturating_sub(stopped)).await;
     }
     rig.tally.add("starvations", u64::from(pulses > 3));

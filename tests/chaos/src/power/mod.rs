@@ -18,13 +18,13 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use crate::paths::Paths;
-use crate::rig::cluster::Machine;
 use crate::rig::network::Network;
 use crate::tally::Tally;
 use crate::traced::script::{Script, Sent};
 use crate::traced::{self, ALONE, PATIENCE};
 use crate::{Outcome, verdict};
 use calls::{Call, Made};
+use leasehold_testkit::Daemon;
 use replay::{Cut, Replay};
 
 /// Stops after this many complaints, because more of them show nothing new.
@@ -66,7 +66,6 @@ pub(crate) async fn run(args: PowerArgs) -> Outcome<bool> {
         std::fs::create_dir_all(&again)?;
         let mut trial = Trial {
             machine: traced::machine_for(script, &network, &again, &binary)?,
-            network: &network,
             script,
             sent: &sent,
         };
@@ -113,21 +112,20 @@ async fn record(
     binary: &Path,
 ) -> Outcome<(Vec<Sent>, Vec<Call>, Made)> {
     std::fs::create_dir_all(directory)?;
-    let mut machine = traced::machine_for(script, network, directory, binary)?;
+    let machine = traced::machine_for(script, network, directory, binary)?;
     let log = directory.join("strace.log");
-    let command = traced::command(network, &machine, &log, calls::OPTIONS);
-    machine.daemon.start(command)?;
-    let address = script.address(&machine);
-    let sent = script.play(&address, &mut machine.daemon, PATIENCE).await?;
-    traced::end(&mut machine).await?;
+    let mut command = traced::command(network, &machine, binary, &log, calls::OPTIONS);
+    machine.spawn(&mut command, None)?;
+    let address = format!("http://{}", machine.address);
+    let sent = script.play(&address, &machine, PATIENCE).await?;
+    traced::end(&machine).await?;
     let log = std::fs::read_to_string(&log)?;
     Ok((sent, calls::read(&log, &machine.data)?, calls::made(&log, &machine.data)?))
 }
 
 /// A daemon that is restarted on what each power cut has left.
 struct Trial<'a> {
-    machine: Machine,
-    network: &'a Network,
+    machine: Daemon,
     script: Script,
     sent: &'a [Sent],
 }
@@ -146,12 +144,12 @@ impl Trial<'_> {
         let sent: Vec<Sent> = self.sent.iter().filter(before).cloned().collect();
         tally.add("power cuts", 1);
         tally.add("acknowledged before", sent.len() as u64);
-        self.machine.start(self.network)?;
-        let address = self.script.address(&self.machine);
+        self.machine.start()?;
+        let address = format!("http://{}", self.machine.address);
         let lost = match self.script.read_back(&address, &sent, patience).await {
             Ok(lost) => lost.into_iter().next(),
             Err(error) => {
-                let words = self.machine.daemon.last_words();
+                let words = self.machine.log_tail();
                 Some(format!("started again, {error}\n{words}"))
             }
         };

@@ -4,16 +4,16 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use super::cluster::{CLIENT_PORT, STORE_PORT, Size};
-use super::daemon::Daemon;
 use super::network::{Host, Network};
 use crate::Outcome;
 use crate::profile::Workload;
+use leasehold_testkit::Process;
 
 /// A host for clients, with its current client.
 #[derive(Debug)]
 pub(crate) struct Seat {
     pub(crate) host: Host,
-    pub(crate) daemon: Daemon,
+    pub(crate) daemon: Process,
     role: &'static str,
     /// How many clients have been started here.
     lives: u32,
@@ -51,7 +51,7 @@ impl Crew {
         let clients = &hosts[first..];
         let seat = |(at, host): (usize, &Host)| Seat {
             host: host.clone(),
-            daemon: Daemon::new(&host.name, directory),
+            daemon: Process::new(&host.name, directory),
             role: match clients.len() - at {
                 1 => "watcher",
                 2 | 3 => "prober",
@@ -89,7 +89,7 @@ impl Crew {
         self.journals.push(journal.clone());
         let Workload { counters, lanes, ttl, stops_one_in, increments_per_lease, increments_only } =
             self.workload;
-        let mut command = network.command(&seat.host, &std::env::current_exe()?);
+        let mut command = network.commands()(&seat.host.name, &std::env::current_exe()?);
         command.args(["client", "--role", role, "--name", &name]).arg("--journal").arg(journal);
         let seed = self.seed ^ (u64::from(seat.lives) << 32) ^ (at as u64);
         command.args(["--seed", &seed.to_string(), "--ttl-ms", &ttl.as_millis().to_string()]);
@@ -100,20 +100,20 @@ impl Crew {
         if increments_only {
             command.arg("--increments-only");
         }
-        seat.daemon.start(command)
+        Ok(seat.daemon.spawn(&mut command, None)?)
     }
 
     /// Wakes clients that stopped themselves, but only after their leases have expired. Returns how many
     /// clients were newly found stopped.
     pub(crate) fn wake(&mut self, random: &mut fastrand::Rng) -> u64 {
         let mut found = 0;
-        for seat in self.seats.iter_mut().filter(|seat| !seat.daemon.is_stopped()) {
+        for seat in self.seats.iter_mut().filter(|seat| !seat.daemon.is_paused()) {
             match seat.wake_at {
                 Some(at) if at <= Instant::now() => {
-                    seat.daemon.go_on();
+                    seat.daemon.resume();
                     seat.wake_at = None;
                 }
-                None if seat.daemon.lies_stopped() => {
+                None if seat.daemon.is_stopped() => {
                     let late = 1.1 + random.f64();
                     seat.wake_at = Some(Instant::now() + self.workload.ttl.mul_f64(late));
                     found += 1;
@@ -131,22 +131,22 @@ impl Crew {
 
     /// Sends SIGTERM to all clients and waits until they have ended. After `patience`, kills the remaining
     /// ones and returns their names.
-    pub(crate) async fn end(&mut self, patience: Duration) -> Outcome<Vec<String>> {
-        for seat in &mut self.seats {
-            seat.daemon.go_on();
+    pub(crate) async fn end(&self, patience: Duration) -> Outcome<Vec<String>> {
+        for seat in &self.seats {
+            seat.daemon.resume();
             seat.daemon.signal(rustix::process::Signal::TERM);
         }
         let deadline = Instant::now() + patience;
         loop {
             let mut still = Vec::new();
-            for seat in &mut self.seats {
+            for seat in &self.seats {
                 // A client may stop itself during its last increment. Then it must be woken to end.
-                if seat.daemon.lies_stopped() {
-                    seat.daemon.go_on();
+                if seat.daemon.is_stopped() {
+                    seat.daemon.resume();
                 }
-                match seat.daemon.ended_by_itself()? {
+                match seat.daemon.ended()? {
                     Some(status) if !status.success() => {
-                        let words = seat.daemon.last_words();
+                        let words = seat.daemon.log_tail();
                         return Err(format!("{}: {status}\n{words}", seat.host.name).into());
                     }
                     Some(_) => {}
@@ -158,7 +158,7 @@ impl Crew {
                 return Ok(still);
             }
             if Instant::now() > deadline {
-                for seat in &mut self.seats {
+                for seat in &self.seats {
                     seat.daemon.kill()?;
                 }
                 return Ok(still);

@@ -17,7 +17,7 @@ static const volatile int64_t *moved;
 
 __attribute__((constructor)) static void find(void)
 {
-    const char *path = getenv("LEASEHOLD_FIRE_DATE");
+    const char *path = getenv("LEASEHOLD_CHAOS_DATE");
     int file = path ? open(path, O_RDONLY | O_CLOEXEC) : -1;
     void *page = mmap(NULL, sizeof *moved, PROT_READ, MAP_SHARED, file, 0);
     if (page == MAP_FAILED)

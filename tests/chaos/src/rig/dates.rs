@@ -25,7 +25,7 @@ impl Dates {
     pub(crate) fn prepare(directory: &Path, hosts: &[Host]) -> Outcome<Self> {
         let dates = Self { directory: directory.to_owned() };
         for host in hosts {
-            std::fs::write(dates.file(host), 0_i64.to_ne_bytes())?;
+            std::fs::write(dates.file(&host.name), 0_i64.to_ne_bytes())?;
         }
         let source = directory.join("date.c");
         std::fs::write(&source, SOURCE)?;
@@ -41,21 +41,21 @@ impl Dates {
     /// Moves the date of a host by this many seconds from the real one.
     pub(crate) fn set(&self, host: &Host, seconds: i64) -> Outcome<()> {
         // Writes in place, because the processes have mapped the file.
-        let file = std::fs::OpenOptions::new().write(true).open(self.file(host))?;
+        let file = std::fs::OpenOptions::new().write(true).open(self.file(&host.name))?;
         Ok(file.write_all_at(&seconds.to_ne_bytes(), 0)?)
     }
 
     /// Makes a command see the date of a host.
-    pub(crate) fn tell(&self, host: &Host, command: &mut Command) {
-        command.env("LD_PRELOAD", self.library()).env("LEASEHOLD_FIRE_DATE", self.file(host));
+    pub(crate) fn tell(&self, host: &str, command: &mut Command) {
+        command.env("LD_PRELOAD", self.library()).env("LEASEHOLD_CHAOS_DATE", self.file(host));
     }
 
     fn library(&self) -> PathBuf {
         self.directory.join("date.so")
     }
 
-    fn file(&self, host: &Host) -> PathBuf {
-        self.directory.join(format!("{}.date", host.name))
+    fn file(&self, host: &str) -> PathBuf {
+        self.directory.join(format!("{host}.date"))
     }
 }
 
@@ -71,7 +71,7 @@ mod tests {
 
     fn year_seen(dates: &Dates, host: &Host) -> u16 {
         let mut command = Command::new("date");
-        dates.tell(host, command.arg("+%Y-"));
+        dates.tell(&host.name, command.arg("+%Y-"));
         let output = command.output().expect("every machine has `date`");
         let text = String::from_utf8(output.stdout).expect("digits");
         years(&text).pop_first().expect("a year")

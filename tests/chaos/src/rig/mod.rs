@@ -2,33 +2,35 @@
 
 pub(crate) mod cluster;
 pub(crate) mod crew;
-pub(crate) mod daemon;
 pub(crate) mod dates;
 pub(crate) mod network;
 pub(crate) mod observer;
 pub(crate) mod partition;
 pub(crate) mod proxy;
-pub(crate) mod small_disk;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use leasehold_testkit::{Cluster, SmallDisk};
+
 use crate::Outcome;
 use crate::profile::Workload;
 use crate::tally::Tally;
-use cluster::{CLIENT_PORT, Cluster, PEER_PORT, STORE_PORT, Size};
+use cluster::{CLIENT_PORT, PEER_PORT, STORE_PORT, Size};
 use crew::Crew;
 use dates::Dates;
 use network::{Host, Network};
 use observer::Observer;
 use proxy::{Hits, Proxies};
-use small_disk::SmallDisk;
 
 /// The interval between checks of the processes.
 const LOOK: Duration = Duration::from_millis(40);
 /// The timeout for a state that must be reached. It is long because it only has to end a failed run.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(90);
+
+/// Room for two segments of the log, which grow to 64 MiB each, but small enough to be filled quickly.
+const SMALL_DISK_MEBIBYTES: u32 = 160;
 
 /// All parts of a run. They are dropped in the order of the fields: processes before the network.
 #[derive(Debug)]
@@ -64,11 +66,11 @@ impl Rig {
         let dates = Dates::prepare(directory, network.hosts())?;
         network.dates = Some(dates.clone());
         let proxies = Proxies::start(&network, ports, Arc::<Hits>::default())?;
-        let cluster = Cluster::prepare(size, &network, directory, binary)?;
+        let cluster = cluster::prepare(size, &network, directory, binary)?;
         let crew = Crew::new(size, &network, directory, workload, seed);
         let last = cluster.nodes.last().ok_or("a cluster has nodes")?;
-        let small_disk = SmallDisk::mount(&last.data)?;
-        let observer = Observer::start(&cluster.node_addresses());
+        let small_disk = SmallDisk::mount(&last.data, SMALL_DISK_MEBIBYTES)?;
+        let observer = Observer::start(&cluster.endpoints());
         let mut rig = Self {
             crew,
             cluster,
@@ -83,11 +85,7 @@ impl Rig {
             complaints: Vec::new(),
             may_end: None,
         };
-        rig.cluster.start_all(&rig.network)?;
-        rig.cluster.found()?;
-        if !rig.observer.wait_for_leader(PATIENCE).await {
-            return Err(format!("no leader came at all\n{}", rig.last_words()).into());
-        }
+        rig.cluster.start().await?;
         for seat in 0..rig.crew.seats.len() {
             rig.crew.start(seat, &rig.network)?;
         }
@@ -118,20 +116,20 @@ impl Rig {
         let woken = self.crew.wake(&mut self.random);
         self.tally.add("pauses", woken);
         self.tally.add("pauses between check and write", woken);
-        for (at, machine) in self.cluster.machines_mut().enumerate() {
-            if let Some(status) = machine.daemon.ended_by_itself()? {
+        for (at, machine) in self.cluster.daemons().enumerate() {
+            if let Some(status) = machine.ended()? {
                 if self.may_end == Some(at) {
                     continue;
                 }
-                let (name, words) = (machine.daemon.name(), machine.daemon.last_words());
+                let (name, words) = (&machine.name, machine.log_tail());
                 self.complaints.push(format!("{name} ended by itself: {status}\n{words}"));
-                machine.start(&self.network)?;
+                machine.start()?;
             }
         }
         for at in 0..self.crew.seats.len() {
             let daemon = &mut self.crew.seats[at].daemon;
-            if let Some(status) = daemon.ended_by_itself()? {
-                let (name, words) = (daemon.name(), daemon.last_words());
+            if let Some(status) = daemon.ended()? {
+                let (name, words) = (&daemon.name, daemon.log_tail());
                 self.complaints.push(format!("{name} ended by itself: {status}\n{words}"));
                 self.crew.start(at, &self.network)?;
             }
@@ -148,7 +146,7 @@ impl Rig {
             }
             self.pass(LOOK).await?;
         }
-        let words = self.last_words();
+        let words = self.cluster.logs();
         self.complaints.push(format!("no leader came within {PATIENCE:?}\n{words}"));
         Ok(None)
     }
@@ -156,34 +154,16 @@ impl Rig {
     /// Ends all faults of links, continues stopped daemons, and starts those that are down.
     pub(crate) fn calm(&mut self) -> Outcome<()> {
         self.proxies.calm();
-        for machine in self.cluster.machines_mut() {
-            machine.daemon.go_on();
+        for machine in self.cluster.daemons() {
+            machine.resume();
         }
-        self.cluster.start_all(&self.network)
-    }
-
-    /// The last lines of every daemon's log.
-    pub(crate) fn last_words(&self) -> String {
-        let daemons = self.cluster.machines().map(|machine| &machine.daemon);
-        daemons.map(|one| format!("--- {}\n{}\n", one.name(), one.last_words())).collect()
+        Ok(self.cluster.start_daemons()?)
     }
 
     /// The index of the node whose disk can be filled.
     pub(crate) fn small_disk_of(&self) -> Option<usize> {
         let mounted = self.small_disk.path();
         self.cluster.nodes.iter().position(|node| node.data == mounted)
-    }
-
-    pub(crate) fn node_hosts(&self) -> Vec<Host> {
-        self.cluster.nodes.iter().map(|node| node.host.clone()).collect()
-    }
-
-    pub(crate) fn store_hosts(&self) -> Vec<Host> {
-        self.cluster.stores.iter().map(|store| store.host.clone()).collect()
-    }
-
-    pub(crate) fn client_hosts(&self) -> Vec<Host> {
-        self.crew.seats.iter().map(|seat| seat.host.clone()).collect()
     }
 }
 

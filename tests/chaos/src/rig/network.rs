@@ -36,6 +36,11 @@ impl Host {
         format!("10.77.0.{}", self.octet)
     }
 
+    /// A port at that address.
+    pub(crate) fn socket(&self, port: u16) -> std::net::SocketAddr {
+        ([10, 77, 0, self.octet], port).into()
+    }
+
     /// The loopback address where other hosts reach this host, through their proxy.
     pub(crate) fn loopback(&self) -> String {
         format!("127.0.1.{}", self.octet)
@@ -105,15 +110,23 @@ impl Network {
         ip(&["-n", &namespace, "-batch", "-"], &host_side)
     }
 
-    /// A command that runs on a host and is killed when this process ends.
-    pub(crate) fn command(&self, host: &Host, program: &std::path::Path) -> Command {
-        let mut command = Command::new("ip");
-        command.args(["netns", "exec", &self.namespace(host)]);
-        command.args(["setpriv", "--pdeathsig", "KILL", "--"]).arg(program);
-        if let Some(dates) = &self.dates {
-            dates.tell(host, &mut command);
+    /// The hosts of one kind: `node`, `store` or `client`.
+    pub(crate) fn hosts_of(&self, kind: &str) -> Vec<Host> {
+        self.hosts.iter().filter(|host| host.name.starts_with(kind)).cloned().collect()
+    }
+
+    /// Makes commands that run a program on the host with a given name. They are killed when this process ends.
+    pub(crate) fn commands(&self) -> impl Fn(&str, &std::path::Path) -> Command + use<> {
+        let (prefix, dates) = (self.prefix.clone(), self.dates.clone());
+        move |host, program| {
+            let mut command = Command::new("ip");
+            command.args(["netns", "exec", &format!("{prefix}-{host}")]);
+            command.args(["setpriv", "--pdeathsig", "KILL", "--"]).arg(program);
+            if let Some(dates) = &dates {
+                dates.tell(host, &mut command);
+            }
+            command
         }
-        command
     }
 }
 

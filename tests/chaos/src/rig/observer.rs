@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use leasehold_api::pb::lease::v1::cluster_service_client::ClusterServiceClient;
-use leasehold_api::pb::lease::v1::{StatusRequest, StatusResponse};
-use tonic::transport::{Channel, Endpoint};
+use futures_util::future::join_all;
+use leasehold_api::pb::lease::v1::StatusResponse;
+use leasehold_testkit::{Leader, channel, status};
+use tonic::transport::Channel;
 
 const EVERY: Duration = Duration::from_millis(150);
 const ANSWER: Duration = Duration::from_millis(400);
@@ -19,10 +20,9 @@ pub(crate) struct Observer {
 
 #[derive(Debug, Default)]
 struct Seen {
-    /// The index and the term of a leader that a majority follows.
-    leader: Option<(usize, u64)>,
-    /// The term and the index of every such leader so far.
-    leaderships: BTreeSet<(u64, usize)>,
+    leader: Option<Leader>,
+    /// Every leader so far.
+    leaderships: BTreeSet<Leader>,
     snapshot_index: u64,
     /// How many times all nodes have been polled.
     rounds: u64,
@@ -32,20 +32,14 @@ impl Observer {
     /// Starts to poll. The task ends with the runtime.
     pub(crate) fn start(addresses: &[String]) -> Self {
         let observer = Self::default();
-        let channel = |address: &String| {
-            Endpoint::from_shared(format!("http://{address}"))
-                .expect("an address of ours")
-                .connect_timeout(ANSWER)
-                .connect_lazy()
-        };
-        let channels: Vec<Channel> = addresses.iter().map(channel).collect();
+        let channels = addresses.iter().map(channel).collect();
         tokio::spawn(observer.clone().ask_on(channels));
         observer
     }
 
     /// The index of the leader, if a majority followed it at the last poll.
     pub(crate) fn leader(&self) -> Option<usize> {
-        self.seen().leader.map(|(at, _)| at)
+        self.seen().leader.map(|leader| leader.node)
     }
 
     /// The number of leaderships seen. All but the first are leader changes.
@@ -71,43 +65,23 @@ impl Observer {
 
     async fn ask_on(self, channels: Vec<Channel>) {
         loop {
-            let mut asked = tokio::task::JoinSet::new();
-            for (at, channel) in channels.iter().cloned().enumerate() {
-                asked.spawn(async move { (at, status(channel).await) });
-            }
-            let answers = asked.join_all().await;
-            let answers: Vec<_> =
-                answers.into_iter().filter_map(|(at, answer)| Some((at, answer?))).collect();
-            self.note(&answers, channels.len());
+            let asked = channels.iter().map(|channel| status(channel.clone(), ANSWER));
+            self.note(&join_all(asked).await);
             tokio::time::sleep(EVERY).await;
         }
     }
 
-    fn note(&self, answers: &[(usize, StatusResponse)], members: usize) {
-        let leads = answers.iter().filter(|(_, said)| said.leader_id == said.node_id);
-        let leader = leads.max_by_key(|(_, said)| said.term).filter(|(_, leader)| {
-            let follows = |said: &&(usize, StatusResponse)| {
-                said.1.leader_id == leader.node_id && said.1.term == leader.term
-            };
-            answers.iter().filter(follows).count() > members / 2
-        });
+    fn note(&self, statuses: &[Option<StatusResponse>]) {
+        let leader = Leader::among(statuses);
         let mut seen = self.seen();
         seen.rounds += 1;
-        seen.leader = leader.map(|(at, said)| (*at, said.term));
-        if let Some((at, term)) = seen.leader {
-            seen.leaderships.insert((term, at));
-        }
-        let snapshots = answers.iter().map(|(_, said)| said.snapshot_index);
+        seen.leader = leader;
+        seen.leaderships.extend(leader);
+        let snapshots = statuses.iter().flatten().map(|status| status.snapshot_index);
         seen.snapshot_index = snapshots.max().unwrap_or_default().max(seen.snapshot_index);
     }
 
     fn seen(&self) -> std::sync::MutexGuard<'_, Seen> {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-async fn status(channel: Channel) -> Option<StatusResponse> {
-    let mut client = ClusterServiceClient::new(channel);
-    let call = client.status(StatusRequest {});
-    Some(tokio::time::timeout(ANSWER, call).await.ok()?.ok()?.into_inner())
 }

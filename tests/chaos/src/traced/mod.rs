@@ -6,10 +6,11 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use leasehold_testkit::Daemon;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::Outcome;
-use crate::rig::cluster::{Machine, Size};
+use crate::rig::cluster::{self, Size};
 use crate::rig::network::Network;
 use script::Script;
 
@@ -21,15 +22,15 @@ pub(crate) const ALONE: Size = Size { nodes: 1, stores: 1, clients: 0, snapshot_
 /// Runs a machine's program under strace. The times in the log count from the epoch.
 pub(crate) fn command(
     network: &Network,
-    machine: &Machine,
+    machine: &Daemon,
+    binary: &Path,
     log: &Path,
     options: &[&str],
 ) -> Command {
-    let (program, arguments) = machine.program();
-    let mut command = network.command(&machine.host, Path::new("strace"));
+    let mut command = network.commands()(&machine.name, Path::new("strace"));
     command.args(["-f", "--seccomp-bpf", "-qq", "-ttt", "-o"]).arg(log).args(options);
     // Ends the program when strace is killed. Without this it would continue.
-    command.args(["setpriv", "--pdeathsig", "KILL", "--"]).arg(program).args(arguments);
+    command.args(["setpriv", "--pdeathsig", "KILL", "--"]).arg(binary).args(&machine.arguments);
     command
 }
 
@@ -39,8 +40,8 @@ pub(crate) fn machine_for(
     network: &Network,
     directory: &Path,
     binary: &Path,
-) -> Outcome<Machine> {
-    let cluster = crate::rig::cluster::Cluster::prepare(ALONE, network, directory, binary)?;
+) -> Outcome<Daemon> {
+    let cluster = cluster::prepare(ALONE, network, directory, binary)?;
     let machine = match script {
         Script::Lease => cluster.nodes.into_iter().next(),
         Script::Store => cluster.stores.into_iter().next(),
@@ -49,15 +50,15 @@ pub(crate) fn machine_for(
 }
 
 /// Kills the traced program first and then strace, because the program could otherwise outlive strace.
-pub(crate) async fn end(machine: &mut Machine) -> Outcome<()> {
-    if let Some(traced) = machine.daemon.pid().and_then(traced) {
+pub(crate) async fn end(machine: &Daemon) -> Outcome<()> {
+    if let Some(traced) = machine.pid().and_then(traced) {
         kill_process(traced, Signal::KILL)?;
         let deadline = Instant::now() + PATIENCE;
-        while machine.daemon.ended_by_itself()?.is_none() && Instant::now() < deadline {
+        while machine.ended()?.is_none() && Instant::now() < deadline {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
-    machine.kill().map(drop)
+    Ok(machine.kill().map(drop)?)
 }
 
 /// The process that strace traces, which is its only child.

@@ -12,8 +12,7 @@ use leasehold_api::pb::store::v1::store_service_client::StoreServiceClient;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::Outcome;
-use crate::rig::cluster::{CLIENT_PORT, Machine, STORE_PORT};
-use crate::rig::daemon::Daemon;
+use leasehold_testkit::Daemon;
 
 /// The number of requests. They are sent one after the other, so that each needs its own syncs.
 const REQUESTS: u64 = 12;
@@ -40,16 +39,11 @@ pub(crate) struct Sent {
 }
 
 impl Script {
-    pub(crate) fn address(self, machine: &Machine) -> String {
-        let port = if self == Self::Lease { CLIENT_PORT } else { STORE_PORT };
-        format!("http://{}:{port}", machine.host.address())
-    }
-
     /// Repeats each request until it is acknowledged. Ends early if the daemon ends.
     pub(crate) async fn play(
         self,
         address: &str,
-        daemon: &mut Daemon,
+        daemon: &Daemon,
         patience: Duration,
     ) -> Outcome<Vec<Sent>> {
         let channel = Endpoint::from_shared(address.to_owned())?.connect_lazy();
@@ -57,7 +51,7 @@ impl Script {
         let mut sent: Vec<Sent> = Vec::new();
         let mut number = 0;
         while number < REQUESTS {
-            if daemon.ended_by_itself()?.is_some() {
+            if daemon.ended()?.is_some() {
                 return Ok(sent);
             }
             if Instant::now() > deadline {

@@ -5,18 +5,18 @@
 //!
 //! * [`Worker`] increments counters in the store under leases.
 //!   It also takes shared leases and seats, with quarantines and notes.
-//! * [`Prober`] sends single requests without the client library, because their answers have revisions and
-//!   deadlines, which the library does not pass on.
+//! * [`Prober`] claims the same resources with unary calls, as clients in other languages do.
 //! * [`watch`] records all events.
 
+mod file;
 mod increments;
 mod journal;
 mod prober;
 mod watcher;
 mod worker;
 
-use std::error::Error;
-
+pub use crate::Outcome;
+pub use file::{JournalFile, read_journal};
 pub use increments::total;
 pub use journal::{Journal, Notes, latest};
 pub use prober::Prober;
@@ -27,6 +27,3 @@ pub use worker::{Habits, Worker, control, counter, places};
 pub fn claim_name(request_id: &[u8]) -> String {
     format!("{:016x}", leasehold_api::claim_number(request_id))
 }
-
-/// An error ends the application, because its history would be incomplete.
-pub type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;

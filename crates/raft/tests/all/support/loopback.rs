@@ -1,7 +1,5 @@
 //! A cluster whose nodes communicate by gRPC on loopback.
 
-use leasehold_testkit::ports;
-
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -51,7 +49,8 @@ impl Loopback {
         let mut listeners = BTreeMap::new();
         let mut members = BTreeMap::new();
         for node_id in 1..=3 {
-            let listener = TcpListener::from_std(ports::any_port()).expect("a runtime");
+            let listener =
+                TcpListener::bind(leasehold_testkit::free_address()).await.expect("free");
             let peer_address = address_of(listener.local_addr().expect("bound"));
             let NodeConfig { name, client_address, .. } = config(node_id, &options);
             let member = Member { disk_id: disk_id(node_id), name, client_address, peer_address };

@@ -1,7 +1,5 @@
 //! Starts nodes in the test's process, with real ports, real disks and short timings.
 
-use leasehold_testkit::ports;
-
 use std::future::Future;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -209,7 +207,9 @@ impl Cluster {
 }
 
 pub(crate) fn any_port() -> TcpListener {
-    TcpListener::from_std(ports::any_port()).expect("a runtime")
+    let listener = std::net::TcpListener::bind(leasehold_testkit::free_address()).expect("free");
+    listener.set_nonblocking(true).expect("a new socket");
+    TcpListener::from_std(listener).expect("a runtime")
 }
 
 /// Polls until `look` returns a value.
