@@ -22,6 +22,7 @@ mod process_tree;
 mod recipes;
 mod security;
 mod store_service;
+mod transports;
 mod usage;
 mod watchdog;
 mod wrong_address;

@@ -95,7 +95,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Violation> {
             beliefs.push((line.number, belief));
         }
     }
-    let mut violations = Vec::new();
+    let mut violations = answers_that_differ_from_events(evidence.history);
     for (resource, beliefs) in beliefs {
         for stretch in evidence.watches.stretches(resource) {
             replay(evidence.watches.events_in(resource, stretch), &mut violations);
@@ -103,6 +103,30 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Violation> {
         compare_beliefs(beliefs, &mut violations);
     }
     violations
+}
+
+/// A claim is granted with the kind that it asked for, and its answer names the seat that its event names.
+fn answers_that_differ_from_events(history: &History) -> Vec<Violation> {
+    let grants = history.lines.iter().filter_map(|line| match &line.record {
+        Record::Event(event) if event.event == EventKind::Granted => {
+            Some(((event.request_id.as_str(), event.token?), (line.number, event.terms)))
+        }
+        _ => None,
+    });
+    let grants: BTreeMap<_, _> = grants.collect();
+    let differing = history.lines.iter().filter_map(|line| {
+        let Record::Acquire(call) = &line.record else { return None };
+        let (request, claim) = (call.request_id.as_str(), call.outcome.ok()?);
+        let (event, granted) = *grants.get(&(request, claim.token?))?;
+        let answered =
+            Terms { seat: claim.seat, quarantine_ms: granted.quarantine_ms, ..call.terms };
+        (answered != granted).then(|| {
+            let story =
+                format!("request {request} was answered as {answered:?}, but is {granted:?}");
+            Violation::new(Property::S3Exclusion, &[event, line.number], story)
+        })
+    });
+    differing.collect()
 }
 
 /// Checks each grant against the leases that are known to be held, and against the grant before it.
@@ -223,6 +247,20 @@ mod tests {
             let beliefs = [belief(0, "1", first), belief(5, token, second)];
             assert_eq!(broken(&beliefs), expected(S4Beliefs), "{first} {second}");
         }
+    }
+
+    #[test]
+    fn an_answer_has_the_kind_and_the_seat_of_its_event() {
+        let story = |terms: &str, answer: &str| {
+            let acquire = format!(
+                r#"{{"kind":"acquire","client":"c","request_id":"a","resource":"r","terms":{terms},"invoked_ns":1,"answered_ns":9,"outcome":{{"ok":{answer}}}}}"#
+            );
+            broken(&[acquire, event(2, "a", "granted", "1", &seat(1, 2))])
+        };
+        assert_eq!(story(r#"{"seats":2}"#, r#"{"token":1,"seat":1}"#), []);
+        assert_eq!(story(r#"{"seats":2}"#, r#"{"token":1,"seat":0}"#), [S3Exclusion]);
+        assert_eq!(story(r#"{"seats":2}"#, r#"{"token":1}"#), [S3Exclusion]);
+        assert_eq!(story(r#"{"seats":3}"#, r#"{"token":1,"seat":1}"#), [S3Exclusion]);
     }
 
     #[test]

@@ -45,6 +45,7 @@ pub use counts::Counts;
 pub use parse::HistoryError;
 pub use recorder::Recorder;
 pub use report::{Property, Report, Violation};
+pub use tenures::surely_valid_ns;
 
 use evidence::Evidence;
 use record::Record;

@@ -12,12 +12,12 @@ use std::collections::BTreeMap;
 use super::evidence::Evidence;
 use super::record::{Belief, Record, Token};
 use super::report::{Property, Violation};
-use super::tenures::Tenure;
+use super::tenures::{Tenure, surely_valid_ns};
 
 /// Checks promises and beliefs against the ends of leases, and beliefs against each other.
 pub(crate) fn check(evidence: &Evidence<'_>) -> Vec<Violation> {
     let tenures = &evidence.tenures;
-    let mut violations = Vec::new();
+    let mut violations = promises_beyond_reads(evidence);
     for (token, tenure) in tenures {
         check_promise(*token, tenure, &mut violations);
     }
@@ -49,6 +49,39 @@ fn check_promise(token: Token, tenure: &Tenure<'_>, violations: &mut Vec<Violati
         );
         violations.push(violation(&[promised.1, ended.1], story));
     }
+}
+
+/// A read shows how long the cluster reserves a lease. No earlier answer may have promised more. This finds a wrong
+/// promise even if the lease is released or renewed before it matters.
+fn promises_beyond_reads(evidence: &Evidence<'_>) -> Vec<Violation> {
+    let lines = &evidence.history.lines;
+    let mut promises: BTreeMap<Token, Vec<(u64, u64, usize)>> = BTreeMap::new();
+    for line in lines {
+        let (invoked_ns, answered_ns, outcome) = match &line.record {
+            Record::Acquire(call) => (call.invoked_ns, call.answered_ns, &call.outcome),
+            Record::Renew(call) => (call.invoked_ns, call.answered_ns, &call.outcome),
+            _ => continue,
+        };
+        if let (Some(answered_ns), Some(claim)) = (answered_ns, outcome.ok())
+            && let (Some(token), Some(valid_for_ms)) = (claim.token, claim.valid_for_ms)
+        {
+            let until = invoked_ns.saturating_add(surely_valid_ns(valid_for_ms));
+            promises.entry(token).or_default().push((answered_ns, until, line.number));
+        }
+    }
+    let beyond = lines.iter().filter_map(|line| {
+        let Record::Get(read) = &line.record else { return None };
+        let (seen, answered_ns) = (read.outcome.ok()?, read.answered_ns?);
+        let token = seen.token?;
+        // 1,002,000 ns for each millisecond allow for the rates of two clocks.
+        let reserved = answered_ns.saturating_add(seen.valid_for_ms?.saturating_mul(1_002_000));
+        let earlier = promises.get(&token)?.iter().filter(|promise| promise.0 < read.invoked_ns);
+        let (_, until, promise) = earlier.max_by_key(|promise| promise.1)?;
+        let excess = until.checked_sub(reserved).filter(|excess| *excess > 0)?;
+        let story = format!("token {token} was promised for {} more than was left", time(excess));
+        Some(violation(&[*promise, line.number], story))
+    });
+    beyond.collect()
 }
 
 fn check_belief(
@@ -123,4 +156,21 @@ fn check_disjoint(
 
 fn time(ns: u64) -> String {
     format!("{}.{:03} ms", ns / 1_000_000, ns / 1_000 % 1_000)
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{History, Property, check};
+
+    #[test]
+    fn a_promise_must_not_exceed_what_a_later_read_shows_as_left() {
+        let is_found = |left_ms: u64| {
+            let text = format!(
+                r#"{{"kind":"acquire","client":"c","request_id":"a","resource":"r","invoked_ns":0,"answered_ns":1,"outcome":{{"ok":{{"token":1,"valid_for_ms":5000}}}}}}
+{{"kind":"get","client":"c","resource":"r","invoked_ns":2,"answered_ns":1000000000,"outcome":{{"ok":{{"token":1,"valid_for_ms":{left_ms}}}}}}}"#
+            );
+            check(&History::read(text.as_bytes()).expect("a history")).breaks(Property::S4Beliefs)
+        };
+        assert_eq!([4_000, 3_900].map(is_found), [false, true]);
+    }
 }

@@ -12,7 +12,7 @@ pub(crate) type At = (u64, usize);
 
 /// The part of a `valid_for` that is certain on every clock. The clocks of the leader and of the holder may
 /// each be wrong by 0.1 % in rate, and lease time has a resolution of 1 ms.
-pub(crate) fn surely_valid_ns(valid_for_ms: u64) -> u64 {
+pub fn surely_valid_ns(valid_for_ms: u64) -> u64 {
     const GRAIN_NS: u64 = 2_000_000;
     valid_for_ms.saturating_mul(998_000).saturating_sub(GRAIN_NS)
 }

@@ -1,11 +1,13 @@
 //! Converts requests to a lease node into lines of a history.
 
 use leasehold_api::pb::lease::v1 as pb;
-use leasehold_api::{Failure, claim_number, std_from_duration};
+use leasehold_api::{Failure, std_from_duration};
 use leasehold_history::record::{
-    self, Cancelled, Event, EventKind, Held, Listed, Outcome, Record, Released, Seen, Standing,
-    Token,
+    self, Cancelled, Event, EventKind, Held, Listed, Outcome, Record, Released, Standing, Token,
 };
+
+use leasehold_testkit::clients::claim_name;
+pub(super) use leasehold_testkit::clients::standing as of_lease;
 
 use super::outcome::{failed, map};
 use super::{Asks, At};
@@ -15,25 +17,12 @@ fn ms(duration: &Option<prost_types::Duration>) -> Option<u64> {
     std_from_duration("", &duration).ok()?.as_millis().try_into().ok()
 }
 
-/// The name of a claim in a history. Events have only the number of the claim, not its request id.
-fn claim_name(request_id: &[u8]) -> String {
-    format!("{:016x}", claim_number(request_id))
-}
-
-pub(super) fn of_lease(lease: &pb::Lease, revision: u64) -> Standing {
-    Standing {
-        token: Token::new(lease.token),
-        place: None,
-        valid_for_ms: ms(&lease.valid_for),
-        revision: Some(revision),
-    }
-}
-
 pub(super) fn of_claim(claim: &pb::Claim, revision: u64) -> Standing {
     match claim.standing.as_ref().expect("a claim waits or is held") {
         pb::claim::Standing::Lease(lease) => of_lease(lease, revision),
         pb::claim::Standing::Waiting(waiting) => Standing {
             token: None,
+            seat: None,
             place: Some(waiting.place),
             valid_for_ms: ms(&waiting.valid_for),
             revision: Some(revision),
@@ -78,7 +67,9 @@ impl Asks for pb::AcquireRequest {
             invoked_ns: at.invoked_ns,
             answered_ns: at.answered_ns,
             outcome: map(outcome, Clone::clone),
-            terms: Default::default(),
+            terms: leasehold_api::kind_from_wire(self.kind, self.seats)
+                .map(|kind| record::Terms::of(kind, None))
+                .ok()?,
         };
         Some(vec![Record::Acquire(line)])
     }
@@ -175,10 +166,7 @@ impl Asks for pb::GetRequest {
             resource: self.resource.clone(),
             invoked_ns: at.invoked_ns,
             answered_ns: at.answered_ns,
-            outcome: map(outcome, |answer| Seen {
-                token: token_of(answer.state.as_ref().expect("always there")),
-                revision: Some(answer.revision),
-            }),
+            outcome: map(outcome, leasehold_testkit::clients::seen),
         };
         Some(vec![Record::Get(line)])
     }

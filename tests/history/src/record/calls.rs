@@ -40,6 +40,9 @@ pub struct Standing {
     /// The token, if the claim is held.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token: Option<Token>,
+    /// The seat, if the claim holds one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub seat: Option<u32>,
     /// The place in the queue, if the claim waits. The next claim has place 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub place: Option<u64>,

@@ -28,6 +28,9 @@ pub struct Seen {
     /// The lease's token. Absent if the resource is free.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token: Option<Token>,
+    /// The time that was left of the lease.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub valid_for_ms: Option<u64>,
     /// The revision of the read.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<u64>,

@@ -94,9 +94,9 @@ pub(crate) async fn run(boot: Boot) {
     }
 }
 
-/// Panics if an application failed. It fails only if it cannot record what it sees.
+/// Panics if an application has got an answer that does not fit its request.
 fn finish(outcome: Outcome<()>) {
-    outcome.expect("a simulated client can always write its records");
+    outcome.expect("every answer fits its request");
 }
 
 /// A client of the simulated lease cluster.

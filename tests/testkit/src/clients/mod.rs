@@ -19,7 +19,7 @@ pub use crate::Outcome;
 pub use file::{JournalFile, read_journal};
 pub use increments::total;
 pub use journal::{Journal, Notes, latest};
-pub use prober::Prober;
+pub use prober::{Prober, seen, standing};
 pub use watcher::{kind_and_token, watch};
 pub use worker::{Habits, Worker, control, counter, places};
 

@@ -1,6 +1,7 @@
-//! Sends single requests without the client library, and records one line for each.
+//! Sends unary calls without the client library, and records one line for each.
 //!
-//! Their answers have revisions, deadlines and places in the queue, which the library does not pass on.
+//! It competes with the sessions of the workers for leases of all kinds, so both transports are in one history. Its
+//! answers also have revisions and deadlines, which the library does not pass on.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -9,20 +10,24 @@ use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
 use leasehold_api::{Failure, Problem, duration_from_std, std_from_duration};
 use leasehold_client::Channel;
-use leasehold_types::RequestId;
+use leasehold_history::surely_valid_ns;
+use leasehold_types::{LeaseTtl, RequestId};
 use tonic::{Response, Status};
 
 use super::journal::Journal;
+use super::worker::any_kind;
 use super::{Outcome, claim_name};
 use leasehold_history::record::{
-    Acquire, Cancel, Cancelled, Get, Held, List, Listed, Outcome as Answer, Record, Refused,
-    Release, Released, Renew, Seen, Standing, Token,
+    Acquire, Belief, Cancel, Cancelled, Get, Held, List, Listed, Outcome as Answer, Record,
+    Refused, Release, Released, Renew, Seen, Standing, Terms, Token,
 };
 
 /// Number of resources. It is small, so that probers compete for them.
 const RESOURCES: u32 = 2;
 const PREFIX: &str = "probe/";
 const ANSWER: Duration = Duration::from_secs(4);
+/// A waiting claim has a shorter ttl than this. So the node must renew the lease before it answers.
+const LONG_TTL: Duration = Duration::from_millis(LeaseTtl::WAITING_MAX.as_ms() + 5_000);
 
 /// A client that sends single requests to any node.
 #[derive(Debug)]
@@ -50,64 +55,50 @@ impl Prober {
     /// Sends requests until `ending` is set.
     ///
     /// # Errors
-    /// A record could not be written.
+    /// A record could not be written, or a lease does not fit its request.
     pub async fn probe(mut self, ending: &AtomicBool) -> Outcome<()> {
         while !ending.load(Ordering::Relaxed) {
             let resource = format!("{PREFIX}{}", self.random.u32(..RESOURCES));
-            match self.random.u8(..6) {
+            match self.random.u8(..8) {
                 0 => self.get(&resource).await?,
                 1 => self.list().await?,
-                _ => self.claim(&resource).await?,
+                2..5 => {
+                    let (resource, terms) = any_kind(&mut self.random);
+                    self.claim(resource, terms, self.ttl).await?;
+                }
+                _ => {
+                    let is_forgotten = self.claim(&resource, Terms::default(), self.ttl).await?;
+                    if is_forgotten {
+                        self.claim(&resource, Terms::default(), LONG_TTL).await?;
+                    }
+                }
             }
             self.journal.runtime.sleep(self.pause).await;
         }
         Ok(())
     }
 
-    /// Acquires a lease, and repeats the request under the same id while the outcome is unknown. Then renews
-    /// the lease, and releases, cancels or forgets it.
-    async fn claim(&mut self, resource: &str) -> Outcome<()> {
+    /// Acquires a lease, and repeats the request under the same id while the outcome is unknown. Returns whether
+    /// it has left a lease to expire.
+    async fn claim(&mut self, resource: &str, terms: Terms, ttl: Duration) -> Outcome<bool> {
         let id = RequestId::from_bytes(std::array::from_fn(|_| self.random.u8(..)));
-        let wait = Duration::from_millis(if self.random.bool() { 0 } else { 1_500 });
-        for _ in 0..3 {
-            match self.acquire(resource, id, wait).await? {
-                Answer::Unknown => {}
-                Answer::Refused(_) => return Ok(()),
-                Answer::Ok(claim) => {
-                    let Some(token) = claim.token else { break };
-                    for _ in 0..self.random.u8(..3) {
-                        self.renew(resource, token).await?;
-                        self.get(resource).await?;
-                    }
-                    return match self.random.u8(..5) {
-                        0 => Ok(()),
-                        1 => self.cancel(resource, id).await,
-                        _ => self.release(resource, token).await,
-                    };
-                }
-            }
-        }
-        self.cancel(resource, id).await
-    }
-
-    fn node(&mut self) -> LeaseServiceClient<Channel> {
-        let at = self.random.usize(..self.nodes.len());
-        self.nodes[at].clone()
-    }
-
-    async fn acquire(
-        &mut self,
-        resource: &str,
-        id: RequestId,
-        wait: Duration,
-    ) -> Outcome<Answer<Standing>> {
+        // A claim that waits for two ttls needs the renewals of its node.
+        let wait = if ttl != LONG_TTL && self.random.u8(..3) == 0 { 0 } else { 2 } * self.ttl;
+        let kind = match terms.seats {
+            Some(_) => pb::LeaseKind::Seat,
+            None if terms.shared => pb::LeaseKind::Shared,
+            None => pb::LeaseKind::Exclusive,
+        };
         let request = pb::AcquireRequest {
             resource: resource.to_owned(),
             holder: self.journal.client(),
             request_id: id.as_bytes().to_vec().into(),
-            ttl: Some(duration_from_std(self.ttl)),
+            ttl: Some(duration_from_std(ttl)),
             wait: Some(duration_from_std(wait)),
-            ..Default::default()
+            kind: kind.into(),
+            seats: terms.seats.unwrap_or_default(),
+            quarantine: Some(duration_from_std(Duration::from_millis(terms.quarantine_ms))),
+            note: String::new(),
         };
         let mut call = Acquire {
             client: self.journal.client(),
@@ -115,50 +106,124 @@ impl Prober {
             resource: resource.to_owned(),
             wait_ms: wait.as_millis().try_into()?,
             retried: false,
-            invoked_ns: self.journal.begin(),
+            invoked_ns: 0,
             answered_ns: None,
             outcome: Answer::Unknown,
-            terms: Default::default(),
+            terms,
         };
-        self.journal.write(&Record::Acquire(call.clone()))?;
-        let mut node = self.node();
-        let outcome =
-            self.answer(node.acquire(request), |said| standing(said.lease.as_ref(), said.revision));
-        call.outcome = outcome.await;
-        call.answered_ns = Some(self.journal.now());
-        self.journal.write(&Record::Acquire(call.clone()))?;
-        Ok(call.outcome)
+        for _ in 0..3 {
+            call = self.acquire(&request, call).await?;
+            match call.outcome {
+                Answer::Unknown => {}
+                Answer::Refused(_) => return Ok(false),
+                Answer::Ok(_) => return self.hold(&request, &call, ttl != LONG_TTL).await,
+            }
+        }
+        self.cancel(&request, false).await?;
+        Ok(false)
     }
 
-    async fn renew(&mut self, resource: &str, token: Token) -> Outcome<()> {
-        let request = pb::RenewRequest { tokens: vec![token.get()], request_ids: Vec::new() };
+    /// Relies on a lease and renews it. Then releases, cancels or forgets it. Returns whether it is forgotten.
+    async fn hold(
+        &mut self,
+        request: &pb::AcquireRequest,
+        call: &Acquire,
+        may_forget: bool,
+    ) -> Outcome<bool> {
+        let (resource, from_ns) = (&call.resource, self.journal.now());
+        let granted = call.outcome.ok().cloned().unwrap_or_default();
+        let token = granted.token.ok_or("an acquire has succeeded without a token")?;
+        let promise = |invoked_ns: u64, claim: &Standing| {
+            invoked_ns + surely_valid_ns(claim.valid_for_ms.unwrap_or_default())
+        };
+        let mut until_ns = promise(call.invoked_ns, &granted);
+        self.get(resource).await?;
+        for _ in 0..self.random.u8(..3) {
+            // A shared token names no single lease.
+            let by_token = (!call.terms.shared && self.random.bool()).then_some(token);
+            let renewal = self.renew(request, by_token).await?;
+            if let Some(claim) = renewal.outcome.ok() {
+                if (claim.token, claim.seat) != (granted.token, granted.seat) {
+                    return Err(format!("{granted:?} was renewed as {claim:?}").into());
+                }
+                until_ns = until_ns.max(promise(renewal.invoked_ns, claim));
+            }
+            self.get(resource).await?;
+        }
+        let forgets = may_forget && self.random.u8(..3) == 0;
+        let work_stopped = !forgets && self.random.bool();
+        let quarantine_ms = if work_stopped { 0 } else { call.terms.quarantine_ms };
+        let until_ns = if forgets { until_ns } else { until_ns.min(self.journal.now()) };
+        if from_ns < until_ns {
+            let terms = Terms { seat: granted.seat, quarantine_ms, ..call.terms };
+            let (client, resource) = (self.journal.client(), resource.clone());
+            let belief = Belief { client, resource, token, terms, from_ns, until_ns };
+            self.journal.write(&Record::Belief(belief))?;
+        }
+        match forgets {
+            true => {}
+            false if call.terms.shared || self.random.u8(..4) == 0 => {
+                self.cancel(request, work_stopped).await?;
+            }
+            false => self.release(resource, token, work_stopped).await?,
+        }
+        Ok(forgets)
+    }
+
+    fn node(&mut self) -> LeaseServiceClient<Channel> {
+        let at = self.random.usize(..self.nodes.len());
+        self.nodes[at].clone()
+    }
+
+    async fn acquire(&mut self, request: &pb::AcquireRequest, call: Acquire) -> Outcome<Acquire> {
+        let mut call = Acquire { invoked_ns: self.journal.begin(), answered_ns: None, ..call };
+        self.journal.write(&Record::Acquire(call.clone()))?;
+        let (mut node, timeout) = (self.node(), ANSWER + Duration::from_millis(call.wait_ms));
+        let answer = self.answer_within(timeout, node.acquire(request.clone()), |said| said).await;
+        call.outcome = match answer {
+            Answer::Ok(said) => {
+                let lease = said.lease.unwrap_or_default();
+                must_fit(&lease, request)?;
+                Answer::Ok(standing(&lease, said.revision))
+            }
+            Answer::Refused(no) => Answer::Refused(no),
+            Answer::Unknown => Answer::Unknown,
+        };
+        call.answered_ns = Some(self.journal.now());
+        self.journal.write(&Record::Acquire(call.clone()))?;
+        Ok(call)
+    }
+
+    /// Renews a claim by this token, or else by its request id.
+    async fn renew(&mut self, claim: &pb::AcquireRequest, token: Option<Token>) -> Outcome<Renew> {
+        let id = token.is_none().then(|| claim.request_id.clone());
         let mut call = Renew {
             client: self.journal.client(),
-            resource: resource.to_owned(),
-            token: Some(token),
-            request_id: None,
+            resource: claim.resource.clone(),
+            token,
+            request_id: id.as_deref().map(claim_name),
             invoked_ns: self.journal.begin(),
             answered_ns: None,
             outcome: Answer::Unknown,
         };
         self.journal.write(&Record::Renew(call.clone()))?;
+        let tokens = Vec::from_iter(token.map(Token::get));
+        let request = pb::RenewRequest { tokens, request_ids: Vec::from_iter(id) };
         let mut node = self.node();
         let said = self.answer(node.renew(request), |said| said).await;
         call.outcome = match said {
-            Answer::Ok(said) => renewed(said),
+            Answer::Ok(said) => renewed(said, claim)?,
             Answer::Refused(no) => Answer::Refused(no),
             Answer::Unknown => Answer::Unknown,
         };
         call.answered_ns = Some(self.journal.now());
-        Ok(self.journal.write(&Record::Renew(call))?)
+        self.journal.write(&Record::Renew(call.clone()))?;
+        Ok(call)
     }
 
-    async fn release(&mut self, resource: &str, token: Token) -> Outcome<()> {
-        let request = pb::ReleaseRequest {
-            resource: resource.to_owned(),
-            token: token.get(),
-            work_stopped: false,
-        };
+    async fn release(&mut self, resource: &str, token: Token, work_stopped: bool) -> Outcome<()> {
+        let request =
+            pb::ReleaseRequest { resource: resource.to_owned(), token: token.get(), work_stopped };
         let mut call = Release {
             client: self.journal.client(),
             resource: resource.to_owned(),
@@ -178,13 +243,12 @@ impl Prober {
         Ok(self.journal.write(&Record::Release(call))?)
     }
 
-    async fn cancel(&mut self, resource: &str, id: RequestId) -> Outcome<()> {
-        let request =
-            pb::CancelRequest { request_id: id.as_bytes().to_vec().into(), work_stopped: false };
+    async fn cancel(&mut self, claim: &pb::AcquireRequest, work_stopped: bool) -> Outcome<()> {
+        let request = pb::CancelRequest { request_id: claim.request_id.clone(), work_stopped };
         let mut call = Cancel {
             client: self.journal.client(),
-            resource: resource.to_owned(),
-            request_id: claim_name(id.as_bytes()),
+            resource: claim.resource.clone(),
+            request_id: claim_name(&claim.request_id),
             invoked_ns: self.journal.begin(),
             answered_ns: None,
             outcome: Answer::Unknown,
@@ -205,11 +269,7 @@ impl Prober {
         let request = pb::GetRequest { resource: resource.to_owned() };
         let invoked_ns = self.journal.begin();
         let mut node = self.node();
-        let outcome = self.answer(node.get(request), |said| Seen {
-            token: Token::new(said.state.unwrap_or_default().lease.unwrap_or_default().token),
-            revision: Some(said.revision),
-        });
-        let outcome = outcome.await;
+        let outcome = self.answer(node.get(request), |said| seen(&said)).await;
         Ok(self.journal.write(&Record::Get(Get {
             client: self.journal.client(),
             resource: resource.to_owned(),
@@ -250,7 +310,16 @@ impl Prober {
         call: impl Future<Output = Result<Response<T>, Status>>,
         say: impl FnOnce(T) -> A,
     ) -> Answer<A> {
-        match self.journal.runtime.timeout(ANSWER, call).await {
+        self.answer_within(ANSWER, call, say).await
+    }
+
+    async fn answer_within<T, A>(
+        &self,
+        timeout: Duration,
+        call: impl Future<Output = Result<Response<T>, Status>>,
+        say: impl FnOnce(T) -> A,
+    ) -> Answer<A> {
+        match self.journal.runtime.timeout(timeout, call).await {
             Some(Ok(said)) => Answer::Ok(say(said.into_inner())),
             Some(Err(status)) => match Problem::from(&status) {
                 Problem::Refusal(no) => Answer::Refused(Refused::because(no.reason())),
@@ -261,23 +330,55 @@ impl Prober {
     }
 }
 
-fn standing(lease: Option<&pb::Lease>, revision: u64) -> Standing {
-    let lease = lease.cloned().unwrap_or_default();
-    let valid_for = lease.valid_for.as_ref().map(|time| std_from_duration("valid_for", time));
-    let valid_for = valid_for.and_then(Result::ok).map(|time| time.as_millis() as u64);
-    Standing {
-        token: Token::new(lease.token),
-        place: None,
-        valid_for_ms: valid_for,
-        revision: Some(revision),
+/// Checks the fields of a lease that follow from its request, and that a history does not have.
+fn must_fit(lease: &pb::Lease, request: &pb::AcquireRequest) -> Outcome<()> {
+    let expected = pb::Lease {
+        resource: request.resource.clone(),
+        holder: request.holder.clone(),
+        ttl: request.ttl,
+        kind: request.kind,
+        seats: request.seats,
+        seat: (request.seats > 0).then(|| lease.seat.unwrap_or_default()),
+        fenced_as: lease
+            .seat
+            .map(|seat| format!("{}#{seat}", request.resource))
+            .unwrap_or_default(),
+        ..lease.clone()
+    };
+    match *lease == expected {
+        true => Ok(()),
+        false => Err(format!("{request:?} was answered with {lease:?}").into()),
     }
 }
 
-fn renewed(said: pb::RenewResponse) -> Answer<Standing> {
+fn valid_for_ms(lease: &pb::Lease) -> Option<u64> {
+    std_from_duration("valid_for", lease.valid_for.as_ref()?).ok()?.as_millis().try_into().ok()
+}
+
+/// A lease in an answer, as a history records it.
+pub fn standing(lease: &pb::Lease, revision: u64) -> Standing {
+    let (token, valid_for_ms) = (Token::new(lease.token), valid_for_ms(lease));
+    Standing { token, seat: lease.seat, place: None, valid_for_ms, revision: Some(revision) }
+}
+
+/// The answer to a read, as a history records it.
+pub fn seen(answer: &pb::GetResponse) -> Seen {
+    let lease = answer.state.as_ref().and_then(|state| state.lease.as_ref());
+    Seen {
+        token: lease.and_then(|lease| Token::new(lease.token)),
+        valid_for_ms: lease.and_then(valid_for_ms),
+        revision: Some(answer.revision),
+    }
+}
+
+fn renewed(said: pb::RenewResponse, request: &pb::AcquireRequest) -> Outcome<Answer<Standing>> {
     let revision = said.revision;
-    match said.results.into_iter().next().and_then(|item| item.result) {
+    Ok(match said.results.into_iter().next().and_then(|item| item.result) {
         Some(pb::renew_result::Result::Claim(claim)) => match claim.standing {
-            Some(pb::claim::Standing::Lease(lease)) => Answer::Ok(standing(Some(&lease), revision)),
+            Some(pb::claim::Standing::Lease(lease)) => {
+                must_fit(&lease, request)?;
+                Answer::Ok(standing(&lease, revision))
+            }
             Some(pb::claim::Standing::Waiting(_)) | None => Answer::Unknown,
         },
         Some(pb::renew_result::Result::Refused(failure)) => {
@@ -290,5 +391,5 @@ fn renewed(said: pb::RenewResponse) -> Answer<Standing> {
             }
         }
         None => Answer::Unknown,
-    }
+    })
 }

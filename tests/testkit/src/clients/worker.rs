@@ -108,15 +108,7 @@ impl Worker {
         self.habits.pause = self.habits.pause.max(Duration::from_millis(100));
         while !ending.load(Ordering::Relaxed) {
             pause(&self.journal, &mut self.random, self.habits.pause * 2).await;
-            let quarantine_ms = if self.one_in(2) { self.random.u64(1..1_000) } else { 0 };
-            let terms = Terms { quarantine_ms, ..Terms::default() };
-            let (resource, terms) = match self.random.u8(..20) {
-                ..7 => (FILE, Terms { shared: true, ..terms }),
-                7..10 => (FILE, terms),
-                10 => (POOL, terms),
-                11 => (POOL, Terms { seats: Some(1), ..terms }),
-                _ => (POOL, Terms { seats: Some(2), ..terms }),
-            };
+            let (resource, terms) = any_kind(&mut self.random);
             if let Some(guard) = self.acquire(resource, terms).await? {
                 self.hold(guard, terms).await?;
             }
@@ -267,8 +259,8 @@ impl Worker {
         let (outcome, guard) = match answer {
             Ok(guard) => {
                 call.request_id = claim_name(guard.request_id().as_bytes());
-                let token = Some(guard.token().into());
-                (Answer::Ok(Standing { token, ..Standing::default() }), Some(Arc::new(guard)))
+                let (token, seat) = (Some(guard.token().into()), guard.seat());
+                (Answer::Ok(Standing { token, seat, ..Standing::default() }), Some(Arc::new(guard)))
             }
             Err(AcquireError::Refused(no)) => {
                 (Answer::Refused(Refused::because(no.reason())), None)
@@ -315,6 +307,19 @@ impl Worker {
     fn place(&self, manner: Manner, number: u64) -> (String, usize) {
         let (name, store) = place(manner, number, self.stores.len());
         (name + &self.habits.suffix, store)
+    }
+}
+
+/// Draws the terms of a claim of any kind, and a resource for which all clients compete.
+pub(super) fn any_kind(random: &mut fastrand::Rng) -> (&'static str, Terms) {
+    let quarantine_ms = if random.bool() { random.u64(1..1_000) } else { 0 };
+    let terms = Terms { quarantine_ms, ..Terms::default() };
+    match random.u8(..20) {
+        ..7 => (FILE, Terms { shared: true, ..terms }),
+        7..10 => (FILE, terms),
+        10 => (POOL, terms),
+        11 => (POOL, Terms { seats: Some(1), ..terms }),
+        _ => (POOL, Terms { seats: Some(2), ..terms }),
     }
 }
 
