@@ -159,14 +159,14 @@ fn the_same_seed_tells_the_same_story_and_others_tell_others() {
 
 #[test]
 fn tokens_grow_and_leases_live_on_whatever_the_seed() {
-    for seed in 100..130 {
+    for seed in crate::sample(100..130, 5) {
         tell(seed);
     }
 }
 
 #[test]
 fn a_leader_that_sends_but_hears_nothing_is_replaced_within_two_seconds() {
-    for seed in 0..20 {
+    for seed in crate::sample(0..20, 4) {
         let took = SimRuntime::with_seed(seed).block_on(async move {
             let mut world = World::start(seed).await;
             let deaf = world.leader().await;
@@ -193,7 +193,7 @@ fn a_leader_that_sends_but_hears_nothing_is_replaced_within_two_seconds() {
 #[test]
 fn a_dead_holder_is_freed_within_twice_its_ttl_though_the_leader_changes_all_the_time() {
     const TTL: Duration = Duration::from_secs(10);
-    const ROUNDS: u32 = 200;
+    const ROUNDS: u32 = 45;
     let (changed, lived) = SimRuntime::with_seed(7).block_on(async {
         let world = World::start(7).await;
         let (mut since, mut lived) = (virtual_now(), Vec::new());
@@ -219,7 +219,7 @@ fn a_dead_holder_is_freed_within_twice_its_ttl_though_the_leader_changes_all_the
         (changed, lived)
     });
     assert!(changed > ROUNDS / 3, "{changed} changes of leader");
-    assert!(lived.len() > 10, "{} were freed", lived.len());
+    assert!(lived.len() > 2, "{} were freed", lived.len());
     // The first grant is left out, because the resource was free. The test asks only about once a second, so
     // it notices the end of a lease up to that much later.
     let bounds = TTL - Duration::from_millis(1)..2 * TTL;

@@ -20,3 +20,8 @@ mod support;
 mod time;
 mod virtual_clock;
 mod votes;
+
+/// Every `step`-th of these seeds or cases. With `ALL_SEEDS=1`, as in `tests/run --long`, all of them.
+fn sample<T>(all: impl Iterator<Item = T>, step: usize) -> impl Iterator<Item = T> {
+    all.step_by(if std::env::var_os("ALL_SEEDS").is_some() { 1 } else { step })
+}

@@ -479,7 +479,7 @@ async fn renewals_do_not_wait_for_a_second_member_that_does_not_have_the_log_yet
 #[test]
 fn two_foundings_at_once_do_not_make_two_clusters_that_grant() {
     let mut both = 0;
-    for seed in 0..24 {
+    for seed in crate::sample(0..24, 4) {
         both += SimRuntime::with_seed(seed).block_on(async move {
             let world = World::prepare(seed).await;
             let members: Vec<_> = world.nodes.values().map(|node| node.own().clone()).collect();

@@ -130,7 +130,7 @@ fn subset(bits: u32, pairs: &[(u64, u64)]) -> impl Iterator<Item = (u64, u64)> {
 
 #[test]
 fn a_leader_that_a_majority_hears_is_not_disturbed_by_those_that_do_not_hear_it() {
-    for seed in 0..10 {
+    for seed in crate::sample(0..10, 3) {
         SimRuntime::with_seed(seed).block_on(async move {
             let world = World::start(3).await;
             let [leader, hub, deaf] = world.whole_again().await[..] else { panic!("three nodes") };
@@ -152,7 +152,7 @@ fn five_nodes_of_which_one_hears_all_are_led_in_peace_whoever_else_hears_whom() 
     for (seed, hub_leads) in [(1, true), (2, false)] {
         SimRuntime::with_seed(seed).block_on(async move {
             let world = World::start(5).await;
-            for set in 0..1 << 6 {
+            for set in crate::sample(0..1 << 6, 9) {
                 let mut nodes = world.whole_again().await;
                 let hub = nodes.remove(usize::from(!hub_leads));
                 let mut pairs: Vec<_> = nodes.iter().map(|other| (hub, *other)).collect();
