@@ -21,11 +21,11 @@ pub(crate) struct Attack {
     pub(crate) from: Origin,
     pub(crate) setup: Setup,
     pub(crate) judged: Judged,
-    /// The minimum of each count after 15 s. With less, the attack proves nothing.
+    /// The minimum of each count after 10 s. With less, the attack proves nothing.
     pub(crate) least: &'static [(&'static str, u64)],
     /// Whether the attack harms a build without the defences. The other attacks only guard future builds.
     pub(crate) did_harm: bool,
-    /// Whether another attack meets the same defences, so that only the long profile runs this one.
+    /// Whether another attack or a quick test meets the same defences, so that only the long profile runs this one.
     pub(crate) is_variant: bool,
     pub(crate) strike: fn(Target) -> Strike,
 }
@@ -117,6 +117,7 @@ pub(crate) static ATTACKS: &[Attack] = &[
         does: "1,100 connections to each port of each process send nothing, while a follower starts again",
         setup: FEW_FILES,
         least: &[("connections opened", 3_000)],
+        is_variant: true,
         strike: |target| Box::pin(idle::connections(target, idle::Sends::Nothing)),
         ..USUAL
     },
@@ -157,6 +158,7 @@ pub(crate) static ATTACKS: &[Attack] = &[
         name: "memory-messages",
         does: "1,500 messages of 1 MiB, none of them whole",
         least: &[("requests", 200)],
+        is_variant: true,
         strike: |target| Box::pin(memory::half_messages(target)),
         ..USUAL
     },
@@ -199,6 +201,7 @@ pub(crate) static ATTACKS: &[Attack] = &[
         setup: Setup { stderr: Stderr::FullDisk, ..Setup::USUAL },
         judged: Judged::Leases,
         least: &[("leaders ended", 1)],
+        is_variant: true,
         strike: |target| Box::pin(logs::change_leader(target)),
         ..USUAL
     },
@@ -250,6 +253,7 @@ pub(crate) static ATTACKS: &[Attack] = &[
         setup: Setup { small_store_disk: true, ..Setup::USUAL },
         judged: Judged::Leases,
         least: &[("disks filled", 1), ("writes refused", 1)],
+        is_variant: true,
         strike: |target| Box::pin(store::full_disk(target)),
         ..USUAL
     },
@@ -279,6 +283,7 @@ pub(crate) static ATTACKS: &[Attack] = &[
         name: "log-volume-no-majority",
         does: "two of three nodes are gone",
         judged: Judged::Processes,
+        is_variant: true,
         strike: |target| Box::pin(logs::without_majority(target)),
         ..USUAL
     },
@@ -303,6 +308,7 @@ pub(crate) static ATTACKS: &[Attack] = &[
         does: "a stranger calls the first node of a new cluster before the others are there",
         judged: Judged::Leases,
         least: &[("forged calls", 2)],
+        is_variant: true,
         strike: |target| Box::pin(peers::prevent_founding(target)),
         ..USUAL
     },
@@ -325,6 +331,7 @@ pub(crate) static ATTACKS: &[Attack] = &[
         name: "flood-lists",
         does: "the same with lists of all resources",
         least: &[("requests", 500)],
+        is_variant: true,
         strike: |target| Box::pin(floods::requests(target, floods::LIST)),
         ..USUAL
     },
@@ -333,6 +340,7 @@ pub(crate) static ATTACKS: &[Attack] = &[
         does: "the same with watches that are reset at once",
         did_harm: false,
         least: &[("requests", 5_000)],
+        is_variant: true,
         strike: |target| Box::pin(floods::requests(target, floods::WATCH_AND_RESET)),
         ..USUAL
     },
@@ -350,6 +358,7 @@ pub(crate) static ATTACKS: &[Attack] = &[
         does: "100 clients connect to every port and disconnect at once",
         did_harm: false,
         least: &[("connections opened", 10_000)],
+        is_variant: true,
         strike: |target| Box::pin(floods::connects(target)),
         ..USUAL
     },
@@ -360,6 +369,7 @@ pub(crate) static ATTACKS: &[Attack] = &[
         did_harm: false,
         // The rate depends on the machine: a slow one completes 1,600 to 2,200 in a run.
         least: &[("handshakes", 800)],
+        is_variant: true,
         strike: |target| Box::pin(floods::handshakes(target)),
         ..USUAL
     },

@@ -66,7 +66,7 @@ enum Verb {
 enum Profile {
     /// 10 s for each attack, without variants of others
     Ci,
-    /// 60 s for each attack, all of them
+    /// 30 s for each attack, all of them
     Long,
 }
 
@@ -74,7 +74,7 @@ impl Profile {
     fn duration(self) -> Duration {
         match self {
             Self::Ci => Duration::from_secs(10),
-            Self::Long => Duration::from_secs(60),
+            Self::Long => Duration::from_secs(30),
         }
     }
 }

@@ -21,7 +21,7 @@ pub(crate) struct Workload {
 pub(crate) enum Profile {
     /// Four minutes with all kinds of faults
     Ci,
-    /// Two hours with all kinds of faults
+    /// Half an hour with all kinds of faults
     Long,
     /// Fifteen minutes with few faults and as many increments as possible
     Increments,
@@ -34,7 +34,7 @@ impl Profile {
     pub(crate) fn minutes(self) -> f64 {
         match self {
             Self::Ci => 4.0,
-            Self::Long => 120.0,
+            Self::Long => 30.0,
             Self::Increments => 15.0,
         }
     }
@@ -97,20 +97,20 @@ impl Profile {
                 ("lost by the control", 1),
             ],
             Self::Long => &[
-                ("sigkills", 2_500),
-                ("pauses", 700),
-                ("partitions", 700),
-                ("dates set", 300),
-                ("years in the logs", 10),
-                ("leader changes", 500),
-                ("members replaced", 60),
-                ("members removed and added", 50),
-                ("changes of members interrupted", 50),
-                ("acknowledged increments", 30_000),
-                ("grants", 6_000),
-                ("expiries", 500),
-                ("stale refused", 250),
-                ("lost by the control", 10),
+                ("sigkills", 625),
+                ("pauses", 175),
+                ("partitions", 175),
+                ("dates set", 75),
+                ("years in the logs", 2),
+                ("leader changes", 125),
+                ("members replaced", 15),
+                ("members removed and added", 12),
+                ("changes of members interrupted", 12),
+                ("acknowledged increments", 7_500),
+                ("grants", 1_500),
+                ("expiries", 125),
+                ("stale refused", 62),
+                ("lost by the control", 2),
             ],
             Self::Increments => &[
                 ("sigkills", 40),

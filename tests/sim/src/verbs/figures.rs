@@ -1,4 +1,4 @@
-//! Writes figures for the ledger to a file, as one JSON object.
+//! Writes figures for `tests/run` to a file, as one JSON object.
 
 use std::fs;
 use std::path::Path;

@@ -90,7 +90,7 @@ pub(crate) fn run(args: &SweepArgs) -> ExitCode {
     }
 }
 
-/// The figures for the ledger.
+/// The figures for `tests/run`.
 fn in_one_line(figures: &Figures, failures: u64, took: Duration) -> serde_json::Value {
     let hours = figures.simulated.as_secs_f64() / 3_600.0;
     json!({
