@@ -6,12 +6,16 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use leasehold_net::{Incoming, Terms, TlsServer, serve};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpSocket};
 use tokio::task::JoinSet;
 use tonic::service::Routes;
 use tonic::transport::server::TcpIncoming;
 
 use crate::stopping::{Stopper, stopping};
+
+/// The listen backlog. The kernel reduces it to its own limit, on Linux `net.core.somaxconn`. The default of 128 is
+/// too small, because all clients of a failed node connect at once, and a dropped attempt costs a second.
+const BACKLOG: u32 = 65_535;
 
 /// The daemon cannot listen on an address.
 #[derive(Debug, thiserror::Error)]
@@ -33,9 +37,16 @@ pub async fn listen(
     address: SocketAddr,
     tls: Option<TlsServer>,
 ) -> Result<(SocketAddr, Incoming), CannotListen> {
-    let port = TcpListener::bind(address).await.and_then(|port| Ok((port.local_addr()?, port)));
+    let port = bind(address).and_then(|port| Ok((port.local_addr()?, port)));
     let (bound, port) = port.map_err(|source| CannotListen { key, address, source })?;
     Ok((bound, incoming(port, tls)))
+}
+
+fn bind(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    socket.listen(BACKLOG)
 }
 
 /// The incoming connections of a listener, with TLS if there is a `tls`.
@@ -94,5 +105,21 @@ impl Port {
     pub async fn leave(mut self, within: Duration) -> bool {
         self.leave.begin();
         tokio::time::timeout(within, self.task.join_next()).await.is_ok()
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_burst_of_connections_waits_for_a_daemon_that_is_busy() {
+        let limit = std::fs::read_to_string("/proc/sys/net/core/somaxconn").unwrap();
+        let address = ([127, 0, 0, 1], 0).into();
+        let (address, _never_accepts) = listen("listen", address, None).await.unwrap();
+        for number in 0..limit.trim().parse::<u32>().unwrap().min(1_000) {
+            std::net::TcpStream::connect_timeout(&address, Duration::from_secs(10))
+                .unwrap_or_else(|error| panic!("connection {number}: {error}"));
+        }
     }
 }
