@@ -4,6 +4,7 @@ use std::io::{BufRead, BufReader};
 use std::process::{Output, Stdio};
 
 use crate::harness::{Cluster, Options, binary, lines, text, wait_for};
+use crate::patient::{eventually, steady_cluster};
 
 fn code(output: &Output) -> i32 {
     output.status.code().unwrap_or_else(|| panic!("ended by a signal: {output:?}"))
@@ -16,15 +17,15 @@ fn json(output: &Output) -> serde_json::Value {
 
 #[tokio::test]
 async fn every_verb_prints_what_a_script_wants_and_exits_as_documented() {
-    let cluster = Cluster::start(3).await;
+    let cluster = steady_cluster(3).await;
     let run = async |arguments: &[&str]| cluster.cli(arguments).await;
 
-    let acquired = run(&["acquire", "jobs/nightly", "--ttl", "60s"]).await;
+    let acquired = run(&["acquire", "jobs/nightly", "--ttl", "1h"]).await;
     assert_eq!(code(&acquired), 0, "{acquired:?}");
     let token = text(&acquired);
     assert!(token.parse::<u64>().is_ok_and(|token| token > 0), "the token alone: {token:?}");
 
-    let held = run(&["acquire", "jobs/nightly", "--ttl", "60s"]).await;
+    let held = run(&["acquire", "jobs/nightly", "--ttl", "1h"]).await;
     assert_eq!(code(&held), 75, "not acquired in time: {held:?}");
     assert!(text(&held).is_empty() && !held.stderr.is_empty(), "why goes to stderr: {held:?}");
     assert_eq!(code(&run(&["acquire", "jobs/nightly", "--wait", "300ms"]).await), 75);
@@ -94,7 +95,7 @@ async fn watch_prints_events_as_they_come() {
     let mut at = 0;
     let line = loop {
         at += 1;
-        let acquired = cluster.cli(&["acquire", &format!("seen/{at}"), "--ttl", "60s"]).await;
+        let acquired = cluster.cli(&["acquire", &format!("seen/{at}"), "--ttl", "1h"]).await;
         assert_eq!(code(&acquired), 0);
         if let Ok(line) = receiver.recv_timeout(std::time::Duration::from_millis(200)) {
             break line;
@@ -116,8 +117,9 @@ async fn status_tells_a_missing_member_from_a_lost_majority() {
         let output = cluster.cli(&[&["status"], arguments].concat()).await;
         (code(&output), text(&output), String::from_utf8(output.stderr).unwrap())
     };
-    let (healthy, table, _) = status(&cluster, &[]).await;
-    assert!(healthy == 0 && table.contains("leader"), "{table}");
+    let healthy = async || Some(status(&cluster, &[]).await).filter(|(code, ..)| *code == 0);
+    let (_, table, _) = eventually("a healthy cluster", healthy).await;
+    assert!(table.contains("leader"), "{table}");
 
     let leader = cluster.wait_for_leader().await;
     let [first, second] = [(leader + 1) % 3, (leader + 2) % 3];
@@ -143,7 +145,7 @@ async fn status_tells_a_missing_member_from_a_lost_majority() {
     );
 
     // `acquire` prints the same advice twice: while it retries, and when it fails.
-    let acquire = cluster.cli(&["acquire", "r", "--timeout", "3s"]).await;
+    let acquire = cluster.cli(&["acquire", "r", "--timeout", "6s"]).await;
     let said = String::from_utf8(acquire.stderr.clone()).unwrap();
     assert_eq!((code(&acquire), said.matches("one more is needed").count()), (69, 2), "{said}");
     assert!(said.contains("still trying"), "{said}");
@@ -223,8 +225,8 @@ async fn health_asks_one_server_and_nobody_else() {
 #[tokio::test]
 async fn a_token_renews_and_releases_its_own_resource_alone() {
     let cluster = Cluster::start(1).await;
-    let first = text(&cluster.cli(&["acquire", "mine", "--ttl", "60s"]).await);
-    let other = text(&cluster.cli(&["acquire", "other", "--ttl", "60s"]).await);
+    let first = text(&cluster.cli(&["acquire", "mine", "--ttl", "1h"]).await);
+    let other = text(&cluster.cli(&["acquire", "other", "--ttl", "1h"]).await);
     let renewed = cluster.cli(&["renew", "mine", "--token", &other]).await;
     assert_eq!(code(&renewed), 76, "{renewed:?}");
     let with_token = |arguments: &[&str]| {
@@ -245,7 +247,7 @@ async fn a_lease_whose_token_cannot_be_printed_is_released() {
     while std::io::Write::write(&mut blocked, &[0; 4096]).is_ok() {}
     rustix::io::ioctl_fionbio(&blocked, false).unwrap();
     for stdout in [Stdio::from(full), closed.into(), blocked.into()] {
-        let mut acquire = cluster.command(&["--timeout", "3s", "acquire", "r", "--ttl", "1h"]);
+        let mut acquire = cluster.command(&["--timeout", "6s", "acquire", "r", "--ttl", "1h"]);
         let acquired = acquire.stdout(stdout).output().unwrap();
         assert_eq!(code(&acquired), 1, "{acquired:?}");
         assert_eq!(code(&cluster.cli(&["lock", "r", "true"]).await), 0, "nobody holds it");
@@ -257,7 +259,7 @@ async fn a_full_cluster_exits_71_and_a_taken_resource_75() {
     let node_config = "[cluster]\nclaims_max = 4\n".to_owned();
     let cluster = Cluster::start_with(1, Options { node_config, ..Options::default() }).await;
     for resource in ["a", "b"] {
-        assert_eq!(code(&cluster.cli(&["acquire", resource, "--ttl", "60s"]).await), 0);
+        assert_eq!(code(&cluster.cli(&["acquire", resource, "--ttl", "1h"]).await), 0);
     }
     // One source address may use only half of the claims.
     let full = cluster.cli(&["acquire", "c"]).await;
@@ -326,11 +328,11 @@ async fn tokens_grow_over_full_restarts_of_a_dev_cluster() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("data");
     let mut last = 0;
-    for _ in 0..3 {
+    for start in 0..3 {
         let output = std::process::Command::new(binary())
             .args(["dev", "--data-dir"])
             .arg(&data)
-            .args(["--", "sh", "-c", "exec \"$LEASEHOLD\" acquire r --ttl 1s --wait 30s"])
+            .args(["--", "sh", "-c", &format!("exec \"$LEASEHOLD\" acquire r{start} --wait 30s")])
             .env("LEASEHOLD", binary())
             .output()
             .unwrap();

@@ -36,11 +36,11 @@ struct Process {
 }
 
 impl Process {
-    /// Starts a program with the default action for HUP, even if the tests run under `nohup`.
+    /// Starts a program with the default actions for all signals, even if the tests run under `nohup`.
     fn start(folder: &Path, prepare: impl FnOnce(&mut Command) -> &mut Command) -> Self {
         let log = folder.join("log");
         let mut command = Command::new("env");
-        command.arg("--default-signal=HUP").current_dir(folder).stdin(Stdio::null());
+        command.arg("--default-signal").current_dir(folder).stdin(Stdio::null());
         command.stdout(Stdio::null()).stderr(fs::File::create(&log).unwrap());
         Self { child: prepare(&mut command).spawn().unwrap(), log }
     }

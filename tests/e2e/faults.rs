@@ -4,9 +4,8 @@ use std::time::{Duration, Instant};
 
 use crate::harness::wire::{self, acquire, acquire_waiting, read, reason, write};
 use crate::harness::{Cluster, Options, PATIENCE};
+use crate::patient::{LONG_TTL as TTL, status, steady_cluster, until};
 use leasehold_api::pb::lease::v1 as pb;
-
-const TTL: Duration = Duration::from_secs(60);
 
 async fn holder_of(cluster: &Cluster, resource: &str) -> Option<pb::Lease> {
     let deadline = Instant::now() + PATIENCE;
@@ -32,11 +31,11 @@ async fn a_killed_leader_costs_no_lease_and_tokens_still_grow() {
         assert!(lease.token > last);
         last = lease.token;
         let leader = cluster.wait_for_leader().await;
-        let term = wire::status(cluster.address(leader)).await.unwrap().term;
+        let term = status(&cluster, leader).await.term;
         cluster.kill(leader);
         let next = cluster.wait_for_leader().await;
         assert_ne!(next, leader);
-        assert!(wire::status(cluster.address(next)).await.unwrap().term > term, "a new leadership");
+        assert!(status(&cluster, next).await.term > term, "a new leadership");
         let kept = holder_of(&cluster, &name).await.expect("an acknowledged lease is kept");
         assert_eq!(kept.token, lease.token);
         let refused = cluster.acquire(acquire(&name, "bob", TTL)).await.unwrap_err();
@@ -68,25 +67,14 @@ async fn all_nodes_killed_at_once_lose_nothing_that_was_acknowledged() {
     }
     let next = cluster.acquire(acquire("all/next", "ann", TTL)).await.unwrap();
     assert!(leases.iter().all(|lease| lease.token < next.token));
-    for node in 0..3 {
-        wait_until_up(&cluster, node).await;
-    }
     let restarts: Vec<u64> = incarnations(&cluster).await;
     assert!(starts.iter().zip(&restarts).all(|(a, b)| a < b), "every node was started again");
-}
-
-async fn wait_until_up(cluster: &Cluster, node: usize) {
-    let deadline = Instant::now() + PATIENCE;
-    while wire::status(cluster.address(node)).await.is_none() {
-        assert!(Instant::now() < deadline, "node {node} never came back:\n{}", cluster.logs());
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
 }
 
 async fn incarnations(cluster: &Cluster) -> Vec<u64> {
     let mut all = Vec::new();
     for node in 0..cluster.nodes.len() {
-        all.push(wire::status(cluster.address(node)).await.expect("up").incarnation);
+        all.push(status(cluster, node).await.incarnation);
     }
     all
 }
@@ -136,7 +124,7 @@ async fn a_stopped_leader_is_replaced_and_believes_nothing_old_when_it_wakes() {
 
 #[tokio::test]
 async fn a_follower_that_was_stopped_reads_nothing_old_when_it_wakes() {
-    let cluster = Cluster::start(3).await;
+    let cluster = steady_cluster(3).await;
     let leader = cluster.wait_for_leader().await;
     let follower = (leader + 1) % 3;
     let mut reader = cluster.lease_client(follower);
@@ -197,7 +185,7 @@ async fn a_follower_that_was_away_too_long_is_brought_back_by_a_snapshot() {
     let mut cluster = Cluster::start_with(3, options).await;
     let leader = cluster.wait_for_leader().await;
     let away = (leader + 1) % 3;
-    let index_before = wire::status(cluster.address(away)).await.unwrap().last_log_index;
+    let index_before = status(&cluster, away).await.last_log_index;
     cluster.kill(away);
     let mut last = None;
     for at in 0..200 {
@@ -205,20 +193,11 @@ async fn a_follower_that_was_away_too_long_is_brought_back_by_a_snapshot() {
         last = Some(cluster.acquire_through(&[leader], request).await.unwrap());
     }
     let last = last.unwrap();
-    let leader_status = wire::status(cluster.address(leader)).await.unwrap();
+    let leader_status = status(&cluster, leader).await;
     assert!(leader_status.snapshot_index > index_before, "the log it needs is gone");
     cluster.start_node(away);
-    let deadline = Instant::now() + PATIENCE;
-    loop {
-        if let Some(status) = wire::status(cluster.address(away)).await
-            && status.snapshot_index > index_before
-            && status.last_token >= last.token
-        {
-            break;
-        }
-        assert!(Instant::now() < deadline, "it never caught up:\n{}", cluster.logs());
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    until(&cluster, away, |it| it.snapshot_index > index_before && it.last_token >= last.token)
+        .await;
     // Without the old leader, a majority needs the node that received the snapshot.
     cluster.kill(leader);
     cluster.wait_for_leader().await;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use crate::harness::history::{History, LeaseClient, StoreClient};
 use crate::harness::wire::{acquire, acquire_waiting, channel, read, write};
 use crate::harness::{Cluster, PATIENCE};
+use crate::patient::LONG_TTL as TTL;
 use leasehold_api::Problem;
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::lease_service_server::{LeaseService, LeaseServiceServer};
@@ -16,8 +17,6 @@ use leasehold_api::pb::store::v1::store_service_server::{StoreService, StoreServ
 use leasehold_types::BadField;
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status, Streaming};
-
-const TTL: Duration = Duration::from_secs(30);
 
 /// The next answer of the scripted server, for any request.
 enum Says {
@@ -202,10 +201,10 @@ async fn an_honest_history_passes_and_its_file_goes() {
 #[tokio::test]
 async fn a_real_cluster_is_recorded_and_watched_from_its_first_grant_to_its_last() {
     let mut cluster = Cluster::start(3).await;
-    let short = acquire("short", "ann", Duration::from_secs(1));
+    let short = acquire("short", "ann", Duration::from_secs(5));
     cluster.acquire(short).await.unwrap();
     let queue = acquire_waiting("short", "bob", TTL, PATIENCE);
-    let second = cluster.lease_client(1).acquire(queue).await.unwrap().into_inner();
+    let second = cluster.acquire_through(&[1], queue).await.unwrap();
     let leader = cluster.wait_for_leader().await;
     cluster.kill(leader);
     cluster.wait_for_leader().await;
@@ -217,7 +216,7 @@ async fn a_real_cluster_is_recorded_and_watched_from_its_first_grant_to_its_last
     let release =
         pb::ReleaseRequest { resource: "other".into(), token: third.token, work_stopped: false };
     client.release(release).await.unwrap();
-    let request_id = second.lease.unwrap().request_id;
+    let request_id = second.request_id;
     client.cancel(pb::CancelRequest { request_id, work_stopped: false }).await.unwrap();
     let checked = cluster.finish();
     let counts = checked.counts;

@@ -350,16 +350,6 @@ async fn an_observer_warns_when_its_nodes_do_not_answer() {
     observer.wait().unwrap();
 }
 
-#[tokio::test]
-async fn once_does_not_record_a_job_that_was_asked_to_stop() {
-    let cluster = Cluster::start(1).await;
-    let script = r#"
-        export JOB='trap "exit 0" TERM; kill $ONCE; while true; do sleep 0.05; done'
-        sh -c 'ONCE=$$ exec leasehold once job -- sh -c "$JOB"' || echo $?
-        leasehold once job -- echo ran"#;
-    assert_eq!(shell(&cluster, script).await, "1\nran");
-}
-
 /// A service manager sends TERM to all processes. Then `once` finds its signal and the end of the job at the same time.
 #[tokio::test]
 async fn once_does_not_record_a_job_that_ends_before_once_has_seen_its_own_signal() {

@@ -5,11 +5,10 @@ use std::time::{Duration, Instant};
 use crate::harness::history::Watch;
 use crate::harness::wire::{self, acquire, acquire_waiting, bad_field, reason};
 use crate::harness::{Cluster, PATIENCE};
+use crate::patient::{LONG_TTL as TTL, steady_cluster};
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::std_from_duration;
 use tonic::Code;
-
-const TTL: Duration = Duration::from_secs(30);
 
 fn duration(raw: Option<prost_types::Duration>) -> Duration {
     std_from_duration("", &raw.expect("always there")).expect("never negative")
@@ -17,7 +16,7 @@ fn duration(raw: Option<prost_types::Duration>) -> Duration {
 
 #[tokio::test]
 async fn every_call_of_the_lease_service_does_what_it_says() {
-    let cluster = Cluster::start(3).await;
+    let cluster = steady_cluster(3).await;
     let mut client = cluster.lease_client(0);
 
     let request = acquire("smoke/a", "ann", TTL);
@@ -85,7 +84,7 @@ async fn every_call_of_the_lease_service_does_what_it_says() {
 
 #[tokio::test]
 async fn tokens_grow_over_all_resources_and_all_nodes() {
-    let cluster = Cluster::start(3).await;
+    let cluster = steady_cluster(3).await;
     let mut last = 0;
     for turn in 0..30 {
         let mut client = cluster.lease_client(turn % 3);
@@ -104,8 +103,8 @@ async fn tokens_grow_over_all_resources_and_all_nodes() {
 
 #[tokio::test]
 async fn a_waiting_acquire_is_complete_as_it_is() {
-    let cluster = Cluster::start(3).await;
-    let ttl = Duration::from_secs(2);
+    let cluster = steady_cluster(3).await;
+    let ttl = Duration::from_secs(5);
     let mut holder = cluster.lease_client(0);
     let lease =
         holder.acquire(acquire("queue", "ann", TTL)).await.unwrap().into_inner().lease.unwrap();
@@ -118,13 +117,13 @@ async fn a_waiting_acquire_is_complete_as_it_is() {
         waiters.push(tokio::spawn(async move {
             let sent = Instant::now();
             let lease = client.acquire(request).await.unwrap().into_inner().lease.unwrap();
-            (lease, sent)
+            (lease, sent.elapsed())
         }));
         wait_for_queue(&cluster, "queue", waiters.len() as u64).await;
         assert!(revision(&cluster).await > before);
     }
     // Waits longer than the waiters' ttl. Their claims survive only because the nodes keep them alive.
-    wait_for_lease_time(&cluster, ttl + ttl / 2).await;
+    wait_for_lease_time(&cluster, ttl + ttl / 5).await;
     holder
         .release(pb::ReleaseRequest {
             resource: "queue".into(),
@@ -135,12 +134,11 @@ async fn a_waiting_acquire_is_complete_as_it_is() {
         .unwrap();
     let mut last = lease.token;
     for waiter in waiters {
-        let (granted, sent) = waiter.await.unwrap();
+        let (granted, waited) = waiter.await.unwrap();
         assert!(granted.token > last);
         last = granted.token;
-        let bound = sent + duration(granted.valid_for);
         assert!(
-            bound > Instant::now(),
+            duration(granted.valid_for) > waited,
             "still good when it is answered, counted from before the call"
         );
         holder
@@ -197,7 +195,7 @@ async fn wait_for_queue(cluster: &Cluster, resource: &str, length: u64) {
 
 #[tokio::test]
 async fn a_wait_that_is_over_is_a_definite_no() {
-    let cluster = Cluster::start(1).await;
+    let cluster = steady_cluster(1).await;
     let mut client = cluster.lease_client(0);
     client.acquire(acquire("busy", "ann", TTL)).await.unwrap();
     let request = acquire_waiting("busy", "bob", TTL, Duration::from_millis(300));
@@ -208,7 +206,7 @@ async fn a_wait_that_is_over_is_a_definite_no() {
 
 #[tokio::test]
 async fn a_lease_that_nobody_renews_ends_and_never_before_its_deadline() {
-    let cluster = Cluster::start(3).await;
+    let cluster = steady_cluster(3).await;
     let mut client = cluster.lease_client(0);
     let ttl = Duration::from_secs(2);
     let sent = Instant::now();
@@ -222,7 +220,7 @@ async fn a_lease_that_nobody_renews_ends_and_never_before_its_deadline() {
 
 #[tokio::test]
 async fn list_pages_through_live_claims_in_order_of_their_names() {
-    let cluster = Cluster::start(3).await;
+    let cluster = steady_cluster(3).await;
     let mut client = cluster.lease_client(2);
     for at in 0..25 {
         client.acquire(acquire(&format!("list/{at:02}"), "ann", TTL)).await.unwrap();
@@ -256,7 +254,7 @@ async fn events(stream: &mut Watch, count: usize) -> Vec<pb::Event> {
 
 #[tokio::test]
 async fn a_watch_sees_every_event_and_resumes_between_two_of_them() {
-    let cluster = Cluster::start(3).await;
+    let cluster = steady_cluster(3).await;
     let mut client = cluster.lease_client(0);
     let mut watcher = cluster.lease_client(1);
     let from = |after_revision| pb::WatchRequest {
@@ -307,7 +305,7 @@ async fn a_watch_sees_every_event_and_resumes_between_two_of_them() {
 async fn a_session_carries_everything_one_client_does() {
     use pb::session_request::Command;
     use pb::session_response::Message;
-    let cluster = Cluster::start(3).await;
+    let cluster = steady_cluster(3).await;
     let mut client = cluster.lease_client(1);
     let (sender, receiver) = tokio::sync::mpsc::channel(16);
     let requests = tokio_stream::wrappers::ReceiverStream::new(receiver);
@@ -389,7 +387,7 @@ async fn a_session_carries_everything_one_client_does() {
 
 #[tokio::test]
 async fn bad_input_is_named_changes_nothing_and_harms_nobody() {
-    let cluster = Cluster::start(1).await;
+    let cluster = steady_cluster(1).await;
     let mut client = cluster.lease_client(0);
     let before = revision(&cluster).await;
     let good = || acquire("bad", "ann", TTL);

@@ -2,10 +2,9 @@
 
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Stdio};
-use std::time::Duration;
 
-use crate::harness::wire::acquire_waiting;
-use crate::harness::{Cluster, PATIENCE, binary, pause, runs, text, wait_for};
+use crate::harness::{Cluster, binary, runs, text, wait_for};
+use crate::patient::until_rejoined;
 use rustix::process::{Pid, Signal, kill_process};
 
 /// A shell that starts a background child in its group, prints both process ids and the token, and never
@@ -37,10 +36,6 @@ fn start_family(cluster: &Cluster, resource: &str, ttl: &str) -> Family {
 }
 
 impl Family {
-    fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.lock), signal).unwrap();
-    }
-
     fn all_gone(&self) -> bool {
         !runs(self.shell) && !runs(self.child)
     }
@@ -48,7 +43,6 @@ impl Family {
 
 impl Drop for Family {
     fn drop(&mut self) {
-        let _ = kill_process(Pid::from_child(&self.lock), Signal::CONT);
         let _ = self.lock.kill();
         let _ = self.lock.wait();
     }
@@ -138,7 +132,7 @@ async fn what_a_command_leaves_behind_is_stopped_and_what_has_left_its_session_i
     let daemon = std::fs::read_to_string(folder.join("daemon")).unwrap();
     let daemon: i32 = daemon.trim().parse().unwrap();
     assert!(runs(daemon.unsigned_abs()), "it is not the lock's business");
-    rustix::process::kill_process(Pid::from_raw(daemon).unwrap(), Signal::KILL).unwrap();
+    kill_process(Pid::from_raw(daemon).unwrap(), Signal::KILL).unwrap();
 }
 
 #[cfg(target_os = "linux")]
@@ -185,44 +179,9 @@ async fn a_command_that_cannot_start_leaves_its_resource_free() {
 }
 
 #[tokio::test]
-async fn a_signal_reaches_the_command_and_the_lease_is_released() {
-    let cluster = Cluster::start(1).await;
-    let mut family = start_family(&cluster, "signalled", "30s");
-    family.signal(Signal::TERM);
-    let status = wait_for("lock to end", || family.lock.try_wait().unwrap());
-    assert_eq!(status.code(), Some(128 + 15), "{status:?}");
-    assert!(family.all_gone());
-    let next = cluster.cli(&["acquire", "signalled"]).await;
-    assert_eq!(next.status.code(), Some(0), "released at once: {next:?}");
-}
-
-#[tokio::test]
-async fn a_command_is_gone_before_the_lease_of_a_killed_lock_can_be_granted_again() {
-    let cluster = Cluster::start(3).await;
-    let family = start_family(&cluster, "killed", "3s");
-    family.signal(Signal::KILL);
-    let mut client = cluster.lease_client(0);
-    let request = acquire_waiting("killed", "next", Duration::from_secs(30), PATIENCE);
-    let lease = client.acquire(request).await.unwrap().into_inner().lease.unwrap();
-    assert!(family.all_gone(), "the command outlived its lease");
-    assert!(lease.token > family.token);
-}
-
-#[tokio::test]
-async fn a_command_is_gone_before_the_lease_of_a_stopped_lock_can_be_granted_again() {
-    let cluster = Cluster::start(3).await;
-    let family = start_family(&cluster, "paused", "3s");
-    pause(Pid::from_child(&family.lock));
-    let mut client = cluster.lease_client(0);
-    let request = acquire_waiting("paused", "next", Duration::from_secs(30), PATIENCE);
-    client.acquire(request).await.unwrap();
-    assert!(family.all_gone(), "the command outlived its lease");
-}
-
-#[tokio::test]
 async fn a_lock_cut_off_from_the_cluster_stops_its_command_and_exits_76() {
     let mut cluster = Cluster::start(1).await;
-    let mut family = start_family(&cluster, "cut", "3s");
+    let mut family = start_family(&cluster, "cut", "6s");
     cluster.kill(0);
     let status = wait_for("lock to give up", || family.lock.try_wait().unwrap());
     assert_eq!(status.code(), Some(76), "{status:?}");
@@ -236,13 +195,17 @@ async fn a_lock_cut_off_from_the_cluster_stops_its_command_and_exits_76() {
 #[tokio::test]
 async fn a_lock_goes_on_while_the_leader_changes() {
     let mut cluster = Cluster::start(3).await;
-    let mut family = start_family(&cluster, "steady", "10s");
+    let mut family = start_family(&cluster, "steady", "20s");
+    let mut next = cluster.command(&["lock", "steady", "--wait", "17s", "true"]);
+    let mut next = next.stderr(Stdio::null()).spawn().unwrap();
     for _ in 0..2 {
         let leader = cluster.wait_for_leader().await;
         cluster.kill(leader);
         cluster.wait_for_leader().await;
         cluster.start_node(leader);
+        until_rejoined(&cluster, leader).await;
     }
+    assert!(!next.wait().unwrap().success(), "only renewals keep the command running so long");
     // The lease must be the same after the changes of leader.
     let got = cluster.cli(&["--output", "json", "get", "steady"]).await;
     let got: serde_json::Value = serde_json::from_str(&text(&got)).unwrap();

@@ -3,13 +3,11 @@
 use std::fs::File;
 use std::io::Write;
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
 use crate::harness::wire::acquire;
 use crate::harness::{Cluster, Options, binary, wait_for};
+use crate::patient::{LONG_TTL as TTL, steady_cluster};
 use rustix::process::Signal;
-
-const TTL: Duration = Duration::from_secs(60);
 
 fn full_disk() -> Stdio {
     File::options().write(true).open("/dev/full").unwrap().into()
@@ -55,7 +53,7 @@ async fn a_log_pipe_that_nobody_reads_costs_log_lines_and_nothing_else() {
 
 #[tokio::test]
 async fn a_node_that_is_stopped_in_order_logs_no_error_and_hands_leadership_over() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = steady_cluster(3).await;
     let leader = cluster.wait_for_leader().await;
     assert_eq!(cluster.stop_by(leader, Signal::TERM).code(), Some(0));
     let log = cluster.log(leader);

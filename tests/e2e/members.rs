@@ -6,12 +6,11 @@ use std::time::Duration;
 
 use crate::harness::wire::{self, acquire};
 use crate::harness::{Cluster, PATIENCE, free_ports, wait_for};
+use crate::patient::{KEPT_TTL as TTL, assert_held, status, until};
 use leasehold_api::pb::admin::v1::admin_service_client::AdminServiceClient;
 use leasehold_api::pb::admin::v1::{ChangeMembersRequest, DescribeRequest};
 use leasehold_api::pb::lease::v1::{Member, NodeRole, StatusResponse};
 use leasehold_client::{Client, ClientConfig, LeaseGuard};
-
-const TTL: Duration = Duration::from_secs(5);
 
 /// Leases that a client renews. They must outlive every change of the members.
 struct Kept {
@@ -32,9 +31,7 @@ impl Kept {
 
     /// Checks that no lease was lost, and that tokens still grow.
     async fn check(&mut self) {
-        for lease in &self.leases {
-            lease.check().unwrap_or_else(|reason| panic!("{}: {reason}", lease.resource()));
-        }
+        assert_held(&self.client, &self.leases).await;
         let last = self.leases.last().unwrap().token();
         let next = self.client.acquire(&format!("kept/{}", self.leases.len())).ttl(TTL).await;
         self.leases.push(next.unwrap());
@@ -76,23 +73,12 @@ async fn mistaken(cluster: &Cluster, arguments: &[&str], reason: &str) {
     assert!(output.status.code() == Some(2) && said.contains(reason), "{arguments:?}: {said}");
 }
 
-/// Waits until a node reports a status that is `wanted`.
-async fn until(cluster: &Cluster, at: usize, wanted: impl Fn(&StatusResponse) -> bool) {
-    let reported = async {
-        while !wire::status(cluster.address(at)).await.is_some_and(|status| wanted(&status)) {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    };
-    tokio::time::timeout(PATIENCE, reported).await.expect("the node reports the wanted status");
-}
-
 fn is_removed(status: &StatusResponse) -> bool {
     status.role() == NodeRole::Removed
 }
 
 async fn voters(cluster: &Cluster, at: usize) -> Vec<String> {
-    let status = wire::status(cluster.address(at)).await.expect("a node answers");
-    let voters = status.members.into_iter().filter(|member| member.is_voter);
+    let voters = status(cluster, at).await.members.into_iter().filter(|member| member.is_voter);
     let mut names: Vec<String> = voters.map(|member| member.name).collect();
     names.sort();
     names
@@ -119,7 +105,7 @@ async fn a_cluster_that_is_founded_again_stays_as_it_is() {
     assert!(next.token > granted.token);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_come_and_go_and_no_lease_is_lost() {
     let mut cluster = Cluster::start(1).await;
     let mut kept = Kept::hold(&cluster).await;
@@ -141,7 +127,7 @@ async fn members_come_and_go_and_no_lease_is_lost() {
     done_before(&cluster, &["remove", "node-1"]).await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_only_member_is_replaced_and_stays_up_to_refuse_calls() {
     let mut cluster = Cluster::start(1).await;
     let mut kept = Kept::hold(&cluster).await;
@@ -187,7 +173,7 @@ async fn nodes_that_return_on_new_addresses_are_readdressed_and_keep_their_lease
         cluster.start_node(at);
         until(&cluster, at, |status| status.members.len() == 3 && status.leader_id == 0).await;
     }
-    for verb in [&["status"][..], &["cluster", "found", &one, &two, &three, "--timeout=2s"]] {
+    for verb in [&["status"][..], &["cluster", "found", &one, &two, &three, "--timeout=5s"]] {
         let output = cluster.cli(verb).await;
         assert!(
             output.status.code() == Some(69) && text(&output).contains("cluster readdress"),
@@ -273,7 +259,7 @@ async fn a_slip_of_the_operator_is_refused_and_changes_nothing() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_lost_its_disk_is_replaced_under_its_own_name() {
     let mut cluster = Cluster::start(3).await;
     let mut kept = Kept::hold(&cluster).await;
@@ -303,7 +289,7 @@ async fn a_change_that_would_lose_the_majority_is_refused_with_numbers() {
     assert_eq!(voters(&cluster, 0).await, ["node-1", "node-2"]);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_interrupted_change_is_completed_by_the_same_command() {
     let mut cluster = Cluster::start(3).await;
     let mut kept = Kept::hold(&cluster).await;
@@ -362,7 +348,7 @@ async fn a_replace_that_stopped_with_two_members_of_one_name_blocks_no_command()
         let steps = async {
             loop {
                 let at = cluster.wait_for_leader().await;
-                let status = wire::status(cluster.address(at)).await.unwrap();
+                let status = status(&cluster, at).await;
                 if status.members.iter().any(is_halfway) {
                     break status.members;
                 }
@@ -404,18 +390,18 @@ async fn a_node_without_a_cluster_says_what_it_waits_for() {
     assert!(text(&output).contains("leasehold cluster found"), "{output:?}");
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_operator_changes_the_settings_of_a_running_cluster() {
     let mut cluster = Cluster::start(3).await;
     let mut kept = Kept::hold(&cluster).await;
     let before = done(&cluster, &["set"]).await;
     assert!(before.contains("ttl_max = 1day\n"), "{before}");
-    let after = done(&cluster, &["set", "ttl_max", "7s"]).await;
-    assert_eq!(after, before.replace("ttl_max = 1day", "ttl_max = 7s"));
-    assert_eq!(done_before(&cluster, &["set", "ttl_max", "7s"]).await, after);
+    let after = done(&cluster, &["set", "ttl_max", "47s"]).await;
+    assert_eq!(after, before.replace("ttl_max = 1day", "ttl_max = 47s"));
+    assert_eq!(done_before(&cluster, &["set", "ttl_max", "47s"]).await, after);
     // The new ttl_max limits ttl_min.
-    let complaint = refused(&cluster, &["set", "ttl_min", "8s"]).await;
-    assert!(complaint.contains("at most ttl_max (7000 ms)"), "{complaint}");
+    let complaint = refused(&cluster, &["set", "ttl_min", "48s"]).await;
+    assert!(complaint.contains("at most ttl_max (47000 ms)"), "{complaint}");
     let complaint = refused(&cluster, &["set", "ttl", "8s"]).await;
     assert!(complaint.contains("one of claims_max, "), "{complaint}");
     // All nodes know it, also after a restart.
@@ -423,7 +409,7 @@ async fn an_operator_changes_the_settings_of_a_running_cluster() {
     cluster.start_node(0);
     assert_eq!(done(&cluster, &["set"]).await, after);
     let long = cluster.acquire(acquire("long", "ann", Duration::from_secs(60))).await.unwrap_err();
-    assert!(long.message().contains("at most 7s"), "{long:?}");
+    assert!(long.message().contains("at most 47s"), "{long:?}");
     kept.check().await;
 }
 

@@ -10,7 +10,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::os::unix::fs::{PermissionsExt, symlink};
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -18,6 +18,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::harness::{binary, wait_for};
+use crate::patient::write_script;
 
 /// How long the story keeps a new cluster closed. The document says 2m.
 const CLOSED_FOR: &str = "11s";
@@ -103,9 +104,7 @@ impl Story {
             ("cargo", CARGO),
         ];
         for (name, script) in scripts {
-            let path = folder.path().join("bin").join(name);
-            fs::write(&path, script).unwrap();
-            fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
+            write_script(&folder.path().join("bin").join(name), script);
         }
         Self { folder, network, machines: BTreeSet::new(), cluster: String::new() }
     }
@@ -359,7 +358,7 @@ fn a_restored_cluster_stays_closed_for_leases_that_the_backup_does_not_know() {
 
 /// Acquires a lease as soon as the cluster grants one, and returns its token.
 fn acquired(story: &mut Story) -> u64 {
-    let acquire = "leasehold acquire story/holder --ttl 1s --wait 1m";
+    let acquire = "leasehold acquire story/holder --ttl 5s --wait 1m";
     let output = story.run("here", acquire);
     String::from_utf8(output.stdout).unwrap().trim().parse().unwrap()
 }

@@ -8,9 +8,10 @@ use leasehold_client::types::{Fault, WatchRefusal};
 use leasehold_client::{Client, ClientConfig, RequestError, WatchError};
 
 use crate::harness::{Cluster, Options, PATIENCE, text, wire};
+use crate::patient::{status, until};
 
 async fn id_of(cluster: &Cluster, node: usize) -> String {
-    wire::status(cluster.address(node)).await.unwrap().cluster_id
+    status(cluster, node).await.cluster_id
 }
 
 /// Makes a cluster of one node, which belongs to none yet. Returns its id.
@@ -228,11 +229,7 @@ async fn a_client_whose_only_endpoint_was_removed_finds_the_other_members() {
     let cluster = Cluster::start(3).await;
     let removed = run(&cluster, "--timeout 30s cluster remove node-1").await;
     assert!(removed.status.success(), "{removed:?}");
-    let deadline = tokio::time::Instant::now() + PATIENCE;
-    while wire::status(cluster.address(0)).await.is_none_or(|it| it.role() != NodeRole::Removed) {
-        assert!(tokio::time::Instant::now() < deadline, "the node has not noticed its removal");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    until(&cluster, 0, |it| it.role() == NodeRole::Removed).await;
     let lease = client(cluster.address(0), "").acquire("r").await.unwrap();
     let leader = client(cluster.address(0), "").observe("r").next().await.unwrap();
     assert_eq!(leader.map(|leader| leader.token), Some(lease.token()));

@@ -36,7 +36,9 @@ struct Job {
 impl Job {
     fn start(cluster: &Cluster, arguments: &[&str], script: &str, steps: usize) -> Self {
         let errors = cluster.directory().join("errors");
-        let mut lock = cluster.command(arguments);
+        // The test program may have inherited ignored signals, and `lock` would keep ignoring them.
+        let mut lock = cluster.program("env");
+        lock.args(["--default-signal", "leasehold"]).args(arguments);
         lock.args(["--", "sh", "-c", &format!("echo $LEASEHOLD_TOKEN; echo $PPID; {script}")]);
         lock.stdout(Stdio::piped()).stderr(File::create(&errors).unwrap());
         let mut lock = lock.spawn().unwrap();
@@ -117,7 +119,7 @@ async fn no_descendant_outlives_a_command_that_is_stopped() {
 async fn no_descendant_runs_beside_the_holder_after_a_lock_that_does_not_renew() {
     let cluster = Cluster::start(1).await;
     for signal in [Signal::KILL, Signal::STOP] {
-        let job = Job::start(&cluster, &["lock", "r", "--ttl", "6s"], ESCAPES, STEPS);
+        let job = Job::start(&cluster, &["lock", "r", "--ttl", "8s"], ESCAPES, STEPS);
         assert_eq!(job.running(), job.steps);
         job.signal(signal);
         assert!(cluster.cli(&["lock", "r", "--wait", "60s", "true"]).await.status.success());

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use crate::harness::{Cluster, text, wait_for};
+use crate::patient::write_script;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 
 fn document(path: &str) -> String {
@@ -26,11 +26,6 @@ fn recipe(file: &str) -> String {
     let script = shell_blocks(&recipes)
         .find(|block| block.lines().nth(1).unwrap_or_default().starts_with(&head));
     script.unwrap_or_else(|| panic!("docs/recipes.md has no {file}")).to_owned()
-}
-
-fn write_script(path: &Path, text: &str) {
-    fs::write(path, text).unwrap();
-    fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
 }
 
 /// Hosts that share a cluster and a store. Each has a folder with a recipe and the script that the recipe

@@ -30,8 +30,7 @@ use tonic_prost::ProstCodec;
 
 use crate::harness::wire::{self, acquire, reason};
 use crate::harness::{Cluster, Options, PATIENCE, binary, text, wait_for};
-
-const TTL: Duration = Duration::from_secs(5);
+use crate::patient::{KEPT_TTL, LONG_TTL as TTL, RENEWED_TTL, assert_held, status, until_rejoined};
 
 /// A folder with certificates, an access file and keys for proofs.
 struct Files(tempfile::TempDir);
@@ -111,7 +110,7 @@ impl Files {
 
     /// Runs `leasehold` as this client.
     async fn cli(&self, cluster: &Cluster, client: &str, arguments: &[&str]) -> Output {
-        let mut command = cluster.command(arguments);
+        let mut command = cluster.command(&[&["--timeout=1m"], arguments].concat());
         let certs = self.path("certs");
         command.env("LEASEHOLD_CA", certs.join("ca.pem"));
         command.env("LEASEHOLD_CERT", certs.join(format!("{client}.pem")));
@@ -195,12 +194,12 @@ async fn every_call_needs_its_right() {
     assert!(tried >= 15, "{tried}");
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_right_is_checked_for_each_claim_and_not_for_renewals() {
     let files = Files::new();
     let cluster = Cluster::start_with(3, files.options()).await;
     let bob = files.client(&cluster, "bob");
-    let lease = bob.acquire("jobs/a").ttl(TTL).await.unwrap();
+    let lease = bob.acquire("jobs/a").ttl(RENEWED_TTL).await.unwrap();
     let refused = bob.acquire("other/a").ttl(TTL).await.unwrap_err();
     assert!(refused.to_string().contains("cn:bob has no right to hold \"other/a\""), "{refused}");
     let output = files.cli(&cluster, "bob", &["acquire", "other/a"]).await;
@@ -217,7 +216,7 @@ async fn a_right_is_checked_for_each_claim_and_not_for_renewals() {
     let requests = futures_util::stream::iter([first]).chain(futures_util::stream::pending());
     let mut session = session.session(requests).await.unwrap().into_inner();
     let mut unary = LeaseServiceClient::new(channel(&connector, cluster.address(0)));
-    let mut asked = acquire("jobs/held", "bob", TTL);
+    let mut asked = acquire("jobs/held", "bob", RENEWED_TTL);
     asked.wait = Some(PATIENCE.try_into().unwrap());
     let in_call = tokio::spawn(async move { unary.acquire(asked).await });
     while ann.get("jobs/held").await.unwrap().queue_length < 2 {
@@ -357,12 +356,12 @@ async fn a_token_is_public_and_a_request_id_is_the_key() {
     assert!(bob.cancel(cancel).await.unwrap().into_inner().was_live);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_store_with_keys_accepts_only_tokens_of_real_grants_also_while_keys_are_exchanged() {
     let files = Files::new();
     let cluster = Cluster::start_with(3, files.options()).await;
     let ann = files.client(&cluster, "ann");
-    let lease = ann.acquire("data/a").ttl(TTL).await.unwrap();
+    let lease = ann.acquire("data/a").ttl(RENEWED_TTL).await.unwrap();
     let store = |cluster_id: &str| {
         let connector: Arc<dyn Connector> = Arc::new(files.connector("ann"));
         let config = StoreConfig {
@@ -425,8 +424,7 @@ async fn a_store_with_keys_accepts_only_tokens_of_real_grants_also_while_keys_ar
     assert!(output.status.success(), "{output:?}");
 }
 
-// Stopping a node blocks its thread, and the client must renew meanwhile.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tls_is_switched_on_in_a_rolling_restart_without_a_lost_lease() {
     let files = Files::new();
     let mut cluster = Cluster::start(3).await;
@@ -434,7 +432,7 @@ async fn tls_is_switched_on_in_a_rolling_restart_without_a_lost_lease() {
     let client = Client::new(ClientConfig { endpoints, ..ClientConfig::default() }).unwrap();
     let mut leases = Vec::new();
     for number in 0..20 {
-        leases.push(client.acquire(&format!("kept/{number}")).ttl(TTL).await.unwrap());
+        leases.push(client.acquire(&format!("kept/{number}")).ttl(KEPT_TTL).await.unwrap());
     }
     let both = files.tls("tls", ["server", "ca"], true);
     for plain_text in [true, false] {
@@ -446,10 +444,8 @@ async fn tls_is_switched_on_in_a_rolling_restart_without_a_lost_lease() {
                 format!("{before}{both}{peers}")
             });
             cluster.start_node(node);
-            cluster.wait_for_leader().await;
-            for lease in &leases {
-                lease.check().unwrap_or_else(|why| panic!("{}: {why}", lease.resource()));
-            }
+            until_rejoined(&cluster, node).await;
+            assert_held(&client, &leases).await;
         }
     }
     // Clients that prove a name now can end their older leases.
@@ -477,7 +473,7 @@ async fn certificates_and_authorities_are_exchanged_without_a_dropped_connection
     copy(&files.path("certs"), &old);
     let mut connected =
         LeaseServiceClient::new(channel(&connector(&old, "ann"), cluster.address(0)));
-    let asked = acquire("jobs/a", "ann", Duration::from_secs(60));
+    let asked = acquire("jobs/a", "ann", TTL);
     let token = connected.acquire(asked).await.unwrap().into_inner().lease.unwrap().token;
     files.make_certificates("new", &["ann", "bob"]);
     copy(&files.path("new"), &files.path("certs"));
@@ -511,7 +507,7 @@ async fn an_operator_ends_a_lease_and_frees_a_resource_that_a_forged_token_has_l
         (without(&options.node_keys), without(&options.store_config));
     let cluster = Cluster::start_with(3, options).await;
     let run = async |client: &str, arguments: &[&str]| files.cli(&cluster, client, arguments).await;
-    let old = text(&run("bob", &["acquire", "jobs/a", "--ttl", "60s"]).await);
+    let old = text(&run("bob", &["acquire", "jobs/a", "--ttl", "1h"]).await);
     let force =
         |reason: &'static str| ["force-release", "jobs/a", "--token", "TOKEN", "--reason", reason];
     let with = |arguments: [&'static str; 6]| {
@@ -542,7 +538,7 @@ async fn an_operator_ends_a_lease_and_frees_a_resource_that_a_forged_token_has_l
     // A forged token locks the next holder out, until the mark is reset.
     let forged = u64::MAX.to_string();
     run("ann", &["data", "fence", "jobs/a", "--token", &forged]).await;
-    let token = text(&run("ann", &["acquire", "jobs/a", "--ttl", "60s"]).await);
+    let token = text(&run("ann", &["acquire", "jobs/a", "--ttl", "1h"]).await);
     let put = |token: String| {
         ["data", "put", "jobs/a", "k", "v", "--token"]
             .map(str::to_owned)
@@ -626,7 +622,8 @@ async fn strangers_are_refused_in_the_handshake() {
     wait_for("a line for each of them", || {
         (cluster.log(0).matches("audit: refused a connection").count() >= 5).then_some(())
     });
-    assert!(wire::status(cluster.address(0)).await.is_some(), "honest clients are served");
+    // Honest clients are still served.
+    status(&cluster, 0).await;
 }
 
 #[tokio::test]
@@ -768,7 +765,9 @@ async fn each_client_has_limits_of_its_own() {
 
     let get = pb::GetRequest { resource: "jobs/a".into() };
     let refused = loop {
-        if let Err(refused) = ann.get(get.clone()).await {
+        // One request after another can be too slow for the limit.
+        let burst = (0..10).map(|_| async { ann.clone().get(get.clone()).await });
+        if let Err(refused) = futures_util::future::try_join_all(burst).await {
             break refused;
         }
     };

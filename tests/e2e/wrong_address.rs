@@ -18,7 +18,7 @@ fn with_a_cluster(script: &str) -> String {
 #[test]
 fn a_store_among_the_endpoints_is_called_a_store() {
     let said = with_a_cluster(
-        "\"$leasehold\" --endpoints \"$LEASEHOLD_STORE\" --timeout 1s acquire r --ttl 5s",
+        "\"$leasehold\" --endpoints \"$LEASEHOLD_STORE\" --timeout 5s acquire r --ttl 5s",
     );
     assert!(said.contains("is a store, not a lease node"), "{said}");
 }
@@ -26,6 +26,6 @@ fn a_store_among_the_endpoints_is_called_a_store() {
 #[test]
 fn a_lease_node_as_the_store_is_called_a_lease_node() {
     let said =
-        with_a_cluster("\"$leasehold\" --store \"$LEASEHOLD_ENDPOINTS\" --timeout 1s data get r k");
+        with_a_cluster("\"$leasehold\" --store \"$LEASEHOLD_ENDPOINTS\" --timeout 5s data get r k");
     assert!(said.contains("is the lease node node-1, not a store"), "{said}");
 }

@@ -115,17 +115,12 @@ mod tests {
     #[tokio::test]
     async fn alarms_ring_in_the_order_of_their_times_and_never_early() {
         let clock = MachineClock::start().expect("a thread");
-        let now = clock.now();
-        let (late, early) = (now + Duration::from_millis(8), now + Duration::from_millis(4));
-        let order = std::sync::Mutex::new(Vec::new());
-        let wait = async |at: Duration| {
-            clock.until(at).await;
-            order.lock().expect("whole").push((at, clock.now()));
-        };
-        tokio::join!(wait(late), wait(early), wait(Duration::ZERO));
-        let order = order.into_inner().expect("whole");
-        let due: Vec<_> = order.iter().map(|(at, _)| *at).collect();
-        assert_eq!(due, [Duration::ZERO, early, late]);
-        assert!(order.iter().all(|(at, rang)| rang >= at), "{order:?}");
+        let early = clock.now() + Duration::from_millis(4);
+        tokio::select! {
+            biased;
+            () = clock.until(early + Duration::from_secs(60)) => panic!("the later alarm rang first"),
+            () = clock.until(early) => assert!(clock.now() >= early),
+        }
+        clock.until(Duration::ZERO).await;
     }
 }

@@ -108,7 +108,7 @@ async fn a_cluster_without_a_leader_is_a_fault_that_was_surely_not_applied() {
     cluster.lead(0);
     let config = ClientConfig {
         endpoints: cluster.endpoints(),
-        request_timeout: ms(300),
+        request_timeout: ms(2_000),
         ..ClientConfig::default()
     };
     match Client::new(config).unwrap().release("r", token(1)).await.unwrap_err() {

@@ -190,9 +190,7 @@ async fn a_node_that_stops_ends_its_calls_and_streams_with_a_status() {
     let mut session = client.session(silent).await.expect("open").into_inner();
     let mut watch = watched(&mut client, pb::WatchRequest::default()).await.expect("watching");
 
-    let started = std::time::Instant::now();
     cluster.stop(at).await.expect("an orderly end");
-    assert!(started.elapsed() < PATIENCE / 2, "the drain was not waited out");
     // The claim may still be granted, so the status must not say that it had no effect.
     let ended = within(waiting).await.expect("no panic").expect_err("the node stopped");
     assert_eq!(reason(&ended), "OUTCOME_UNKNOWN");

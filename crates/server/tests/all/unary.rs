@@ -15,7 +15,7 @@ async fn a_free_resource_is_granted_renewed_read_and_released() {
     let lease = granted(&mut client, request.clone()).await;
     assert_eq!((lease.resource.as_str(), lease.holder.as_str()), ("jobs/nightly", "test/1/holder"));
     assert_eq!(lease.request_id, request.request_id);
-    assert!(std(lease.valid_for) <= std(lease.ttl) && std(lease.ttl) == Duration::from_secs(60));
+    assert!(std(lease.valid_for) <= std(lease.ttl) && std(lease.ttl) == Duration::from_secs(600));
 
     let items = pb::RenewRequest {
         tokens: vec![lease.token, lease.token + 100],
@@ -174,7 +174,7 @@ async fn a_call_that_waits_is_kept_alive_beyond_its_ttl_and_granted_with_a_sound
 async fn a_call_that_waited_for_a_long_lease_gets_its_whole_ttl() {
     let cluster = Cluster::start(1).await;
     let mut holder = cluster.lease(0);
-    let held = granted(&mut holder, acquire("r")).await;
+    let held = granted(&mut holder, acquire_long("r")).await;
     let mut client = cluster.lease(0);
     let long = pb::AcquireRequest { ttl: acquire_long("r").ttl, ..acquire_waiting("r") };
     let waiting = tokio::spawn(async move { client.acquire(long).await });

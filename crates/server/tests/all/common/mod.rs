@@ -89,7 +89,12 @@ impl Cluster {
             node.client_port,
             node.peer_port,
         );
-        text += "[timing]\nheartbeat = \"50ms\"\nelection_min = \"150ms\"\nelection_max = \"300ms\"\ndrain = \"5s\"\nwatch_progress = \"100ms\"\n";
+        text += "[timing]\ndrain = \"5s\"\nwatch_progress = \"100ms\"\n";
+        // The deadlines of calls follow from these times. A single node needs no quick election, and its tests repeat
+        // few calls.
+        if self.nodes.len() == 1 {
+            text += "election_min = \"5s\"\nelection_max = \"6s\"\n";
+        }
         text +=
             "[cluster]\nttl_min = \"2400ms\"\nstamp_interval = \"100ms\"\nended_memory = \"7s\"\n";
         text += &format!("[limits]\n{}\n", self.extra);
@@ -258,9 +263,9 @@ pub(crate) fn acquire(resource: &str) -> pb::AcquireRequest {
     }
 }
 
-/// An acquire with a ttl of one minute that does not wait.
+/// An acquire with a ttl of ten minutes that does not wait.
 pub(crate) fn acquire_long(resource: &str) -> pb::AcquireRequest {
-    pb::AcquireRequest { ttl: Some(wire(Duration::from_secs(60))), ..acquire(resource) }
+    pb::AcquireRequest { ttl: Some(wire(Duration::from_secs(600))), ..acquire(resource) }
 }
 
 /// An acquire with the shortest ttl that waits for up to [`PATIENCE`].

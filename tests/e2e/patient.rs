@@ -1,0 +1,79 @@
+//! Helpers that keep tests true on a busy machine, where any process can stall for seconds.
+//!
+//! A test whose client library renews leases also needs `flavor = "multi_thread"`, because `wait_for` and
+//! `Cluster::terminate` block the thread of the test.
+
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use leasehold_api::pb::lease::v1::StatusResponse;
+use leasehold_client::{Client, LeaseGuard};
+
+use crate::harness::{Cluster, Options, PATIENCE, wire};
+
+/// The ttl of a lease whose test waits for neither a renewal nor an expiry.
+pub(crate) const LONG_TTL: Duration = Duration::from_secs(3_600);
+/// The ttl of a lease whose test waits for a renewal.
+pub(crate) const RENEWED_TTL: Duration = Duration::from_secs(15);
+/// The ttl of a lease that must outlive changes of the cluster. See [`assert_held`].
+pub(crate) const KEPT_TTL: Duration = Duration::from_secs(45);
+
+/// Starts a cluster whose leader survives a stall, for a test that repeats no call.
+pub(crate) async fn steady_cluster(nodes: usize) -> Cluster {
+    let node_config = "[timing]\nelection_min = \"5s\"\nelection_max = \"6s\"\n".to_owned();
+    Cluster::start_with(nodes, Options { node_config, ..Options::default() }).await
+}
+
+/// Polls until `poll` returns a value, without blocking the thread. Panics after [`PATIENCE`].
+pub(crate) async fn eventually<T>(what: &str, mut poll: impl AsyncFnMut() -> Option<T>) -> T {
+    let polls = async {
+        loop {
+            if let Some(value) = poll().await {
+                return value;
+            }
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    let value = tokio::time::timeout(PATIENCE, polls).await;
+    value.unwrap_or_else(|_| panic!("waited too long for {what}"))
+}
+
+/// Waits until a node reports a status that is `wanted`.
+pub(crate) async fn until(
+    cluster: &Cluster,
+    node: usize,
+    wanted: impl Fn(&StatusResponse) -> bool,
+) -> StatusResponse {
+    let poll = async || wire::status(cluster.address(node)).await.filter(&wanted);
+    eventually(&format!("the wanted status of node-{}", node + 1), poll).await
+}
+
+/// The status of a node that runs or is starting.
+pub(crate) async fn status(cluster: &Cluster, node: usize) -> StatusResponse {
+    until(cluster, node, |_| true).await
+}
+
+/// Waits until a restarted node answers a read. Then the cluster keeps its majority without another node.
+pub(crate) async fn until_rejoined(cluster: &Cluster, node: usize) {
+    let get = leasehold_api::pb::lease::v1::GetRequest { resource: "any".into() };
+    let read = async || cluster.lease_client(node).get(get.clone()).await.ok();
+    eventually(&format!("node-{} to rejoin", node + 1), read).await;
+}
+
+/// Checks that both the client library and the cluster still know these leases as held.
+pub(crate) async fn assert_held(client: &Client, leases: &[LeaseGuard]) {
+    let ids: Vec<_> = leases.iter().map(LeaseGuard::request_id).collect();
+    for (lease, renewed) in leases.iter().zip(client.renew(&[], &ids).await.unwrap()) {
+        let held = (lease.check(), renewed);
+        assert!(matches!(held, (Ok(_), Ok(_))), "{}: {held:?}", lease.resource());
+    }
+}
+
+/// Writes an executable file in a child process. A fork in another test could inherit the open file from this process,
+/// and the script would then fail with "Text file busy".
+pub(crate) fn write_script(path: &Path, text: &str) {
+    let mut shell = Command::new("sh");
+    shell.args(["-ec", r#"printf %s "$1" > "$0"; chmod 755 "$0""#]).arg(path).arg(text);
+    assert!(shell.status().unwrap().success());
+}

@@ -1,0 +1,564 @@
+//! Sends series of signals to `lock` and `once`, and checks the promises of their help and of `docs/recipes.md`.
+//!
+//! The *command* is `leasehold lock` or `leasehold once`, and the *job* is the shell that it runs. Signals race with
+//! each other, so a series can have several correct outcomes. `SEED=7` in the environment selects other series.
+#![cfg(target_os = "linux")]
+
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::fs::{self, File};
+use std::io::Write;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::path::PathBuf;
+use std::process::{Child, Stdio};
+use std::time::{Duration, Instant};
+
+use fastrand::Rng;
+use futures_util::{StreamExt, stream};
+use leasehold_client::{Client, ClientConfig, StoreClient, WatchEventKind};
+use nix::sys::signal::Signal::{
+    self, SIGCONT, SIGHUP, SIGINT, SIGKILL, SIGQUIT, SIGSTOP, SIGTERM, SIGTSTP, SIGUSR1, SIGWINCH,
+};
+use nix::sys::signal::kill;
+use nix::unistd::Pid;
+use tokio::sync::Semaphore;
+
+use crate::harness::{Cluster, PATIENCE, runs};
+
+const SIGNALS: [Signal; 10] =
+    [SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGCONT, SIGTSTP, SIGSTOP, SIGWINCH, SIGKILL];
+/// The signals that ask the command to end.
+const ENDING: [Signal; 4] = [SIGHUP, SIGINT, SIGQUIT, SIGTERM];
+const FORWARDED: [Signal; 6] = [SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGCONT];
+const SUSPENDING: [Signal; 2] = [SIGTSTP, SIGSTOP];
+
+/// Stands for the exit code of a command that SIGKILL has ended.
+const KILLED: i32 = -9;
+const LEASE_LOST: i32 = 76;
+
+/// The job logs its processes, the signals that it traps, and its exit. It exits when it reads `exit`.
+const JOB: &str = r#"
+    finish() { echo exit; exit $STATUS; }
+    for signal in $TRAPPED; do trap "echo SIG$signal; trapped=1" $signal; done
+    for signal in $EXITS_AFTER; do trap "echo SIG$signal; finish" $signal; done
+    $DAEMON && setsid sh -c '$STUBBORN && trap "" TERM; echo daemon $$; exec sleep 600' &
+    $STUBBORN && sh -c 'trap "" HUP INT QUIT TERM USR1; echo stubborn $$; exec sleep 600' &
+    echo watchdog $PPID; echo job $$
+    while trapped=; read line || [ "$trapped" ]; do [ "$line" != exit ] || finish; done"#;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Target {
+    Command,
+    /// The process group of the command.
+    Group,
+    Watchdog,
+    Job,
+    /// The command, the watchdog and the job, as under systemd.
+    All,
+}
+
+/// The state of the command at the first signal.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Phase {
+    Waiting,
+    Starting,
+    Running,
+    /// The job has exited, and its stubborn child still runs.
+    Stopping,
+}
+
+/// What the job does after HUP, INT, QUIT or TERM.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Reaction {
+    Dies,
+    Exits,
+    Continues,
+}
+
+const PHASES: [Phase; 4] = [Phase::Waiting, Phase::Starting, Phase::Running, Phase::Stopping];
+const REACTIONS: [Reaction; 3] = [Reaction::Dies, Reaction::Exits, Reaction::Continues];
+
+#[derive(Clone, Debug)]
+struct Series {
+    verb: &'static str,
+    phase: Phase,
+    signals: Vec<(Signal, Target)>,
+    /// The test does not wait for the effect of a signal before it sends the next one.
+    is_burst: bool,
+    /// The command gets no CONT until its lease has expired.
+    stays_suspended: bool,
+    reaction: Reaction,
+    /// The status with which the job exits.
+    status: i32,
+    /// The job has a child in a session of its own.
+    has_daemon: bool,
+    /// The job has a child that only KILL ends. Its daemon then ignores TERM, too.
+    has_stubborn_child: bool,
+}
+
+/// All ordered pairs of signals, the series of systemd in every situation, and random series.
+fn all_series(seed: u64) -> Vec<Series> {
+    use Target::{All, Command, Group, Job, Watchdog};
+    let plain = |signals: &[Signal], target| Series {
+        verb: "once",
+        phase: Phase::Running,
+        signals: signals.iter().map(|signal| (*signal, target)).collect(),
+        is_burst: false,
+        stays_suspended: false,
+        reaction: Reaction::Continues,
+        status: 0,
+        has_daemon: true,
+        has_stubborn_child: false,
+    };
+    let mut all = Vec::new();
+    for first in SIGNALS.into_iter().filter(|signal| *signal != SIGKILL) {
+        all.extend(SIGNALS.map(|second| plain(&[first, second], Command)));
+    }
+    for reaction in REACTIONS {
+        for (phase, target) in PHASES.into_iter().flat_map(|it| [(it, Command), (it, All)]) {
+            let systemd = Series { phase, reaction, ..plain(&[SIGTERM, SIGCONT], target) };
+            all.push(Series { has_stubborn_child: phase == Phase::Stopping, ..systemd });
+        }
+        for (signal, target) in [(SIGSTOP, Group), (SIGKILL, Group), (SIGKILL, Watchdog)] {
+            let one = Series { reaction, has_stubborn_child: true, ..plain(&[signal], target) };
+            all.push(Series { stays_suspended: signal == SIGSTOP, ..one });
+        }
+    }
+    let signals = vec![(SIGSTOP, Watchdog), (SIGTERM, Command)];
+    all.push(Series { signals, ..plain(&[], Command) });
+    all.retain(Series::is_valid);
+
+    let mut random = Rng::with_seed(seed);
+    let draw = || {
+        let length = random.usize(1..=5);
+        let targets = [Command, Command, Group, Watchdog, Job, All];
+        let signal = |_| (random.choice(SIGNALS).unwrap(), random.choice(targets).unwrap());
+        Series {
+            signals: (0..length).map(signal).collect(),
+            verb: random.choice(["lock", "once"]).unwrap(),
+            phase: random.choice(PHASES).unwrap(),
+            is_burst: random.bool(),
+            stays_suspended: random.bool(),
+            reaction: random.choice(REACTIONS).unwrap(),
+            status: random.choice([0, 0, 3]).unwrap(),
+            has_daemon: random.bool(),
+            has_stubborn_child: random.bool(),
+        }
+    };
+    all.extend(std::iter::repeat_with(draw).filter(Series::is_valid).take(60));
+    all
+}
+
+impl Target {
+    fn includes_command(self) -> bool {
+        matches!(self, Self::Command | Self::Group | Self::All)
+    }
+
+    fn includes_job(self) -> bool {
+        matches!(self, Self::Job | Self::All)
+    }
+}
+
+impl Series {
+    fn has(&self, signals: &[Signal], is_target: impl Fn(Target) -> bool) -> bool {
+        self.signals.iter().any(|(signal, target)| signals.contains(signal) && is_target(*target))
+    }
+
+    fn begins_early(&self) -> bool {
+        matches!(self.phase, Phase::Waiting | Phase::Starting)
+    }
+
+    fn is_valid(&self) -> bool {
+        // Nothing is promised if both the command and the watchdog are killed or suspended.
+        let halting = [SIGKILL, SIGSTOP, SIGTSTP];
+        let halts_command = self.has(&halting, Target::includes_command)
+            || self.has(&[SIGTSTP], Target::includes_job);
+        let halts_watchdog = self.has(&halting, |it| matches!(it, Target::Watchdog | Target::All));
+        let needs_job = self.has(&SIGNALS, |it| !matches!(it, Target::Command | Target::Group));
+        let last = self.signals.iter().rfind(|(signal, target)| {
+            target.includes_command() && [SIGCONT, SIGSTOP, SIGTSTP].contains(signal)
+        });
+        let ends_suspended = last.is_some_and(|(signal, _)| *signal != SIGCONT);
+        let is_impossible = self.begins_early() && (needs_job || self.stays_suspended)
+            || self.stays_suspended && !ends_suspended
+            || self.phase == Phase::Stopping && !self.has_stubborn_child;
+        !(is_impossible || halts_command && halts_watchdog)
+    }
+
+    /// Whether the claim may have to expire. Only such a series has a short ttl.
+    fn may_expire(&self) -> bool {
+        self.stays_suspended
+            || self.begins_early()
+            || self.has(&[SIGKILL], Target::includes_command)
+    }
+
+    /// An exit code for each signal that must end the command. Without any, the test tells the job to exit.
+    fn forced_codes(&self) -> Vec<i32> {
+        let code = |&(signal, target): &(Signal, Target)| match (signal, target) {
+            (SIGKILL, Target::Command | Target::Group) => Some(KILLED),
+            (SIGKILL, Target::Watchdog) => Some(1),
+            (SIGCONT | SIGSTOP | SIGTSTP | SIGWINCH, _) | (_, Target::Watchdog) => None,
+            _ if self.phase == Phase::Stopping => None,
+            _ if signal == SIGKILL
+                || self.phase == Phase::Waiting
+                || self.reaction == Reaction::Dies =>
+            {
+                Some(128 + signal as i32)
+            }
+            _ => (self.reaction == Reaction::Exits && signal != SIGUSR1).then_some(self.status),
+        };
+        let lost = self.stays_suspended.then_some(LEASE_LOST);
+        self.signals.iter().filter_map(code).chain(lost).collect()
+    }
+
+    fn allowed_codes(&self) -> Vec<i32> {
+        let mut codes = self.forced_codes();
+        if codes.is_empty() || self.phase == Phase::Stopping {
+            codes.push(self.status);
+        }
+        if self.phase == Phase::Starting {
+            // The job may have no traps yet.
+            let fatal = |signal: &Signal| FORWARDED.contains(signal) && *signal != SIGCONT;
+            let signals = self.signals.iter().map(|(signal, _)| *signal).filter(fatal);
+            codes.extend(signals.map(|signal| 128 + signal as i32));
+        }
+        if self.verb == "once" && codes.contains(&0) && self.asks_to_end() {
+            codes.retain(|code| *code != 0 || !self.interrupts());
+            codes.push(1);
+        }
+        // A busy machine can lose a lease with a short ttl.
+        codes.extend(self.may_expire().then_some(LEASE_LOST));
+        codes
+    }
+
+    fn asks_to_end(&self) -> bool {
+        self.has(&ENDING, Target::includes_command)
+    }
+
+    /// Whether the command is surely asked to end before the job exits.
+    fn interrupts(&self) -> bool {
+        let mut ending = self.signals.iter().filter(|(signal, _)| ENDING.contains(signal));
+        let first = ending.find(|(_, target)| {
+            target.includes_command() || *target == Target::Job && self.reaction == Reaction::Exits
+        });
+        self.phase != Phase::Stopping && first.is_some_and(|(_, target)| *target != Target::Job)
+    }
+
+    /// Whether the job can exit before the watchdog has a reason to stop it.
+    fn may_exit_undisturbed(&self) -> bool {
+        self.phase == Phase::Stopping
+            || self.reaction != Reaction::Dies && self.has(&ENDING, Target::includes_job)
+            || self.forced_codes().is_empty() && !self.asks_to_end()
+    }
+}
+
+/// What all series share.
+struct Stage {
+    seed: u64,
+    cluster: Cluster,
+    client: Client,
+    store: StoreClient,
+    /// The last event of each command's claim, by resource.
+    events: RefCell<HashMap<String, WatchEventKind>>,
+    /// Limits how many commands start at once, because only a start needs much CPU.
+    starts: Semaphore,
+}
+
+/// A command that gets a series. Dropping it kills its processes.
+struct Trial<'a> {
+    stage: &'a Stage,
+    series: &'a Series,
+    resource: String,
+    command: Child,
+    code: Option<i32>,
+    log_file: PathBuf,
+    /// The output of the command and the job, at the last poll.
+    log: String,
+    /// The last event of the claim, at the last poll.
+    event: Option<WatchEventKind>,
+    /// Each poll resumes a suspended command or job, as `fg` does.
+    resumes: bool,
+}
+
+impl<'a> Trial<'a> {
+    fn start(stage: &'a Stage, series: &'a Series, resource: String) -> Self {
+        let log_file = stage.cluster.directory().join(format!("{resource}.log"));
+        let log = File::options().create(true).append(true).open(&log_file).unwrap();
+        let (trapped, exits_after) = match series.reaction {
+            Reaction::Dies => ("CONT", ""),
+            Reaction::Exits => ("CONT USR1", "HUP INT QUIT TERM"),
+            Reaction::Continues => ("CONT USR1 HUP INT QUIT TERM", ""),
+        };
+        let ttl = if series.may_expire() { "--ttl=8s" } else { "--ttl=1h" };
+        let mut command = stage.cluster.program("env");
+        // The test program may have inherited ignored signals, and the command would keep ignoring them.
+        command.args(["--default-signal", "leasehold", series.verb, &resource, ttl]);
+        command.args(["--wait=1h", "--quarantine=1h", "--timeout=1m", "--holder=command"]);
+        command.args(["--", "sh", "-c", JOB]).current_dir(stage.cluster.directory());
+        command.env("TRAPPED", trapped).env("EXITS_AFTER", exits_after);
+        command.env("STATUS", series.status.to_string());
+        command.env("DAEMON", series.has_daemon.to_string());
+        command.env("STUBBORN", series.has_stubborn_child.to_string());
+        command.stdin(Stdio::piped()).stdout(log.try_clone().unwrap()).stderr(log);
+        let command = command.process_group(0).spawn().unwrap();
+        let (code, log, event) = (None, String::new(), None);
+        Self { stage, series, resource, command, code, log_file, log, event, resumes: false }
+    }
+
+    #[track_caller]
+    fn check(&self, holds: bool, property: &str) {
+        let Self { stage: Stage { seed, .. }, series, code, event, log, .. } = self;
+        assert!(
+            holds,
+            "broken: {property}\nSEED={seed}, {series:?}\nexit code {code:?}, {event:?}\n{log}"
+        );
+    }
+
+    /// The id of the process that has logged this name.
+    fn pid(&self, name: &str) -> Option<u32> {
+        self.log.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok())
+    }
+
+    fn runs(&self, name: &str) -> bool {
+        self.pid(name).is_some_and(runs)
+    }
+
+    fn count(&self, line: &str) -> usize {
+        self.log.lines().filter(|it| *it == line).count()
+    }
+
+    fn claim_has_ended(&self) -> bool {
+        matches!(self.event, Some(WatchEventKind::Released { .. } | WatchEventKind::Expired { .. }))
+    }
+
+    fn send(&self, signal: Signal, target: Target) {
+        let command = self.code.is_none().then(|| self.command.id().cast_signed());
+        let alive = |name| self.pid(name).filter(|pid| runs(*pid)).map(u32::cast_signed);
+        let pids = match target {
+            Target::Command => vec![command],
+            Target::Group => vec![command.map(|pid| -pid)],
+            Target::Watchdog => vec![alive("watchdog")],
+            Target::Job => vec![alive("job")],
+            Target::All => vec![command, alive("watchdog"), alive("job")],
+        };
+        for pid in pids.into_iter().flatten() {
+            // An earlier signal may have ended the process.
+            let _ = kill(Pid::from_raw(pid), signal);
+        }
+    }
+
+    fn tell_job(&mut self, line: &str) {
+        // The job may have ended.
+        let _ = self.command.stdin.as_mut().unwrap().write_all(line.as_bytes());
+    }
+
+    /// Polls until `is_reached`. Checks at each poll that the job does not run beside the next holder.
+    async fn until(&mut self, property: &str, is_reached: impl Fn(&Self) -> bool) {
+        let deadline = Instant::now() + PATIENCE;
+        loop {
+            let status = self.command.try_wait().unwrap();
+            self.code = status.map(|it| it.code().unwrap_or_else(|| -it.signal().unwrap()));
+            self.event = self.stage.events.borrow().get(&self.resource).copied();
+            self.log = fs::read_to_string(&self.log_file).unwrap();
+            if self.claim_has_ended() {
+                let has_daemon = self.runs("daemon") && !self.series.may_exit_undisturbed();
+                let has_work = self.runs("job") || self.runs("stubborn") || has_daemon;
+                self.check(!has_work, "no process of the job outlives the lease");
+            }
+            if is_reached(self) {
+                return;
+            }
+            self.check(Instant::now() < deadline, property);
+            let mut pids = [Some(self.command.id()), self.pid("job")].into_iter().flatten();
+            if self.resumes && pids.any(is_suspended) {
+                self.send(SIGCONT, Target::Command);
+            }
+            tokio::time::sleep(Duration::from_millis(25)).await;
+        }
+    }
+
+    /// Waits until the job has trapped `signal` more than `before` times, or has ended.
+    async fn until_trapped(&mut self, signal: Signal, before: usize) {
+        self.until(&format!("{signal} reaches the job"), |it| {
+            // A shell runs no trap during a `read` that began just after the signal.
+            let _ = it.command.stdin.as_ref().unwrap().write_all(b"\n");
+            it.count(signal.as_str()) > before || !it.runs("job")
+        })
+        .await;
+    }
+
+    async fn until_job_is_ready(&mut self) {
+        let series = self.series;
+        self.until("the job starts", |it| {
+            let has_children = it.pid("daemon").is_some() == series.has_daemon
+                && it.pid("stubborn").is_some() == series.has_stubborn_child;
+            // An early signal can end a child before it has logged.
+            it.code.is_some() || it.pid("job").is_some() && (has_children || series.begins_early())
+        })
+        .await;
+    }
+
+    async fn send_series(&mut self) {
+        let series = self.series;
+        let mut awaits = series.phase == Phase::Running && !series.is_burst;
+        let mut watchdog_needs_cont = false;
+        for &(signal, target) in &series.signals {
+            let before = self.count(signal.as_str());
+            self.send(signal, target);
+            awaits &= !SUSPENDING.contains(&signal);
+            if awaits && FORWARDED.contains(&signal) && target != Target::Watchdog {
+                self.until_trapped(signal, before).await;
+            }
+            // The command resumes its watchdog when it forwards a signal.
+            watchdog_needs_cont |= target == Target::Watchdog && SUSPENDING.contains(&signal);
+            watchdog_needs_cont &= !(target.includes_command() && FORWARDED.contains(&signal));
+        }
+        if watchdog_needs_cont {
+            self.send(SIGCONT, Target::Watchdog);
+        }
+        if series.stays_suspended {
+            self.until("the lease of a suspended command ends", Self::claim_has_ended).await;
+        }
+        self.resumes = series.has(&SUSPENDING, |_| true);
+    }
+
+    /// Lets the job exit, after all signals have reached it.
+    async fn finish_job(&mut self) {
+        self.until_job_is_ready().await;
+        for &(signal, target) in &self.series.signals {
+            if FORWARDED.contains(&signal) && signal != SIGCONT && target != Target::Watchdog {
+                self.until_trapped(signal, 0).await;
+            }
+        }
+        self.tell_job("exit\n");
+    }
+
+    async fn check_outcome(&self) {
+        let (series, code) = (self.series, self.code.unwrap());
+        let allowed = series.allowed_codes();
+        self.check(allowed.contains(&code), &format!("the exit code is one of {allowed:?}"));
+
+        let (has_started, has_exited) = (self.pid("job").is_some(), self.count("exit") > 0);
+        let is_cut_off = [KILLED, LEASE_LOST].contains(&code) || series.stays_suspended;
+        let is_released = matches!(self.event, Some(WatchEventKind::Released { .. }));
+        self.check(is_released || is_cut_off || !has_started, "the command releases its lease");
+
+        let exits_normally = has_exited && code <= 128 && !series.has(&[SIGKILL], |_| true);
+        let is_normal = exits_normally && !series.may_expire();
+        if is_normal && series.has_daemon && !series.asks_to_end() {
+            self.check(self.runs("daemon"), "a daemon outlives a normal exit");
+        }
+        for signal in ENDING.into_iter().filter(|_| is_normal) {
+            let sent = series.signals.iter().filter(|(it, _)| *it == signal);
+            let paths = sent.map(|(_, it)| [it.includes_command(), it.includes_job()]);
+            let most = paths.flatten().filter(|is_used| *is_used).count();
+            self.check(self.count(signal.as_str()) <= most, "the job gets no signal twice");
+        }
+
+        let is_closed = self.stage.client.get(&self.resource).await.unwrap().quarantined > 0;
+        if has_started && !has_exited || self.pid("stubborn").is_some() {
+            self.check(is_closed, "a killed process leaves a quarantine");
+        } else if is_normal && !(series.has_daemon && series.asks_to_end()) {
+            self.check(!is_closed, "a normal exit leaves no quarantine");
+        }
+
+        if series.verb == "once" {
+            let record = self.stage.store.get(&self.resource, "once/", None).await.unwrap().entry;
+            let may_be_done = series.may_exit_undisturbed() && !series.interrupts();
+            let has_succeeded = has_exited && series.status == 0 && may_be_done;
+            self.check(record.is_none() || has_succeeded, "once records only a completed job");
+            self.check(record.is_some() == (code == 0) || is_cut_off, "0 means recorded");
+        }
+    }
+}
+
+impl Drop for Trial<'_> {
+    fn drop(&mut self) {
+        self.send(SIGKILL, Target::All);
+        let _ = self.command.wait();
+        for pid in ["daemon", "stubborn"].into_iter().filter_map(|name| self.pid(name)) {
+            if runs(pid) {
+                let _ = kill(Pid::from_raw(pid.cast_signed()), SIGKILL);
+            }
+        }
+    }
+}
+
+fn is_suspended(pid: u32) -> bool {
+    fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|stat| stat.contains(") T "))
+}
+
+/// Runs a series, and checks its outcome. Returns the exit code and the last event of the claim.
+async fn run(stage: &Stage, number: usize, series: &Series) -> (i32, WatchEventKind) {
+    let (resource, is_forced) = (format!("r{number}"), !series.forced_codes().is_empty());
+    let start = stage.starts.acquire().await.unwrap();
+    let mut earlier = None;
+    if series.begins_early() {
+        earlier = Some(stage.client.acquire(&resource).ttl(PATIENCE * 60).await.unwrap());
+    }
+    let mut trial = Trial::start(stage, series, resource);
+    match series.begins_early() {
+        true => trial.until("the command waits", |it| it.event.is_some()).await,
+        false => trial.until_job_is_ready().await,
+    }
+    if let Some(lease) = earlier.take_if(|_| series.phase == Phase::Starting) {
+        lease.release().await.unwrap();
+        let children = format!("/proc/{0}/task/{0}/children", trial.command.id());
+        let has_watchdog = || !fs::read_to_string(&children).is_ok_and(|list| list.is_empty());
+        trial.until("the watchdog starts", |_| series.is_burst || has_watchdog()).await;
+    }
+    if series.phase == Phase::Stopping {
+        trial.tell_job("exit\n");
+        trial.until("the job exits", |it| !it.runs("job")).await;
+    }
+    drop(start);
+    trial.send_series().await;
+    if !is_forced {
+        if let Some(lease) = earlier.take() {
+            lease.release().await.unwrap();
+        }
+        trial.finish_job().await;
+    }
+    trial.until("the command ends", |it| it.code.is_some()).await;
+    trial.until("the claim ends", Trial::claim_has_ended).await;
+    trial.check_outcome().await;
+    (trial.code.unwrap(), trial.event.unwrap())
+}
+
+#[tokio::test]
+async fn lock_and_once_keep_their_promises_under_every_series_of_signals() {
+    let seed = std::env::var("SEED").map_or(1, |seed| seed.parse().expect("SEED is a number"));
+    let cluster = Cluster::start(1).await;
+    let endpoints = vec![cluster.endpoints()];
+    let config = ClientConfig { endpoints, request_timeout: PATIENCE, ..ClientConfig::default() };
+    let client = Client::new(config).unwrap();
+    let store = StoreClient::new(cluster.store_address()).unwrap();
+    let mut watch = client.watch("", None).await.unwrap();
+    let (events, starts) = (RefCell::default(), Semaphore::new(3));
+    let stage = Stage { seed, cluster, client, store, events, starts };
+    let record_events = async {
+        while let Some(event) = watch.next().await.transpose().unwrap() {
+            if event.holder.as_str() == "command" {
+                stage.events.borrow_mut().insert(event.resource.as_str().to_owned(), event.kind);
+            }
+        }
+    };
+    let mut all = all_series(seed);
+    // The series that wait for an expiry come first, so that the others run meanwhile.
+    all.sort_by_key(|it| !(it.stays_suspended || it.forced_codes().contains(&KILLED)));
+    let trials = stream::iter(all.iter().enumerate()).map(|(number, it)| run(&stage, number, it));
+    let outcomes: Vec<_> = tokio::select! {
+        outcomes = trials.buffered(all.len()).collect() => outcomes,
+        () = record_events => panic!("the watch has ended"),
+    };
+
+    for code in [0, 1, LEASE_LOST, 128 + SIGTERM as i32, KILLED] {
+        assert!(outcomes.iter().any(|(it, _)| *it == code), "no command has ended with {code}");
+    }
+    // A command that gives up tries only briefly to cancel its claim. So a few claims may expire.
+    let given_up = all.iter().zip(&outcomes);
+    let given_up = given_up.filter(|(it, (code, _))| it.phase == Phase::Waiting && *code > 128);
+    let (cancelled, expired): (Vec<_>, Vec<_>) =
+        given_up.partition(|(_, (_, event))| matches!(event, WatchEventKind::Released { .. }));
+    assert!(cancelled.len() > expired.len(), "SEED={seed}: not cancelled: {expired:?}");
+}
