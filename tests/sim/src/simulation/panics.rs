@@ -8,36 +8,31 @@ use super::oracles::Violation;
 use super::process::true_time;
 
 thread_local! {
-    /// The panics of the run on this thread. `None` if no run was started here; then panics are only printed
-    /// as usual.
-    static NOTICED: RefCell<Option<Vec<Violation>>> = const { RefCell::new(None) };
+    /// The first panic on this thread since [`watch`].
+    static NOTICED: RefCell<Option<Violation>> = const { RefCell::new(None) };
 }
 
 static HOOK: Once = Once::new();
 
-/// Collects the panics of this thread from now on.
+/// Notices the panics of this thread from now on. They are still printed, because the failed assertion of a test is a
+/// panic on this thread, too.
 pub(crate) fn watch() {
     HOOK.call_once(|| {
         let usual = panic::take_hook();
         panic::set_hook(Box::new(move |info| {
+            usual(info);
             let violation = Violation {
                 oracle: "nothing panics".to_owned(),
                 at: true_time(),
                 what: info.to_string(),
             };
-            let noted = NOTICED.with(|noticed| match noticed.try_borrow_mut() {
-                Ok(mut noticed) => noticed.as_mut().map(|noticed| noticed.push(violation)),
-                Err(_) => None,
-            });
-            if noted.is_none() {
-                usual(info);
-            }
+            NOTICED.with_borrow_mut(|noticed| _ = noticed.get_or_insert(violation));
         }));
     });
-    NOTICED.with(|noticed| *noticed.borrow_mut() = Some(Vec::new()));
+    NOTICED.set(None);
 }
 
 /// The first panic, if there was one.
 pub(crate) fn noticed() -> Option<Violation> {
-    NOTICED.with(|noticed| noticed.borrow().as_ref()?.first().cloned())
+    NOTICED.with_borrow(Clone::clone)
 }

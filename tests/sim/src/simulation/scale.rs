@@ -126,6 +126,7 @@ pub fn measure(cell: Cell) -> Measured {
         process::sleep(cell.lasts()).await;
         let messages = network.did().between_nodes - messages;
         network.forget_everybody();
+        assert_eq!(panics::noticed(), None, "{cell:?}");
         tally(&shared, |tally| Measured {
             messages,
             entries: tally.last_index - before,

@@ -1,58 +1,52 @@
-//! Tests the simulator with a few seeds and one planted bug. `leasehold-sim sweep` runs many seeds, and
-//! `leasehold-sim mutations` plants all bugs.
+//! Tests what the verbs of `leasehold-sim` do not show: four directed slow worlds, and the reports of the simulator itself.
 
+use std::env;
 use std::process::Command;
 
 use leasehold_sim::simulation::{Ended, Mutation, Options, SlowWorld, run};
 
-fn ended(seed: u64, mutation: Option<Mutation>) -> Ended {
-    run(&Options { seed, mutation, ..Options::default() })
+/// Runs a seed. Panics with the seed and the property if one is broken.
+fn held(options: Options) -> Ended {
+    let ended = run(&options);
+    assert_eq!(ended.violation, None, "{options:?}");
+    ended
 }
 
 #[test]
-fn the_first_seeds_hold_and_something_happens_in_them() {
-    for seed in 0..3 {
-        let ended = ended(seed, None);
-        assert_eq!(ended.violation, None, "leasehold-sim run --seed {seed}");
-        for what in ["grants", "releases", "writes accepted", "leader changes"] {
-            assert!(ended.figures.of(what) > 0, "no {what} from seed {seed}");
+fn a_red_test_prints_its_seed_and_the_broken_property() {
+    const RED: &str = "LEASEHOLD_SIM_RED_TEST";
+    if env::var_os(RED).is_some() {
+        for seed in 0..60 {
+            held(Options { seed, mutation: Some(Mutation::SyncLies), ..Options::default() });
         }
+        return;
+    }
+    let red = Command::new(env::current_exe().expect("this program has a path"))
+        .arg("a_red_test_prints_its_seed_and_the_broken_property")
+        .env(RED, "1")
+        .output()
+        .expect("this program runs");
+    let printed = [red.stdout, red.stderr].concat();
+    let printed = String::from_utf8_lossy(&printed);
+    assert!(!red.status.success(), "{printed}");
+    for part in ["seed: ", "S11 applied is on a majority's disks"] {
+        assert!(printed.contains(part), "no {part:?} in:\n{printed}");
     }
 }
 
 #[test]
-fn a_seed_tells_the_same_story_in_another_process() {
-    let here = format!("{:016x}", ended(3, None).hash);
-    let there = Command::new(env!("CARGO_BIN_EXE_leasehold-sim"))
-        .args(["run", "--hash", "--seed", "3"])
-        .output()
-        .expect("the command runs");
-    assert_eq!(String::from_utf8_lossy(&there.stdout).trim(), here);
-}
-
-#[test]
-fn another_seed_tells_another_story() {
-    assert_ne!(ended(3, None).hash, ended(4, None).hash);
-}
-
-#[test]
-fn too_little_in_too_many_seeds_is_said() {
-    let missing = ended(4, None).figures.missing();
+fn two_seeds_differ_and_are_too_few_for_a_sweep() {
+    let [one, other] = [3, 4].map(|seed| held(Options { seed, ..Options::default() }));
+    assert_ne!(one.hash, other.hash);
+    let missing = one.figures.missing();
     assert!(
         missing.iter().any(|what| what.starts_with("hubs") || what.starts_with("dead holders"))
     );
 }
 
-#[test]
-fn a_node_whose_syncs_are_lies_is_noticed_before_any_power_is_cut() {
-    let noticed = (0..60).find_map(|seed| ended(seed, Some(Mutation::SyncLies)).violation);
-    assert_eq!(noticed.expect("noticed").oracle, "S11 applied is on a majority's disks");
-}
-
 /// Runs a slow world, and checks that its fault had an effect.
 fn holds(world: SlowWorld, effect: &str) {
-    let ended = run(&Options { slow: Some(world), ..Options::default() });
-    assert_eq!(ended.violation, None, "leasehold-sim run --seed 0 --slow {world}");
+    let ended = held(Options { slow: Some(world), ..Options::default() });
     assert!(ended.figures.of(effect) > 0, "no {effect}");
 }
 
