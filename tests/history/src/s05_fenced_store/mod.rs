@@ -5,6 +5,7 @@
 //! - (c) If a request is refused as stale, a larger token or sequence was sent before.
 //! - (d) A token is accepted only on the resource for which it was granted.
 //! - (e) An acknowledged write stays until a later write replaces it.
+//! - (f) A read with a token finds every accepted write of a smaller token, and none of a larger token.
 
 mod marks;
 mod order;
@@ -16,7 +17,7 @@ use super::evidence::Evidence;
 use super::record::{Mutation, Record, Span, Token, Write};
 use super::report::{Property, Violation};
 
-/// Checks the rules (a) to (e).
+/// Checks the rules (a) to (f).
 pub(crate) fn check(evidence: &Evidence<'_>) -> Vec<Violation> {
     let efforts = efforts(evidence);
     let mut violations = order::check(&efforts);

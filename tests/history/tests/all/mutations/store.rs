@@ -1,7 +1,7 @@
 //! Mutations of the store: it accepts, refuses or forgets wrongly.
 
 use leasehold_history::Property;
-use leasehold_history::record::{Entry, Outcome, Record, Refused, Write, Written};
+use leasehold_history::record::{Entry, Found, Outcome, Read, Record, Refused, Write, Written};
 
 use super::{Mutation, pairs, pick};
 
@@ -17,6 +17,8 @@ pub fn all() -> Vec<Mutation> {
         of("an older value comes back", P::S5FencedStore, old_value),
         of("a value is read that nobody wrote", P::S5FencedStore, invent_value),
         of("a refused write is read", P::S5FencedStore, refuse_read_write),
+        of("a read misses the write of a smaller token", P::S5FencedStore, read_before_raise),
+        of("a read finds the write of a larger token", P::S5FencedStore, read_after_overtaken),
         of("an increment is lost", P::S6EndToEnd, lose_increment),
         of("an increment counts twice", P::S6EndToEnd, count_twice),
         of("a write is applied twice", P::S7Idempotence, apply_twice),
@@ -155,6 +157,56 @@ fn old_value(records: &mut Vec<Record>, random: &mut fastrand::Rng) -> bool {
     let entry = read.outcome.ok().and_then(|found| found.entry.clone());
     set_entry(&mut records[new.0], entry);
     true
+}
+
+/// Picks a read that found an entry, and changes it. The read then begins at time 0, so that no rule about
+/// times can notice the change.
+fn change_fenced_read(
+    records: &mut [Record],
+    random: &mut fastrand::Rng,
+    change: impl Fn(&Read, &Entry) -> Option<Read>,
+) -> bool {
+    let places = (0..).zip(records.iter()).filter_map(|(at, record): (usize, _)| {
+        let Record::Read(read) = record else { return None };
+        Some((at, change(read, read.outcome.ok()?.entry.as_ref()?)?))
+    });
+    let Some((at, read)) = pick(places.collect(), random) else { return false };
+    records[at] = Record::Read(Read { invoked_ns: 0, ..read });
+    true
+}
+
+/// A read with a token returns what it saw before it raised the mark: the value before the last write, or nothing.
+fn read_before_raise(records: &mut Vec<Record>, random: &mut fastrand::Rng) -> bool {
+    let writes = accepted(records);
+    let write_of = |resource: &str, version| {
+        let mut writes = writes.iter().map(|(_, write)| write);
+        writes.find(|write| {
+            write.resource == resource
+                && write.outcome == Outcome::Ok(Written { revision: version })
+        })
+    };
+    let all = records.clone();
+    change_fenced_read(records, random, |read, entry| {
+        write_of(&read.resource, entry.version)?;
+        let earlier = all.iter().find_map(|record| match record {
+            Record::Read(other) if (&other.resource, &other.key) == (&read.resource, &read.key) => {
+                other.outcome.ok()?.entry.clone().filter(|other| other.version < entry.version)
+            }
+            _ => None,
+        });
+        let is_never_deleted = read.key == "ids";
+        let fits = entry.token < read.token? && (earlier.is_some() || is_never_deleted);
+        fits.then(|| Read { outcome: Outcome::Ok(Found { entry: earlier }), ..read.clone() })
+    })
+}
+
+fn read_after_overtaken(records: &mut Vec<Record>, random: &mut fastrand::Rng) -> bool {
+    let writes = accepted(records);
+    change_fenced_read(records, random, |read, entry| {
+        let is_older = |write: &Write| write.resource == read.resource && write.token < entry.token;
+        let (_, older) = writes.iter().find(|(_, write)| is_older(write))?;
+        Some(Read { token: Some(older.token), ..read.clone() })
+    })
 }
 
 fn invent_value(records: &mut Vec<Record>, random: &mut fastrand::Rng) -> bool {
