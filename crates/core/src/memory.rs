@@ -162,7 +162,7 @@ impl Memory {
             slots.clone().count() == line.len as usize
                 && slots.clone().last() == Some(line.youngest)
                 && slots.map(|slot| self.ids.get(slot).id.share()).all(|other| other == *share)
-                && self.claims.union(&self.cancelled).any(|known| *known == (line.len, *share))
+                && [&self.claims, &self.cancelled].iter().any(|of| of.contains(&(line.len, *share)))
         };
         self.iter().count() == self.len()
             && self.by_request.len() == self.len()
