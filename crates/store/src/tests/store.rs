@@ -1,7 +1,5 @@
 //! Tests of the store's queue, group commits and shutdown.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use leasehold_api::Problem;
@@ -301,49 +299,5 @@ async fn a_page_ends_early_before_it_outgrows_a_message() {
     assert_eq!((keys(&first), first.more), (vec!["0", "1", "2"], true));
     let second = page(&store, "", 1_000, Some("2")).await;
     assert_eq!((keys(&second), second.more), (vec!["3"], false));
-    keeper.stop().await.expect("closes");
-}
-
-/// Writes to one resource in competition with other tasks. Each round uses a new token, which is often stale
-/// when the write arrives.
-async fn contend(store: Store, tokens: Arc<AtomicU64>) -> Vec<(u64, u64)> {
-    let mut accepted = Vec::new();
-    for _ in 0..25 {
-        let token = tokens.fetch_add(1, Ordering::Relaxed);
-        if token.is_multiple_of(4) {
-            let _read = get(&store, "r", "log", Some(token)).await;
-        }
-        for sequence in 1..=3 {
-            let line = append("log", &format!("{token}.{sequence};"));
-            match store.write(checked("r", token, sequence, [line])).await {
-                Ok(written) => accepted.push((written.revision, token)),
-                Err(Problem::Store(StoreRefusal::StaleToken { .. })) => break,
-                Err(other) => panic!("{other}"),
-            }
-        }
-    }
-    accepted
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn among_many_writers_the_accepted_tokens_never_decrease() {
-    let (_, store, keeper) = store(100);
-    let mut writers = JoinSet::new();
-    let tokens = Arc::new(AtomicU64::new(1));
-    for _ in 0..4 {
-        writers.spawn(contend(store.clone(), tokens.clone()));
-    }
-    let mut accepted: Vec<_> = writers.join_all().await.into_iter().flatten().collect();
-    accepted.sort_unstable();
-    let (accepted_count, stale) = (accepted.len(), store.stale_refused());
-    assert!(accepted_count >= 20 && stale >= 5, "{accepted_count} accepted, {stale} stale");
-    assert!(accepted.is_sorted_by_key(|&(_, token)| token), "F1: {accepted:?}");
-    let log = get(&store, "r", "log", None).await.expect("reads").found.expect("was written");
-    let lines = String::from_utf8(log.value.to_vec()).expect("text");
-    let tokens: Vec<u64> = lines
-        .split_terminator(';')
-        .map(|line| line.split('.').next().and_then(|token| token.parse().ok()).expect("a token"))
-        .collect();
-    assert_eq!(tokens, accepted.iter().map(|&(_, token)| token).collect::<Vec<_>>());
     keeper.stop().await.expect("closes");
 }

@@ -4,6 +4,7 @@
 
 mod full_disk;
 mod lifecycle;
+mod races;
 mod service;
 mod support;
 mod write_stream;

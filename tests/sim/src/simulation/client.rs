@@ -75,6 +75,12 @@ pub(crate) async fn run(boot: Boot) {
         };
         drop(SimProcesses::spawn(work.map(finish)));
     }
+    if boot.client == 2 {
+        let (name, stores) = (format!("{name}r"), vec![store]);
+        let (habits, leases, journal) = (boot.habits.clone(), leases.clone(), journal.clone());
+        let worker = Worker::new(habits, name, leases, stores, journal, chance.fork());
+        drop(SimProcesses::spawn(worker.race_tokens(ending.clone()).map(finish)));
+    }
     // One client also watches all events, and another one sends single requests.
     match boot.client {
         1 => drop(SimProcesses::spawn(async move {

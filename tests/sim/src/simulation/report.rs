@@ -27,7 +27,7 @@ pub struct Figures {
 }
 
 /// Minimum counts for a thousand seeds: about a third of what is usual. Fewer events would prove little.
-const EXPECTED: [(&str, u64); 30] = [
+const EXPECTED: [(&str, u64); 31] = [
     ("grants", 12_000),
     ("shared leases", 2_000),
     ("seats", 2_000),
@@ -42,6 +42,7 @@ const EXPECTED: [(&str, u64); 30] = [
     ("writes refused as stale", 60),
     ("writes answered again", 400),
     ("reads answered", 5_000),
+    ("reads that raced with a write", 3_000),
     ("leader changes", 2_000),
     ("looks at all disks", 3_000),
     ("snapshots installed", 1_900),

@@ -176,7 +176,7 @@ fn count_in(entry: Option<&Entry>) -> Outcome<u64> {
     Ok(std::str::from_utf8(&entry.value)?.parse()?)
 }
 
-fn found(entry: Option<Entry>) -> line::Found {
+pub(super) fn found(entry: Option<Entry>) -> line::Found {
     let entry = entry.and_then(|entry| {
         let value = String::from_utf8_lossy(&entry.value).into_owned();
         Some(line::Entry { value, version: entry.version, token: Token::new(entry.token)? })
@@ -185,7 +185,10 @@ fn found(entry: Option<Entry>) -> line::Found {
 }
 
 /// The store's answer as a history records it. A fault is unknown, unless it says that nothing was applied.
-fn answered<T, A>(answer: Result<T, StoreError>, say: impl FnOnce(T) -> A) -> Outcome<Answer<A>> {
+pub(super) fn answered<T, A>(
+    answer: Result<T, StoreError>,
+    say: impl FnOnce(T) -> A,
+) -> Outcome<Answer<A>> {
     Ok(match answer {
         Ok(answer) => Answer::Ok(say(answer)),
         Err(StoreError::StaleToken { mark_token, mark_sequence, .. }) => Answer::Refused(Refused {

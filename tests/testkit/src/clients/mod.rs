@@ -6,12 +6,14 @@
 //! * [`Worker`] increments counters in the store under leases.
 //!   It also takes shared leases and seats, with quarantines and notes.
 //! * [`Prober`] claims the same resources with unary calls, as clients in other languages do.
+//! * [`race()`] reads and writes one resource with old and new tokens at the same moment.
 //! * [`watch`] records all events.
 
 mod file;
 mod increments;
 mod journal;
 mod prober;
+mod race;
 mod watcher;
 mod worker;
 
@@ -20,6 +22,7 @@ pub use file::{JournalFile, read_journal};
 pub use increments::total;
 pub use journal::{Journal, Notes, latest};
 pub use prober::{Prober, seen, standing};
+pub use race::{RACED, Racer, race, raced_reads};
 pub use watcher::{kind_and_token, watch};
 pub use worker::{Habits, Worker, control, counter, places};
 

@@ -9,6 +9,7 @@ use leasehold_client::{AcquireError, Client, LeaseGuard, StoreClient};
 
 use super::increments::{Manner, Tenure};
 use super::journal::Journal;
+use super::race::{RACED, Racer, race};
 use super::{Outcome, claim_name};
 use leasehold_history::record::{
     Acquire, Belief, Outcome as Answer, Record, Refused, Release, Released, Standing, Terms,
@@ -111,6 +112,26 @@ impl Worker {
             let (resource, terms) = any_kind(&mut self.random);
             if let Some(guard) = self.acquire(resource, terms).await? {
                 self.hold(guard, terms).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Collects the tokens of several leases of one resource and lets them [`race`], until `ending` is set.
+    ///
+    /// # Errors
+    /// As [`Self::work`].
+    pub async fn race_tokens(mut self, ending: Arc<AtomicBool>) -> Outcome<()> {
+        let mut racers = Vec::new();
+        while !ending.load(Ordering::Relaxed) {
+            pause(&self.journal, &mut self.random, self.habits.pause).await;
+            let Some(guard) = self.acquire(RACED, Terms::default()).await? else { continue };
+            racers.push(Racer::new(self.stores[0].with_proof(guard.proof()), guard.token()));
+            self.release(guard, RACED.to_owned(), self.journal.begin()).await?;
+            if racers.len() == 3 {
+                race(&mut racers, &self.journal, &mut self.random).await?;
+                // The newest racer is the oldest one of the next race.
+                racers.drain(..2);
             }
         }
         Ok(())

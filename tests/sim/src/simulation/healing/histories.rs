@@ -14,7 +14,7 @@ use super::super::world::World;
 use super::broken;
 use leasehold_history::record::Record;
 use leasehold_history::{self as history, History, Property};
-use leasehold_testkit::clients::{Outcome, counter, latest, total};
+use leasehold_testkit::clients::{Outcome, RACED, counter, latest, raced_reads, total};
 
 /// Time to read all counters.
 const READ_WITHIN: Duration = Duration::from_secs(20);
@@ -25,8 +25,12 @@ impl World {
             std::mem::take(&mut self.records).into_values().flat_map(latest).collect();
         self.allow_for_clocks(&mut records);
         records.extend(self.totals().await?);
-        let report = history::check(&History::from_records(records));
+        // The races are a history of their own, because their many refusals would hide a lack of late writes in the figures.
+        let (races, records): (Vec<_>, Vec<_>) = records.into_iter().partition(is_of_a_race);
+        self.figures.count_many("reads that raced with a write", raced_reads(&races));
+        let mut report = history::check(&History::from_records(records));
         self.figures.see_history(&report.counts);
+        report.violations.extend(history::check(&History::from_records(races)).violations);
         // While clocks run too fast or too slow, a client may rely on a lease that has ended.
         let clocks_are_wrong = self.plan.has(FaultClass::ClockRatesBeyond);
         let excused = |property| clocks_are_wrong && property == Property::S4Beliefs;
@@ -68,5 +72,13 @@ impl World {
             Some(Err(error)) => Err(broken("L1 the store answers", error.to_string())),
             None => Err(broken("L1 the store answers", "not in time".to_owned())),
         }
+    }
+}
+
+fn is_of_a_race(record: &Record) -> bool {
+    match record {
+        Record::Read(read) => read.resource == RACED,
+        Record::Write(write) => write.resource == RACED,
+        _ => false,
     }
 }
