@@ -46,6 +46,14 @@ async fn a_restored_store_has_the_values_of_the_backup_and_refuses_all_earlier_t
     for (resource, token, key) in [("a", 5, "1"), ("a", 7, "2"), ("b", 6, "1"), ("b", 6, "2")] {
         apply(&mut store, write(resource, token, 0, [put(key, &long)])).expect("accepted");
     }
+    // Parts end inside these resources, and the keys that come first have the newest tokens and versions.
+    for (resource, token) in (1..=8).flat_map(|token| [("c", token), ("d", token)]) {
+        let mut many = write(resource, token, 0, []);
+        let Request::Write(CheckedWrite { mutations, .. }) = &mut many else { unreachable!() };
+        let key = |number| format!("{}/{number}", 9 - token);
+        mutations.extend((0..800).map(|number| put(&key(number), &long[..number % 400])));
+        apply(&mut store, many).expect("accepted");
+    }
     apply(&mut store, raise("without values", 9)).expect("accepted");
     let before = contents(&store);
     back_up(store, &file, write("a", 10, 1, [put("later", "lost")])).await;
@@ -54,13 +62,14 @@ async fn a_restored_store_has_the_values_of_the_backup_and_refuses_all_earlier_t
     let low = restore(&config(&new), &file, token(9), None).expect_err("the backup has token 9");
     assert!(matches!(low, RestoreError::Floor { highest: 9, .. }), "{low}");
     let keys = restore(&config(&new), &file, token(11), Some(&cluster)).expect("restores");
-    assert_eq!(keys, 4);
+    assert_eq!(keys, before.values.len() as u64);
+    crate::verify(&config(&new)).expect("is consistent");
     let twice = restore(&config(&new), &file, token(11), None).expect_err("there is one");
     assert!(matches!(twice, RestoreError::NotEmpty { .. }), "{twice}");
 
     let mut store = opened(&new);
     let after = contents(&store);
-    assert_eq!(after.values, before.values);
+    assert!(after.values == before.values, "the values differ");
     assert!(after.revision > before.revision + 1, "no version comes back");
     assert_eq!(after.cluster_id, Some(cluster));
     for resource in ["a", "without values"] {
