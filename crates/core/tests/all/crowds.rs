@@ -41,6 +41,11 @@ fn a_hundred_thousand_leases_that_are_due_together_end_in_parts_without_a_pause(
         let ends = late.events.iter().filter(|event| expired(&event.kind)).count();
         assert_eq!(ends, most.min(left));
         left -= ends;
+        // More than 2^16 claims, and later as many remembered ids.
+        if [most, 300 * most].contains(&(100_000 - left)) {
+            state = LeaseState::restore(&state.snapshot()).unwrap();
+            assert_eq!((state.claims_len(), state.ended_len()), (left, 100_000 - left));
+        }
     }
     assert_eq!((state.claims_len(), state.next_deadline()), (0, None));
 }

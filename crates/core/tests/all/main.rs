@@ -4,6 +4,7 @@
 
 mod bytes;
 mod crowds;
+mod large;
 mod model;
 mod stories;
 mod support;

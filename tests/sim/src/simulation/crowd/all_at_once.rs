@@ -1,7 +1,7 @@
 //! All leases at one time, which go from the first client to its heir, and then to callers without a client library.
 //!
-//! There are only two faults: each client's connections break once, and once the nodes do not reach each other for a
-//! while.
+//! There are only a few faults: each client's connections break once, and for a while the nodes do not reach each other,
+//! or one of them is cut off.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -49,7 +49,8 @@ impl Scene {
             return Err(wrong("a quiet event")(error));
         }
         soon("a quiet release", lease.release()).await?;
-        read(&mut quiet, &mut Vec::new(), EventKind::Released, 1).await
+        read(&mut quiet, &mut Vec::new(), EventKind::Released, 1).await?;
+        self.snapshot_is_sent().await
     }
 
     async fn come_and_go(&self, round: u64) -> Outcome<()> {
@@ -85,6 +86,7 @@ impl Scene {
         let (writes, streams) =
             tokio::join!(soon("all writes", writes), soon("all streams of writes", streams));
         writes.and(streams)?;
+        self.nodes.check("with all leases and their heirs", 2 * size).await?;
         SimProcesses::sleep(STAYS).await;
         soon("all releases", all(leases.into_iter().map(LeaseGuard::release))).await?;
         let leases = soon("all grants after the releases", all(heirs)).await?;
@@ -92,6 +94,7 @@ impl Scene {
         let callers = start((0..size).map(|number| self.call_twice(number)));
         read(&mut watch, &mut events, EventKind::Queued, 2 * size).await?;
         self.one_call_more().await?;
+        self.nodes.check("with all heirs and waiting calls", 3 * size).await?;
         SimProcesses::sleep(STAYS).await;
         self.nodes_lose_each_other().await?;
         if let Some(lost) = leases.iter().find_map(|lease| lease.check().err()) {
@@ -118,6 +121,7 @@ impl Scene {
         read(&mut watch, &mut events, EventKind::Released, 3 * size).await?;
         self.watches_go_on_anywhere(&events).await?;
         check(&events, &self.names)?;
+        self.nodes.check("after all releases", 2 * size).await?;
         drop(watch);
         self.events_come_again(began, &events).await
     }

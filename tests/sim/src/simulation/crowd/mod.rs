@@ -6,6 +6,7 @@
 
 mod all_at_once;
 mod one_after_another;
+mod states;
 
 use std::fmt;
 use std::sync::Arc;
@@ -112,7 +113,13 @@ fn play(
     SimRuntime::with_seed(0).block_on(async move {
         let network = Network::new(0, Weather::calm());
         let (reporter, mut seen) = Reporter::new();
-        process::spawn_in(process::WORLD, async move { while seen.recv().await.is_some() {} });
+        let nodes = states::Nodes::default();
+        let listener = nodes.clone();
+        process::spawn_in(process::WORLD, async move {
+            while let Some((_, seen)) = seen.recv().await {
+                listener.see(seen);
+            }
+        });
         let cluster = Calm {
             nodes: NODES,
             timing: Timing::default(),
@@ -138,7 +145,7 @@ fn play(
             }),
         );
         let (sender, outcome) = oneshot::channel();
-        let scene = Scene::new(size, &network, disks);
+        let scene = Scene::new(size, &network, nodes, disks);
         process::spawn_in(process::new_process(), async move {
             // Nobody listens if the run has ended.
             drop(sender.send(play(scene).await));
@@ -171,6 +178,7 @@ impl Disks {
 struct Scene {
     names: Vec<String>,
     network: Network,
+    nodes: states::Nodes,
     disks: Disks,
     first: Client,
     heir: Client,
@@ -183,7 +191,7 @@ struct Scene {
 }
 
 impl Scene {
-    fn new(size: usize, network: &Network, disks: Disks) -> Self {
+    fn new(size: usize, network: &Network, nodes: states::Nodes, disks: Disks) -> Self {
         let dialler = |id| Dialler { network: network.clone(), from: Place::Client(id) };
         let ids =
             |id| -> Arc<dyn Random> { Arc::new(SeededRandom::new(random::stream(id, "ids"))) };
@@ -192,6 +200,7 @@ impl Scene {
         Self {
             names: (0..size).map(|number| format!("crowd/{number}")).collect(),
             network: network.clone(),
+            nodes,
             disks,
             first: client(1),
             heir: client(2),
