@@ -5,82 +5,97 @@ import os
 import re
 import shutil
 import signal
+import socket
 import subprocess
+import sys
 import urllib.request
+from contextlib import suppress
 from pathlib import Path
 
-from processes import Problem, Process, free_ports, output_of, talk, wait_until
+import testkit
+from testkit import ROOT, Failure, Process, attempt, free_port, wait_for
 
-ROOT = Path(__file__).resolve().parent.parent.parent
 NODES = 3
 POSTGRES = Path("/usr/lib/postgresql/15/bin")
 
 
-class Cluster:
-    """Some nodes of a system. `endpoints` are where the load goes."""
+def say(text):
+    print(text, file=sys.stderr, flush=True)
+
+
+def file_system(folder):
+    return output_of("findmnt", "--noheadings", "--output", "FSTYPE", "--target", folder).split()[-1]
+
+
+def durable_folder(folder):
+    """A folder that --data-dir names, if syncing means something there."""
+    folder = folder.resolve()
+    if not folder.is_dir():
+        raise Failure(f"--data-dir {folder}: there is no such folder")
+    if file_system(folder) in ("tmpfs", "ramfs"):
+        raise Failure(f"{folder} is in memory, where syncing costs nothing: pass --data-dir")
+    return folder
+
+
+def output_of(*command):
+    done = attempt(*command)
+    return done.stdout.strip() or done.stderr.strip()
+
+
+def talk(port, sent):
+    """Sends some bytes, and reads until the other side has no more."""
+    with socket.create_connection(("127.0.0.1", port), 1) as connection:
+        connection.settimeout(2)
+        connection.sendall(sent)
+        got = b""
+        while chunk := connection.recv(65536):
+            got += chunk
+            if sent.startswith(b"PING"):
+                break
+        return got.decode(errors="replace")
+
+
+def free_ports(count):
+    return [free_port() for _ in range(count)]
+
+
+class System:
+    """The nodes of another system. `endpoints` are where the load goes."""
 
     def __init__(self, folder):
         self.folder = folder / self.name
         self.folder.mkdir()
         self.processes, self.endpoints = [], []
+        self.start()
 
-    def stop(self):
-        for process in self.processes:
-            process.stop()
-
-    def check(self):
-        for process in self.processes:
-            process.check()
+    def wait_for(self, condition, description):
+        """A node that is starting gives no answer, or half of one."""
+        def answer():
+            with suppress(OSError, ValueError, KeyError, AttributeError):
+                return condition()
+        return wait_for(answer, f"{description} of {self.name}", *self.processes)
 
 
 def leasehold_command(given):
     """Where the command is: the one given, or one that is built now."""
     if given is None:
         if not shutil.which("cargo"):
-            raise Problem("cargo is missing: install Rust from https://rustup.rs")
+            raise Failure("cargo is missing: install Rust from https://rustup.rs")
         build = ["cargo", "build", "--profile", "dist", "--locked", "-p", "leasehold"]
         if subprocess.run(build, cwd=ROOT).returncode:
-            raise Problem(f"{' '.join(build)} failed")
+            raise Failure(f"{' '.join(build)} failed")
     command = ROOT / "target" / "dist" / "leasehold" if given is None else given.resolve()
     if not os.access(command, os.X_OK):
-        raise Problem(f"{command} cannot be run")
+        raise Failure(f"{command} cannot be run")
     return command
 
 
-class Leasehold(Cluster):
+class Leasehold(testkit.Cluster):
     name = "leasehold"
 
     def __init__(self, folder, binary, built):
-        super().__init__(folder)
-        self.binary, self.built = binary, built
-
-    def start(self):
-        ports = free_ports(2 * NODES + 1)
-        members = [(1 + at, ports[2 * at], ports[2 * at + 1]) for at in range(NODES)]
-        for node, client, peer in members:
-            # Nothing but what has no default.
-            self.config_of(node).write_text(
-                f'cluster_name = "side-by-side"\nname = "node-{node}"\ndata_dir = "{self.folder}/node-{node}"\n'
-                f'client_listen = "127.0.0.1:{client}"\npeer_listen = "127.0.0.1:{peer}"\n')
-            self.processes.append(self.start_node(node))
-        config = self.folder / "store.toml"
-        config.write_text(f'data_dir = "{self.folder}/store"\nlisten = "127.0.0.1:{ports[-1]}"\n')
-        self.processes.append(Process("store", [self.binary, "store", "--config", config], self.folder))
-        self.endpoints = [f"127.0.0.1:{client}" for _, client, _ in members]
-        self.store = f"127.0.0.1:{ports[-1]}"
-        output_of(self.binary, "cluster", "found", *self.endpoints)
-        self.wait_for_leader()
-
-    def config_of(self, node):
-        return self.folder / f"node-{node}.toml"
-
-    def start_node(self, node):
-        return Process(f"node-{node}", [self.binary, "server", "--config", self.config_of(node)], self.folder)
-
-    def wait_for_leader(self):
-        status = [str(self.binary), "--endpoints", ",".join(self.endpoints), "--store", self.store, "status"]
-        wait_until("leasehold has no leader", self.processes,
-                   lambda: subprocess.run(status, capture_output=True).returncode == 0)
+        super().__init__(folder, binary, with_store=True)
+        self.built = built
 
     def version(self):
         if not self.built:
@@ -89,7 +104,7 @@ class Leasehold(Cluster):
         return f"{output_of(self.binary, '--version')} ({revision})"
 
 
-class Etcd(Cluster):
+class Etcd(System):
     name = "etcd"
 
     def start(self):
@@ -98,14 +113,14 @@ class Etcd(Cluster):
         members = ",".join(f"n{at}=http://127.0.0.1:{peer}" for at, peer in enumerate(peers))
         for at in range(NODES):
             client, peer = (f"http://127.0.0.1:{port}" for port in (clients[at], peers[at]))
-            self.processes.append(Process(f"etcd-{at}", [
+            self.processes.append(Process(self.folder, f"etcd-{at}", [
                 "etcd", "--name", f"n{at}", "--data-dir", self.folder / f"n{at}", "--log-level", "error",
                 "--listen-client-urls", client, "--advertise-client-urls", client,
                 "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
                 "--initial-cluster", members, "--initial-cluster-state", "new",
                 # The most that its documentation recommends: nothing is compacted meanwhile.
                 "--quota-backend-bytes", "8589934592",
-            ], self.folder))
+            ]))
         self.clients = clients
         self.find_leader()
 
@@ -119,13 +134,13 @@ class Etcd(Cluster):
                     return port
             return None
         # As Leasehold's load does: whoever is not the leader would only pass it on.
-        self.endpoints = [f"127.0.0.1:{wait_until('etcd has no leader', self.processes, leader)}"]
+        self.endpoints = [f"127.0.0.1:{self.wait_for(leader, 'the leader')}"]
 
     def version(self):
         return output_of("etcd", "--version").splitlines()[0].replace("etcd Version:", "etcd")
 
 
-class ZooKeeper(Cluster):
+class ZooKeeper(System):
     name = "zookeeper"
 
     def start(self):
@@ -143,12 +158,12 @@ class ZooKeeper(Cluster):
                 f"clientPort={clients[at]}\nclientPortAddress=127.0.0.1\nmaxClientCnxns=0\n"
                 f"forceSync=yes\nadmin.enableServer=false\n4lw.commands.whitelist=srvr\n{members}")
             # The heap is that of its own start script.
-            self.processes.append(Process(f"zookeeper-{at}", [
+            self.processes.append(Process(self.folder, f"zookeeper-{at}", [
                 "java", "-Xmx1000m", "-Djava.net.preferIPv4Stack=true",
                 "-cp", "/etc/zookeeper/conf:/usr/share/java/zookeeper.jar",
                 "-Dzookeeper.root.logger=WARN,CONSOLE",
                 "org.apache.zookeeper.server.quorum.QuorumPeerMain", config,
-            ], self.folder))
+            ]))
         self.clients = clients
         self.find_leader()
 
@@ -157,13 +172,7 @@ class ZooKeeper(Cluster):
             modes = {re.search(r"^Mode: (\w+)", talk(port, b"srvr"), re.MULTILINE).group(1): port
                      for port in self.clients}
             return modes.get("leader") if "follower" in modes else None
-
-        def answering():
-            try:
-                return leader()
-            except AttributeError:
-                return None
-        self.endpoints = [f"127.0.0.1:{wait_until('zookeeper has no leader', self.processes, answering)}"]
+        self.endpoints = [f"127.0.0.1:{self.wait_for(leader, 'the leader')}"]
 
     def version(self):
         told = re.search(r"version: ([\d.]+)", talk(self.clients[0], b"srvr"))
@@ -171,7 +180,7 @@ class ZooKeeper(Cluster):
         return f"ZooKeeper {told.group(1)} on Java {java.group(1)}"
 
 
-class Redis(Cluster):
+class Redis(System):
     name = "redis"
 
     def start(self):
@@ -180,48 +189,33 @@ class Redis(Cluster):
             data = self.folder / f"data-{at}"
             data.mkdir()
             # Without snapshots beside the log, which would add nothing to it here but work.
-            self.processes.append(Process(f"redis-{at}", [
+            self.processes.append(Process(self.folder, f"redis-{at}", [
                 "redis-server", "--port", port, "--bind", "127.0.0.1", "--dir", data, "--daemonize", "no",
                 "--appendonly", "yes", "--appendfsync", "always", "--save", "",
-            ], self.folder))
+            ]))
         self.endpoints = [f"127.0.0.1:{port}" for port in ports]
-        wait_until("redis does not answer", self.processes,
-                   lambda: all("PONG" in talk(port, b"PING\r\n") for port in ports))
+        self.wait_for(lambda: all("PONG" in talk(port, b"PING\r\n") for port in ports), "all nodes")
 
     def version(self):
         return "Redis " + re.search(r"v=(\S+)", output_of("redis-server", "--version")).group(1)
 
 
-class Postgres(Cluster):
+class Postgres(System):
     name = "postgres"
 
     def start(self):
         # It refuses to be root; Debian's package comes with a user for it.
-        user = "postgres" if os.geteuid() == 0 else None
-        if user:
-            shutil.chown(self.folder, user, user)
-        data, port = self.folder / "data", free_ports(1)[0]
-        making = Process("initdb", [
-            POSTGRES / "initdb", "-D", data, "-U", "postgres", "-A", "trust", "--no-locale", "-E", "UTF8",
-        ], self.folder, user)
-        if making.child.wait():
-            making.check()
-        self.processes.append(Process("postgres", [
+        if os.geteuid() == 0:
+            shutil.chown(self.folder, "postgres", "postgres")
+        data, port = self.folder / "data", free_port()
+        testkit.run(POSTGRES / "initdb", "-D", data, "-U", "postgres", "-A", "trust", "--no-locale", "-E", "UTF8", user="postgres")
+        self.processes.append(Process(self.folder, "postgres", [
             POSTGRES / "postgres", "-D", data, "-p", port, "-c", "listen_addresses=127.0.0.1",
             "-c", "unix_socket_directories=", "-c", "fsync=on", "-c", "synchronous_commit=on",
             "-c", "max_connections=300",
-        ], self.folder, user))
+        ], user="postgres", ending=signal.SIGQUIT))
         self.endpoints = [f"127.0.0.1:{port}"]
-
-        def ready():
-            command = [str(POSTGRES / "pg_isready"), "-h", "127.0.0.1", "-p", str(port)]
-            return subprocess.run(command, capture_output=True).returncode == 0
-        wait_until("postgres does not answer", self.processes, ready)
-
-    def stop(self):
-        for process in self.processes:
-            # "Fast": whoever is connected is not waited for.
-            process.stop(signal.SIGINT)
+        self.wait_for(lambda: attempt(POSTGRES / "pg_isready", "-h", "127.0.0.1", "-p", port).returncode == 0, "the server")
 
     def version(self):
         return re.sub(r".*\(PostgreSQL\) (\S+).*", r"PostgreSQL \1", output_of(POSTGRES / "postgres", "--version"))

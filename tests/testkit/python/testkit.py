@@ -1,0 +1,234 @@
+"""The test kit of the Python scripts: free ports, processes that end with the script, waiting for states, and a cluster.
+
+    with temporary_folder() as folder:
+        cluster = Cluster(folder)
+        cluster.leader().stop(signal.SIGKILL)
+        token = cluster.run("acquire", "job", "--wait", "10s")
+
+Needs Linux and `setpriv` of util-linux. LEASEHOLD_BINARY names another build of the command.
+"""
+
+import json
+import os
+import signal
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[3]
+LEASEHOLD = Path(os.environ.get("LEASEHOLD_BINARY", ROOT / "target" / "release" / "leasehold")).resolve()
+# Seconds. Only a test that fails waits so long.
+PATIENCE = 300
+STOP_PATIENCE = 15
+# These are below the ports of outgoing connections, which could otherwise take the port of a stopped node.
+PORTS, BLOCK = range(18_000, 32_000), 100
+
+_processes = []
+
+
+class Failure(Exception):
+    """Ends the script with a message and without a traceback."""
+
+
+def run_script(main):
+    """Runs `main`. A signal ends it by an exception, so that temporary folders are deleted."""
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        signal.signal(number, lambda number, _: sys.exit(128 + number))
+    try:
+        main()
+    except Failure as failure:
+        sys.exit(f"FAILED: {failure}")
+
+
+def _own_ports():
+    """The process that listens on the first port of a block owns the whole block, as in the kit for Rust."""
+    blocks = []
+    for first in PORTS[::BLOCK]:
+        with suppress(OSError):
+            blocks.append(socket.create_server(("127.0.0.1", first)))
+            yield from range(first + 1, first + BLOCK)
+
+
+def free_port(unused=_own_ports()):
+    """A port of 127.0.0.1 that no other test takes, even while its daemon is down."""
+    for port in unused:
+        with socket.socket() as probe:
+            if probe.connect_ex(("127.0.0.1", port)):
+                return port
+    raise Failure(f"all ports from {PORTS.start} to {PORTS.stop} are taken")
+
+
+def wait_for(condition, description, *processes, patience=PATIENCE, pause=0.05):
+    """Returns the first result of `condition` that is true. Fails early if one of the processes ends."""
+    deadline = time.monotonic() + patience
+    while not (result := condition()):
+        for process in processes:
+            process.check()
+        if time.monotonic() > deadline:
+            raise Failure(f"waited {patience} s for {description}")
+        time.sleep(pause)
+    return result
+
+
+def _as_child(command, user=None, ending=signal.SIGKILL):
+    """The kernel sends `ending` to this command when the thread that started it ends. Only root changes to `user`."""
+    as_user = [f"--reuid={user}", f"--regid={user}", "--clear-groups"] if user and os.getuid() == 0 else []
+    return ["setpriv", *as_user, "--pdeathsig", ending.name.removeprefix("SIG"), *map(str, command)]
+
+
+def attempt(*command, user=None, **options):
+    """Runs a command that may fail. Returns its `CompletedProcess`."""
+    return subprocess.run(_as_child(command, user), capture_output=True, text=True, **options)
+
+
+def run(*command, **options):
+    """Runs a command that must succeed. Returns its standard output."""
+    done = attempt(*command, **options)
+    if done.returncode:
+        raise Failure(f"{' '.join(map(str, command))} ended with {done.returncode}:\n{done.stdout[-4000:]}{done.stderr[-4000:]}")
+    return done.stdout
+
+
+def json_rows(text):
+    return [json.loads(line) for line in text.splitlines() if line.startswith("{")]
+
+
+class Process(subprocess.Popen):
+    """A background process whose output is appended to NAME.log. It gets the signal `ending` when its `temporary_folder` ends."""
+
+    def __init__(self, folder, name, command, user=None, ending=signal.SIGKILL, stdin=subprocess.DEVNULL, **options):
+        self.name, self.log, self.ending = name, folder / f"{name}.log", ending
+        with open(self.log, "ab") as log:
+            self.log_start = log.tell()
+            super().__init__(_as_child(command, user, ending), stdin=stdin, stdout=log, stderr=log, process_group=0, **options)
+        _processes.append(self)
+
+    def output(self):
+        return self.log.read_bytes()[self.log_start:].decode(errors="replace")
+
+    def last_lines(self, count=15):
+        return "".join(f"\n  {line}" for line in self.output().splitlines()[-count:])
+
+    def check(self):
+        """Fails if the process has ended."""
+        if self.poll() is not None:
+            raise Failure(f"{self.name} ended with {self.returncode}:{self.last_lines()}")
+
+    def finish(self, patience=PATIENCE):
+        """Waits until the process has succeeded. Returns its output."""
+        if self.wait(patience):
+            self.check()
+        return self.output()
+
+    def stop(self, number=signal.SIGTERM):
+        """Sends a signal, and SIGKILL if the process does not end."""
+        self.send_signal(number)
+        try:
+            self.wait(STOP_PATIENCE)
+        except subprocess.TimeoutExpired:
+            self.kill()
+            self.wait()
+
+
+@contextmanager
+def temporary_folder(parent=None):
+    """At the end of the block, its processes are stopped and the folder is deleted. After a failure, their logs are printed."""
+    earlier = len(_processes)
+    with tempfile.TemporaryDirectory(prefix="leasehold-test-", dir=parent, ignore_cleanup_errors=True) as folder:
+        # PostgreSQL runs as another user.
+        os.chmod(folder, 0o711)
+        try:
+            yield Path(folder)
+        except Exception:
+            for process in _processes[earlier:]:
+                if process.poll() is None and process.output():
+                    print(f"{process.name}:{process.last_lines(5)}", file=sys.stderr)
+            raise
+        finally:
+            while len(_processes) > earlier:
+                process = _processes.pop()
+                process.stop(process.ending)
+
+
+class Daemon:
+    """`leasehold server` or `leasehold store` with its config. `start` after `stop` uses the same ports and data."""
+
+    def __init__(self, folder, name, verb, settings):
+        self.folder, self.name, self.verb, self.process = folder, name, verb, None
+        self.address, self.data = f"127.0.0.1:{free_port()}", Path(tempfile.mkdtemp(prefix=f"{name}-", dir=folder))
+        self.config = self.data.with_suffix(".toml")
+        listen = "client_listen" if verb == "server" else "listen"
+        self.config.write_text(f'data_dir = "{self.data}"\n{listen} = "{self.address}"\n{settings}')
+
+    def start(self, *command, **variables):
+        """`command` is the binary, and may have a prefix such as `nice`."""
+        self.process = Process(self.folder, self.name, [*command, self.verb, "--config", self.config], env=os.environ | variables)
+        return self
+
+    def stop(self, number=signal.SIGTERM):
+        self.process.stop(number)
+
+
+class Client:
+    """Runs the command `leasehold` against a cluster."""
+
+    def __init__(self, endpoints, store=None, binary=LEASEHOLD):
+        self.endpoints, self.store, self.binary = endpoints, store, binary
+
+    def environment(self):
+        """The environment of a program that uses the cluster."""
+        return os.environ | {"LEASEHOLD_ENDPOINTS": ",".join(self.endpoints)} | ({"LEASEHOLD_STORE": self.store} if self.store else {})
+
+    def attempt(self, *arguments):
+        return attempt(self.binary, *arguments, env=self.environment())
+
+    def run(self, *arguments):
+        return run(self.binary, *arguments, env=self.environment())
+
+    def rows(self, *arguments):
+        return json_rows(self.run("--output", "json", *arguments))
+
+    def status(self):
+        """The status of each node that answers, by name."""
+        rows = json_rows(self.attempt("--output", "json", "status").stdout)
+        return {row["name"]: row for row in rows if row["kind"] == "node" and row["reachable"]}
+
+    def leader_name(self):
+        return wait_for(lambda: [name for name, row in self.status().items() if row["role"] == "leader"], "a leader")[0]
+
+
+class Cluster(Client):
+    """Three nodes that are founded and have a leader. `settings` is added to the config of each node."""
+
+    def __init__(self, folder, binary=LEASEHOLD, settings="", with_store=False):
+        self.folder, self.settings = folder, settings
+        self.nodes = [self.new_node(f"node-{number}").start(binary) for number in (1, 2, 3)]
+        self.stores = [Daemon(folder, "store", "store", "").start(binary)] if with_store else []
+        super().__init__([node.address for node in self.nodes], self.stores[0].address if with_store else None, binary)
+        self.run("cluster", "--timeout", f"{PATIENCE}s", "found", *self.endpoints)
+        wait_for(lambda: self.attempt("status").returncode == 0, "a cluster that serves", *self.processes)
+
+    @property
+    def processes(self):
+        return [daemon.process for daemon in self.nodes + self.stores]
+
+    def new_node(self, name):
+        """A node with an empty disk, which is not started yet."""
+        settings = f'cluster_name = "test"\nname = "{name}"\npeer_listen = "127.0.0.1:{free_port()}"\n{self.settings}'
+        return Daemon(self.folder, name, "server", settings)
+
+    def leader(self):
+        name = self.leader_name()
+        return next(node for node in self.nodes if node.name == name)
+
+    def follower(self):
+        leader = self.leader()
+        return next(node for node in self.nodes if node is not leader)
+
+    def spawn(self, name, *arguments, **options):
+        """Starts the command in the background, with its output in JSON."""
+        return Process(self.folder, name, [self.binary, "--output", "json", *arguments], env=self.environment(), **options)
