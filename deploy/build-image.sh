@@ -9,11 +9,11 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 profile="${1:-dist}"
-cargo rustc --locked --profile "$profile" --package leasehold --bin leasehold --features postgres -- -C target-feature=+crt-static
-
 context="$(mktemp -d)"
 trap 'rm -rf "$context"' EXIT
-cp "target/$profile/leasehold" "$context/leasehold"
+# With `--emit`, the static binary does not replace the usual one in target/.
+cargo rustc --locked --profile "$profile" --package leasehold --bin leasehold --features postgres -- \
+  -C target-feature=+crt-static --emit "link=$context/leasehold"
 mkdir "$context/data"
 
 # BuildKit skips the unused `compile` stage. If this docker client lacks the buildx plugin, use the
