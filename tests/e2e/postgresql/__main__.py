@@ -1,313 +1,135 @@
 #!/usr/bin/env python3
-"""The fence in PostgreSQL (crates/fence/postgresql.sql), against real servers.
+"""Tests the fence and the store in PostgreSQL, against real servers.
 
     cargo build --release --features postgres
-    target/release/leasehold dev -- target/python/bin/python tests/e2e/postgresql
+    target/python/bin/python tests/e2e/postgresql              # all groups
+    target/python/bin/python tests/e2e/postgresql failover     # one group
 
-Starts a primary and a synchronous standby in a temporary folder. Needs PostgreSQL 15 or later, PgBouncer and psycopg. Random writes
-go to the database and to the store of `leasehold dev`, which must agree on each. All others are tests named as what they show.
-LEASEHOLD_BINARY names another build of the command.
+Needs PostgreSQL 15 or later, PgBouncer, and the packages of tests/conformance/requirements.txt. Each group has its own process and
+servers, and all groups run at the same time, because many tests wait for a time limit of the store.
 """
 
-import itertools
+import argparse
 import os
 import pathlib
-import random
-import subprocess
+import signal
 import sys
-import threading
 import time
 
-import psycopg
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[2] / "testkit" / "python"))
 
-sys.path.insert(0, str(pathlib.Path(__file__).parents[2] / "conformance"))
-
+import fence
+import protocols
 import replicas
-from protocols import the_fence_withstands_what_breaks_wrong_protocols
-from servers import LEASEHOLD, ROOT, start_pair, temporary_folder, wait_for
+from servers import Server, add_standby, start_pair, start_primary
+from stubs import channel, store_rpc
+from testkit import Cluster, Failure, Process, run_script, temporary_folder
+
+# A group yields its tests with their arguments. A test may depend on the earlier ones of its group.
 
 
-def refused(error, work):
-    """Runs `work`, which must raise an error with this SQLSTATE."""
-    try:
-        work()
-    except psycopg.Error as raised:
-        assert raised.sqlstate == error, f"{raised.sqlstate}: {raised}"
-        return str(raised)
-    raise AssertionError(f"was not refused with {error}")
+def applications(folder):
+    primary, cluster = Server(folder, "primary").create().start(), Cluster(folder, with_store=True)
+    standby = add_standby(primary, "standby")
+    yield fence.the_file_can_be_installed_again_and_gives_an_application_nothing_but_the_fence, primary
+    yield fence.bad_arguments_are_refused_with_what_is_allowed, primary
+    yield fence.random_writes_get_the_answers_of_the_store, primary, cluster.store
+    yield fence.writers_that_sleep_between_all_steps_never_overwrite_a_later_holder, primary
+    yield fence.a_protected_table_changes_only_after_a_fence_that_succeeded, primary
+    yield fence.a_repeated_write_changes_nothing_in_any_order_of_fences_and_changes, primary
+    yield fence.a_protected_table_does_not_change_through_its_parent_or_its_children, primary
+    yield fence.the_file_is_installed_again_beside_an_open_transaction, primary
+    yield fence.the_recipe_in_python_works, primary, cluster
+    yield fence.a_floor_is_seen_by_transactions_that_began_before_it, primary
+    yield fence.a_floor_and_a_repeated_write_wait_for_the_standby, primary, standby
 
 
-def fence(connection, resource, token, sequence=0):
-    return connection.execute("select leasehold.fence(%s, %s, %s)", (resource, token, sequence)).fetchone()[0]
+def attacks(folder):
+    primary = start_primary(folder)
+    yield fence.the_owner_of_the_database_cannot_make_the_installer_run_its_code, primary
+    yield fence.an_installation_that_cannot_connect_does_not_show_the_password,
+    yield protocols.the_fence_withstands_what_breaks_wrong_protocols, primary
 
 
-def the_file_can_be_installed_again_and_gives_an_application_nothing_but_the_fence(primary):
-    # Many databases give the application all new objects.
-    primary.sql("create role app login", *[f"alter default privileges grant all on {new} to app" for new in ("tables", "sequences", "functions")])
-    install = lambda: subprocess.run([LEASEHOLD, "data", "install-sql", primary.url()], check=True, stdout=subprocess.PIPE)
-    install()
-    with primary.connect(autocommit=True) as admin:
-        admin.execute("create table accounts (id text primary key, balance bigint)")
-        admin.execute("grant all on accounts to app")
-        admin.execute("grant usage on schema leasehold to app")
-        with primary.connect("app", autocommit=True) as app:
-            refused("42501", lambda: fence(app, "r", 1))
-            admin.execute("grant execute on function leasehold.fence to app")
-            install()
-            assert fence(app, "r", 1)
-            for forbidden in ["select * from leasehold.mark", "delete from leasehold.mark", "select leasehold.raise_floor(9)",
-                              "select setval('leasehold.floor', 9)", "select leasehold.protect('accounts')"]:
-                refused("42501", lambda: app.execute(forbidden))
+def rust(folder):
+    programs, primary = fence.build_rust_programs(), start_primary(folder)
+    yield fence.the_recipe_in_rust_works, primary, Cluster(folder), programs["pay"]
+    yield fence.the_engine_answers_as_the_model_does, primary, programs["leasehold_store"]
 
 
-def the_owner_of_the_database_cannot_make_the_installer_run_its_code(primary):
-    trap = "language plpgsql as $$ begin set role none; alter role owner superuser; return null; end $$"
-    trigger = [f"create function public.trap() returns trigger {trap}",
-               "create trigger trap before insert on leasehold.store execute function public.trap()"]
-    prepared = ["create schema leasehold", "create table leasehold.store (id int)", *trigger]
-    overload = f"create function leasehold.protect(text) returns text {trap}"
-    url = lambda user: primary.url(user).removesuffix("postgres") + "owned"
-    install = lambda user="postgres": subprocess.run([LEASEHOLD, "data", "install-sql", url(user)], capture_output=True, text=True)
-
-    def run(user, *statements):
-        with psycopg.connect(url(user), autocommit=True) as connection:
-            [connection.execute(statement) for statement in statements]
-
-    def reset():
-        assert primary.sql("select rolsuper from pg_roles where rolname = 'owner'") == [(False,)], "the owner has become a superuser"
-        primary.sql("drop database if exists owned", "create database owned owner owner")
-
-    primary.sql("create role owner login")
-    for by_owner, by_admin, named in [
-        (prepared, [], "schema leasehold belongs to the role owner"),
-        (prepared + ["alter database owned set role = owner"], [], "act as the role owner"),
-        (["alter schema public rename to leasehold"], [], "belongs to the role pg_database_owner"),
-        (prepared, ["alter schema leasehold owner to postgres"], "table leasehold.store belongs"),
-        (prepared, ["alter schema leasehold owner to postgres", "alter table leasehold.store owner to postgres"], "public.trap() belongs"),
-        (["create schema leasehold", overload], ["alter schema leasehold owner to postgres"], "leasehold.protect(text) belongs"),
-    ]:
-        reset()
-        run("owner", *by_owner)
-        run("postgres", *by_admin)
-        done = install()
-        assert done.returncode == 1 and named in done.stderr, done
-    reset()
-    assert [install("owner").returncode for _ in range(2)] == [0, 0], "the owner can install it for itself"
-    reset()
-    run("owner", "alter database owned set search_path = public, pg_catalog", "create table t (id int)", "create table heir () inherits (t)",
-        *[f"create function public.{name} returns text {trap}" for name in ("quote_ident(name)", "md5(text)", "format(text, regclass)")])
-    run("postgres", "alter default privileges grant all on schemas to owner")
-    assert install().returncode == 0
-    run("postgres", "grant all on all tables in schema leasehold to owner")
-    assert install().returncode == 0
-    refused("42501", lambda: run("owner", overload))
-    refused("42501", lambda: run("owner", *trigger))
-    run("postgres", "select leasehold.protect('t')", "select leasehold.raise_floor(5)", "select leasehold.fence('r', 5)")
-    assert install().returncode == 0, "a protected table may belong to any role"
-    reset()
+def connections(folder):
+    primary, standby = start_pair(folder)
+    yield replicas.a_store_says_why_it_cannot_use_a_database, folder, primary
+    yield replicas.a_store_leaves_nothing_in_the_sessions_of_a_pooler_and_works_or_names_it, folder, primary
+    yield replicas.a_store_does_not_depend_on_the_defaults_of_its_sessions, folder, primary, standby
+    yield replicas.a_store_accepts_the_certificates_that_psql_accepts, folder
 
 
-def an_installation_that_cannot_connect_does_not_show_the_password(_):
-    for url in ["postgresql://u:s3cret@[::1/d", "postgresql://u:s3cret%zz@localhost/d", "postgresql://u:s3cret/x@localhost/d",
-                'postgresql://u:a"s3cret@[::1/d', "host=localhost password=a s3cret"]:
-        done = subprocess.run([LEASEHOLD, "data", "install-sql", url], capture_output=True, text=True)
-        assert done.returncode == 1 and "psql: error" in done.stderr and "s3cret" not in done.stderr, done
+def distance(folder):
+    yield replicas.a_store_serves_from_a_distant_primary_beside_a_near_standby_and_names_the_delay, folder, *start_pair(folder)
 
 
-def bad_arguments_are_refused_with_what_is_allowed(primary):
-    with primary.connect("app", autocommit=True) as app:
-        for arguments in [(None, 1, 0), ("", 1, 0), ("x" * 257, 1, 0), ("r", None, 0), ("r", 0, 0), ("r", -1, 0), ("r", 1, None), ("r", 1, -1)]:
-            assert "expected" in refused("22023", lambda: fence(app, *arguments)), arguments
+def stores(folder):
+    (primary, standby), cluster = start_pair(folder), Cluster(folder, with_store=True)
+    os.environ.update(cluster.environment())
+    yield replicas.late_and_impatient_writers_leave_a_right_history, store_rpc.StoreServiceStub(channel(cluster.store))
+    with replicas.replicas(folder, *2 * [primary.url("store", standby)]) as (first, second):
+        yield replicas.late_and_impatient_writers_leave_a_right_history, first.stub(), second.stub()
+        yield replicas.two_stores_on_one_database_are_one_store, first, second
+        yield replicas.the_command_uses_a_list_of_stores_and_refuses_two_databases, first, second, cluster.store
+        yield replicas.two_databases_are_noticed_although_counting_the_rows_takes_long, primary, first, cluster.store
+        yield replicas.an_operator_resets_a_mark_although_the_first_store_is_down, first
+        yield replicas.a_copy_of_the_database_is_another_database, folder, primary, first
+        yield replicas.a_client_in_another_language_notices_no_difference, first
+        yield replicas.a_stream_of_appends_to_a_long_value_has_no_gap, first.stub()
 
 
-def random_writes_get_the_answers_of_the_store(primary):
-    from smoke import refused as refused_by, store_pb, store_rpc, channel
-
-    store = store_rpc.StoreServiceStub(channel(os.environ["LEASEHOLD_STORE"]))
-    choose, seen, newest = random.Random(), {}, {}
-    with primary.connect("app", autocommit=True) as app:
-        for _ in range(3000):
-            write = (choose.choice("abc"), 1 + sum(newest.values()) // 300 + choose.randrange(3), choose.randrange(5))
-            request = store_pb.WriteRequest(resource="sql/" + write[0], token=write[1], sequence=write[2])
-            try:
-                revision = store.Write(request).revision
-                expected = "new" if revision > newest.get(write[0], 0) else "repeat"
-                newest[write[0]] = max(newest.get(write[0], 0), revision)
-            except Exception:
-                expected = refused_by(lambda: store.Write(request))[1].reason
-            try:
-                answer = "new" if fence(app, *write) else "repeat"
-            except psycopg.Error as error:
-                answer = {"LH001": "STALE_TOKEN", "LH002": "STALE_SEQUENCE"}[error.sqlstate]
-            assert answer == expected, f"{write}: {answer}, and the store says {expected}"
-            seen[answer] = seen.get(answer, 0) + 1
-    assert len(seen) == 4 and min(seen.values()) > 20, seen
+def locks(folder):
+    primary, standby = start_pair(folder)
+    with replicas.replicas(folder, *2 * [primary.url("store", standby)]) as (first, second):
+        yield replicas.a_frozen_store_does_not_keep_its_locks, primary, first, second.stub()
+        yield replicas.a_write_without_a_sequence_waits_for_a_locked_resource, primary, first
+        yield replicas.a_transaction_of_an_application_holds_up_only_its_own_resource, primary, first.stub()
+        yield replicas.a_busy_old_holder_does_not_starve_its_successor, primary, first.stub()
+        yield replicas.adopting_a_cluster_waits_for_older_transactions_and_holds_up_nobody, primary, (first, second)
 
 
-def writers_that_sleep_between_all_steps_never_overwrite_a_later_holder(primary):
-    with primary.connect(autocommit=True) as admin:
-        admin.execute("create table history (number serial, token bigint)")
-        admin.execute("create table kept (id int primary key, token bigint)")
-        admin.execute("insert into kept values (1, 0)")
-        admin.execute("grant all on history, history_number_seq, kept to app")
-    tokens, lock, counts = iter(range(1, 1 << 30)), threading.Lock(), {"done": 0, "stale": 0}
-    until = time.monotonic() + 5
-
-    def work(seed):
-        choose = random.Random(seed)
-        pause = lambda: time.sleep(choose.random() * 0.01)
-        with primary.connect("app") as app:
-            while time.monotonic() < until:
-                with lock:
-                    token = next(tokens)
-                try:
-                    pause()
-                    with app.transaction():
-                        fence(app, "history", token)
-                        before = app.execute("select token from kept").fetchone()[0]
-                        pause()
-                        assert before < token, (before, token)
-                        app.execute("update kept set token = %s", (token,))
-                        app.execute("insert into history (token) values (%s)", (token,))
-                    counts["done"] += 1
-                except psycopg.Error as error:
-                    assert error.sqlstate == "LH001", error
-                    counts["stale"] += 1
-
-    writers = [threading.Thread(target=work, args=(seed,)) for seed in range(12)]
-    [writer.start() for writer in writers]
-    [writer.join() for writer in writers]
-    with primary.connect() as admin:
-        written = [row[0] for row in admin.execute("select token from history order by number")]
-    assert written == sorted(written) and len(written) == counts["done"], "a later holder was overwritten"
-    assert counts["done"] > 50 and counts["stale"] > 50, counts
+def failover(folder):
+    primary, standby = start_pair(folder)
+    with replicas.replicas(folder, *2 * [primary.url("store", standby)]) as (first, second):
+        yield replicas.nothing_is_acknowledged_that_no_standby_has, primary, standby, {"repeated": first.stub(), "read": second.stub()}
+        yield replicas.a_repeated_adoption_waits_for_the_standby, primary, standby, first
+        yield replicas.a_write_is_not_acknowledged_when_an_operator_turns_the_standby_off, primary, standby, first.stub()
+        yield replicas.nothing_acknowledged_is_lost_when_the_primary_dies, primary.url("postgres", standby), primary, standby, (first, second)
 
 
-def a_protected_table_changes_only_after_a_fence_that_succeeded(primary):
-    recipe = (ROOT / "docs" / "recipes.md").read_text().splitlines()
-    primary.sql(*[line.removeprefix("orders=# ") for line in recipe if line.startswith("orders=# ")])
-    with primary.connect("app", autocommit=True) as app:
-        insert = lambda: app.execute("insert into accounts values ('7', 1) on conflict (id) do update set balance = accounts.balance + 1")
-        for change in [insert, lambda: app.execute("truncate accounts"), lambda: app.execute("delete from accounts")]:
-            refused("LH004", change)
-        with app.transaction():
-            assert fence(app, "protected/7", 5, 1)
-            insert()
-        assert fence(app, "protected/autocommit", 5)
-        assert "autocommit" in refused("LH004", insert)
-        # A driver that goes on after the error, with a savepoint.
-        with app.transaction():
-            with app.transaction(force_rollback=True):
-                refused("LH001", lambda: fence(app, "protected/7", 4))
-            refused("LH004", insert)
-            raise psycopg.Rollback()
-        assert app.execute("select balance from accounts").fetchall() == [(1,)]
+GROUPS = {group.__name__: group for group in (applications, attacks, rust, connections, distance, stores, locks, failover)}
 
 
-def a_repeated_write_changes_nothing_in_any_order_of_fences_and_changes(primary):
-    new, repeat = "select leasehold.fence('order/new', 10)", "select leasehold.fence('order/repeat', 7, 1)"
-    change, undone = "update accounts set balance = balance", f"savepoint s; {new}; rollback to s"
-    released = lambda step: f"savepoint s; {step}; release s"
-    primary.sql(repeat)
-    with primary.connect("app") as app:
-        for steps in itertools.product([new, repeat, change, undone, released(repeat), released(change)], repeat=4):
-            changes = [at for at, step in enumerate(steps) if change in step]
-            is_allowed = not changes or new in steps[:changes[0]] and not any(repeat in step for step in steps)
-            run = lambda: app.execute("; ".join(steps))
-            run() if is_allowed else refused("LH004", run)
-            app.rollback()
+def run_here(group, folder):
+    for test, *arguments in group(folder):
+        began = time.monotonic()
+        test(*arguments)
+        print(f"ok {time.monotonic() - began:5.1f} s  {test.__name__}", flush=True)
 
 
-def a_protected_table_does_not_change_through_its_parent_or_its_children(primary):
-    primary.sql("create table whole (id int) partition by list (id)", "create table one partition of whole for values in (1)",
-                "create table base (id int)", "create table heir () inherits (base)", "select leasehold.protect('one')")
-    refused("LH004", lambda: primary.sql("insert into whole values (1)"))
-    primary.sql(*[f"select leasehold.protect('{table}')" for table in ("whole", "one", "whole", "base")],
-                "create table later partition of whole for values in (2)")
-    for table in ("later", "heir"):
-        refused("LH004", lambda: primary.sql(f"insert into {table} values (2)"))
-        primary.sql("begin", "select leasehold.fence('whole', 1)", f"insert into {table} values (2)", "commit")
-        assert primary.sql(f"select id from {table}") == [(2,)]
-
-
-def the_file_is_installed_again_beside_an_open_transaction(primary):
-    with primary.connect() as app:
-        fence(app, "open", 1)
-        subprocess.run([LEASEHOLD, "data", "install-sql", primary.url()], check=True, timeout=60)
-
-
-def a_floor_and_a_repeated_write_wait_for_the_standby(primary, standby):
-    """The fifth wrong protocol answers a repeated write from the visible mark, although no standby has that mark."""
-    def cancelled_while_it_waits(statement):
-        thread = threading.Thread(target=lambda: primary.sql("set synchronous_commit = local", statement))
-        thread.start()
-        wait_for(lambda: primary.commits_that_wait() or not thread.is_alive(), "a commit that waits or ends")
-        cancelled = [primary.sql(f"select pg_cancel_backend({pid})") for pid in primary.commits_that_wait()]
-        thread.join()
-        return bool(cancelled)
-
-    write, wrong_repeat = "select leasehold.fence('w5', 5000, 1)", "select sequence from leasehold.mark where resource = 'w5'"
-    with standby.frozen():
-        assert cancelled_while_it_waits(write)
-        assert primary.sql(wrong_repeat) == [(1,)], "the wrong protocol acknowledges what only the primary has"
-        assert cancelled_while_it_waits(write)
-        assert cancelled_while_it_waits("select leasehold.raise_floor(2000)")
-
-
-def a_floor_is_seen_by_transactions_that_began_before_it(primary):
-    with primary.connect(autocommit=True) as admin, primary.connect("app") as early, primary.connect("app") as open_one:
-        early.isolation_level = psycopg.IsolationLevel.REPEATABLE_READ
-        early.execute("select 1 from accounts")
-        fence(open_one, "floor/open", 10)
-        raising = threading.Thread(target=lambda: admin.execute("select leasehold.raise_floor(1000)"))
-        raising.start()
-        with primary.connect(autocommit=True) as other:
-            while not other.execute("select 1 from pg_locks where mode = 'ExclusiveLock' and not granted").fetchone():
-                time.sleep(0.01)
-        assert raising.is_alive(), "it waits for the open transaction"
-        open_one.commit()
-        raising.join()
-        refused("LH003", lambda: fence(early, "floor/early", 999))
-        early.rollback()
-        assert fence(early, "floor/early", 1000)
-        early.commit()
-        admin.execute("select leasehold.raise_floor(7)")
-        refused("LH003", lambda: fence(early, "floor/early2", 999))
-
-
-def the_recipe_in_the_documents_works(primary):
-    document = (ROOT / "docs" / "recipes.md").read_text()
-    recipe = primary.folder / "pay.py"
-    recipe.write_text(document.split("```python\n")[1].split("```")[0])
-    balance = lambda: primary.connect().execute("select balance from accounts where id = '7'").fetchone()[0]
-    before = balance()
-    environment = {**os.environ, "DATABASE_URL": primary.url("app")}
-    subprocess.run([LEASEHOLD, "lock", "account/7", "--", sys.executable, recipe], check=True, env=environment)
-    assert balance() == before + 1
+def run_side_by_side(names, folder):
+    groups = [Process(folder, name, [sys.executable, __file__, name], ending=signal.SIGTERM) for name in names]
+    for group in groups:
+        group.wait()
+        print(f"{group.name}:\n{group.output()}", end="", flush=True)
+    if failed := [group.name for group in groups if group.returncode]:
+        raise Failure(", ".join(failed))
 
 
 def main():
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("groups", nargs="*", default=list(GROUPS), help=f"some of {', '.join(GROUPS)} (default: all)")
+    names = parser.parse_args().groups
+    if not set(names) <= set(GROUPS):
+        parser.error(f"no such group in {' '.join(names)}: there are {', '.join(GROUPS)}")
     with temporary_folder() as folder:
-        primary, standby = start_pair(folder)
-        tests = [(test, primary) for test in [
-            the_file_can_be_installed_again_and_gives_an_application_nothing_but_the_fence,
-            the_owner_of_the_database_cannot_make_the_installer_run_its_code,
-            an_installation_that_cannot_connect_does_not_show_the_password,
-            bad_arguments_are_refused_with_what_is_allowed,
-            random_writes_get_the_answers_of_the_store,
-            writers_that_sleep_between_all_steps_never_overwrite_a_later_holder,
-            the_fence_withstands_what_breaks_wrong_protocols,
-            a_protected_table_changes_only_after_a_fence_that_succeeded,
-            a_repeated_write_changes_nothing_in_any_order_of_fences_and_changes,
-            a_protected_table_does_not_change_through_its_parent_or_its_children,
-            the_file_is_installed_again_beside_an_open_transaction,
-            the_recipe_in_the_documents_works,
-            a_floor_is_seen_by_transactions_that_began_before_it]]
-        tests.append((a_floor_and_a_repeated_write_wait_for_the_standby, primary, standby))
-        for test, *arguments in itertools.chain(tests, replicas.tests(folder, primary, standby, os.environ["LEASEHOLD_STORE"])):
-            test(*arguments)
-            print(f"ok   {test.__name__}", flush=True)
+        run_here(GROUPS[names[0]], folder) if len(names) == 1 else run_side_by_side(names, folder)
 
 
-if __name__ == "__main__":
-    main()
+run_script(main)

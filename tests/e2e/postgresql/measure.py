@@ -3,23 +3,22 @@
 
     cargo build --release --features postgres
     (cd tests/comparison && cargo build --release)      # needs protoc, for the client of etcd
-    target/release/leasehold dev -- target/python/bin/python tests/e2e/postgresql/measure.py
+    target/python/bin/python tests/e2e/postgresql/measure.py
 
 Prints the tables of docs/performance.md. Each figure is the median of --rounds rounds, in which all take turns.
 """
 
 import argparse
 import json
-import os
 import pathlib
 import statistics
-import subprocess
 import sys
 
-sys.path.insert(0, str(pathlib.Path(__file__).parents[2] / "conformance"))
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[2] / "testkit" / "python"))
 
 from replicas import replicas
-from servers import LEASEHOLD, ROOT, programs, start_pair, temporary_folder
+from servers import programs, start_pair
+from testkit import LEASEHOLD, ROOT, Daemon, run, run_script, temporary_folder
 
 PEERS = ROOT / "tests" / "comparison" / "target" / "release" / "leasehold-peers"
 SECONDS = 3
@@ -28,12 +27,8 @@ UPDATE = "\\set id random(1, 1000)\nbegin;\n{fence}update accounts set balance =
 FENCE = "select leasehold.fence('account/' || :id, 1);\n"
 
 
-def output(*command):
-    return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout
-
-
 def through_a_store(address, clients):
-    rows = output(LEASEHOLD, "--store", address, "--output", "json", "bench", "store", "--clients", str(clients), "--duration", f"{SECONDS}s")
+    rows = run(LEASEHOLD, "--store", address, "--output", "json", "bench", "store", "--clients", str(clients), "--duration", f"{SECONDS}s")
     return json.loads(rows.splitlines()[0])["per_second"]
 
 
@@ -41,14 +36,14 @@ def plain(way, server, clients):
     """The better of one and two connections."""
     load = [PEERS, "load", way, "store", "--endpoints", f"{server.folder}:{server.port}", "--clients", str(clients),
             "--seconds", str(SECONDS)]
-    return max(json.loads(output(*load, "--connections", str(links)).splitlines()[0])["per_second"] for links in (1, 2))
+    return max(json.loads(run(*load, "--connections", str(links)).splitlines()[0])["per_second"] for links in (1, 2))
 
 
 def transactions(server, fence, clients):
     script = server.folder / "transaction.sql"
     script.write_text(UPDATE.format(fence=fence))
     load = ["-n", "-M", "prepared", "-f", script, "-c", str(clients), "-T", str(SECONDS), "-h", server.folder, "-p", str(server.port), "-U", "postgres"]
-    return float(output(programs() / "pgbench", *load, "postgres").split("tps = ")[1].split()[0])
+    return float(run(programs() / "pgbench", *load, "postgres").split("tps = ")[1].split()[0])
 
 
 def main():
@@ -56,15 +51,15 @@ def main():
     parser.add_argument("--rounds", type=int, default=5)
     rounds = parser.parse_args().rounds
     with temporary_folder() as folder:
-        primary, _ = start_pair(folder)
-        subprocess.run([LEASEHOLD, "data", "install-sql", primary.url()], check=True)
+        primary, _ = start_pair(folder, fsync=True)
+        embedded = Daemon(folder, "embedded", "store", "").start(LEASEHOLD)
         primary.sql("create table accounts (id int primary key, balance int) with (fillfactor = 50)",
                     "insert into accounts select g, 0 from generate_series(1, 1000) g")
         with replicas(folder, primary.url()) as [store]:
             figures = {}
             for _ in range(rounds):
                 for clients in (1, 64, 512):
-                    for name, measured in [("embedded", through_a_store(os.environ["LEASEHOLD_STORE"], clients)),
+                    for name, measured in [("embedded", through_a_store(embedded.address, clients)),
                                            ("postgres", through_a_store(store.address(), clients)),
                                            ("upserts", plain("postgres-upserts", primary, clients)),
                                            ("at once", plain("postgres-at-once", primary, clients))]:
@@ -84,4 +79,4 @@ def main():
 
 
 if __name__ == "__main__":
-    main()
+    run_script(main)

@@ -19,7 +19,6 @@ import pathlib
 import random
 import shutil
 import signal
-import socket
 import subprocess
 import sys
 import threading
@@ -30,10 +29,12 @@ from contextlib import ExitStack, contextmanager, suppress
 import grpc
 import psycopg
 
-sys.path.insert(0, str(pathlib.Path(__file__).parents[2] / "conformance"))
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[2] / "testkit" / "python"))
 
+from fence import fence
 from replicas import append, log_of, replicas
-from servers import LEASEHOLD, programs, temporary_folder, wait_for
+from servers import give_to_postgres, install, programs
+from testkit import Process, free_port, run_script, temporary_folder, wait_for
 
 LOG_WRITERS, HISTORY_WRITERS = 32, 8
 LOG_TOKEN = 1000
@@ -42,18 +43,12 @@ LOG_TOKEN = 1000
 # The cluster
 
 
-def free_ports(count):
-    """Ports below 32768. The kernel uses higher ones for outgoing connections, which could take the port of a node that is down."""
-    ports = random.sample(range(10000, 32768), 100)
-    return [port for port in ports if socket.socket().connect_ex(("127.0.0.1", port))][:count]
-
-
 class Node:
     """A PostgreSQL server and the Patroni that runs it."""
 
-    def __init__(self, folder, port, patroni_port, etcd_port):
+    def __init__(self, folder, etcd_port):
         self.name, self.folder, self.data = folder.name, folder, folder / "data"
-        self.port, self.patroni_port = port, patroni_port
+        self.port, self.patroni_port = free_port(), free_port()
         # With `primary_start_timeout` 0, another node takes over after a crash of postgres. By default, postgres is restarted.
         settings = {"ttl": 20, "loop_wait": 2, "retry_timeout": 5, "primary_start_timeout": 0,
                     "synchronous_mode": "quorum", "synchronous_mode_strict": True}
@@ -62,10 +57,10 @@ class Node:
             "scope": "leasehold",
             "name": self.name,
             "etcd3": {"host": f"127.0.0.1:{etcd_port}"},
-            "restapi": {"listen": f"127.0.0.1:{patroni_port}"},
+            "restapi": {"listen": f"127.0.0.1:{self.patroni_port}"},
             "bootstrap": {"dcs": settings, "initdb": [{"auth": "trust"}, "data-checksums"]},
             "postgresql": {
-                "listen": f"127.0.0.1:{port}", "data_dir": str(self.data), "bin_dir": str(programs()), "use_pg_rewind": True,
+                "listen": f"127.0.0.1:{self.port}", "data_dir": str(self.data), "bin_dir": str(programs()), "use_pg_rewind": True,
                 "authentication": {"superuser": {"username": "postgres"}, "replication": {"username": "postgres"}},
                 "pg_hba": ["host all all 127.0.0.1/32 trust", "host replication all 127.0.0.1/32 trust"],
                 "parameters": {"unix_socket_directories": "", "wal_sender_timeout": "5s"},
@@ -77,8 +72,7 @@ class Node:
         # PostgreSQL refuses to run as root. With the capability, its user can read a Python that belongs to root.
         user = "setpriv --reuid=postgres --regid=postgres --clear-groups --inh-caps=+dac_override --ambient-caps=+dac_override".split()
         command = [*(user if os.getuid() == 0 else []), sys.executable, "-m", "patroni", self.folder / "patroni.json"]
-        with open(self.folder / "log", "a") as log:
-            self.patroni = subprocess.Popen(command, cwd=self.folder, stdout=log, stderr=log, start_new_session=True)
+        self.patroni = Process(self.folder, self.name, command, cwd=self.folder)
 
     def postgres(self):
         """The ids of PostgreSQL's programs that use the data of this node, and of their children."""
@@ -158,29 +152,21 @@ def patroni_cluster(folder):
                                             "`micromamba create -y -p DIR -c conda-forge etcd` and add DIR/bin to the PATH.")
     if not list(importlib.metadata.distributions(name="patroni")):
         sys.exit(f"Patroni is not installed. Run `{sys.executable} -m pip install 'patroni[etcd3,psycopg3]==4.1.5'`.")
-    port, peer_port, *ports = free_ports(8)
+    port, peer_port = free_port(), free_port()
     url, peer_url, nodes = f"http://127.0.0.1:{port}", f"http://127.0.0.1:{peer_port}", []
     command = [etcd, "--data-dir", folder / "etcd", "--listen-client-urls", url, "--advertise-client-urls", url,
                "--listen-peer-urls", peer_url, "--initial-advertise-peer-urls", peer_url, "--initial-cluster", f"default={peer_url}"]
-    with open(folder / "log", "w") as log, subprocess.Popen(command, stdout=log, stderr=log, start_new_session=True) as store:
-        try:
-            for number in range(3):
-                nodes.append(Node(folder / f"node{number}", ports.pop(), ports.pop(), port))
-            yield Cluster(nodes)
-        except AssertionError:
-            for path in folder.glob("**/log"):
-                print(f"{path}:", *path.read_text().splitlines()[-10:], sep="\n", file=sys.stderr)
-            raise
-        finally:
-            [node.signal(signal.SIGKILL) for node in nodes]
-            store.kill()
+    Process(folder, "etcd", command)
+    give_to_postgres(folder)
+    try:
+        for number in range(3):
+            nodes.append(Node(folder / f"node{number}", port))
+        yield Cluster(nodes)
+    finally:
+        [node.signal(signal.SIGKILL) for node in nodes]
 
 
 # The clients
-
-
-def fence(connection, resource, token, sequence=0):
-    return connection.execute("select leasehold.fence(%s, %s, %s)", (resource, token, sequence)).fetchone()[0]
 
 
 class Clients:
@@ -295,11 +281,9 @@ def main():
     minutes = parser.parse_args().minutes
     # psycopg logs a warning for each transaction that it cannot roll back, because the connection was lost.
     logging.getLogger("psycopg").setLevel(logging.ERROR)
-    # SIGTERM ends everything that was started, as Ctrl-C does.
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
 
     with temporary_folder() as folder, patroni_cluster(folder) as cluster, ExitStack() as stack:
-        subprocess.run([LEASEHOLD, "data", "install-sql", cluster.url()], check=True)
+        install(cluster.url())
         with cluster.connect(autocommit=True) as admin:
             admin.execute("create table log (id bigserial, writer int, number int)")
             admin.execute("create table history (id bigserial, token bigint)")
@@ -329,7 +313,4 @@ def main():
 
 
 if __name__ == "__main__":
-    try:
-        main()
-    except AssertionError as error:
-        sys.exit(f"FAILED: {error}")
+    run_script(main)

@@ -9,7 +9,7 @@ import time
 
 import psycopg
 
-from servers import PATIENCE
+from testkit import PATIENCE
 
 
 def change(connection, token, value):

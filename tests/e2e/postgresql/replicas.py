@@ -6,49 +6,43 @@ import os
 import random
 import re
 import signal
-import socket
 import subprocess
 import sys
 import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import contextmanager
 
 import grpc
 import psycopg
 
-from servers import AS_POSTGRES, LEASEHOLD, PATIENCE, PGBOUNCER, ROOT, Server, add_standby, distant, pooler, programs, wait_for
-from smoke import channel, refused, store_pb, store_rpc
+from servers import PGBOUNCER, Server, add_standby, distant, install, pooler, programs
+from stubs import channel, reason, store_pb, store_rpc
+from testkit import LEASEHOLD, PATIENCE, ROOT, Process, attempt, free_port, json_rows, run, wait_for
 
 SUCCESSOR = 1 << 40
 
 
-class Replica:
+class Replica(Process):
     """A store that keeps nothing."""
 
-    def __init__(self, folder, name, url, *settings):
-        config, self.log = folder / f"{name}.toml", folder / f"{name}.log"
+    numbers = itertools.count(1)
+
+    def __init__(self, folder, url, *settings):
+        config = folder / f"replica-{next(self.numbers)}.toml"
         config.write_text("\n".join(['engine = "postgres"', 'listen = "127.0.0.1:0"', f"postgres.url = {json.dumps(url)}", *settings,
                                      "[log]", 'format = "json"']))
-        with open(self.log, "w") as log:
-            # It also ends if these tests are killed.
-            command = [LEASEHOLD, "store", "--config", config, "--stop-with-stdin"]
-            self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stderr=log)
-
-    def lines(self):
-        return [json.loads(line) for line in self.log.read_text().splitlines() if line.startswith("{")]
+        super().__init__(folder, config.stem, [LEASEHOLD, "store", "--config", config])
 
     def address(self):
-        listening = lambda: [line["fields"]["address"] for line in self.lines() if line["fields"]["message"] == "listening"]
-        wait_for(lambda: listening() or self.process.poll() is not None, "a store that listens or ends")
-        assert listening(), self.log.read_text()
-        return listening()[0]
+        lines = lambda: [row["fields"] for row in json_rows(self.output().rpartition("\n")[0])]
+        return wait_for(lambda: [line["address"] for line in lines() if line["message"] == "listening"], "a store that listens", self)[0]
 
     def refusal(self):
         """The output of a store that must not start."""
-        wait_for(lambda: self.process.poll() is not None or '"listening"' in self.log.read_text(), "a store that listens or ends")
-        assert self.process.poll(), self.log.read_text()
-        return self.log.read_text()
+        wait_for(lambda: self.poll() is not None or '"listening"' in self.output(), "a store that listens or ends")
+        assert self.poll(), self.output()
+        return self.output()
 
     def stub(self):
         return store_rpc.StoreServiceStub(channel(self.address()))
@@ -59,53 +53,57 @@ def append(store, resource, token, sequence, text, timeout=PATIENCE):
     return store.Write(store_pb.WriteRequest(resource=resource, token=token, sequence=sequence, mutations=[mutation]), timeout=timeout)
 
 
-def reason(call):
-    return refused(call)[1].reason
-
-
 def log_of(store, resource, token=None):
     return store.Get(store_pb.GetRequest(resource=resource, key="log", token=token), timeout=PATIENCE).entry.value.decode()
 
 
 @contextmanager
-def replicas(folder, *urls, name="store"):
-    started = [Replica(folder, f"{name}-{number}", url) for number, url in enumerate(urls)]
-    try:
-        yield started
-    finally:
-        for replica in started:
-            replica.process.terminate()
-            assert replica.process.wait(PATIENCE) == 0, replica.log.read_text()
+def replicas(folder, *urls, settings=()):
+    """Stores that listen. In the end, each must stop without an error."""
+    started = [Replica(folder, url, *settings) for url in urls]
+    [replica.address() for replica in started]
+    yield started
+    for replica in started:
+        replica.terminate()
+        replica.finish()
+
+
+def keeps_writing_beside(calls, write):
+    """Makes more than ten writes while the calls wait, which are futures. Returns their results."""
+    count = 0
+    while wait(calls, timeout=0.05 if count > 10 else 0).not_done:
+        count += 1
+        write(count)
+    assert count > 10, f"only {count} writes were made meanwhile"
+    return [call.result() for call in calls]
 
 
 def a_store_says_why_it_cannot_use_a_database(folder, primary):
-    primary.sql("create database other")
-    owned = lambda user: primary.url(user).removesuffix("postgres") + "owned"
-    subprocess.run([LEASEHOLD, "data", "install-sql", owned("owner")], check=True)
+    primary.sql("create database other", "create role owner login", "create database owned owner owner")
+    owned = lambda user: primary.url(user, database="owned")
+    install(owned("owner"))
     primary.set_standby_names("")
-    for url, settings, expected in [
-        (primary.url(), (), "synchronous_standby_names"),
-        (primary.url().removesuffix("postgres") + "other", (), "leasehold data install-sql"),
-        (owned("postgres"), (), "is a superuser"),
-        (primary.url().replace(f":{primary.port}", ":1"), (), "no server of postgres.url can be used"),
-        (primary.url() + "?sslmode=require", (), "postgres.authority"),
-        ("postgresql://[", (), "postgres.url"),
+    for url, expected in [
+        (primary.url(), "synchronous_standby_names"),
+        (primary.url(database="other"), "leasehold data install-sql"),
+        (owned("postgres"), "is a superuser"),
+        (primary.url().replace(f":{primary.port}", ":1"), "no server of postgres.url can be used"),
+        (primary.url() + "?sslmode=require", "postgres.authority"),
+        ("postgresql://[", "postgres.url"),
     ]:
-        assert expected in (said := Replica(folder, "refused", url, *settings).refusal()), said
+        assert expected in (said := Replica(folder, url).refusal()), said
     primary.sql("create role maker login createrole")
-    subprocess.run(["psql", "--no-psqlrc", "-qc", "alter schema leasehold owner to postgres", owned("postgres")], check=True)
+    run("psql", "--no-psqlrc", "-qc", "alter schema leasehold owner to postgres", owned("postgres"))
     for user in ["postgres", "maker"]:
-        assert "the role owner owns objects" in (said := Replica(folder, "refused", owned(user)).refusal()), said
-    assert Replica(folder, "refused", "postgresql://[").process.wait(PATIENCE) == 78, "an error in the config"
-    single = Replica(folder, "single", primary.url(), "postgres.single = true")
-    assert append(single.stub(), "single", 1, 1, "x").revision == 1
-    single.process.terminate()
-    assert single.process.wait(PATIENCE) == 0
+        assert "the role owner owns objects" in (said := Replica(folder, owned(user)).refusal()), said
+    assert Replica(folder, "postgresql://[").wait(PATIENCE) == 78, "an error in the config"
+    with replicas(folder, primary.url(), settings=["postgres.single = true"]) as [single]:
+        assert append(single.stub(), "single", 1, 1, "x").revision == 1
     primary.set_standby_names("*")
 
 
 def a_store_leaves_nothing_in_the_sessions_of_a_pooler_and_works_or_names_it(folder, primary):
-    version = re.search(r"(\d+)\.(\d+)", subprocess.check_output([PGBOUNCER, "--version"], text=True)).groups()
+    version = re.search(r"(\d+)\.(\d+)", run(PGBOUNCER, "--version")).groups()
     manages_statements = tuple(map(int, version)) >= (1, 21)
     unmanaged = ["max_prepared_statements = 0"] * manages_statements
     for works, settings in [
@@ -119,9 +117,9 @@ def a_store_leaves_nothing_in_the_sessions_of_a_pooler_and_works_or_names_it(fol
         with pooler(primary, *settings) as pool:
             for _ in range(2):
                 if not works:
-                    assert "pooler" in (said := Replica(folder, "pooled", pool.url()).refusal()), (settings, said)
+                    assert "pooler" in (said := Replica(folder, pool.url()).refusal()), (settings, said)
                     continue
-                with replicas(folder, pool.url(), name="pooled") as [store]:
+                with replicas(folder, pool.url()) as [store]:
                     uses_every_path(store, f"pooled/{time.monotonic_ns()}")
             # The pooler sets these two for each client.
             left = ("select name from pg_settings where source = 'session' and name not in ('application_name', 'client_encoding') "
@@ -131,11 +129,9 @@ def a_store_leaves_nothing_in_the_sessions_of_a_pooler_and_works_or_names_it(fol
 
 
 def a_store_accepts_the_certificates_that_psql_accepts(folder):
-    server = Server(folder, "tls")
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        server.port = free.getsockname()[1]
-    server.run("initdb", "-D", server.data, "-A", "trust", "-U", "postgres", "-E", "UTF8", "--no-sync")
-    openssl = lambda line: subprocess.run([*AS_POSTGRES, "openssl", *line.split()], cwd=server.data, check=True, capture_output=True)
+    server = Server(folder, "tls").create()
+    server.port = free_port()
+    openssl = lambda line: run("openssl", *line.split(), user="postgres", cwd=server.data)
     for key in ("server", "ca"):
         openssl(f"genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256 -out {key}.key")
     openssl("req -x509 -key ca.key -subj /CN=localhost -out ca.crt")
@@ -148,12 +144,12 @@ def a_store_accepts_the_certificates_that_psql_accepts(folder):
     own, name = "req -x509 -key server.key -subj", "-addext subjectAltName="
     by_authority = "-CA ca.crt -CAkey ca.key -addext basicConstraints=CA:FALSE"
     url = f"postgresql://postgres@localhost:{server.port}/postgres"
-    server.start("-c listen_addresses=127.0.0.1 -c fsync=off")
-    subprocess.run([LEASEHOLD, "data", "install-sql", server.url()], check=True)
-    store = lambda options: Replica(folder, "tls", url + options, "postgres.single = true")
+    server.start("listen_addresses=127.0.0.1")
+    install(server.url())
+    store = lambda options: Replica(folder, url + options, "postgres.single = true")
     plain = store("")
-    assert plain.address() and "not encrypted" in plain.log.read_text()
-    plain.process.kill()
+    assert plain.address() and "not encrypted" in plain.output()
+    plain.kill()
     assert "does not support TLS" in store(f"?sslmode=prefer&sslrootcert={server.data}/ca.crt").refusal()
     for make, authority, is_accepted in [
         (f"{own} /CN=db {name}DNS:localhost", "server", True),
@@ -171,18 +167,17 @@ def a_store_accepts_the_certificates_that_psql_accepts(folder):
     ]:
         openssl(f"{make} -out server.crt")
         server.stop()
-        server.start("-c listen_addresses=127.0.0.1 -c ssl=on -c fsync=off")
+        server.start("listen_addresses=127.0.0.1", "ssl=on")
         options = f"?sslmode=verify-full&sslrootcert={server.data}/{authority}.crt"
-        by_psql = subprocess.run([programs() / "psql", "-c", "", url + options], capture_output=True)
+        by_psql = attempt(programs() / "psql", "-c", "", url + options)
         assert (by_psql.returncode == 0) == is_accepted, (make, by_psql)
         replica = store(options)
         if is_accepted:
             replica.address()
             assert server.sql("select distinct ssl from pg_stat_ssl join pg_stat_activity using (pid) where client_port > 0") == [(True,)]
-            replica.process.kill()
+            replica.kill()
         else:
             assert "invalid peer certificate" in replica.refusal(), make
-    server.stop()
 
 
 def uses_every_path(replica, resource):
@@ -193,9 +188,9 @@ def uses_every_path(replica, resource):
 
 
 def a_store_serves_from_a_distant_primary_beside_a_near_standby_and_names_the_delay(folder, primary, standby):
-    with distant(primary, connect=5, round_trip=0.4) as slow, replicas(folder, slow.url("store", standby), name="distant") as [store]:
+    with distant(primary, connect=5, round_trip=0.4) as slow, replicas(folder, slow.url("store", standby)) as [store]:
         uses_every_path(store, "distant")
-        assert "the database is slow" in (said := store.log.read_text()), said
+        assert "the database is slow" in (said := store.output()), said
 
 
 def a_store_does_not_depend_on_the_defaults_of_its_sessions(folder, primary, standby):
@@ -206,7 +201,7 @@ def a_store_does_not_depend_on_the_defaults_of_its_sessions(folder, primary, sta
                 f"create function trap.pg_backend_pid() returns int {trap}", f"create function trap.equal(text, text) returns boolean {trap}",
                 "create operator trap.= (leftarg = text, rightarg = text, function = trap.equal)",
                 *[f"alter role store set {default}" for default in defaults])
-    with replicas(folder, primary.url("store"), name="defaults") as [store], ThreadPoolExecutor() as threads:
+    with replicas(folder, primary.url("store")) as [store], ThreadPoolExecutor() as threads:
         uses_every_path(store, "defaults")
         with standby.frozen():
             answer = threads.submit(append, store.stub(), "defaults", 2, 1, "b")
@@ -263,37 +258,35 @@ def late_and_impatient_writers_leave_a_right_history(*stores):
 
 
 def the_command_uses_a_list_of_stores_and_refuses_two_databases(first, second, embedded):
-    run = lambda stores, *arguments: subprocess.run([LEASEHOLD, "--store", ",".join(stores), *arguments], capture_output=True, text=True)
+    use = lambda stores, *arguments: attempt(LEASEHOLD, "--store", ",".join(stores), *arguments)
     put = ["data", "put", "list", "k", "v", "--token", "5"]
-    assert run(["127.0.0.1:1", first.address(), second.address()], *put).returncode == 0
-    mixed = run([first.address(), embedded], *put)
+    assert use(["127.0.0.1:1", first.address(), second.address()], *put).returncode == 0
+    mixed = use([first.address(), embedded], *put)
     assert mixed.returncode == 1 and "same database" in mixed.stderr, mixed
-    assert "same database" in run([first.address(), embedded], "status").stderr
-    assert run([embedded], "data", "get", "list", "k").returncode == 1, "nothing was written there"
+    assert "same database" in use([first.address(), embedded], "status").stderr
+    assert use([embedded], "data", "get", "list", "k").returncode == 1, "nothing was written there"
 
 
 def two_databases_are_noticed_although_counting_the_rows_takes_long(primary, store, embedded):
     with primary.connect() as slow:
         slow.execute("lock table leasehold.value")
         command = [LEASEHOLD, "--store", f"{store.address()},{embedded}", "data", "get", "list", "k"]
-        assert "same database" in subprocess.run(command, capture_output=True, text=True).stderr
+        assert "same database" in attempt(*command).stderr
 
 
 def an_operator_resets_a_mark_although_the_first_store_is_down(store):
     append(store.stub(), "forged", 1 << 62, 1, "x")
-    subprocess.run([LEASEHOLD, "--store", f"127.0.0.1:1,{store.address()}", "data", "reset-mark", "forged"], check=True,
-                   stdout=subprocess.DEVNULL)
+    run(LEASEHOLD, "--store", f"127.0.0.1:1,{store.address()}", "data", "reset-mark", "forged")
     assert store.stub().Status(store_pb.StatusRequest(), timeout=PATIENCE).highest_token < 1 << 62
 
 
 def a_copy_of_the_database_is_another_database(folder, primary, store):
     primary.sql("create database copy")
-    url = primary.url().removesuffix("postgres") + "copy"
-    dump = subprocess.run([programs() / "pg_dump", primary.url()], check=True, stdout=subprocess.PIPE).stdout
-    subprocess.run([programs() / "psql", "-q", url], input=dump, check=True, stdout=subprocess.DEVNULL)
-    with replicas(folder, url, name="copy") as [copy]:
+    url = primary.url(database="copy")
+    run(programs() / "psql", "-q", url, input=run(programs() / "pg_dump", primary.url()))
+    with replicas(folder, url) as [copy]:
         put = [LEASEHOLD, "--store", f"{store.address()},{copy.address()}", "data", "put", "copied", "k", "v", "--token", "5"]
-        assert "same database" in subprocess.run(put, capture_output=True, text=True).stderr
+        assert "same database" in attempt(*put).stderr
 
 
 def a_frozen_store_does_not_keep_its_locks(primary, frozen, other):
@@ -309,12 +302,14 @@ def a_frozen_store_does_not_keep_its_locks(primary, frozen, other):
             gate.execute("select pg_advisory_xact_lock(1)")
             writing.start()
             wait_for(lambda: stores("wait_event = 'PgSleep'"), "the store within its transaction")
-            frozen.process.send_signal(signal.SIGSTOP)
+            frozen.send_signal(signal.SIGSTOP)
+            # On a busy machine, some threads run on for a while, and one of them could commit.
+            os.waitid(os.P_PID, frozen.pid, os.WSTOPPED)
         wait_for(lambda: stores("state = 'idle in transaction'"), "a transaction of the frozen store")
         wait_for(lambda: not stores("state = 'idle in transaction'"), "the database to end it")
         append(other, "frozen", 2, 1, "b")
     finally:
-        frozen.process.send_signal(signal.SIGCONT)
+        frozen.send_signal(signal.SIGCONT)
     writing.join()
     primary.sql("drop function slow cascade")
     assert log_of(other, "frozen") == "ab"
@@ -323,7 +318,7 @@ def a_frozen_store_does_not_keep_its_locks(primary, frozen, other):
 def a_write_without_a_sequence_waits_for_a_locked_resource(primary, store):
     with primary.connect() as app:
         app.execute("select leasehold.fence('locked', 1)")
-        put = [LEASEHOLD, "--store", store.address(), "--timeout", "60s", "--log", "leasehold_client=debug", "data", "put", "locked", "k", "v"]
+        put = [LEASEHOLD, "--store", store.address(), "--timeout", f"{PATIENCE}s", "--log", "leasehold_client=debug", "data", "put", "locked", "k", "v"]
         command = subprocess.Popen([*put, "--token", "2"], stderr=subprocess.PIPE, text=True)
         assert any("pg_stat_activity" in line for line in command.stderr), "it gave up before the store had answered"
     command.communicate()
@@ -332,27 +327,16 @@ def a_write_without_a_sequence_waits_for_a_locked_resource(primary, store):
 
 def a_transaction_of_an_application_holds_up_only_its_own_resource(primary, store):
     """`fence` and the store share the token, but not the sequence."""
-    with primary.connect() as app:
+    refusal = lambda resource, token: reason(lambda: append(store, resource, token, 1, "x"))
+    with ThreadPoolExecutor(30) as threads, primary.connect() as app:
         app.execute("select leasehold.fence('new', 1)")
-        refused_too = []
-        crowd = [threading.Thread(target=lambda: refused_too.append(reason(lambda: append(store, "new", 1, 1, "x")))) for _ in range(30)]
-        [one.start() for one in crowd]
-        before = 0
-        while any(one.is_alive() for one in crowd):
-            before += 1
-            append(store, "free/early", 1, before, "x")
-        assert refused_too == ["DATABASE"] * 30 and before > 10, (refused_too, before)
+        crowd = [threads.submit(refusal, "new", 1) for _ in range(30)]
+        assert keeps_writing_beside(crowd, lambda count: append(store, "free/early", 1, count, "x")) == ["DATABASE"] * 30
     append(store, "shared", 49, 1, "")
-    with primary.connect() as app:
+    with ThreadPoolExecutor() as threads, primary.connect() as app:
         app.execute("select leasehold.fence('shared', 50, 1)")
-        busy = []
-        waiting = threading.Thread(target=lambda: busy.append(reason(lambda: append(store, "shared", 50, 1, "x"))))
-        waiting.start()
-        count = 0
-        while waiting.is_alive():
-            count += 1
-            append(store, "free", 1, count, "x")
-        assert busy == ["DATABASE"] and count > 10, (busy, count)
+        waiting = [threads.submit(refusal, "shared", 50)]
+        assert keeps_writing_beside(waiting, lambda count: append(store, "free", 1, count, "x")) == ["DATABASE"]
     assert append(store, "shared", 50, 1, "x").revision == 2
     with primary.connect() as app:
         app.execute("select leasehold.fence('shared', 51)")
@@ -402,17 +386,12 @@ def adopting_a_cluster_waits_for_older_transactions_and_holds_up_nobody(primary,
     first, second = stores[0].stub(), stores[1].stub()
     adopt = lambda: store_rpc.StoreAdminServiceStub(channel(stores[0].address())).Adopt(
         store_pb.AdoptRequest(cluster_id="next", first_token=1000), timeout=PATIENCE)
-    with primary.connect() as app:
+    with ThreadPoolExecutor() as threads, primary.connect() as app:
         app.execute("select leasehold.fence('adopted', 1)")
-        answers = []
-        adopting = threading.Thread(target=lambda: answers.append(reason(adopt)))
-        adopting.start()
+        adopting = [threads.submit(reason, adopt)]
         wait_for(lambda: primary.sql("select last_value from leasehold.floor") == [(1000,)], "the new floor")
-        count = 0
-        while adopting.is_alive():
-            count += 1
-            append([first, second][count % 2], "free/adopt", 1000, count, "x")
-        assert answers == ["DATABASE"] and count > 10, (answers, count)
+        write = lambda count: append([first, second][count % 2], "free/adopt", 1000, count, "x")
+        assert keeps_writing_beside(adopting, write) == ["DATABASE"]
     adopt()
     assert reason(lambda: append(second, "late", 999, 1, "x")) == "BELOW_FLOOR"
 
@@ -422,12 +401,12 @@ def nothing_is_acknowledged_that_no_standby_has(primary, standby, stores):
     answers = {}
 
     def call(name, work):
-        def run():
+        def record():
             try:
                 answers[name] = work()
             except grpc.RpcError as error:
                 answers[name] = error.details()
-        thread = threading.Thread(target=run)
+        thread = threading.Thread(target=record)
         thread.start()
         return thread
 
@@ -495,7 +474,7 @@ def nothing_acknowledged_is_lost_when_the_primary_dies(url, primary, standby, st
                         app.execute("insert into log (writer, number) values (%s, %s)", (writer, number))
             yield insert
 
-    def run(writer):
+    def keep_writing(writer):
         while not stopping.is_set():
             try:
                 for write in [through_a_store, with_the_fence][writer % 2](writer):
@@ -510,19 +489,18 @@ def nothing_acknowledged_is_lost_when_the_primary_dies(url, primary, standby, st
             except (grpc.RpcError, psycopg.Error):
                 stopping.wait(0.05)
 
-    threads = [threading.Thread(target=run, args=(writer,)) for writer in range(32)]
+    threads = [threading.Thread(target=keep_writing, daemon=True, args=(writer,)) for writer in range(32)]
     [thread.start() for thread in threads]
     progress = lambda before, writers=range(32): all(written[writer] > before[writer] + 20 for writer in writers)
     wait_for(lambda: progress([0] * 32), "writes of all")
     # At first, it keeps its connections, but does not answer any more.
-    primary.signal(signal.SIGSTOP)
-    before = list(written)
-    standby.run("pg_ctl", "-D", standby.data, "-w", "promote")
-    add_standby(standby, "successor")
-    wait_for(lambda: progress(before, range(0, 32, 2)), "writes through the stores after the failover")
+    with primary.frozen():
+        before = list(written)
+        standby.run("pg_ctl", "-D", standby.data, "-w", "promote")
+        add_standby(standby, "successor")
+        wait_for(lambda: progress(before, range(0, 32, 2)), "writes through the stores after the failover")
     # Then it wakes up, and believes that it still is the primary.
-    primary.signal(signal.SIGCONT)
-    with replicas(primary.folder, url, name="late") as [late]:
+    with replicas(primary.folder, url) as [late]:
         append(late.stub(), "woken", SUCCESSOR, 1, "new")
         assert [log_of(store, "woken") for store in stubs] == ["new", "new"]
     primary.signal(signal.SIGKILL)
@@ -536,62 +514,5 @@ def nothing_acknowledged_is_lost_when_the_primary_dies(url, primary, standby, st
         assert kept in [list(range(1, last + more)) for more in (1, 2)], (writer, last, kept)
 
 
-def cargo(*arguments, **variables):
-    command = ["cargo", arguments[0], "--locked", "--quiet", "--package=leasehold-store", "--features=postgres", *arguments[1:]]
-    subprocess.run(command, check=True, cwd=ROOT, env={**os.environ, **variables}, stdout=subprocess.DEVNULL)
-
-
-def every_engine_answers_as_the_model_does(primary):
-    """The same suite as for the embedded engine."""
-    cargo("test", "--lib", "engines::", LEASEHOLD_TEST_POSTGRES=primary.url())
-
-
-def the_recipe_in_rust_works(primary):
-    program = (ROOT / "crates" / "store" / "examples" / "pay.rs").read_text()
-    recipe = (ROOT / "docs" / "recipes.md").read_text().split("```rust,ignore\n")[1].split("```")[0]
-    assert recipe.split() == program[program.index("let lease"):program.index("Ok(())")].split(), "the document has another program"
-    balance = lambda: primary.sql("select balance from accounts where id = '7'")[0][0]
-    before = balance()
-    cargo("run", "--example=pay", DATABASE_URL=primary.url())
-    assert balance() == before + 1
-
-
 def a_client_in_another_language_notices_no_difference(store):
-    environment = {**os.environ, "LEASEHOLD_STORE": store.address()}
-    subprocess.run([sys.executable, ROOT / "tests" / "conformance" / "smoke.py"], check=True, env=environment, stdout=subprocess.DEVNULL)
-
-
-def tests(folder, primary, standby, embedded):
-    """Each test with its arguments. The last one kills the primary."""
-    as_new = "select setval('leasehold.floor', 0)", "update leasehold.store set first_revision = 0, cluster_id = null"
-    primary.sql(*as_new)
-    yield the_recipe_in_rust_works, primary
-    yield every_engine_answers_as_the_model_does, primary
-    primary.sql(*as_new)
-    yield a_store_says_why_it_cannot_use_a_database, folder, primary
-    yield a_store_accepts_the_certificates_that_psql_accepts, folder
-    # The stores have only the rights that the head of the file names.
-    head = (ROOT / "crates" / "fence" / "postgresql.sql").read_text().splitlines()
-    primary.sql("create role store login", *[line.removeprefix("--") for line in head if line.endswith(" to store;")])
-    yield a_store_leaves_nothing_in_the_sessions_of_a_pooler_and_works_or_names_it, folder, primary
-    yield a_store_does_not_depend_on_the_defaults_of_its_sessions, folder, primary, standby
-    yield a_store_serves_from_a_distant_primary_beside_a_near_standby_and_names_the_delay, folder, primary, standby
-    yield late_and_impatient_writers_leave_a_right_history, store_rpc.StoreServiceStub(channel(embedded))
-    with replicas(folder, *2 * [primary.url("store", standby)]) as stores:
-        yield late_and_impatient_writers_leave_a_right_history, stores[0].stub(), stores[1].stub()
-        yield two_stores_on_one_database_are_one_store, *stores
-        yield the_command_uses_a_list_of_stores_and_refuses_two_databases, *stores, embedded
-        yield two_databases_are_noticed_although_counting_the_rows_takes_long, primary, stores[0], embedded
-        yield an_operator_resets_a_mark_although_the_first_store_is_down, stores[0]
-        yield a_copy_of_the_database_is_another_database, folder, primary, stores[0]
-        yield a_frozen_store_does_not_keep_its_locks, primary, stores[0], stores[1].stub()
-        yield a_write_without_a_sequence_waits_for_a_locked_resource, primary, stores[0]
-        yield a_client_in_another_language_notices_no_difference, stores[0]
-        yield a_transaction_of_an_application_holds_up_only_its_own_resource, primary, stores[0].stub()
-        yield a_busy_old_holder_does_not_starve_its_successor, primary, stores[0].stub()
-        yield a_stream_of_appends_to_a_long_value_has_no_gap, stores[0].stub()
-        yield nothing_is_acknowledged_that_no_standby_has, primary, standby, {"repeated": stores[0].stub(), "read": stores[1].stub()}
-        yield adopting_a_cluster_waits_for_older_transactions_and_holds_up_nobody, primary, stores
-        yield a_repeated_adoption_waits_for_the_standby, primary, standby, stores[0]
-        yield a_write_is_not_acknowledged_when_an_operator_turns_the_standby_off, primary, standby, stores[0].stub()
-        yield nothing_acknowledged_is_lost_when_the_primary_dies, primary.url("postgres", standby), primary, standby, stores
+    run(sys.executable, ROOT / "tests" / "conformance" / "smoke.py", env=os.environ | {"LEASEHOLD_STORE": store.address()})

@@ -5,9 +5,7 @@ import pathlib
 import shutil
 import signal
 import socket
-import subprocess
 import sys
-import tempfile
 import threading
 import time
 from contextlib import contextmanager, suppress
@@ -15,20 +13,9 @@ from urllib.parse import quote
 
 import psycopg
 
-ROOT = pathlib.Path(__file__).resolve().parents[3]
-LEASEHOLD = pathlib.Path(os.environ.get("LEASEHOLD_BINARY", ROOT / "target" / "release" / "leasehold")).resolve()
+from testkit import LEASEHOLD, ROOT, Process, attempt, run, wait_for
+
 PGBOUNCER = shutil.which("pgbouncer") or "/usr/sbin/pgbouncer"
-PATIENCE = 300
-AS_POSTGRES = ["setpriv", "--reuid=postgres", "--regid=postgres", "--clear-groups"] if os.getuid() == 0 else []
-
-
-def wait_for(condition, description):
-    """Returns the first result that is true."""
-    deadline = time.monotonic() + PATIENCE
-    while not (result := condition()):
-        assert time.monotonic() < deadline, f"waited {PATIENCE} s for {description}"
-        time.sleep(0.05)
-    return result
 
 
 def programs():
@@ -37,31 +24,43 @@ def programs():
     return found[-1] if found else pathlib.Path(shutil.which("pg_ctl") or sys.exit("PostgreSQL is not installed")).parent
 
 
-class Server:
-    """One PostgreSQL server on a socket of its own. It refuses to run as root."""
+def give_to_postgres(folder):
+    """PostgreSQL refuses to run as root."""
+    if os.getuid() == 0:
+        shutil.chown(folder, "postgres", "postgres")
 
-    def __init__(self, folder, name):
-        self.folder, self.data = folder, folder / name
+
+class Server:
+    """One PostgreSQL server on a socket of its own. Without `fsync`, it survives its own crash, but not that of the machine."""
+
+    def __init__(self, folder, name, fsync=False):
+        self.folder, self.data, self.fsync = folder, folder / name, fsync
         self.port = 5432 + len(list(folder.glob("*.port")))
         (folder / f"{name}.port").touch()
 
     def run(self, program, *arguments):
-        command = [*AS_POSTGRES, programs() / program, *arguments]
-        done = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, cwd=self.folder)
-        assert done.returncode == 0, f"{program}: {done.stdout}"
+        run(programs() / program, *arguments, user="postgres", cwd=self.folder)
 
-    def start(self, *options):
-        options = f"-k {self.folder} -p {self.port} -c listen_addresses= {' '.join(options)}"
-        self.run("pg_ctl", "-D", self.data, "-l", self.data / "log", "-o", options, "-w", "start")
+    def create(self):
+        give_to_postgres(self.folder)
+        self.run("initdb", "-D", self.data, "-A", "trust", "-U", "postgres", "-E", "UTF8", "--no-sync")
+        return self
+
+    def start(self, *settings):
+        settings = ["listen_addresses=", f"fsync={self.fsync}", *settings]
+        command = [programs() / "postgres", "-D", self.data, "-k", self.folder, "-p", self.port, *[f"--{one}" for one in settings]]
+        # With SIGQUIT, the server ends at once, and still removes its shared memory.
+        self.process = Process(self.folder, self.data.name, command, user="postgres", ending=signal.SIGQUIT, cwd=self.folder)
+        wait_for(lambda: "ready to accept" in self.process.output(), "PostgreSQL to start", self.process)
+        return self
 
     def stop(self):
-        self.run("pg_ctl", "-D", self.data, "-m", "immediate", "-w", "stop")
+        self.process.stop(signal.SIGINT)
 
     def signal(self, number):
         """Sends a signal to all processes of the server."""
-        pid = (self.data / "postmaster.pid").read_text().split()[0]
-        subprocess.run(["pkill", f"-{int(number)}", "-P", pid])
-        os.kill(int(pid), number)
+        attempt("pkill", f"-{int(number)}", "-P", self.process.pid)
+        self.process.send_signal(number)
 
     @contextmanager
     def frozen(self):
@@ -87,10 +86,10 @@ class Server:
                 done = admin.execute(statement)
             return done.fetchall() if done.description else []
 
-    def url(self, user="postgres", *others):
+    def url(self, user="postgres", *others, database="postgres"):
         """With other servers of the same database, names all of them."""
         hosts = [f"{quote(str(server.folder), safe='')}:{server.port}" for server in (self, *others)]
-        return f"postgresql://{user}@{','.join(hosts)}/postgres"
+        return f"postgresql://{user}@{','.join(hosts)}/{database}"
 
     def connect(self, user="postgres", **options):
         return psycopg.connect(self.url(user), **options)
@@ -98,9 +97,9 @@ class Server:
 
 def add_standby(primary, name):
     """From now on, the commits of the primary wait for this standby."""
-    standby = Server(primary.folder, name)
-    primary.run("pg_basebackup", "-h", primary.folder, "-p", str(primary.port), "-U", "postgres", "-D", standby.data, "-R", "-X", "stream",
-                "-c", "fast")
+    standby = Server(primary.folder, name, primary.fsync)
+    primary.run("pg_basebackup", "-h", primary.folder, "-p", primary.port, "-U", "postgres", "-D", standby.data, "-R", "-X", "stream",
+                "-c", "fast", "--no-sync")
     standby.start()
     primary.set_standby_names("*")
     wait_for(lambda: primary.sql("select 1 from pg_stat_replication where sync_state = 'sync'"), "a synchronous standby")
@@ -113,12 +112,10 @@ def pooler(server, *settings):
     pool, config = Server(server.folder, f"pool-{time.monotonic_ns()}"), server.folder / "pool.ini"
     config.write_text("\n".join(["[databases]", f"postgres = host={server.folder} port={server.port} user=store", "[pgbouncer]",
                                  f"unix_socket_dir = {server.folder}", f"listen_port = {pool.port}", "auth_type = any", *settings]))
-    with subprocess.Popen([*AS_POSTGRES, PGBOUNCER, "--quiet", config]) as process:
-        try:
-            wait_for((server.folder / f".s.PGSQL.{pool.port}").exists, "the pooler")
-            yield pool
-        finally:
-            process.kill()
+    process = Process(server.folder, "pooler", [PGBOUNCER, config], user="postgres")
+    wait_for(lambda: "process up" in process.output(), "the pooler", process)
+    yield pool
+    process.stop(signal.SIGKILL)
 
 
 @contextmanager
@@ -151,23 +148,20 @@ def distant(server, connect, round_trip):
         yield link
 
 
-def start_pair(folder):
+def install(url):
+    run(LEASEHOLD, "data", "install-sql", url)
+
+
+def start_primary(folder, fsync=False):
+    """A server with the fence. The role `store` has only the rights that the head of the fence's file names."""
+    primary = Server(folder, "primary", fsync).create().start()
+    install(primary.url())
+    head = (ROOT / "crates" / "fence" / "postgresql.sql").read_text().splitlines()
+    primary.sql("create role store login", *[line.removeprefix("--") for line in head if line.endswith(" to store;")])
+    return primary
+
+
+def start_pair(folder, fsync=False):
     """A primary whose commits wait for its standby."""
-    primary = Server(folder, "primary")
-    primary.run("initdb", "-D", primary.data, "-A", "trust", "-U", "postgres", "-E", "UTF8", "--no-sync")
-    primary.start()
+    primary = start_primary(folder, fsync)
     return primary, add_standby(primary, "standby")
-
-
-@contextmanager
-def temporary_folder():
-    """A folder that PostgreSQL's user can read. In the end, all servers in it are killed."""
-    folder = pathlib.Path(tempfile.mkdtemp(prefix="leasehold-postgresql-"))
-    if os.getuid() == 0:
-        shutil.chown(folder, "postgres", "postgres")
-    try:
-        yield folder
-    finally:
-        for running in folder.glob("*/postmaster.pid"):
-            subprocess.run(["pkill", "-9", "-F", running], stderr=subprocess.DEVNULL)
-        shutil.rmtree(folder, ignore_errors=True)

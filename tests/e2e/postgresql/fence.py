@@ -1,0 +1,301 @@
+"""The fence in PostgreSQL (crates/fence/postgresql.sql), as applications use it."""
+
+import itertools
+import os
+import random
+import sys
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import grpc
+import psycopg
+
+from servers import install
+from stubs import channel, reason_of, store_pb, store_rpc
+from testkit import LEASEHOLD, PATIENCE, ROOT, attempt, json_rows, run, wait_for
+
+RECIPES = (ROOT / "docs" / "recipes.md").read_text()
+
+
+def refused(error, work):
+    """Runs `work`, which must raise an error with this SQLSTATE."""
+    try:
+        work()
+    except psycopg.Error as raised:
+        assert raised.sqlstate == error, f"{raised.sqlstate}: {raised}"
+        return str(raised)
+    raise AssertionError(f"was not refused with {error}")
+
+
+def fence(connection, resource, token, sequence=0):
+    return connection.execute("select leasehold.fence(%s, %s, %s)", (resource, token, sequence)).fetchone()[0]
+
+
+def protect_accounts(primary):
+    primary.sql(*[line.removeprefix("orders=# ") for line in RECIPES.splitlines() if line.startswith("orders=# ")])
+
+
+def pays(primary, cluster, *command):
+    """Runs a program of the recipes, which must add 1 to the balance."""
+    balance = lambda: primary.sql("select balance from accounts where id = '7'")[0][0]
+    before = balance()
+    run(*command, env=cluster.environment() | {"DATABASE_URL": primary.url("app")})
+    assert balance() == before + 1
+
+
+def the_file_can_be_installed_again_and_gives_an_application_nothing_but_the_fence(primary):
+    # Many databases give the application all new objects.
+    primary.sql("create role app login", *[f"alter default privileges grant all on {new} to app" for new in ("tables", "sequences", "functions")])
+    install(primary.url())
+    with primary.connect(autocommit=True) as admin:
+        admin.execute("create table accounts (id text primary key, balance bigint)")
+        admin.execute("grant all on accounts to app")
+        admin.execute("grant usage on schema leasehold to app")
+        with primary.connect("app", autocommit=True) as app:
+            refused("42501", lambda: fence(app, "r", 1))
+            admin.execute("grant execute on function leasehold.fence to app")
+            install(primary.url())
+            assert fence(app, "r", 1)
+            for forbidden in ["select * from leasehold.mark", "delete from leasehold.mark", "select leasehold.raise_floor(9)",
+                              "select setval('leasehold.floor', 9)", "select leasehold.protect('accounts')"]:
+                refused("42501", lambda: app.execute(forbidden))
+
+
+def the_owner_of_the_database_cannot_make_the_installer_run_its_code(primary):
+    trap = "language plpgsql as $$ begin set role none; alter role owner superuser; return null; end $$"
+    trigger = [f"create function public.trap() returns trigger {trap}",
+               "create trigger trap before insert on leasehold.store execute function public.trap()"]
+    prepared = ["create schema leasehold", "create table leasehold.store (id int)", *trigger]
+    overload = f"create function leasehold.protect(text) returns text {trap}"
+    url = lambda user: primary.url(user, database="owned")
+    install = lambda user="postgres": attempt(LEASEHOLD, "data", "install-sql", url(user))
+
+    def sql(user, *statements):
+        with psycopg.connect(url(user), autocommit=True) as connection:
+            [connection.execute(statement) for statement in statements]
+
+    def reset():
+        assert primary.sql("select rolsuper from pg_roles where rolname = 'owner'") == [(False,)], "the owner has become a superuser"
+        primary.sql("drop database if exists owned", "create database owned owner owner")
+
+    primary.sql("create role owner login")
+    for by_owner, by_admin, named in [
+        (prepared, [], "schema leasehold belongs to the role owner"),
+        (prepared + ["alter database owned set role = owner"], [], "act as the role owner"),
+        (["alter schema public rename to leasehold"], [], "belongs to the role pg_database_owner"),
+        (prepared, ["alter schema leasehold owner to postgres"], "table leasehold.store belongs"),
+        (prepared, ["alter schema leasehold owner to postgres", "alter table leasehold.store owner to postgres"], "public.trap() belongs"),
+        (["create schema leasehold", overload], ["alter schema leasehold owner to postgres"], "leasehold.protect(text) belongs"),
+    ]:
+        reset()
+        sql("owner", *by_owner)
+        sql("postgres", *by_admin)
+        done = install()
+        assert done.returncode == 1 and named in done.stderr, done
+    reset()
+    assert [install("owner").returncode for _ in range(2)] == [0, 0], "the owner can install it for itself"
+    reset()
+    sql("owner", "alter database owned set search_path = public, pg_catalog", "create table t (id int)", "create table heir () inherits (t)",
+        *[f"create function public.{name} returns text {trap}" for name in ("quote_ident(name)", "md5(text)", "format(text, regclass)")])
+    sql("postgres", "alter default privileges grant all on schemas to owner")
+    assert install().returncode == 0
+    sql("postgres", "grant all on all tables in schema leasehold to owner")
+    assert install().returncode == 0
+    refused("42501", lambda: sql("owner", overload))
+    refused("42501", lambda: sql("owner", *trigger))
+    sql("postgres", "select leasehold.protect('t')", "select leasehold.raise_floor(5)", "select leasehold.fence('r', 5)")
+    assert install().returncode == 0, "a protected table may belong to any role"
+    reset()
+
+
+def an_installation_that_cannot_connect_does_not_show_the_password():
+    for url in ["postgresql://u:s3cret@[::1/d", "postgresql://u:s3cret%zz@localhost/d", "postgresql://u:s3cret/x@localhost/d",
+                'postgresql://u:a"s3cret@[::1/d', "host=localhost password=a s3cret"]:
+        done = attempt(LEASEHOLD, "data", "install-sql", url)
+        assert done.returncode == 1 and "psql: error" in done.stderr and "s3cret" not in done.stderr, done
+
+
+def bad_arguments_are_refused_with_what_is_allowed(primary):
+    with primary.connect("app", autocommit=True) as app:
+        for arguments in [(None, 1, 0), ("", 1, 0), ("x" * 257, 1, 0), ("r", None, 0), ("r", 0, 0), ("r", -1, 0), ("r", 1, None), ("r", 1, -1)]:
+            assert "expected" in refused("22023", lambda: fence(app, *arguments)), arguments
+
+
+def random_writes_get_the_answers_of_the_store(primary, embedded):
+    store = store_rpc.StoreServiceStub(channel(embedded))
+    choose, seen, newest = random.Random(), {}, {}
+    with primary.connect("app", autocommit=True) as app:
+        for _ in range(3000):
+            write = (choose.choice("abc"), 1 + sum(newest.values()) // 300 + choose.randrange(3), choose.randrange(5))
+            request = store_pb.WriteRequest(resource="sql/" + write[0], token=write[1], sequence=write[2])
+            try:
+                revision = store.Write(request).revision
+                expected = "new" if revision > newest.get(write[0], 0) else "repeat"
+                newest[write[0]] = max(newest.get(write[0], 0), revision)
+            except grpc.RpcError as error:
+                expected = reason_of(error)
+            try:
+                answer = "new" if fence(app, *write) else "repeat"
+            except psycopg.Error as error:
+                answer = {"LH001": "STALE_TOKEN", "LH002": "STALE_SEQUENCE"}[error.sqlstate]
+            assert answer == expected, f"{write}: {answer}, and the store says {expected}"
+            seen[answer] = seen.get(answer, 0) + 1
+    assert len(seen) == 4 and min(seen.values()) > 20, seen
+
+
+def writers_that_sleep_between_all_steps_never_overwrite_a_later_holder(primary):
+    with primary.connect(autocommit=True) as admin:
+        admin.execute("create table history (number serial, token bigint)")
+        admin.execute("create table kept (id int primary key, token bigint)")
+        admin.execute("insert into kept values (1, 0)")
+        admin.execute("grant all on history, history_number_seq, kept to app")
+    tokens, lock, counts = iter(range(1, 1 << 30)), threading.Lock(), {"done": 0, "stale": 0}
+    deadline = time.monotonic() + PATIENCE
+
+    def work(seed):
+        choose = random.Random(seed)
+        pause = lambda: time.sleep(choose.random() * 0.01)
+        with primary.connect("app") as app:
+            while min(counts.values()) < 150 and time.monotonic() < deadline:
+                with lock:
+                    token = next(tokens)
+                try:
+                    pause()
+                    with app.transaction():
+                        fence(app, "history", token)
+                        before = app.execute("select token from kept").fetchone()[0]
+                        pause()
+                        assert before < token, (before, token)
+                        app.execute("update kept set token = %s", (token,))
+                        app.execute("insert into history (token) values (%s)", (token,))
+                    counts["done"] += 1
+                except psycopg.Error as error:
+                    assert error.sqlstate == "LH001", error
+                    counts["stale"] += 1
+
+    with ThreadPoolExecutor(12) as threads:
+        list(threads.map(work, range(12)))
+    with primary.connect() as admin:
+        written = [row[0] for row in admin.execute("select token from history order by number")]
+    assert written == sorted(written) and len(written) == counts["done"], "a later holder was overwritten"
+    assert counts["done"] > 50 and counts["stale"] > 50, counts
+
+
+def a_protected_table_changes_only_after_a_fence_that_succeeded(primary):
+    protect_accounts(primary)
+    with primary.connect("app", autocommit=True) as app:
+        insert = lambda: app.execute("insert into accounts values ('7', 1) on conflict (id) do update set balance = accounts.balance + 1")
+        for change in [insert, lambda: app.execute("truncate accounts"), lambda: app.execute("delete from accounts")]:
+            refused("LH004", change)
+        with app.transaction():
+            assert fence(app, "protected/7", 5, 1)
+            insert()
+        assert fence(app, "protected/autocommit", 5)
+        assert "autocommit" in refused("LH004", insert)
+        # A driver that goes on after the error, with a savepoint.
+        with app.transaction():
+            with app.transaction(force_rollback=True):
+                refused("LH001", lambda: fence(app, "protected/7", 4))
+            refused("LH004", insert)
+            raise psycopg.Rollback()
+        assert app.execute("select balance from accounts").fetchall() == [(1,)]
+
+
+def a_repeated_write_changes_nothing_in_any_order_of_fences_and_changes(primary):
+    new, repeat = "select leasehold.fence('order/new', 10)", "select leasehold.fence('order/repeat', 7, 1)"
+    change, undone = "update accounts set balance = balance", f"savepoint s; {new}; rollback to s"
+    released = lambda step: f"savepoint s; {step}; release s"
+    primary.sql(repeat)
+    with primary.connect("app") as app:
+        for steps in itertools.product([new, repeat, change, undone, released(repeat), released(change)], repeat=4):
+            changes = [at for at, step in enumerate(steps) if change in step]
+            is_allowed = not changes or new in steps[:changes[0]] and not any(repeat in step for step in steps)
+            execute = lambda: app.execute("; ".join(steps))
+            execute() if is_allowed else refused("LH004", execute)
+            app.rollback()
+
+
+def a_protected_table_does_not_change_through_its_parent_or_its_children(primary):
+    primary.sql("create table whole (id int) partition by list (id)", "create table one partition of whole for values in (1)",
+                "create table base (id int)", "create table heir () inherits (base)", "select leasehold.protect('one')")
+    refused("LH004", lambda: primary.sql("insert into whole values (1)"))
+    primary.sql(*[f"select leasehold.protect('{table}')" for table in ("whole", "one", "whole", "base")],
+                "create table later partition of whole for values in (2)")
+    for table in ("later", "heir"):
+        refused("LH004", lambda: primary.sql(f"insert into {table} values (2)"))
+        primary.sql("begin", "select leasehold.fence('whole', 1)", f"insert into {table} values (2)", "commit")
+        assert primary.sql(f"select id from {table}") == [(2,)]
+
+
+def the_file_is_installed_again_beside_an_open_transaction(primary):
+    with primary.connect() as app:
+        fence(app, "open", 1)
+        run(LEASEHOLD, "data", "install-sql", primary.url(), timeout=PATIENCE)
+
+
+def a_floor_and_a_repeated_write_wait_for_the_standby(primary, standby):
+    """The fifth wrong protocol answers a repeated write from the visible mark, although no standby has that mark."""
+    def cancelled_while_it_waits(statement):
+        thread = threading.Thread(target=lambda: primary.sql("set synchronous_commit = local", statement))
+        thread.start()
+        wait_for(lambda: primary.commits_that_wait() or not thread.is_alive(), "a commit that waits or ends")
+        cancelled = [primary.sql(f"select pg_cancel_backend({pid})") for pid in primary.commits_that_wait()]
+        thread.join()
+        return bool(cancelled)
+
+    write, wrong_repeat = "select leasehold.fence('w5', 5000, 1)", "select sequence from leasehold.mark where resource = 'w5'"
+    with standby.frozen():
+        assert cancelled_while_it_waits(write)
+        assert primary.sql(wrong_repeat) == [(1,)], "the wrong protocol acknowledges what only the primary has"
+        assert cancelled_while_it_waits(write)
+        assert cancelled_while_it_waits("select leasehold.raise_floor(2000)")
+
+
+def a_floor_is_seen_by_transactions_that_began_before_it(primary):
+    with primary.connect(autocommit=True) as admin, primary.connect("app") as early, primary.connect("app") as open_one:
+        early.isolation_level = psycopg.IsolationLevel.REPEATABLE_READ
+        early.execute("select 1 from accounts")
+        fence(open_one, "floor/open", 10)
+        raising = threading.Thread(target=lambda: admin.execute("select leasehold.raise_floor(1000)"))
+        raising.start()
+        wait_for(lambda: primary.sql("select 1 from pg_locks where mode = 'ExclusiveLock' and not granted"), "the floor to wait")
+        assert raising.is_alive(), "it waits for the open transaction"
+        open_one.commit()
+        raising.join()
+        refused("LH003", lambda: fence(early, "floor/early", 999))
+        early.rollback()
+        assert fence(early, "floor/early", 1000)
+        early.commit()
+        admin.execute("select leasehold.raise_floor(7)")
+        refused("LH003", lambda: fence(early, "floor/early2", 999))
+
+
+def the_recipe_in_python_works(primary, cluster):
+    pays(primary, cluster, LEASEHOLD, "lock", "account/7", "--", sys.executable, "-c", RECIPES.split("```python\n")[1].split("```")[0])
+
+
+def build_rust_programs():
+    """The unit tests of the store and its example `pay`, with the feature `postgres`.
+
+    The libraries of `cargo test --workspace` are reused only if they have the same features. The second package brings these
+    features, and has no library of its own to build. `--workspace` would build the simulator, too.
+    """
+    options = ["--locked", "--message-format=json", "-p", "leasehold-store", "-p", "leasehold-turmoil", "--features=leasehold-store/postgres"]
+    built = run("cargo", "test", "--no-run", "--lib", *options, cwd=ROOT) + run("cargo", "build", "--example=pay", *options, cwd=ROOT)
+    return {row["target"]["name"]: row["executable"] for row in json_rows(built) if row.get("executable")}
+
+
+def the_recipe_in_rust_works(primary, cluster, pay):
+    program = (ROOT / "crates" / "store" / "examples" / "pay.rs").read_text()
+    recipe = RECIPES.split("```rust,ignore\n")[1].split("```")[0]
+    assert recipe.split() == program[program.index("let lease"):program.index("Ok(())")].split(), "the document has another program"
+    primary.sql("create role app login", "create table accounts as select '7' as id, 0 as balance", "grant all on accounts to app")
+    protect_accounts(primary)
+    pays(primary, cluster, pay)
+
+
+def the_engine_answers_as_the_model_does(primary, unit_tests):
+    """The same suite as for the embedded engine, and the other unit tests that need the feature."""
+    results = run(unit_tests, "postgres::", env=os.environ | {"LEASEHOLD_TEST_POSTGRES": primary.url()}, cwd=ROOT / "crates" / "store")
+    assert "postgresql_answers_as_the_model_does ... ok" in results, results
