@@ -151,12 +151,15 @@ impl Validity {
         self.proof
     }
 
-    /// Replaces this validity with `newer` if `newer` ends later. Returns whether it was replaced.
+    /// Replaces this validity with `newer` if `newer` ends later. Returns whether it was replaced. The proof of the
+    /// grant stays in both cases, because an answer from before the grant has none and can still promise the later end.
     pub fn improve(&mut self, newer: Self, now: &Reading) -> bool {
         let better = newer.bound.remaining(now) > self.bound.remaining(now);
+        let proof = self.proof.or(newer.proof);
         if better {
             *self = newer;
         }
+        self.proof = self.proof.or(proof);
         better
     }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::{LeaseState, LostReason, Moment, Validity, proven_until};
 use leasehold_clock::Reading;
+use leasehold_types::GrantProof;
 use proptest::prelude::*;
 
 const fn ms(ms: u64) -> Duration {
@@ -48,6 +49,17 @@ fn the_latest_proven_bound_counts_whatever_the_order_of_answers() {
     assert!(validity.improve(late, &now));
     assert!(!validity.improve(early, &now), "an older answer changes nothing");
     assert_eq!(validity, late);
+}
+
+#[test]
+fn the_proof_of_a_grant_stays_beside_the_later_bound_of_an_answer_from_before_the_grant() {
+    let proof = Some(GrantProof::from_bytes([7; GrantProof::BYTES]));
+    let waiting = Validity::proven(at(0), ms(10_000), ms(10_000));
+    let held = Validity::proven(at(0), ms(9_000), ms(10_000)).with_proof(proof);
+    for (mut first, second) in [(waiting, held), (held, waiting)] {
+        first.improve(second, &at(100));
+        assert_eq!(first, waiting.with_proof(proof));
+    }
 }
 
 #[test]
