@@ -5,15 +5,14 @@
 //!
 //! [`docs/security.md`]: ../docs/security.md
 
-use std::collections::BTreeSet;
+mod every_message;
+
 use std::path::Path;
 use std::process::{Command, Output};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use leasehold_access::Right;
-use leasehold_access::rpcs::{self, Needs, Rpc};
 use leasehold_api::claim_number;
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
@@ -22,11 +21,8 @@ use leasehold_client::{
     TlsFiles,
 };
 use leasehold_types::FencingToken;
-use prost_types::FileDescriptorSet;
-use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Endpoint;
-use tonic::{Code, Request, Status};
-use tonic_prost::ProstCodec;
+use tonic::{Code, Request};
 
 use crate::harness::wire::{self, acquire, reason};
 use crate::harness::{Cluster, Options, PATIENCE, binary, text, wait_for};
@@ -131,67 +127,6 @@ fn connector(folder: &Path, client: &str) -> TlsConnector {
 
 fn channel(connector: &TlsConnector, address: &str) -> Channel {
     connector.connect_lazily(Endpoint::from_shared(format!("http://{address}")).unwrap())
-}
-
-/// Makes a call with a message whose first field is `resource`, as all calls about resources have it.
-async fn call(channel: Channel, rpc: &Rpc, resource: &str) -> Result<(), Status> {
-    let mut grpc = tonic::client::Grpc::new(channel);
-    grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
-    let path = PathAndQuery::try_from(format!("/{}", rpc.method)).unwrap();
-    let request = Request::new(pb::GetRequest { resource: resource.to_owned() });
-    let codec = ProstCodec::<pb::GetRequest, ()>::default();
-    let asked = grpc.server_streaming(request, path, codec);
-    tokio::time::timeout(PATIENCE, asked).await.unwrap()?.into_inner().message().await.map(drop)
-}
-
-#[test]
-fn the_table_of_rights_has_a_row_for_every_call() {
-    let all: FileDescriptorSet = prost::Message::decode(leasehold_api::DESCRIPTORS).unwrap();
-    let services = all.file.iter().flat_map(|file| {
-        file.service
-            .iter()
-            .map(|service| (format!("{}.{}", file.package(), service.name()), service))
-    });
-    let methods = services.flat_map(|(name, service)| {
-        service.method.iter().map(move |method| format!("{name}/{}", method.name()))
-    });
-    let methods: BTreeSet<String> = methods.collect();
-    assert!(methods.len() > 20);
-    assert_eq!(methods, rpcs::ALL.iter().map(|rpc| rpc.method.to_owned()).collect());
-}
-
-#[tokio::test]
-async fn every_call_needs_its_right() {
-    let files = Files::new();
-    let cluster = Cluster::start_with(1, files.options()).await;
-    let mut tried = 0;
-    for rpc in rpcs::ALL {
-        let (resource, needs) = match rpc.needs {
-            Needs::Nothing(_) => continue,
-            Needs::Resource(right) | Needs::Prefix(right) => ("secret/", right),
-            Needs::Server(right) => ("", right),
-            // `bob` has a right for something, which is enough.
-            Needs::AnyRight => ("", Right::Inspect),
-        };
-        let address = match rpc.method.contains(".store.") {
-            true => cluster.store_address(),
-            false => cluster.address(0),
-        };
-        let with = call(channel(&files.connector("ann"), address), rpc, resource).await;
-        let denied = with.as_ref().err().filter(|status| reason(status) == "NOT_ALLOWED");
-        assert!(denied.is_none(), "{}: {denied:?}", rpc.method);
-        let without = call(channel(&files.connector("bob"), address), rpc, resource).await;
-        if rpc.needs == Needs::AnyRight {
-            without.unwrap();
-            continue;
-        }
-        let refused = without.expect_err(rpc.method);
-        assert_eq!((refused.code(), &*reason(&refused)), (Code::PermissionDenied, "NOT_ALLOWED"));
-        assert!(refused.message().contains("cn:bob has no right to"), "{refused:?}");
-        assert!(refused.message().contains(needs.as_str()), "{refused:?}");
-        tried += 1;
-    }
-    assert!(tried >= 15, "{tried}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

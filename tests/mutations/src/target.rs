@@ -26,6 +26,7 @@ impl Target {
             // The tests of the command are at the top of the repository.
             let module = test.test.split("::").next().unwrap_or_default();
             files.push(root.join(format!("tests/e2e/{module}.rs")));
+            files.extend(sources(&root.join("tests/e2e").join(module)));
         } else {
             files.push(package.join(format!("tests/{}.rs", test.target)));
             files.extend(sources(&package.join("tests").join(&test.target)));

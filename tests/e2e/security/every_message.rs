@@ -1,0 +1,439 @@
+//! A table of all messages that a client can send, and the rights that they need. It follows `docs/security.md`, and not the
+//! table that the servers use.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::{Buf, BufMut, Bytes};
+use leasehold_access::rpcs;
+use leasehold_api::pb::admin::v1 as admin;
+use leasehold_api::pb::lease::v1 as pb;
+use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
+use leasehold_api::pb::lease::v1::session_request::Command;
+use leasehold_api::pb::store::v1 as store;
+use leasehold_client::Channel;
+use prost::Message;
+use prost_types::{FileDescriptorProto, FileDescriptorSet};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::UnboundedReceiverStream;
+use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
+use tonic::codegen::http::uri::PathAndQuery;
+use tonic::{Request, Status, Streaming};
+
+use super::{EVERYTHING, Files, channel};
+use crate::harness::wire::{self, acquire, reason};
+use crate::harness::{Cluster, PATIENCE};
+
+const RIGHTS: [&str; 6] = ["hold", "inspect", "read", "write", "force", "admin"];
+/// Longer than the test.
+const TTL: Duration = Duration::from_secs(3_600);
+const LEASES: &str = "leasehold.lease.v1.LeaseService";
+const SESSION: &str = "leasehold.lease.v1.LeaseService/Session";
+const WATCH: &str = "leasehold.lease.v1.LeaseService/Watch";
+const STORE: &str = "leasehold.store.v1.StoreService";
+const STREAMS: [&str; 2] = [SESSION, "leasehold.store.v1.StoreService/WriteStream"];
+/// The number of every request on a stream. It can be the same, because only one request is under way at a time.
+const ATTEMPT: u64 = 1;
+/// A note that only clients with the right `inspect` under the new rules may see.
+const LATE_NOTE: &str = "written after the change of the rules";
+
+#[derive(Clone, Copy, Debug)]
+enum Needs {
+    /// All these rights for the resource.
+    Rights(&'static [&'static str]),
+    Admin,
+    AnyRight,
+    /// The message is denied whatever the rules say, because its token or its proof is not the client's.
+    Impossible,
+}
+
+struct Row {
+    method: String,
+    message: Vec<u8>,
+    needs: Needs,
+}
+
+/// The leases that the messages name. None of them belongs to a client of the table.
+struct Leases {
+    cluster_id: String,
+    /// Belongs to `ann`. The clients present its proof to the store.
+    owned: pb::Lease,
+    shared: pb::Lease,
+    /// Belongs to everybody, because an anonymous client has acquired it.
+    public: pb::Lease,
+    /// A revision before these grants.
+    revision: u64,
+}
+
+fn table(leases: &Leases) -> Vec<Row> {
+    use Needs::{Admin, AnyRight, Impossible, Rights};
+    let Leases { cluster_id, owned, shared, public, revision } = leases;
+    let mut rows = Vec::new();
+    let mut row = |service: &str, method: &str, message, needs| {
+        rows.push(Row { method: format!("{service}/{method}"), message, needs });
+    };
+    let (resource, token) = (owned.resource.clone(), owned.token);
+    let renew =
+        |token| Command::Renew(pb::RenewRequest { tokens: vec![token], request_ids: vec![] });
+    let release = pb::ReleaseRequest { resource: resource.clone(), token, work_stopped: false };
+    let cancel = pb::CancelRequest { request_id: wire::request_id(), work_stopped: false };
+    let describe = pb::DescribeRequest { request_id: wire::request_id(), ..Default::default() };
+    for (command, needs) in [
+        (Command::Acquire(acquire(&resource, "held by ann", TTL)), Rights(&["hold"])),
+        (renew(public.token), Rights(&[])),
+        (renew(token), Impossible),
+        (Command::Release(release), Impossible),
+        (Command::Cancel(cancel), Rights(&[])),
+        (Command::Describe(describe), Rights(&[])),
+    ] {
+        let (method, message) = match &command {
+            Command::Acquire(it) => ("Acquire", it.encode_to_vec()),
+            Command::Renew(it) => ("Renew", it.encode_to_vec()),
+            Command::Release(it) => ("Release", it.encode_to_vec()),
+            Command::Cancel(it) => ("Cancel", it.encode_to_vec()),
+            Command::Describe(it) => ("Describe", it.encode_to_vec()),
+        };
+        row(LEASES, method, message, needs);
+        let on_stream = pb::SessionRequest { attempt: ATTEMPT, command: Some(command) };
+        row(LEASES, "Session", on_stream.encode_to_vec(), needs);
+    }
+    let inspect = Rights(&["inspect"]);
+    row(LEASES, "Get", pb::GetRequest { resource: resource.clone() }.encode_to_vec(), inspect);
+    let list = pb::ListRequest { prefix: "t/".into(), ..Default::default() };
+    row(LEASES, "List", list.encode_to_vec(), inspect);
+    for (prefix, exact) in [("t/", false), (&*public.resource, true)] {
+        let watch =
+            pb::WatchRequest { prefix: prefix.into(), after_revision: Some(*revision), exact };
+        row(LEASES, "Watch", watch.encode_to_vec(), inspect);
+    }
+
+    let (write, read) = (Rights(&["write"]), Rights(&["read", "write"]));
+    let changed = |change: fn(&mut pb::Lease)| {
+        let mut lease = owned.clone();
+        change(&mut lease);
+        lease
+    };
+    for (lease, to_write, to_read) in [
+        (owned.clone(), write, read),
+        (changed(|lease| lease.token += 100), Impossible, Impossible),
+        (changed(|lease| lease.proof.clear()), Impossible, Impossible),
+        (changed(|lease| lease.resource.push('2')), Impossible, Impossible),
+        (shared.clone(), Impossible, read),
+        (owned.clone(), write, read),
+    ] {
+        let pb::Lease { resource, token, proof, .. } = lease;
+        let write = wire::write(&resource, token, 0, "k", "v");
+        let (cluster_id, token) = (cluster_id.clone(), Some(token));
+        let write =
+            store::WriteRequest { cluster_id: cluster_id.clone(), proof: proof.clone(), ..write };
+        row(STORE, "Write", write.encode_to_vec(), to_write);
+        let on_stream = store::WriteStreamRequest { attempt: ATTEMPT, write: Some(write) };
+        row(STORE, "WriteStream", on_stream.encode_to_vec(), to_write);
+        let get = wire::read(&resource, "k");
+        let get = store::GetRequest {
+            token,
+            cluster_id: cluster_id.clone(),
+            proof: proof.clone(),
+            ..get
+        };
+        row(STORE, "Get", get.encode_to_vec(), to_read);
+        let list = store::ListRequest { resource, token, cluster_id, proof, ..Default::default() };
+        row(STORE, "List", list.encode_to_vec(), to_read);
+    }
+    row(STORE, "Get", wire::read(&resource, "k").encode_to_vec(), Rights(&["read"]));
+    let list = store::ListRequest { resource: resource.clone(), ..Default::default() };
+    row(STORE, "List", list.encode_to_vec(), Rights(&["read"]));
+    row(STORE, "Status", Vec::new(), AnyRight);
+    row("leasehold.lease.v1.ClusterService", "Status", Vec::new(), AnyRight);
+
+    // These requests change nothing even if they are allowed.
+    let operators = "leasehold.admin.v1.AdminService";
+    let force = admin::ForceReleaseRequest { resource, ..Default::default() };
+    row(operators, "ForceRelease", force.encode_to_vec(), Rights(&["force"]));
+    row(operators, "Ping", Vec::new(), AnyRight);
+    let transfer = admin::TransferLeaderRequest { to_node_id: u64::MAX };
+    row(operators, "TransferLeader", transfer.encode_to_vec(), Admin);
+    for method in ["Describe", "Found", "ChangeMembers", "Readdress", "Configure", "Backup"] {
+        row(operators, method, Vec::new(), Admin);
+    }
+    for method in ["Backup", "Adopt", "ResetMark"] {
+        row("leasehold.store.v1.StoreAdminService", method, Vec::new(), Admin);
+    }
+    rows
+}
+
+/// A client with its rule, its connections and its open streams.
+struct Visitor {
+    name: String,
+    resources: &'static str,
+    may: Vec<&'static str>,
+    node: Channel,
+    store: Channel,
+    streams: BTreeMap<String, (mpsc::UnboundedSender<Vec<u8>>, Streaming<Bytes>)>,
+    watches: Vec<Streaming<Bytes>>,
+    /// All bytes that the servers have sent to this client.
+    received: Vec<u8>,
+}
+
+/// Each right alone, everything but each right, and rules that miss the resources or the server as a whole.
+fn rules() -> Vec<(&'static str, Vec<&'static str>)> {
+    let others = |right| RIGHTS.into_iter().filter(|other| *other != right).collect();
+    let pairs = RIGHTS.into_iter().flat_map(|right| [("", vec![right]), ("", others(right))]);
+    let all = || RIGHTS.to_vec();
+    pairs.chain([("t/", all()), ("t", all()), ("", all()), ("", Vec::new())]).collect()
+}
+
+impl Visitor {
+    fn is_allowed(&self, needs: Needs) -> bool {
+        match needs {
+            Needs::Rights(rights) => {
+                rights.iter().all(|right| self.may.contains(right) && self.resources != "t")
+            }
+            Needs::Admin => self.may.contains(&"admin") && self.resources.is_empty(),
+            Needs::AnyRight => !self.may.is_empty(),
+            Needs::Impossible => false,
+        }
+    }
+
+    /// Sends a message, and returns whether it was denied. Streams stay open for the next message.
+    async fn is_denied(&mut self, Row { method, message, .. }: &Row) -> bool {
+        let start = self.received.len();
+        if let Err(status) = self.exchange(method, message.clone()).await {
+            assert_ne!(reason(&status), "", "{method}: {status:?}");
+            self.received.extend([status.message().as_bytes(), status.details()].concat());
+        }
+        let denials = ["NOT_ALLOWED", "NOT_OWNER", "BAD_PROOF"];
+        denials.iter().any(|denial| contains(&self.received[start..], denial.as_bytes()))
+    }
+
+    async fn exchange(&mut self, method: &str, message: Vec<u8>) -> Result<(), Status> {
+        let is_stream = STREAMS.contains(&method);
+        let (requests, mut answers) = match self.streams.remove(method) {
+            Some((requests, answers)) => {
+                requests.send(message).unwrap();
+                (Some(requests), answers)
+            }
+            None => {
+                let (requests, sent) = mpsc::unbounded_channel();
+                requests.send(message).unwrap();
+                let requests = is_stream.then_some(requests);
+                let server = if method.contains(".store.") { &self.store } else { &self.node };
+                let mut grpc = tonic::client::Grpc::new(server.clone());
+                grpc.ready().await.unwrap();
+                let path = PathAndQuery::try_from(format!("/{method}")).unwrap();
+                let sent = Request::new(UnboundedReceiverStream::new(sent));
+                (requests, grpc.streaming(sent, path, Raw).await?.into_inner())
+            }
+        };
+        while let Some(answer) = answers.message().await? {
+            self.received.extend(&answer);
+            let is_pushed =
+                method == SESSION && pb::SessionResponse::decode(answer).unwrap().attempt == 0;
+            if !is_pushed {
+                break;
+            }
+        }
+        match requests {
+            Some(requests) => drop(self.streams.insert(method.to_owned(), (requests, answers))),
+            None if method == WATCH => self.watches.push(answers),
+            None => {}
+        }
+        Ok(())
+    }
+
+    async fn read_until_release(&mut self) {
+        let (_, session) = self.streams.get_mut(SESSION).unwrap();
+        loop {
+            let answer = session.message().await.unwrap().unwrap();
+            self.received.extend(&answer);
+            if let Some(pb::session_response::Message::Pushed(event)) =
+                pb::SessionResponse::decode(answer).unwrap().message
+                && event.kind() == pb::EventKind::Released
+            {
+                return;
+            }
+        }
+    }
+
+    /// Reads the open watches until they show [`LATE_NOTE`] or end. Returns for each of them whether it showed the note.
+    async fn watches_go_on(&mut self) -> Vec<bool> {
+        let mut results = Vec::new();
+        for mut watch in self.watches.drain(..) {
+            let start = self.received.len();
+            let has_note = |received: &[u8]| contains(&received[start..], LATE_NOTE.as_bytes());
+            while !has_note(&self.received)
+                && let Ok(Some(events)) = watch.message().await
+            {
+                self.received.extend(&events);
+            }
+            results.push(has_note(&self.received));
+        }
+        results
+    }
+}
+
+fn contains(bytes: &[u8], part: &[u8]) -> bool {
+    bytes.windows(part.len()).any(|window| window == part)
+}
+
+/// Writes the access file, and waits until node and store use it.
+async fn install(files: &Files, cluster: &Cluster, visitors: &[Visitor]) {
+    let mut file = format!("[[rule]]\nprincipals = [\"anonymous\", \"cn:ann\"]\n{EVERYTHING}");
+    for Visitor { name, resources, may, .. } in visitors.iter().filter(|it| !it.may.is_empty()) {
+        file += &format!(
+            "[[rule]]\nprincipals = [\"cn:{name}\"]\nresources = [{resources:?}]\nmay = {may:?}\n"
+        );
+    }
+    files.write("access.toml", &file);
+    let rules = leasehold_access::Rules::read(file.as_bytes()).unwrap();
+    while wire::status(cluster.address(0)).await.is_none_or(|it| it.access_digest != rules.digest())
+        || wire::store_status(cluster.store_address())
+            .await
+            .is_none_or(|it| it.access_digest != rules.digest())
+    {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
+async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
+    tokio::time::timeout(PATIENCE, future).await.expect(what)
+}
+
+/// Each client sends each message. Then the clients exchange their rights, and go on with the same streams.
+#[tokio::test]
+async fn each_message_needs_its_right_and_no_answer_has_a_secret() {
+    let files = Files::new();
+    let names: Vec<String> = (0..rules().len()).map(|number| format!("v{number}")).collect();
+    files.make_certificates("certs", &names.iter().map(String::as_str).collect::<Vec<_>>());
+    let cluster = Cluster::start_with(1, files.options()).await;
+    let mut ann = LeaseServiceClient::new(channel(&files.connector("ann"), cluster.address(0)));
+    let mut anonymous = LeaseServiceClient::new(wire::channel(cluster.address(0)));
+    let first = ann.acquire(acquire("t/owned", "ann", TTL)).await.unwrap().into_inner();
+    let kind = pb::LeaseKind::Shared.into();
+    let shared = ann.acquire(pb::AcquireRequest { kind, ..acquire("t/shared", "ann", TTL) }).await;
+    let public = anonymous.acquire(acquire("t/public", "nobody", TTL)).await;
+    let [shared, public] = [shared, public].map(|it| it.unwrap().into_inner().lease.unwrap());
+    let (owned, revision) = (first.lease.unwrap(), first.revision - 1);
+    let leases = Leases { cluster_id: first.cluster_id, owned, shared, public, revision };
+    let table = table(&leases);
+    assert_has_every_message(&table);
+
+    let visitor = |(name, (resources, may)): (String, _)| Visitor {
+        node: channel(&files.connector(&name), cluster.address(0)),
+        store: channel(&files.connector(&name), cluster.store_address()),
+        name,
+        resources,
+        may,
+        streams: BTreeMap::new(),
+        watches: Vec::new(),
+        received: Vec::new(),
+    };
+    let mut visitors: Vec<Visitor> = names.into_iter().zip(rules()).map(visitor).collect();
+    let mut watches_ended = 0;
+    for round in 0..2 {
+        for (at, visitor) in visitors.iter_mut().enumerate() {
+            (visitor.resources, visitor.may) = rules().swap_remove(at ^ round);
+        }
+        soon("the new rules", install(&files, &cluster, &visitors)).await;
+        // An event for all watches.
+        let note = if round == 0 { "early" } else { LATE_NOTE }.to_owned();
+        let request_id = leases.public.request_id.clone();
+        anonymous.describe(pb::DescribeRequest { request_id, note, sequence: 0 }).await.unwrap();
+        for visitor in &mut visitors {
+            let who = format!("{:?} on {:?} in round {round}", visitor.may, visitor.resources);
+            for goes_on in soon("the watches", visitor.watches_go_on()).await {
+                assert_eq!(
+                    goes_on,
+                    visitor.is_allowed(Needs::Rights(&["inspect"])),
+                    "a watch, {who}"
+                );
+                watches_ended += usize::from(!goes_on);
+            }
+            // Only streams can remember old rights.
+            let rows = table.iter().filter(|row| round == 0 || STREAMS.contains(&&*row.method));
+            for row @ Row { method, needs, .. } in rows {
+                let is_denied = soon(method, visitor.is_denied(row)).await;
+                assert_eq!(
+                    !is_denied,
+                    visitor.is_allowed(*needs),
+                    "{method} needs {needs:?}, {who}"
+                );
+            }
+        }
+    }
+    assert!(watches_ended > 0);
+    // All sessions have renewed this lease by its token, so the node pushes its end to them.
+    let request_id = leases.public.request_id.clone();
+    anonymous.cancel(pb::CancelRequest { request_id, work_stopped: false }).await.unwrap();
+    for visitor in &mut visitors {
+        soon("the end of the lease", visitor.read_until_release()).await;
+    }
+
+    let all = [&leases.owned, &leases.shared, &leases.public];
+    let key = Bytes::from(vec![0xa1; 32]);
+    for secret in all.iter().flat_map(|lease| [&lease.request_id, &lease.proof]).chain([&key]) {
+        let digits: String = secret.iter().map(|byte| format!("{byte:02x}")).collect();
+        for Visitor { name, received, .. } in &visitors {
+            let has_it = contains(received, secret) || contains(received, digits.as_bytes());
+            assert!(!has_it, "{name} got the secret {digits}");
+        }
+    }
+}
+
+/// Compares this table and that of the servers with the proto files.
+fn assert_has_every_message(table: &[Row]) {
+    let all = FileDescriptorSet::decode(leasehold_api::DESCRIPTORS).unwrap().file;
+    let methods_of = |file: &FileDescriptorProto| -> Vec<String> {
+        let services = file.service.iter();
+        let methods =
+            services.flat_map(|it| it.method.iter().map(|method| (it.name(), method.name())));
+        methods.map(|(service, method)| format!("{}.{service}/{method}", file.package())).collect()
+    };
+    let methods: BTreeSet<String> = all.iter().flat_map(methods_of).collect();
+    assert_eq!(methods, table.iter().map(|row| row.method.clone()).collect());
+    assert_eq!(methods, rpcs::ALL.iter().map(|rpc| rpc.method.to_owned()).collect());
+    let mut messages = all.iter().flat_map(|file| &file.message_type);
+    let fields = &messages.find(|message| message.name() == "SessionRequest").unwrap().field;
+    let commands = fields.iter().filter(|field| field.oneof_index.is_some());
+    let sessions = table.iter().filter(|row| row.method == SESSION);
+    // The first two bytes are the attempt, and the third one has the number of the command's field.
+    let sent: BTreeSet<i32> = sessions.map(|row| i32::from(row.message[2] >> 3)).collect();
+    assert_eq!(sent, commands.map(|field| field.number()).collect());
+}
+
+/// A codec that passes the bytes of messages on, so that the test sees all fields.
+struct Raw;
+
+impl Codec for Raw {
+    type Encode = Vec<u8>;
+    type Decode = Bytes;
+    type Encoder = Self;
+    type Decoder = Self;
+
+    fn encoder(&mut self) -> Self {
+        Self
+    }
+
+    fn decoder(&mut self) -> Self {
+        Self
+    }
+}
+
+impl Encoder for Raw {
+    type Item = Vec<u8>;
+    type Error = Status;
+
+    fn encode(&mut self, message: Vec<u8>, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        buffer.put_slice(&message);
+        Ok(())
+    }
+}
+
+impl Decoder for Raw {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
+        Ok(Some(buffer.copy_to_bytes(buffer.remaining())))
+    }
+}
