@@ -39,6 +39,11 @@ impl Protection {
         Ok(Self { access, grants, accepts_plain_text })
     }
 
+    /// As [`Self::load`], for a simulator, which has no files.
+    pub fn new(rules: Option<Reloaded<Rules>>, keys: Option<Reloaded<GrantKeys>>) -> Self {
+        Self { access: Access(rules), grants: Grants(keys), accepts_plain_text: false }
+    }
+
     /// Adds the proof to a lease that a node grants. A client that has not presented the request id gets none.
     pub fn prove(&self, cluster_id: Option<&ClusterId>, claim: &mut ClaimAnswer) {
         if let (Standing::Held { token }, Some(cluster_id)) = (claim.standing, cluster_id)

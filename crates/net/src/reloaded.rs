@@ -81,6 +81,13 @@ impl<T: Send + Sync + 'static> Reloaded<T> {
     }
 }
 
+/// For a simulator, which has no files and sends the values itself.
+impl<T> From<watch::Receiver<Arc<T>>> for Reloaded<T> {
+    fn from(newest: watch::Receiver<Arc<T>>) -> Self {
+        Self { newest }
+    }
+}
+
 // Written by hand, because a derived `Clone` would require `T: Clone`.
 impl<T> Clone for Reloaded<T> {
     fn clone(&self) -> Self {

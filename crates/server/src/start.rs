@@ -219,10 +219,11 @@ pub fn lease_service<RT: AsyncRuntime>(
     changes: broadcast::Receiver<Arc<Change>>,
     config: &Config,
     stopping: &Stopping,
+    protection: Protection,
 ) -> (Routes, [BoxFuture<'static, ()>; 3]) {
     let started = Started { node, incarnation: 1, feed: Feed::new(changes) };
     let (health, _) = health_reporter();
-    let (services, background) = services(started, config, stopping, Protection::default(), health);
+    let (services, background) = services(started, config, stopping, protection, health);
     (with_services(Routes::default(), services).prepare(), background.map(|(_, task)| task))
 }
 

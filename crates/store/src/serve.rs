@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt};
 use leasehold_api::pb::store::v1::store_admin_service_server::StoreAdminServiceServer;
-use leasehold_api::pb::store::v1::store_service_server::{StoreService, StoreServiceServer};
+use leasehold_api::pb::store::v1::store_service_server::StoreServiceServer;
 use leasehold_host::{
     CannotListen, Port, PortEnded, Protection, Stopping, common_services, end_health_checks,
     listen, stopping,
@@ -13,6 +13,7 @@ use leasehold_host::{
 use leasehold_net::{Incoming, LoadError, Terms, TooFewFiles, connections_within_files};
 use leasehold_types::with_causes;
 use tonic::server::NamedService;
+use tonic::service::Routes;
 use tracing::{info, warn};
 
 use crate::config::Config;
@@ -189,10 +190,7 @@ fn serve_store<'a>(
         let (health, routes) = common_services();
         health.set_serving::<StoreServiceServer<Service>>().await;
         let access = protection.access.rules();
-        let service = Service::new(store.clone(), protection, stopping);
-        let routes = routes.add_service(StoreAdminServiceServer::new(service.clone())).add_service(
-            StoreServiceServer::new(service).max_decoding_message_size(MESSAGE_BYTES_MAX),
-        );
+        let routes = with_services(routes, Service::new(store.clone(), protection, stopping));
         let terms = Terms {
             connections_max: connections_within_files()?.min(CONNECTIONS_MAX),
             streams_per_connection_max: STREAMS_PER_CONNECTION_MAX,
@@ -217,9 +215,15 @@ fn serve_store<'a>(
     .boxed()
 }
 
-/// The service of an open store, for a simulator that carries the calls itself.
-pub fn store_service(store: &Store, stopping: Stopping) -> impl StoreService + Clone {
-    Service::new(store.clone(), Protection::default(), stopping)
+/// The services of an open store, for a simulator that carries the calls itself.
+pub fn store_service(store: &Store, protection: Protection, stopping: Stopping) -> Routes {
+    with_services(Routes::default(), Service::new(store.clone(), protection, stopping)).prepare()
+}
+
+fn with_services(routes: Routes, service: Service) -> Routes {
+    let data =
+        StoreServiceServer::new(service.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
+    routes.add_service(StoreAdminServiceServer::new(service)).add_service(data)
 }
 
 /// Closes the store, and returns the error that came first.

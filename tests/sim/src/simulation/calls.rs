@@ -7,6 +7,7 @@
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
@@ -25,6 +26,7 @@ use tonic::transport::Endpoint;
 use super::mutations::Bug;
 use super::network::{Connection, Network, PipeEnd, Place, Session, pipe};
 use super::process::SimProcesses;
+use super::security::Tap;
 
 /// A part of a request or a response.
 pub(crate) enum Part {
@@ -41,6 +43,7 @@ pub(crate) struct Call {
     body: UnboundedReceiver<Part>,
     response: PipeEnd<Part>,
     client_waits: UnboundedReceiver<()>,
+    tap: Option<Arc<Tap>>,
 }
 
 /// Connects a client's machine to servers. The host name says which: `client-3` is the address of node 3 for
@@ -126,16 +129,18 @@ impl Service<http::Request<Body>> for Wire {
             let (sending, request_body) = pipe(&network, from, from, to);
             let (response, mut parts) = pipe(&network, from, to, from);
             let (waits, client_waits) = pipe(&network, from, from, to);
-            let call = Call { from, head, body: request_body, response, client_waits };
+            let tap = network.security().and_then(|it| it.tap(from, to, head.uri.path()));
+            let call = Call { from, head, body: request_body, response, client_waits, tap };
             if !network.dial(from, to, Box::new(call)).await {
                 return Err(refused());
             }
-            drop(SimProcesses::spawn(send(body, sending, None)));
+            drop(SimProcesses::spawn(send(body, sending, None, None)));
             match parts.recv().await {
                 Some(Part::Head(head)) => {
                     let session = is_session.then(|| network.begin_session(from, to));
                     let open = Some((waits, session));
-                    let body = Arriving { parts, is_over: false, bug: None, _open: open };
+                    let body =
+                        Arriving { parts, is_over: false, bug: None, tap: None, _open: open };
                     Ok(http::Response::from_parts(*head, Body::new(body)))
                 }
                 _ => Err(broken()),
@@ -146,7 +151,7 @@ impl Service<http::Request<Body>> for Wire {
 }
 
 /// Sends a body, frame by frame.
-async fn send(body: Body, mut pipe: PipeEnd<Part>, bug: Option<Bug>) {
+async fn send(body: Body, mut pipe: PipeEnd<Part>, bug: Option<Bug>, tap: Option<Arc<Tap>>) {
     let mut body = pin!(body);
     while let Some(frame) = poll_fn(|context| body.as_mut().poll_frame(context)).await {
         // After an error, the pipe ends without `Part::End`.
@@ -155,6 +160,10 @@ async fn send(body: Body, mut pipe: PipeEnd<Part>, bug: Option<Bug>) {
             Some(bug) => frame.map_data(|data| bug.response(data)),
             None => frame,
         };
+        if let Some(tap) = &tap {
+            frame.data_ref().inspect(|data| tap.response(data));
+            frame.trailers_ref().inspect(|trailers| tap.headers(trailers));
+        }
         if !pipe.send(Part::Frame(frame)) {
             return;
         }
@@ -167,6 +176,7 @@ struct Arriving {
     parts: UnboundedReceiver<Part>,
     is_over: bool,
     bug: Option<Bug>,
+    tap: Option<Arc<Tap>>,
     /// At the client, what shows that it still waits.
     _open: Option<(PipeEnd<()>, Option<Session>)>,
 }
@@ -184,6 +194,10 @@ impl http_body::Body for Arriving {
         }
         let part = ready!(self.parts.poll_recv(context));
         if let Some(Part::Frame(frame)) = part {
+            let frame = match &self.tap {
+                Some(tap) => frame.map_data(|data| tap.request(data)),
+                None => frame,
+            };
             let frame = match &self.bug {
                 Some(bug) => frame.map_data(|data| bug.request(data)),
                 None => frame,
@@ -203,17 +217,22 @@ pub(crate) async fn answer<S>(mut service: S, call: Call, connection: u64, bug: 
 where
     S: Service<http::Request<Body>, Response = http::Response<Body>, Error = Infallible>,
 {
-    let Call { from, head, body: parts, mut response, mut client_waits } = call;
+    let Call { from, head, body: parts, mut response, mut client_waits, tap } = call;
     if let Some(bug) = &bug {
         bug.called(head.uri.path());
     }
-    let body = Arriving { parts, is_over: false, bug: bug.clone(), _open: None };
+    let body = Arriving { parts, is_over: false, bug: bug.clone(), tap: tap.clone(), _open: None };
     let mut request = http::Request::from_parts(head, Body::new(body));
     let caller = match from {
         Place::Client(id) => Caller::from_number(id),
         Place::Node(_) | Place::Store => Caller::NODE,
     };
+    let requester = tap.as_ref().map(|tap| tap.requester());
+    let caller = requester.as_ref().and_then(|it| it.principal.caller()).unwrap_or(caller);
     request.extensions_mut().insert(Source { caller, connection });
+    if let Some(requester) = requester {
+        request.extensions_mut().insert(requester);
+    }
     let answering = async {
         let Ok(answer) = service.call(request).await;
         let answer = match &bug {
@@ -221,8 +240,9 @@ where
             None => answer,
         };
         let (head, body) = answer.into_parts();
+        tap.as_ref().inspect(|tap| tap.headers(&head.headers));
         response.send(Part::Head(Box::new(head)));
-        send(body, response, bug.clone()).await;
+        send(body, response, bug.clone(), tap).await;
     };
     tokio::select! {
         biased;

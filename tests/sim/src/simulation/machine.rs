@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use leasehold_core::{Answer, Command, LeaseState};
 use leasehold_disk::{BootId, Disk, DiskId, Identity};
-use leasehold_host::{LogConfig, LogFormat, PortSecurity};
+use leasehold_host::{LogConfig, LogFormat, PortSecurity, Protection};
 use leasehold_raft::transport::PeerHandler;
 use leasehold_raft::{AsyncRuntime, Change, Member, Node, NodeConfig, Role};
 use leasehold_server::{Config, LimitsSection, TimingSection, lease_service};
@@ -24,6 +24,7 @@ use super::mutations::Bug;
 use super::network::{Knock, Network, Place};
 use super::plan::Mutation;
 use super::process::{self, Pid, SimProcesses, WORLD};
+use super::security;
 use super::seen::{Reporter, Seen, StateSeen};
 use super::transport::Port;
 
@@ -83,7 +84,8 @@ pub(crate) async fn run(boot: Boot) {
                 process::spawn_in(pid, count_late(node.clone(), clocks, late));
             }
             reporter.say(Seen::Booted { node: id, outcome: Ok(node.clone()) });
-            serve_clients(node, for_clients, &config, knocks, mutation).await;
+            let protection = security::protection(&network, Place::Node(id), pid);
+            serve_clients(node, for_clients, &config, protection, knocks, mutation).await;
         }
     }
 }
@@ -116,11 +118,12 @@ async fn serve_clients(
     node: Node<SimProcesses>,
     changes: broadcast::Receiver<Arc<Change>>,
     config: &Config,
+    protection: Protection,
     mut knocks: mpsc::UnboundedReceiver<Knock>,
     mutation: Option<Mutation>,
 ) {
     let (_stopper, stopping) = leasehold_host::stopping();
-    let (service, tasks) = lease_service(node.clone(), changes, config, &stopping);
+    let (service, tasks) = lease_service(node.clone(), changes, config, &stopping, protection);
     tasks.into_iter().for_each(|task| drop(SimProcesses::spawn(task)));
     let (memory, mut connection) = (Arc::default(), 0);
     while let Some(knock) = knocks.recv().await {

@@ -6,7 +6,7 @@
 //!
 //! Reading order: `plan` (what a seed decides), `world` (machines and main loop), `faults`, `calls` (gRPC
 //! over the simulated network), `seen` (all events), `oracles` (the checks of each event), `healing` (the
-//! checks after the faults), `slow` (runs that check progress during slowness).
+//! checks after the faults), `security` (access rules and secrets), `slow` (runs that check progress during slowness).
 //!
 //! The same seed always gives the same run. There is one thread and no real time, each purpose has its own
 //! seeded random generator, and no iteration order depends on the machine.
@@ -41,6 +41,7 @@ mod report;
 mod run;
 pub(crate) mod running;
 mod scale;
+mod security;
 mod seen;
 mod slow;
 mod store;

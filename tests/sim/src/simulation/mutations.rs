@@ -35,6 +35,8 @@ pub(crate) struct Memory {
     old_marks: BTreeMap<String, (u64, u64)>,
     /// The first answer to a Get of each resource.
     reads: BTreeMap<String, lease::GetResponse>,
+    /// The last request id in a session.
+    request_id: Bytes,
 }
 
 impl Memory {
@@ -108,6 +110,7 @@ impl Bug {
             Some(Command::Renew(renew)) => renew.request_ids.as_slice(),
             _ => return,
         };
+        lock(&self.memory).request_id = ids.last().cloned().unwrap_or_default();
         let ids = ids.iter().filter_map(|id| RequestId::from_slice(id).ok());
         lock(&self.call).claims.extend(ids);
     }
@@ -153,6 +156,13 @@ impl Bug {
                     let first =
                         lock(&self.memory).reads.entry(resource).or_insert(got.clone()).clone();
                     *got = first;
+                })
+            }
+            "Watch" if self.mutation == Mutation::WatchesShowARequestId => {
+                rewrite(data, |watched: &mut lease::WatchResponse| {
+                    for event in &mut watched.events {
+                        event.request_id = lock(&self.memory).request_id.clone();
+                    }
                 })
             }
             _ => data,
@@ -254,7 +264,10 @@ const fn is_of_store(mutation: Mutation) -> bool {
 }
 
 /// Changes all messages in a frame. The gRPC library puts only whole messages into a frame.
-fn rewrite<M: prost::Message + Default>(mut data: Bytes, mut change: impl FnMut(&mut M)) -> Bytes {
+pub(super) fn rewrite<M: prost::Message + Default>(
+    mut data: Bytes,
+    mut change: impl FnMut(&mut M),
+) -> Bytes {
     let mut changed = BytesMut::with_capacity(data.len());
     while data.has_remaining() {
         let (is_compressed, length) = (data.get_u8(), data.get_u32() as usize);
@@ -266,7 +279,7 @@ fn rewrite<M: prost::Message + Default>(mut data: Bytes, mut change: impl FnMut(
     changed.freeze()
 }
 
-fn put(frame: &mut BytesMut, is_compressed: u8, message: &[u8]) {
+pub(super) fn put(frame: &mut BytesMut, is_compressed: u8, message: &[u8]) {
     frame.put_u8(is_compressed);
     frame.put_u32(u32::try_from(message.len()).expect("a message is shorter than 4 GiB"));
     frame.put_slice(message);

@@ -23,6 +23,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::delays::{Delays, Slowness};
 use super::process::{self, Pid, WORLD, true_time};
+use super::security::Security;
 
 /// A sender or receiver of messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -112,6 +113,7 @@ struct State {
     /// The two ends of each open session.
     sessions: BTreeMap<u64, (Place, Place)>,
     sessions_begun: u64,
+    security: Option<Security>,
 }
 
 /// What a listener receives when a client connects. Each listener knows the types that it accepts.
@@ -140,6 +142,7 @@ impl Network {
             doors: BTreeMap::new(),
             sessions: BTreeMap::new(),
             sessions_begun: 0,
+            security: None,
         };
         Self { state: Arc::new(Mutex::new(state)) }
     }
@@ -151,6 +154,15 @@ impl Network {
     /// The counts so far.
     pub(crate) fn did(&self) -> Did {
         self.state().did
+    }
+
+    /// Gives rules and keys to the servers that start from now on, and checks all calls to them.
+    pub(crate) fn set_security(&self, security: Option<Security>) {
+        self.state().security = security;
+    }
+
+    pub(crate) fn security(&self) -> Option<Security> {
+        self.state().security.clone()
     }
 
     pub(crate) fn set_weather(&self, weather: Weather) {

@@ -169,6 +169,12 @@ pub enum Mutation {
     EventsNameAnotherClaim,
     /// A node does not tell its clients who leads.
     LeaderIsNotNamed,
+    /// Servers keep the access rules with which they started.
+    ServersKeepOldRules,
+    /// The store checks no proofs.
+    StoreChecksNoProofs,
+    /// A watch shows the request id of the last claim.
+    WatchesShowARequestId,
 }
 
 impl Mutation {
@@ -187,6 +193,9 @@ impl Mutation {
             Self::ClientNeverEnds => Some("L6"),
             Self::EventsNameAnotherClaim => Some("L8"),
             Self::LeaderIsNotNamed => Some("L9"),
+            Self::ServersKeepOldRules => Some("A1"),
+            Self::StoreChecksNoProofs => Some("A2"),
+            Self::WatchesShowARequestId => Some("A3"),
             _ => None,
         }
     }
@@ -359,6 +368,14 @@ impl Plan {
     /// Whether the services of the nodes keep all recent events. With small limits, they may lose some.
     pub(crate) fn keeps_events(&self) -> bool {
         self.behind_max == self.limits.feed_lag_max
+    }
+
+    /// Whether the servers check rights and proofs. They do not beside bugs that change tokens in messages, because the
+    /// proofs would not fit.
+    pub(crate) fn is_protected(&self) -> bool {
+        let is_drawn = random::stream(self.seed, "protection").u8(0..5) > 0;
+        let by_bug = |bug: Mutation| bug.aims_at().is_some_and(|oracle| oracle.starts_with('A'));
+        self.slow.is_none() && self.mutation.map_or(is_drawn, by_bug)
     }
 
     /// The end of every resource name.

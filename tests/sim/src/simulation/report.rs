@@ -60,6 +60,17 @@ const EXPECTED: [(&str, u64); 31] = [
     ("members replaced", 80),
     ("nodes that noticed their removal", 20),
 ];
+/// The same for access rules and proofs, in ordinary runs only.
+const EXPECTED_SECURITY: [(&str, u64); 8] = [
+    ("rule changes", 30_000),
+    ("hostile messages served", 30_000),
+    ("denials", 50_000),
+    ("denials on open streams", 10_000),
+    ("rights withdrawn under watches", 2_000),
+    ("rights withdrawn under waiting claims", 300),
+    ("bad proofs refused", 5_000),
+    ("tokens of others refused", 4_000),
+];
 /// The same for slowness and firewalls, in ordinary runs and in slow worlds.
 const EXPECTED_SLOWNESS: [(&str, u64); 5] = [
     ("slow syncs", 5_000),
@@ -177,6 +188,7 @@ impl Figures {
         let is_slow = self.of("slow worlds") > 0;
         let expected = if is_slow { &EXPECTED_IN_SLOW_WORLDS[..] } else { &EXPECTED };
         let counts = expected.iter().chain(&EXPECTED_SLOWNESS);
+        let counts = counts.chain(EXPECTED_SECURITY.iter().filter(|_| !is_slow));
         let counts = counts.map(|(what, often)| (*what, self.of(what), least(*often)));
         let faults = FaultClass::all()
             .filter(|_| !is_slow)

@@ -4,7 +4,6 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use leasehold_api::pb::store::v1::store_service_server::StoreServiceServer;
 use leasehold_raft::AsyncRuntime;
 use leasehold_store::{Config, Execution, Store, store_service};
 use leasehold_types::with_causes;
@@ -15,6 +14,7 @@ use super::mutations::{Bug, Memory};
 use super::network::{Network, Place};
 use super::plan::Mutation;
 use super::process::{Pid, SimProcesses};
+use super::security;
 use super::seen::{Reporter, Seen};
 
 pub(crate) struct Boot {
@@ -41,7 +41,8 @@ pub(crate) async fn run(boot: Boot) {
         Err(error) => return reporter.say(Seen::StoreFailed { why: with_causes(&error) }),
     };
     let (_stopper, stopping) = leasehold_host::stopping();
-    let service = StoreServiceServer::new(store_service(&store, stopping));
+    let service =
+        store_service(&store, security::protection(&network, Place::Store, pid), stopping);
     let mut knocks = network.listen(Place::Store, pid);
     let failed = store.clone();
     let fails = reporter.clone();

@@ -27,6 +27,7 @@ use super::plan::{FaultClass, Mutation, Plan};
 use super::process::{self, Pid, SimProcesses, true_time};
 use super::random;
 use super::report::Figures;
+use super::security::Security;
 use super::seen::{Reporter, Seen};
 use super::store::StoreFile;
 use super::story::Story;
@@ -127,6 +128,7 @@ pub(crate) struct World {
     pub(crate) story: Story,
     pub(crate) progress: Arc<Progress>,
     pub(crate) operator: Operator,
+    pub(crate) security: Option<Security>,
     seen: mpsc::UnboundedReceiver<(Duration, Seen)>,
     court: Court,
     pub(crate) agenda: BTreeMap<(Duration, u64), Due>,
@@ -161,6 +163,7 @@ impl World {
             look_at_disks_from: 1,
             progress: Arc::default(),
             operator: Operator::new(&plan),
+            security: plan.is_protected().then(|| Security::new(&plan, reporter.clone())),
             plan,
             chance,
             reporter,
@@ -172,6 +175,7 @@ impl World {
     /// Starts everything, causes faults for the planned time, repairs everything, and checks that the cluster
     /// recovers.
     pub(crate) async fn run(&mut self) -> Result<(), Violation> {
+        self.protect();
         self.people();
         if let Some(world) = self.plan.slow {
             let held = self.be_slow(world).await;
@@ -186,6 +190,7 @@ impl World {
         held?;
         let healed = self.heal().await;
         self.count_log_files();
+        self.count_security();
         healed
     }
 
@@ -298,13 +303,14 @@ impl World {
             let due = entry.remove();
             self.perform(due);
         }
-        Ok(())
+        self.security.as_ref().map_or(Ok(()), Security::verdict)
     }
 
     pub(crate) fn see(&mut self, at: Duration, seen: Seen) -> Result<(), Violation> {
         self.story.tell(at, &seen);
         self.figures.see(&seen);
         self.court.see(at, &seen)?;
+        self.show_security(&seen);
         match seen {
             Seen::Applied { change, .. } => self.look_at_disks(at, &change)?,
             Seen::Booted { node, outcome: Ok(handle) } => {

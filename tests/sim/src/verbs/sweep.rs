@@ -109,6 +109,13 @@ fn in_one_line(figures: &Figures, failures: u64, took: Duration) -> serde_json::
         "member_changes": figures.of("changes of members"),
         "snapshots_installed": figures.of("snapshots installed"),
         "torn_tails_cut": figures.of("torn tails cut"),
+        "rule_changes": figures.of("rule changes"),
+        "denials": figures.of("denials"),
+        "denials_on_open_streams": figures.of("denials on open streams"),
+        "withdrawals_under_watches": figures.of("rights withdrawn under watches"),
+        "withdrawals_under_waiting_claims": figures.of("rights withdrawn under waiting claims"),
+        "bad_proofs_refused": figures.of("bad proofs refused"),
+        "foreign_tokens_refused": figures.of("tokens of others refused"),
         "failures": failures,
     })
 }

@@ -31,6 +31,7 @@ use super::network::Place;
 use super::oracles::Violation;
 use super::plan::{Mutation, Trial};
 use super::process::{self, SimProcesses, true_time};
+use super::security;
 use super::seen::{Seen, StateSeen};
 use super::world::{Machine, World};
 
@@ -112,7 +113,8 @@ impl World {
 
     /// Checks that each client that has a session has one with the leader.
     fn clients_have_found(&self, leader: Option<Place>) -> Result<(), Violation> {
-        let sessions = self.network.sessions();
+        let mut sessions = self.network.sessions();
+        sessions.retain(|(client, _)| !security::is_hostile(*client));
         let has_found =
             |client| sessions.iter().any(|(other, node)| *other == client && Some(*node) == leader);
         match sessions.iter().find(|(client, _)| !has_found(*client)) {

@@ -11,6 +11,7 @@ use leasehold_raft::AppliedBatch;
 use leasehold_types::{EventKind, FencingToken, ResourceName};
 
 use super::Oracle;
+use crate::simulation::security::CONTESTED;
 use crate::simulation::seen::Seen;
 use leasehold_history::record::Record;
 
@@ -103,6 +104,8 @@ impl Oracle for AnswersSoon {
                 self.events.insert(event.revision.0, at);
             }
             match event.kind {
+                // Hostile clients record nothing.
+                EventKind::Granted { .. } if event.resource.as_str().starts_with(CONTESTED) => {}
                 EventKind::Granted { token, .. } => {
                     self.grants.insert(token, (at, event.resource.clone()));
                 }

@@ -1,0 +1,251 @@
+//! Access rules, proofs and secrets in ordinary runs.
+//!
+//! Every client has a principal. The access file changes every few seconds, and each server reloads it at its own time. The
+//! honest clients always keep their rights. Those of the [`hostile`] clients come and go. A [`Tap`] at the server's end of
+//! each call shows all bytes to the [`monitor`], which checks:
+//!
+//! * A1: each message is served if the rules allow it, and denied if they do not. A denied message has no effect.
+//! * A2: the store accepts a token only with the proof of its grant.
+//! * A3: an answer contains a secret only if its call has presented the secret, or the request id of the proven lease.
+//! * A4: only the owner of a lease can use its token.
+//! * A5: in a repaired cluster, watches and waiting claims end soon after their right.
+//!
+//! Deliberately absent: TLS and the header with the bearer token. Tests with real processes cover those.
+
+mod hostile;
+mod messages;
+mod monitor;
+mod rules;
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use leasehold_access::{BearerHash, GrantKeys, Principal, Rules};
+use leasehold_api::pb::store::v1 as store;
+use leasehold_host::Protection;
+use leasehold_net::Requester;
+use leasehold_raft::Change;
+use tokio::sync::watch;
+use tonic::codegen::http::HeaderMap;
+
+use super::mutations::rewrite;
+use super::network::{Network, Place};
+use super::oracles::Violation;
+use super::plan::{Mutation, Plan};
+use super::process::{self, Pid, true_time};
+use super::random;
+use super::seen::{Reporter, Seen};
+use super::world::World;
+use messages::Method;
+use monitor::Monitor;
+use rules::{BEARER_TOKEN, Model};
+
+/// The prefix of all resources that hostile clients can get the right to change.
+pub(crate) const CONTESTED: &str = "open/";
+
+/// The keys for proofs. Every server has both, and nodes differ in the first one, as during an exchange of keys.
+const KEYS: [&str; 2] = [
+    "6f1d0c7be2a94583b7d5a0e1c3f29468d01b5e7a9c2f4d6883a1b0c9e7d5f321",
+    "c48e2b19d7f06a35915e8c0b4a7d3f62e9b1058c7a4d2f6e30b9a8c1d5e7f204",
+];
+
+/// After this time in a repaired cluster, the hostile clients lose all rights, so that A5 has something to check.
+const LOCKOUT_AFTER: Duration = Duration::from_millis(2_500);
+
+pub(crate) fn is_hostile(place: Place) -> bool {
+    rules::HOSTILE.iter().any(|(client, _)| place == Place::Client(*client))
+}
+
+/// The rules and the monitor of a run. Clones share the monitor.
+#[derive(Clone)]
+pub(crate) struct Security {
+    seed: u64,
+    mutation: Option<Mutation>,
+    reporter: Reporter,
+    monitor: Arc<Mutex<Monitor>>,
+}
+
+impl Security {
+    pub(crate) fn new(plan: &Plan, reporter: Reporter) -> Self {
+        let mut monitor = Monitor::default();
+        for secret in [KEYS[0], KEYS[1], rules::BEARER_SHA256] {
+            let bytes: Option<[u8; 32]> = leasehold_types::from_hex(secret);
+            monitor.keep_secret("a key", &bytes.expect("64 hexadecimal digits"));
+        }
+        let monitor = Arc::new(Mutex::new(monitor));
+        Self { seed: plan.seed, mutation: plan.mutation, reporter, monitor }
+    }
+
+    fn monitor(&self) -> MutexGuard<'_, Monitor> {
+        self.monitor.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Fails if the monitor has found a violation.
+    pub(crate) fn verdict(&self) -> Result<(), Violation> {
+        self.monitor().verdict()
+    }
+
+    /// The tap for a new call of a client.
+    pub(crate) fn tap(&self, from: Place, server: Place, path: &str) -> Option<Arc<Tap>> {
+        let Place::Client(client) = from else { return None };
+        let method = Method::of(path);
+        let call = self.monitor().open(client, server, method);
+        Some(Arc::new(Tap { security: self.clone(), call, client, method }))
+    }
+
+    /// Tells the monitor that a server uses this version of the rules from now on, and reads it with the shipped code.
+    fn load(&self, server: Place, version: u64) -> Arc<Rules> {
+        let model = Model::new(self.seed, version);
+        let rules = Rules::read(model.to_string().as_bytes()).expect("valid rules");
+        self.reporter.say(Seen::Fault(format!("{server:?} has version {version} of the rules")));
+        self.monitor().reloaded(server, model);
+        Arc::new(rules)
+    }
+
+    /// The version of the access file at this moment.
+    fn version(&self) -> u64 {
+        if self.monitor().calm_since.is_some_and(|since| since + LOCKOUT_AFTER < true_time()) {
+            return rules::LOCKOUT;
+        }
+        let period_ms = random::stream(self.seed, "period of the rules").u128(700..3_000);
+        (true_time().as_millis() / period_ms) as u64
+    }
+
+    /// Reloads the rules of a server until its process ends.
+    async fn reload(self, server: Place, pid: Pid, rules: watch::Sender<Arc<Rules>>) {
+        let mut chance = random::stream(self.seed, &format!("reloads of {pid:?}"));
+        let mut version = self.version();
+        loop {
+            process::sleep(Duration::from_millis(chance.u64(200..1_000))).await;
+            if version == self.version() || self.monitor().is_over {
+                continue;
+            }
+            version = self.version();
+            let new = self.load(server, version);
+            if self.mutation != Some(Mutation::ServersKeepOldRules) {
+                // Wakes all tasks in a fixed order first, because tokio wakes the receivers of a watch in random order.
+                process::go_on(pid);
+                rules.send_replace(new);
+            }
+        }
+    }
+}
+
+/// The rules and keys of a server that starts.
+pub(crate) fn protection(network: &Network, server: Place, pid: Pid) -> Protection {
+    let Some(security) = network.security() else { return Protection::default() };
+    let first = usize::from(matches!(server, Place::Node(id) if id % 2 == 0));
+    let keys = GrantKeys::read(format!("{}\n{}", KEYS[first], KEYS[1 - first]).as_bytes());
+    let (_, keys) = watch::channel(Arc::new(keys.expect("valid keys")));
+    let has_keys =
+        server != Place::Store || security.mutation != Some(Mutation::StoreChecksNoProofs);
+    let (sender, rules) = watch::channel(security.load(server, security.version()));
+    process::spawn_in(pid, security.reload(server, pid, sender));
+    Protection::new(Some(rules.into()), has_keys.then(|| keys.into()))
+}
+
+/// Shows the monitor what a server reads and sends in one call.
+pub(crate) struct Tap {
+    security: Security,
+    call: u64,
+    client: u64,
+    method: Method,
+}
+
+impl Tap {
+    /// The client, as the port of a server would identify it.
+    pub(crate) fn requester(&self) -> Requester {
+        let name = rules::principal(self.client);
+        let bearer = name.starts_with("bearer:").then(|| BearerHash::of(BEARER_TOKEN));
+        Requester { principal: Principal::new(&name).expect("a principal"), bearer, address: None }
+    }
+
+    pub(crate) fn request(&self, data: Bytes) -> Bytes {
+        let data = if is_hostile(Place::Client(self.client)) { data } else { self.proven(data) };
+        self.security.monitor().request(self.call, self.method.asks(data.clone()));
+        data
+    }
+
+    /// Adds the proof to an honest request with an explicit token. The applications cannot, because they create their
+    /// clients of the store before the cluster has an id.
+    fn proven(&self, data: Bytes) -> Bytes {
+        let prove = |token: Option<u64>, cluster_id: &mut String, proof: &mut Bytes| {
+            let monitor = self.security.monitor();
+            let lease = token.and_then(|token| monitor.leases.get(&token));
+            if let Some(lease) = lease.filter(|_| cluster_id.is_empty()) {
+                (*cluster_id, *proof) = (monitor.cluster_id.clone(), lease.proof.clone());
+            }
+        };
+        match self.method {
+            Method::Write => rewrite(data, |it: &mut store::WriteRequest| {
+                prove(Some(it.token), &mut it.cluster_id, &mut it.proof);
+            }),
+            Method::StoreGet => rewrite(data, |it: &mut store::GetRequest| {
+                prove(it.token, &mut it.cluster_id, &mut it.proof);
+            }),
+            Method::StoreList => rewrite(data, |it: &mut store::ListRequest| {
+                prove(it.token, &mut it.cluster_id, &mut it.proof);
+            }),
+            _ => data,
+        }
+    }
+
+    pub(crate) fn response(&self, data: &Bytes) {
+        self.security.monitor().response(self.call, self.method.replies(data.clone()), data);
+    }
+
+    /// Checks the head or the trailers of the response.
+    pub(crate) fn headers(&self, headers: &HeaderMap) {
+        let (reply, bytes) = messages::failure_in(headers);
+        self.security.monitor().response(self.call, reply.into_iter().collect(), &bytes);
+    }
+}
+
+impl Drop for Tap {
+    fn drop(&mut self) {
+        self.security.monitor().close(self.call);
+    }
+}
+
+impl World {
+    /// Switches rules and proofs on and starts the hostile clients, if the plan has them.
+    pub(super) fn protect(&self) {
+        self.network.set_security(self.security.clone());
+        if let Some(security) = self.security.clone() {
+            let ending = self.progress.is_ending.clone();
+            hostile::start(security, self.network.clone(), self.plan.nodes, ending);
+        }
+    }
+
+    /// Passes an event on to the monitor.
+    pub(super) fn show_security(&self, seen: &Seen) {
+        let Some(security) = &self.security else { return };
+        let mut monitor = security.monitor();
+        match seen {
+            Seen::Applied { change, .. } => {
+                if let Change::Batch(batch) = &**change {
+                    batch.events.iter().for_each(|event| monitor.applied(event));
+                }
+            }
+            // A session that has lost events learns of its claims only at their next renewal.
+            Seen::Calm { is_calm } => monitor.set_calm(*is_calm && self.plan.keeps_events()),
+            Seen::Stands { node, .. } => {
+                let Some(machine) = self.machines.get(node) else { return };
+                monitor.keep_secret(monitor::DISK_ID, &machine.disk_id.0);
+                if let Some(node) = &machine.node {
+                    monitor
+                        .keep_secret("the cluster's secret", &node.peer_handler().facts().secret);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn count_security(&mut self) {
+        let Some(security) = &self.security else { return };
+        for (what, count) in &security.monitor().counts {
+            self.figures.count_many(what, *count);
+        }
+    }
+}

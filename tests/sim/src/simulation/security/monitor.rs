@@ -1,0 +1,379 @@
+//! The oracles A1 to A5.
+//!
+//! A server decides on a message between reading and answering it. So an answer is right if one of the versions of the rules
+//! that the server had in this time explains it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use leasehold_api::pb::lease::v1::{Lease, LeaseKind};
+use leasehold_types::{Event, EventKind};
+
+use super::super::network::Place;
+use super::super::oracles::Violation;
+use super::super::process::true_time;
+use super::is_hostile;
+use super::messages::{Ask, Fence, Method, Reply};
+use super::rules::{Model, Need, principal};
+
+const RIGHTS: &str = "A1 the rules decide on each message";
+const PROOFS: &str = "A2 the store accepts only proven tokens";
+const SECRETS: &str = "A3 no answer has a secret of another client";
+const OWNERS: &str = "A4 only the owner can use a token";
+const ENDS: &str = "A5 watches and waiting claims end with their right";
+
+/// The kind of secret that operators may read.
+pub(super) const DISK_ID: &str = "the id of a disk";
+
+/// The longest time between the check of a watch's right and its next message.
+const WATCH_SENDS_WITHIN: Duration = Duration::from_millis(20);
+/// The time in which a repaired cluster must end what has lost its right.
+const ENDS_WITHIN: Duration = Duration::from_millis(500);
+
+/// The last 16 bytes of a secret, or the last 16 of its hexadecimal digits.
+type Needle = [u8; 16];
+
+#[derive(Default)]
+pub(super) struct Monitor {
+    pub(super) cluster_id: String,
+    /// The leases that clients have got with a proof, by token.
+    pub(super) leases: BTreeMap<u64, Lease>,
+    pub(super) counts: BTreeMap<&'static str, u64>,
+    /// Whether the hostile clients have ended.
+    pub(super) is_over: bool,
+    /// Since when nothing disturbs the cluster.
+    pub(super) calm_since: Option<Duration>,
+    /// The versions of the rules of each server, and when it loaded them.
+    rules: BTreeMap<Place, Vec<(Duration, Model)>>,
+    calls: BTreeMap<u64, Call>,
+    calls_opened: u64,
+    /// Everything that the store must accept.
+    proven: BTreeSet<Fence>,
+    secrets: Secrets,
+    /// The traces of messages that were denied, and the traces that were seen.
+    denied: BTreeSet<String>,
+    traces: BTreeSet<String>,
+    /// The holders whose claims wait.
+    waiting: BTreeSet<String>,
+    revision: u64,
+    violation: Option<Violation>,
+}
+
+struct Call {
+    is_hostile: bool,
+    principal: String,
+    server: Place,
+    method: Method,
+    /// The messages that the server has read, by attempt, and when it read them.
+    asks: BTreeMap<u64, (Duration, Ask)>,
+    /// The secrets that answers in this call may contain.
+    known: BTreeSet<Needle>,
+    has_served: bool,
+    subscriptions: Vec<Subscription>,
+}
+
+/// A watch or a waiting claim, which must end if its right is withdrawn.
+struct Subscription {
+    began: Duration,
+    needs: Vec<Need>,
+    /// The holder of the claim.
+    holder: Option<String>,
+    withdrawn: Option<Duration>,
+}
+
+impl Subscription {
+    fn of(ask: &Ask) -> Self {
+        let holder = ask.traces.first().cloned();
+        Self { began: true_time(), needs: ask.needs.clone(), holder, withdrawn: None }
+    }
+
+    fn is_open(&self, waiting: &BTreeSet<String>) -> bool {
+        self.holder.as_ref().is_none_or(|holder| waiting.contains(holder))
+    }
+}
+
+impl Monitor {
+    pub(super) fn verdict(&mut self) -> Result<(), Violation> {
+        let overdue = self.calm_since.and_then(|calm_since| {
+            let is_overdue = |it: &&Subscription| {
+                it.withdrawn.is_some_and(|at| at + ENDS_WITHIN < true_time())
+                    && it.began > calm_since
+                    && it.is_open(&self.waiting)
+            };
+            self.calls.values().find_map(|call| {
+                let Subscription { needs, withdrawn, .. } =
+                    call.subscriptions.iter().find(is_overdue)?;
+                Some(format!("{} goes on, and lost {needs:?} at {withdrawn:?}", call.name()))
+            })
+        });
+        if let Some(what) = overdue {
+            self.fail(ENDS, what);
+        }
+        self.violation.take().map_or(Ok(()), Err)
+    }
+
+    fn fail(&mut self, oracle: &str, what: String) {
+        self.violation.get_or_insert(Violation {
+            oracle: oracle.to_owned(),
+            at: true_time(),
+            what,
+        });
+    }
+
+    fn count(&mut self, what: &'static str, counts: bool) {
+        if counts {
+            *self.counts.entry(what).or_default() += 1;
+        }
+    }
+
+    pub(super) fn set_calm(&mut self, is_calm: bool) {
+        self.calm_since = is_calm.then(true_time);
+    }
+
+    pub(super) fn keep_secret(&mut self, kind: &'static str, secret: &[u8]) {
+        self.secrets.keep(kind, secret);
+    }
+
+    pub(super) fn reloaded(&mut self, server: Place, model: Model) {
+        let mut withdrawals = Vec::new();
+        for call in self.calls.values_mut().filter(|call| call.server == server) {
+            for it in &mut call.subscriptions {
+                if model.allows(&call.principal, &it.needs) {
+                    it.withdrawn = None;
+                } else if it.withdrawn.is_none() && it.is_open(&self.waiting) {
+                    it.withdrawn = Some(true_time());
+                    withdrawals.push(it.holder.is_some());
+                }
+            }
+        }
+        for is_claim in withdrawals {
+            self.count("rights withdrawn under waiting claims", is_claim);
+            self.count("rights withdrawn under watches", !is_claim);
+        }
+        self.count("rule changes", self.rules.contains_key(&server));
+        self.rules.entry(server).or_default().push((true_time(), model));
+    }
+
+    /// The versions of the rules that a server has had since this time, the newest first.
+    fn rules_since(&self, server: Place, since: Duration) -> impl Iterator<Item = &Model> {
+        let all = &self.rules[&server];
+        let first = all.partition_point(|(loaded, _)| *loaded < since).saturating_sub(1);
+        all[first..].iter().rev().map(|(_, model)| model)
+    }
+
+    pub(super) fn applied(&mut self, event: &Event) {
+        if event.revision.0 <= self.revision {
+            return;
+        }
+        self.revision = event.revision.0;
+        let holder = event.holder.as_str();
+        match event.kind {
+            EventKind::Queued { .. } => _ = self.waiting.insert(holder.to_owned()),
+            EventKind::Described { .. } => {}
+            EventKind::Granted { .. } | EventKind::Ended { .. } => _ = self.waiting.remove(holder),
+        }
+        self.note_trace(holder, false);
+    }
+
+    /// Notes that the message with this trace was denied, or else that it had an effect. These can be seen in any order.
+    fn note_trace(&mut self, trace: &str, is_denied: bool) {
+        if is_denied { &mut self.denied } else { &mut self.traces }.insert(trace.to_owned());
+        if self.denied.contains(trace) && self.traces.contains(trace) {
+            self.fail(RIGHTS, format!("the message with {trace:?} was denied, and had an effect"));
+        }
+    }
+
+    pub(super) fn open(&mut self, client: u64, server: Place, method: Method) -> u64 {
+        let call = Call {
+            is_hostile: is_hostile(Place::Client(client)),
+            principal: principal(client),
+            server,
+            method,
+            asks: BTreeMap::new(),
+            known: BTreeSet::new(),
+            has_served: false,
+            subscriptions: Vec::new(),
+        };
+        self.calls_opened += 1;
+        self.calls.insert(self.calls_opened, call);
+        self.calls_opened
+    }
+
+    pub(super) fn close(&mut self, call: u64) {
+        self.calls.remove(&call);
+    }
+
+    pub(super) fn request(&mut self, call: u64, asks: Vec<Ask>) {
+        let Some(call) = self.calls.get_mut(&call) else { return };
+        for ask in asks {
+            for id in &ask.request_ids {
+                call.learn(&mut self.secrets, "a request id", id);
+            }
+            if call.is_hostile && call.method == Method::Acquire {
+                call.subscriptions.push(Subscription::of(&ask));
+            }
+            call.asks.insert(ask.attempt, (true_time(), ask));
+        }
+    }
+
+    /// Checks the replies in a part of a response, and its raw bytes.
+    pub(super) fn response(&mut self, number: u64, replies: Vec<Reply>, bytes: &[u8]) {
+        let Some(mut call) = self.calls.remove(&number) else { return };
+        for reply in replies {
+            self.see_leases(&mut call, &reply);
+            let asked = if reply.is_pushed { None } else { call.asks.remove(&reply.attempt) };
+            let Some((read, ask)) = asked else { continue };
+            self.judge_rights(&mut call, read, &ask, &reply);
+            self.judge_owners(&call, &ask, &reply);
+            reply.traces.iter().for_each(|trace| self.note_trace(trace, false));
+            if call.method == Method::Watch {
+                call.asks.insert(0, (read, ask));
+            }
+        }
+        let is_foreign = |(needle, kind): &(Needle, &str)| {
+            !(call.known.contains(needle)
+                || *kind == DISK_ID && call.method == Method::DescribeNode)
+        };
+        let leak = self.secrets.found_in(bytes).find(is_foreign);
+        if let Some((_, kind)) = leak {
+            self.fail(SECRETS, format!("{} got {kind}: {}", call.name(), bytes.escape_ascii()));
+        }
+        self.calls.insert(number, call);
+    }
+
+    /// Remembers the proofs in a reply.
+    fn see_leases(&mut self, call: &mut Call, reply: &Reply) {
+        if !reply.cluster_id.is_empty() {
+            self.cluster_id.clone_from(&reply.cluster_id);
+        }
+        for lease in reply.leases.iter().filter(|lease| !lease.proof.is_empty()) {
+            if !lease.request_id.last_chunk().is_some_and(|id: &Needle| call.known.contains(id)) {
+                self.fail(SECRETS, format!("{} got a proof without its request id", call.name()));
+            }
+            call.learn(&mut self.secrets, "a proof", &lease.proof);
+            let seat = lease.seat.map(|seat| format!("#{seat}")).unwrap_or_default();
+            for writes in [false, lease.kind() != LeaseKind::Shared] {
+                self.proven.insert(Fence {
+                    cluster_id: self.cluster_id.clone(),
+                    resource: format!("{}{seat}", lease.resource),
+                    token: lease.token,
+                    proof: lease.proof.clone(),
+                    writes,
+                });
+            }
+            self.leases.entry(lease.token).or_insert_with(|| lease.clone());
+        }
+    }
+
+    fn judge_rights(&mut self, call: &mut Call, read: Duration, ask: &Ask, reply: &Reply) {
+        let is_watch = call.method == Method::Watch;
+        let since = match is_watch && call.has_served {
+            true => true_time().saturating_sub(WATCH_SENDS_WITHIN),
+            false => read,
+        };
+        let is_proven = ask.fence.as_ref().is_none_or(|fence| self.proven.contains(fence));
+        let allows = |model: &Model| {
+            let allows = |needs: &[Need]| model.allows(&call.principal, needs);
+            is_proven && allows(&ask.needs) && allows(&reply.needs)
+        };
+        let verdicts: Vec<bool> = self.rules_since(call.server, since).map(allows).collect();
+        let is_denied = matches!(&*reply.reason, "NOT_ALLOWED" | "NOT_AUTHENTICATED" | "BAD_PROOF");
+        // An honest client is denied only if it has lost its proof.
+        if !verdicts.contains(&!is_denied) || is_denied && !call.is_hostile {
+            let is_about_proof = !is_proven || reply.reason == "BAD_PROOF";
+            let rules = self.rules_since(call.server, since).map(Model::to_string);
+            let rules: String = rules.collect();
+            let what = format!("{} sent {ask:?} and got {reply:?} under\n{rules}", call.name());
+            self.fail(if is_about_proof { PROOFS } else { RIGHTS }, what);
+        }
+        if !verdicts.contains(&true) {
+            ask.traces.iter().for_each(|trace| self.note_trace(trace, true));
+        }
+        self.count("denials", is_denied);
+        self.count("denials on open streams", is_denied && call.has_served);
+        self.count("bad proofs refused", reply.reason == "BAD_PROOF");
+        let is_served = reply.reason.is_empty();
+        self.count("hostile messages served", is_served && call.is_hostile);
+        let subscribes = if is_watch { !call.has_served } else { reply.is_waiting };
+        if is_served && subscribes && verdicts[0] && call.is_hostile && !ask.needs.is_empty() {
+            call.subscriptions.push(Subscription::of(ask));
+        }
+        call.has_served |= is_served && !ask.needs.is_empty();
+    }
+
+    fn judge_owners(&mut self, call: &Call, ask: &Ask, reply: &Reply) {
+        let failure = (!reply.reason.is_empty()).then_some(&reply.reason);
+        for (token, reason) in ask.tokens.iter().zip(reply.items.iter().chain(failure)) {
+            let Some(lease) = self.leases.get(token) else { continue };
+            let owner = owner_of(lease);
+            let may = owner == call.principal || owner == "anonymous";
+            let is_shared = lease.kind() == LeaseKind::Shared;
+            let is_right = match reason.as_str() {
+                "" => may && !is_shared,
+                "NOT_OWNER" => !may || is_shared,
+                _ => true,
+            };
+            if !is_right {
+                self.fail(OWNERS, format!("{} got {reason:?} for {token} of {owner}", call.name()));
+            }
+            self.count("tokens of others refused", reason == "NOT_OWNER");
+        }
+    }
+}
+
+/// The principal that has acquired a lease. Each holder begins with the number of its client: `client-3x`.
+fn owner_of(lease: &Lease) -> String {
+    let client = lease.holder.trim_start_matches("client-").split('x').next();
+    client.and_then(|client| client.parse().ok()).map_or_else(|| "anonymous".to_owned(), principal)
+}
+
+impl Call {
+    fn name(&self) -> String {
+        format!("{:?} of {} at {:?}", self.method, self.principal, self.server)
+    }
+
+    /// Notes a secret that the client of this call rightly knows.
+    fn learn(&mut self, secrets: &mut Secrets, kind: &'static str, secret: &[u8]) {
+        if secret.last_chunk().is_some_and(|last: &Needle| !self.known.contains(last)) {
+            self.known.extend(secrets.keep(kind, secret).into_iter().flatten());
+        }
+    }
+}
+
+/// A set of secrets that can be searched for in bytes.
+struct Secrets {
+    kinds: BTreeMap<Needle, &'static str>,
+    /// A Bloom filter, because a look-up in `kinds` for each byte of each answer would be too slow.
+    filter: Vec<bool>,
+}
+
+impl Default for Secrets {
+    fn default() -> Self {
+        Self { kinds: BTreeMap::new(), filter: vec![false; 1 << 16] }
+    }
+}
+
+impl Secrets {
+    /// Adds a secret, and returns its two forms. `None` if it is too short to be one.
+    fn keep(&mut self, kind: &'static str, secret: &[u8]) -> Option<[Needle; 2]> {
+        let raw: Needle = *secret.last_chunk()?;
+        let digits = format!("{:032x}", u128::from_be_bytes(raw));
+        let needles: [Needle; 2] = [raw, *digits.as_bytes().last_chunk()?];
+        for needle in needles {
+            self.filter[Self::slot(&needle)] = true;
+            self.kinds.insert(needle, kind);
+        }
+        Some(needles)
+    }
+
+    fn slot(needle: &Needle) -> usize {
+        ((u128::from_le_bytes(*needle) >> 64) as u64).wrapping_mul(0x9E37_79B9_7F4A_7C15) as usize
+            >> 48
+    }
+
+    fn found_in(&self, bytes: &[u8]) -> impl Iterator<Item = (Needle, &'static str)> {
+        let windows = bytes.windows(16).filter_map(|window| Needle::try_from(window).ok());
+        let likely = windows.filter(|window| self.filter[Self::slot(window)]);
+        likely.filter_map(|window| Some((window, *self.kinds.get(&window)?)))
+    }
+}
