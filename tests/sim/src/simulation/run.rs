@@ -69,7 +69,9 @@ pub fn run(options: &Options) -> Ended {
                 println!("{plan:?}");
             }
             let mut world = World::new(plan, Story::new(trace));
-            let violation = world.run().await.err().or_else(panics::noticed);
+            let broken = world.run().await.err();
+            // A panic comes first, because it is often the cause of a later violation.
+            let violation = panics::noticed().or(broken);
             world.figures.simulated = true_time();
             world.network.forget_everybody();
             let story = world.story.shortened();
