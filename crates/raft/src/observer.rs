@@ -171,6 +171,8 @@ impl<RT: AsyncRuntime> Observer<RT> {
     fn log_outage(&mut self, status: &NodeStatus) {
         let now = RT::Instant::now();
         self.outage = match self.outage {
+            // A node without a cluster has no leader. It has logged what it waits for.
+            _ if status.members.is_empty() => Outage::No,
             Outage::No if !status.serving => Outage::Began(now),
             Outage::Began(_) if status.serving => Outage::No,
             Outage::Logged(since) if status.serving => {
@@ -179,10 +181,8 @@ impl<RT: AsyncRuntime> Observer<RT> {
                 tracing::info!(?after, leader, "a leader with a majority is available again");
                 Outage::No
             }
-            // A node without a cluster has no leader. It has logged what it waits for.
             Outage::Began(since)
-                if now.saturating_duration_since(since) >= self.timing.leaderless_patience
-                    && !status.members.is_empty() =>
+                if now.saturating_duration_since(since) >= self.timing.leaderless_patience =>
             {
                 match status.role {
                     Role::Leader => tracing::warn!(
