@@ -3,8 +3,8 @@
 use std::io::{BufRead, BufReader};
 use std::process::{Output, Stdio};
 
+use crate::harness::patient::{eventually, steady_cluster};
 use crate::harness::{Cluster, Options, binary, lines, text, wait_for};
-use crate::patient::{eventually, steady_cluster};
 
 fn code(output: &Output) -> i32 {
     output.status.code().unwrap_or_else(|| panic!("ended by a signal: {output:?}"))

@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
+use crate::harness::patient::{LONG_TTL as TTL, status, steady_cluster, until};
 use crate::harness::wire::{self, acquire, acquire_waiting, read, reason, write};
 use crate::harness::{Cluster, Options, PATIENCE};
-use crate::patient::{LONG_TTL as TTL, status, steady_cluster, until};
 use leasehold_api::pb::lease::v1 as pb;
 
 async fn holder_of(cluster: &Cluster, resource: &str) -> Option<pb::Lease> {

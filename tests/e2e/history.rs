@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crate::harness::history::{History, LeaseClient, StoreClient};
+use crate::harness::patient::LONG_TTL as TTL;
 use crate::harness::wire::{acquire, acquire_waiting, channel, read, write};
 use crate::harness::{Cluster, PATIENCE};
-use crate::patient::LONG_TTL as TTL;
 use leasehold_api::Problem;
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::lease_service_server::{LeaseService, LeaseServiceServer};

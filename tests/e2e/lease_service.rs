@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant};
 
 use crate::harness::history::Watch;
+use crate::harness::patient::{LONG_TTL as TTL, steady_cluster};
 use crate::harness::wire::{self, acquire, acquire_waiting, bad_field, reason};
 use crate::harness::{Cluster, PATIENCE};
-use crate::patient::{LONG_TTL as TTL, steady_cluster};
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::std_from_duration;
 use tonic::Code;

@@ -3,8 +3,8 @@
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Stdio};
 
+use crate::harness::patient::until_rejoined;
 use crate::harness::{Cluster, binary, runs, text, wait_for};
-use crate::patient::until_rejoined;
 use rustix::process::{Pid, Signal, kill_process};
 
 /// A shell that starts a background child in its group, prints both process ids and the token, and never

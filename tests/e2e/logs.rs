@@ -4,9 +4,9 @@ use std::fs::File;
 use std::io::Write;
 use std::process::{Command, Stdio};
 
+use crate::harness::patient::{LONG_TTL as TTL, steady_cluster};
 use crate::harness::wire::acquire;
 use crate::harness::{Cluster, Options, binary, wait_for};
-use crate::patient::{LONG_TTL as TTL, steady_cluster};
 use rustix::process::Signal;
 
 fn full_disk() -> Stdio {
@@ -66,15 +66,20 @@ async fn a_lost_majority_and_its_return_are_logged_once() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.wait_for_leader().await;
     let others = [(leader + 1) % 3, (leader + 2) % 3];
+    // True for a loss, false for a return. A busy machine can cause more of both.
+    let changes = |cluster: &Cluster| {
+        let change = |line: &str| match line.contains("requests are refused with NO_LEADER") {
+            true => Some(true),
+            false => line.contains("a leader with a majority is available again").then_some(false),
+        };
+        Vec::from_iter(cluster.log(leader).lines().filter_map(change))
+    };
     others.iter().for_each(|node| cluster.kill(*node));
-    let count = |cluster: &Cluster, text: &str| cluster.log(leader).matches(text).count();
-    let (lost, back) =
-        ("requests are refused with NO_LEADER", "a leader with a majority is available again");
-    wait_for("the loss to be logged", || (count(&cluster, lost) == 1).then_some(()));
+    wait_for("the loss to be logged", || changes(&cluster).pop().filter(|is_lost| *is_lost));
     others.iter().for_each(|node| cluster.start_node(*node));
-    cluster.wait_for_leader().await;
-    wait_for("the return to be logged", || (count(&cluster, back) == 1).then_some(()));
-    assert_eq!(count(&cluster, lost), 1, "{}", cluster.log(leader));
+    wait_for("the return to be logged", || changes(&cluster).pop().filter(|is_lost| !is_lost));
+    let alternate = changes(&cluster).windows(2).all(|pair| pair[0] != pair[1]);
+    assert!(alternate, "{}", cluster.log(leader));
 }
 
 #[test]

@@ -18,7 +18,6 @@ mod logs;
 mod members;
 mod operating;
 mod other_cluster;
-mod patient;
 mod process_tree;
 mod recipes;
 mod security;

@@ -4,9 +4,9 @@ use std::io::{BufRead, BufReader};
 use std::process::{Output, Stdio};
 use std::time::Duration;
 
+use crate::harness::patient::{KEPT_TTL as TTL, assert_held, status, until};
 use crate::harness::wire::{self, acquire};
 use crate::harness::{Cluster, PATIENCE, free_ports, wait_for};
-use crate::patient::{KEPT_TTL as TTL, assert_held, status, until};
 use leasehold_api::pb::admin::v1::admin_service_client::AdminServiceClient;
 use leasehold_api::pb::admin::v1::{ChangeMembersRequest, DescribeRequest};
 use leasehold_api::pb::lease::v1::{Member, NodeRole, StatusResponse};

@@ -17,8 +17,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use rustix::process::{Pid, Signal, kill_process};
 
+use crate::harness::patient::write_script;
 use crate::harness::{binary, wait_for};
-use crate::patient::write_script;
 
 /// How long the story keeps a new cluster closed. The document says 2m.
 const CLOSED_FOR: &str = "11s";

@@ -7,8 +7,8 @@ use leasehold_api::pb::lease::v1::NodeRole;
 use leasehold_client::types::{Fault, WatchRefusal};
 use leasehold_client::{Client, ClientConfig, RequestError, WatchError};
 
+use crate::harness::patient::{status, until};
 use crate::harness::{Cluster, Options, PATIENCE, text, wire};
-use crate::patient::{status, until};
 
 async fn id_of(cluster: &Cluster, node: usize) -> String {
     status(cluster, node).await.cluster_id

@@ -6,8 +6,8 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
+use crate::harness::patient::write_script;
 use crate::harness::{Cluster, text, wait_for};
-use crate::patient::write_script;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 
 fn document(path: &str) -> String {

@@ -24,9 +24,11 @@ use leasehold_types::FencingToken;
 use tonic::transport::Endpoint;
 use tonic::{Code, Request};
 
+use crate::harness::patient::{
+    KEPT_TTL, LONG_TTL as TTL, RENEWED_TTL, assert_held, status, until_rejoined,
+};
 use crate::harness::wire::{self, acquire, reason};
 use crate::harness::{Cluster, Options, PATIENCE, binary, text, wait_for};
-use crate::patient::{KEPT_TTL, LONG_TTL as TTL, RENEWED_TTL, assert_held, status, until_rejoined};
 
 /// A folder with certificates, an access file and keys for proofs.
 struct Files(tempfile::TempDir);

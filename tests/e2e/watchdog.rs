@@ -17,8 +17,8 @@ use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg}
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
+use crate::harness::patient::LONG_TTL;
 use crate::harness::{PATIENCE, binary, runs, wait_for};
-use crate::patient::LONG_TTL;
 
 /// The ttl of the tests that wait for the bound.
 const SHORT_TTL: Duration = Duration::from_secs(6);

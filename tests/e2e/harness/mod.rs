@@ -5,6 +5,7 @@
 #![allow(unreachable_pub, reason = "one test program of several files")]
 
 pub mod history;
+pub mod patient;
 pub mod wire;
 
 use std::ffi::OsStr;

@@ -10,23 +10,23 @@ use std::time::Duration;
 use leasehold_api::pb::lease::v1::StatusResponse;
 use leasehold_client::{Client, LeaseGuard};
 
-use crate::harness::{Cluster, Options, PATIENCE, wire};
+use super::{Cluster, Options, PATIENCE, wire};
 
 /// The ttl of a lease whose test waits for neither a renewal nor an expiry.
-pub(crate) const LONG_TTL: Duration = Duration::from_secs(3_600);
+pub const LONG_TTL: Duration = Duration::from_secs(3_600);
 /// The ttl of a lease whose test waits for a renewal.
-pub(crate) const RENEWED_TTL: Duration = Duration::from_secs(15);
+pub const RENEWED_TTL: Duration = Duration::from_secs(15);
 /// The ttl of a lease that must outlive changes of the cluster. See [`assert_held`].
-pub(crate) const KEPT_TTL: Duration = Duration::from_secs(45);
+pub const KEPT_TTL: Duration = Duration::from_secs(45);
 
 /// Starts a cluster whose leader survives a stall, for a test that repeats no call.
-pub(crate) async fn steady_cluster(nodes: usize) -> Cluster {
+pub async fn steady_cluster(nodes: usize) -> Cluster {
     let node_config = "[timing]\nelection_min = \"5s\"\nelection_max = \"6s\"\n".to_owned();
     Cluster::start_with(nodes, Options { node_config, ..Options::default() }).await
 }
 
 /// Polls until `poll` returns a value, without blocking the thread. Panics after [`PATIENCE`].
-pub(crate) async fn eventually<T>(what: &str, mut poll: impl AsyncFnMut() -> Option<T>) -> T {
+pub async fn eventually<T>(what: &str, mut poll: impl AsyncFnMut() -> Option<T>) -> T {
     let polls = async {
         loop {
             if let Some(value) = poll().await {
@@ -40,7 +40,7 @@ pub(crate) async fn eventually<T>(what: &str, mut poll: impl AsyncFnMut() -> Opt
 }
 
 /// Waits until a node reports a status that is `wanted`.
-pub(crate) async fn until(
+pub async fn until(
     cluster: &Cluster,
     node: usize,
     wanted: impl Fn(&StatusResponse) -> bool,
@@ -50,19 +50,19 @@ pub(crate) async fn until(
 }
 
 /// The status of a node that runs or is starting.
-pub(crate) async fn status(cluster: &Cluster, node: usize) -> StatusResponse {
+pub async fn status(cluster: &Cluster, node: usize) -> StatusResponse {
     until(cluster, node, |_| true).await
 }
 
 /// Waits until a restarted node answers a read. Then the cluster keeps its majority without another node.
-pub(crate) async fn until_rejoined(cluster: &Cluster, node: usize) {
+pub async fn until_rejoined(cluster: &Cluster, node: usize) {
     let get = leasehold_api::pb::lease::v1::GetRequest { resource: "any".into() };
     let read = async || cluster.lease_client(node).get(get.clone()).await.ok();
     eventually(&format!("node-{} to rejoin", node + 1), read).await;
 }
 
 /// Checks that both the client library and the cluster still know these leases as held.
-pub(crate) async fn assert_held(client: &Client, leases: &[LeaseGuard]) {
+pub async fn assert_held(client: &Client, leases: &[LeaseGuard]) {
     let ids: Vec<_> = leases.iter().map(LeaseGuard::request_id).collect();
     for (lease, renewed) in leases.iter().zip(client.renew(&[], &ids).await.unwrap()) {
         let held = (lease.check(), renewed);
@@ -72,7 +72,7 @@ pub(crate) async fn assert_held(client: &Client, leases: &[LeaseGuard]) {
 
 /// Writes an executable file in a child process. A fork in another test could inherit the open file from this process,
 /// and the script would then fail with "Text file busy".
-pub(crate) fn write_script(path: &Path, text: &str) {
+pub fn write_script(path: &Path, text: &str) {
     let mut shell = Command::new("sh");
     shell.args(["-ec", r#"printf %s "$1" > "$0"; chmod 755 "$0""#]).arg(path).arg(text);
     assert!(shell.status().unwrap().success());
