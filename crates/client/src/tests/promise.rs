@@ -5,6 +5,9 @@
 //! - A client that trusts its lease holds it in the cluster (C1).
 //! - After a client has reported a refusal, the request is never granted.
 //!
+//! It also checks each message. An Acquire has the terms that the application has asked for. A Release or Cancel says that the
+//! work has stopped only if the application has said so, or has never got the lease.
+//!
 //! When the faults have ended and all clients have released, the resource must be free.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,7 +20,8 @@ use crate::message::{Command, Reply};
 use crate::{AcquireError, Random, Validity};
 use leasehold_clock::Reading;
 use leasehold_types::{
-    Acquire, Caller, Fault, FencingToken, Holder, LeaseTtl, RequestId, ResourceName, WaitLimit,
+    Acquire, Caller, Fault, FencingToken, Holder, LeaseKind, LeaseTtl, Note, Quarantine, Refusal,
+    RequestId, ResourceName, SeatCount, Terms, WaitLimit,
 };
 use proptest::prelude::*;
 
@@ -61,6 +65,8 @@ struct Machine {
     asked: bool,
     belief: Option<(FencingToken, Validity)>,
     request: Option<RequestId>,
+    terms: Terms,
+    may_work: bool,
 }
 
 impl Machine {
@@ -73,6 +79,23 @@ impl Machine {
             monotonic: Duration::from_micros(awake - awake / 50),
             raw: Duration::from_micros(awake),
             boot: Duration::from_micros(awake - awake / 50 + scaled(self.suspended_us)),
+        }
+    }
+
+    fn check_message(&mut self, command: &Command) {
+        match command {
+            Command::Acquire(ask) => {
+                assert_eq!(ask.terms, self.terms);
+                self.request = Some(ask.request);
+            }
+            Command::Release { work_stopped, .. } => {
+                assert_ne!(self.terms.kind, LeaseKind::Shared, "other readers have this token");
+                assert_eq!(*work_stopped, !self.may_work, "{command:?}");
+            }
+            Command::Cancel { work_stopped, .. } => {
+                assert_eq!(*work_stopped, !self.may_work, "{command:?}");
+            }
+            Command::Renew(_) => {}
         }
     }
 
@@ -118,6 +141,8 @@ impl World {
             asked: false,
             belief: None,
             request: None,
+            terms: Terms::default(),
+            may_work: false,
         });
         Self {
             real_us: 0,
@@ -185,9 +210,7 @@ impl World {
         self.tell(client);
         let machine = &mut self.machines[client];
         for (attempt, command) in machine.claims.take_messages(now, 10) {
-            if let Command::Acquire(ask) = &command {
-                self.machines[client].request = Some(ask.request);
-            }
+            self.machines[client].check_message(&command);
             self.send(Packet::Up { client, attempt, command });
         }
         self.tell(client);
@@ -200,11 +223,26 @@ impl World {
         let now = machine.reading(self.real_us);
         if machine.asked && dice.roll(if self.faulty { 150 } else { 20 }) == 0 {
             // The application stops using the lease before the client releases it.
-            machine.belief = None;
-            machine.claims.give_up(machine.key, now);
+            let holds = machine.believes(self.real_us).is_some();
+            // After the end has begun, the application's word changes nothing any more.
+            let has_lease = machine.belief.take().is_some();
+            if holds == has_lease && dice.roll(2) == 0 {
+                machine.may_work &= !holds;
+                machine.claims.finish(machine.key, now);
+            } else {
+                machine.claims.give_up(machine.key, now);
+            }
         } else if !machine.asked && self.faulty {
             machine.key = ClaimKey(machine.key.0 + 1);
-            machine.asked = true;
+            (machine.asked, machine.may_work) = (true, false);
+            // The model treats all kinds as exclusive.
+            let kind = match dice.roll(3) {
+                0 => LeaseKind::Exclusive,
+                1 => LeaseKind::Shared,
+                _ => LeaseKind::Seat { of: SeatCount::new(1).unwrap() },
+            };
+            let quarantine = Quarantine::from_ms(dice.roll(3)).unwrap();
+            machine.terms = Terms { kind, quarantine, note: Note::new("n").unwrap() };
             let ask = Acquire {
                 resource: ResourceName::new("r").unwrap(),
                 holder: Holder::new("h").unwrap(),
@@ -212,7 +250,7 @@ impl World {
                 ttl: LeaseTtl::from_ms(300 + dice.roll(2_000)).unwrap(),
                 wait: WaitLimit::from_ms(dice.roll(3) * 1_500).unwrap(),
                 caller: Caller::NODE,
-                terms: Default::default(),
+                terms: machine.terms.clone(),
             };
             machine.claims.acquire(machine.key, ask, now);
         }
@@ -227,6 +265,7 @@ impl World {
             match change {
                 News::Granted { token, validity, .. } => {
                     machine.belief = Some((token, validity));
+                    machine.may_work = true;
                     self.grants += 1;
                 }
                 News::Proven(validity) => {
@@ -285,6 +324,13 @@ impl World {
             5 if self.faulty => {
                 self.cluster.apply(command);
                 return failed(Fault::OutcomeUnknown { why: "the leader changed".into() });
+            }
+            // The client has a new certificate, so the cluster refuses its token.
+            6..20 => {
+                if let Command::Release { token, .. } = *command {
+                    let problem = Refusal::NotOwner { token }.into();
+                    return Reply::Failed { problem, retry_after: None };
+                }
             }
             _ => {}
         }

@@ -65,39 +65,104 @@ async fn dropping_a_guard_releases() {
 }
 
 #[tokio::test]
-async fn only_the_release_of_a_valid_lease_says_that_the_work_has_stopped() {
+async fn only_the_release_of_a_valid_or_unused_lease_says_that_the_work_has_stopped() {
     let (cluster, clock) = FakeCluster::start(1).await;
     let client = client(cluster.endpoints(), &clock);
-    let acquire = async |name| within(client.acquire(name).ttl(TTL).quarantine(TTL)).await.unwrap();
-    let has_stopped = |name: &str| {
-        cluster.ends().into_iter().find_map(|end| match end {
-            Command::Release { resource, work_stopped, .. } if resource.as_str() == name => {
-                Some(work_stopped)
+    let stopping = ["release", "release the set", "by token with", "by id with", "unused"];
+    let others = ["abandon", "drop", "drop the set", "lost", "by token", "by id"];
+    for way in stopping.into_iter().chain(others) {
+        for kind in ["exclusive", "shared", "seat"] {
+            let (name, before) = (format!("{way} {kind}"), cluster.ends().len());
+            let one = client.acquire(&name).ttl(TTL).quarantine(TTL);
+            let all = client.acquire_all([&name]).ttl(TTL).quarantine(TTL);
+            let (one, all) = match kind {
+                "shared" => (one.shared(), all.shared()),
+                "seat" => (one.seats(2), all.seats(2)),
+                _ => (one, all),
+            };
+            let one = async || within(one).await.unwrap();
+            match way {
+                "release" => _ = within(one().await.release()).await.unwrap(),
+                "abandon" => _ = within(one().await.abandon()).await.unwrap(),
+                "drop" => drop(one().await),
+                "release the set" => within(within(all).await.unwrap().release()).await.unwrap(),
+                "drop the set" => drop(within(all).await.unwrap()),
+                "lost" => {
+                    let lost = one().await;
+                    clock.advance(TTL);
+                    within(lost.release()).await.unwrap();
+                }
+                "unused" => {
+                    let taken = format!("{name}, taken");
+                    cluster.apply(&foreign(&taken, u8::try_from(before).unwrap(), 0));
+                    let asked = cluster.acquires().len();
+                    let both = client.acquire_all([&name, &taken]).ttl(TTL).wait(TTL);
+                    tokio::select! {
+                        answer = both.into_future() => panic!("{answer:?}"),
+                        () = until("the wait", || yes(cluster.acquires().len() == asked + 2)) => {}
+                    }
+                    until("two ends", || yes(cluster.ends().len() == before + 2)).await;
+                }
+                _ => {
+                    let lease = one().await;
+                    let (token, id) = (lease.token(), lease.request_id());
+                    lease.leave();
+                    match way {
+                        "by token" => _ = client.release(&name, token).await.unwrap(),
+                        "by token with" => {
+                            _ = client.release_with(&name, token, true).await.unwrap()
+                        }
+                        "by id" => _ = client.cancel(id).await.unwrap(),
+                        _ => _ = client.cancel_with(id, true).await.unwrap(),
+                    }
+                }
             }
-            _ => None,
-        })
-    };
-    within(acquire("released").await.release()).await.unwrap();
-    assert_eq!(has_stopped("released"), Some(true));
-    within(acquire("abandoned").await.abandon()).await.unwrap();
-    assert_eq!(has_stopped("abandoned"), Some(false));
-    drop(acquire("dropped").await);
-    assert!(!until("the release", || has_stopped("dropped")).await);
-    let lost = acquire("lost").await;
-    clock.advance(TTL);
-    within(lost.release()).await.unwrap();
-    assert_eq!(has_stopped("lost"), Some(false));
+            until("the end", || yes(cluster.ends().len() > before)).await;
+            for end in &cluster.ends()[before..] {
+                let (Command::Release { work_stopped, .. } | Command::Cancel { work_stopped, .. }) =
+                    end
+                else {
+                    panic!("{end:?}")
+                };
+                assert_eq!(*work_stopped, stopping.contains(&way), "{name}");
+            }
+        }
+    }
 }
 
 #[tokio::test]
-async fn a_node_that_would_ignore_a_quarantine_is_not_asked_for_one() {
+async fn the_options_of_a_campaign_reach_the_cluster_and_its_notes_are_numbered() {
+    let (cluster, clock) = FakeCluster::start(1).await;
+    let campaign = client(cluster.endpoints(), &clock).campaign("r");
+    let leader = within(campaign.ttl(TTL).holder("ann").note("a").quarantine(ms(7))).await.unwrap();
+    let Command::Acquire(Acquire { ttl, holder, terms, .. }) = &cluster.log()[0].command else {
+        panic!()
+    };
+    assert_eq!((ttl.as_duration(), holder.as_str()), (TTL, "ann"));
+    assert_eq!(
+        (terms.kind.name(), terms.note.as_str(), terms.quarantine.as_ms()),
+        ("exclusive", "a", 7)
+    );
+    for note in ["b", "c"] {
+        within(leader.describe(note)).await.unwrap();
+    }
+    assert_eq!(cluster.notes(), [("b".into(), 1), ("c".into(), 2)]);
+    within(leader.resign()).await.unwrap();
+    assert!(matches!(cluster.ends()[..], [Command::Release { work_stopped: true, .. }]));
+}
+
+#[tokio::test]
+async fn a_node_that_would_ignore_the_terms_of_a_claim_is_not_asked_for_it() {
     let (cluster, clock) = FakeCluster::start(1).await;
     cluster.harm(1, |faults| faults.old = true);
     let client = client(cluster.endpoints(), &clock);
     within(client.acquire("plain").ttl(TTL)).await.unwrap().leave();
-    let asked = tokio::spawn(client.acquire("r").quarantine(TTL).into_future());
-    until_as_time_passes("the answer", &clock, ms(500), || yes(asked.is_finished())).await;
-    assert_eq!(asked.await.unwrap().unwrap_err(), Fault::OldMember.into());
+    let ask = || client.acquire("r");
+    let asks = [ask().quarantine(TTL), ask().shared(), ask().seats(2), ask().note("n")];
+    for asked in asks.map(|ask| tokio::spawn(ask.into_future())) {
+        until_as_time_passes("the answer", &clock, ms(500), || yes(asked.is_finished())).await;
+        assert_eq!(asked.await.unwrap().unwrap_err(), Fault::OldMember.into());
+    }
     assert_eq!(cluster.acquires().len(), 1);
 }
 

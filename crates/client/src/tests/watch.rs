@@ -113,3 +113,43 @@ async fn an_event_says_what_happened_to_whom() {
     let WatchEventKind::Released { token: Some(token) } = event.kind else { panic!("{event:?}") };
     assert_eq!(token.get(), 5);
 }
+
+#[tokio::test]
+async fn an_observer_reports_each_change_of_the_exclusive_lease_and_nothing_else() {
+    use pb::EventKind::{Described, Expired, Granted, Queued, Released};
+    use pb::LeaseKind::{Exclusive, Seat, Shared};
+    let mut script = vec![
+        (Granted, "r", Shared, 1, "a reader"),
+        (Granted, "r", Seat, 2, "a seat"),
+        (Granted, "r2", Exclusive, 3, "another election"),
+        (Granted, "r", Exclusive, 4, "a"),
+    ];
+    // These are the events of candidates that wait.
+    script.extend([Queued, Described, Released, Expired].map(|kind| (kind, "r", Exclusive, 0, "")));
+    script.extend(
+        [(Described, 4, "b"), (Expired, 4, ""), (Granted, 5, "b"), (Released, 5, "")]
+            .map(|(kind, token, note)| (kind, "r", Exclusive, token, note)),
+    );
+    let events =
+        script.into_iter().zip(2..).map(|((kind, name, of, token, note), revision)| pb::Event {
+            kind: kind.into(),
+            resource: name.into(),
+            lease_kind: of.into(),
+            seats: u32::from(of == Seat),
+            token,
+            note: note.into(),
+            ttl: Some(Default::default()),
+            ..event(revision)
+        });
+    let (cluster, clock) = FakeCluster::start(1).await;
+    cluster.next_watch(vec![
+        message(&[], 1),
+        Ok(pb::WatchResponse { events: events.collect(), revision: 99 }),
+    ]);
+    let mut observer = client(cluster.endpoints(), &clock).observe("r");
+    for expected in [None, Some((4, "a")), Some((4, "b")), None, Some((5, "b")), None] {
+        let leader = within(observer.next()).await.unwrap();
+        assert_eq!(leader.as_ref().map(|it| (it.token.get(), it.note.as_str())), expected);
+    }
+    assert_eq!(asked_after(&cluster), [Some(1)], "the watch begins at the revision of the read");
+}

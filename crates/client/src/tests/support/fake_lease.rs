@@ -71,6 +71,7 @@ struct Shared {
     said_address: Option<String>,
     watches: VecDeque<Vec<Result<pb::WatchResponse, Status>>>,
     watched: Vec<pb::WatchRequest>,
+    notes: Vec<(String, u64)>,
 }
 
 #[derive(Default)]
@@ -169,6 +170,11 @@ impl FakeCluster {
     /// The watch requests received so far.
     pub fn watched(&self) -> Vec<pb::WatchRequest> {
         self.lock().watched.clone()
+    }
+
+    /// The notes received so far, with their sequence numbers.
+    pub fn notes(&self) -> Vec<(String, u64)> {
+        self.lock().notes.clone()
     }
 
     pub fn log(&self) -> Vec<Logged> {
@@ -449,9 +455,11 @@ impl LeaseService for FakeNode {
 
     async fn describe(
         &self,
-        _: Request<pb::DescribeRequest>,
+        request: Request<pb::DescribeRequest>,
     ) -> Result<Response<pb::DescribeResponse>, Status> {
-        Err(Status::unimplemented("the fake keeps no notes"))
+        let pb::DescribeRequest { note, sequence, .. } = request.into_inner();
+        self.cluster.lock().notes.push((note, sequence));
+        Ok(Response::new(pb::DescribeResponse { revision: 1 }))
     }
 
     async fn get(
