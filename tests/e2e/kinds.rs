@@ -61,6 +61,11 @@ async fn readers_hold_together_only_read_and_do_not_overtake_a_writer() {
     let (old, young) = (reader().await.unwrap(), reader().await.unwrap());
     for lease in [&young, &old] {
         assert_eq!(store.fenced(lease).get("key").await, Ok(None));
+        let job = store
+            .fenced(lease)
+            .once::<(), _>("", async { panic!("a reader cannot record it") })
+            .await;
+        assert!(matches!(job, Err(StoreError::BadField(_))));
         assert!(matches!(store.fenced(lease).put("key", "x").await, Err(StoreError::BadField(_))));
     }
     let writer = tokio::spawn(client.acquire("file").wait(HOUR).into_future());
@@ -102,7 +107,12 @@ async fn a_late_write_to_a_seat_harms_neither_its_next_holder_nor_an_exclusive_l
     assert!(matches!(client.acquire("pool#0").await, Err(AcquireError::BadField(_))));
     let token = first.token();
     for lease in [second, first] {
+        assert_eq!(
+            store.fenced(&lease).once("", async { Ok::<_, StoreError>(()) }).await,
+            Ok(Some(()))
+        );
         store.fenced(&lease).put("key", "in time").await.unwrap();
+        assert_eq!(store.fenced(&lease).list("").await.unwrap().len(), 2);
         lease.release().await.unwrap();
     }
     let late_write = || store.write_with("pool#0", token, 0, vec![Mutation::put("key", "late")]);
@@ -270,13 +280,25 @@ async fn a_command_knows_its_seat_and_writes_only_what_its_lease_protects() {
 async fn a_killed_command_leaves_a_quarantine_and_one_that_exits_does_not() {
     let cluster = Cluster::start(1).await;
     let script = r#"
-        leasehold lock a --quarantine 1h -- false || echo $?
-        leasehold lock a --quarantine 1h -- sh -c 'kill -9 $$' || echo $?
-        leasehold acquire a || echo $?
-        leasehold release b --token $(leasehold acquire b --quarantine 1h) --work-stopped
-        leasehold release b --token $(leasehold acquire b --quarantine 1h)
-        leasehold acquire b || echo $?"#;
-    assert_eq!(shell(&cluster, script).await, "1\n137\n75\nreleased\nreleased\n75");
+        for verb in lock 'lock --shared' 'lock --seats=1' elect once; do
+            leasehold $verb "$verb" --quarantine 1h -- false || echo $?
+            leasehold $verb "$verb" --quarantine 1h --wait 0s -- sh -c 'kill -9 $$' || echo $?
+        done
+        leasehold once done --quarantine 1h -- true
+        leasehold once done --quarantine 1h --wait 0s -- false
+        for word in --work-stopped ''; do
+            leasehold release b --token $(leasehold acquire b --quarantine 1h) $word
+            id=$(leasehold --output json acquire c --quarantine 1h | sed 's/.*"request_id":"//; s/".*//')
+            leasehold release c --request-id $id $word
+        done"#;
+    assert_eq!(
+        shell(&cluster, script).await,
+        ("1\n137\n".repeat(5) + &"released\n".repeat(4)).trim_end()
+    );
+    let listed = connect(&cluster).0.list("").await.unwrap().resources;
+    let closed: Vec<_> = listed.iter().map(|it| (it.resource.as_str(), it.quarantined)).collect();
+    let names = ["b", "c", "elect", "lock", "lock --seats=1", "lock --shared", "once"];
+    assert_eq!(closed, names.map(|name| (name, 1)));
 }
 
 #[tokio::test]
