@@ -171,3 +171,77 @@ fn not_held(claim: &ClaimAnswer) -> Problem {
     let why = format!("the claim was granted, but its state is {:?}", claim.standing);
     Fault::OutcomeUnknown { why }.into()
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
+    use leasehold_api::{answer_from_lease, duration_from_ms};
+
+    use super::*;
+    use crate::{Config, Machine};
+
+    /// The hub runs only after the renewal has become impossible, so the call learns of its grant too late.
+    async fn grant_without_renewal(node_stops: bool) -> ClaimAnswer {
+        let directory = tempfile::tempdir().expect("a directory");
+        let text = format!(
+            "cluster_name = 'test'\nname = 'alone'\ndata_dir = {:?}\nclient_listen = '127.0.0.1:1'\npeer_listen = '127.0.0.1:2'",
+            directory.path()
+        );
+        let config = Config::parse(&text).expect("a good config");
+        let machine = Machine::open(&config).expect("a disk");
+        let node: leasehold_raft::TokioNode =
+            crate::start::start_node(&config, machine).await.expect("started").node;
+        let (_stopper, stopping) = leasehold_host::stopping();
+        let (routes, [hub, _waiting_room, _leadership]) = crate::lease_service(
+            node.clone(),
+            node.applied(),
+            &config,
+            &stopping,
+            Default::default(),
+        );
+        node.found(vec![node.own().clone()]).await.expect("an empty disk");
+
+        let mut client = LeaseServiceClient::new(routes);
+        let acquire = |id: u8| pb::AcquireRequest {
+            resource: "r".into(),
+            request_id: vec![id; 16].into(),
+            ttl: Some(duration_from_ms(3_600_000)),
+            wait: Some(duration_from_ms(3_600_000)),
+            ..Default::default()
+        };
+        let cancel =
+            |id| pb::CancelRequest { request_id: acquire(id).request_id, work_stopped: false };
+        let mut waiter = client.clone();
+        while client.acquire(acquire(1)).await.is_err() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        let grant = async {
+            let queue =
+                |state: &leasehold_core::LeaseState| state.get("r").map(|it| it.queue_length);
+            while node.query(queue).await.expect("a state") != Some(1) {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+            client.cancel(cancel(1)).await.expect("an answer");
+            match node_stops {
+                true => node.shutdown().await,
+                false => drop(client.cancel(cancel(2)).await.expect("an answer")),
+            }
+            tokio::spawn(hub);
+        };
+        let (answer, ()) = tokio::join!(waiter.acquire(acquire(2)), grant);
+        node.shutdown().await;
+        answer_from_lease(&answer.expect("granted").into_inner().lease.expect("a lease"))
+            .expect("valid")
+    }
+
+    #[tokio::test]
+    async fn a_grant_whose_renewal_fails_promises_only_the_deadline_that_it_had_in_the_queue() {
+        for node_stops in [false, true] {
+            let granted =
+                tokio::time::timeout(Duration::from_secs(60), grant_without_renewal(node_stops));
+            assert_eq!(granted.await.expect("in time").valid_for_ms, LeaseTtl::WAITING_MAX.as_ms());
+        }
+    }
+}

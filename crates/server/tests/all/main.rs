@@ -5,6 +5,7 @@
 mod cluster;
 mod common;
 mod config;
+mod kinds;
 mod session;
 mod start;
 mod strangers;

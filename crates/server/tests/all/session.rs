@@ -14,14 +14,14 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
 use tonic::{Status, Streaming};
 
-struct Session {
+pub(crate) struct Session {
     sender: Option<mpsc::Sender<pb::SessionRequest>>,
     stream: Streaming<pb::SessionResponse>,
     attempt: u64,
 }
 
 impl Session {
-    async fn open(client: &mut Lease) -> (Self, pb::SessionWelcome) {
+    pub(crate) async fn open(client: &mut Lease) -> (Self, pb::SessionWelcome) {
         Self::try_open(client).await.expect("open")
     }
 
@@ -59,7 +59,7 @@ impl Session {
         }
     }
 
-    async fn ask(&mut self, command: Command) -> Message {
+    pub(crate) async fn ask(&mut self, command: Command) -> Message {
         let attempt = self.send(command).await;
         self.answer(attempt).await
     }

@@ -1,0 +1,217 @@
+//! Follows a lease of each kind from its request to its end, and compares every field that clients get.
+
+use std::time::Duration;
+
+use crate::common::*;
+use crate::session::Session;
+use leasehold_api::claim_number;
+use leasehold_api::pb::admin::v1::ForceReleaseRequest;
+use leasehold_api::pb::admin::v1::admin_service_client::AdminServiceClient;
+use leasehold_api::pb::lease::v1 as pb;
+use pb::session_request::Command;
+use pb::session_response::Message;
+use pb::{EventKind, LeaseKind, claim::Standing};
+
+const HOUR: Duration = Duration::from_secs(3_600);
+const TTL_IN_QUEUE: Duration = Duration::from_secs(30);
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum End {
+    Release,
+    Cancel,
+    Force,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Case {
+    kind: LeaseKind,
+    in_session: bool,
+    waits: bool,
+    end: End,
+    work_stopped: bool,
+}
+
+/// Sends a command in the session, or else as a unary call. Returns the claim in the answer.
+async fn send(client: &Lease, session: &mut Option<Session>, command: Command) -> Option<Standing> {
+    let unary = || client.clone();
+    let renewed = match (session, command) {
+        (Some(session), command) => match session.ask(command).await {
+            Message::Acquired(answer) => return answer.claim?.standing,
+            Message::Renewed(answer) => answer,
+            Message::Failed(failure) => panic!("{failure:?}"),
+            _ => return None,
+        },
+        (None, Command::Acquire(it)) => {
+            return Some(Standing::Lease(granted(&mut unary(), it).await));
+        }
+        (None, Command::Renew(it)) => asked(async || unary().renew(it.clone()).await).await,
+        (None, Command::Release(it)) => {
+            asked(async || unary().release(it.clone()).await).await;
+            return None;
+        }
+        (None, Command::Cancel(it)) => {
+            asked(async || unary().cancel(it.clone()).await).await;
+            return None;
+        }
+        (None, Command::Describe(it)) => {
+            asked(async || unary().describe(it.clone()).await).await;
+            return None;
+        }
+    };
+    match renewed.results.into_iter().next()?.result? {
+        pb::renew_result::Result::Claim(claim) => claim.standing,
+        refused => panic!("{refused:?}"),
+    }
+}
+
+async fn follow(cluster: &Cluster, case: Case) {
+    let Case { kind, in_session, waits, end, work_stopped } = case;
+    let (resource, holder, mut client) = (format!("{case:?}"), "ann".to_owned(), cluster.lease(0));
+    let watch = pb::WatchRequest { prefix: resource.clone(), after_revision: None, exact: true };
+    let mut watch = watched(&mut client, watch).await.unwrap();
+    let mut session = if in_session { Some(Session::open(&mut client).await.0) } else { None };
+    let (seats, seat) = if kind == LeaseKind::Seat { (2, Some(1)) } else { (0, None) };
+    let rival_kind = if seat.is_some() { kind } else { LeaseKind::Exclusive }.into();
+    let mut rivals = Vec::new();
+    for _ in 0..seat.unwrap_or(0) + u32::from(waits) {
+        let rival = pb::AcquireRequest { kind: rival_kind, seats, ..acquire_long(&resource) };
+        rivals.push(granted(&mut client, rival).await);
+    }
+
+    let (kind, ttl, request_id) = (kind.into(), Some(wire(HOUR)), bytes::Bytes::from(fresh_id()));
+    let request = Command::Acquire(pb::AcquireRequest {
+        resource: resource.clone(),
+        holder: holder.clone(),
+        request_id: request_id.clone(),
+        ttl,
+        wait: waits.then(|| wire(HOUR)),
+        kind,
+        seats,
+        quarantine: Some(wire(HOUR * 2)),
+        note: "first".into(),
+    });
+    let let_in = async {
+        let (true, Some(rival)) = (waits, rivals.last()) else { return };
+        queue_is(&client, &resource, 1).await;
+        let queue = get(&mut client.clone(), &resource).await.queue;
+        let waiting = pb::Waiting {
+            resource: resource.clone(),
+            place: 1,
+            holder: holder.clone(),
+            ttl: Some(wire(TTL_IN_QUEUE)),
+            valid_for: queue[0].valid_for,
+            request_id: Default::default(),
+            kind,
+            seats,
+        };
+        assert_eq!(queue, [waiting]);
+        release(&mut client.clone(), rival).await;
+    };
+    let (first, ()) = tokio::join!(send(&client, &mut session, request.clone()), let_in);
+    let renew = pb::RenewRequest { tokens: vec![], request_ids: vec![request_id.clone()] };
+    let renewed = send(&client, &mut session, Command::Renew(renew)).await;
+    let Some(Standing::Lease(pb::Lease { token, .. })) = renewed else { panic!("{case:?}") };
+    let lease = pb::Lease {
+        resource: resource.clone(),
+        token,
+        holder: holder.clone(),
+        ttl,
+        valid_for: ttl,
+        request_id: request_id.clone(),
+        kind,
+        seat,
+        seats,
+        fenced_as: seat.map_or_else(String::new, |seat| format!("{resource}#{seat}")),
+        ..Default::default()
+    };
+    assert_eq!(renewed, Some(Standing::Lease(lease.clone())));
+    let first = first.filter(|_| !(in_session && waits));
+    for answer in first.into_iter().chain(send(&client, &mut session, request).await) {
+        let Standing::Lease(answer) = answer else { panic!("{case:?}: {answer:?}") };
+        assert!((HOUR / 2..HOUR * 3 / 2).contains(&std(answer.valid_for)), "{answer:?}");
+        assert_eq!(pb::Lease { valid_for: ttl, ..answer }, lease);
+    }
+
+    for (note, sequence) in [("second", 2), ("delayed", 1)] {
+        let (request_id, note) = (request_id.clone(), note.into());
+        let describe = pb::DescribeRequest { request_id, note, sequence };
+        send(&client, &mut session, Command::Describe(describe)).await;
+    }
+    let state = get(&mut client, &resource).await;
+    assert_eq!(state.holders, if seat.is_some() { 2 } else { 1 });
+    let shown = state.lease.into_iter().chain(state.other_leases).next_back().unwrap();
+    let public = pb::Lease { note: "second".into(), request_id: Default::default(), ..lease };
+    assert_eq!(pb::Lease { valid_for: ttl, ..shown }, public);
+
+    let (claim, name) = (claim_number(&request_id), resource.clone());
+    match end {
+        End::Release => {
+            let release = pb::ReleaseRequest { resource: name, token, work_stopped };
+            send(&client, &mut session, Command::Release(release)).await;
+        }
+        End::Cancel => {
+            let cancel = pb::CancelRequest { request_id, work_stopped };
+            send(&client, &mut session, Command::Cancel(cancel)).await;
+        }
+        End::Force => {
+            let reason = "test".into();
+            let force = ForceReleaseRequest { resource: name, token, reason, work_stopped };
+            within(AdminServiceClient::new(cluster.channel(0)).force_release(force)).await.unwrap();
+        }
+    }
+    let state = get(&mut client, &resource).await;
+    let ends_in = state.quarantine_ends_in;
+    assert!(ends_in.is_none_or(|_| (HOUR..=HOUR * 2).contains(&std(ends_in))), "{state:?}");
+    let closed = pb::QuarantinedLease { token, holder: holder.clone(), seat, ends_in };
+    assert_eq!(state.quarantines, Vec::from_iter((!work_stopped).then_some(closed)), "{case:?}");
+    assert_eq!(state.quarantined, u64::from(!work_stopped));
+
+    let event = |what: EventKind, ttl, note: &str| pb::Event {
+        kind: what.into(),
+        resource: resource.clone(),
+        holder: holder.clone(),
+        token: if what == EventKind::Queued { 0 } else { token },
+        seat: seat.filter(|_| what != EventKind::Queued),
+        ttl,
+        claim,
+        lease_kind: kind,
+        seats,
+        note: note.into(),
+        ..Default::default()
+    };
+    let events = [
+        event(EventKind::Queued, Some(wire(TTL_IN_QUEUE)), ""),
+        event(EventKind::Granted, ttl, "first"),
+        event(EventKind::Described, None, "second"),
+        event(EventKind::Released, None, ""),
+    ];
+    let (events, mut seen) = (&events[usize::from(!waits)..], Vec::new());
+    within(async {
+        while seen.len() < events.len() {
+            let more = watch.message().await.unwrap().unwrap().events.into_iter();
+            let own = more.filter(|event| event.claim == claim);
+            seen.extend(own.map(|event| pb::Event { revision: 0, ..event }));
+        }
+    })
+    .await;
+    assert_eq!(seen, events);
+}
+
+#[tokio::test]
+async fn every_answer_and_event_has_the_terms_of_its_lease_on_every_path_and_after_every_end() {
+    let cluster = Cluster::start(1).await;
+    let mut cases = Vec::new();
+    for kind in [LeaseKind::Exclusive, LeaseKind::Shared, LeaseKind::Seat] {
+        for end in [End::Release, End::Cancel, End::Force] {
+            for (in_session, work_stopped) in
+                [(false, false), (false, true), (true, false), (true, true)]
+            {
+                let waits = work_stopped == (end == End::Force);
+                cases.push(Case { kind, in_session, waits, end, work_stopped });
+            }
+        }
+    }
+    // The token of a shared lease does not say which reader is meant.
+    cases.retain(|case| (case.kind, case.end) != (LeaseKind::Shared, End::Release));
+    futures_util::future::join_all(cases.into_iter().map(|case| follow(&cluster, case))).await;
+}
