@@ -20,6 +20,7 @@ mod operating;
 mod other_cluster;
 mod process_tree;
 mod recipes;
+mod restore;
 mod security;
 mod signals;
 mod store_service;

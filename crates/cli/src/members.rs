@@ -981,3 +981,58 @@ async fn leader(
 async fn first_found<T>(searches: impl Iterator<Item: Future<Output = Option<T>>>) -> Option<T> {
     searches.collect::<FuturesUnordered<_>>().filter_map(ready).next().await
 }
+
+#[cfg(test)]
+mod beginning_tests {
+    use super::*;
+
+    #[test]
+    fn the_first_token_follows_the_latest_clock_and_is_above_the_earlier_cluster() {
+        let now = first_token_now().expect("the clock is right");
+        let first_token = |above, clocks: [u64; 3]| {
+            let node = |first_token_now| DescribeResponse { first_token_now, ..Default::default() };
+            let nodes = clocks.map(|clock| ("node".to_owned(), node(clock)));
+            let beginning = Beginning { above, ..Beginning::default() };
+            beginning.first_token(&nodes).map_err(|failure| failure.message)
+        };
+        let (late, hour) = (now + (59 << 20), 3_600 << 20);
+        for place in 0..3 {
+            let with = |clock| [0, 1, 2].map(|at| if at == place { clock } else { now });
+            for (above, first) in [(0, late), (late - 1, late), (late, late + 1 + (1 << 40))] {
+                assert_eq!(first_token(above, with(late)), Ok(first));
+            }
+            for (clock, why) in [(0, "was built"), (now - hour, "differ"), (now + hour, "differ")] {
+                assert!(first_token(0, with(clock)).expect_err(why).contains(why));
+            }
+        }
+        assert!(first_token(0, [now - hour; 3]).is_err(), "this machine's clock counts, too");
+    }
+
+    #[test]
+    fn a_founding_counts_as_done_only_if_the_cluster_began_as_requested() {
+        let settings = || [("a", "1"), ("b", "2")].map(|(key, value)| (key.into(), value.into()));
+        let node = DescribeResponse {
+            cluster_id: "new".to_owned(),
+            first_token: 100,
+            closed_for_ms: 5_000,
+            first_settings: settings().into(),
+            ..DescribeResponse::default()
+        };
+        let is_done = |change: fn(&mut Beginning)| {
+            let mut beginning = Beginning {
+                above: 99,
+                ignores_clock: false,
+                closed_for: Duration::from_secs(5),
+                settings: settings().into(),
+                lost_cluster: Some("lost".to_owned()),
+            };
+            change(&mut beginning);
+            beginning.check_founded("node", &node).is_ok()
+        };
+        assert!(is_done(|_| ()) && is_done(|asked| *asked = Beginning::default()));
+        assert!(!is_done(|asked| asked.above += 1));
+        assert!(!is_done(|asked| asked.closed_for += Duration::from_millis(1)));
+        assert!(!is_done(|asked| drop(asked.settings.insert("b".into(), "3".into()))));
+        assert!(!is_done(|asked| asked.lost_cluster = Some("new".to_owned())));
+    }
+}

@@ -27,6 +27,8 @@ type Store = LogStore<SimRuntime>;
 #[derive(Clone, Copy, Debug)]
 enum Step {
     Vote(u64),
+    /// A vote that has won its election.
+    Won(u64),
     /// The term of the entries, their first index, and the index after the last.
     Append(u64, u64, u64),
     TruncateAfter(u64, u64),
@@ -77,6 +79,7 @@ fn history() -> (Vec<Seen>, Vec<usize>) {
     for step in SCRIPT {
         match step {
             Step::Vote(term) => log.vote = Some(Vote::new(term, NodeId(1))),
+            Step::Won(term) => log.vote = Some(Vote::new_committed(term, NodeId(1))),
             Step::Append(term, from, to) => {
                 for index in from..to {
                     log.append(entry(term, index)).expect("consecutive");
@@ -105,6 +108,7 @@ fn open(disk: &FakeDisk) -> Result<Recovered, RecoverError> {
 async fn perform(store: &mut Store, step: Step) -> std::io::Result<()> {
     match step {
         Step::Vote(term) => store.save_vote(&Vote::new(term, NodeId(1))).await,
+        Step::Won(term) => store.save_vote(&Vote::new_committed(term, NodeId(1))).await,
         Step::Append(term, from, to) => {
             let (flushed, durable) = <SimRuntime as AsyncRuntime>::Oneshot::channel();
             let entries: Vec<_> = (from..to).map(|index| entry(term, index)).collect();
@@ -201,17 +205,101 @@ fn a_vote_outlives_the_segment_it_was_written_to() {
     });
 }
 
+/// A naive log that makes random steps, as the consensus library may make them.
+#[derive(Default)]
+struct Model {
+    random: u64,
+    term: u64,
+    vote: Option<Vote>,
+    /// The term of each entry, also of the purged ones.
+    terms: Vec<u64>,
+    /// How many entries are purged.
+    purged: u64,
+    /// How many entries are committed.
+    committed: u64,
+}
+
+impl Model {
+    /// A random number from `least` to `most`.
+    fn pick(&mut self, least: u64, most: u64) -> u64 {
+        self.random = self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        least + (self.random >> 33) % (most - least + 1)
+    }
+
+    /// The last of the first `count` entries.
+    fn id(&self, count: u64) -> Option<LogId> {
+        count.checked_sub(1).map(|index| log_id(self.terms[index as usize], index))
+    }
+
+    /// Makes one step. Kinds below 4 are durable when they return, and so is every step before them.
+    fn step(&mut self, kind: u64) -> Step {
+        let length = self.terms.len() as u64;
+        let last = |model: &Self, count: u64| (model.terms[count as usize - 1], count - 1);
+        match kind {
+            0 => {
+                self.term += 1;
+                self.vote = Some(Vote::new(self.term, NodeId(1)));
+                Step::Vote(self.term)
+            }
+            1 | 4 => {
+                self.term += u64::from(kind == 1);
+                self.vote = Some(Vote::new_committed(self.term, NodeId(1)));
+                Step::Won(self.term)
+            }
+            5 if self.committed > 0 => {
+                let kept = self.pick(self.committed, length);
+                self.terms.truncate(kept as usize);
+                let (term, index) = last(self, kept);
+                Step::TruncateAfter(term, index)
+            }
+            6 | 7 if length > 0 => {
+                self.committed = self.pick(self.committed.max(1), length);
+                let (term, index) = last(self, self.committed);
+                Step::Committed(term, index)
+            }
+            8 | 9 if self.purged < self.committed => {
+                self.purged = self.pick(self.purged + 1, self.committed);
+                let (term, index) = last(self, self.purged);
+                Step::Purge(term, index)
+            }
+            _ => {
+                let to = length + self.pick(1, 4);
+                self.terms.resize(to as usize, self.term);
+                Step::Append(self.term, length, to)
+            }
+        }
+    }
+}
+
 #[test]
-fn segments_whose_entries_are_purged_are_removed_and_the_rest_reads_back() {
+fn after_random_steps_and_restarts_the_log_is_complete_and_purged_segments_are_gone() {
     SimRuntime::with_seed(1).block_on(async {
-        let disk = FakeDisk::new(9);
-        assert_eq!(run(&disk).await, SCRIPT.len());
-        let segments = disk.names().len();
-        assert!(segments <= 5, "{:?}", disk.names());
-        disk.kill_process();
-        let recovered = open(&disk).expect("it was closed in order");
-        assert_eq!(Some(&seen(&recovered.memory)), history().0.last());
-        assert_eq!(recovered.memory.committed, Some(log_id(2, 5)));
+        for seed in 0..30 {
+            let (disk, mut model) =
+                (FakeDisk::new(seed), Model { random: seed, ..Model::default() });
+            for round in 0..25 {
+                let mut kinds: Vec<_> = (0..model.pick(0, 9)).map(|_| model.pick(0, 10)).collect();
+                kinds.push(model.pick(0, 3));
+                let steps: Vec<_> = kinds.into_iter().map(|kind| model.step(kind)).collect();
+                run_steps(&disk, &steps).await;
+                disk.crash();
+                let place = format!("seed {seed}, round {round}, after {steps:?}");
+                let log = open(&disk.image()).expect(&place).memory;
+                let counts = model.purged + 1..=model.terms.len() as u64;
+                let entries = counts.filter_map(|count| model.id(count)).collect();
+                let expected = Seen { vote: model.vote, purged: model.id(model.purged), entries };
+                assert_eq!(seen(&log), expected, "{place}");
+                assert_eq!(log.committed, model.id(model.committed), "{place}");
+            }
+            // An installed snapshot purges beyond the end of the log.
+            let (term, far) = (model.term, 10_000);
+            run_steps(&disk, &[Step::Purge(term, far), Step::Append(term, far + 1, far + 2)]).await;
+            disk.crash();
+            assert!(disk.names().len() <= 4, "seed {seed}: {:?}", disk.names());
+            let log = open(&disk).expect("a crash is no damage").memory;
+            let (purged, entries) = (Some(log_id(term, far)), vec![log_id(term, far + 1)]);
+            assert_eq!(seen(&log), Seen { vote: model.vote, purged, entries }, "seed {seed}");
+        }
     });
 }
 

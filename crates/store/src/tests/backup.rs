@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use futures_util::TryStreamExt;
+use leasehold_api::pb::store::v1 as pb;
 use leasehold_types::with_causes;
 
 use super::*;
@@ -30,10 +31,50 @@ async fn back_up(storage: Storage, file: &Path, meanwhile: Request) {
     store.write(meanwhile).await.expect("accepted");
     let parts: Vec<_> = parts.try_collect().await.expect("reads");
     assert!(parts.len() > 2, "the test has values for several parts");
+    save(&parts, file);
+    keeper.stop().await.expect("closes");
+}
+
+fn save(parts: &[pb::BackupResponse], file: &Path) {
     let mut writer = BackupWriter::new(fs::File::create(file).expect("makes")).expect("writes");
     parts.iter().for_each(|part| writer.write(part).expect("writes"));
     writer.finish().expect("writes");
-    keeper.stop().await.expect("closes");
+}
+
+#[test]
+fn a_restore_respects_every_number_of_the_backup_and_the_configured_cluster() {
+    let dir = tempfile::tempdir().expect("a directory for the test");
+    let (file, revision) = (dir.path().join("backup"), 1 << 60);
+    let [home, away] = ["home", "away"].map(|id| ClusterId::new(id).ok());
+    // The highest token and the floor of the old store, and the smallest floor of the new one.
+    for (highest_token, floor, least) in [(9, 5, 10), (9, 20, 20)] {
+        let new =
+            Config { cluster_id: home.clone(), ..config(&dir.path().join(least.to_string())) };
+        let save_with = |keys| {
+            let end =
+                pb::StatusResponse { highest_token, floor, revision, keys, ..Default::default() };
+            save(&[pb::BackupResponse { entries: Vec::new(), end: Some(end) }], &file);
+        };
+        let refusal = |floor, cluster: &Option<ClusterId>| {
+            restore(&new, &file, token(floor), cluster.as_ref()).expect_err("refused")
+        };
+        save_with(1);
+        assert!(matches!(refusal(least, &home), RestoreError::Backup { .. }), "a key is missing");
+        save_with(0);
+        assert!(matches!(refusal(least - 1, &home), RestoreError::Floor { .. }));
+        assert!(matches!(
+            refusal(least, &away),
+            RestoreError::Open(OpenError::WrongCluster { .. })
+        ));
+        restore(&new, &file, token(least), home.as_ref()).expect("restores");
+
+        // The old store may have had this resource, so its versions must not start again.
+        let mut store = opened(&new.data_dir);
+        assert_eq!(contents(&store).highest_token, highest_token);
+        let first = apply(&mut store, write("r", least, 1, [put("k", "v")])).expect("accepted");
+        assert!(first.revision > revision + (1 << 40), "{first:?}");
+        assert_eq!(contents(&store).revision, first.revision, "the next backup must know it");
+    }
 }
 
 #[tokio::test]

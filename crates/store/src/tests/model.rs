@@ -277,6 +277,42 @@ pub(super) fn later(request: &Request, by: usize) -> Request {
     }
 }
 
+/// Random resets are nearly all refused. So this test takes a right one, and makes each of its parts wrong.
+#[test]
+fn resets_that_are_right_or_nearly_right_are_answered_as_the_model_does() {
+    let (backend, mut store) = new_store();
+    let (mut model, mut base) = (Model::default(), 0);
+    // The floor is at 2, an honest token at 3, and the forged one at 6.
+    for (to, sequence) in [1, 2, 4, 6, 7].into_iter().flat_map(|to| [(to, 0), (to, 1)]) {
+        store = restarted(&backend, store);
+        model.start_again();
+        for wrong in [[0, 0, 0], [1, 0, 0], [0, 1, 0], [0, 0, 1], [0, 0, -1], [-1, 0, 0]] {
+            base += 10;
+            let right = [base + 6, sequence, model.resets];
+            let [from, from_sequence, resets] =
+                [0, 1, 2].map(|part| right[part].wrapping_add_signed(wrong[part]));
+            let before = vec![
+                adopt("home", base + 2),
+                write("r", base + 3, 1, [put("honest", "1")]),
+                write("r", base + 6, sequence, [put("forged", "2")]),
+                write("r/1", base + 5, 1, [put("neighbour", "3")]),
+                // A start drops this mark when the floor has passed it, but no revision may come back.
+                write("without keys", base + 2, 1, []),
+            ];
+            let set_back = vec![
+                write("r", base + 6, 0, [put("in the same commit", "4")]),
+                write("r/1", base + 5, 2, [put("in the same commit", "5")]),
+                reset("r", (from, from_sequence), base + to, resets),
+            ];
+            for group in [before, set_back] {
+                let expected: Vec<_> = group.iter().map(|request| model.apply(request)).collect();
+                assert_eq!(store.apply(&group).expect("the disk is well"), expected, "{group:?}");
+            }
+            assert_eq!(contents(&store), model.contents(), "to {to}, {wrong:?}");
+        }
+    }
+}
+
 /// One step of a random run.
 #[derive(Clone, Debug)]
 enum Step {

@@ -1,0 +1,123 @@
+//! Tests that a restored cluster and its store keep everything that they must know of the lost ones.
+
+use std::fs;
+
+use leasehold_api::pb::store::v1::StatusRequest;
+use serde_json::{Value, json};
+
+use crate::harness::patient::status;
+use crate::harness::{Cluster, Options};
+
+/// No setting has its default, and no two are equal.
+const SETTINGS: &str = r#"[cluster]
+claims_max = 901
+claims_per_client_max = 802
+ended_memory = "2m"
+ended_memory_max = 703
+ends_per_entry = 604
+stamp_interval = "200ms"
+ttl_max = "3h"
+ttl_min = "2s"
+waiters_per_client_max = 405
+waiters_per_resource_max = 506
+"#;
+
+/// The node that is lost. The first node stays, because the history follows its events.
+const NODE: usize = 1;
+
+/// Runs a command that must end with this code. Returns its JSON.
+fn run(cluster: &Cluster, code: i32, line: &str) -> Value {
+    let line = format!("--endpoints {} --timeout 30s --output json {line}", cluster.address(NODE));
+    let mut command = cluster.command(&line.split(' ').collect::<Vec<_>>());
+    let output = command.current_dir(cluster.directory()).output().unwrap();
+    assert_eq!(output.status.code(), Some(code), "{line}: {output:?}");
+    serde_json::from_slice(&output.stdout).unwrap_or_default()
+}
+
+fn acquire(cluster: &Cluster, line: &str) -> u64 {
+    run(cluster, 0, &format!("acquire {line}"))["token"].as_u64().unwrap()
+}
+
+/// Checks the smallest token that the store accepts, and its cluster.
+async fn assert_store(cluster: &Cluster, floor: u64, cluster_id: &str) {
+    let status =
+        cluster.store_client().status(StatusRequest::default()).await.unwrap().into_inner();
+    assert_eq!((status.floor, status.cluster_id.as_str()), (floor, cluster_id));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn settings_tokens_and_floors_carry_over_also_if_the_tokens_are_ahead_of_the_clock() {
+    let options = Options { node_config: SETTINGS.to_owned(), ..Options::default() };
+    let mut cluster = Cluster::start_with(1, options).await;
+    cluster.start_new_node();
+    let nodes = format!("--single {}", cluster.address(NODE));
+    run(&cluster, 0, &format!("cluster found {nodes} --above {}", 1_u64 << 52));
+    let lost = status(&cluster, NODE).await.cluster_id;
+    let first = acquire(&cluster, "short --ttl 1h --holder ann");
+    assert!(first > 1 << 52);
+
+    // An empty store may replace a lost one, so it refuses the tokens of present holders, too.
+    run(&cluster, 2, "data adopt another");
+    run(&cluster, 0, &format!("data adopt {lost}"));
+    assert_store(&cluster, first + 1, &lost).await;
+    let long = acquire(&cluster, "long --ttl 1h --quarantine 10m --holder bob");
+    run(&cluster, 0, &format!("data put long key kept --token {long}"));
+    run(&cluster, 0, "data backup store.backup");
+    let saved = run(&cluster, 0, "cluster backup cluster.backup");
+    let longest = json!([
+        {"resource": "long", "holder": "bob", "ttl_ms": 4_200_000},
+        {"resource": "short", "holder": "ann", "ttl_ms": 3_600_000},
+    ]);
+    assert_eq!((&saved["next_token"], &saved["claims"]), (&json!(long + 1), &json!(2)));
+    assert_eq!((&saved["cluster_id"], &saved["longest"]), (&json!(lost), &longest));
+    let mut last = acquire(&cluster, "later --ttl 2h");
+
+    cluster.kill(NODE);
+    fs::rename(&cluster.nodes[NODE].data, cluster.directory().join("disk")).unwrap();
+    fs::create_dir(&cluster.nodes[NODE].data).unwrap();
+    cluster.configure(NODE, |config| config.replace(SETTINGS, ""));
+    cluster.start_node(NODE);
+    // The disk knows the lease that was granted after the backup.
+    for (backup, too_short, above) in [("cluster.backup", "69m", 0), ("disk", "119m", 3_u64 << 51)]
+    {
+        cluster.start_wiped(NODE);
+        let restore = format!("cluster restore {backup} {nodes} --above {above} --closed-for");
+        run(&cluster, 2, &format!("{restore} {too_short}"));
+        run(&cluster, 0, &format!("{restore} 0s --holders-stopped"));
+        let settings = run(&cluster, 0, "cluster set");
+        for (name, value) in SETTINGS.lines().filter_map(|line| line.split_once(" = ")) {
+            assert_eq!(settings[name], value.trim_matches('"'), "{name} from {backup}");
+        }
+        let next = acquire(&cluster, "first --ttl 1h");
+        assert!(next > last.max(above), "{next} from {backup}");
+        last = next;
+    }
+
+    // A store with marks accepts all tokens of the new cluster, but it must not have seen the next one.
+    let new = status(&cluster, NODE).await.cluster_id;
+    run(&cluster, 0, &format!("data fence forged --token {}", last + 1));
+    run(&cluster, 2, &format!("data adopt {new}"));
+    assert_store(&cluster, first + 1, &lost).await;
+    acquire(&cluster, "second --ttl 1h");
+    run(&cluster, 0, &format!("data adopt {new}"));
+    assert_store(&cluster, last, &new).await;
+
+    // Each reset acquires one lease, and the mark becomes its token.
+    for token in [last + 2, last + 3] {
+        run(&cluster, 0, &format!("data fence pool#1 --token {} --sequence 7", last + 99));
+        assert_eq!(run(&cluster, 0, "data reset-mark pool#1")["token"], token);
+        run(&cluster, 73, &format!("data fence pool#1 --token {}", token - 1));
+        run(&cluster, 0, &format!("data fence pool#1 --token {token}"));
+    }
+
+    let named = format!(" --floor {} --cluster-id named", long + 1);
+    for (options, floor, cluster_id) in [("", last + 4, &*new), (&named, long + 1, "named")] {
+        cluster.kill_store();
+        cluster.store().wipe().unwrap();
+        run(&cluster, 0, &format!("data restore store.backup --config store.toml{options}"));
+        cluster.start_store();
+        cluster.wait_for_store().await;
+        assert_store(&cluster, floor, cluster_id).await;
+        assert_eq!(run(&cluster, 0, "data get long key")["value"], "kept");
+    }
+}
