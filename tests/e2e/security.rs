@@ -6,6 +6,7 @@
 //! [`docs/security.md`]: ../docs/security.md
 
 mod every_message;
+mod handshakes;
 
 use std::path::Path;
 use std::process::{Command, Output};
@@ -16,6 +17,7 @@ use futures_util::StreamExt;
 use leasehold_api::claim_number;
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
+use leasehold_api::pb::store::v1::store_service_client::StoreServiceClient;
 use leasehold_client::{
     Channel, Client, ClientConfig, Connector, Mutation, StoreClient, StoreConfig, TlsConnector,
     TlsFiles,
@@ -127,6 +129,11 @@ fn connector(folder: &Path, client: &str) -> TlsConnector {
     TlsConnector::load(&files, None).unwrap()
 }
 
+fn sha256(token: &str) -> String {
+    let digest = ring::digest::digest(&ring::digest::SHA256, token.as_bytes());
+    digest.as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
 fn channel(connector: &TlsConnector, address: &str) -> Channel {
     connector.connect_lazily(Endpoint::from_shared(format!("http://{address}")).unwrap())
 }
@@ -144,6 +151,13 @@ async fn a_right_is_checked_for_each_claim_and_not_for_renewals() {
     // Two claims wait, one on a stream and one in a call.
     let ann = files.client(&cluster, "ann");
     let held = ann.acquire("jobs/held").ttl(TTL).await.unwrap();
+    for node in 0..3 {
+        let mut other =
+            LeaseServiceClient::new(channel(&files.connector("bob"), cluster.address(node)));
+        let (resource, token) = ("jobs/held".into(), held.token().get());
+        let release = pb::ReleaseRequest { resource, token, work_stopped: false };
+        assert!(other.release(release).await.is_err(), "a lease from a session has an owner");
+    }
     let connector = files.connector("bob");
     let mut session = LeaseServiceClient::new(channel(&connector, cluster.address(0)));
     let mut asked = acquire("jobs/held", "bob", PATIENCE);
@@ -239,7 +253,15 @@ async fn rights_and_proofs_cover_seats_and_observers_and_a_reader_cannot_write()
         [0, 77, 77]
     );
     seat.release().await.unwrap();
-    let reader = bob.acquire("a").shared().await.unwrap();
+    let writer = bob.acquire("a").await.unwrap();
+    // The reader has to wait, because the event of a grant carries no proof.
+    let (reader, _) = tokio::join!(bob.acquire("a").shared().wait(PATIENCE), async {
+        while bob.get("a").await.unwrap().queue_length == 0 {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        writer.release().await.unwrap()
+    });
+    let reader = reader.unwrap();
     assert_eq!(store.fenced(&reader).get("k").await, Ok(None));
     assert_eq!(write(&reader, "a").await, 77);
 }
@@ -278,13 +300,28 @@ async fn a_token_is_public_and_a_request_id_is_the_key() {
         panic!("{renewed:?}")
     };
     assert_eq!(no.reason, "NOT_OWNER");
-    // The owner can, and is not told the id.
-    let renewed = ann.renew(by_token).await.unwrap().into_inner();
-    let Some(pb::renew_result::Result::Claim(claim)) = &renewed.results[0].result else {
-        panic!("{renewed:?}")
+    // The owner can. It gets the id and the proof only where it has presented the id, in a call and on a session.
+    let both = pb::RenewRequest { request_ids: vec![asked.request_id.clone()], ..by_token };
+    let command = Some(pb::session_request::Command::Renew(both.clone()));
+    let requests = futures_util::stream::iter([pb::SessionRequest { attempt: 1, command }]);
+    let mut session = ann.session(requests).await.unwrap().into_inner();
+    let on_session = loop {
+        let message = session.message().await.unwrap().unwrap().message;
+        if let Some(pb::session_response::Message::Renewed(renewed)) = message {
+            break renewed;
+        }
     };
-    let Some(pb::claim::Standing::Lease(mine)) = &claim.standing else { panic!("{claim:?}") };
-    assert!(mine.request_id.is_empty() && mine.proof.is_empty());
+    for renewed in [ann.renew(both).await.unwrap().into_inner(), on_session] {
+        let secrets = renewed.results.into_iter().map(|result| match result.result {
+            Some(pb::renew_result::Result::Claim(pb::Claim {
+                standing: Some(pb::claim::Standing::Lease(mine)),
+                ..
+            })) => (mine.request_id, mine.proof),
+            other => panic!("{other:?}"),
+        });
+        let expected = [Default::default(), (lease.request_id.clone(), lease.proof.clone())];
+        assert_eq!(secrets.collect::<Vec<_>>(), expected);
+    }
     // The request id is enough for everybody who knows it, for example after a change of certificates.
     let by_id = pb::RenewRequest { tokens: vec![], request_ids: vec![asked.request_id.clone()] };
     let renewed = bob.renew(by_id).await.unwrap().into_inner();
@@ -491,6 +528,12 @@ async fn an_operator_ends_a_lease_and_frees_a_resource_that_a_forged_token_has_l
     assert!(run("ann", &["release", "jobs/a", "--token", &token]).await.status.success());
     let reset = run("ann", &["data", "reset-mark", "jobs/a"]).await;
     assert!(reset.status.success(), "{reset:?}");
+    wait_for("the store's line for the audit", || {
+        let log = std::fs::read_to_string(cluster.directory().join("store.log")).unwrap();
+        log.lines()
+            .any(|it| it.contains("audit: resets a mark") && it.contains("cn:ann"))
+            .then_some(())
+    });
     assert_eq!(put(&token).await, Some(73), "the old token stays refused");
     let token = text(&run("ann", &["acquire", "jobs/a"]).await);
     assert_eq!(put(&token).await, Some(0));
@@ -567,8 +610,7 @@ async fn strangers_are_refused_in_the_handshake() {
 async fn a_bearer_token_names_its_owner_and_a_list_says_who_may_connect_at_all() {
     let files = Files::new();
     let token = "5b1f".repeat(16);
-    let digest = ring::digest::digest(&ring::digest::SHA256, token.as_bytes());
-    let digest: String = digest.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+    let digest = sha256(&token);
     let rules = std::fs::read_to_string(files.path("access.toml")).unwrap();
     files.write(
         "access.toml",
@@ -580,6 +622,7 @@ async fn a_bearer_token_names_its_owner_and_a_list_says_who_may_connect_at_all()
     let mut options = files.options();
     let keys = "certificate_needed = false\nallowed = [\"cn:ann\", \"anonymous\"]\n[peer_tls]";
     options.node_config = options.node_config.replacen("[peer_tls]", keys, 1);
+    options.store_config += "certificate_needed = false\n";
     let cluster = Cluster::start_with(1, options).await;
     let authority = Some(files.path("certs").join("ca.pem"));
     let ask = async |bearer: Option<&str>, resource: &str| {
@@ -590,14 +633,17 @@ async fn a_bearer_token_names_its_owner_and_a_list_says_who_may_connect_at_all()
         let only_authority = TlsFiles { authority: authority.clone(), ..TlsFiles::default() };
         let connector = TlsConnector::load(&only_authority, bearer).unwrap();
         let mut client = LeaseServiceClient::new(channel(&connector, cluster.address(0)));
-        client.acquire(acquire(resource, "ci", TTL)).await.map(drop)
+        client.acquire(acquire(resource, "ci", TTL)).await
     };
-    ask(Some(&token), "jobs/a").await.unwrap();
+    let lease = ask(Some(&token), "jobs/a").await.unwrap().into_inner().lease.unwrap();
     assert_eq!(reason(&ask(Some(&token), "other/a").await.unwrap_err()), "NOT_ALLOWED");
     assert_eq!(reason(&ask(Some("guessed"), "jobs/b").await.unwrap_err()), "NOT_AUTHENTICATED");
     ask(None, "other/a").await.expect("anonymous clients may do everything here");
     // Without TLS, the token is refused, because others may have read it.
     let mut plain = LeaseServiceClient::new(wire::channel(cluster.address(0)));
+    let release =
+        pb::ReleaseRequest { resource: lease.resource, token: lease.token, work_stopped: false };
+    assert_eq!(reason(&plain.release(release.clone()).await.unwrap_err()), "NOT_OWNER");
     let mut request = Request::new(acquire("jobs/c", "ci", TTL));
     let header = format!("Bearer {token}").parse().unwrap();
     request.metadata_mut().insert("authorization", header);
@@ -610,13 +656,26 @@ async fn a_bearer_token_names_its_owner_and_a_list_says_who_may_connect_at_all()
     let mut client = LeaseServiceClient::new(channel(&connector, cluster.address(0)));
     let mut watch = client.watch(watch).await.unwrap().into_inner();
     let file = std::fs::read_to_string(files.path("access.toml")).unwrap();
-    files.write("access.toml", &file.replace(&digest, &"0".repeat(64)));
+    let mut store = StoreServiceClient::new(channel(&connector, cluster.store_address()));
+    let refused = store.get(wire::read("jobs/a", "k")).await.unwrap_err();
+    assert!(refused.message().contains("bearer:ci has no right"), "{refused:?}");
+    files.write("access.toml", &file.replace(&digest, &sha256("new")));
+    files.write("bearer", "new");
     let ended = loop {
         if let Err(ended) = watch.message().await {
             break ended;
         }
     };
     assert_eq!(reason(&ended), "NOT_AUTHENTICATED");
+    // The client reads its new token, and still owns its lease.
+    let deadline = std::time::Instant::now() + PATIENCE;
+    while let Err(refused) = client.release(release.clone()).await {
+        assert!(std::time::Instant::now() < deadline, "{refused:?}");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    assert!(
+        cluster.log(0).contains("audit: refused a request") && !cluster.log(0).contains(&token)
+    );
     // `bob` has a valid certificate, and is not in the list.
     let get = pb::GetRequest { resource: "jobs/a".into() };
     for (client, is_allowed) in [("ann", true), ("bob", false)] {

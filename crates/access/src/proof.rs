@@ -113,6 +113,8 @@ mod tests {
         let keys = keys(&["a"]);
         let proof = keys.prove(&GRANT);
         assert!(keys.confirm(&GRANT, &proof));
+        // Nodes and stores of different versions must agree on these bytes.
+        assert_eq!(proof.to_string(), "e0e77a50415ec0afdba3e4807f1399efa221de9b");
         for other in [
             Grant { token: u64::MAX, ..GRANT },
             Grant { token: 6, ..GRANT },

@@ -154,13 +154,17 @@ mod tests {
     const FILE: &str = r#"
         [[rule]]
         principals = ["uri:spiffe://corp/billing/*", "bearer:ci"]
-        resources = ["billing/"]
+        resources = ["reports", "billing/"]
         may = ["hold", "inspect"]
 
         [[rule]]
         principals = ["cn:operator"]
         resources = [""]
         may = ["admin"]
+
+        [[bearer]]
+        name = "other"
+        sha256 = "9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a09"
 
         [[bearer]]
         name = "ci"
@@ -179,6 +183,8 @@ mod tests {
         assert_eq!(decides("uri:spiffe://corp/billing/w7", Right::Hold, bill), Some(1));
         assert_eq!(decides("bearer:ci", Right::Inspect, Scope::Prefix("billing/")), Some(1));
         assert_eq!(decides("bearer:ci", Right::Inspect, Scope::Prefix("")), None);
+        assert_eq!(decides("bearer:ci", Right::Hold, Scope::Resource("reports")), Some(1));
+        assert_eq!(decides("cn:uri:spiffe://corp/billing/w7", Right::Hold, bill), None);
         assert_eq!(decides("bearer:ci", Right::Write, bill), None);
         assert_eq!(decides("bearer:ci", Right::Hold, Scope::Resource("jobs/x")), None);
         assert_eq!(decides("cn:bearer:ci", Right::Hold, bill), None);

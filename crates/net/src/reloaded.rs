@@ -158,21 +158,41 @@ fn follow<T>(
 mod tests {
     use super::*;
 
+    /// Each story has two files that begin with 1. A step gives one of them a new text, or deletes it. The stories run side by
+    /// side, because each step takes two seconds.
     #[tokio::test]
-    async fn changed_files_are_used_and_bad_ones_are_not() {
+    async fn the_value_is_that_of_the_newest_valid_files() {
+        let stories = [
+            [(0, Some("2")), (0, Some("1"))],
+            [(1, Some("2")), (0, Some("3"))],
+            [(0, Some("bad")), (0, Some("2"))],
+            [(1, None), (1, Some("2"))],
+        ];
+        let parse = |text: &[u8]| String::from_utf8_lossy(text).parse::<u32>();
+        let read = move |all: &[Vec<u8>]| all.iter().map(|text| parse(text)).collect();
         let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("number");
-        let write = |text: &str| fs::write(&path, text).expect("written");
-        write("1");
-        let read = |files: &[Vec<u8>]| String::from_utf8_lossy(&files[0]).parse::<u32>();
-        let mut number = Reloaded::load(vec![path.clone()], read).expect("a number");
-        assert_eq!(*number.get(), 1);
-        write("x");
-        thread::sleep(READ_EVERY * 3);
-        assert_eq!(*number.get(), 1, "the bad file is not used");
-        write("2");
-        number.changed().await;
-        assert_eq!(*number.get(), 2);
-        assert!(Reloaded::load(vec![folder.path().join("none")], read).is_err());
+        assert!(Reloaded::<Vec<u32>>::load(vec![folder.path().join("none")], read).is_err());
+        let mut running = [0, 1, 2, 3].map(|story| {
+            let files = [0, 1].map(|file| folder.path().join(format!("{story}-{file}")));
+            files.iter().for_each(|file| fs::write(file, "1").expect("written"));
+            (Reloaded::load(files.to_vec(), read).expect("numbers"), files, vec![1, 1])
+        });
+        for step in 0..2 {
+            for (story, (_, files, expected)) in stories.iter().zip(&mut running) {
+                let (file, text) = story[step];
+                match text {
+                    Some(text) => fs::write(&files[file], text).expect("written"),
+                    None => fs::remove_file(&files[file]).expect("deleted"),
+                }
+                expected[file] = text.and_then(|it| it.parse().ok()).unwrap_or(expected[file]);
+            }
+            for (story, (value, _, expected)) in stories.iter().zip(&mut running) {
+                if story[step].1.is_some_and(|text| text != "bad") {
+                    let changed = tokio::time::timeout(READ_EVERY * 30, value.changed()).await;
+                    assert!(changed.is_ok(), "step {step} of {story:?} has no effect");
+                }
+                assert_eq!(*value.get(), *expected, "step {step} of {story:?}");
+            }
+        }
     }
 }

@@ -39,8 +39,11 @@ const LATE_NOTE: &str = "written after the change of the rules";
 
 #[derive(Clone, Copy, Debug)]
 enum Needs {
-    /// All these rights for the resource.
-    Rights(&'static [&'static str]),
+    /// All these rights for this resource.
+    Rights(&'static [&'static str], &'static str),
+    /// The right `inspect` for all names with this prefix.
+    Below(&'static str),
+    Nothing,
     Admin,
     AnyRight,
     /// The message is denied whatever the rules say, because its token or its proof is not the client's.
@@ -66,7 +69,7 @@ struct Leases {
 }
 
 fn table(leases: &Leases) -> Vec<Row> {
-    use Needs::{Admin, AnyRight, Impossible, Rights};
+    use Needs::{Admin, AnyRight, Below, Impossible, Nothing, Rights};
     let Leases { cluster_id, owned, shared, public, revision } = leases;
     let mut rows = Vec::new();
     let mut row = |service: &str, method: &str, message, needs| {
@@ -79,12 +82,12 @@ fn table(leases: &Leases) -> Vec<Row> {
     let cancel = pb::CancelRequest { request_id: wire::request_id(), work_stopped: false };
     let describe = pb::DescribeRequest { request_id: wire::request_id(), ..Default::default() };
     for (command, needs) in [
-        (Command::Acquire(acquire(&resource, "held by ann", TTL)), Rights(&["hold"])),
-        (renew(public.token), Rights(&[])),
+        (Command::Acquire(acquire(&resource, "held by ann", TTL)), Rights(&["hold"], "t/owned")),
+        (renew(public.token), Nothing),
         (renew(token), Impossible),
         (Command::Release(release), Impossible),
-        (Command::Cancel(cancel), Rights(&[])),
-        (Command::Describe(describe), Rights(&[])),
+        (Command::Cancel(cancel), Nothing),
+        (Command::Describe(describe), Nothing),
     ] {
         let (method, message) = match &command {
             Command::Acquire(it) => ("Acquire", it.encode_to_vec()),
@@ -97,17 +100,22 @@ fn table(leases: &Leases) -> Vec<Row> {
         let on_stream = pb::SessionRequest { attempt: ATTEMPT, command: Some(command) };
         row(LEASES, "Session", on_stream.encode_to_vec(), needs);
     }
-    let inspect = Rights(&["inspect"]);
-    row(LEASES, "Get", pb::GetRequest { resource: resource.clone() }.encode_to_vec(), inspect);
-    let list = pb::ListRequest { prefix: "t/".into(), ..Default::default() };
-    row(LEASES, "List", list.encode_to_vec(), inspect);
-    for (prefix, exact) in [("t/", false), (&*public.resource, true)] {
-        let watch =
-            pb::WatchRequest { prefix: prefix.into(), after_revision: Some(*revision), exact };
-        row(LEASES, "Watch", watch.encode_to_vec(), inspect);
+    for name in ["t/owned", "t/shared"] {
+        let get = pb::GetRequest { resource: name.into() };
+        row(LEASES, "Get", get.encode_to_vec(), Rights(&["inspect"], name));
     }
+    let watch = |prefix: &str, exact| {
+        let after_revision = Some(*revision);
+        pb::WatchRequest { prefix: prefix.into(), after_revision, exact }.encode_to_vec()
+    };
+    for prefix in ["t", "t/", "t/public"] {
+        let list = pb::ListRequest { prefix: prefix.into(), ..Default::default() };
+        row(LEASES, "List", list.encode_to_vec(), Below(prefix));
+        row(LEASES, "Watch", watch(prefix, false), Below(prefix));
+    }
+    row(LEASES, "Watch", watch("t/public", true), Rights(&["inspect"], "t/public"));
 
-    let (write, read) = (Rights(&["write"]), Rights(&["read", "write"]));
+    let (write, read) = (Rights(&["write"], "t/owned"), Rights(&["read", "write"], "t/owned"));
     let changed = |change: fn(&mut pb::Lease)| {
         let mut lease = owned.clone();
         change(&mut lease);
@@ -118,7 +126,7 @@ fn table(leases: &Leases) -> Vec<Row> {
         (changed(|lease| lease.token += 100), Impossible, Impossible),
         (changed(|lease| lease.proof.clear()), Impossible, Impossible),
         (changed(|lease| lease.resource.push('2')), Impossible, Impossible),
-        (shared.clone(), Impossible, read),
+        (shared.clone(), Impossible, Rights(&["read", "write"], "t/shared")),
         (owned.clone(), write, read),
     ] {
         let pb::Lease { resource, token, proof, .. } = lease;
@@ -140,16 +148,16 @@ fn table(leases: &Leases) -> Vec<Row> {
         let list = store::ListRequest { resource, token, cluster_id, proof, ..Default::default() };
         row(STORE, "List", list.encode_to_vec(), to_read);
     }
-    row(STORE, "Get", wire::read(&resource, "k").encode_to_vec(), Rights(&["read"]));
+    row(STORE, "Get", wire::read(&resource, "k").encode_to_vec(), Rights(&["read"], "t/owned"));
     let list = store::ListRequest { resource: resource.clone(), ..Default::default() };
-    row(STORE, "List", list.encode_to_vec(), Rights(&["read"]));
+    row(STORE, "List", list.encode_to_vec(), Rights(&["read"], "t/owned"));
     row(STORE, "Status", Vec::new(), AnyRight);
     row("leasehold.lease.v1.ClusterService", "Status", Vec::new(), AnyRight);
 
     // These requests change nothing even if they are allowed.
     let operators = "leasehold.admin.v1.AdminService";
     let force = admin::ForceReleaseRequest { resource, ..Default::default() };
-    row(operators, "ForceRelease", force.encode_to_vec(), Rights(&["force"]));
+    row(operators, "ForceRelease", force.encode_to_vec(), Rights(&["force"], "t/owned"));
     row(operators, "Ping", Vec::new(), AnyRight);
     let transfer = admin::TransferLeaderRequest { to_node_id: u64::MAX };
     row(operators, "TransferLeader", transfer.encode_to_vec(), Admin);
@@ -170,25 +178,32 @@ struct Visitor {
     node: Channel,
     store: Channel,
     streams: BTreeMap<String, (mpsc::UnboundedSender<Vec<u8>>, Streaming<Bytes>)>,
-    watches: Vec<Streaming<Bytes>>,
+    watches: Vec<(Needs, Streaming<Bytes>)>,
     /// All bytes that the servers have sent to this client.
     received: Vec<u8>,
 }
 
-/// Each right alone, everything but each right, and rules that miss the resources or the server as a whole.
+/// Each right alone, everything but each right, and all rights for a prefix or for one name.
 fn rules() -> Vec<(&'static str, Vec<&'static str>)> {
     let others = |right| RIGHTS.into_iter().filter(|other| *other != right).collect();
     let pairs = RIGHTS.into_iter().flat_map(|right| [("", vec![right]), ("", others(right))]);
     let all = || RIGHTS.to_vec();
-    pairs.chain([("t/", all()), ("t", all()), ("", all()), ("", Vec::new())]).collect()
+    let scopes = ["t/", "t", "", "t/public", "t/owned"].map(|resources| (resources, all()));
+    pairs.chain(scopes).chain([("", Vec::new())]).collect()
 }
 
 impl Visitor {
     fn is_allowed(&self, needs: Needs) -> bool {
+        let is_below = |name: &str| {
+            self.resources.is_empty() || self.resources == "t/" && name.starts_with("t/")
+        };
         match needs {
-            Needs::Rights(rights) => {
-                rights.iter().all(|right| self.may.contains(right) && self.resources != "t")
+            Needs::Rights(rights, name) => {
+                let is_covered = is_below(name) || name == self.resources;
+                is_covered && rights.iter().all(|right| self.may.contains(right))
             }
+            Needs::Below(prefix) => is_below(prefix) && self.may.contains(&"inspect"),
+            Needs::Nothing => true,
             Needs::Admin => self.may.contains(&"admin") && self.resources.is_empty(),
             Needs::AnyRight => !self.may.is_empty(),
             Needs::Impossible => false,
@@ -196,9 +211,9 @@ impl Visitor {
     }
 
     /// Sends a message, and returns whether it was denied. Streams stay open for the next message.
-    async fn is_denied(&mut self, Row { method, message, .. }: &Row) -> bool {
+    async fn is_denied(&mut self, Row { method, message, needs }: &Row) -> bool {
         let start = self.received.len();
-        if let Err(status) = self.exchange(method, message.clone()).await {
+        if let Err(status) = self.exchange(method, message.clone(), *needs).await {
             assert_ne!(reason(&status), "", "{method}: {status:?}");
             self.received.extend([status.message().as_bytes(), status.details()].concat());
         }
@@ -206,7 +221,12 @@ impl Visitor {
         denials.iter().any(|denial| contains(&self.received[start..], denial.as_bytes()))
     }
 
-    async fn exchange(&mut self, method: &str, message: Vec<u8>) -> Result<(), Status> {
+    async fn exchange(
+        &mut self,
+        method: &str,
+        message: Vec<u8>,
+        needs: Needs,
+    ) -> Result<(), Status> {
         let is_stream = STREAMS.contains(&method);
         let (requests, mut answers) = match self.streams.remove(method) {
             Some((requests, answers)) => {
@@ -235,7 +255,7 @@ impl Visitor {
         }
         match requests {
             Some(requests) => drop(self.streams.insert(method.to_owned(), (requests, answers))),
-            None if method == WATCH => self.watches.push(answers),
+            None if method == WATCH => self.watches.push((needs, answers)),
             None => {}
         }
         Ok(())
@@ -255,10 +275,11 @@ impl Visitor {
         }
     }
 
-    /// Reads the open watches until they show [`LATE_NOTE`] or end. Returns for each of them whether it showed the note.
-    async fn watches_go_on(&mut self) -> Vec<bool> {
+    /// Reads the open watches until they show [`LATE_NOTE`] or end. Returns for each of them what it needs, and whether it
+    /// showed the note.
+    async fn watches_go_on(&mut self) -> Vec<(Needs, bool)> {
         let mut results = Vec::new();
-        for mut watch in self.watches.drain(..) {
+        for (needs, mut watch) in self.watches.drain(..) {
             let start = self.received.len();
             let has_note = |received: &[u8]| contains(&received[start..], LATE_NOTE.as_bytes());
             while !has_note(&self.received)
@@ -266,7 +287,7 @@ impl Visitor {
             {
                 self.received.extend(&events);
             }
-            results.push(has_note(&self.received));
+            results.push((needs, has_note(&self.received)));
         }
         results
     }
@@ -311,6 +332,16 @@ async fn each_message_needs_its_right_and_no_answer_has_a_secret() {
     let first = ann.acquire(acquire("t/owned", "ann", TTL)).await.unwrap().into_inner();
     let kind = pb::LeaseKind::Shared.into();
     let shared = ann.acquire(pb::AcquireRequest { kind, ..acquire("t/shared", "ann", TTL) }).await;
+    // A second reader and a waiting claim, because a Get shows them in other fields.
+    let reader = pb::AcquireRequest { kind, ..acquire("t/shared", "ann", TTL) };
+    let reader = ann.acquire(reader).await.unwrap().into_inner().lease.unwrap();
+    let waiter = wire::acquire_waiting("t/shared", "ann", TTL, TTL);
+    let (waiter_id, get) =
+        (waiter.request_id.clone(), pb::GetRequest { resource: "t/shared".into() });
+    tokio::spawn(async move { ann.acquire(waiter).await });
+    while anonymous.get(get.clone()).await.unwrap().into_inner().state.unwrap().queue.is_empty() {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
     let public = anonymous.acquire(acquire("t/public", "nobody", TTL)).await;
     let [shared, public] = [shared, public].map(|it| it.unwrap().into_inner().lease.unwrap());
     let (owned, revision) = (first.lease.unwrap(), first.revision - 1);
@@ -341,12 +372,8 @@ async fn each_message_needs_its_right_and_no_answer_has_a_secret() {
         anonymous.describe(pb::DescribeRequest { request_id, note, sequence: 0 }).await.unwrap();
         for visitor in &mut visitors {
             let who = format!("{:?} on {:?} in round {round}", visitor.may, visitor.resources);
-            for goes_on in soon("the watches", visitor.watches_go_on()).await {
-                assert_eq!(
-                    goes_on,
-                    visitor.is_allowed(Needs::Rights(&["inspect"])),
-                    "a watch, {who}"
-                );
+            for (needs, goes_on) in soon("the watches", visitor.watches_go_on()).await {
+                assert_eq!(goes_on, visitor.is_allowed(needs), "a watch needs {needs:?}, {who}");
                 watches_ended += usize::from(!goes_on);
             }
             // Only streams can remember old rights.
@@ -369,9 +396,11 @@ async fn each_message_needs_its_right_and_no_answer_has_a_secret() {
         soon("the end of the lease", visitor.read_until_release()).await;
     }
 
-    let all = [&leases.owned, &leases.shared, &leases.public];
+    let all = [&leases.owned, &leases.shared, &leases.public, &reader];
     let key = Bytes::from(vec![0xa1; 32]);
-    for secret in all.iter().flat_map(|lease| [&lease.request_id, &lease.proof]).chain([&key]) {
+    for secret in
+        all.iter().flat_map(|lease| [&lease.request_id, &lease.proof]).chain([&key, &waiter_id])
+    {
         let digits: String = secret.iter().map(|byte| format!("{byte:02x}")).collect();
         for Visitor { name, received, .. } in &visitors {
             let has_it = contains(received, secret) || contains(received, digits.as_bytes());

@@ -403,3 +403,66 @@ async fn a_session_whose_answers_nobody_reads_does_no_harm_to_others_on_its_conn
     };
     assert_eq!(reason(&end), "OUTCOME_UNKNOWN");
 }
+
+/// Each call has a connection of its own, because the limits count for a client and not for a connection.
+#[tokio::test]
+async fn each_kind_of_stream_has_its_limit_for_one_client() {
+    let cluster = Cluster::start_with(1, "streams_per_client_max = 1").await;
+    granted(&mut cluster.lease(0), acquire_long("r")).await;
+    let _session = Session::open(&mut cluster.lease(0)).await;
+    let _watch = watched(&mut cluster.lease(0), pb::WatchRequest::default()).await.expect("open");
+    let mut other = cluster.lease(0);
+    let _waiting = tokio::spawn(async move { granted(&mut other, acquire_waiting("r")).await });
+    queue_is(&cluster.lease(0), "r", 1).await;
+    for second in [
+        Session::try_open(&mut cluster.lease(0)).await.map(drop),
+        watched(&mut cluster.lease(0), pb::WatchRequest::default()).await.map(drop),
+        cluster.lease(0).acquire(acquire_waiting("r")).await.map(drop),
+    ] {
+        assert_eq!(reason(&second.expect_err("one too many")), "QUEUE_FULL");
+    }
+}
+
+#[tokio::test]
+async fn all_requests_count_for_their_client_but_those_that_keep_or_end_a_claim() {
+    let cluster = Cluster::start_with(1, "requests_per_client_max = 1").await;
+    let mut client = cluster.lease(0);
+    let (mut session, _) = Session::open(&mut client).await;
+    let request_id = acquire("r").request_id;
+    let renew = pb::RenewRequest { tokens: vec![1], request_ids: Vec::new() };
+    let release = pb::ReleaseRequest { resource: "r".into(), token: 1, work_stopped: false };
+    let cancel = pb::CancelRequest { request_id: request_id.clone(), work_stopped: false };
+    let describe = pb::DescribeRequest { request_id, ..Default::default() };
+    // Five requests count, two of them also on a session.
+    let mut limited = [false; 7];
+    let is_limited = |answer: Result<(), Status>| {
+        answer.is_err_and(|status| reason(&status) == "TOO_MANY_REQUESTS")
+    };
+    let mut fails = async |command| match session.ask(command).await {
+        Message::Failed(failure) => failure.reason == "TOO_MANY_REQUESTS",
+        _ => false,
+    };
+    eventually("each of them was refused once", async || {
+        let now = [
+            is_limited(client.get(pb::GetRequest { resource: "r".into() }).await.map(drop)),
+            is_limited(client.list(pb::ListRequest::default()).await.map(drop)),
+            is_limited(client.watch(pb::WatchRequest::default()).await.map(drop)),
+            is_limited(client.acquire(acquire("r")).await.map(drop)),
+            is_limited(client.describe(describe.clone()).await.map(drop)),
+            fails(Command::Acquire(acquire("r"))).await,
+            fails(Command::Describe(describe.clone())).await,
+        ];
+        let others = [
+            is_limited(client.renew(renew.clone()).await.map(drop)),
+            is_limited(client.release(release.clone()).await.map(drop)),
+            is_limited(client.cancel(cancel.clone()).await.map(drop)),
+            fails(Command::Renew(renew.clone())).await,
+            fails(Command::Release(release.clone())).await,
+            fails(Command::Cancel(cancel.clone())).await,
+        ];
+        assert_eq!(others, [false; 6]);
+        limited = std::array::from_fn(|at| limited[at] || now[at]);
+        (limited == [true; 7]).then_some(())
+    })
+    .await;
+}

@@ -123,23 +123,23 @@ async fn a_cancel_ends_a_lease_and_what_it_never_saw_is_refused_later() {
 async fn a_list_is_in_byte_order_and_in_pages() {
     let cluster = Cluster::start(1).await;
     let mut client = cluster.lease(0);
-    for name in ["b/2", "a/1", "b/1", "b/10", "c"] {
+    let names = ["a/b", "b", "b/1", "b/10", "b/2", "c"];
+    for name in names.iter().rev() {
         granted(&mut client, acquire_long(name)).await;
     }
-    let mut names = Vec::new();
-    let mut page_token = String::new();
-    loop {
-        let request =
-            pb::ListRequest { prefix: "b/".into(), page_size: 2, page_token: page_token.clone() };
-        let page = client.list(request).await.expect("a page").into_inner();
-        assert!(page.resources.len() <= 2 && page.revision > 0);
-        names.extend(page.resources.into_iter().map(|state| state.resource));
-        page_token = page.next_page_token;
-        if page_token.is_empty() {
-            break;
+    for prefix in ["", "b", "b/", "b/1", "d"] {
+        for after in names.into_iter().chain(["", "b/"]) {
+            let is_wanted = |name: &&str| name.starts_with(prefix) && *name > after;
+            let rest: Vec<&str> = names.into_iter().filter(is_wanted).collect();
+            let request =
+                pb::ListRequest { prefix: prefix.into(), page_size: 2, page_token: after.into() };
+            let page = asked(async || client.list(request.clone()).await).await;
+            let found: Vec<&str> = page.resources.iter().map(|state| &*state.resource).collect();
+            assert_eq!(found, rest[..rest.len().min(2)], "{request:?}");
+            let next = if rest.len() > 2 { rest[1] } else { "" };
+            assert!(page.next_page_token == next && page.revision > 0, "{request:?}: {page:?}");
         }
     }
-    assert_eq!(names, ["b/1", "b/10", "b/2"]);
 }
 
 #[tokio::test]

@@ -66,24 +66,53 @@ async fn a_watch_from_now_sees_everything_that_happens_to_its_prefix_in_order() 
 }
 
 #[tokio::test]
-async fn a_watch_resumes_between_two_events_of_one_batch() {
+async fn a_watch_with_any_filter_resumes_after_any_event() {
     let cluster = Cluster::start(1).await;
     let mut client = cluster.lease(0);
     let (mut stream, start) = watch(&mut client, "", None).await.expect("watching");
+    if watch(&mut client, "", Some(start + 1)).await.is_ok() {
+        let (_, now) = watch(&mut client, "", None).await.expect("watching");
+        assert!(now > start, "the next revision is in the future");
+    }
     let held = granted(&mut client, acquire_long("r")).await;
+    for name in ["r/1", "q/r", "rr"] {
+        granted(&mut client, acquire_long(name)).await;
+    }
     let mut other = cluster.lease(0);
     let waiting = tokio::spawn(async move { granted(&mut other, acquire_waiting("r")).await });
     queue_is(&client, "r", 1).await;
     // One command causes two events: the end of one lease and the grant of the next.
     release(&mut client, &held).await;
     within(waiting).await.expect("granted");
-    let whole = collect(&mut stream, 4).await;
+    let whole = &collect(&mut stream, 7).await[..7];
+    let last = whole[6].revision;
 
-    for cut in 0..4 {
-        let after = if cut == 0 { start } else { whole[cut - 1].revision };
-        let (mut resumed, from) = watch(&mut client, "", Some(after)).await.expect("resumed");
-        assert_eq!(from, after);
-        assert_eq!(collect(&mut resumed, 4 - cut).await[..4 - cut], whole[cut..4]);
+    let mut resumed = Vec::new();
+    for (prefix, exact) in [("", false), ("r", false), ("r", true), ("r/", false), ("r/", true)] {
+        for after in whole.iter().map(|event| event.revision).chain([start]) {
+            let request =
+                pb::WatchRequest { prefix: prefix.into(), after_revision: Some(after), exact };
+            resumed.push((
+                watched(&mut client, request).await.expect("resumed"),
+                prefix,
+                exact,
+                after,
+            ));
+        }
+    }
+    for (mut stream, prefix, exact, after) in resumed {
+        let matches = |name: &str| if exact { name == prefix } else { name.starts_with(prefix) };
+        let (mut seen, mut reached) = (Vec::new(), 0);
+        while reached < last {
+            let message = within(stream.message()).await.expect("a message").expect("no end");
+            reached = message.revision;
+            seen.extend(message.events.into_iter().filter(|event| event.revision <= last));
+            let is_due = |event: &&pb::Event| {
+                matches(&event.resource) && (after + 1..=reached).contains(&event.revision)
+            };
+            let due: Vec<_> = whole.iter().filter(is_due).cloned().collect();
+            assert!(reached >= after && seen == due, "{prefix:?}, {exact}, {after}: {seen:?}");
+        }
     }
 }
 

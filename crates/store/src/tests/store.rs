@@ -268,22 +268,23 @@ fn keys(page: &Page) -> Vec<&str> {
 #[tokio::test]
 async fn pages_follow_the_bytes_of_the_keys_and_stay_in_their_resource_and_prefix() {
     let (_, store, keeper) = store(100);
-    let own = ["a", "a/1", "a/10", "a/2", "a0", "b", "ä"].map(|key| put(key, key));
-    store.write(checked("r", 1, 1, own)).await.expect("accepted");
+    let own = ["a", "a/1", "a/10", "a/2", "a0", "b", "ba", "ä"];
+    store.write(checked("r", 1, 1, own.map(|key| put(key, key)))).await.expect("accepted");
     for other in ["q", "r/", "r0", "s"] {
         store.write(checked(other, 1, 1, [put("a/3", "other")])).await.expect("accepted");
     }
-    let all = page(&store, "", 100, None).await;
-    assert_eq!((keys(&all), all.more), (vec!["a", "a/1", "a/10", "a/2", "a0", "b", "ä"], false));
-    let first = page(&store, "a/", 2, None).await;
-    assert_eq!((keys(&first), first.more), (vec!["a/1", "a/10"], true));
-    let last = page(&store, "a/", 2, Some("a/10")).await;
-    assert_eq!((keys(&last), last.more), (vec!["a/2"], false));
-    for (after, expected) in [("", 3), ("a", 3), ("a/", 3), ("a/2", 0), ("b", 0), ("zzz", 0)] {
-        let found = page(&store, "a/", 10, Some(after)).await;
-        assert_eq!(found.entries.len(), expected, "after {after:?}");
+    let texts = || own.into_iter().chain(["", "a/", "c", "ää"]);
+    for prefix in texts() {
+        for after in texts().map(Some).chain([None]) {
+            let is_wanted = |key: &&str| key.starts_with(prefix) && Some(*key) > after;
+            let rest: Vec<&str> = own.into_iter().filter(is_wanted).collect();
+            for size in [1, 2, 100] {
+                let found = page(&store, prefix, size, after).await;
+                let expected = (rest[..size.min(rest.len())].to_vec(), rest.len() > size);
+                assert_eq!((keys(&found), found.more), expected, "{prefix:?} after {after:?}");
+            }
+        }
     }
-    assert_eq!(page(&store, "c", 10, None).await, Page::default());
     keeper.stop().await.expect("closes");
 }
 

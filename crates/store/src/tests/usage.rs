@@ -1,5 +1,12 @@
 //! Tests of the limit `bytes_per_client_max`.
 
+use std::collections::BTreeMap;
+
+use proptest::collection::vec;
+use proptest::option;
+use proptest::prelude::*;
+use proptest::sample::select;
+
 use super::*;
 
 const ANNA: Caller = Caller::from_number(1);
@@ -51,47 +58,68 @@ fn a_client_owns_no_more_than_the_limit_and_leaves_the_others_alone() {
     assert_eq!(answers, [true, false, true, false, true, true, true, false]);
 }
 
-#[test]
-fn data_belongs_to_the_client_that_created_it_across_restarts_until_all_of_it_is_deleted() {
-    let backend = Backend::default();
-    let mut store = opened(&backend, &limited(10));
-    let by_anna = writes(&mut store, &[(ANNA, write("a", 1, 1, [put("k", "123456")]))]);
-    assert_eq!(by_anna, [true]);
-    store.close().expect("closes");
-    let mut store = opened(&backend, &limited(10));
-    let grown = |token| write("a", token, 1, [put("k", "1234567890")]);
-    assert_eq!(writes(&mut store, &[(BEN, grown(2))]), [false], "it is Anna's");
-    let emptied = writes(&mut store, &[(BEN, write("a", 2, 2, [delete("k")]))]);
-    assert_eq!(emptied, [true]);
-    let again = [
-        (BEN, write("a", 2, 3, [put("k", "123456789")])),
-        // In one transaction, which does not count the deleted value again.
-        (BEN, write("a", 2, 4, [delete("k")])),
-        (BEN, write("a", 2, 5, [put("l", "123456789")])),
-        (ANNA, write("b", 1, 1, [put("k", "123456789")])),
-    ];
-    assert_eq!(writes(&mut store, &again), [true; 4]);
+/// The lengths of all values, and the owners of resources. It adds everything up again for each write.
+#[derive(Clone, Default)]
+struct Model {
+    values: BTreeMap<(&'static str, &'static str), usize>,
+    owners: BTreeMap<&'static str, Caller>,
 }
 
-#[test]
-fn data_from_before_the_limit_belongs_to_the_next_writer() {
-    let (backend, mut store) = new_store();
-    let early = writes(&mut store, &[(ANNA, write("a", 1, 1, [put("k", "12345678901")]))]);
-    assert_eq!(early, [true], "there is no limit");
-    store.close().expect("closes");
-    let mut store = opened(&backend, &limited(10));
-    let answers = writes(
-        &mut store,
-        &[
-            (BEN, write("a", 2, 1, [put("l", "")])),
-            (BEN, write("a", 2, 1, [put("k", "12345")])),
-            (BEN, write("b", 1, 1, [put("k", "1234")])),
-            (ANNA, write("c", 1, 1, [put("k", "123456789")])),
-        ],
-    );
-    assert_eq!(answers, [false, true, false, true]);
-    store.close().expect("closes");
-    let mut store = opened(&backend, &options());
-    let free = writes(&mut store, &[(BEN, write("b", 1, 1, [put("k", "123456789")]))]);
-    assert_eq!(free, [true], "the limit is gone");
+/// A client puts a value of this length under a resource and a key, or deletes the key.
+type Step = (Caller, &'static str, &'static str, Option<usize>);
+
+impl Model {
+    fn bytes(&self, resource: &str) -> usize {
+        let own = self.values.iter().filter(|((of, _), _)| *of == resource);
+        own.map(|((_, key), length)| key.len() + length).sum()
+    }
+
+    fn accepts(&mut self, (writer, resource, key, length): Step, has_limit: bool) -> bool {
+        let mut next = self.clone();
+        match length {
+            Some(length) => next.values.insert((resource, key), length),
+            None => next.values.remove(&(resource, key)),
+        };
+        let (before, after) = (self.bytes(resource), next.bytes(resource));
+        if has_limit && before != after {
+            let owner = *next.owners.entry(resource).or_insert(writer);
+            let owned = next.owners.iter().filter(|(_, of)| **of == owner);
+            if after > before && owned.map(|(name, _)| next.bytes(name)).sum::<usize>() > 10 {
+                return false;
+            }
+            next.owners.retain(|name, _| *name != resource || after > 0);
+        }
+        *self = next;
+        true
+    }
+}
+
+/// The runs of a store: whether it has the limit, and its transactions.
+fn runs() -> impl Strategy<Value = Vec<(bool, Vec<Vec<Step>>)>> {
+    let (writer, resource) = (select(&[ANNA, BEN][..]), select(&["a", "a/1", "b"][..]));
+    let step = (writer, resource, select(&["k", "kk"][..]), option::weighted(0.7, 0..8_usize));
+    vec((prop::bool::weighted(0.7), vec(vec(step, 1..8), 1..3)), 3..6)
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(40))]
+
+    #[test]
+    fn data_counts_for_its_first_writer_under_a_limit_until_all_of_it_is_deleted(runs in runs()) {
+        let (backend, mut model) = (Backend::default(), Model::default());
+        for (has_limit, transactions) in runs {
+            let mut store = opened(&backend, &if has_limit { limited(10) } else { options() });
+            model.owners.retain(|_, _| has_limit);
+            for steps in transactions {
+                let request = |&(writer, resource, key, length): &Step| {
+                    let change = length.map_or(delete(key), |it| put(key, &"v".repeat(it)));
+                    (writer, write(resource, 1, 0, [change]))
+                };
+                let requests: Vec<_> = steps.iter().map(request).collect();
+                let expected: Vec<_> = steps.iter().map(|it| model.accepts(*it, has_limit)).collect();
+                prop_assert_eq!(writes(&mut store, &requests), expected);
+            }
+            store.close().expect("closes");
+        }
+    }
 }

@@ -1,0 +1,142 @@
+//! A table of all kinds of ports and all kinds of clients. The ports are in this process, and answer with the client's name.
+
+use std::net::SocketAddr;
+
+use leasehold_api::pb::lease::v1::cluster_service_client::ClusterServiceClient;
+use leasehold_api::pb::lease::v1::cluster_service_server::{ClusterService, ClusterServiceServer};
+use leasehold_host::{Access, Port, PortSecurity, TlsSection, listen};
+use leasehold_net::{Requester, TcpConnector, Terms};
+use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
+use tonic::service::Routes;
+use tonic::{Response, Status};
+
+use super::*;
+
+struct Mirror;
+
+#[tonic::async_trait]
+impl ClusterService for Mirror {
+    async fn status(
+        &self,
+        request: Request<pb::StatusRequest>,
+    ) -> Result<Response<pb::StatusResponse>, Status> {
+        let version = Requester::of(&request).principal.to_string();
+        Ok(Response::new(pb::StatusResponse { version, ..Default::default() }))
+    }
+}
+
+/// Writes a key, and a certificate with those of its issuers. The certificate can also sign, if its name ends with `ca`.
+fn certify(files: &Files, name: &str, hosts: &[&str], issuer: Option<&str>) {
+    let params = |name: &str, hosts: Vec<String>| {
+        let mut params = CertificateParams::new(hosts).unwrap();
+        params.distinguished_name.push(DnType::CommonName, name);
+        if name.ends_with("ca") {
+            params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        }
+        params
+    };
+    let read = |name: String| std::fs::read_to_string(files.path(&name)).unwrap();
+    let own = params(name, hosts.iter().map(ToString::to_string).collect());
+    let key = KeyPair::generate().unwrap();
+    let chain = match issuer {
+        None => own.self_signed(&key).unwrap().pem(),
+        Some(name) => {
+            let signs = KeyPair::from_pem(&read(format!("{name}.key"))).unwrap();
+            let signed = own.signed_by(&key, &Issuer::new(params(name, Vec::new()), signs));
+            signed.unwrap().pem() + &read(format!("{name}.pem"))
+        }
+    };
+    files.write(&format!("{name}.pem"), &chain);
+    files.write(&format!("{name}.key"), &key.serialize_pem());
+}
+
+/// The section of a config file with this certificate and these further keys.
+fn section(files: &Files, own: &str, keys: &str) -> PortSecurity {
+    let pair = format!("certificate = '@/{own}.pem'\nkey = '@/{own}.key'\n");
+    let text = format!("{}{}", if own.is_empty() { "" } else { &pair }, keys.replace("; ", "\n"));
+    let text = text.replace("trusts", "authority = '@/both.pem'");
+    let text = text.replace('@', files.0.path().to_str().unwrap());
+    toml::from_str::<TlsSection>(&text).unwrap().checked(([127, 0, 0, 1], 0).into()).unwrap()
+}
+
+#[tokio::test]
+async fn each_port_accepts_exactly_the_clients_that_its_section_allows_and_knows_their_names() {
+    let files = Files(tempfile::tempdir().unwrap());
+    for (name, hosts, issuer) in [
+        ("ca", &[][..], None),
+        ("second-ca", &[], None),
+        ("foreign-ca", &[], None),
+        ("middle-ca", &[], Some("ca")),
+        ("server", &["127.0.0.1"], Some("middle-ca")),
+        ("elsewhere", &["127.0.0.2"], Some("ca")),
+        ("impostor", &["127.0.0.1"], Some("foreign-ca")),
+        ("ann", &[], Some("middle-ca")),
+        ("bob", &[], Some("second-ca")),
+        ("eve", &[], Some("foreign-ca")),
+    ] {
+        certify(&files, name, hosts, issuer);
+    }
+    let both =
+        ["ca.pem", "second-ca.pem"].map(|it| std::fs::read_to_string(files.path(it)).unwrap());
+    files.write("both.pem", &both.concat());
+    files.write("bearer", "secret");
+    let bearer = format!("[[bearer]]\nname = 'ci'\nsha256 = '{}'", sha256("secret"));
+    files.write("access.toml", &format!("[[rule]]\nprincipals = ['*']\n{EVERYTHING}{bearer}"));
+    let access = Access::load(Some(&files.path("access.toml"))).unwrap();
+
+    let nameless = TlsFiles { authority: Some(files.path("ca.pem")), ..TlsFiles::default() };
+    let member = |name, keys| Arc::new(section(&files, name, keys).connector().unwrap().unwrap());
+    let bob = section(&files, "bob", "trusts").tls.unwrap();
+    let clients: [Arc<dyn Connector>; 7] = [
+        Arc::new(TcpConnector),
+        Arc::new(TlsConnector::load(&nameless, None).unwrap()),
+        Arc::new(connector(files.0.path(), "ann")),
+        member("bob", "trusts"),
+        member("eve", "trusts"),
+        member("ann", "trusts; plain_text = true"),
+        Arc::new(TlsConnector::load(&bob, Some(files.path("bearer"))).unwrap()),
+    ];
+    // The names of these clients, in their order. `?` is anonymous, and `-` is refused.
+    for (own, keys, expected) in [
+        ("", "", "? - - - - ? -"),
+        ("server", "", "- ? ? ? ? ? bearer:ci"),
+        ("server", "trusts", "- - cn:ann cn:bob - cn:ann bearer:ci"),
+        ("server", "trusts; plain_text = true", "? - cn:ann cn:bob - cn:ann bearer:ci"),
+        ("server", "trusts; certificate_needed = false", "- ? cn:ann cn:bob - cn:ann bearer:ci"),
+        ("server", "trusts; allowed = ['cn:eve', 'cn:a*']", "- - cn:ann - - cn:ann -"),
+        (
+            "server",
+            "trusts; certificate_needed = false; allowed = ['cn:ann']",
+            "- - cn:ann - - cn:ann -",
+        ),
+        ("elsewhere", "plain_text = true", "? - - - - - -"),
+        ("impostor", "plain_text = true", "? - - - - - -"),
+    ] {
+        let security = section(&files, own, keys);
+        let local = SocketAddr::from(([127, 0, 0, 1], 0));
+        let is_open = [local, ([0, 0, 0, 0], 0).into()].map(|listen| security.is_open(listen));
+        assert_eq!(is_open, [false, expected.starts_with('?')], "{own} with {keys}");
+        let (address, incoming) =
+            listen("listen", local, security.server().unwrap()).await.unwrap();
+        let terms = Terms {
+            connections_max: 100,
+            streams_per_connection_max: 10,
+            keepalive: PATIENCE,
+            keepalive_timeout: PATIENCE,
+            members_only: false,
+            access: access.rules(),
+        };
+        let _port =
+            Port::open("test", Routes::new(ClusterServiceServer::new(Mirror)), incoming, terms);
+        let mut names = Vec::new();
+        for client in &clients {
+            let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
+            let mut client = ClusterServiceClient::new(client.connect_lazily(endpoint));
+            let answer = client.status(pb::StatusRequest {}).await;
+            names.push(
+                answer.map_or("-".into(), |it| it.into_inner().version.replace("anonymous", "?")),
+            );
+        }
+        assert_eq!(names.join(" "), expected, "{own} with {keys}");
+    }
+}
