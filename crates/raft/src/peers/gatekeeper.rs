@@ -437,6 +437,7 @@ mod tests {
     use leasehold_disk::fake::FakeDisk;
 
     use super::*;
+    use crate::type_config::MemberRecord;
 
     const NOTE_EVERY: u64 = 10;
 
@@ -476,6 +477,60 @@ mod tests {
         assert!(node.admit(&guessed).is_err() && node.secret().is_none());
         assert_eq!(node.admit(&call), Ok(()));
         assert_eq!(caller.believe_answer(&node.own, &node.facts()), Ok(()));
+    }
+
+    #[test]
+    fn a_known_peer_is_refused_as_soon_as_one_part_of_its_identity_is_wrong() {
+        let list = |record| {
+            let records = BTreeMap::from([(NodeId(1), record)]);
+            Membership::new(vec![[NodeId(1)].into()], records).expect("the voter is listed")
+        };
+        let (record, disk) = (MemberRecord::example(1), FakeDisk::new(2));
+        let (node, _) = start(&FakeDisk::new(1), 1, 1, 0);
+        node.belonging.note(&list(record.clone())).expect("its first cluster");
+        let (earlier, _) = start(&disk, 2, 2, 7);
+        let (peer, _) = start(&disk, 2, 3, 7);
+        peer.adopt(record.cluster.secret);
+        let good = peer.call_to(&node.own);
+        let called = |call: &pb::Call| node.admit(call).and_then(|()| node.believe_call(call));
+        let old = pb::Facts { secret: peer.facts().secret, ..earlier.facts() };
+        for wrong in [
+            pb::Facts { secret: Bytes::new(), ..peer.facts() },
+            pb::Facts { secret: Bytes::from_static(&[1; 16]), ..peer.facts() },
+            pb::Facts { node_id: 1, ..peer.facts() },
+            pb::Facts { boot_id: old.boot_id.clone(), ..peer.facts() },
+            pb::Facts { incarnation: old.incarnation, ..peer.facts() },
+            pb::Facts { past: Bytes::new(), ..peer.facts() },
+            pb::Facts { recovered: 8, ..peer.facts() },
+            pb::Facts { name: String::new(), ..peer.facts() },
+            pb::Facts { client_address: String::new(), ..peer.facts() },
+            pb::Facts { peer_address: String::new(), ..peer.facts() },
+            old,
+        ] {
+            assert_eq!(called(&good), Ok(()));
+            node.forget_all_but(&[NodeId(1), NodeId(2)].into());
+            assert!(node.believe_answer(&peer.own, &wrong).is_err(), "{wrong:?}");
+            let call = pb::Call { from: Some(wrong), ..good.clone() };
+            assert!(called(&call).is_err(), "{call:?}");
+        }
+        assert!(called(&peer.call_to(&Member::example(3))).is_err(), "meant for another node");
+        assert!(node.believe_answer(&Member::example(3), &peer.facts()).is_err());
+
+        let secret = ClusterSecret::read(&[1; 16]).expect("16 bytes");
+        let cluster = Arc::new(ClusterKey { secret, ..(*record.cluster).clone() });
+        let foreign = list(MemberRecord { cluster, ..record.clone() });
+        for gatekeeper in [&node, &peer] {
+            assert_eq!(gatekeeper.check_members(&list(record.clone())), Ok(()));
+            assert!(gatekeeper.check_members(&foreign).is_err());
+            assert!(gatekeeper.check_members(&Membership::default()).is_err());
+        }
+        assert!(node.belonging.note(&foreign).is_err());
+
+        // After a restart of which this node has only heard, the peer may run an older program.
+        assert_eq!(node.directory.version(NodeId(2)), DataVersion::NEWEST);
+        node.hear(&[start(&disk, 2, 4, 7).0.facts()]).expect("the disk is well");
+        assert_eq!(node.directory.version(NodeId(2)), DataVersion::OLDEST);
+        assert!(called(&good).is_err(), "this start is over");
     }
 
     #[test]

@@ -54,12 +54,17 @@ impl World {
         world
     }
 
+    /// Starts the node on this host. A new host gets an empty disk.
     pub(crate) async fn start_node(&mut self, id: u64) {
+        self.start_configured(id, config(id, &self.options)).await;
+    }
+
+    pub(crate) async fn start_configured(&mut self, id: u64, config: NodeConfig) {
         self.boots += 1;
         let execution = Execution::Tasks { sync: Duration::from_micros(150) };
         let boot = BootId([self.boots; 16]);
-        let config = NodeConfig { execution, ..config(id, &self.options) };
-        let disk = self.disks[&id].mount();
+        let config = NodeConfig { execution, ..config };
+        let disk = self.disks.entry(id).or_insert_with(|| FakeDisk::new(id)).mount();
         let identity =
             Identity::claim(&*disk, disk_id(self.ids_from + id), boot).expect("a good disk");
         let transport = self.net.transport_on::<SimRuntime>(id, Duration::from_micros(100));
@@ -81,13 +86,36 @@ impl World {
         self.nodes.remove(&id).expect("it runs").shutdown().await;
     }
 
+    /// Stops a node, and starts it with its disk on the host `to`.
+    pub(crate) async fn restart(&mut self, id: u64, to: u64) {
+        self.kill(id).await;
+        let disk = self.disks.remove(&id).expect("its disk");
+        self.disks.insert(to, disk);
+        self.start_node(to).await;
+    }
+
+    /// Makes the voter on this host the leader.
+    pub(crate) async fn let_lead(&self, host: u64) {
+        let heir = self.nodes[&host].own().node_id();
+        for _ in 0..100 {
+            let leader = self.leader().await;
+            if leader == host {
+                return;
+            }
+            self.nodes[&leader].hand_over_to(|id| id == heir).await;
+            SimRuntime::sleep(Duration::from_millis(20)).await;
+        }
+        panic!("the node on host {host} does not take over");
+    }
+
+    /// Waits for a leader that serves requests. Returns its host.
     pub(crate) async fn leader(&self) -> u64 {
         for _ in 0..10_000 {
-            let mut statuses = self.nodes.values().map(Node::status);
-            if let Some(leader) =
-                statuses.find(|status| status.role == Role::Leader && status.serving)
+            let mut statuses = self.nodes.iter().map(|(host, node)| (host, node.status()));
+            if let Some((host, _)) =
+                statuses.find(|(_, status)| status.role == Role::Leader && status.serving)
             {
-                return leader.node_id.0;
+                return *host;
             }
             SimRuntime::sleep(Duration::from_millis(2)).await;
         }
@@ -284,4 +312,50 @@ fn clients_behind_a_follower_and_direct_ones_renew_in_time_beside_floods_on_both
     for slowest in [direct, behind] {
         assert!(slowest < Some(Duration::from_secs(1)), "direct {direct:?}, behind {behind:?}");
     }
+}
+
+/// Whatever happens between two stamps, lease time gains at most the time in which the cluster could have had a leader. A
+/// hand-over loses at most one stamp interval.
+#[test]
+fn lease_time_is_never_ahead_of_real_time_and_a_change_of_leader_loses_little() {
+    const IDLE_MS: u64 = 1_200;
+    const OUTAGE_MS: u64 = 1_500;
+    let sleep = |ms| SimRuntime::sleep(Duration::from_millis(ms));
+    let stamp = async |world: &World| {
+        let pulse = world.nodes[&world.leader().await].propose(Source::NODE, Command::Pulse);
+        pulse.expect("there is room").await.expect("a majority lives").at.0
+    };
+    SimRuntime::with_seed(3).block_on(async {
+        let mut world = World::start(3).await;
+        world.grant(1, "makes time matter").await;
+        for event in ["nothing", "hand-over", "crash", "power cut", "hand-over"] {
+            let (began, before) = (virtual_now(), stamp(&world).await);
+            sleep(IDLE_MS).await;
+            let leader = world.leader().await;
+            let (mut outage, mut lost) = (0, 260);
+            match event {
+                "nothing" => lost = 0,
+                "hand-over" => world.let_lead(leader % 3 + 1).await,
+                _ => {
+                    outage = OUTAGE_MS;
+                    (1..=3).for_each(|from| (1..=3).for_each(|to| world.net.cut(from, to)));
+                    for host in 1..=3 {
+                        if event == "power cut" || host == leader {
+                            world.restart(host, host).await;
+                        }
+                    }
+                    sleep(OUTAGE_MS).await;
+                    world.net.heal();
+                    sleep(1_000).await;
+                }
+            }
+            let gained = u128::from(stamp(&world).await - before);
+            let passed = (virtual_now() - began).as_millis();
+            let allowed = u128::from(IDLE_MS - lost)..=passed + 1 - u128::from(outage);
+            assert!(allowed.contains(&gained), "{event}: {gained} ms, not {allowed:?}");
+        }
+        for node in world.nodes.values() {
+            node.shutdown().await;
+        }
+    });
 }

@@ -8,6 +8,7 @@ mod faults;
 mod forgotten;
 mod grpc;
 mod members;
+mod membership_rules;
 mod old_leader;
 mod partial_partitions;
 mod power_cuts;

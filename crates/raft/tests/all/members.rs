@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use crate::any_runtime::World;
 use crate::support::{
-    BOUND, Cluster, Options, acquire, ask, found, grant, host_of, renew, token, try_ask, until,
+    BOUND, Cluster, Options, acquire, ask, config, found, grant, host_of, renew, token, try_ask,
+    until,
 };
 use futures_util::future::join;
 use leasehold_api::Problem;
@@ -19,7 +20,7 @@ use leasehold_types::{FencingToken, MembersRefusal, NodeId, Source};
 use openraft_rt_sim::SimRuntime;
 use tokio::time::timeout;
 
-fn ids(ids: impl IntoIterator<Item = u64>) -> BTreeSet<NodeId> {
+pub(crate) fn ids(ids: impl IntoIterator<Item = u64>) -> BTreeSet<NodeId> {
     ids.into_iter().map(NodeId).collect()
 }
 
@@ -132,7 +133,7 @@ async fn the_only_member_is_replaced() {
 }
 
 /// Repeats the steps of a change in virtual time, until it is done.
-async fn change_in(world: &World, add: &[Member], remove: &BTreeSet<NodeId>) {
+pub(crate) async fn change_in(world: &World, add: &[Member], remove: &BTreeSet<NodeId>) {
     let mut last = None;
     for _ in 0..1_000 {
         last = Some(world.nodes[&world.leader().await].change_members(add.to_vec(), remove).await);
@@ -239,10 +240,11 @@ async fn a_member_that_moved_to_another_host_is_found_again() {
 
 #[test]
 fn the_leader_replaces_a_member_whose_disk_was_emptied_but_not_before_its_patience_ends() {
-    const PATIENCE: Duration = Duration::from_secs(10);
+    const PATIENCE: Duration = Duration::from_secs(6);
     let timing = Timing { replace_emptied: PATIENCE, ..Timing::quick() };
+    let options = Options { timing, ..Options::default() };
     SimRuntime::with_seed(1).block_on(async {
-        let mut world = World::start_with(1, Options { timing, ..Options::default() }).await;
+        let mut world = World::start_with(1, options.clone()).await;
         let leader = world.leader().await;
         let others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
         let [emptied, away] = others[..] else { panic!("three nodes") };
@@ -267,7 +269,16 @@ fn the_leader_replaces_a_member_whose_disk_was_emptied_but_not_before_its_patien
         SimRuntime::sleep(PATIENCE).await;
         let new = world.nodes[&emptied].own().node_id();
         assert_eq!(world.nodes[&emptied].status().voters, ids([leader, away, new.0]));
-        assert_eq!(world.nodes[&leader].status().members.len(), 3);
+        let members = world.nodes[&leader].status().members;
+        assert_eq!(members.len(), 3);
+
+        world.kill(away).await;
+        world.empty_disk(away);
+        let mut stranger = config(away, &options);
+        stranger.name = config(9, &options).name;
+        world.start_configured(away, stranger).await;
+        SimRuntime::sleep(PATIENCE * 3 / 2).await;
+        assert_eq!(world.nodes[&leader].status().members, members, "it has another name");
         for node in world.nodes.values() {
             node.shutdown().await;
         }

@@ -1,0 +1,236 @@
+//! The rules for the list of members, in virtual time: what it contains after each change, which changes are refused, and
+//! which version of the data the members use.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use crate::any_runtime::World;
+use crate::members::{change_in, ids};
+use crate::support::{Options, config, disk_id, found};
+use leasehold_api::Problem;
+use leasehold_core::{Command, DataVersion};
+use leasehold_raft::{AsyncRuntime, CatchingUp, Member, MembersChange, NodeConfig, NodeFailure};
+use leasehold_types::{Fault, FencingToken, ResourceName, Source};
+use openraft_rt_sim::SimRuntime;
+
+/// The node on the first disk of this host. It need not run.
+fn member(host: u64) -> Member {
+    let NodeConfig { name, client_address, peer_address, .. } = config(host, &Options::default());
+    Member { disk_id: disk_id(host), name, client_address, peer_address }
+}
+
+fn members(hosts: impl IntoIterator<Item = u64>) -> Vec<Member> {
+    hosts.into_iter().map(member).collect()
+}
+
+/// The kind of a refusal, or the field that it names.
+fn refusal<T: std::fmt::Debug>(answer: Result<T, Problem>) -> String {
+    match answer.expect_err("a refusal") {
+        Problem::BadField(bad) => bad.field.into_owned(),
+        Problem::Members(kind) => format!("{kind:?}").split(' ').next().unwrap().to_owned(),
+        other => panic!("{other:?}"),
+    }
+}
+
+async fn until(what: &str, holds: impl Fn() -> bool) {
+    for _ in 0..1_000 {
+        if holds() {
+            return;
+        }
+        SimRuntime::sleep(Duration::from_millis(20)).await;
+    }
+    panic!("not within 20 s of virtual time: {what}");
+}
+
+/// What every member must know.
+#[derive(Debug)]
+struct Model {
+    voters: BTreeSet<u64>,
+    /// All removed nodes, the oldest first.
+    removed: Vec<u64>,
+}
+
+impl Model {
+    /// Makes a change in the cluster and in the model. The removed nodes must stop by themselves.
+    async fn change(&mut self, world: &mut World, add: &[u64], remove: &[u64]) {
+        for host in add {
+            world.start_node(*host).await;
+        }
+        change_in(world, &members(add.iter().copied()), &ids(remove.iter().copied())).await;
+        self.voters.extend(add);
+        self.voters.retain(|id| !remove.contains(id));
+        self.removed.extend(remove);
+        for id in remove {
+            let (host, node) =
+                world.nodes.iter().find(|(_, node)| node.own().node_id().0 == *id).unwrap();
+            until("the removal", || node.status().failed == Some(NodeFailure::Removed)).await;
+            world.kill(*host).await;
+        }
+        self.check(world).await;
+    }
+
+    /// Compares the list of every node with the model, and tries the changes that must be refused.
+    async fn check(&self, world: &World) {
+        let leavers = &self.removed[self.removed.len().saturating_sub(32)..];
+        let numbers =
+            |nodes: &[Member]| nodes.iter().map(|one| one.node_id().0).collect::<Vec<_>>();
+        let all = ids(self.voters.iter().copied());
+        for node in world.nodes.values() {
+            let agrees = || {
+                node.committed_members().is_some_and(|list| {
+                    numbers(&list.members).iter().eq(&self.voters)
+                        && list.voters == all
+                        && numbers(&list.leavers) == leavers
+                })
+            };
+            until(&format!("{node:?} agrees with {self:?}"), agrees).await;
+        }
+        let leader = &world.nodes[&world.leader().await];
+        let Member { name, peer_address, .. } = world.nodes.values().next().unwrap().own().clone();
+        let too_many = members((500..510).skip(all.len()));
+        let mut slips = vec![(Vec::new(), all.clone(), "MembersOutOfBounds")];
+        slips.push((too_many, ids([]), "MembersOutOfBounds"));
+        if all.len() < 9 {
+            slips.push((vec![Member { name, ..member(500) }], ids([]), "NameTaken"));
+            slips.push((vec![Member { peer_address, ..member(500) }], ids([]), "peer_address"));
+            slips.push((members([500]), ids([]), "CannotJoin"));
+        }
+        for id in leavers {
+            slips.push((members([*id]), ids([]), "WasRemoved"));
+            assert_eq!(refusal(leader.readdress(&members([*id])).await), "WasRemoved");
+        }
+        for (add, remove, expected) in slips {
+            assert_eq!(refusal(leader.change_members(add, &remove).await), expected, "{self:?}");
+        }
+    }
+}
+
+#[test]
+fn after_every_change_all_members_know_the_voters_and_the_last_32_leavers_and_refuse_slips() {
+    SimRuntime::with_seed(1).block_on(async {
+        let mut world = World::prepare(1).await;
+        let twin = Member { name: member(1).name, ..member(2) };
+        for (slip, expected) in [
+            (members([2, 3]), "members"),
+            (members(1..=10), "MembersOutOfBounds"),
+            (vec![member(1), twin], "NameTaken"),
+        ] {
+            assert_eq!(refusal(world.nodes[&1].found(slip).await), expected);
+        }
+        found(world.nodes.values()).await;
+        assert_eq!(refusal(world.nodes[&1].found(members([1])).await), "AlreadyFounded");
+        let mut model = Model { voters: (1..=3).collect(), removed: Vec::new() };
+        // Ids descend, because the leavers are read from the record with the smallest id.
+        let mut stay = vec![1, 2, 3];
+        for first in [90, 80, 70, 60, 50, 40] {
+            let new: Vec<u64> = (first..first + 6).collect();
+            model.change(&mut world, &new, &[]).await;
+            let leave = [&new[3..], &stay].concat().into_iter().collect::<BTreeSet<_>>();
+            model.change(&mut world, &[], &Vec::from_iter(leave)).await;
+            stay = new[..3].to_vec();
+        }
+        model.change(&mut world, &[30], &[41]).await;
+
+        // The list survives a new address, a snapshot and a restart of all.
+        world.restart(30, 31).await;
+        let moved = [world.nodes[&31].own().clone()];
+        SimRuntime::sleep(Duration::from_secs(3)).await;
+        assert_eq!(world.nodes[&world.leader().await].readdress(&moved).await, Ok(true));
+        model.check(&world).await;
+        for node in world.nodes.values() {
+            node.take_snapshot().await;
+            until("a snapshot", || node.status().snapshot_index.is_some()).await;
+        }
+        for host in [31, 40, 42] {
+            world.restart(host, host).await;
+        }
+        model.check(&world).await;
+
+        // A node that knows only the id of a member gets no call, because a call carries the secret.
+        world.start_node(20).await;
+        let (leader, mut forged) = (&world.nodes[&world.leader().await], member(20));
+        forged.disk_id.0[..8].copy_from_slice(&disk_id(40).0[..8]);
+        drop(leader.readdress(&[forged, member(20)]).await);
+        assert_eq!(world.net.answers(20), 0);
+
+        // A learner that lacks too much of the log neither votes nor leads. It can be removed.
+        leader.change_members(members([20]), &ids([])).await.expect("it is up");
+        let has_log = || world.nodes[&20].status().applied_index == leader.status().last_log_index;
+        SimRuntime::sleep(Duration::from_millis(100)).await;
+        until("the learner has the log", has_log).await;
+        assert!(!leader.hand_over_to(|id| id.0 == 20).await);
+        world.net.hold_entries(20);
+        for _ in 0..17 {
+            leader.propose(Source::NODE, Command::Pulse).unwrap().await.expect("it still leads");
+        }
+        SimRuntime::sleep(Duration::from_millis(10)).await;
+        let lacking = vec![CatchingUp { member: member(20), entries_behind: 17 }];
+        let step = leader.change_members(members([20]), &ids([])).await;
+        assert_eq!(step, Ok(MembersChange::UnderWay(lacking)));
+        model.change(&mut world, &[], &[20]).await;
+        for node in world.nodes.values() {
+            node.shutdown().await;
+        }
+    });
+}
+
+/// Whether the node on this host accepts a command that the oldest version of the data cannot contain.
+async fn takes_kinds(world: &World, host: u64) -> bool {
+    let (resource, token) = (ResourceName::new("r").unwrap(), FencingToken::new(1).unwrap());
+    let up_to = Default::default();
+    let command = Command::ReleaseRest { resource, token, work_stopped: false, up_to };
+    let answer = world.nodes[&host].propose(Source::NODE, command).unwrap().await;
+    assert!(matches!(answer, Ok(_) | Err(Fault::OldMember)), "{answer:?}");
+    answer.is_ok()
+}
+
+/// Lets node 1 write an entry, because it is the only node that never pretends to be old. Then checks the version of the log.
+async fn log_has_version(world: &World, expected: u8, why: &str) {
+    world.let_lead(1).await;
+    SimRuntime::sleep(Duration::from_secs(1)).await;
+    let leader = &world.nodes[&1];
+    leader.propose(Source::NODE, Command::Pulse).unwrap().await.expect("a majority lives");
+    assert_eq!(leader.query(|state| state.version().number()).await, Ok(expected), "{why}");
+    for host in [1, 3] {
+        assert_eq!(takes_kinds(world, host).await, expected > 1, "{why}");
+    }
+}
+
+#[test]
+fn the_log_uses_the_newest_version_that_all_members_read_and_never_an_older_one() {
+    let newest = DataVersion::NEWEST.number();
+    let upgrade = async |world: &mut World, host, version: u8| {
+        world.net.pretend_version(host, version.into());
+        world.restart(host, host).await;
+    };
+    SimRuntime::with_seed(1).block_on(async {
+        let mut world = World::prepare(1).await;
+        for (host, version) in [(2, 2), (3, 1), (4, 1), (5, 2)] {
+            world.net.pretend_version(host, version);
+        }
+        found(world.nodes.values()).await;
+        log_has_version(&world, 1, "the oldest founder counts").await;
+        world.let_lead(3).await;
+        assert!(!takes_kinds(&world, 1).await, "an old leader gets only what it can read");
+        world.let_lead(1).await;
+        upgrade(&mut world, 3, newest).await;
+        log_has_version(&world, 2, "the oldest member counts").await;
+        world.kill(2).await;
+        world.restart(1, 1).await;
+        log_has_version(&world, 2, "a member that was never heard may be old").await;
+
+        for host in [2, 4, 5] {
+            world.start_node(host).await;
+        }
+        let add = async |host| world.nodes[&1].change_members(members([host]), &ids([])).await;
+        assert_eq!(refusal(add(4).await), "CannotJoin");
+        add(5).await.expect("it reads the log");
+        upgrade(&mut world, 2, newest).await;
+        log_has_version(&world, 2, "a learner counts").await;
+        upgrade(&mut world, 5, newest).await;
+        log_has_version(&world, newest, "all members are new").await;
+        for node in world.nodes.values() {
+            node.shutdown().await;
+        }
+    });
+}
