@@ -1,7 +1,7 @@
 //! Runs every workload of `leasehold bench` for a short time, over sessions and over unary calls.
 //!
 //! The tests check counts and formats, never times. On a busy machine, a short run may do too little. Then
-//! the test repeats it with four times the duration.
+//! the test repeats it with four times the duration or the ttl.
 
 use std::process::{Command, Output, Stdio};
 
@@ -27,24 +27,23 @@ fn rows(output: &Output) -> Vec<Row> {
     text.lines().map(row).collect()
 }
 
-/// Repeats the run with a longer duration until `enough` accepts the results.
-async fn until_enough<T>(
+/// Repeats the run with a longer time until `enough` accepts the results.
+async fn until_enough(
     mut run: impl AsyncFnMut(&str) -> Output,
-    enough: impl Fn(&[Row]) -> Result<T, String>,
-) -> T {
-    let mut why = String::new();
-    for duration in ["500ms", "2s", "8s", "30s"] {
-        let output = run(duration).await;
+    enough: impl Fn(&[Row]) -> Result<(), String>,
+) {
+    for time in ["250ms", "1s", "4s", "16s"] {
+        let output = run(time).await;
         let rows = rows(&output);
         match (output.status.code(), enough(&rows)) {
-            (Some(0), Ok(enough)) => return enough,
+            (Some(0), Ok(())) => return,
             (code, judged) => {
-                let said = String::from_utf8_lossy(&output.stderr).into_owned();
-                why = format!("{code:?}, {:?}: {rows:?}\n{said}", judged.err());
+                let said = String::from_utf8_lossy(&output.stderr);
+                println!("with {time}: {code:?}, {:?}: {rows:?}\n{said}", judged.err());
             }
         }
     }
-    panic!("{why}");
+    panic!("no run has done enough");
 }
 
 /// Returns the text as an error if the condition is false.
@@ -63,37 +62,48 @@ fn count(rows: &[Row], key: [&str; 4]) -> u64 {
 async fn every_workload_that_a_given_cluster_can_bear_counts_what_it_did() {
     let cluster = Cluster::start(3).await;
     let file = cluster.directory().join("figures.json");
-    let run = async |duration: &str| {
-        let mut arguments = vec!["--output", "json", "bench", "--floor", "--over", "session,unary"];
-        arguments.extend(["--clients", "4", "--resources", "8", "--ttl", "2s"]);
-        arguments.extend(["--connections", "2", "--duration", duration, "--warmup", "0s"]);
-        arguments.extend(["--json", file.to_str().unwrap()]);
-        arguments.extend(["pair", "renew", "hold", "expire", "watch", "store"]);
-        cluster.cli(&arguments).await
+    let bench = async |more: &[&str]| {
+        let mut arguments = vec!["--output", "json", "bench", "--over", "session,unary"];
+        arguments.extend(["--clients", "4", "--resources", "8", "--connections", "2"]);
+        arguments.extend(["--warmup", "0s", "--timeout", "1m"]);
+        cluster.cli(&[&arguments, more].concat()).await
     };
-    until_enough(run, |rows| {
-        demand(count(rows, ["floor", "", "commit", "ok"]) > 0, "floor")?;
-        for over in ["session", "unary"] {
-            let measures =
-                [("pair", "pair"), ("renew", "renew"), ("watch", "event"), ("store", "write")];
-            for (workload, measure) in measures {
+    let nothing_refused =
+        |rows: &[Row]| demand(rows.iter().all(|(.., outcome, _)| outcome == "ok"), "refusals");
+    for (workload, measure) in
+        [("pair", "pair"), ("renew", "renew"), ("watch", "event"), ("store", "write")]
+    {
+        let json = file.to_str().unwrap();
+        let run = async |time: &str| {
+            bench(&[workload, "--ttl", "5m", "--duration", time, "--floor", "--json", json]).await
+        };
+        until_enough(run, |rows| {
+            demand(count(rows, ["floor", "", "commit", "ok"]) > 0, "floor")?;
+            for over in ["session", "unary"] {
                 demand(count(rows, [workload, over, measure, "ok"]) > 0, workload)?;
             }
+            nothing_refused(rows)
+        })
+        .await;
+    }
+    // The cluster raises a ttl below one second.
+    let run = async |ttl: &str| bench(&["hold", "expire", "--ttl", ttl, "--duration", "1s"]).await;
+    until_enough(run, |rows| {
+        for over in ["session", "unary"] {
             demand(count(rows, ["hold", over, "acquire", "ok"]) == 8, "hold: acquire")?;
             demand(count(rows, ["hold", over, "lease", "ok"]) == 8, "none was lost")?;
             demand(count(rows, ["expire", over, "late", "ok"]) == 8, "all ended")?;
             demand(count(rows, ["expire", over, "acquire_before", "ok"]) > 0, "beside it")?;
         }
-        let refused = rows.iter().any(|(.., outcome, _)| outcome != "ok");
-        demand(!refused, "nobody refuses anything")
+        nothing_refused(rows)
     })
     .await;
 
     let document: serde_json::Value =
         serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
-    assert_eq!(document["runs"].as_array().unwrap().len(), 13, "the floor, and six both ways");
+    assert_eq!(document["runs"].as_array().unwrap().len(), 3, "the floor, and the store both ways");
     assert!(document["floor_us"].as_f64().unwrap() > 0.0);
-    let write = &document["runs"][12]["rows"][0];
+    let write = &document["runs"][2]["rows"][0];
     let times =
         write["latency_us"]["p50"].as_f64().unwrap() / document["floor_us"].as_f64().unwrap();
     assert!((write["floors"]["p50"].as_f64().unwrap() - times).abs() < 1e-6, "{write}");
@@ -107,7 +117,8 @@ async fn its_own_cluster_hands_over_and_fails_over_and_is_gone_afterwards() {
         command
             .args(["--output", "json", "bench", "handover", "queue", "failover", "--kills", "1"])
             .args(["--over", "session,unary", "--clients", "4", "--connections", "2"])
-            .args(["--duration", duration, "--warmup", "0s", "--data-dir"])
+            .args(["--duration", duration, "--warmup", "0s", "--ttl", "5m", "--timeout", "1m"])
+            .arg("--data-dir")
             .arg(disk.path())
             .env_remove("LEASEHOLD_ENDPOINTS")
             .env_remove("LEASEHOLD_STORE")
