@@ -217,6 +217,7 @@ pub(crate) static ATTACKS: &[Attack] = &[
     },
     Attack {
         name: "logs-unread-pipe",
+        is_variant: true,
         does: "the same, because the reader of the pipe does not read and the pipe is full",
         setup: Setup { stderr: Stderr::UnreadPipe, ..Setup::USUAL },
         judged: Judged::Leases,
@@ -226,6 +227,7 @@ pub(crate) static ATTACKS: &[Attack] = &[
     },
     Attack {
         name: "quota-ended-ids",
+        is_variant: true,
         does: "15,000 cancels of unknown ids; then an acquire whose lease has ended arrives once more",
         setup: Setup { cluster_settings: "ended_memory_max = 5000", ..Setup::USUAL },
         least: &[("cancels", 6_000)],
@@ -234,6 +236,7 @@ pub(crate) static ATTACKS: &[Attack] = &[
     },
     Attack {
         name: "quota-watches",
+        is_variant: true,
         does: "one client opens 1,500 watches; then another client opens one",
         least: &[("requests", 500)],
         strike: |target| Box::pin(quotas::take_all_watches(target)),
@@ -241,6 +244,7 @@ pub(crate) static ATTACKS: &[Attack] = &[
     },
     Attack {
         name: "quota-queue",
+        is_variant: true,
         does: "one client queues 4,000 claims for a day on one resource; then another client queues",
         setup: Setup { cluster_settings: "waiters_per_resource_max = 2000", ..Setup::USUAL },
         least: &[("claims queued", 2_100)],
@@ -266,6 +270,7 @@ pub(crate) static ATTACKS: &[Attack] = &[
     },
     Attack {
         name: "log-volume-strangers",
+        is_variant: true,
         does: "strangers call the peer ports and are refused, over and over",
         least: &[("refused calls", 500)],
         strike: |target| Box::pin(logs::refused_calls(target)),
@@ -297,6 +302,7 @@ pub(crate) static ATTACKS: &[Attack] = &[
     },
     Attack {
         name: "peers-restart",
+        is_variant: true,
         does: "the same, and then all nodes are started again",
         judged: Judged::Processes,
         least: &[("forged calls", 100)],
