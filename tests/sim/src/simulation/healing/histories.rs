@@ -1,5 +1,6 @@
 //! S1 to S10: the records of all clients are a correct [history](leasehold_history).
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use super::super::process::true_time;
 use super::super::random::{self, SeededRandom};
 use super::super::world::World;
 use super::broken;
-use leasehold_history::record::Record;
+use leasehold_history::record::{EventKind, Record};
 use leasehold_history::{self as history, History, Property};
 use leasehold_testkit::clients::{Outcome, RACED, counter, latest, raced_reads, total};
 
@@ -24,6 +25,7 @@ impl World {
         let mut records: Vec<Record> =
             std::mem::take(&mut self.records).into_values().flat_map(latest).collect();
         self.allow_for_clocks(&mut records);
+        self.allow_for_forgotten_ids(&mut records);
         records.extend(self.totals().await?);
         // The races are a history of their own, because their many refusals would hide a lack of late writes in the figures.
         let (races, records): (Vec<_>, Vec<_>) = records.into_iter().partition(is_of_a_race);
@@ -50,6 +52,24 @@ impl World {
         for record in records {
             if let Record::Acquire(call) = record {
                 call.wait_ms = call.wait_ms * 85 / 100;
+            }
+        }
+    }
+
+    /// Gives a new request id to a claim that was made after the cluster had forgotten its id. A frozen node can hold a copy
+    /// of a request for longer than `ended_memory`.
+    fn allow_for_forgotten_ids(&self, records: &mut [Record]) {
+        // As above, a fast clock shortens this time.
+        let memory_ns = self.plan.settings.ended_memory_ms * 85 / 100 * 1_000_000;
+        let mut ends = BTreeMap::new();
+        for record in records {
+            let Record::Event(event) = record else { continue };
+            if let Some(&(revision, at_ns)) = ends.get(&event.request_id) {
+                if event.revision > revision && event.received_ns >= at_ns + memory_ns {
+                    event.request_id.push('+');
+                }
+            } else if matches!(event.event, EventKind::Released | EventKind::Expired) {
+                ends.insert(event.request_id.clone(), (event.revision, event.received_ns));
             }
         }
     }

@@ -19,6 +19,10 @@ pub(super) struct AnswersSoon {
     within: Duration,
     /// Whether the services of the nodes keep all recent events, so that no watch may miss one.
     keeps_events: bool,
+    /// The longest ttl of the applications.
+    ttl: Duration,
+    /// The resources on which a claim with a longer ttl has waited, with that ttl.
+    longer_ttls: BTreeMap<String, Duration>,
     /// Since when nothing disturbs the cluster. `None` while something does.
     calm_since: Option<Duration>,
     /// Grants that their clients have not reported yet.
@@ -29,24 +33,31 @@ pub(super) struct AnswersSoon {
 
 impl AnswersSoon {
     pub(super) fn new(sync: Duration, ttl: Duration, keeps_events: bool) -> Self {
-        // If an event is not pushed to a client, the answer to its next renewal shows the same.
-        let renewal = if keeps_events { Duration::ZERO } else { ttl / 2 };
         Self {
-            within: Duration::from_millis(100) + sync * 10 + renewal,
+            within: Duration::from_millis(100) + sync * 10,
             keeps_events,
+            ttl,
+            longer_ttls: BTreeMap::new(),
             calm_since: None,
             grants: BTreeMap::new(),
             events: BTreeMap::new(),
         }
     }
 
+    fn within(&self, resource: &str) -> Duration {
+        // If an event is not pushed to a client, the answer to its next renewal shows the same.
+        let ttl = *self.longer_ttls.get(resource).unwrap_or(&self.ttl);
+        self.within + if self.keeps_events { Duration::ZERO } else { ttl / 2 }
+    }
+
     fn answered(&mut self, record: &Record, calm_since: Duration) -> Result<(), String> {
         if let Record::Event(event) = record {
             self.events.remove(&event.revision);
         }
-        let mut within = self.within;
+        let mut within = self.within("");
         if let Record::Acquire(call) = record {
-            within += Duration::from_millis(call.wait_ms);
+            // The leader's clock counts the wait, and may be 5 % slow.
+            within = self.within(&call.resource) + Duration::from_millis(call.wait_ms) * 20 / 19;
             if let Some(token) = call.outcome.ok().and_then(|claim| claim.token) {
                 self.grants.retain(|granted, _| granted.get() != token.get());
             }
@@ -63,8 +74,9 @@ impl AnswersSoon {
 
     fn nothing_is_overdue(&self, at: Duration) -> Result<(), String> {
         let is_late = |since: Duration| at > since + self.within;
-        if let Some((token, (since, resource))) = self.grants.first_key_value()
-            && is_late(*since)
+        let mut grants = self.grants.iter();
+        if let Some((token, (since, resource))) =
+            grants.find(|(_, (since, resource))| at > *since + self.within(resource.as_str()))
         {
             return Err(format!("{resource} was granted {token} at {since:?}, and nobody knows"));
         }
@@ -96,6 +108,14 @@ impl Oracle for AnswersSoon {
     }
 
     fn committed(&mut self, at: Duration, batch: &AppliedBatch) -> Result<(), String> {
+        for event in &batch.events {
+            if let EventKind::Queued { ttl, .. } = event.kind
+                && ttl.as_duration() > self.ttl
+            {
+                let longest = self.longer_ttls.entry(event.resource.to_string()).or_default();
+                *longest = ttl.as_duration().max(*longest);
+            }
+        }
         if self.calm_since.is_none() {
             return Ok(());
         }
