@@ -41,13 +41,18 @@ pub(crate) async fn forget_ended_ids(target: Target) -> Outcome<()> {
         tokio::time::sleep_until(target.until.into()).await;
         Ok(())
     };
-    target.swarm(200, cancel).await?;
-    if let Ok(again) = wire.ask::<pb::AcquireResponse>(ACQUIRE, &request).await {
-        let token = again.lease.map(|lease| lease.token);
-        let what = format!("{} was granted again, with token {token:?}", request.resource);
-        target.evidence.harm("late duplicate granted", &what);
-    }
-    Ok(())
+    // This does not wait for the end of a long attack. By then, the honest client's own ids have pushed this one out.
+    let duplicate = async {
+        while !target.is_over() && target.evidence.get("cancels") < 3 * ENDED_IDS_MAX as u64 {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        if let Ok(again) = wire.ask::<pb::AcquireResponse>(ACQUIRE, &request).await {
+            let token = again.lease.map(|lease| lease.token);
+            let what = format!("{} was granted again, with token {token:?}", request.resource);
+            target.evidence.harm("late duplicate granted", &what);
+        }
+    };
+    tokio::join!(target.swarm(200, cancel), duplicate).0
 }
 
 /// Opens as many watches as possible. Another client must still get one.
