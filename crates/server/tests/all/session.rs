@@ -277,7 +277,7 @@ async fn attempts_above_the_bound_fail_at_once_and_renewals_pass_them() {
     let (mut session, _) = Session::open(&mut cluster.lease(0)).await;
     let lease = lease_of(session.ask(Command::Acquire(acquire_long("r"))).await);
     let mut acquires = Vec::new();
-    for number in 0..200 {
+    for number in 0..40 {
         acquires.push(session.send(Command::Acquire(acquire(&format!("r/{number}")))).await);
     }
     let renew = pb::RenewRequest { tokens: vec![lease.token], request_ids: vec![] };

@@ -20,10 +20,14 @@ async fn closed(mut stream: TcpStream) {
 #[tokio::test]
 async fn a_connection_without_a_whole_preface_is_closed_on_both_ports() {
     let cluster = Cluster::start(1).await;
+    let mut strangers = Vec::new();
     for port in cluster.ports(0) {
         for says in ["", "PRI * HTTP/2"] {
-            closed(stranger(port, says.as_bytes()).await).await;
+            strangers.push(stranger(port, says.as_bytes()).await);
         }
+    }
+    for stranger in strangers {
+        closed(stranger).await;
     }
 }
 

@@ -108,9 +108,13 @@ async fn a_connection_without_a_whole_preface_is_closed() {
     let dir = temporary();
     let store = start(config(&dir)).await;
     let address = store.address.trim_start_matches("http://");
+    let mut streams = Vec::new();
     for says in ["", "PRI * HTTP/2"] {
         let mut stream = TcpStream::connect(address).await.expect("connected");
         stream.write_all(says.as_bytes()).await.expect("sent");
+        streams.push(stream);
+    }
+    for mut stream in streams {
         let mut heard = Vec::new();
         // The read fails if the server resets the connection. That is allowed.
         let _ = timeout(BOUND, stream.read_to_end(&mut heard)).await.expect("closed in time");
