@@ -100,8 +100,8 @@ impl Scratch {
             .current_dir(self.tree())
             .env("CARGO_TARGET_DIR", self.target())
             .env("CARGO_TERM_COLOR", "never")
-            // Line numbers take half of the time for linking, and only the result of the test matters.
-            .env("CARGO_PROFILE_DEV_DEBUG", "0")
+            // Each mutation changes only a few lines.
+            .env("CARGO_INCREMENTAL", "1")
             .env_remove("CARGO_MANIFEST_DIR")
             .stdin(Stdio::null())
             .stdout(said.try_clone()?)
