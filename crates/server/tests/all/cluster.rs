@@ -35,18 +35,36 @@ async fn any_node_takes_any_call_and_reads_what_another_answered() {
 async fn a_follower_never_reads_less_than_was_answered_before() {
     let cluster = Cluster::start(3).await;
     let mut at_leader = cluster.lease(cluster.settled().await);
-    let mut at_follower = cluster.lease(cluster.follower().await);
-    for number in 0..100 {
-        let name = format!("r/{number}");
-        let lease = granted(&mut at_leader, acquire_long(&name)).await;
-        let (mut getter, mut lister) = (at_follower.clone(), at_follower.clone());
-        let list = pb::ListRequest { prefix: name.clone(), ..Default::default() };
-        let list = asked(async || lister.list(list.clone()).await);
-        let (state, list) = tokio::join!(get(&mut getter, &name), list);
-        assert_eq!(state.lease.expect("held").token, lease.token, "get {number}");
-        assert_eq!(list.resources.len(), 1, "list {number}");
-        release(&mut at_leader, &lease).await;
-        assert_eq!(get(&mut at_follower, &name).await.lease, None, "get {number} again");
+    let at_follower = cluster.lease(cluster.follower().await);
+    let list =
+        async || asked(async || at_follower.clone().list(pb::ListRequest::default()).await).await;
+    let start_of_watch = async |after_revision| {
+        let request = pb::WatchRequest { after_revision, ..Default::default() };
+        let mut events = asked(async || at_follower.clone().watch(request.clone()).await).await;
+        within(events.message()).await.expect("no error").expect("a first message").revision
+    };
+    let (mut getter, mut held) = (at_follower.clone(), None);
+    for _ in 0..60 {
+        let revision = match held.take() {
+            Some(lease) => release(&mut at_leader, &lease).await.revision,
+            None => {
+                let request = acquire_long("r");
+                let answer = asked(async || at_leader.acquire(request.clone()).await).await;
+                held = answer.lease;
+                answer.revision
+            }
+        };
+        // All kinds of reads start at once, so that none profits from the wait of another.
+        let (resumed, from_now, state, list) = tokio::join!(
+            start_of_watch(Some(revision)),
+            start_of_watch(None),
+            get(&mut getter, "r"),
+            list()
+        );
+        assert_eq!(state.lease.map(|lease| lease.token), held.as_ref().map(|lease| lease.token));
+        assert_eq!(list.resources.len(), usize::from(held.is_some()));
+        assert_eq!(resumed, revision);
+        assert!(from_now >= revision && list.revision >= revision, "{from_now}, {list:?}");
     }
 }
 
