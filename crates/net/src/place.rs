@@ -165,7 +165,8 @@ impl Places {
             };
             let mut taken = lock(&self.taken);
             let places = taken.places.values().filter(|place| place.is_of(only_of));
-            let largest = places.max_by_key(|place| (!place.is_earned(), place.bytes())).cloned();
+            let rank = |place: &&Arc<Place>| (!place.is_earned(), place.bytes(), place.source);
+            let largest = places.max_by_key(rank).cloned();
             let Some(largest) = largest.filter(|largest| largest.source != asking.source) else {
                 return Err(Full);
             };

@@ -158,7 +158,8 @@ impl<T> Turns<T> {
             let victim = if !self.used_by(source.caller).has_room_for(bytes, self.max.half()) {
                 Some(source.caller)
             } else if !self.used.has_room_for(bytes, self.max) {
-                self.callers.iter().max_by_key(|(_, other)| other.used.bytes).map(|(key, _)| *key)
+                let sizes = self.callers.iter().map(|(caller, other)| (other.used.bytes, *caller));
+                sizes.max().map(|(_, caller)| caller)
             } else {
                 None
             };

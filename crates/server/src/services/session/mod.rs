@@ -375,7 +375,9 @@ impl<RT: AsyncRuntime> Session<RT> {
             let resource = followed.waits_for.as_ref();
             resource.is_some_and(|name| self.client.may(&rpcs::ACQUIRE, name.as_str()).is_err())
         });
-        let requests: Vec<RequestId> = unwanted.map(|(request, _)| *request).collect();
+        let mut requests: Vec<RequestId> = unwanted.map(|(request, _)| *request).collect();
+        // The order of a hash map is random, and a simulation must be repeatable.
+        requests.sort_unstable();
         for requests in requests.chunks(RENEW_ITEMS_MAX) {
             // The answer shows which of them still wait. A lease must not end because of a mistake in the access file.
             let (tokens, caller) = (Vec::new(), self.source.caller);
