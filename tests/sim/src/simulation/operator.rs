@@ -198,7 +198,8 @@ impl World {
                 (machine.out, machine.spare) = (false, false);
                 self.figures.count(if replaced { "members replaced" } else { "members added" });
             } else if change.remove.contains(&machine.disk_id.node_id()) {
-                (machine.out, machine.spare) = (true, true);
+                // The repair must not take an old copy of this disk for the original one.
+                (machine.out, machine.spare, machine.put_aside) = (true, true, None);
                 self.figures.count("members removed");
                 emptied.push(*id);
             }
