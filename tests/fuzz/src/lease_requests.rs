@@ -167,8 +167,6 @@ fn list(raw: pb::ListRequest) {
 fn watch(raw: pb::WatchRequest) {
     let wrong = wrong([("prefix", raw.prefix.len() <= 256)]);
     let Some(checked) = judge(CheckedWatch::try_from(raw.clone()), &wrong) else { return };
-    assert_eq!(
-        checked,
-        CheckedWatch { prefix: raw.prefix, after: raw.after_revision.map(Revision), exact: false }
-    );
+    let pb::WatchRequest { prefix, after_revision, exact } = raw;
+    assert_eq!(checked, CheckedWatch { prefix, after: after_revision.map(Revision), exact });
 }

@@ -59,8 +59,11 @@ fn write(raw: pb::WriteRequest) {
     ]);
     bad.extend(wrong_in_mutations(&raw.mutations));
     let Some(checked) = judge(CheckedWrite::try_from(raw.clone()), &bad) else { return };
-    let back = pb::WriteRequest { proof: raw.proof.clone(), ..to_wire(checked) };
-    assert_eq!(back, raw);
+    // The service checks the proof and the id of the database, so they are no part of the checked request.
+    assert_eq!(
+        to_wire(checked),
+        pb::WriteRequest { proof: Default::default(), database_id: 0, ..raw }
+    );
 }
 
 fn told(cluster_id: Option<ClusterId>) -> String {
