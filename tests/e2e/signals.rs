@@ -192,7 +192,7 @@ impl Series {
             || self.has(&[SIGKILL], Target::includes_command)
     }
 
-    /// An exit code for each signal that must end the command. Without any, the test tells the job to exit.
+    /// The exit codes that the signals of this series can cause. If there is none, the test lets the job exit.
     fn forced_codes(&self) -> Vec<i32> {
         let code = |&(signal, target): &(Signal, Target)| match (signal, target) {
             (SIGKILL, Target::Command | Target::Group) => Some(KILLED),

@@ -46,7 +46,7 @@ enum Needs {
     Nothing,
     Admin,
     AnyRight,
-    /// The message is denied whatever the rules say, because its token or its proof is not the client's.
+    /// No rule allows the message, because its token or its proof belongs to another client.
     Impossible,
 }
 

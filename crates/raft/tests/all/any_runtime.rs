@@ -314,8 +314,8 @@ fn clients_behind_a_follower_and_direct_ones_renew_in_time_beside_floods_on_both
     }
 }
 
-/// Whatever happens between two stamps, lease time gains at most the time in which the cluster could have had a leader. A
-/// hand-over loses at most one stamp interval.
+/// Between two stamps, lease time gains at most the time in which the cluster could have had a leader. A hand-over
+/// loses at most one stamp interval.
 #[test]
 fn lease_time_is_never_ahead_of_real_time_and_a_change_of_leader_loses_little() {
     const IDLE_MS: u64 = 1_200;

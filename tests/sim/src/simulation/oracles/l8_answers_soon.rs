@@ -44,9 +44,13 @@ impl AnswersSoon {
         }
     }
 
-    fn within(&self, resource: &str) -> Duration {
+    fn longest_ttl(&self, resource: &str) -> Duration {
+        *self.longer_ttls.get(resource).unwrap_or(&self.ttl)
+    }
+
+    /// How long a client with this ttl may wait for an answer or an event.
+    fn allowed_delay(&self, ttl: Duration) -> Duration {
         // If an event is not pushed to a client, the answer to its next renewal shows the same.
-        let ttl = *self.longer_ttls.get(resource).unwrap_or(&self.ttl);
         self.within + if self.keeps_events { Duration::ZERO } else { ttl / 2 }
     }
 
@@ -54,10 +58,11 @@ impl AnswersSoon {
         if let Record::Event(event) = record {
             self.events.remove(&event.revision);
         }
-        let mut within = self.within("");
+        let mut within = self.allowed_delay(self.ttl);
         if let Record::Acquire(call) = record {
             // The leader's clock counts the wait, and may be 5 % slow.
-            within = self.within(&call.resource) + Duration::from_millis(call.wait_ms) * 20 / 19;
+            let wait = Duration::from_millis(call.wait_ms) * 20 / 19;
+            within = wait + self.allowed_delay(self.longest_ttl(&call.resource));
             if let Some(token) = call.outcome.ok().and_then(|claim| claim.token) {
                 self.grants.retain(|granted, _| granted.get() != token.get());
             }
@@ -74,11 +79,12 @@ impl AnswersSoon {
 
     fn nothing_is_overdue(&self, at: Duration) -> Result<(), String> {
         let is_late = |since: Duration| at > since + self.within;
-        let mut grants = self.grants.iter();
-        if let Some((token, (since, resource))) =
-            grants.find(|(_, (since, resource))| at > *since + self.within(resource.as_str()))
-        {
-            return Err(format!("{resource} was granted {token} at {since:?}, and nobody knows"));
+        for (token, (since, resource)) in &self.grants {
+            if at > *since + self.allowed_delay(self.longest_ttl(resource.as_str())) {
+                return Err(format!(
+                    "no client knows of token {token} for {resource} since {since:?}"
+                ));
+            }
         }
         match self.events.first_key_value().filter(|(_, since)| is_late(**since)) {
             Some((revision, since)) => {

@@ -1,4 +1,4 @@
-//! Hostile clients, which call every method whatever their rights are.
+//! Hostile clients. They call every method, also those for which they have no right.
 //!
 //! They present the tokens and proofs of all clients, and the request ids of each other. They do not use the request ids of
 //! honest clients, because a request id is meant to be enough to end a lease. Only the monitor reads their answers.

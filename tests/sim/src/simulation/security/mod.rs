@@ -94,7 +94,7 @@ impl Security {
         Some(Arc::new(Tap { security: self.clone(), call, client, method }))
     }
 
-    /// Tells the monitor that a server uses this version of the rules from now on, and reads it with the shipped code.
+    /// Parses this version of the rules with the shipped code. The monitor judges the server by it from now on.
     fn load(&self, server: Place, version: u64) -> Arc<Rules> {
         let model = Model::new(self.seed, version);
         let rules = Rules::read(model.to_string().as_bytes()).expect("valid rules");
