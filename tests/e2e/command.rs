@@ -353,7 +353,6 @@ async fn dev_without_a_command_leaves_nothing_behind_when_it_is_killed() {
     let mut dev = std::process::Command::new(binary())
         .arg("dev")
         .stdout(Stdio::piped())
-        .stderr(Stdio::null())
         .stdin(Stdio::null())
         .spawn()
         .unwrap();

@@ -24,8 +24,8 @@ LEASEHOLD = Path(os.environ.get("LEASEHOLD_BINARY", ROOT / "target" / "release" 
 # Seconds. Only a test that fails waits so long.
 PATIENCE = 300
 STOP_PATIENCE = 15
-# These are below the ports of outgoing connections, which could otherwise take the port of a stopped node.
-PORTS, BLOCK = range(18_000, 32_000), 100
+# These are below the ports of `leasehold dev` and of outgoing connections, which could take the port of a stopped node.
+PORTS, BLOCK = range(10_000, 18_000), 100
 
 _processes = []
 

@@ -7,8 +7,8 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::ops::Range;
 use std::sync::{Mutex, PoisonError};
 
-/// These are below the ports of outgoing connections, which could otherwise take the port of a stopped node.
-const PORTS: Range<u16> = 18_000..32_000;
+/// These are below the ports of `leasehold dev` and of outgoing connections, which could take the port of a stopped node.
+const PORTS: Range<u16> = 10_000..18_000;
 const BLOCK: u16 = 100;
 
 /// A loopback address with a free port that was never returned before.
