@@ -1,1 +1,0 @@
-//! Empty. See the root `Cargo.toml`.
