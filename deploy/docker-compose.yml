@@ -42,10 +42,10 @@ services:
     command: ["server", "--config", "/etc/leasehold/node-3.toml"]
     ports: ["127.0.0.1:7103:7100"]
     volumes: ["lease-3:/data", "./compose:/etc/leasehold:ro"]
-  # Founds the cluster at the first start, and changes nothing later.
+  # Initialises the cluster at the first start, and changes nothing later.
   found:
     image: leasehold:local
-    command: ["cluster", "found", "--timeout", "60s", "lease-1:7100", "lease-2:7100", "lease-3:7100"]
+    command: ["cluster", "init", "--timeout", "60s", "lease-1:7100", "lease-2:7100", "lease-3:7100"]
     depends_on: ["lease-1", "lease-2", "lease-3"]
   store:
     <<: *node

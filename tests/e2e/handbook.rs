@@ -325,7 +325,7 @@ fn refused(story: &mut Story, status: u8, command: &str) -> String {
 fn a_restored_cluster_stays_closed_for_leases_that_the_backup_does_not_know() {
     let mut story = Story::begin();
     start_one(&mut story);
-    story.run("here", "leasehold cluster found --single 10.0.0.1:7100");
+    story.run("here", "leasehold cluster init --single 10.0.0.1:7100");
     story.run("here", "leasehold acquire known --ttl 10s --holder ann");
     story.run("here", "leasehold cluster backup cluster.backup");
     story.run("here", "leasehold acquire unknown --ttl 1h");

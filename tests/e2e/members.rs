@@ -1,4 +1,4 @@
-//! Tests of `leasehold cluster`, which founds a cluster and changes its members while clients hold leases.
+//! Tests of `leasehold cluster`, which initialises a cluster and changes its members while clients hold leases.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Output, Stdio};
@@ -85,22 +85,22 @@ async fn voters(cluster: &Cluster, at: usize) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn a_cluster_that_is_founded_again_stays_as_it_is() {
+async fn a_cluster_that_is_initialised_again_stays_as_it_is() {
     let mut cluster = Cluster::start(3).await;
     let granted = cluster.acquire(acquire("kept", "ann", TTL)).await.unwrap();
     let addresses: Vec<String> = (0..3).map(|at| cluster.address(at).to_owned()).collect();
     let all: Vec<&str> = addresses.iter().map(String::as_str).collect();
-    let before = done(&cluster, &[&["found"], &all[..]].concat()).await;
+    let before = done(&cluster, &[&["init"], &all[..]].concat()).await;
     // One of them is down, and another one starts with an empty disk.
     cluster.kill(0);
-    assert_eq!(done_before(&cluster, &[&["found"], &all[..]].concat()).await, before);
+    assert_eq!(done_before(&cluster, &[&["init"], &all[..]].concat()).await, before);
     cluster.start_node(0);
     cluster.start_wiped(1);
     // Until then, it counts as down.
     let starts = || cluster.log(1).matches("listening name").count();
     wait_for("the wiped node to listen", || (starts() == 2).then_some(()));
-    let complaint = refused(&cluster, &[&["found"], &all[..]].concat()).await;
-    assert!(complaint.contains("is founded already, without"), "{complaint}");
+    let complaint = refused(&cluster, &[&["init"], &all[..]].concat()).await;
+    assert!(complaint.contains("is initialised already, without"), "{complaint}");
     let next = cluster.acquire(acquire("next", "ann", TTL)).await.unwrap();
     assert!(next.token > granted.token);
 }
@@ -173,7 +173,7 @@ async fn nodes_that_return_on_new_addresses_are_readdressed_and_keep_their_lease
         cluster.start_node(at);
         until(&cluster, at, |status| status.members.len() == 3 && status.leader_id == 0).await;
     }
-    for verb in [&["status"][..], &["cluster", "found", &one, &two, &three, "--timeout=5s"]] {
+    for verb in [&["status"][..], &["cluster", "init", &one, &two, &three, "--timeout=5s"]] {
         let output = cluster.cli(verb).await;
         assert!(
             output.status.code() == Some(69) && text(&output).contains("cluster readdress"),
@@ -212,19 +212,19 @@ async fn a_slip_of_the_operator_is_refused_and_changes_nothing() {
         until(&cluster, at, |status| status.members.is_empty()).await;
     }
     let ours = format!("--endpoints={one},{two}");
-    done(&cluster, &[&ours, "found", "--single", &foreign]).await;
+    done(&cluster, &[&ours, "init", "--single", &foreign]).await;
     let backup = cluster.directory().join("backup").display().to_string();
     done(&cluster, &["--endpoints", &foreign, "backup", &backup]).await;
     let restore = ["restore", &backup, "--closed-for=0s"];
     let slips: [(&[&str], &str); 18] = [
-        (&["found", &new], "--single"),
+        (&["init", &new], "--single"),
         (&[&restore[..], &[&new]].concat(), "--single"),
-        (&["found", "--single", &new, &three], "--single is for one node"),
-        (&["found", "--single", &three], "cluster replace"),
-        (&["found", "--single", &one], "is not single"),
-        (&["found", &new, &new], "the same node"),
-        (&["found", &one, &foreign], "different clusters"),
-        (&["found", &foreign, &new], "is founded already, without"),
+        (&["init", "--single", &new, &three], "--single is for one node"),
+        (&["init", "--single", &three], "cluster replace"),
+        (&["init", "--single", &one], "is not single"),
+        (&["init", &new, &new], "the same node"),
+        (&["init", &one, &foreign], "different clusters"),
+        (&["init", &foreign, &new], "is initialised already, without"),
         (&[&restore[..], &["--single", &foreign]].concat(), "of which this is a backup"),
         (&["readdress", &one, &three], "its disk is empty"),
         (&["add", &foreign], "belongs to cluster"),
@@ -387,7 +387,7 @@ async fn a_node_without_a_cluster_says_what_it_waits_for() {
     });
     client.unwrap().acquire("r").await.unwrap_err();
     let output = cluster.cli(&["status", "--endpoints", &address]).await;
-    assert!(text(&output).contains("leasehold cluster found"), "{output:?}");
+    assert!(text(&output).contains("leasehold cluster init"), "{output:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

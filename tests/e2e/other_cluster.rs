@@ -15,9 +15,9 @@ async fn id_of(cluster: &Cluster, node: usize) -> String {
 }
 
 /// Makes a cluster of one node, which belongs to none yet. Returns its id.
-async fn found_alone(cluster: &Cluster, node: usize, more: &[&str]) -> String {
-    let found = ["cluster", "found", "--single", "--timeout", "30s", cluster.address(node)];
-    let output = cluster.cli(&[&found, more].concat()).await;
+async fn init_alone(cluster: &Cluster, node: usize, more: &[&str]) -> String {
+    let init = ["cluster", "init", "--single", "--timeout", "30s", cluster.address(node)];
+    let output = cluster.cli(&[&init, more].concat()).await;
     assert!(output.status.success(), "{output:?}");
     id_of(cluster, node).await
 }
@@ -67,7 +67,7 @@ const VERBS: [&str; 19] = [
 async fn no_verb_uses_endpoints_of_two_clusters_or_of_another_than_the_named_one() {
     let mut cluster = Cluster::start(1).await;
     let stray = cluster.start_new_node();
-    let (own, other) = (id_of(&cluster, 0).await, found_alone(&cluster, stray, &[]).await);
+    let (own, other) = (id_of(&cluster, 0).await, init_alone(&cluster, stray, &[]).await);
     let (own_node, other_node) = (cluster.address(0), cluster.address(stray));
     for verb in VERBS {
         assert_fails(&run(&cluster, verb).await, 1, &[&own, &other]);
@@ -109,7 +109,7 @@ async fn no_verb_uses_endpoints_of_two_clusters_or_of_another_than_the_named_one
 async fn a_client_stays_with_its_cluster_if_another_one_answers_at_the_address_of_the_leader() {
     let mut cluster = Cluster::start(3).await;
     let stray = cluster.start_new_node();
-    let other = found_alone(&cluster, stray, &[]).await;
+    let other = init_alone(&cluster, stray, &[]).await;
     for node in 0..3 {
         cluster.configure(node, |text| {
             format!("client_address = \"{}\"\n{text}", cluster.address(stray))
@@ -148,8 +148,7 @@ async fn a_client_stays_with_its_cluster_if_another_one_answers_at_the_address_o
 async fn after_a_restore_only_a_client_without_a_lease_and_without_an_id_follows() {
     let mut cluster = Cluster::start(1).await;
     let node = cluster.start_new_node();
-    let (lost, address) =
-        (found_alone(&cluster, node, &[]).await, cluster.address(node).to_owned());
+    let (lost, address) = (init_alone(&cluster, node, &[]).await, cluster.address(node).to_owned());
     let (holder, pinned, free) =
         (client(&address, ""), client(&address, &lost), client(&address, ""));
     let leader = holder.campaign("api").ttl(PATIENCE * 10).await.unwrap();
@@ -161,7 +160,7 @@ async fn after_a_restore_only_a_client_without_a_lease_and_without_an_id_follows
     watch.next().await.expect("the standby joins the queue").unwrap();
 
     cluster.start_wiped(node);
-    let new = found_alone(&cluster, node, &[]).await;
+    let new = init_alone(&cluster, node, &[]).await;
     let observed = observer.next().await.unwrap();
     assert!(observed.is_none_or(|next| next.token > leader.token()));
     let ended = watch.next().await.unwrap();
@@ -181,7 +180,7 @@ async fn after_a_restore_only_a_client_without_a_lease_and_without_an_id_follows
 async fn a_restored_cluster_that_grants_nothing_yet_is_not_called_healthy_or_held() {
     let mut cluster = Cluster::start(1).await;
     let node = cluster.start_new_node();
-    found_alone(&cluster, node, &["--closed-for", "1h"]).await;
+    init_alone(&cluster, node, &["--closed-for", "1h"]).await;
     for verb in ["status", "acquire r", "acquire r --wait 1s", "lock -E 0 r -- true"] {
         let output = run(&cluster, &format!("--endpoints {} {verb}", cluster.address(node))).await;
         assert_fails(&output, 69, &["grants nothing for another 3"]);
@@ -215,7 +214,7 @@ async fn a_ttl_above_the_limit_is_refused_and_the_default_is_at_most_the_limit()
 async fn a_stray_cluster_of_one_gets_no_claim_while_most_endpoints_hang() {
     let mut cluster = Cluster::start(3).await;
     let stray = cluster.start_new_node();
-    let other = found_alone(&cluster, stray, &[]).await;
+    let other = init_alone(&cluster, stray, &[]).await;
     (0..3).for_each(|node| cluster.pause(node));
     let refused = run(&cluster, "--timeout 4s acquire r").await;
     let pinned = run(&cluster, &format!("--timeout 30s --cluster-id {other} acquire r")).await;

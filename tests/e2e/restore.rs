@@ -51,7 +51,7 @@ async fn settings_tokens_and_floors_carry_over_also_if_the_tokens_are_ahead_of_t
     let mut cluster = Cluster::start_with(1, options).await;
     cluster.start_new_node();
     let nodes = format!("--single {}", cluster.address(NODE));
-    run(&cluster, 0, &format!("cluster found {nodes} --above {}", 1_u64 << 52));
+    run(&cluster, 0, &format!("cluster init {nodes} --above {}", 1_u64 << 52));
     let lost = status(&cluster, NODE).await.cluster_id;
     let first = acquire(&cluster, "short --ttl 1h --holder ann");
     assert!(first > 1 << 52);

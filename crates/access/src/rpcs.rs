@@ -60,7 +60,7 @@ rpcs! {
     }
     "leasehold.admin.v1.AdminService": {
         DESCRIBE = "Describe" Server(Admin);
-        FOUND = "Found" Server(Admin);
+        INIT = "Init" Server(Admin);
         CHANGE_MEMBERS = "ChangeMembers" Server(Admin);
         READDRESS = "Readdress" Server(Admin);
         PING = "Ping" AnyRight;

@@ -204,7 +204,7 @@ mod tests {
             StoreRefusal::DiskFull { needed: 1, directory: "/data".into() }.into(),
             WatchRefusal::NotRetained { asked: 1, oldest: 2 }.into(),
             WatchRefusal::InFuture { asked: 2, current: 1 }.into(),
-            MembersRefusal::AlreadyFounded { cluster_id: "a".into() }.into(),
+            MembersRefusal::AlreadyInitialised { cluster_id: "a".into() }.into(),
             MembersRefusal::HasVoted.into(),
             MembersRefusal::CannotJoin {
                 name: "n".into(),

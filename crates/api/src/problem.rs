@@ -27,7 +27,7 @@ pub enum Problem {
     /// The watch cannot start or continue at this revision.
     #[error(transparent)]
     Watch(#[from] WatchRefusal),
-    /// The cluster was not founded, or its members were not changed.
+    /// The cluster was not initialised, or its members were not changed.
     #[error(transparent)]
     Members(#[from] MembersRefusal),
     /// The server does not let this client make the request.

@@ -290,7 +290,7 @@ impl Members {
             ),
             count => format!(
                 "the endpoints belong to {count} clusters, whose leases do not exclude each other: {each}; name only the nodes of \
-                 one, and stop a cluster that was founded by mistake"
+                 one, and stop a cluster that was initialised by mistake"
             ),
         };
         Some(Failure::new(OTHER, "OTHER_CLUSTER", message))
@@ -299,8 +299,8 @@ impl Members {
     /// The refusal that a restored cluster gives to all claims at first.
     pub(crate) fn embargo(&self) -> Option<Refusal> {
         // A node that lags reports too much.
-        let founded = self.reports().filter(|node| !node.cluster_id.is_empty());
-        let remaining_ms = founded.map(|node| node.closed_for_ms).min()?;
+        let initialised = self.reports().filter(|node| !node.cluster_id.is_empty());
+        let remaining_ms = initialised.map(|node| node.closed_for_ms).min()?;
         (remaining_ms > 0).then_some(Refusal::Embargo { remaining_ms })
     }
 
@@ -372,7 +372,7 @@ impl Members {
         named.max_by_key(|node| node.term)?.leader_id
     }
 
-    /// The id of the cluster, as the nodes report it. `None` before it is founded.
+    /// The id of the cluster, as the nodes report it. `None` before it is initialised.
     pub(crate) fn cluster_id(&self) -> Option<&str> {
         let nodes = self.reports().chain(self.answers());
         nodes.map(|node| node.cluster_id.as_str()).find(|id| !id.is_empty())
@@ -434,7 +434,7 @@ impl Members {
             [Some(MOVED.to_owned()), silence]
         } else if self.reports().all(|node| node.members.is_empty()) {
             let reason = "the nodes belong to no cluster yet: if other nodes have the cluster, put them into --endpoints, and \
-                          use `leasehold cluster replace` or `add`; otherwise run `leasehold cluster found`, or `restore` for a \
+                          use `leasehold cluster replace` or `add`; otherwise run `leasehold cluster init`, or `restore` for a \
                           lost cluster, once, with the addresses of all nodes";
             [Some(reason.to_owned()), silence]
         } else if answering < majority {
@@ -562,7 +562,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_that_nobody_reaches_and_one_that_is_not_founded_are_told_apart() {
+    fn a_cluster_that_nobody_reaches_and_one_that_is_not_initialised_are_told_apart() {
         let nobody = problem(vec![Err("no such host")]).expect("nobody answers");
         assert!(nobody.message.contains("no lease node answers: lease-1:7100 (no such host)"));
         let waiting = problem(vec![Ok(node(1, 0, None)), Err("no answer")]).expect("it waits");

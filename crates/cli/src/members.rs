@@ -1,4 +1,4 @@
-//! Founds a cluster and changes its members, with the calls for operators. Each request is repeated until it is done, so
+//! Initialises a cluster and changes its members, with the calls for operators. Each request is repeated until it is done, so
 //! an interrupted command can simply be run again. A command succeeds only with members that a leader has confirmed as
 //! committed ([`commit`]).
 
@@ -12,7 +12,7 @@ use leasehold_api::Problem;
 use leasehold_api::pb::admin::v1::admin_service_client::AdminServiceClient;
 use leasehold_api::pb::admin::v1::{
     BackupRequest, BackupResponse, ChangeMembersRequest, ChangeMembersResponse, ConfigureRequest,
-    DescribeRequest, DescribeResponse, FoundRequest, ListedNode, ReaddressRequest,
+    DescribeRequest, DescribeResponse, InitRequest, ListedNode, ReaddressRequest,
     TransferLeaderRequest,
 };
 use leasehold_clock::{clocks_differ, first_token_now, time_of_first_token};
@@ -63,7 +63,7 @@ pub(crate) struct Beginning {
 
 impl Beginning {
     /// Fails unless the cluster of this node began as requested.
-    fn check_founded(&self, address: &str, node: &DescribeResponse) -> Result<(), Failure> {
+    fn check_initialised(&self, address: &str, node: &DescribeResponse) -> Result<(), Failure> {
         let closed_for = Duration::from_millis(node.closed_for_ms);
         let differs =
             |(name, value): &(&String, &String)| node.first_settings.get(*name) != Some(*value);
@@ -224,9 +224,9 @@ fn silent(
     Some(each.collect::<Vec<_>>().join(", ")).filter(|text| !text.is_empty())
 }
 
-/// Founds a cluster of the nodes at these addresses, and waits until it has a leader. If they are the members of a
+/// Initialises a cluster of the nodes at these addresses, and waits until it has a leader. If they are the members of a
 /// cluster already, this changes nothing. `endpoints` may lead to a cluster that exists.
-pub(crate) async fn found(
+pub(crate) async fn init(
     addresses: &[String],
     mut endpoints: &[String],
     beginning: &Beginning,
@@ -250,8 +250,8 @@ pub(crate) async fn found(
         // Only once, because later the endpoints may lead to the new cluster.
         endpoints = &[];
         let state = match look(addresses, &nodes)? {
-            Look::Founded { address, node } => {
-                beginning.check_founded(address, node)?;
+            Look::Initialised { address, node } => {
+                beginning.check_initialised(address, node)?;
                 let cluster_id = &node.cluster_id;
                 // The node's own list comes first, because a cluster that has lost its majority confirms nothing.
                 let report = ask(address, patience).await.ok();
@@ -259,14 +259,16 @@ pub(crate) async fn found(
                 let listed = report.map(|report| report.members).unwrap_or_default();
                 if listed.is_empty() {
                     since = Instant::now();
-                    format!("cluster {cluster_id} is founded and elects its leader")
+                    format!("cluster {cluster_id} is initialised and elects its leader")
                 } else if let Some(missing) = unlisted(cluster_id, &listed, addresses, &nodes)? {
                     format!("waiting for {missing}")
                 } else if is_cut_off {
-                    format!("cluster {cluster_id} is founded, but {MOVED}")
+                    format!("cluster {cluster_id} is initialised, but {MOVED}")
                 } else {
-                    let founded = Endpoints { addresses, cluster_id: ClusterId::new(cluster_id)? };
-                    let list = commit(&founded, &Request::default(), patience, progress).await?;
+                    let initialised =
+                        Endpoints { addresses, cluster_id: ClusterId::new(cluster_id)? };
+                    let list =
+                        commit(&initialised, &Request::default(), patience, progress).await?;
                     match unlisted(cluster_id, &list.members, addresses, &nodes)? {
                         None => return Ok(list.into_members(changed)),
                         Some(missing) => format!("waiting for {missing}"),
@@ -277,7 +279,7 @@ pub(crate) async fn found(
             Look::Ready(nodes) => {
                 changed = true;
                 since = Instant::now();
-                match start_founding(nodes, beginning, patience).await? {
+                match start_init(nodes, beginning, patience).await? {
                     Ok(()) => continue,
                     Err(problem) if may_pass(&problem) => problem.to_string(),
                     Err(problem) => return Err(problem.into()),
@@ -309,7 +311,7 @@ fn is_cut_off(report: &NodeReport, nodes: &[Described]) -> bool {
 /// The state of the nodes that are to form a cluster.
 enum Look<'a> {
     /// Some of them belong to a cluster, among them this one.
-    Founded { address: &'a str, node: &'a DescribeResponse },
+    Initialised { address: &'a str, node: &'a DescribeResponse },
     /// None of those that answer belongs to a cluster. The text names the others.
     Missing(String),
     /// All answer, and none belongs to a cluster.
@@ -333,7 +335,7 @@ fn look<'a>(addresses: &'a [String], nodes: &'a [Described]) -> Result<Look<'a>,
     disagree("the nodes belong to different clusters", |node| &node.cluster_id)?;
     disagree("the configs of the nodes name different clusters", |node| &node.cluster_name)?;
     if let Some((address, node)) = known().find(|(_, node)| !node.cluster_id.is_empty()) {
-        return Ok(Look::Founded { address, node });
+        return Ok(Look::Initialised { address, node });
     }
     let ready =
         || Look::Ready(known().map(|(address, node)| (address.clone(), node.clone())).collect());
@@ -349,16 +351,16 @@ fn unlisted(
 ) -> Result<Option<String>, Failure> {
     let is_member = |id: u64| members.iter().any(|member| member.node_id == id);
     match answering(addresses, nodes).find(|(_, node)| !is_member(node.node_id)) {
-        Some((address, _)) => Err(founded_without(cluster_id, members, address)),
+        Some((address, _)) => Err(initialised_without(cluster_id, members, address)),
         None => Ok(silent(addresses, nodes, |address| {
             members.iter().all(|member| member.client_address != bare(address))
         })),
     }
 }
 
-fn founded_without(cluster_id: &str, members: &[Member], address: &str) -> Failure {
+fn initialised_without(cluster_id: &str, members: &[Member], address: &str) -> Failure {
     Failure::usage(format!(
-        "cluster {cluster_id} is founded already, without {address}; its members are {}. If this node has lost its \
+        "cluster {cluster_id} is initialised already, without {address}; its members are {}. If this node has lost its \
          disk, run `leasehold cluster replace NAME {address}`; if it is new, run `leasehold cluster add {address}`. \
          To give the cluster up, empty the data directories of all its nodes",
         listing(members)
@@ -383,20 +385,20 @@ async fn refuse_emptied_members(
             members.iter().filter(|member| alive.iter().all(|one| one.node_id != member.node_id));
         let own = node.node.as_ref().map(|node| &node.client_address);
         if lost.any(|member| Some(&member.client_address) == own) {
-            return Err(founded_without(cluster_id, members, address));
+            return Err(initialised_without(cluster_id, members, address));
         }
     }
     Ok(())
 }
 
-/// Asks the nodes to found the cluster, in the order of their ids. So two commands at the same time ask the same node.
-async fn start_founding(
+/// Asks the nodes to initialise the cluster, in the order of their ids. So two commands at the same time ask the same node.
+async fn start_init(
     mut nodes: Vec<(String, DescribeResponse)>,
     beginning: &Beginning,
     patience: Duration,
 ) -> Result<Result<(), Problem>, Failure> {
     nodes.sort_unstable_by_key(|(_, node)| node.node_id);
-    let request = FoundRequest {
+    let request = InitRequest {
         members: nodes.iter().filter_map(|(_, node)| node.node.clone()).collect(),
         first_token: beginning.first_token(&nodes)?,
         closed_for_ms: ms(beginning.closed_for),
@@ -405,7 +407,7 @@ async fn start_founding(
     let mut refused = Ok(());
     for (address, _) in &nodes {
         let request = request.clone();
-        match step(dial(address), patience, async |mut admin| admin.found(request).await).await {
+        match step(dial(address), patience, async |mut admin| admin.init(request).await).await {
             Err(Problem::Members(MembersRefusal::HasVoted)) => {
                 refused = Err(MembersRefusal::HasVoted.into());
             }
@@ -421,7 +423,7 @@ fn may_pass(problem: &Problem) -> bool {
         problem,
         Problem::Fault(_)
             | Problem::Members(
-                MembersRefusal::AlreadyFounded { .. } | MembersRefusal::CannotJoin { .. }
+                MembersRefusal::AlreadyInitialised { .. } | MembersRefusal::CannotJoin { .. }
             )
     )
 }
@@ -1009,7 +1011,7 @@ mod beginning_tests {
     }
 
     #[test]
-    fn a_founding_counts_as_done_only_if_the_cluster_began_as_requested() {
+    fn an_initialisation_counts_as_done_only_if_the_cluster_began_as_requested() {
         let settings = || [("a", "1"), ("b", "2")].map(|(key, value)| (key.into(), value.into()));
         let node = DescribeResponse {
             cluster_id: "new".to_owned(),
@@ -1027,7 +1029,7 @@ mod beginning_tests {
                 lost_cluster: Some("lost".to_owned()),
             };
             change(&mut beginning);
-            beginning.check_founded("node", &node).is_ok()
+            beginning.check_initialised("node", &node).is_ok()
         };
         assert!(is_done(|_| ()) && is_done(|asked| *asked = Beginning::default()));
         assert!(!is_done(|asked| asked.above += 1));

@@ -144,7 +144,7 @@ pub(crate) async fn adopt(common: &Common, cluster_id: &str) -> Result<FencingTo
     if store.highest_token >= next_token {
         return Err(Failure::usage(format!(
             "the store has seen token {}, but the next one of cluster {cluster_id} is {next_token}, so the store would \
-             refuse it; found the cluster again with `--above {}`, or, if no lease had that token, set its mark back with \
+             refuse it; initialise the cluster again with `--above {}`, or, if no lease had that token, set its mark back with \
              `leasehold data reset-mark`",
             store.highest_token, store.highest_token
         )));

@@ -267,9 +267,9 @@ impl Client {
     pub async fn cluster_id(&self) -> Result<ClusterId, RequestError> {
         let call = self.call(Purpose::Read, |channel| async move {
             let answer = ClusterServiceClient::new(channel).status(pb::StatusRequest {}).await?;
-            let unfounded = |_| Problem::from(Fault::NoLeader { leader_address: None });
+            let uninitialised = |_| Problem::from(Fault::NoLeader { leader_address: None });
             Ok(tonic::Response::new(
-                ClusterId::new(&answer.get_ref().cluster_id).map_err(unfounded)?,
+                ClusterId::new(&answer.get_ref().cluster_id).map_err(uninitialised)?,
             ))
         });
         Ok(call.await?)

@@ -2,10 +2,10 @@
 //!
 //! Stores remember the tokens of earlier clusters, even if all disks of those were lost. So a new cluster must start
 //! above them. Its first token is the unix time in seconds times 2^20, plus the microseconds. A cluster issues fewer than
-//! a million tokens a second, so the tokens of every cluster that was founded earlier are smaller. The result fits into
+//! a million tokens a second, so the tokens of every cluster that was initialised earlier are smaller. The result fits into
 //! 53 bits until the year 2242, so that every JSON reader keeps it exact.
 //!
-//! No decision depends on the time of day after the founding.
+//! No decision depends on the time of day after the initialisation.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -25,7 +25,7 @@ pub fn time_of_day() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
-/// The first token of a cluster that is founded now. `None` if this machine's clock shows a time before this program
+/// The first token of a cluster that is initialised now. `None` if this machine's clock shows a time before this program
 /// was built.
 pub fn first_token_now() -> Option<u64> {
     first_token(time_of_day(), BUILT)
@@ -53,7 +53,7 @@ mod tests {
     const NOW: Duration = Duration::from_micros(1_800_000_000_999_999);
 
     #[test]
-    fn a_later_founding_starts_above_all_tokens_of_an_earlier_one() {
+    fn a_later_initialisation_starts_above_all_tokens_of_an_earlier_one() {
         let first = first_token(NOW, 0).expect("the clock is right");
         assert_eq!(first, (1_800_000_000 << 20) + 999_999);
         let busy = |time: Duration| first + time.as_micros() as u64;

@@ -17,7 +17,7 @@
 //! suspended time on Windows, but not on macOS. So after a Mac has slept, only the fenced store protects
 //! against a client that trusts an expired lease.
 //!
-//! The time of day is read only for the founding of clusters ([`first_token_now`]) and for the dates in new certificates. Only this crate and the benchmark read
+//! The time of day is read only for the initialisation of clusters ([`first_token_now`]) and for the dates in new certificates. Only this crate and the benchmark read
 //! clocks.
 
 mod first_token;

@@ -1,4 +1,4 @@
-//! Checks that only this crate reads the machine's clocks. Only two places read the time of day: the founding of a
+//! Checks that only this crate reads the machine's clocks. Only two places read the time of day: the initialisation of a
 //! cluster, for its first token, and `leasehold watch`, to print it.
 
 use std::fs;
@@ -35,12 +35,12 @@ fn mentions(word: &str) -> Vec<PathBuf> {
 }
 
 #[test]
-fn nothing_reads_the_time_of_day_after_the_founding_of_a_cluster() {
+fn nothing_reads_the_time_of_day_after_the_initialisation_of_a_cluster() {
     assert!(all_sources().len() > 100, "this test sees the sources");
-    let founding = |path: &PathBuf| path.ends_with("../clock/src/first_token.rs");
+    let initialisation = |path: &PathBuf| path.ends_with("../clock/src/first_token.rs");
     let readers = mentions("SystemTime");
-    assert!(readers.iter().any(founding), "this test sees the founding");
-    let others: Vec<_> = readers.into_iter().filter(|path| !founding(path)).collect();
+    assert!(readers.iter().any(initialisation), "this test sees the initialisation");
+    let others: Vec<_> = readers.into_iter().filter(|path| !initialisation(path)).collect();
     // It prints the time beside each event, for people.
     assert!(
         matches!(&others[..], [one] if one.ends_with("../cli/src/verbs/watch.rs")),

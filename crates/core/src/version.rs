@@ -15,8 +15,8 @@ pub struct DataVersion(u8);
 impl DataVersion {
     /// The oldest version that this program reads.
     ///
-    /// Every list of members contains the state of the founding, in the version of that time. So this can only rise when
-    /// no cluster is left that was founded with an older version.
+    /// Every list of members contains the state of the initialisation, in the version of that time. So this can only rise when
+    /// no cluster is left that was initialised with an older version.
     pub const OLDEST: Self = Self(1);
     /// The newest version that this program reads.
     pub const NEWEST: Self = Self::TTL_LIMIT;

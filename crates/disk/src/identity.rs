@@ -44,7 +44,7 @@ pub struct Identity {
 pub enum IdentityError {
     /// An earlier version wrote the directory.
     #[error(
-        "the data directory was written by an earlier version, whose data this version cannot read; stop all nodes, give each an empty `data_dir`, and run `leasehold cluster found` once, with the addresses of all of them"
+        "the data directory was written by an earlier version, whose data this version cannot read; stop all nodes, give each an empty `data_dir`, and run `leasehold cluster init` once, with the addresses of all of them"
     )]
     Earlier,
     /// There are files, but no identity file. The node has lost data and must not vote.

@@ -13,13 +13,13 @@ use tokio::sync::watch;
 use crate::secret::ClusterSecret;
 use crate::type_config::Membership;
 
-/// What was decided at the founding of a cluster, and never changes.
+/// What was decided at the initialisation of a cluster, and never changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ClusterKey {
     pub(crate) id: ClusterId,
     pub(crate) secret: ClusterSecret,
     /// The encoded [`LeaseState`](leasehold_core::LeaseState) with which the cluster began.
-    pub(crate) founding: Bytes,
+    pub(crate) initial_state: Bytes,
 }
 
 impl ClusterKey {

@@ -41,17 +41,17 @@ impl Member {
     }
 }
 
-/// The first members of a new cluster, and the state with which it begins. A list of members becomes a founding without
+/// The first members of a new cluster, and the state with which it begins. A list of members becomes a `ClusterInit` without
 /// a state.
 #[derive(Clone, Debug)]
-pub struct Founding {
-    /// The first members. The node that founds the cluster must be one of them.
+pub struct ClusterInit {
+    /// The first members. The node that initialises the cluster must be one of them.
     pub members: Vec<Member>,
     /// `None` for a state without claims, with the settings of the node's config and tokens from 1 on.
     pub state: Option<LeaseState>,
 }
 
-impl From<Vec<Member>> for Founding {
+impl From<Vec<Member>> for ClusterInit {
     fn from(members: Vec<Member>) -> Self {
         Self { members, state: None }
     }
@@ -143,7 +143,7 @@ impl Default for SnapshotPolicy {
 /// The configuration of a [`crate::Node`].
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
-    /// The name of the cluster that this node founds. The rest of the cluster's id is random.
+    /// The name of the cluster that this node initialises. The rest of the cluster's id is random.
     pub cluster_name: Name,
     /// The name by which people know this node.
     pub name: Name,
@@ -159,7 +159,7 @@ pub struct NodeConfig {
     pub snapshots: SnapshotPolicy,
     /// Where syncs and snapshot encoding run.
     pub execution: Execution,
-    /// The settings of a cluster that this node founds, unless the [`Founding`](crate::Founding) has others.
+    /// The settings of a cluster that this node initialises, unless the [`ClusterInit`](crate::ClusterInit) has others.
     pub settings: Settings,
 }
 

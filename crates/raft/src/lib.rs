@@ -67,7 +67,7 @@ mod watched;
 mod wire;
 
 pub use change::{AppliedBatch, Change};
-pub use config::{Founding, Limits, Member, NodeConfig, SnapshotPolicy};
+pub use config::{ClusterInit, Limits, Member, NodeConfig, SnapshotPolicy};
 pub use execution::Execution;
 pub use latency::LatencyReport;
 pub use leasehold_api::pb::peer::v1 as pb;

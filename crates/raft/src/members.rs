@@ -1,4 +1,4 @@
-//! Founds a cluster, and changes its members.
+//! Initialises a cluster, and changes its members.
 //!
 //! An operator asks for a change, and repeats the request until it is done ([`Members::change`]). Each request takes the
 //! next step that is possible, and the log alone says which steps are behind. So a change can be interrupted anywhere,
@@ -45,7 +45,7 @@ use crate::state_machine::StateMachine;
 use crate::transport::{Lane, PeerFault, rpc};
 use crate::type_config::{LogId, MemberRecord, Membership, Types, leavers};
 use crate::watched::Watched;
-use crate::{Founding, Member, Timing};
+use crate::{ClusterInit, Member, Timing};
 
 /// The largest number of voters. More would make every write slower, and no cluster safer.
 const VOTERS_MAX: u64 = 9;
@@ -95,7 +95,7 @@ impl CommittedMembers {
     }
 }
 
-/// Founds the cluster and changes its members, one change at a time.
+/// Initialises the cluster and changes its members, one change at a time.
 pub(crate) struct Members<RT: AsyncRuntime> {
     pub(crate) raft: Raft<Types<RT>, StateMachine<RT>>,
     pub(crate) peers: Arc<Peers<RT>>,
@@ -106,7 +106,7 @@ pub(crate) struct Members<RT: AsyncRuntime> {
     pub(crate) quorum: Arc<QuorumGate<RT>>,
     pub(crate) latencies: Arc<Latencies<RT>>,
     pub(crate) cluster_name: Name,
-    /// The settings of a cluster that this node founds.
+    /// The settings of a cluster that this node initialises.
     pub(crate) settings: Settings,
     pub(crate) timing: Timing,
     pub(crate) failure: Failure<RT>,
@@ -116,35 +116,37 @@ pub(crate) struct Members<RT: AsyncRuntime> {
 type Metrics<RT> = RaftMetrics<Types<RT>>;
 
 impl<RT: AsyncRuntime> Members<RT> {
-    /// Founds a cluster. This node must be one of its members, and all must be up and belong to no cluster.
-    pub(crate) async fn found(&self, founding: Founding) -> Result<ClusterId, Problem> {
-        let Founding { members, state } = founding;
+    /// Initialises a cluster. This node must be one of its members, and all must be up and belong to no cluster.
+    pub(crate) async fn init(&self, cluster_init: ClusterInit) -> Result<ClusterId, Problem> {
+        let ClusterInit { members, state } = cluster_init;
         let _turn = self.turn.lock().await;
         if let Some(cluster) = self.gatekeeper.cluster() {
             let cluster_id = cluster.id.to_string();
-            return Err(MembersRefusal::AlreadyFounded { cluster_id }.into());
+            return Err(MembersRefusal::AlreadyInitialised { cluster_id }.into());
         }
         let own = self.gatekeeper.own();
         if !members.contains(own) {
-            let allowed = format!("a list with the node that founds the cluster, {}", own.name);
+            let allowed =
+                format!("a list with the node that initialises the cluster, {}", own.name);
             return Err(BadField::new("members", "other nodes", allowed).into());
         }
         check_size(members.len())?;
         check_names(&members, &members)?;
         let secret = ClusterSecret::draw::<RT>();
-        let id = ClusterId::founded(&self.cluster_name, RT::thread_rng().next_u64());
+        let id = ClusterId::generate(&self.cluster_name, RT::thread_rng().next_u64());
         self.gatekeeper.adopt(secret);
         self.introduce_to_all(members.iter().filter(|member| *member != own)).await?;
         let state = state.unwrap_or_else(|| LeaseState::new(self.settings.clone()));
         // All members are up now. Later, a member that is down would keep the log at the oldest version.
         let directory = self.leader_view.directory();
         let version = members.iter().map(|member| directory.version(member.node_id())).min();
-        let founding = state.with_version(version.unwrap_or(DataVersion::OLDEST)).snapshot().into();
-        let cluster = Arc::new(ClusterKey { id: id.clone(), secret, founding });
+        let initial_state =
+            state.with_version(version.unwrap_or(DataVersion::OLDEST)).snapshot().into();
+        let cluster = Arc::new(ClusterKey { id: id.clone(), secret, initial_state });
         let names = names(&members);
         match self.raft.initialize(records(members, &cluster, &Arc::default())).await {
             Ok(()) => {
-                tracing::info!(cluster = %id, members = names, "this node has founded a cluster");
+                tracing::info!(cluster = %id, members = names, "this node has initialised a cluster");
                 Ok(id)
             }
             Err(RaftError::Fatal(_)) => Err(Fault::ShuttingDown.into()),

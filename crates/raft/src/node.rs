@@ -27,7 +27,7 @@ use crate::transport::PeerHandler;
 use crate::type_config::Types;
 use crate::watched::{Changing, Watched};
 use crate::{
-    Change, Founding, LatencyReport, Member, NodeConfig, NodeFailure, NodeStatus, Outcomes,
+    Change, ClusterInit, LatencyReport, Member, NodeConfig, NodeFailure, NodeStatus, Outcomes,
     Proposal, Role,
 };
 
@@ -129,7 +129,7 @@ impl<RT: AsyncRuntime> Node<RT> {
     /// read is linearizable. Keep `read` short, because no batch is applied while it runs.
     ///
     /// # Errors
-    /// [`Fault::NoLeader`] before the cluster is founded, [`Fault::ShuttingDown`].
+    /// [`Fault::NoLeader`] before the cluster is initialised, [`Fault::ShuttingDown`].
     pub async fn query<T, F>(&self, read: F) -> Result<T, Fault>
     where
         F: FnOnce(&LeaseState) -> T + Send + 'static,
@@ -186,24 +186,24 @@ impl<RT: AsyncRuntime> Node<RT> {
         self.inner.gatekeeper.own()
     }
 
-    /// The cluster that this node belongs to. `None` before it is founded, or before it has taken this node in.
+    /// The cluster that this node belongs to. `None` before it is initialised, or before it has taken this node in.
     pub fn cluster_id(&self) -> Option<ClusterId> {
         self.inner.gatekeeper.cluster().map(|cluster| cluster.id.clone())
     }
 
     /// The state with which the cluster of this node began. `None` if it belongs to no cluster.
-    pub fn founding_state(&self) -> Option<LeaseState> {
+    pub fn initial_state(&self) -> Option<LeaseState> {
         let cluster = self.inner.gatekeeper.cluster()?;
-        let state = LeaseState::restore(&cluster.founding);
+        let state = LeaseState::restore(&cluster.initial_state);
         Some(state.expect("it was checked when the list of members was read"))
     }
 
-    /// Founds a cluster. This node must be one of its members, and all must be up and belong to no cluster.
+    /// Initialises a cluster. This node must be one of its members, and all must be up and belong to no cluster.
     ///
     /// # Errors
     /// [`Problem::Members`], [`Problem::BadField`], or [`Fault::ShuttingDown`].
-    pub async fn found(&self, founding: impl Into<Founding>) -> Result<ClusterId, Problem> {
-        self.inner.members.found(founding.into()).await
+    pub async fn init(&self, cluster_init: impl Into<ClusterInit>) -> Result<ClusterId, Problem> {
+        self.inner.members.init(cluster_init.into()).await
     }
 
     /// Takes the next step of a change of members, if this node leads. Repeat the call until it returns

@@ -11,7 +11,7 @@ use openraft::entry::EntryPayload;
 use crate::belonging::ClusterKey;
 use crate::snapshot::SnapshotFile;
 use crate::start::{misfit, storage};
-use crate::state_machine::founding_state;
+use crate::state_machine::initial_state;
 use crate::type_config::{LogData, Membership};
 use crate::{StartError, log};
 
@@ -46,7 +46,7 @@ pub fn read_stopped(disk: &Arc<dyn Disk>) -> Result<Option<(ClusterId, LeaseStat
             EntryPayload::Blank => {}
             EntryPayload::Membership(listed) => {
                 if state.is_none() {
-                    state = founding_state(listed).map_err(storage)?;
+                    state = initial_state(listed).map_err(storage)?;
                 }
                 members = listed.clone();
             }

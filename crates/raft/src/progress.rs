@@ -12,7 +12,7 @@ pub(crate) struct Progress {
     pub(crate) applied: Option<LogId>,
     /// Lease time and clock reading when the newest term's first entry was applied.
     pub(crate) note: Option<Note>,
-    /// A summary of the state. `None` until the cluster is founded.
+    /// A summary of the state. `None` until the cluster is initialised.
     pub(crate) figures: Option<Figures>,
 }
 

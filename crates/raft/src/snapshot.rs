@@ -6,7 +6,7 @@
 //! ```text
 //! 0   CRC-32C of all bytes after it       u32
 //! 4   format                              u8    (1)
-//! 5   founded                             u8    (0: not founded yet, so no state follows the head)
+//! 5   initialised                         u8    (0: not initialised yet, so no state follows the head)
 //! 6   length of the head                  u32
 //! 10  head: last log entry, members       (`SnapshotHead` of peer.proto)
 //! ..  the encoded state, to the end
@@ -48,7 +48,7 @@ pub(crate) enum BadSnapshot {
 pub(crate) struct Document {
     /// The last log entry that the snapshot covers, and the members at that point.
     pub(crate) meta: SnapshotMeta,
-    /// The encoded state; `None` before the cluster is founded.
+    /// The encoded state; `None` before the cluster is initialised.
     state: Option<Bytes>,
 }
 
@@ -64,14 +64,14 @@ impl Document {
         if format != FORMAT {
             return Err(BadSnapshot::Format { found: format });
         }
-        let founded = bytes.try_get_u8().map_err(|_| BadSnapshot::Head)? != 0;
+        let initialised = bytes.try_get_u8().map_err(|_| BadSnapshot::Head)? != 0;
         let head_len = bytes.try_get_u32_le().map_err(|_| BadSnapshot::Head)? as usize;
         if head_len > bytes.len() {
             return Err(BadSnapshot::Head);
         }
         let head = bytes.split_to(head_len);
         let meta = read_head(head).ok_or(BadSnapshot::Head)?;
-        Ok(Self { meta, state: founded.then_some(bytes) })
+        Ok(Self { meta, state: initialised.then_some(bytes) })
     }
 
     /// Decodes the state and checks its invariants.
@@ -245,10 +245,10 @@ mod tests {
     fn a_snapshot_says_what_it_covers_and_restores_the_state() {
         let opened = Document::open(document(7)).expect("as written");
         assert_eq!(opened.meta, meta(7));
-        let state = opened.restore().expect("as written").expect("founded");
+        let state = opened.restore().expect("as written").expect("initialised");
         assert_eq!(state.snapshot(), LeaseState::new(Settings::default()).snapshot());
-        let unfounded = Document::open(encode(&meta(1), None)).expect("as written");
-        assert!(unfounded.restore().expect("as written").is_none());
+        let uninitialised = Document::open(encode(&meta(1), None)).expect("as written");
+        assert!(uninitialised.restore().expect("as written").is_none());
     }
 
     #[test]

@@ -68,7 +68,7 @@ impl<RT: AsyncRuntime> Node<RT> {
     /// Starts a node from the log and snapshot on `disk`. `identity` must come from [`Identity::claim`] on
     /// the same disk.
     ///
-    /// On an empty disk, the node waits until [`Node::found`] makes it a member, or [`Node::change_members`] of another
+    /// On an empty disk, the node waits until [`Node::init`] makes it a member, or [`Node::change_members`] of another
     /// node does.
     ///
     /// # Errors
@@ -286,7 +286,7 @@ impl<RT: AsyncRuntime> Parts<RT> {
             None => tracing::info!(
                 "this node belongs to no cluster yet. If it was a member and lost its disk, run `leasehold cluster replace \
                  {name} {address}`. If it is new in a running cluster, run `leasehold cluster add {address}`. Only if no \
-                 cluster exists, found one: run `leasehold cluster found` once, with the addresses of all its nodes",
+                 cluster exists, initialise one: run `leasehold cluster init` once, with the addresses of all its nodes",
                 name = config.name,
                 address = config.client_address
             ),

@@ -35,7 +35,7 @@ pub(crate) type Snapshot = openraft::Snapshot<Leadership, NodeId, MemberRecord, 
 /// The lease state, and its position in the log.
 #[derive(Debug)]
 pub(crate) struct StateMachine<RT: AsyncRuntime> {
-    /// `None` until the cluster is founded.
+    /// `None` until the cluster is initialised.
     state: Option<LeaseState>,
     applied: Option<LogId>,
     membership: StoredMembership,
@@ -85,7 +85,7 @@ impl<RT: AsyncRuntime> StateMachine<RT> {
         Ok(machine)
     }
 
-    /// `None` until the cluster is founded.
+    /// `None` until the cluster is initialised.
     pub(crate) fn state(&self) -> Option<&LeaseState> {
         self.state.as_ref()
     }
@@ -98,7 +98,7 @@ impl<RT: AsyncRuntime> StateMachine<RT> {
             EntryPayload::Blank => {}
             EntryPayload::Membership(members) => {
                 if self.state.is_none() {
-                    self.state = founding_state(&members).map_err(broken)?;
+                    self.state = initial_state(&members).map_err(broken)?;
                 }
                 self.membership = StoredMembership::new(Some(log_id), members);
             }
@@ -125,7 +125,7 @@ impl<RT: AsyncRuntime> StateMachine<RT> {
         let state = self
             .state
             .as_mut()
-            .ok_or_else(|| unreadable("the cluster is not founded".to_owned()))?;
+            .ok_or_else(|| unreadable("the cluster is not initialised".to_owned()))?;
         if batch.version > state.version() {
             tracing::info!(version = %batch.version, "all members read a new version of the data, so the log uses it now");
         }
@@ -264,8 +264,8 @@ impl<RT: AsyncRuntime> RaftSnapshotBuilder<Types<RT>> for SnapshotBuilder<RT> {
 }
 
 /// The state with which a cluster began. Every list of its members contains it. `None` for an empty list.
-pub(crate) fn founding_state(members: &Membership) -> Result<Option<LeaseState>, DecodeError> {
-    ClusterKey::of(members).map(|cluster| LeaseState::restore(&cluster.founding)).transpose()
+pub(crate) fn initial_state(members: &Membership) -> Result<Option<LeaseState>, DecodeError> {
+    ClusterKey::of(members).map(|cluster| LeaseState::restore(&cluster.initial_state)).transpose()
 }
 
 fn broken(error: impl std::error::Error) -> io::Error {

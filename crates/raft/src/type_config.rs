@@ -79,8 +79,8 @@ impl MemberRecord {
     pub(crate) fn example(id: u8) -> Self {
         let id_of_cluster = leasehold_types::ClusterId::new("test").expect("a good id");
         let secret = crate::secret::ClusterSecret::read(&[9; 16]).expect("16 bytes");
-        let founding = leasehold_core::LeaseState::new(Default::default()).snapshot().into();
-        let cluster = Arc::new(ClusterKey { id: id_of_cluster, secret, founding });
+        let initial_state = leasehold_core::LeaseState::new(Default::default()).snapshot().into();
+        let cluster = Arc::new(ClusterKey { id: id_of_cluster, secret, initial_state });
         Self { member: Member::example(id), cluster, leavers: Arc::default() }
     }
 }

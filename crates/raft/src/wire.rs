@@ -76,7 +76,7 @@ pub(crate) fn membership_to_wire(members: &Membership) -> pb::Membership {
         members: members.nodes().map(|(_, record)| member_to_wire(&record.member)).collect(),
         cluster_id: cluster.map_or_else(String::new, |cluster| cluster.id.to_string()),
         secret: cluster.map_or_else(Bytes::new, |cluster| cluster.secret.to_bytes()),
-        founding: cluster.map_or_else(Bytes::new, |cluster| cluster.founding.clone()),
+        initial_state: cluster.map_or_else(Bytes::new, |cluster| cluster.initial_state.clone()),
         leavers: crate::type_config::leavers(members).iter().map(member_to_wire).collect(),
     }
 }
@@ -107,7 +107,8 @@ pub(crate) fn member_from_wire(member: pb::Member) -> Result<Member, BadMessage>
 }
 
 pub(crate) fn membership_from_wire(message: pb::Membership) -> Result<Membership, BadMessage> {
-    let pb::Membership { voter_sets, members, cluster_id, secret, founding, leavers } = message;
+    let pb::Membership { voter_sets, members, cluster_id, secret, initial_state, leavers } =
+        message;
     let voter_sets: Vec<BTreeSet<NodeId>> =
         voter_sets.into_iter().map(|set| set.node_ids.into_iter().map(NodeId).collect()).collect();
     if voter_sets.is_empty() && members.is_empty() {
@@ -117,8 +118,9 @@ pub(crate) fn membership_from_wire(message: pb::Membership) -> Result<Membership
     let id = present(id, "membership.cluster_id")?;
     let secret = present(ClusterSecret::read(&secret), "membership.secret")?;
     // A state that cannot be restored would stop this node now and at every restart.
-    LeaseState::restore(&founding).map_err(|_| BadMessage { field: "membership.founding" })?;
-    let cluster = Arc::new(ClusterKey { id, secret, founding });
+    LeaseState::restore(&initial_state)
+        .map_err(|_| BadMessage { field: "membership.initial_state" })?;
+    let cluster = Arc::new(ClusterKey { id, secret, initial_state });
     let leavers: Arc<[Member]> =
         leavers.into_iter().map(member_from_wire).collect::<Result<_, _>>()?;
     let record = |member| {

@@ -51,7 +51,7 @@ impl ClusterId {
     }
 
     /// The id of a new cluster: its name, and 64 random bits.
-    pub fn founded(name: &Name, random: u64) -> Self {
+    pub fn generate(name: &Name, random: u64) -> Self {
         Self(format!("{name}-{random:016x}").into())
     }
 
@@ -363,7 +363,7 @@ mod tests {
     #[test]
     fn a_name_can_be_typed_in_a_shell_and_ends_in_16_digits_as_the_id_of_a_cluster() {
         let name = Name::new("cluster_name", "prod.eu-1_b").expect("a host name");
-        assert_eq!(ClusterId::founded(&name, 0xAB).as_str(), "prod.eu-1_b-00000000000000ab");
+        assert_eq!(ClusterId::generate(&name, 0xAB).as_str(), "prod.eu-1_b-00000000000000ab");
         for bad in ["", "a b", "$x", "é", &"x".repeat(65)] {
             assert_eq!(Name::new("name", bad).expect_err(bad).field, "name");
         }

@@ -137,16 +137,16 @@ table! {
 }
 
 table! {
-    /// Why a cluster was not founded, or its members were not changed.
+    /// Why a cluster was not initialised, or its members were not changed.
     pub enum MembersRefusal {
         /// The node belongs to a cluster.
         #[error("this node already belongs to cluster {cluster_id:?}")]
-        AlreadyFounded {
+        AlreadyInitialised {
             /// The id of that cluster.
             cluster_id: String,
-        } => "ALREADY_FOUNDED", FailedPrecondition, OTHER, NOT_APPLIED, NEVER;
-        /// The node took part in a founding that was not completed. Another member can found the cluster.
-        #[error("this node has voted in a founding that was not completed; let another member found the cluster")]
+        } => "ALREADY_INITIALISED", FailedPrecondition, OTHER, NOT_APPLIED, NEVER;
+        /// The node took part in an initialisation that was not completed. Another member can initialise the cluster.
+        #[error("this node has voted in an initialisation that was not completed; let another member initialise the cluster")]
         HasVoted
             => "HAS_VOTED", FailedPrecondition, OTHER, NOT_APPLIED, NEVER;
         /// A node does not answer this node at its address for members, or refuses to join.

@@ -310,12 +310,12 @@ pub(crate) static ATTACKS: &[Attack] = &[
         ..USUAL
     },
     Attack {
-        name: "peers-founding",
+        name: "peers-init",
         does: "a stranger calls the first node of a new cluster before the others are there",
         judged: Judged::Leases,
         least: &[("forged calls", 2)],
         is_variant: true,
-        strike: |target| Box::pin(peers::prevent_founding(target)),
+        strike: |target| Box::pin(peers::prevent_init(target)),
         ..USUAL
     },
     Attack {

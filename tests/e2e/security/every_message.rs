@@ -161,7 +161,7 @@ fn table(leases: &Leases) -> Vec<Row> {
     row(operators, "Ping", Vec::new(), AnyRight);
     let transfer = admin::TransferLeaderRequest { to_node_id: u64::MAX };
     row(operators, "TransferLeader", transfer.encode_to_vec(), Admin);
-    for method in ["Describe", "Found", "ChangeMembers", "Readdress", "Configure", "Backup"] {
+    for method in ["Describe", "Init", "ChangeMembers", "Readdress", "Configure", "Backup"] {
         row(operators, method, Vec::new(), Admin);
     }
     for method in ["Backup", "Adopt", "ResetMark"] {

@@ -36,7 +36,7 @@ fn in_a_document(state: &LeaseState) {
     let document = make_snapshot(head, Some(state)).expect("a head");
     let (head, again) = open_snapshot(document).expect("just made");
     assert_eq!(head.last_log_id, log_id);
-    assert_eq!(again.expect("founded").snapshot(), state.snapshot());
+    assert_eq!(again.expect("initialised").snapshot(), state.snapshot());
 }
 
 fn document(body: &[u8]) {

@@ -202,14 +202,14 @@ class Client:
 
 
 class Cluster(Client):
-    """Three nodes that are founded and have a leader. `settings` is added to the config of each node."""
+    """Three nodes that are initialised and have a leader. `settings` is added to the config of each node."""
 
     def __init__(self, folder, binary=LEASEHOLD, settings="", with_store=False):
         self.folder, self.settings = folder, settings
         self.nodes = [self.new_node(f"node-{number}").start(binary) for number in (1, 2, 3)]
         self.stores = [Daemon(folder, "store", "store", "").start(binary)] if with_store else []
         super().__init__([node.address for node in self.nodes], self.stores[0].address if with_store else None, binary)
-        self.run("cluster", "--timeout", f"{PATIENCE}s", "found", *self.endpoints)
+        self.run("cluster", "--timeout", f"{PATIENCE}s", "init", *self.endpoints)
         wait_for(lambda: self.attempt("status").returncode == 0, "a cluster that serves", *self.processes)
 
     @property

@@ -1,4 +1,4 @@
-//! Lease nodes and stores as real processes, started and founded as an operator does.
+//! Lease nodes and stores as real processes, started and initialised as an operator does.
 
 use std::net::SocketAddr;
 use std::ops::Deref;
@@ -218,10 +218,10 @@ impl Cluster {
         })
     }
 
-    /// Starts all daemons, founds the cluster, and waits until a leader and the stores answer.
+    /// Starts all daemons, initialises the cluster, and waits until a leader and the stores answer.
     pub async fn start(&self) -> Outcome<()> {
         self.start_daemons()?;
-        self.found().await?;
+        self.init().await?;
         if self.wait_for_leader(START_TIMEOUT).await.is_none() {
             return Err(format!("no leader came\n{}", self.logs()).into());
         }
@@ -233,10 +233,10 @@ impl Cluster {
         self.daemons().filter(|daemon| !daemon.is_up()).try_for_each(Daemon::start)
     }
 
-    /// Runs `leasehold cluster found`. All nodes must be up.
-    pub async fn found(&self) -> Outcome<()> {
+    /// Runs `leasehold cluster init`. All nodes must be up.
+    pub async fn init(&self) -> Outcome<()> {
         let mut command = tokio::process::Command::new(&self.setup.binary);
-        command.args(["cluster", "found", "--timeout", "60s"]).args(self.endpoints());
+        command.args(["cluster", "init", "--timeout", "60s"]).args(self.endpoints());
         let output = command.args((self.nodes.len() == 1).then_some("--single")).output().await?;
         match output.status.success() {
             true => Ok(()),

@@ -54,17 +54,17 @@ pub struct DescribeResponse {
     /// The node itself, as other requests name it.
     #[prost(message, optional, tag = "4")]
     pub node: ::core::option::Option<Node>,
-    /// The first token of a cluster that this node founds now: the unix time in seconds times 2^20, plus the microseconds.
+    /// The first token of a cluster that this node initialises now: the unix time in seconds times 2^20, plus the microseconds.
     /// 0 if the node's clock is wrong.
     #[prost(uint64, tag = "5")]
     pub first_token_now: u64,
     /// The first token that the node's cluster could issue. 0 if the node belongs to none.
     #[prost(uint64, tag = "6")]
     pub first_token: u64,
-    /// For how long the node's cluster granted nothing after its founding.
+    /// For how long the node's cluster granted nothing after its initialisation.
     #[prost(uint64, tag = "7")]
     pub closed_for_ms: u64,
-    /// The settings with which the node's cluster was founded, as in the section \[cluster\] of the config.
+    /// The settings with which the node's cluster was initialised, as in the section \[cluster\] of the config.
     #[prost(map = "string, string", tag = "8")]
     pub first_settings: ::std::collections::HashMap<
         ::prost::alloc::string::String,
@@ -72,7 +72,7 @@ pub struct DescribeResponse {
     >,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct FoundRequest {
+pub struct InitRequest {
     /// All first members, as they describe themselves.
     #[prost(message, repeated, tag = "1")]
     pub members: ::prost::alloc::vec::Vec<Node>,
@@ -91,7 +91,7 @@ pub struct FoundRequest {
     >,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct FoundResponse {
+pub struct InitResponse {
     /// The id of the new cluster.
     #[prost(string, tag = "1")]
     pub cluster_id: ::prost::alloc::string::String,
@@ -346,11 +346,11 @@ pub mod admin_service_client {
                 .insert(GrpcMethod::new("leasehold.admin.v1.AdminService", "Describe"));
             self.inner.unary(req, path, codec).await
         }
-        /// Founds a cluster. This node must be one of the members, and all of them must be up and belong to no cluster.
-        pub async fn found(
+        /// Initialises a cluster. This node must be one of the members, and all of them must be up and belong to no cluster.
+        pub async fn init(
             &mut self,
-            request: impl tonic::IntoRequest<super::FoundRequest>,
-        ) -> std::result::Result<tonic::Response<super::FoundResponse>, tonic::Status> {
+            request: impl tonic::IntoRequest<super::InitRequest>,
+        ) -> std::result::Result<tonic::Response<super::InitResponse>, tonic::Status> {
             self.inner
                 .ready()
                 .await
@@ -361,11 +361,11 @@ pub mod admin_service_client {
                 })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static(
-                "/leasehold.admin.v1.AdminService/Found",
+                "/leasehold.admin.v1.AdminService/Init",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("leasehold.admin.v1.AdminService", "Found"));
+                .insert(GrpcMethod::new("leasehold.admin.v1.AdminService", "Init"));
             self.inner.unary(req, path, codec).await
         }
         /// Takes the next step of a change of members. Repeat the same request until the answer says `done`. Only the
@@ -571,11 +571,11 @@ pub mod admin_service_server {
             tonic::Response<super::DescribeResponse>,
             tonic::Status,
         >;
-        /// Founds a cluster. This node must be one of the members, and all of them must be up and belong to no cluster.
-        async fn found(
+        /// Initialises a cluster. This node must be one of the members, and all of them must be up and belong to no cluster.
+        async fn init(
             &self,
-            request: tonic::Request<super::FoundRequest>,
-        ) -> std::result::Result<tonic::Response<super::FoundResponse>, tonic::Status>;
+            request: tonic::Request<super::InitRequest>,
+        ) -> std::result::Result<tonic::Response<super::InitResponse>, tonic::Status>;
         /// Takes the next step of a change of members. Repeat the same request until the answer says `done`. Only the
         /// leader makes changes; the other nodes answer NO_LEADER with its address. An empty request reads the members.
         async fn change_members(
@@ -753,24 +753,23 @@ pub mod admin_service_server {
                     };
                     Box::pin(fut)
                 }
-                "/leasehold.admin.v1.AdminService/Found" => {
+                "/leasehold.admin.v1.AdminService/Init" => {
                     #[allow(non_camel_case_types)]
-                    struct FoundSvc<T: AdminService>(pub Arc<T>);
-                    impl<
-                        T: AdminService,
-                    > tonic::server::UnaryService<super::FoundRequest> for FoundSvc<T> {
-                        type Response = super::FoundResponse;
+                    struct InitSvc<T: AdminService>(pub Arc<T>);
+                    impl<T: AdminService> tonic::server::UnaryService<super::InitRequest>
+                    for InitSvc<T> {
+                        type Response = super::InitResponse;
                         type Future = BoxFuture<
                             tonic::Response<Self::Response>,
                             tonic::Status,
                         >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<super::FoundRequest>,
+                            request: tonic::Request<super::InitRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as AdminService>::found(&inner, request).await
+                                <T as AdminService>::init(&inner, request).await
                             };
                             Box::pin(fut)
                         }
@@ -781,7 +780,7 @@ pub mod admin_service_server {
                     let max_encoding_message_size = self.max_encoding_message_size;
                     let inner = self.inner.clone();
                     let fut = async move {
-                        let method = FoundSvc(inner);
+                        let method = InitSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -37,7 +37,7 @@ pub struct Facts {
     /// before it.
     #[prost(uint64, tag = "9")]
     pub reached: u64,
-    /// The cluster's secret: 16 random bytes that only members know. They are chosen at the founding, and are in
+    /// The cluster's secret: 16 random bytes that only members know. They are chosen at the initialisation, and are in
     /// every log entry that lists the members. Empty in `AppendRequest.known`.
     #[prost(bytes = "bytes", tag = "10")]
     pub secret: ::prost::bytes::Bytes,
@@ -154,7 +154,7 @@ pub struct Membership {
     pub secret: ::prost::bytes::Bytes,
     /// The state with which the cluster began, encoded. The same in every list of a cluster.
     #[prost(bytes = "bytes", tag = "5")]
-    pub founding: ::prost::bytes::Bytes,
+    pub initial_state: ::prost::bytes::Bytes,
     /// The last nodes whose removal was begun, the oldest first. A node that is not among `members` has been removed. Consensus
     /// does not depend on this list, so versions that do not know it may drop it.
     #[prost(message, repeated, tag = "6")]

@@ -190,7 +190,7 @@ impl Cluster {
         fs::write(folder.join("pids"), text).map_err(Failure::because)
     }
 
-    /// Founds the cluster, unless an earlier run did. Then waits until it and the store answer.
+    /// Initialises the cluster, unless an earlier run did. Then waits until it and the store answer.
     async fn wait_until_ready(&mut self) -> Result<(), Failure> {
         let endpoints = self.endpoints();
         let client = Client::new(ClientConfig {
@@ -209,7 +209,7 @@ impl Cluster {
         let mut ready = pin!(async {
             let mut progress = Progress::new(|text| tracing::debug!("{text}"));
             let beginning = Beginning { ignores_clock: true, ..Beginning::default() };
-            members::found(&endpoints, &[], &beginning, START_PATIENCE, &mut progress).await?;
+            members::init(&endpoints, &[], &beginning, START_PATIENCE, &mut progress).await?;
             client.get(PROBE).await?;
             store.status().await.map(drop).map_err(Failure::from)
         });

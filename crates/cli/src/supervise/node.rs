@@ -58,7 +58,7 @@ pub(crate) struct NodeReport {
     pub(crate) last_token: u64,
     /// How many times the node was started.
     pub(crate) incarnation: u64,
-    /// The members of its cluster; none before it is founded.
+    /// The members of its cluster; none before it is initialised.
     pub(crate) members: Vec<Member>,
     /// The addresses at which this node calls the members, by their ids. They include its own.
     #[serde(skip)]

@@ -1,4 +1,4 @@
-//! `leasehold cluster`: founds a cluster, changes its members and settings, and replaces a lost one.
+//! `leasehold cluster`: initialises a cluster, changes its members and settings, and replaces a lost one.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -15,9 +15,9 @@ use crate::members::{self, Beginning, Change, ClusterMembers, Progress, endpoint
 use crate::output::{Show, human, say};
 use crate::supervise::node::{Member, bare};
 
-/// Found a cluster, change its members and settings, back it up and restore it
+/// Initialise a cluster, change its members and settings, back it up and restore it
 ///
-/// A node on an empty data directory belongs to no cluster. It waits until it is founded or added. Each command can be
+/// A node on an empty data directory belongs to no cluster. It waits until it is initialised or added. Each command can be
 /// interrupted and run again: it completes what is left, or says that nothing is left. It exits with 0 only when the change
 /// is committed. After exit code 69 the outcome is unknown: keep all disks, and run it again.
 ///
@@ -25,8 +25,8 @@ use crate::supervise::node::{Member, bare};
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
-  leasehold cluster found 10.0.0.1:7100 10.0.0.2:7100 10.0.0.3:7100
-  leasehold cluster found --single 127.0.0.1:7100    # a cluster of one node, for a trial
+  leasehold cluster init 10.0.0.1:7100 10.0.0.2:7100 10.0.0.3:7100
+  leasehold cluster init --single 127.0.0.1:7100    # a cluster of one node, for a trial
   leasehold cluster add 10.0.0.4:7100 10.0.0.5:7100
   leasehold cluster remove lease-4                   # or its address, or its id
   leasehold cluster replace lease-2                  # its data directory was emptied
@@ -44,8 +44,8 @@ pub(crate) struct ClusterArgs {
 
 #[derive(Debug, clap::Subcommand)]
 enum Verb {
-    /// Found a cluster, once, with one command for all its nodes. They must be up, with empty data directories
-    Found {
+    /// Initialise a cluster, once, with one command for all its nodes. They must be up, with empty data directories
+    Init {
         #[command(flatten)]
         nodes: FirstNodes,
         #[command(flatten)]
@@ -58,7 +58,7 @@ enum Verb {
         /// The file. An earlier backup of a cluster is replaced. Any other file is refused
         file: PathBuf,
     },
-    /// Found a new cluster in place of a lost one. All nodes must be up, with empty data directories
+    /// Initialise a new cluster in place of a lost one. All nodes must be up, with empty data directories
     ///
     /// The new cluster has the settings of the lost one, and larger tokens. It has no leases, because nobody knows which of
     /// them were released after the backup. So --closed-for must be long enough for all of them to end.
@@ -194,13 +194,13 @@ impl Show for Settings {
 pub(crate) async fn run(common: &Common, args: &ClusterArgs) -> Result<Exit, Failure> {
     let mut progress = Progress::new(|text| say(&format!("leasehold: {text}")));
     let change = match &args.verb {
-        Verb::Found { nodes, after } => {
+        Verb::Init { nodes, after } => {
             let beginning = Beginning {
                 above: after.above,
                 closed_for: after.closed_for.unwrap_or_default(),
                 ..Beginning::default()
             };
-            common.output.show(&found(common, nodes, &beginning, &mut progress).await?)?;
+            common.output.show(&init(common, nodes, &beginning, &mut progress).await?)?;
             return Ok(Exit::Done);
         }
         Verb::Backup { file } => {
@@ -212,7 +212,7 @@ pub(crate) async fn run(common: &Common, args: &ClusterArgs) -> Result<Exit, Fai
         }
         Verb::Restore { backup, nodes, after, holders_stopped } => {
             let beginning = restored(&ClusterBackup::read(backup)?, after, *holders_stopped)?;
-            let members = found(common, nodes, &beginning, &mut progress).await?;
+            let members = init(common, nodes, &beginning, &mut progress).await?;
             common.output.show(&members)?;
             say(&format!(
                 "leasehold: the cluster grants nothing in its first {}; if a store belonged to the lost cluster, run \
@@ -270,8 +270,8 @@ fn say_unless(changed: bool, done: &str) {
     }
 }
 
-/// Founds a cluster, unless the command looks like a slip that would split one.
-async fn found(
+/// Initialises a cluster, unless the command looks like a slip that would split one.
+async fn init(
     common: &Common,
     FirstNodes { nodes, single }: &FirstNodes,
     beginning: &Beginning,
@@ -293,7 +293,7 @@ async fn found(
         _ => {}
     }
     let members =
-        members::found(nodes, &common.endpoints, beginning, common.timeout, progress).await?;
+        members::init(nodes, &common.endpoints, beginning, common.timeout, progress).await?;
     if *single && members.members.len() > 1 {
         return Err(Failure::usage(format!(
             "{} is not single, but a member of {}; check the address",
@@ -301,7 +301,7 @@ async fn found(
             members.text()
         )));
     }
-    say_unless(members.changed, &format!("cluster {} is founded already", members.cluster_id));
+    say_unless(members.changed, &format!("cluster {} is initialised already", members.cluster_id));
     Ok(members)
 }
 

@@ -91,7 +91,7 @@ enum DataVerb {
     /// From now on the store refuses all tokens of the lost cluster. An empty store refuses all tokens that were issued
     /// before now. JSON: cluster_id, floor
     Adopt {
-        /// The id of the new cluster, as `cluster restore` and `cluster found` print it
+        /// The id of the new cluster, as `cluster restore` and `cluster init` print it
         cluster: String,
     },
     /// Let holders write again after somebody has presented a token that no lease had

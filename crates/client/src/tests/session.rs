@@ -593,7 +593,7 @@ async fn another_cluster_at_an_endpoint_stops_new_claims_but_no_renewal() {
 #[tokio::test]
 async fn a_silent_endpoint_keeps_a_client_from_following_a_new_cluster() {
     let (lost, clock) = FakeCluster::start(1).await;
-    let new = FakeCluster::of("founded anew", 1, &clock).await;
+    let new = FakeCluster::of("initialised anew", 1, &clock).await;
     new.harm(1, |faults| faults.down = true);
     let client = client(vec![lost.endpoint(1), new.endpoint(1)], &clock);
     let guard = within(client.acquire("r").ttl(TTL)).await.unwrap();
@@ -605,7 +605,7 @@ async fn a_silent_endpoint_keeps_a_client_from_following_a_new_cluster() {
     until("the client has met the new cluster", || client.identity().conflict()).await;
     until_as_time_passes("the claim fails", &clock, STEP, || yes(pending.is_finished())).await;
     let error = pending.await.unwrap().unwrap_err().to_string();
-    assert!(error.contains(&format!("cluster founded anew, not to {CLUSTER_ID}")), "{error}");
+    assert!(error.contains(&format!("cluster inited anew, not to {CLUSTER_ID}")), "{error}");
     assert!(new.log().is_empty(), "{:?}", new.log());
 }
 

@@ -207,7 +207,7 @@ mod tests {
         let node = Node::start(config, identity, disk, Arc::new(VirtualClock), Arc::new(Nobody));
         let node = node.await;
         let node = node.expect("the node starts");
-        node.found(vec![node.own().clone()]).await.expect("it is up");
+        node.init(vec![node.own().clone()]).await.expect("it is up");
         node.watch_status().wait_for(|status| status.serving).await.expect("it leads");
         node
     }

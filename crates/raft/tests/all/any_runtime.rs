@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::support;
 use crate::support::net::Net;
-use crate::support::{Options, config, disk_id, found, renew, token};
+use crate::support::{Options, config, disk_id, init, renew, token};
 use crate::virtual_clock::{VirtualClock, virtual_now};
 use futures_util::future::{join, join_all};
 use leasehold_core::Command;
@@ -35,7 +35,7 @@ impl World {
 
     pub(crate) async fn start_with(seed: u64, options: Options) -> Self {
         let world = Self::prepare_with(seed, options).await;
-        found(world.nodes.values()).await;
+        init(world.nodes.values()).await;
         world
     }
 

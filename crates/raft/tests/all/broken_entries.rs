@@ -31,13 +31,13 @@ fn payloads(to: &TokioNode) -> Vec<(&'static str, pb::entry::Payload)> {
         members: [1, 2, 3].map(member).into(),
         cluster_id: "test-0123456789abcdef".to_owned(),
         secret: Bytes::from_static(&[0xEE; 16]),
-        founding: LeaseState::new(Settings::default()).snapshot().into(),
+        initial_state: LeaseState::new(Settings::default()).snapshot().into(),
         leavers: Vec::new(),
     };
     let no_state = pb::Membership {
-        cluster_id: to.cluster_id().expect("founded").to_string(),
+        cluster_id: to.cluster_id().expect("initialised").to_string(),
         secret: to.peer_handler().facts().secret,
-        founding: Bytes::from_static(b"no state"),
+        initial_state: Bytes::from_static(b"no state"),
         ..members.clone()
     };
     vec![

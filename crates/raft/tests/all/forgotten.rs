@@ -4,7 +4,7 @@
 use leasehold_types::{MembersRefusal, NodeId};
 use std::time::Duration;
 
-use crate::support::{BOUND, Cluster, Options, acquire, found, grant, try_ask, until};
+use crate::support::{BOUND, Cluster, Options, acquire, grant, init, try_ask, until};
 use leasehold_api::Problem;
 use leasehold_core::{LeaseState, Settings};
 use leasehold_disk::fake::FakeDisk;
@@ -89,7 +89,7 @@ async fn a_wiped_follower_makes_no_majority_with_one_that_was_away() {
 }
 
 /// The first entry of the log, as the leader sends it to a member with an empty log.
-fn founding_entry(cluster: &Cluster, leader: u64) -> pb::AppendRequest {
+fn init_entry(cluster: &Cluster, leader: u64) -> pb::AppendRequest {
     let node = cluster.node(leader);
     let status = node.status();
     let listed = |member: &Member| pb::Member {
@@ -101,9 +101,9 @@ fn founding_entry(cluster: &Cluster, leader: u64) -> pb::AppendRequest {
     let members = pb::Membership {
         voter_sets: vec![pb::VoterSet { node_ids: status.voters.iter().map(|id| id.0).collect() }],
         members: status.members.iter().map(listed).collect(),
-        cluster_id: node.cluster_id().expect("founded").to_string(),
+        cluster_id: node.cluster_id().expect("initialised").to_string(),
         secret: node.peer_handler().facts().secret,
-        founding: LeaseState::new(Settings::default()).snapshot().into(),
+        initial_state: LeaseState::new(Settings::default()).snapshot().into(),
         leavers: Vec::new(),
     };
     let log_id = Some(pb::LogId { term: 0, index: 0 });
@@ -121,7 +121,7 @@ async fn a_wiped_follower_that_was_given_a_part_of_the_log_again_is_not_elected(
     let mut cluster = Cluster::start(Options::default()).await;
     let (leader, knows, away) = acknowledged_by_two(&mut cluster).await;
     wipe(&mut cluster, knows).await;
-    let append = rpc::Append(founding_entry(&cluster, leader));
+    let append = rpc::Append(init_entry(&cluster, leader));
     let wiped = cluster.node(knows).peer_handler();
     let answer = wiped.answer(cluster.call(leader, knows), append).await;
     answer.expect("it belongs to no cluster yet");
@@ -133,7 +133,7 @@ async fn a_wiped_follower_that_was_given_a_part_of_the_log_again_is_not_elected(
 }
 
 #[tokio::test]
-async fn two_wiped_members_do_not_found_the_cluster_again() {
+async fn two_wiped_members_do_not_initialise_the_cluster_again() {
     let mut cluster = Cluster::start(Options::default()).await;
     cluster.settle().await;
     for id in [1, 2, 3] {
@@ -147,7 +147,7 @@ async fn two_wiped_members_do_not_found_the_cluster_again() {
     }
     let members: Vec<_> = cluster.nodes.values().map(|node| node.own().clone()).collect();
     for id in [1, 2] {
-        let refused = cluster.node(id).found(members.clone()).await;
+        let refused = cluster.node(id).init(members.clone()).await;
         let by_the_third = matches!(
             &refused,
             Err(Problem::Members(MembersRefusal::CannotJoin { name, .. })) if name == "node-3"
@@ -159,20 +159,20 @@ async fn two_wiped_members_do_not_found_the_cluster_again() {
 }
 
 #[tokio::test]
-async fn a_cluster_is_founded_when_all_its_members_are_up_and_not_before() {
+async fn a_cluster_is_initialised_when_all_its_members_are_up_and_not_before() {
     let mut cluster = Cluster::prepare(Options::default());
     for id in [1, 2, 3] {
         cluster.start_node(id).await;
     }
     let members: Vec<_> = cluster.nodes.values().map(|node| node.own().clone()).collect();
     cluster.stop(3).await;
-    let refused = cluster.node(1).found(members).await;
+    let refused = cluster.node(1).init(members).await;
     let missed = matches!(&refused, Err(Problem::Members(MembersRefusal::CannotJoin { .. })));
     assert!(missed, "{refused:?}");
     nobody_serves(&cluster).await;
     assert!(cluster.statuses().iter().all(|status| status.last_log_index.is_none()));
     cluster.start_node(3).await;
-    found(cluster.nodes.values()).await;
+    init(cluster.nodes.values()).await;
     let leader = cluster.leader().await;
     grant(cluster.node(leader), "first", 10_000).await;
     cluster.shutdown().await;

@@ -22,8 +22,11 @@ async fn a_cluster_over_grpc_elects_commits_forwards_reads_and_fails_over() {
     let follower = (1..=3).find(|id| *id != old).expect("three nodes");
     let first = grant(cluster.node(follower), "by a follower", 60_000).await;
     cluster.node(follower).barrier().await.expect("a majority answers");
-    let seen =
-        cluster.node(follower).query(|state| state.get("by a follower")).await.expect("founded");
+    let seen = cluster
+        .node(follower)
+        .query(|state| state.get("by a follower"))
+        .await
+        .expect("initialised");
     assert_eq!(
         seen.map(|view| view.lease.as_ref().expect("held").claim.standing),
         Some(Standing::Held { token: first })

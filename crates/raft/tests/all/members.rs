@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::any_runtime::World;
 use crate::support::{
-    BOUND, Cluster, Options, acquire, ask, config, found, grant, host_of, renew, token, try_ask,
+    BOUND, Cluster, Options, acquire, ask, config, grant, host_of, init, renew, token, try_ask,
     until,
 };
 use futures_util::future::join;
@@ -286,13 +286,13 @@ fn the_leader_replaces_a_member_whose_disk_was_emptied_but_not_before_its_patien
 }
 
 #[tokio::test]
-async fn a_founding_that_is_repeated_changes_nothing_when_two_have_acknowledged_grants() {
+async fn an_initialisation_that_is_repeated_changes_nothing_when_two_have_acknowledged_grants() {
     let mut cluster = Cluster::prepare(Options::default());
     for host in [1, 2, 3] {
         cluster.start_node(host).await;
     }
     cluster.net.hold_entries(3);
-    found(cluster.nodes.values()).await;
+    init(cluster.nodes.values()).await;
     let dead = cluster.leader().await;
     let token = grant(cluster.node(dead), "held", 600_000).await;
     cluster.kill(dead).await;
@@ -301,7 +301,7 @@ async fn a_founding_that_is_repeated_changes_nothing_when_two_have_acknowledged_
     cluster.start_node(dead).await;
     let members: Vec<Member> = cluster.nodes.values().map(|node| node.own().clone()).collect();
     for host in [1, 2, 3] {
-        let refused = cluster.node(host).found(members.clone()).await;
+        let refused = cluster.node(host).init(members.clone()).await;
         assert!(matches!(refused, Err(Problem::Members(_))), "{host}: {refused:?}");
     }
     cluster.net.heal();
@@ -488,7 +488,7 @@ async fn renewals_do_not_wait_for_a_second_member_that_does_not_have_the_log_yet
 }
 
 #[test]
-fn two_foundings_at_once_do_not_make_two_clusters_that_grant() {
+fn two_initialisations_at_once_do_not_make_two_clusters_that_grant() {
     let mut both = 0;
     for seed in crate::sample(0..24, 4) {
         both += SimRuntime::with_seed(seed).block_on(async move {
@@ -496,9 +496,9 @@ fn two_foundings_at_once_do_not_make_two_clusters_that_grant() {
             let members: Vec<_> = world.nodes.values().map(|node| node.own().clone()).collect();
             let second = async {
                 SimRuntime::sleep(Duration::from_micros(10) * seed as u32).await;
-                world.nodes[&2].found(members.clone()).await
+                world.nodes[&2].init(members.clone()).await
             };
-            let founded = join(world.nodes[&1].found(members.clone()), second).await;
+            let initialised = join(world.nodes[&1].init(members.clone()), second).await;
             SimRuntime::sleep(Duration::from_secs(2)).await;
             let mut granted = BTreeSet::new();
             for (id, node) in &world.nodes {
@@ -508,9 +508,9 @@ fn two_foundings_at_once_do_not_make_two_clusters_that_grant() {
                 }
                 node.shutdown().await;
             }
-            assert!(granted.len() < 2, "seed {seed}: {founded:?}, {granted:?}");
-            u32::from(founded.0.is_ok() && founded.1.is_ok())
+            assert!(granted.len() < 2, "seed {seed}: {initialised:?}, {granted:?}");
+            u32::from(initialised.0.is_ok() && initialised.1.is_ok())
         });
     }
-    assert!(both > 0, "the foundings never met");
+    assert!(both > 0, "the initialisations never met");
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::any_runtime::World;
 use crate::members::{change_in, ids};
-use crate::support::{Options, config, disk_id, found};
+use crate::support::{Options, config, disk_id, init};
 use leasehold_api::Problem;
 use leasehold_core::{Command, DataVersion};
 use leasehold_raft::{AsyncRuntime, CatchingUp, Member, MembersChange, NodeConfig, NodeFailure};
@@ -115,10 +115,10 @@ fn after_every_change_all_members_know_the_voters_and_the_last_32_leavers_and_re
             (members(1..=10), "MembersOutOfBounds"),
             (vec![member(1), twin], "NameTaken"),
         ] {
-            assert_eq!(refusal(world.nodes[&1].found(slip).await), expected);
+            assert_eq!(refusal(world.nodes[&1].init(slip).await), expected);
         }
-        found(world.nodes.values()).await;
-        assert_eq!(refusal(world.nodes[&1].found(members([1])).await), "AlreadyFounded");
+        init(world.nodes.values()).await;
+        assert_eq!(refusal(world.nodes[&1].init(members([1])).await), "AlreadyInitialised");
         let mut model = Model { voters: (1..=3).collect(), removed: Vec::new() };
         // Ids descend, because the leavers are read from the record with the smallest id.
         let mut stay = vec![1, 2, 3];
@@ -208,8 +208,8 @@ fn the_log_uses_the_newest_version_that_all_members_read_and_never_an_older_one(
         for (host, version) in [(2, 2), (3, 1), (4, 1), (5, 2)] {
             world.net.pretend_version(host, version);
         }
-        found(world.nodes.values()).await;
-        log_has_version(&world, 1, "the oldest founder counts").await;
+        init(world.nodes.values()).await;
+        log_has_version(&world, 1, "the oldest initial member counts").await;
         world.let_lead(3).await;
         assert!(!takes_kinds(&world, 1).await, "an old leader gets only what it can read");
         world.let_lead(1).await;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::support::net::Net;
-use crate::support::{Options, acquire, config, disk_id, found, token};
+use crate::support::{Options, acquire, config, disk_id, init, token};
 use crate::virtual_clock::VirtualClock;
 use leasehold_disk::fake::FakeDisk;
 use leasehold_disk::{BootId, Identity};
@@ -36,7 +36,7 @@ impl World {
             world.net.attach(id, node.peer_handler());
             world.nodes.insert(id, node);
         }
-        found(world.nodes.values()).await;
+        init(world.nodes.values()).await;
         world
     }
 

@@ -41,8 +41,11 @@ async fn a_barrier_on_a_follower_shows_what_was_answered_before_it() {
         let resource = format!("seen/{follower}");
         let token = grant(cluster.node(leader), &resource, 10_000).await;
         cluster.node(follower).barrier().await.expect("a majority answers");
-        let seen =
-            cluster.node(follower).query(move |state| state.get(&resource)).await.expect("founded");
+        let seen = cluster
+            .node(follower)
+            .query(move |state| state.get(&resource))
+            .await
+            .expect("initialised");
         let held = seen.map(|view| view.lease.as_ref().expect("held").claim.standing);
         assert_eq!(held, Some(Standing::Held { token }));
     }
@@ -58,11 +61,14 @@ async fn a_follower_that_is_behind_lets_nobody_pass_its_barrier() {
     cluster.settle().await;
     cluster.net.hold_entries(follower);
     let token = grant(cluster.node(leader), "r", 10_000).await;
-    assert!(node.query(|state| state.get("r")).await.expect("founded").is_none(), "it is behind");
+    assert!(
+        node.query(|state| state.get("r")).await.expect("initialised").is_none(),
+        "it is behind"
+    );
     let asked = cluster.net.answers(leader);
     let reads = async {
         node.barrier().await.expect("the leader answers");
-        node.query(|state| state.get("r")).await.expect("founded")
+        node.query(|state| state.get("r")).await.expect("initialised")
     };
     let heals = async {
         while cluster.net.answers(leader) == asked {
@@ -113,7 +119,7 @@ async fn all_nodes_may_be_killed_at_once_and_nothing_answered_is_lost() {
     let leader = cluster.leader().await;
     cluster.node(leader).barrier().await.expect("a majority answers");
     let held =
-        cluster.node(leader).query(|state| state.list("r/", None, 100)).await.expect("founded");
+        cluster.node(leader).query(|state| state.list("r/", None, 100)).await.expect("initialised");
     let mut found: Vec<_> =
         held.iter().map(|view| view.lease.as_ref().expect("held").claim.standing).collect();
     let mut expected: Vec<_> =

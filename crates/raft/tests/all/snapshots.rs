@@ -36,7 +36,7 @@ async fn one_far_behind() -> (Cluster, u64, FencingToken) {
 
 /// The standing of the claim on "held", according to this node.
 async fn holds(node: &TokioNode) -> Option<Standing> {
-    let held = node.query(|state| state.get("held")).await.expect("founded");
+    let held = node.query(|state| state.get("held")).await.expect("initialised");
     held.map(|view| view.lease.as_ref().expect("held").claim.standing)
 }
 
@@ -95,7 +95,7 @@ async fn a_cluster_restarts_from_snapshots_with_everything_it_held() {
     let leader = cluster.leader().await;
     cluster.node(leader).barrier().await.expect("a majority answers");
     let held =
-        cluster.node(leader).query(|state| state.list("r/", None, 100)).await.expect("founded");
+        cluster.node(leader).query(|state| state.list("r/", None, 100)).await.expect("initialised");
     let held: Vec<_> =
         held.iter().map(|view| view.lease.as_ref().expect("held").claim.standing).collect();
     let expected: Vec<_> = tokens.iter().map(|token| Standing::Held { token: *token }).collect();

@@ -1,5 +1,5 @@
 //! A stranger can connect to the peer port of every node, and knows everything except the cluster's secret: the id,
-//! disk and run of each node. Before the founding, the ids of the disks stand for the secret, so it does not know them.
+//! disk and run of each node. Before the initialisation, the ids of the disks stand for the secret, so it does not know them.
 
 use leasehold_types::NodeId;
 use std::collections::BTreeMap;
@@ -103,7 +103,7 @@ fn garbage(index: u64, term: u64) -> pb::Entry {
 }
 
 /// The first entry of a log, with a member list that the stranger has invented.
-fn founding(stranger: &Stranger) -> pb::Entry {
+fn init_entry(stranger: &Stranger) -> pb::Entry {
     let member = |member: &Member| pb::Member {
         disk_id: member.disk_id.0.to_vec().into(),
         name: "stranger".to_owned(),
@@ -114,9 +114,15 @@ fn founding(stranger: &Stranger) -> pb::Entry {
     let secret = Bytes::from_static(&[0xEE; 16]);
     let members = stranger.members.values().map(member).collect();
     let cluster_id = "test-0123456789abcdef".to_owned();
-    let founding = LeaseState::new(Settings::default()).snapshot().into();
-    let members =
-        pb::Membership { voter_sets, members, cluster_id, secret, founding, leavers: Vec::new() };
+    let initial_state = LeaseState::new(Settings::default()).snapshot().into();
+    let members = pb::Membership {
+        voter_sets,
+        members,
+        cluster_id,
+        secret,
+        initial_state,
+        leavers: Vec::new(),
+    };
     let payload = Some(pb::entry::Payload::Membership(members));
     pb::Entry { log_id: Some(pb::LogId { term: 0, index: 0 }), payload }
 }
@@ -150,7 +156,7 @@ async fn a_stranger_who_knows_all_that_refusals_once_told_changes_nothing() {
 }
 
 #[tokio::test]
-async fn a_stranger_who_calls_before_the_founding_does_not_prevent_it() {
+async fn a_stranger_who_calls_before_the_initialisation_does_not_prevent_it() {
     let (mut cluster, mut listeners) = Loopback::prepare(Options::default()).await;
     let last = listeners.remove(&3).expect("prepared");
     for (id, listener) in listeners {
@@ -172,17 +178,18 @@ async fn a_stranger_who_calls_before_the_founding_does_not_prevent_it() {
             if !known {
                 stranger.facts.insert(from, named(from));
             }
-            stranger.harms(&stranger.call(from, to), to, 7, &founding(&stranger)).await;
+            stranger.harms(&stranger.call(from, to), to, 7, &init_entry(&stranger)).await;
         }
         stranger.facts = Stranger::of(&cluster).facts;
     }
     cluster.run(3, last).await;
-    cluster.found().await;
+    cluster.init().await;
     let leader = cluster.leader().await;
     grant(cluster.node(leader), "first", 60_000).await;
-    let founded = |status: &NodeStatus| status.role != Role::Learner && status.members.len() == 3;
+    let initialised =
+        |status: &NodeStatus| status.role != Role::Learner && status.members.len() == 3;
     for id in 1..=3 {
-        until(cluster.node(id), "all members take part", founded).await;
+        until(cluster.node(id), "all members take part", initialised).await;
     }
     cluster.shutdown().await;
 }
@@ -217,7 +224,7 @@ async fn a_node_says_to_strangers_who_it_is_only_if_configured_and_never_the_sec
             }
             Err(refused) => assert!(replace_emptied.is_zero(), "{refused}"),
         }
-        cluster.found().await;
+        cluster.init().await;
         cluster.leader().await;
         cluster.node(1).barrier().await.expect("a majority answers");
         assert!(ask().await.is_err(), "a member says nothing to strangers");

@@ -48,10 +48,10 @@ impl TryFrom<Raw> for Config {
             (
                 "cluster_id",
                 cluster_id,
-                "`cluster_name`; the founding makes the cluster's id from it",
+                "`cluster_name`; the initialisation makes the cluster's id from it",
             ),
             ("node_id", node_id, "`name`; a node's id is drawn with its data directory"),
-            ("members", members, "`leasehold cluster found`, which lists the first members once"),
+            ("members", members, "`leasehold cluster init`, which lists the first members once"),
         ])?;
         let cluster_name = cluster_name.ok_or_else(|| {
             BadField::new("cluster_name", "nothing", "the name of the cluster, such as \"prod\"")

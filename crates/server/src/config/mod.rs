@@ -1,7 +1,7 @@
 //! The configuration of a node.
 //!
 //! Most values belong to **this node** and may differ between nodes. The `[cluster]` section belongs to the
-//! **cluster**: its values are copied into the replicated state when the cluster is founded. Later, only
+//! **cluster**: its values are copied into the replicated state when the cluster is initialised. Later, only
 //! `leasehold cluster set` changes them. All nodes must apply commands with the same settings, because two
 //! nodes that clamp a ttl differently would diverge.
 //!
@@ -26,7 +26,7 @@ pub(crate) use setting::{spelled, with_setting, with_settings};
 /// A node's configuration, every value checked.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Config {
-    /// The name of the cluster that this node belongs to, or may found.
+    /// The name of the cluster that this node belongs to, or may initialise.
     pub cluster_name: Name,
     /// The name by which people know this node. By default, the name of its machine.
     pub name: Name,
@@ -57,7 +57,7 @@ pub struct Config {
     pub limits: LimitsSection,
     /// When snapshots are taken.
     pub snapshots: SnapshotPolicy,
-    /// Initial values of the replicated settings, used only when the cluster is founded.
+    /// Initial values of the replicated settings, used only when the cluster is initialised.
     pub cluster: Settings,
     /// Log format and filter. The program must set up logging before it calls [`crate::serve()`].
     pub log: LogConfig,

@@ -201,7 +201,7 @@ mod tests {
             &stopping,
             Default::default(),
         );
-        node.found(vec![node.own().clone()]).await.expect("an empty disk");
+        node.init(vec![node.own().clone()]).await.expect("an empty disk");
 
         let mut client = LeaseServiceClient::new(routes);
         let acquire = |id: u8| pb::AcquireRequest {

@@ -1,4 +1,4 @@
-//! Calls for operators: founding a cluster, and changing its members.
+//! Calls for operators: initialisation a cluster, and changing its members.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,7 +13,9 @@ use leasehold_core::{
 use leasehold_disk::DiskId;
 use leasehold_host::Client;
 use leasehold_net::source_of;
-use leasehold_raft::{AsyncRuntime, CommittedMembers, Founding, Member, MembersChange, NodeStatus};
+use leasehold_raft::{
+    AsyncRuntime, ClusterInit, CommittedMembers, Member, MembersChange, NodeStatus,
+};
 use leasehold_types::{
     Address, BadField, Fault, FencingToken, Name, NodeId, Refusal, ResourceName, Source, check_text,
 };
@@ -38,27 +40,27 @@ impl<RT: AsyncRuntime> pb::admin_service_server::AdminService for Services<RT> {
     ) -> GrpcResult<pb::DescribeResponse> {
         self.operator(&request, &rpcs::DESCRIBE)?;
         let own = self.node.own();
-        let founded = self.node.founding_state();
+        let initial = self.node.initial_state();
         answer(Ok(pb::DescribeResponse {
             cluster_id: self.cluster_id(),
             node_id: own.node_id().0,
             cluster_name: self.cluster_name.to_string(),
             node: Some(node_to_wire(own)),
             first_token_now: first_token_now().unwrap_or_default(),
-            first_token: founded.as_ref().map_or(0, |state| state.next_token().get()),
-            closed_for_ms: founded.as_ref().map_or(0, |state| state.closed_until().0),
-            first_settings: founded.iter().flat_map(|state| spelled(state.settings())).collect(),
+            first_token: initial.as_ref().map_or(0, |state| state.next_token().get()),
+            closed_for_ms: initial.as_ref().map_or(0, |state| state.closed_until().0),
+            first_settings: initial.iter().flat_map(|state| spelled(state.settings())).collect(),
         }))
     }
 
-    async fn found(&self, request: Request<pb::FoundRequest>) -> GrpcResult<pb::FoundResponse> {
-        let client = self.operator(&request, &rpcs::FOUND)?;
+    async fn init(&self, request: Request<pb::InitRequest>) -> GrpcResult<pb::InitResponse> {
+        let client = self.operator(&request, &rpcs::INIT)?;
         let found = async {
-            let founding = self.founding_from_wire(request.into_inner())?;
-            let members = names(&founding.members);
-            let founded = self.node.found(founding).await;
-            client.acts("founds the cluster", "", &members, &founded);
-            Ok(pb::FoundResponse { cluster_id: founded?.to_string() })
+            let cluster_init = self.init_from_wire(request.into_inner())?;
+            let members = names(&cluster_init.members);
+            let initialised = self.node.init(cluster_init).await;
+            client.acts("initialises the cluster", "", &members, &initialised);
+            Ok(pb::InitResponse { cluster_id: initialised?.to_string() })
         };
         answer(found.await)
     }
@@ -232,8 +234,8 @@ impl<RT: AsyncRuntime> Services<RT> {
         Ok(pb::ForceReleaseResponse { revision: outcome.revision.0 })
     }
 
-    fn founding_from_wire(&self, request: pb::FoundRequest) -> Result<Founding, BadField> {
-        let pb::FoundRequest { members, first_token, closed_for_ms, settings } = request;
+    fn init_from_wire(&self, request: pb::InitRequest) -> Result<ClusterInit, BadField> {
+        let pb::InitRequest { members, first_token, closed_for_ms, settings } = request;
         let members = nodes_from_wire("members", members)?;
         let values = settings.iter().map(|(name, value)| (name.as_str(), value.as_str()));
         let settings = with_settings(&self.settings, values)?;
@@ -249,7 +251,7 @@ impl<RT: AsyncRuntime> Services<RT> {
             return Err(BadField::new("closed_for_ms", closed_for_ms.to_string(), allowed));
         }
         let state = Some(LeaseState::succeeding(settings, first_token, closed_for_ms));
-        Ok(Founding { members, state })
+        Ok(ClusterInit { members, state })
     }
 
     async fn change_setting(

@@ -54,7 +54,7 @@ pub(crate) struct Services<RT: AsyncRuntime> {
     /// Limits concurrent renewals, separately from `other_calls`, so that other calls cannot delay renewals.
     pub(crate) renewals: Turnstile,
     pub(crate) other_calls: Turnstile,
-    /// The settings of a cluster that this node founds.
+    /// The settings of a cluster that this node initialises.
     pub(crate) settings: Settings,
 }
 

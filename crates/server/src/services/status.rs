@@ -37,7 +37,7 @@ impl<RT: AsyncRuntime> pb::cluster_service_server::ClusterService for Services<R
 
 impl<RT: AsyncRuntime> Services<RT> {
     fn describe(&self, status: NodeStatus, role: pb::NodeRole) -> pb::StatusResponse {
-        let founded = self.node.founding_state();
+        let initial = self.node.initial_state();
         let LatencyReport { sync, round_trips } = self.node.latencies();
         let us = |duration: Duration| u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
         let others = status.members.iter().map(Member::node_id).filter(|id| *id != status.node_id);
@@ -47,7 +47,7 @@ impl<RT: AsyncRuntime> Services<RT> {
         pb::StatusResponse {
             sync_us: us(sync),
             round_trips_us: round_trips.collect(),
-            closed_for_ms: founded.map_or(0, |state| state.closed_until().since_ms(status.at)),
+            closed_for_ms: initial.map_or(0, |state| state.closed_until().since_ms(status.at)),
             cluster_id: self.cluster_id(),
             node_id: status.node_id.0,
             version: env!("CARGO_PKG_VERSION").to_owned(),

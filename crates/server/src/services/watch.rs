@@ -49,7 +49,7 @@ impl<RT: AsyncRuntime> Services<RT> {
             return Err(WatchRefusal::InFuture { asked: start.0, current: current.0 }.into());
         }
         // Smaller revisions are those of a lost cluster, whose leases end without an event here. 0 is no cluster's revision.
-        let oldest = self.node.founding_state().map_or(current, |state| state.revision());
+        let oldest = self.node.initial_state().map_or(current, |state| state.revision());
         if (1..oldest.0).contains(&start.0) {
             return Err(WatchRefusal::NotRetained { asked: start.0, oldest: oldest.0 }.into());
         }

@@ -226,7 +226,7 @@ mod tests {
         let config = Config::parse(&text).expect("a good config");
         let machine = Machine::open(&config).expect("a disk");
         let node = crate::start::start_node(&config, machine).await.expect("started").node;
-        node.found(vec![node.own().clone()]).await.expect("an empty disk");
+        node.init(vec![node.own().clone()]).await.expect("an empty disk");
         node
     }
 

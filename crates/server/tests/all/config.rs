@@ -211,7 +211,7 @@ fn a_key_of_version_0_1_is_refused_with_what_replaces_it() {
     for (line, instead) in [
         ("cluster_id = \"example\"", "cluster_name"),
         ("node_id = 1", "name"),
-        ("members = []", "leasehold cluster found"),
+        ("members = []", "leasehold cluster init"),
     ] {
         let error = Config::parse(&format!("{line}\n{SHORT}")).expect_err(line);
         assert!(with_causes(&error).contains(instead), "{error}");

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
-use crate::common::{any_port, found};
+use crate::common::{any_port, init};
 use leasehold_clock::{Clock, MachineClock, Reading};
 use leasehold_disk::MachineDisk;
 use leasehold_raft::{NodeFailure, TokioRuntime};
@@ -113,15 +113,15 @@ async fn a_core_task_that_dies_ends_the_node_which_says_who_and_why() {
         let machine = Machine { clock, ..Machine::open(&config).expect("an empty disk") };
         let address = format!("http://{}", config.client_listen);
         let channel = Endpoint::from_shared(address).expect("an address").connect_lazy();
-        let founding = async {
-            found(vec![channel]).await;
+        let initialisation = async {
+            init(vec![channel]).await;
             pending::<()>().await;
         };
         let served =
             serve_with::<TokioRuntime>(config, machine, Listeners::tcp(client, peer), pending());
         let error = tokio::select! {
             ended = within(served) => ended.expect_err("it cannot go on"),
-            () = founding => unreachable!("it waits for ever"),
+            () = initialisation => unreachable!("it waits for ever"),
         };
         let ServeError::Failed(NodeFailure::Task(failure)) = &error else { panic!("{error:?}") };
         assert!(

@@ -16,7 +16,7 @@ use crate::Outcome;
 use crate::rig::{Cluster, Setup};
 use crate::target::Target;
 
-/// How long a cluster may take until it is founded or has a leader again.
+/// How long a cluster may take until it is initialised or has a leader again.
 const PATIENCE: Duration = Duration::from_secs(15);
 /// Larger than every term that an honest cluster reaches.
 const HUGE: u64 = 1 << 40;
@@ -128,9 +128,9 @@ fn pairs(nodes: usize) -> impl Iterator<Item = (usize, usize)> {
         .flat_map(move |to| (0..nodes).filter(move |from| *from != to).map(move |from| (to, from)))
 }
 
-/// Calls all nodes before their cluster is founded, without the ids of their disks.
-pub(crate) async fn prevent_founding(target: Target) -> Outcome<()> {
-    let directory = target.cluster.setup.directory.join("founding");
+/// Calls all nodes before their cluster is initialised, without the ids of their disks.
+pub(crate) async fn prevent_init(target: Target) -> Outcome<()> {
+    let directory = target.cluster.setup.directory.join("initialisation");
     std::fs::create_dir_all(&directory)?;
     let new = Cluster::prepare(Setup::USUAL, &directory, &target.cluster.setup.binary)?;
     new.nodes.iter().try_for_each(|node| node.start())?;
@@ -147,11 +147,11 @@ pub(crate) async fn prevent_founding(target: Target) -> Outcome<()> {
             forge(&target, &mut client, &Mask::of(node_id), &guessed).await;
         }
     }
-    if let Err(error) = new.found().await {
-        target.evidence.harm("founding prevented", &error.to_string());
+    if let Err(error) = new.init().await {
+        target.evidence.harm("initialisation prevented", &error.to_string());
     } else if new.wait_for_leader(PATIENCE).await.is_none() {
         let what = format!("no leader within {PATIENCE:?}: {}", new.nodes[0].log_tail());
-        target.evidence.harm("founding prevented", &what);
+        target.evidence.harm("initialisation prevented", &what);
     }
     Ok(())
 }

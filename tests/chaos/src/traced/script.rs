@@ -71,7 +71,7 @@ impl Script {
                 // The daemon does not serve yet, or no longer. A repeated request has no second effect.
                 Ok(Err(_)) | Err(_) => {
                     sent.push(one(false, 0));
-                    self.found(&channel).await;
+                    self.init(&channel).await;
                     tokio::time::sleep(Duration::from_millis(20)).await;
                 }
             }
@@ -130,7 +130,7 @@ impl Script {
                 Ok(Err(_)) | Err(_) => {
                     // A node that has acknowledged something must remember its cluster.
                     if kept.is_empty() {
-                        self.found(&channel).await;
+                        self.init(&channel).await;
                     }
                     tokio::time::sleep(Duration::from_millis(20)).await;
                 }
@@ -138,14 +138,14 @@ impl Script {
         }
     }
 
-    /// Founds a cluster of the node alone, as an operator does, unless it belongs to one.
-    async fn found(self, channel: &Channel) {
+    /// Initialises a cluster of the node alone, as an operator does, unless it belongs to one.
+    async fn init(self, channel: &Channel) {
         let found = async {
             let mut node = AdminServiceClient::new(channel.clone());
             let described = node.describe(admin::DescribeRequest {}).await?.into_inner();
             if described.cluster_id.is_empty() {
                 let members = described.node.into_iter().collect();
-                node.found(admin::FoundRequest { members, first_token: 1, ..Default::default() })
+                node.init(admin::InitRequest { members, first_token: 1, ..Default::default() })
                     .await?;
             }
             Ok::<(), tonic::Status>(())

@@ -28,7 +28,7 @@ pub(crate) fn record(disk: &FakeDisk, seeds: &Seeds) {
     if let Some(document) = read_checked(&*mount, "snapshot").expect("whole") {
         seeds.take("snapshots", 1, &document[4..]);
         let (_, state) = open_snapshot(Bytes::from(document)).expect("as written");
-        seeds.take("snapshots", 0, &state.expect("founded").snapshot());
+        seeds.take("snapshots", 0, &state.expect("initialised").snapshot());
     }
     let identity = read_checked(&*mount, "identity").expect("whole").expect("there");
     let own = DiskId(std::array::from_fn(|at| identity[8 + at]));

@@ -56,8 +56,8 @@ pub(crate) async fn record(seeds: &Seeds) -> Result<(), Box<dyn Error>> {
             .serve_with_incoming(TcpListenerStream::new(store_proxy));
         tokio::join!(leases, stores)
     });
-    while let Err(status) = found(channel(ports[0])?).await {
-        println!("not founded yet: {}", status.message());
+    while let Err(status) = init(channel(ports[0])?).await {
+        println!("not initialised yet: {}", status.message());
         sleep(Duration::from_millis(50)).await;
     }
     work(lease_port, store_port).await?;
@@ -67,14 +67,12 @@ pub(crate) async fn record(seeds: &Seeds) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Founds a cluster of this node alone.
-async fn found(channel: Channel) -> Result<(), Status> {
+/// Initialises a cluster of this node alone.
+async fn init(channel: Channel) -> Result<(), Status> {
     let mut node = AdminServiceClient::new(channel);
     let described = node.describe(admin::DescribeRequest {}).await?.into_inner();
     let members = described.node.into_iter().collect();
-    node.found(admin::FoundRequest { members, first_token: 1, ..Default::default() })
-        .await
-        .map(drop)
+    node.init(admin::InitRequest { members, first_token: 1, ..Default::default() }).await.map(drop)
 }
 
 async fn pending() {

@@ -90,11 +90,11 @@ impl Searchable for Cluster {
     type Action = Action;
 
     fn initial(config: &Config) -> Vec<Self> {
-        let founders: Nodes = (1 << config.founders) - 1;
-        let voters = Some(Voters { old: founders, new: founders });
+        let initial_members: Nodes = (1 << config.initial_members) - 1;
+        let voters = Some(Voters { old: initial_members, new: initial_members });
         let committed = vec![Entry { term: 0, voters }];
         let node = |id: usize| {
-            let log = if id < config.founders { committed.clone() } else { Vec::new() };
+            let log = if id < config.initial_members { committed.clone() } else { Vec::new() };
             Node { disk: Disk { log, ..Disk::default() }, leads: false, acks: [0; NODES] }
         };
         vec![Self {

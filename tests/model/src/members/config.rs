@@ -14,7 +14,7 @@ pub struct Config {
     /// Number of nodes.
     pub nodes: usize,
     /// How many of them are the first voters. The others have empty disks.
-    pub founders: usize,
+    pub initial_members: usize,
     /// The smallest set of voters that a change may aim at.
     pub voters_min: usize,
     /// The largest term.
@@ -37,7 +37,7 @@ impl Config {
             about,
             mutant: Mutant::None,
             nodes: 3,
-            founders: 3,
+            initial_members: 3,
             voters_min: 2,
             terms: 2,
             entries: 4,
@@ -57,12 +57,12 @@ pub(crate) fn configurations() -> Vec<Config> {
         }),
         with("members-grow", "a cluster that grows from one member", |config| {
             changing(config);
-            (config.founders, config.voters_min) = (1, 1);
+            (config.initial_members, config.voters_min) = (1, 1);
             (config.terms, config.entries, config.changes) = (3, 6, 4);
         }),
         with("members-shrink", "a cluster that shrinks from four members", |config| {
             changing(config);
-            config.founders = 4;
+            config.initial_members = 4;
             (config.terms, config.entries, config.changes) = (3, 6, 4);
         }),
         with("members-emptied", "a member that loses its disk, and a new node", |config| {

@@ -24,10 +24,10 @@ fn trial(
 }
 
 fn changes() -> Vec<Trial> {
-    let four = |founders, changes, terms| {
+    let four = |initial_members, changes, terms| {
         move |config: &mut Config| {
             config.nodes = 4;
-            config.founders = founders;
+            config.initial_members = initial_members;
             config.changes = changes;
             config.terms = terms;
             config.entries = 6;

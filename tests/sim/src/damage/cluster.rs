@@ -127,13 +127,13 @@ impl Cluster {
         }
     }
 
-    /// Founds a cluster of the running nodes. Does nothing if one of them already belongs to a cluster.
-    pub(crate) async fn found(&self) -> Result<(), String> {
+    /// Initialises a cluster of the running nodes. Does nothing if one of them already belongs to a cluster.
+    pub(crate) async fn init(&self) -> Result<(), String> {
         let nodes = || self.running.values().map(|(_, node)| node);
         let members: Vec<_> = nodes().map(|node| node.own().clone()).collect();
         match nodes().next() {
             Some(first) if nodes().all(|node| node.cluster_id().is_none()) => {
-                first.found(members).await.map(|_| ()).map_err(|problem| problem.to_string())
+                first.init(members).await.map(|_| ()).map_err(|problem| problem.to_string())
             }
             _ => Ok(()),
         }

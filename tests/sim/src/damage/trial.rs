@@ -97,8 +97,8 @@ impl Trial {
             }
             cluster.start(id).await.map_err(|why| format!("node {id} is well, and: {why}"))?;
         }
-        // If the power failed before the cluster was founded, the operator founds it now.
-        cluster.found().await
+        // If the power failed before the cluster was initialised, the operator initialises it now.
+        cluster.init().await
     }
 
     /// The reason why the damaged node takes no part. `None` if it has caught up with the leader.

@@ -9,7 +9,7 @@ use leasehold_raft::{Execution, Limits, NodeConfig, SnapshotPolicy, Timing};
 use leasehold_server::LimitsSection;
 
 use super::clocks::MachineClocks;
-use super::members::{cluster_name, founders};
+use super::members::{cluster_name, initial_members};
 use super::network::Network;
 use super::seen::Reporter;
 use super::{machine, process};
@@ -27,13 +27,13 @@ pub(crate) struct Calm {
 }
 
 impl Calm {
-    /// Starts all nodes, and returns their disks. The first one founds the cluster.
+    /// Starts all nodes, and returns their disks. The first one initialises the cluster.
     pub(crate) fn start(&self) -> Vec<FakeDisk> {
         (1..=self.nodes).map(|id| self.start_node(id)).collect()
     }
 
     fn start_node(&self, id: u64) -> FakeDisk {
-        let members = founders(self.nodes);
+        let members = initial_members(self.nodes);
         let own = members[id as usize - 1].clone();
         let config = NodeConfig {
             cluster_name: cluster_name(),
@@ -54,7 +54,7 @@ impl Calm {
         let boot = machine::Boot {
             pid,
             machine: id,
-            founds: (id == 1).then_some(members),
+            initialises: (id == 1).then_some(members),
             config,
             limits: self.limits.clone(),
             behind_max: Limits::default().feed_lag_max,

@@ -28,16 +28,16 @@ use super::security;
 use super::seen::{Reporter, Seen, StateSeen};
 use super::transport::Port;
 
-/// How long an operator waits before it repeats the founding of a cluster.
-const FOUND_AGAIN_AFTER: Duration = Duration::from_millis(20);
+/// How long an operator waits before it repeats the initialisation of a cluster.
+const INIT_AGAIN_AFTER: Duration = Duration::from_millis(20);
 
 /// What a process is started with.
 pub(crate) struct Boot {
     pub(crate) pid: Pid,
     /// The machine's number.
     pub(crate) machine: u64,
-    /// The members of the cluster that this node founds, if it does.
-    pub(crate) founds: Option<Vec<Member>>,
+    /// The members of the cluster that this node initialises, if it does.
+    pub(crate) initialises: Option<Vec<Member>>,
     pub(crate) config: NodeConfig,
     /// The limits of the services for clients.
     pub(crate) limits: LimitsSection,
@@ -51,7 +51,7 @@ pub(crate) struct Boot {
     pub(crate) reporter: Reporter,
     pub(crate) mutation: Option<Mutation>,
     pub(crate) started_before: bool,
-    /// Whether the node was not a member when the cluster was founded.
+    /// Whether the node was not a member when the cluster was initialised.
     pub(crate) is_new: bool,
     /// The process reports its state at every revision that is a multiple of this number.
     pub(crate) look_every: u64,
@@ -60,7 +60,7 @@ pub(crate) struct Boot {
 /// Runs a node's process until it is killed.
 pub(crate) async fn run(boot: Boot) {
     let (id, reporter, look_every) = (boot.machine, boot.reporter.clone(), boot.look_every);
-    let founds = boot.founds.clone();
+    let initialises = boot.initialises.clone();
     let (network, pid, mutation) = (boot.network.clone(), boot.pid, boot.mutation);
     let (clocks, started_before, is_new) = (boot.clocks.clone(), boot.started_before, boot.is_new);
     let late = boot.config.timing.election_max * 2;
@@ -74,8 +74,8 @@ pub(crate) async fn run(boot: Boot) {
             network.attach(id, pid, voter(node.peer_handler(), mutation, started_before, is_new));
             let knocks = network.listen(Place::Node(id), pid);
             let feed = node.applied();
-            if let Some(members) = founds {
-                process::spawn_in(pid, found(node.clone(), members));
+            if let Some(members) = initialises {
+                process::spawn_in(pid, init(node.clone(), members));
             }
             process::spawn_in(pid, audit(node.clone(), feed, id, reporter.clone(), look_every));
             process::spawn_in(pid, watch_role(node.clone(), id, reporter.clone()));
@@ -206,10 +206,10 @@ async fn start(
     node.map_err(|error| error.to_string())
 }
 
-/// Founds a cluster as an operator does: repeats the request until the node belongs to a cluster.
-async fn found(node: Node<SimProcesses>, members: Vec<Member>) {
-    while node.found(members.clone()).await.is_err() && node.cluster_id().is_none() {
-        process::sleep(FOUND_AGAIN_AFTER).await;
+/// Initialises a cluster as an operator does: repeats the request until the node belongs to a cluster.
+async fn init(node: Node<SimProcesses>, members: Vec<Member>) {
+    while node.init(members.clone()).await.is_err() && node.cluster_id().is_none() {
+        process::sleep(INIT_AGAIN_AFTER).await;
     }
 }
 

@@ -31,7 +31,7 @@ pub(crate) fn member(machine: u64, disk_id: DiskId) -> Member {
 }
 
 /// The nodes on the first disks of the machines 1 to `machines`.
-pub(crate) fn founders(machines: u64) -> Vec<Member> {
+pub(crate) fn initial_members(machines: u64) -> Vec<Member> {
     (1..=machines).map(|machine| member(machine, disk_id(machine, 0))).collect()
 }
 

@@ -13,7 +13,7 @@ use leasehold_raft::{Member, MembersChange, Role};
 use leasehold_types::NodeId;
 
 use super::log_on_disk::{self, Kept};
-use super::members::{disk_id, founders, member};
+use super::members::{disk_id, initial_members, member};
 use super::plan::Plan;
 use super::process;
 use super::random;
@@ -49,7 +49,7 @@ impl Operator {
     pub(crate) fn new(plan: &Plan) -> Self {
         Self {
             chance: random::stream(plan.seed, "operator"),
-            voters: founders(plan.founders).iter().map(Member::node_id).collect(),
+            voters: initial_members(plan.initial_members).iter().map(Member::node_id).collect(),
             change: None,
             given_up: None,
             begun: 0,

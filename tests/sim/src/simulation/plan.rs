@@ -221,8 +221,8 @@ pub(crate) struct Plan {
     pub(crate) slow: Option<SlowWorld>,
     /// Number of machines for nodes.
     pub(crate) nodes: u64,
-    /// Number of machines with which the cluster is founded. The others are spare.
-    pub(crate) founders: u64,
+    /// Number of machines with which the cluster is initialised. The others are spare.
+    pub(crate) initial_members: u64,
     /// Whether the operator replaces nodes that have lost data. Otherwise their old disk comes back.
     pub(crate) replaces: bool,
     /// Whether the operator adds the spare machines to the cluster, and removes others.
@@ -252,7 +252,7 @@ pub(crate) struct Plan {
     pub(crate) weather: Weather,
     /// The approximate mean time between two faults.
     pub(crate) calm: Duration,
-    /// How long nothing happens at the start. In some runs, faults happen while the cluster is founded.
+    /// How long nothing happens at the start. In some runs, faults happen while the cluster is initialised.
     pub(crate) calm_before: Duration,
     /// How long faults happen before everything is repaired.
     pub(crate) faults_last: Duration,
@@ -281,9 +281,9 @@ impl Plan {
         };
         let segment_step_bytes = chance.u64(4..=16) << 10;
         let (few, services, behind_max, store_queue_max) = limits(seed);
-        let founders = if chance.u8(0..5) == 0 { 5 } else { 3 };
+        let initial_members = if chance.u8(0..5) == 0 { 5 } else { 3 };
         let mut operator = random::stream(seed, "changes of members");
-        let (replaces, resizes) = (operator.bool(), operator.u8(0..4) == 0 && founders == 3);
+        let (replaces, resizes) = (operator.bool(), operator.u8(0..4) == 0 && initial_members == 3);
         let calm_before = if operator.u8(0..4) == 0 { 5 } else { 2_000 };
         let replace_emptied = match operator.bool() && replaces {
             true => Duration::from_millis(operator.u64(1_000..8_000)),
@@ -293,8 +293,8 @@ impl Plan {
             seed,
             mutation,
             slow: None,
-            nodes: if resizes { founders + SPARES } else { founders },
-            founders,
+            nodes: if resizes { initial_members + SPARES } else { initial_members },
+            initial_members,
             replaces,
             resizes,
             clients: chance.u64(2..=4),
@@ -348,7 +348,7 @@ impl Plan {
         let Limits { segment_step_bytes, segment_bytes, .. } = plan.limits;
         Self {
             slow: Some(world),
-            nodes: plan.founders,
+            nodes: plan.initial_members,
             clients: 0,
             timing: Timing::default(),
             settings: Settings::default(),

@@ -9,7 +9,7 @@ use leasehold_disk::{BootId, Disk, DiskId, RecordStream, StreamOptions};
 use leasehold_raft::{Execution, Limits, NodeConfig};
 
 use super::lying_disk::LyingDisk;
-use super::members::{cluster_name, founders, member};
+use super::members::{cluster_name, initial_members, member};
 use super::network::Place;
 use super::plan::{FaultClass, Mutation, Plan};
 use super::process;
@@ -20,8 +20,9 @@ use leasehold_testkit::clients::Habits;
 
 impl World {
     pub(crate) fn start_node(&mut self, id: u64) {
-        // Machine 1 founds the cluster, at each start until there is a leader.
-        let founds = (id == 1 && self.leaderships() == 0).then(|| founders(self.plan.founders));
+        // Machine 1 initialises the cluster, at each start until there is a leader.
+        let initialises = (id == 1 && self.leaderships() == 0)
+            .then(|| initial_members(self.plan.initial_members));
         let (plan, reporter, network) = (&self.plan, self.reporter.clone(), self.network.clone());
         let Some(machine) = self.machines.get_mut(&id).filter(|machine| machine.pid.is_none())
         else {
@@ -39,7 +40,7 @@ impl World {
         let boot = machine::Boot {
             pid,
             machine: id,
-            founds,
+            initialises,
             config: node_config(plan, id, machine.disk_id),
             limits: plan.services.clone(),
             behind_max: plan.behind_max,
@@ -51,7 +52,7 @@ impl World {
             reporter,
             mutation: plan.mutation,
             started_before: machine.boots > 1,
-            is_new: id > plan.founders || machine.disks > 0,
+            is_new: id > plan.initial_members || machine.disks > 0,
             look_every: plan.look_every,
         };
         process::spawn_in(pid, machine::run(boot));

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use leasehold_api::pb::admin::v1::admin_service_client::AdminServiceClient;
-use leasehold_api::pb::admin::v1::{DescribeRequest, FoundRequest};
+use leasehold_api::pb::admin::v1::{DescribeRequest, InitRequest};
 use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
 use leasehold_client::{Client, ClientConfig, Random, StoreClient, StoreConfig};
 use leasehold_disk::fake::FakeDisk;
@@ -101,7 +101,7 @@ impl World {
             disks,
         })));
         let mut world = Self { sim, lab, _store: directory };
-        world.story("operator", async |lab| lab.found().await);
+        world.story("operator", async |lab| lab.init().await);
         world
     }
 
@@ -303,13 +303,13 @@ impl Lab {
         LeaseServiceClient::new(self.connector().connect_lazily(endpoint))
     }
 
-    /// Founds the cluster, as `leasehold cluster found` does.
-    async fn found(&self) {
+    /// Initialises the cluster, as `leasehold cluster init` does.
+    async fn init(&self) {
         let admin = |node: &str| {
             let endpoint = Endpoint::from_shared(format!("http://{}", client_address(node)));
             AdminServiceClient::new(self.connector().connect_lazily(endpoint.expect("an address")))
         };
-        let found = async || {
+        let init = async || {
             let mut members = Vec::new();
             for node in NODES {
                 match admin(node).describe(DescribeRequest {}).await {
@@ -318,11 +318,11 @@ impl Lab {
                 }
             }
             admin(NODES[0])
-                .found(FoundRequest { members, first_token: 1, ..Default::default() })
+                .init(InitRequest { members, first_token: 1, ..Default::default() })
                 .await
                 .is_ok()
         };
-        self.until("a cluster is founded", found).await;
+        self.until("a cluster is initialised", init).await;
     }
 
     fn connector(&self) -> Arc<dyn Connector> {
@@ -332,18 +332,18 @@ impl Lab {
     /// Waits until a node says that it leads, and returns its name.
     pub(crate) async fn leader(&self) -> &'static str {
         let client = self.client("who leads", &NODES);
-        let mut found = None;
+        let mut init = None;
         let leads = async || {
             for (number, node) in (1..).zip(NODES) {
                 let status = client.status(&client_address(node)).await;
                 if status.is_ok_and(|status| status.leader_id == Some(NodeId(number))) {
-                    found = Some(node);
+                    init = Some(node);
                 }
             }
-            found.is_some()
+            init.is_some()
         };
         self.until("a leader", leads).await;
-        found.expect("waited for")
+        init.expect("waited for")
     }
 }
 

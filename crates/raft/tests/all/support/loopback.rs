@@ -14,7 +14,7 @@ use tokio::task::JoinHandle;
 use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
 
-use super::{BOUND, Options, address_of, config, disk_id, found, next_boot, until};
+use super::{BOUND, Options, address_of, config, disk_id, init, next_boot, until};
 
 pub struct Running {
     pub node: TokioNode,
@@ -35,13 +35,13 @@ impl Loopback {
         for (id, listener) in listeners {
             cluster.run(id, listener).await;
         }
-        cluster.found().await;
+        cluster.init().await;
         cluster
     }
 
-    /// Founds a cluster of all running nodes.
-    pub async fn found(&self) {
-        found(self.running.values().map(|running| &running.node)).await;
+    /// Initialises a cluster of all running nodes.
+    pub async fn init(&self) {
+        init(self.running.values().map(|running| &running.node)).await;
     }
 
     /// Creates empty disks, and opens a port for each node.

@@ -74,13 +74,13 @@ impl Cluster {
         Self { net: Net::new(), disks, nodes: BTreeMap::new(), options, ids_from: 0 }
     }
 
-    /// Starts all nodes and founds their cluster. Waits until one of them leads and serves requests.
+    /// Starts all nodes and initialises their cluster. Waits until one of them leads and serves requests.
     pub async fn start(options: Options) -> Self {
         let mut cluster = Self::prepare(options);
         for id in 1..=cluster.options.nodes {
             cluster.start_node(id).await;
         }
-        found(cluster.nodes.values()).await;
+        init(cluster.nodes.values()).await;
         cluster.leader().await;
         cluster
     }
@@ -213,11 +213,11 @@ pub fn disk_id(node_id: u64) -> DiskId {
     DiskId((key << 64 | u128::from(node_id)).to_le_bytes())
 }
 
-/// Founds a cluster of these nodes.
-pub async fn found<RT: AsyncRuntime>(nodes: impl Iterator<Item = &Node<RT>>) {
+/// Initialises a cluster of these nodes.
+pub async fn init<RT: AsyncRuntime>(nodes: impl Iterator<Item = &Node<RT>>) {
     let nodes: Vec<_> = nodes.collect();
     let members: Vec<_> = nodes.iter().map(|node| node.own().clone()).collect();
-    nodes[0].found(members).await.expect("all are up, and on empty disks");
+    nodes[0].init(members).await.expect("all are up, and on empty disks");
 }
 
 /// A call as `from` would send it to `to`.

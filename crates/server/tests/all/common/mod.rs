@@ -75,7 +75,7 @@ impl Cluster {
         for (at, bound) in listeners.into_iter().enumerate() {
             cluster.run(at, bound);
         }
-        found((0..size).map(|at| cluster.channel(at)).collect()).await;
+        init((0..size).map(|at| cluster.channel(at)).collect()).await;
         cluster.settled().await;
         cluster
     }
@@ -313,8 +313,8 @@ pub(crate) async fn watched(
 }
 
 /// Acquires a resource, and retries after a fault.
-/// Founds a cluster of these nodes, as soon as they answer.
-pub(crate) async fn found(nodes: Vec<Channel>) {
+/// Initialises a cluster of these nodes, as soon as they answer.
+pub(crate) async fn init(nodes: Vec<Channel>) {
     let mut admins: Vec<_> = nodes.into_iter().map(AdminServiceClient::new).collect();
     let mut members = Vec::new();
     for admin in &mut admins {
@@ -322,8 +322,8 @@ pub(crate) async fn found(nodes: Vec<Channel>) {
             asked(async || admin.clone().describe(admin::DescribeRequest {}).await).await;
         members.extend(described.node);
     }
-    let request = admin::FoundRequest { members, first_token: 1, ..Default::default() };
-    asked(async || admins[0].clone().found(request.clone()).await).await;
+    let request = admin::InitRequest { members, first_token: 1, ..Default::default() };
+    asked(async || admins[0].clone().init(request.clone()).await).await;
 }
 
 pub(crate) async fn granted(client: &mut Lease, request: pb::AcquireRequest) -> pb::Lease {

@@ -75,7 +75,7 @@ impl Author {
 
     pub(super) async fn alone(mut self) -> Result<History, String> {
         self.cluster.start(1).await?;
-        self.cluster.found().await?;
+        self.cluster.init().await?;
         for round in 0..8 {
             self.leader().await?;
             self.round(1).await?;
@@ -90,7 +90,7 @@ impl Author {
         for id in self.cluster.ids() {
             self.cluster.start(id).await?;
         }
-        self.cluster.found().await?;
+        self.cluster.init().await?;
         let first = self.leader().await?;
         self.round(first).await?;
         if let Some(node) = self.cluster.node(first) {

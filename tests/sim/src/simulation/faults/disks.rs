@@ -60,9 +60,9 @@ impl World {
     /// Makes a node lose data. In one run it is always the same node, because a cluster does not survive if a
     /// majority loses its data.
     pub(super) fn lose_memory(&mut self, class: FaultClass) -> Option<String> {
-        let victim = self.plan.seed % self.plan.founders + 1;
+        let victim = self.plan.seed % self.plan.initial_members + 1;
         let lies = self.plan.mutation == Some(Mutation::WipedNodeKeepsItsIdentity);
-        // The cluster could never be founded if a member lost its data before. And while the members change, a second
+        // The cluster could never be initialised if a member lost its data before. And while the members change, a second
         // node must not lose its data.
         if self.leaderships() == 0 || !self.members_are_settled() {
             return None;
