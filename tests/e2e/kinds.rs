@@ -1,4 +1,4 @@
-//! Tests shared leases, seats, notes, quarantines, elections and the recipes on top of them, with real processes.
+//! Tests shared leases, seats, notes, lock-delays, elections and the recipes on top of them, with real processes.
 
 use std::fs::{File, read_to_string};
 use std::process::Stdio;
@@ -130,11 +130,11 @@ async fn a_late_write_to_a_seat_harms_neither_its_next_holder_nor_an_exclusive_l
 }
 
 #[tokio::test]
-async fn the_quarantine_holds_when_the_library_gives_up_without_a_leader_and_releases() {
+async fn the_lock_delay_holds_when_the_library_gives_up_without_a_leader_and_releases() {
     let cluster = Cluster::start(1).await;
     let (client, _) = connect(&cluster);
     let ttl = Duration::from_secs(8);
-    let lease = client.acquire("disk").ttl(ttl).quarantine(HOUR).await.unwrap();
+    let lease = client.acquire("disk").ttl(ttl).lock_delay(HOUR).await.unwrap();
     cluster.pause(0);
     within(lease.lost()).await;
     cluster.resume(0);
@@ -142,7 +142,7 @@ async fn the_quarantine_holds_when_the_library_gives_up_without_a_leader_and_rel
     let end = client.renew(&[], &[lease.request_id()]).await.unwrap();
     let why = leasehold_types::EndReason::Released;
     assert_eq!(end, [Err(Refusal::Ended { why })], "the library has ended the lease, not its ttl");
-    assert_eq!(reason(client.acquire("disk").await), "IN_QUARANTINE");
+    assert_eq!(reason(client.acquire("disk").await), "IN_LOCK_DELAY");
 }
 
 #[tokio::test]
@@ -197,7 +197,7 @@ async fn several_resources_are_acquired_in_one_order_and_all_or_none() {
     let (client, _) = connect(&cluster);
     let in_the_way = client.acquire("b").await.unwrap();
     let all = || client.acquire_all(["c", "b", "a", "b"]);
-    assert_eq!(reason(all().quarantine(HOUR).await), "HELD");
+    assert_eq!(reason(all().lock_delay(HOUR).await), "HELD");
     assert_eq!(client.list("").await.unwrap().resources.len(), 1, "nothing is left of it");
 
     let waiting = tokio::spawn(all().wait(HOUR).into_future());
@@ -217,19 +217,19 @@ async fn several_resources_are_acquired_in_one_order_and_all_or_none() {
 }
 
 #[tokio::test]
-async fn get_shows_holders_notes_quarantines_and_the_queue() {
+async fn get_shows_holders_notes_lock_delays_and_the_queue() {
     let cluster = Cluster::start(1).await;
     let (client, _) = connect(&cluster);
     let seat = |holder| client.acquire("pool").seats(3).holder(holder);
     let _ann = seat("ann").note("half done").await.unwrap();
-    seat("eve").quarantine(HOUR).await.unwrap().abandon().await.unwrap();
+    seat("eve").lock_delay(HOUR).await.unwrap().abandon().await.unwrap();
     let _bob = seat("bob").await.unwrap();
     let _waiting = tokio::spawn(seat("cid").wait(HOUR).into_future());
     until_counts(&client, "pool", 2, 1).await;
     let lines = [
         "ann\tseat 0 of 3\thalf done",
         "bob\tseat 2 of 3\t-",
-        "eve\tin quarantine: seat 1\t-",
+        "eve\tin lock-delay: seat 1\t-",
         "cid\twaits: seat of 3\t-",
     ];
     assert_eq!(shell(&cluster, "leasehold get pool | cut -f3,6,7").await, lines.join("\n"));
@@ -277,18 +277,18 @@ async fn a_command_knows_its_seat_and_writes_only_what_its_lease_protects() {
 }
 
 #[tokio::test]
-async fn a_killed_command_leaves_a_quarantine_and_one_that_exits_does_not() {
+async fn a_killed_command_leaves_a_lock_delay_and_one_that_exits_does_not() {
     let cluster = Cluster::start(1).await;
     let script = r#"
         for verb in lock 'lock --shared' 'lock --seats=1' elect once; do
-            leasehold $verb "$verb" --quarantine 1h -- false || echo $?
-            leasehold $verb "$verb" --quarantine 1h --wait 0s -- sh -c 'kill -9 $$' || echo $?
+            leasehold $verb "$verb" --lock-delay 1h -- false || echo $?
+            leasehold $verb "$verb" --lock-delay 1h --wait 0s -- sh -c 'kill -9 $$' || echo $?
         done
-        leasehold once done --quarantine 1h -- true
-        leasehold once done --quarantine 1h --wait 0s -- false
+        leasehold once done --lock-delay 1h -- true
+        leasehold once done --lock-delay 1h --wait 0s -- false
         for word in --work-stopped ''; do
-            leasehold release b --token $(leasehold acquire b --quarantine 1h) $word
-            id=$(leasehold --output json acquire c --quarantine 1h | sed 's/.*"request_id":"//; s/".*//')
+            leasehold release b --token $(leasehold acquire b --lock-delay 1h) $word
+            id=$(leasehold --output json acquire c --lock-delay 1h | sed 's/.*"request_id":"//; s/".*//')
             leasehold release c --request-id $id $word
         done"#;
     assert_eq!(
@@ -296,17 +296,17 @@ async fn a_killed_command_leaves_a_quarantine_and_one_that_exits_does_not() {
         ("1\n137\n".repeat(5) + &"released\n".repeat(4)).trim_end()
     );
     let listed = connect(&cluster).0.list("").await.unwrap().resources;
-    let closed: Vec<_> = listed.iter().map(|it| (it.resource.as_str(), it.quarantined)).collect();
+    let closed: Vec<_> = listed.iter().map(|it| (it.resource.as_str(), it.in_lock_delay)).collect();
     let names = ["b", "c", "elect", "lock", "lock --seats=1", "lock --shared", "once"];
     assert_eq!(closed, names.map(|name| (name, 1)));
 }
 
 #[tokio::test]
-async fn killed_children_leave_a_quarantine_and_only_an_operator_ends_it_early() {
+async fn killed_children_leave_a_lock_delay_and_only_an_operator_ends_it_early() {
     let cluster = Cluster::start(1).await;
     let script = r#"
         for job in 'exit 137' 'sleep 600 & exit 0'; do
-            leasehold lock a --quarantine 1h -- sh -c "$job" || true
+            leasehold lock a --lock-delay 1h -- sh -c "$job" || true
             token=$(leasehold get a | cut -f2)
             leasehold release a --token $token --work-stopped
             leasehold force-release a --token $token --reason test || echo $?
@@ -317,10 +317,10 @@ async fn killed_children_leave_a_quarantine_and_only_an_operator_ends_it_early()
 }
 
 #[tokio::test]
-async fn an_operator_who_ends_the_quarantine_of_a_dead_reader_does_not_end_the_live_ones() {
+async fn an_operator_who_ends_the_lock_delay_of_a_dead_reader_does_not_end_the_live_ones() {
     let cluster = Cluster::start(1).await;
     let (client, _) = connect(&cluster);
-    let reader = || client.acquire("file").shared().ttl(HOUR).quarantine(HOUR);
+    let reader = || client.acquire("file").shared().ttl(HOUR).lock_delay(HOUR);
     let (dead, live) = (reader().await.unwrap(), reader().await.unwrap());
     dead.abandon().await.unwrap();
     let token = live.token();
@@ -337,7 +337,7 @@ async fn a_command_that_is_refused_says_what_fits_the_kind_of_its_lease() {
     let (client, _) = connect(&cluster);
     let seat = || client.acquire("pool").seats(3).ttl(HOUR);
     let held = seat().await.unwrap();
-    let closed = seat().quarantine(HOUR).await.unwrap();
+    let closed = seat().lock_delay(HOUR).await.unwrap();
     let (token, closed_token) = (held.token(), closed.token());
     closed.abandon().await.unwrap();
     let _waiting = tokio::spawn(client.acquire("pool").seats(1).wait(HOUR).into_future());

@@ -160,7 +160,7 @@ async fn a_standby_runs_its_command_after_its_own_files_were_replaced_or_deleted
 async fn a_command_that_cannot_start_leaves_its_resource_free() {
     let cluster = Cluster::start(1).await;
     let is_free = async || cluster.cli(&["lock", "r", "true"]).await.status.success();
-    let lock = ["lock", "r", "--ttl", "60s", "--quarantine", "1h", "--wait", "60s", "/no/program"];
+    let lock = ["lock", "r", "--ttl", "60s", "--lock-delay", "1h", "--wait", "60s", "/no/program"];
     assert_eq!(cluster.cli(&lock).await.status.code(), Some(127));
     assert!(is_free().await);
 

@@ -60,7 +60,7 @@ async fn settings_tokens_and_floors_carry_over_also_if_the_tokens_are_ahead_of_t
     run(&cluster, 2, "data adopt another");
     run(&cluster, 0, &format!("data adopt {lost}"));
     assert_store(&cluster, first + 1, &lost).await;
-    let long = acquire(&cluster, "long --ttl 1h --quarantine 10m --holder bob");
+    let long = acquire(&cluster, "long --ttl 1h --lock-delay 10m --holder bob");
     run(&cluster, 0, &format!("data put long key kept --token {long}"));
     run(&cluster, 0, "data backup store.backup");
     let saved = run(&cluster, 0, "cluster backup cluster.backup");

@@ -293,7 +293,7 @@ impl<'a> Trial<'a> {
         let mut command = stage.cluster.program("env");
         // The test program may have inherited ignored signals, and the command would keep ignoring them.
         command.args(["--default-signal", "leasehold", series.verb, &resource, ttl]);
-        command.args(["--wait=1h", "--quarantine=1h", "--timeout=1m", "--holder=command"]);
+        command.args(["--wait=1h", "--lock-delay=1h", "--timeout=1m", "--holder=command"]);
         command.args(["--", "sh", "-c", JOB]).current_dir(stage.cluster.directory());
         command.env("TRAPPED", trapped).env("EXITS_AFTER", exits_after);
         command.env("STATUS", series.status.to_string());
@@ -455,11 +455,11 @@ impl<'a> Trial<'a> {
             self.check(self.count(signal.as_str()) <= most, "the job gets no signal twice");
         }
 
-        let is_closed = self.stage.client.get(&self.resource).await.unwrap().quarantined > 0;
+        let is_closed = self.stage.client.get(&self.resource).await.unwrap().in_lock_delay > 0;
         if has_started && !has_exited || self.pid("stubborn").is_some() {
-            self.check(is_closed, "a killed process leaves a quarantine");
+            self.check(is_closed, "a killed process leaves a lock-delay");
         } else if is_normal && !(series.has_daemon && series.asks_to_end()) {
-            self.check(!is_closed, "a normal exit leaves no quarantine");
+            self.check(!is_closed, "a normal exit leaves no lock-delay");
         }
 
         if series.verb == "once" {

@@ -1,7 +1,7 @@
 //! Checks requests to the lease server.
 
 use leasehold_types::{
-    Acquire, BadField, Caller, FencingToken, Holder, LeaseKind, Note, Quarantine, Renew, RequestId,
+    Acquire, BadField, Caller, FencingToken, Holder, LeaseKind, LockDelay, Note, Renew, RequestId,
     ResourceName, Revision, SEATED_NAME_BYTES_MAX, Terms, WaitLimit, resource_of_seat,
 };
 
@@ -31,14 +31,14 @@ pub fn acquire_from_wire(raw: pb::AcquireRequest, caller: Caller) -> Result<Acqu
         wait,
         kind,
         seats,
-        quarantine,
+        lock_delay,
         note,
     } = raw;
     let wait = match wait {
         None => WaitLimit::NONE,
         Some(raw) => WaitLimit::from_duration(std_from_duration("wait", &raw)?)?,
     };
-    let quarantine = quarantine.map(|raw| std_from_duration("quarantine", &raw)).transpose()?;
+    let lock_delay = lock_delay.map(|raw| std_from_duration("lock_delay", &raw)).transpose()?;
     let kind = kind_from_wire(kind, seats)?;
     Ok(Acquire {
         resource: claimable(&resource, kind)?,
@@ -48,7 +48,7 @@ pub fn acquire_from_wire(raw: pb::AcquireRequest, caller: Caller) -> Result<Acqu
         wait,
         terms: Terms {
             kind,
-            quarantine: quarantine.map_or(Ok(Quarantine::NONE), Quarantine::from_duration)?,
+            lock_delay: lock_delay.map_or(Ok(LockDelay::NONE), LockDelay::from_duration)?,
             note: Note::new(&note)?,
         },
         caller,
@@ -261,7 +261,7 @@ mod tests {
             (pb::AcquireRequest { kind: shared, seats: 2, ..good() }, "seats"),
             (pb::AcquireRequest { kind: seat, ..good() }, "seats"),
             (pb::AcquireRequest { kind: seat, seats: 1_000_001, ..good() }, "seats"),
-            (pb::AcquireRequest { quarantine: duration(86_401, 0), ..good() }, "quarantine"),
+            (pb::AcquireRequest { lock_delay: duration(86_401, 0), ..good() }, "lock_delay"),
             (pb::AcquireRequest { note: "x".repeat(1_025), ..good() }, "note"),
             (pb::AcquireRequest { resource: String::new(), ..good() }, "resource"),
             (pb::AcquireRequest { resource: "x".repeat(257), ..good() }, "resource"),

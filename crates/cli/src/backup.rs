@@ -179,7 +179,7 @@ impl ClusterBackup {
             None => "the backup has no leases".to_owned(),
         };
         let most = self.settings.get("ttl_max").map_or("unknown", String::as_str);
-        format!("{longest}; the setting ttl_max was {most}, and a quarantine adds to a ttl")
+        format!("{longest}; the setting ttl_max was {most}, and a lock-delay adds to a ttl")
     }
 }
 

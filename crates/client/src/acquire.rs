@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use leasehold_types::{
-    Acquire, BadField, Caller, Fault, Holder, LeaseKind, LeaseTtl, Note, Quarantine, Refusal,
+    Acquire, BadField, Caller, Fault, Holder, LeaseKind, LeaseTtl, LockDelay, Note, Refusal,
     RequestId, ResourceName, SeatCount, Terms, WaitLimit,
 };
 use tokio::sync::{mpsc, oneshot};
@@ -33,7 +33,7 @@ pub struct AcquireBuilder<T = String> {
     ttl: Option<Duration>,
     holder: Option<String>,
     kind: Result<LeaseKind, BadField>,
-    quarantine: Duration,
+    lock_delay: Duration,
     note: String,
 }
 
@@ -46,7 +46,7 @@ impl<T> AcquireBuilder<T> {
             ttl: None,
             holder: None,
             kind: Ok(LeaseKind::Exclusive),
-            quarantine: Duration::ZERO,
+            lock_delay: Duration::ZERO,
             note: String::new(),
         }
     }
@@ -88,9 +88,9 @@ impl<T> AcquireBuilder<T> {
     }
 
     /// Keeps the resource or seat closed for this long after the lease has ended: 0 to 24 h. This gives late writes time to
-    /// arrive at data that cannot check tokens. Only [`LeaseGuard::release`] ends a lease without its quarantine.
-    pub fn quarantine(mut self, quarantine: Duration) -> Self {
-        self.quarantine = quarantine;
+    /// arrive at data that cannot check tokens. Only [`LeaseGuard::release`] ends a lease without its lock-delay.
+    pub fn lock_delay(mut self, lock_delay: Duration) -> Self {
+        self.lock_delay = lock_delay;
         self
     }
 
@@ -142,7 +142,7 @@ impl<T> AcquireBuilder<T> {
             wait: WaitLimit::from_duration(wait)?,
             terms: Terms {
                 kind: self.kind.clone()?,
-                quarantine: Quarantine::from_duration(self.quarantine)?,
+                lock_delay: LockDelay::from_duration(self.lock_delay)?,
                 note: Note::new(&self.note)?,
             },
             caller: Caller::NODE,

@@ -67,7 +67,7 @@ impl Deref for LeaseSet {
     }
 }
 
-/// Leases that the application has not got yet. They need no quarantine, because no work has begun.
+/// Leases that the application has not got yet. They need no lock-delay, because no work has begun.
 #[derive(Default)]
 struct UnusedLeases(Vec<LeaseGuard>);
 

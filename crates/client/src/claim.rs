@@ -23,7 +23,7 @@
 //! * The application learns that a lease is lost before the Release is sent. The loss is final, even if the
 //!   cluster still has the lease. The client then releases the lease, so that the next acquire of this
 //!   program need not wait for it to expire.
-//! * Only the application knows whether its work has stopped. So a lease that the client itself gives up keeps its quarantine,
+//! * Only the application knows whether its work has stopped. So a lease that the client itself gives up keeps its lock-delay,
 //!   and one that the application never got has none.
 //! * A refusal is reported only when no earlier attempt can still be granted. So if attempts are unanswered,
 //!   the claim first cancels its request id.

@@ -50,9 +50,9 @@ impl Campaign {
         Self(self.0.holder(holder))
     }
 
-    /// See [`AcquireBuilder::quarantine`].
-    pub fn quarantine(self, quarantine: Duration) -> Self {
-        Self(self.0.quarantine(quarantine))
+    /// See [`AcquireBuilder::lock_delay`].
+    pub fn lock_delay(self, lock_delay: Duration) -> Self {
+        Self(self.0.lock_delay(lock_delay))
     }
 }
 

@@ -24,7 +24,7 @@ pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// Call [`check`](Self::check) before each step that needs the lease. The process can still be paused right
 /// after a check, so also send [`token`](Self::token) with each write, and let the storage refuse old tokens.
 ///
-/// Dropping the guard releases the lease in the background, without blocking. The quarantine of the lease then
+/// Dropping the guard releases the lease in the background, without blocking. The lock-delay of the lease then
 /// applies, because a guard is also dropped when the work panics or is cancelled.
 #[derive(Debug)]
 pub struct LeaseGuard {
@@ -195,8 +195,8 @@ impl LeaseGuard {
     /// Releases the lease and waits for the cluster's answer: `true` if the release ended the lease, `false`
     /// if the lease had already ended.
     ///
-    /// This call says that the work under the lease has stopped, so there is no quarantine. If the lease is already lost, its
-    /// quarantine applies.
+    /// This call says that the work under the lease has stopped, so there is no lock-delay. If the lease is already lost, its
+    /// lock-delay applies.
     ///
     /// From this call on, this process no longer holds the lease, whatever the answer is. If the validity had
     /// run out before, the client is already releasing the lease in the background. Then this call returns
@@ -211,7 +211,7 @@ impl LeaseGuard {
         self.end_and_wait(work_stopped).await
     }
 
-    /// Like [`release`](Self::release), but the quarantine applies. Use it if a request of the work may still be under way.
+    /// Like [`release`](Self::release), but the lock-delay applies. Use it if a request of the work may still be under way.
     ///
     /// # Errors
     /// As for `release`.

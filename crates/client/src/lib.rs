@@ -47,7 +47,7 @@
 //! * An election: [`Client::campaign`] and [`Client::observe`].
 //! * Several resources: [`Client::acquire_all`].
 //! * A job that many hosts start and one completes: [`FencedStore::once`].
-//! * Data that cannot check tokens: [`AcquireBuilder::quarantine`].
+//! * Data that cannot check tokens: [`AcquireBuilder::lock_delay`].
 //!
 //! # States of a lease
 //!

@@ -129,7 +129,7 @@ impl Owners {
 impl Owner {
     fn prove(&self, validity: Validity) -> bool {
         match &self.role {
-            // After a release, the guard's own message says how the claim ends: with or without its quarantine, or not at all.
+            // After a release, the guard's own message says how the claim ends: with or without its lock-delay, or not at all.
             Role::Holding(belief) => {
                 belief.prove(validity)
                     || belief.look() == LeaseState::Lost { reason: LostReason::Released }

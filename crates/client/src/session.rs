@@ -283,7 +283,7 @@ impl Session {
             let (conflict, mut is_stopped) = (self.identity.conflict(), false);
             for (attempt, command) in self.claims.take_messages(before, connection.room()) {
                 let fault = match &command {
-                    // An old node would ignore the terms, and grant a lease without its quarantine.
+                    // An old node would ignore the terms, and grant a lease without its lock-delay.
                     Command::Acquire(it) if !it.terms.are_plain() && !connection.knows_kinds => {
                         Some(Fault::OldMember)
                     }

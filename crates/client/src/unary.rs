@@ -6,7 +6,7 @@ use std::time::Duration;
 use leasehold_api::pb::lease::v1::cluster_service_client::ClusterServiceClient;
 use leasehold_api::{Failure, Problem, answer_from_claim, answer_from_lease, pb::lease::v1 as pb};
 use leasehold_types::{
-    BadField, ClaimAnswer, ClusterId, Fault, FencingToken, Holder, Note, QuarantinedLease, Refusal,
+    BadField, ClaimAnswer, ClusterId, Fault, FencingToken, Holder, LeaseInLockDelay, Note, Refusal,
     RequestId, ResourceName, Revision,
 };
 
@@ -56,12 +56,12 @@ pub struct ResourceStatus {
     pub other_leases: Vec<LeaseStatus>,
     /// The first claims in the queue, at most 100. Empty in a list.
     pub queue: Vec<ClaimAnswer>,
-    /// Number of quarantines that close the resource or one of its seats.
-    pub quarantined: u64,
-    /// The time until the first of these quarantines ends.
-    pub quarantine_ends_in: Option<Duration>,
-    /// The quarantines that end first, at most 100. Empty in a list.
-    pub quarantines: Vec<QuarantinedLease>,
+    /// Number of lock-delays that close the resource or one of its seats.
+    pub in_lock_delay: u64,
+    /// The time until the first of these lock-delays ends.
+    pub lock_delay_ends_in: Option<Duration>,
+    /// The lock-delays that end first, at most 100. Empty in a list.
+    pub lock_delays: Vec<LeaseInLockDelay>,
 }
 
 /// A lease when it was read.
@@ -112,7 +112,7 @@ impl Client {
         answer.results.into_iter().map(renewed_item).collect()
     }
 
-    /// Releases a lease by its token. This never ends a newer lease on the same resource. The quarantine of the lease applies.
+    /// Releases a lease by its token. This never ends a newer lease on the same resource. The lock-delay of the lease applies.
     ///
     /// # Errors
     /// [`Refusal::TokenNotFound`] if the token was never issued, [`Refusal::WrongResource`] if it belongs to
@@ -125,7 +125,7 @@ impl Client {
         self.release_with(resource, token, false).await
     }
 
-    /// Like [`release`](Self::release). With `work_stopped` there is no quarantine.
+    /// Like [`release`](Self::release). With `work_stopped` there is no lock-delay.
     ///
     /// # Errors
     /// As for `release`.
@@ -154,7 +154,7 @@ impl Client {
         self.cancel_with(request, false).await
     }
 
-    /// Like [`cancel`](Self::cancel). With `work_stopped` there is no quarantine.
+    /// Like [`cancel`](Self::cancel). With `work_stopped` there is no lock-delay.
     ///
     /// # Errors
     /// [`RequestError`].
@@ -315,9 +315,9 @@ fn resource_status(state: pb::ResourceState) -> Result<ResourceStatus, BadField>
     let waiting = |claim| {
         answer_from_claim(&pb::Claim { standing: Some(pb::claim::Standing::Waiting(claim)) })
     };
-    let quarantine = |lease: &pb::QuarantinedLease| {
+    let lock_delay = |lease: &pb::LeaseInLockDelay| {
         let ends_in = duration("ends_in", lease.ends_in)?.unwrap_or_default();
-        Ok(QuarantinedLease {
+        Ok(LeaseInLockDelay {
             token: FencingToken::from_wire(lease.token)?,
             holder: Holder::new(&lease.holder)?,
             seat: lease.seat,
@@ -334,8 +334,8 @@ fn resource_status(state: pb::ResourceState) -> Result<ResourceStatus, BadField>
         holders: state.holders.max(state.lease.is_some().into()),
         other_leases: state.other_leases.iter().map(other).collect::<Result<_, BadField>>()?,
         queue: state.queue.into_iter().map(waiting).collect::<Result<_, _>>()?,
-        quarantined: state.quarantined,
-        quarantines: state.quarantines.iter().map(quarantine).collect::<Result<_, BadField>>()?,
-        quarantine_ends_in: duration("quarantine_ends_in", state.quarantine_ends_in)?,
+        in_lock_delay: state.in_lock_delay,
+        lock_delays: state.lock_delays.iter().map(lock_delay).collect::<Result<_, BadField>>()?,
+        lock_delay_ends_in: duration("lock_delay_ends_in", state.lock_delay_ends_in)?,
     })
 }

@@ -34,7 +34,7 @@ pub struct NodeStatus {
     pub request_memory: Duration,
     /// The addresses of all members for clients.
     pub members: Vec<Address>,
-    /// Whether the node is new enough for shared leases, seats, quarantines and notes.
+    /// Whether the node is new enough for shared leases, seats, lock-delays and notes.
     pub knows_kinds: bool,
 }
 
@@ -59,7 +59,7 @@ pub(crate) fn request(attempt: u64, command: Command) -> pb::SessionRequest {
 }
 
 fn acquire_to_wire(acquire: &Acquire) -> pb::AcquireRequest {
-    let Terms { kind, quarantine, note } = &acquire.terms;
+    let Terms { kind, lock_delay, note } = &acquire.terms;
     let (kind, seats) = kind_to_wire(*kind);
     pb::AcquireRequest {
         resource: acquire.resource.to_string(),
@@ -69,7 +69,7 @@ fn acquire_to_wire(acquire: &Acquire) -> pb::AcquireRequest {
         wait: (!acquire.wait.is_none()).then(|| duration_from_ms(acquire.wait.as_ms())),
         kind,
         seats,
-        quarantine: (!quarantine.is_none()).then(|| duration_from_ms(quarantine.as_ms())),
+        lock_delay: (!lock_delay.is_none()).then(|| duration_from_ms(lock_delay.as_ms())),
         note: note.as_str().to_owned(),
     }
 }

@@ -7,7 +7,7 @@ use leasehold_types::{
     ResourceName, Revision, Terms,
 };
 
-/// One client's request for a resource, from the moment it is accepted until it ends, or until its quarantine ends.
+/// One client's request for a resource, from the moment it is accepted until it ends, or until its lock-delay ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Claim {
     pub(crate) resource: ResourceName,
@@ -23,7 +23,7 @@ pub(crate) struct Claim {
     /// The ttl of its lease, within the cluster's limits.
     pub(crate) ttl: LeaseTtl,
     pub(crate) deadline: LeaseTime,
-    /// `None` for an exclusive claim without quarantine and note, as most claims are.
+    /// `None` for an exclusive claim without lock-delay and note, as most claims are.
     pub(crate) extra: Option<Box<Extra>>,
     pub(crate) phase: Phase,
 }
@@ -62,8 +62,8 @@ pub(crate) enum Phase {
         since: LeaseTime,
     },
     /// The lease has ended, and its client cannot use it any more. The resource or seat stays closed.
-    Quarantined {
-        /// The token of the lease, by which an operator names the quarantine.
+    InLockDelay {
+        /// The token of the lease, by which an operator names the lock-delay.
         token: FencingToken,
         /// Lease time at which it opens.
         until: LeaseTime,
@@ -74,7 +74,7 @@ impl Claim {
     pub(crate) fn ttl_now(&self) -> LeaseTtl {
         match self.phase {
             Phase::Waiting { .. } => self.ttl.min(LeaseTtl::WAITING_MAX),
-            Phase::Held { .. } | Phase::Quarantined { .. } => self.ttl,
+            Phase::Held { .. } | Phase::InLockDelay { .. } => self.ttl,
         }
     }
 
@@ -84,7 +84,7 @@ impl Claim {
         match self.phase {
             Phase::Waiting { until, .. } => until.min(self.deadline),
             Phase::Held { .. } => self.deadline,
-            Phase::Quarantined { until, .. } => until,
+            Phase::InLockDelay { until, .. } => until,
         }
     }
 
@@ -99,17 +99,17 @@ impl Claim {
 
     pub(crate) fn token(&self) -> Option<FencingToken> {
         match self.phase {
-            Phase::Waiting { .. } | Phase::Quarantined { .. } => None,
+            Phase::Waiting { .. } | Phase::InLockDelay { .. } => None,
             Phase::Held { token, .. } => Some(token),
         }
     }
 
-    pub(crate) fn is_quarantined(&self) -> bool {
-        matches!(self.phase, Phase::Quarantined { .. })
+    pub(crate) fn is_in_lock_delay(&self) -> bool {
+        matches!(self.phase, Phase::InLockDelay { .. })
     }
 
-    pub(crate) fn quarantined_token(&self) -> Option<FencingToken> {
-        if let Phase::Quarantined { token, .. } = self.phase { Some(token) } else { None }
+    pub(crate) fn lock_delay_token(&self) -> Option<FencingToken> {
+        if let Phase::InLockDelay { token, .. } = self.phase { Some(token) } else { None }
     }
 
     pub(crate) fn kind(&self) -> LeaseKind {
@@ -120,8 +120,8 @@ impl Claim {
         self.extra.as_ref()?.seat
     }
 
-    pub(crate) fn quarantine_ms(&self) -> u64 {
-        self.extra.as_ref().map_or(0, |extra| extra.terms.quarantine.as_ms())
+    pub(crate) fn lock_delay_ms(&self) -> u64 {
+        self.extra.as_ref().map_or(0, |extra| extra.terms.lock_delay.as_ms())
     }
 
     pub(crate) fn note(&self) -> Note {

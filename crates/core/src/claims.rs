@@ -153,7 +153,7 @@ impl Claims {
         place.expect("a waiting claim is in its resource's queue")
     }
 
-    /// Adds a claim: as a lease of its resource, at the end of the queue, or in quarantine.
+    /// Adds a claim: as a lease of its resource, at the end of the queue, or in lock-delay.
     pub(crate) fn insert(&mut self, mut claim: Claim) -> Slot {
         let entry = self.by_resource.entry(claim.resource);
         claim.resource = entry.key().clone();
@@ -166,7 +166,7 @@ impl Claims {
             self.note_bytes_by_caller.add_many(claim.caller, bytes);
         }
         let (request, age, token, due) = (claim.request, claim.age, claim.token(), claim.due());
-        let is_live = !claim.is_quarantined();
+        let is_live = !claim.is_in_lock_delay();
         let slot = self.slab.insert(claim);
         let resource = entry.or_default();
         let claim = self.slab.get(slot);

@@ -26,8 +26,8 @@ pub enum Command {
         /// The caller that releases. It must be the lease's owner, because tokens are public. `None`: an operator ends the
         /// lease of any owner, or the shared leases with this token. A large group needs `ReleaseRest`, too.
         caller: Option<Caller>,
-        /// Whether the caller says that its work under the lease has stopped. Then there is no quarantine. If an operator says
-        /// so, quarantines with this token end, too.
+        /// Whether the caller says that its work under the lease has stopped. Then there is no lock-delay. If an operator says
+        /// so, lock-delays with this token end, too.
         work_stopped: bool,
     },
     /// Continues an operator's `Release` after [`Answer::ReleasedPart`].

@@ -17,7 +17,7 @@ use crate::{
 
 /// Most bytes that the notes of all claims may have together. One caller may have half of them.
 pub(crate) const NOTE_BYTES_MAX: u64 = 64 << 20;
-/// Most leases, and most quarantines, that one forced release ends. A million at once would stall the leader.
+/// Most leases, and most lock-delays, that one forced release ends. A million at once would stall the leader.
 const FORCED_ENDS_MAX: usize = 4_096;
 
 impl LeaseState {
@@ -78,12 +78,12 @@ impl LeaseState {
                 };
                 Refusal::Held { resource: name, by }
             }
-            Phase::Quarantined { .. } | Phase::Waiting { .. } => {
-                // A seat opens with the first quarantine that ends, but a writer waits for those of all readers.
-                let last = resource.quarantined().next_back().filter(|_| !claim.kind().is_seat());
+            Phase::InLockDelay { .. } | Phase::Waiting { .. } => {
+                // A seat opens with the first lock-delay that ends, but a writer waits for those of all readers.
+                let last = resource.in_lock_delay().next_back().filter(|_| !claim.kind().is_seat());
                 let remaining_ms =
                     self.claims.get(last.unwrap_or(oldest)).due().since_ms(self.counters.now);
-                Refusal::InQuarantine { resource: name, remaining_ms }
+                Refusal::InLockDelay { resource: name, remaining_ms }
             }
         }
     }
@@ -98,7 +98,7 @@ impl LeaseState {
             ("holder", claim.holder != acquire.holder),
             ("ttl", claim.ttl_asked != acquire.ttl),
             ("kind", claim.kind() != acquire.terms.kind),
-            ("quarantine", claim.quarantine_ms() != acquire.terms.quarantine.as_ms()),
+            ("lock_delay", claim.lock_delay_ms() != acquire.terms.lock_delay.as_ms()),
         ];
         if let Some((field, _)) = differs.into_iter().find(|(_, differs)| *differs) {
             return Err(Refusal::RequestReused { field: field.into() });
@@ -301,7 +301,7 @@ impl LeaseState {
         Ok(Answer::Released { was_held: true })
     }
 
-    /// Ends leases and quarantines with this token, because an operator knows that their work has stopped.
+    /// Ends leases and lock-delays with this token, because an operator knows that their work has stopped.
     #[cold]
     pub(crate) fn force_open(
         &mut self,
@@ -312,7 +312,7 @@ impl LeaseState {
         let up_to = self.counters.revision;
         Ok(match self.release(resource, token, None, true, events)? {
             Answer::Released { was_held } => {
-                self.end_quarantines(resource, token, up_to, was_held, events)
+                self.end_lock_delays(resource, token, up_to, was_held, events)
             }
             part => part,
         })
@@ -330,7 +330,7 @@ impl LeaseState {
     ) -> Answer {
         match self.end_leases(token, work_stopped, up_to, events) {
             Answer::Released { was_held } if work_stopped => {
-                self.end_quarantines(resource, token, up_to, was_held, events)
+                self.end_lock_delays(resource, token, up_to, was_held, events)
             }
             answer => answer,
         }
@@ -361,8 +361,8 @@ impl LeaseState {
         Answer::Released { was_held: ends > 0 }
     }
 
-    /// Ends quarantines with this token, but none that began after `up_to`. `was_held`: this command has ended a lease.
-    fn end_quarantines(
+    /// Ends lock-delays with this token, but none that began after `up_to`. `was_held`: this command has ended a lease.
+    fn end_lock_delays(
         &mut self,
         resource: &ResourceName,
         token: FencingToken,
@@ -371,9 +371,9 @@ impl LeaseState {
         events: &mut Vec<Event>,
     ) -> Answer {
         let is_meant =
-            |claim: &Claim| claim.quarantined_token() == Some(token) && claim.age <= up_to;
+            |claim: &Claim| claim.lock_delay_token() == Some(token) && claim.age <= up_to;
         let all =
-            self.claims.resource(resource.as_str()).into_iter().flat_map(Resource::quarantined);
+            self.claims.resource(resource.as_str()).into_iter().flat_map(Resource::in_lock_delay);
         let slots: Vec<Slot> =
             all.filter(|slot| is_meant(self.claims.get(*slot))).take(FORCED_ENDS_MAX).collect();
         if slots.is_empty() {
@@ -441,7 +441,7 @@ impl LeaseState {
         let standing = match claim.phase {
             Phase::Waiting { .. } => Standing::Waiting { place: self.claims.place(claim) },
             Phase::Held { token, .. } => Standing::Held { token },
-            Phase::Quarantined { .. } => unreachable!("no client knows a claim in quarantine"),
+            Phase::InLockDelay { .. } => unreachable!("no client knows a claim in lock-delay"),
         };
         ClaimAnswer {
             resource: claim.resource.clone(),

@@ -43,7 +43,7 @@ impl LeaseState {
     }
 
     fn live(&self) -> impl Iterator<Item = &Claim> {
-        self.claims.iter().map(|(_, claim)| claim).filter(|claim| !claim.is_quarantined())
+        self.claims.iter().map(|(_, claim)| claim).filter(|claim| !claim.is_in_lock_delay())
     }
 
     /// Checks that no claim is overdue, except those that the per-entry limit left to the next entry. Also
@@ -61,7 +61,7 @@ impl LeaseState {
                 Phase::Waiting { since, .. } | Phase::Held { since, .. } => {
                     since <= now && claim.deadline.since_ms(now) <= ttl_ms
                 }
-                Phase::Quarantined { until, .. } => until.since_ms(now) <= claim.quarantine_ms(),
+                Phase::InLockDelay { until, .. } => until.since_ms(now) <= claim.lock_delay_ms(),
             };
             ends_later && ends_in_time
         };
@@ -108,17 +108,17 @@ impl LeaseState {
                 })
         };
         let by_request = self.claims.with_request(&claim.request) == Some(slot);
-        by_request != claim.is_quarantined() && claim.token().is_none_or(by_token)
+        by_request != claim.is_in_lock_delay() && claim.token().is_none_or(by_token)
     }
 
     fn mirrors(&self, name: &ResourceName, resource: &Resource) -> bool {
         let get = |slot| self.claims.get(slot);
         let callers = resource.waiters().map(|(_, slot)| get(slot).caller);
-        let seats = resource.leases().chain(resource.quarantined());
+        let seats = resource.leases().chain(resource.in_lock_delay());
         resource.leases().all(|slot| get(slot).token().is_some() && get(slot).resource == *name)
             && resource
-                .quarantined()
-                .all(|slot| get(slot).is_quarantined() && get(slot).resource == *name)
+                .in_lock_delay()
+                .all(|slot| get(slot).is_in_lock_delay() && get(slot).resource == *name)
             && resource.seats(seats.filter_map(|slot| get(slot).seat()))
             && resource.tallies(callers)
             && resource.waiters().all(|(age, slot)| {
@@ -150,11 +150,11 @@ impl LeaseState {
     }
 
     /// An exclusive lease is alone, shared ones have the same token, and seats have different numbers below their limit.
-    /// A quarantined claim excludes as much as its lease did.
+    /// A claim in its lock-delay excludes as much as its lease did.
     fn nothing_is_held_twice(&self) -> bool {
         self.claims.by_resource.values().all(|resource| {
             let taken = || {
-                let slots = resource.leases().chain(resource.quarantined());
+                let slots = resource.leases().chain(resource.in_lock_delay());
                 slots.map(|slot| self.claims.get(slot))
             };
             let mut seats: Vec<u32> = taken().filter_map(Claim::seat).collect();

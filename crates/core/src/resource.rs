@@ -1,4 +1,4 @@
-//! The live claims of one resource: who holds it, who waits for it, and what is in quarantine.
+//! The live claims of one resource: who holds it, who waits for it, and what is in lock-delay.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -11,7 +11,7 @@ use crate::index::{Queue, Seats, Slot, Tally};
 /// A resource with live claims. An idle resource has no entry and costs nothing.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Resource {
-    /// The oldest lease. `None` if the resource is only in quarantine, and, within one `apply`, between the end of a lease
+    /// The oldest lease. `None` if the resource is only in lock-delay, and, within one `apply`, between the end of a lease
     /// and the next grant.
     pub(crate) lease: Option<Slot>,
     /// Boxed, because most resources have one exclusive lease and no waiters.
@@ -32,8 +32,8 @@ struct Company {
     /// The leases beside the oldest one, by age.
     leases: BTreeMap<Revision, Slot>,
     /// By the time at which they end, then by age.
-    quarantined: BTreeMap<(LeaseTime, Revision), Slot>,
-    /// The seats of the leases and of the quarantined claims.
+    in_lock_delay: BTreeMap<(LeaseTime, Revision), Slot>,
+    /// The seats of the leases and of the claims in their lock-delay.
     seats: Seats,
 }
 
@@ -73,19 +73,19 @@ impl Resource {
         usize::from(self.lease.is_some()) + self.company().map_or(0, |company| company.leases.len())
     }
 
-    /// The claims in quarantine, in the order in which they end.
-    pub(crate) fn quarantined(&self) -> impl DoubleEndedIterator<Item = Slot> {
-        self.company().into_iter().flat_map(|company| company.quarantined.values().copied())
+    /// The claims in lock-delay, in the order in which they end.
+    pub(crate) fn in_lock_delay(&self) -> impl DoubleEndedIterator<Item = Slot> {
+        self.company().into_iter().flat_map(|company| company.in_lock_delay.values().copied())
     }
 
-    /// Number of leases and quarantined claims.
+    /// Number of leases and of claims in their lock-delay.
     pub(crate) fn taken(&self) -> usize {
-        self.leases_len() + self.company().map_or(0, |company| company.quarantined.len())
+        self.leases_len() + self.company().map_or(0, |company| company.in_lock_delay.len())
     }
 
-    /// The oldest lease, or else the quarantine that ends first.
+    /// The oldest lease, or else the lock-delay that ends first.
     pub(crate) fn oldest(&self) -> Option<Slot> {
-        self.lease.or_else(|| self.quarantined().next())
+        self.lease.or_else(|| self.in_lock_delay().next())
     }
 
     /// Whether an exclusive lease shuts out everybody else.
@@ -133,8 +133,8 @@ impl Resource {
                 self.company_for(claim);
                 self.lease = Some(slot);
             }
-            Phase::Quarantined { .. } => {
-                self.company_for(claim).quarantined.insert((claim.due(), age), slot);
+            Phase::InLockDelay { .. } => {
+                self.company_for(claim).in_lock_delay.insert((claim.due(), age), slot);
             }
         }
     }
@@ -160,15 +160,15 @@ impl Resource {
         };
         if self.lease == Some(slot) {
             self.lease = company.leases.pop_first().map(|(_, next)| next);
-        } else if claim.is_quarantined() {
-            company.quarantined.remove(&(claim.due(), claim.age));
+        } else if claim.is_in_lock_delay() {
+            company.in_lock_delay.remove(&(claim.due(), claim.age));
         } else {
             company.leases.remove(&claim.age);
         }
         if let Some(seat) = claim.seat() {
             company.seats.free(seat);
         }
-        if self.lease.is_none() && company.quarantined.is_empty() {
+        if self.lease.is_none() && company.in_lock_delay.is_empty() {
             self.shrink(|more| more.company = None);
         }
     }

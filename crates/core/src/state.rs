@@ -140,7 +140,7 @@ impl LeaseState {
 
     /// Whether a counter could overflow if this many commands are applied at `at`. Every command takes a
     /// revision. Every claim, live or new, takes at most one token and three revisions: for its grant, for
-    /// its end and for the end of its quarantine. One batch has at most two of them.
+    /// its end and for the end of its lock-delay. One batch has at most two of them.
     fn is_exhausted_by(&self, at: LeaseTime, commands: usize) -> bool {
         let (commands, claims) = (commands as u64, (self.claims.len() + commands) as u64);
         let Counters { revision, next_token, .. } = self.counters;
@@ -256,7 +256,7 @@ impl LeaseState {
 
     fn end_as_due(&mut self, slot: Slot, events: &mut Vec<Event>) -> Removed {
         let claim = self.claims.get(slot);
-        if claim.is_quarantined() {
+        if claim.is_in_lock_delay() {
             self.next_revision();
             return self.claims.remove(slot);
         }
@@ -264,7 +264,7 @@ impl LeaseState {
         self.end(slot, why, false, events)
     }
 
-    /// Ends a claim. If it was a lease, its quarantine begins, unless its holder says that its work has stopped.
+    /// Ends a claim. If it was a lease, its lock-delay begins, unless its holder says that its work has stopped.
     pub(crate) fn end(
         &mut self,
         slot: Slot,
@@ -277,14 +277,14 @@ impl LeaseState {
         self.remember(claim.request, why, claim.caller, true);
         let revision = self.next_revision();
         events.push(self.event(revision, claim, EventKind::Ended { token: claim.token(), why }));
-        let quarantine_ms = claim.quarantine_ms();
-        if quarantine_ms > 0
+        let lock_delay_ms = claim.lock_delay_ms();
+        if lock_delay_ms > 0
             && !work_stopped
             && let Some(token) = claim.token()
         {
-            let until = self.counters.now.plus_ms(quarantine_ms);
+            let until = self.counters.now.plus_ms(lock_delay_ms);
             // Its age is new, because its due time may be earlier than that of the lease.
-            let phase = Phase::Quarantined { token, until };
+            let phase = Phase::InLockDelay { token, until };
             self.claims.insert(Claim { age: revision, phase, ..claim.clone() }.without_note());
         }
         removed

@@ -31,7 +31,7 @@ pub struct LongLease {
     pub resource: ResourceName,
     /// Who holds it, or waits for it.
     pub holder: Holder,
-    /// The ttl of its lease plus its quarantine, in ms.
+    /// The ttl of its lease plus its lock-delay, in ms.
     pub lasts_ms: u64,
 }
 
@@ -40,7 +40,7 @@ impl FrozenState {
     pub fn summary(&self, longest_max: usize) -> Summary {
         let mut longest = BTreeMap::new();
         for (_, claim) in self.claims.iter() {
-            longest.insert((Reverse(claim.ttl.as_ms() + claim.quarantine_ms()), claim.age), claim);
+            longest.insert((Reverse(claim.ttl.as_ms() + claim.lock_delay_ms()), claim.age), claim);
             if longest.len() > longest_max {
                 longest.pop_last();
             }

@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 use core::ops::Bound;
 
-use leasehold_types::{FencingToken, LeaseTime, Note, QuarantinedLease, ResourceName, Revision};
+use leasehold_types::{FencingToken, LeaseInLockDelay, LeaseTime, Note, ResourceName, Revision};
 
 use crate::claim::Phase;
 use crate::index::Slot;
@@ -15,14 +15,14 @@ use crate::{ClaimAnswer, DataVersion, LeaseState, Settings};
 pub struct ResourceView {
     /// The resource.
     pub resource: ResourceName,
-    /// The oldest lease. `None` if nobody holds the resource, because it is in quarantine.
+    /// The oldest lease. `None` if nobody holds the resource, because it is in lock-delay.
     pub lease: Option<LeaseView>,
     /// Number of leases.
     pub holders: u64,
-    /// Number of quarantines that still close the resource or a seat.
-    pub quarantined: u64,
-    /// Milliseconds of lease time until the first of these quarantines ends.
-    pub quarantine_ends_in_ms: Option<u64>,
+    /// Number of lock-delays that still close the resource or a seat.
+    pub in_lock_delay: u64,
+    /// Milliseconds of lease time until the first of these lock-delays ends.
+    pub lock_delay_ends_in_ms: Option<u64>,
     /// Number of claims that wait for it.
     pub queue_length: u64,
 }
@@ -45,8 +45,8 @@ pub struct Crowd {
     pub others: Vec<LeaseView>,
     /// The waiting claims, in order of the queue.
     pub waiting: Vec<ClaimAnswer>,
-    /// The quarantines, in the order in which they end.
-    pub quarantines: Vec<QuarantinedLease>,
+    /// The lock-delays, in the order in which they end.
+    pub lock_delays: Vec<LeaseInLockDelay>,
 }
 
 impl LeaseState {
@@ -128,23 +128,23 @@ impl LeaseState {
         Some(self.view(name, resource))
     }
 
-    /// The other holders of a resource, its queue and its quarantines: at most `limit` of each.
+    /// The other holders of a resource, its queue and its lock-delays: at most `limit` of each.
     pub fn crowd(&self, resource: &str, limit: usize) -> Crowd {
         let Some(resource) = self.claims.resource(resource) else { return Crowd::default() };
         let others = resource.leases().skip(1).take(limit);
-        let quarantine = |slot| {
+        let lock_delay = |slot| {
             let claim = self.claims.get(slot);
             let (holder, ends_in_ms) =
                 (claim.holder.clone(), claim.due().since_ms(self.counters.now));
-            Some(QuarantinedLease {
-                token: claim.quarantined_token()?,
+            Some(LeaseInLockDelay {
+                token: claim.lock_delay_token()?,
                 holder,
                 seat: claim.seat(),
                 ends_in_ms,
             })
         };
         Crowd {
-            quarantines: resource.quarantined().take(limit).filter_map(quarantine).collect(),
+            lock_delays: resource.in_lock_delay().take(limit).filter_map(lock_delay).collect(),
             others: others.filter_map(|slot| self.lease(slot)).collect(),
             waiting: resource.waiters().take(limit).map(|(_, slot)| self.answer(slot)).collect(),
         }
@@ -163,14 +163,14 @@ impl LeaseState {
     }
 
     fn view(&self, name: &ResourceName, resource: &Resource) -> ResourceView {
-        let quarantine = resource.quarantined().next();
+        let lock_delay = resource.in_lock_delay().next();
         let ends_in_ms = |slot| self.claims.get(slot).due().since_ms(self.counters.now);
         ResourceView {
             resource: name.clone(),
             lease: resource.lease.and_then(|slot| self.lease(slot)),
             holders: resource.leases_len() as u64,
-            quarantined: (resource.taken() - resource.leases_len()) as u64,
-            quarantine_ends_in_ms: quarantine.map(ends_in_ms),
+            in_lock_delay: (resource.taken() - resource.leases_len()) as u64,
+            lock_delay_ends_in_ms: lock_delay.map(ends_in_ms),
             queue_length: resource.waiting() as u64,
         }
     }

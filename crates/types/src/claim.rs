@@ -23,7 +23,7 @@ pub struct Acquire {
     pub ttl: LeaseTtl,
     /// How long to wait in the queue if the resource is taken.
     pub wait: WaitLimit,
-    /// The kind of the lease, its quarantine and its note.
+    /// The kind of the lease, its lock-delay and its note.
     pub terms: Terms,
     /// The owner of the claim, whose limits it counts against. The receiving server sets it; clients leave it at
     /// [`Caller::NODE`].

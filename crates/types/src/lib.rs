@@ -38,7 +38,7 @@ pub use names::{
     Note, RESOURCE_NAME_BYTES_MAX, RequestId, ResourceName, SEATED_NAME_BYTES_MAX,
     resource_of_seat,
 };
-pub use numbers::{FencingToken, LeaseTime, LeaseTtl, Quarantine, Revision, WaitLimit};
+pub use numbers::{FencingToken, LeaseTime, LeaseTtl, LockDelay, Revision, WaitLimit};
 pub use other_refusals::{AccessRefusal, MembersRefusal, StoreRefusal, WatchRefusal};
 pub use refusal::{EndReason, HeldBy, Refusal};
 pub use store_requests::{
@@ -46,5 +46,5 @@ pub use store_requests::{
     MutationKind, PAGE_BYTES_MAX, VALUE_BYTES_MAX, WRITE_BYTES_MAX,
 };
 pub use table::{Codes, Facts, FindFact, GrpcStatus, exit_code};
-pub use terms::{LeaseKind, QuarantinedLease, SeatCount, Terms};
+pub use terms::{LeaseInLockDelay, LeaseKind, SeatCount, Terms};
 pub use text::{check_text, from_hex};

@@ -197,8 +197,8 @@ up_to_a_day! {
     /// How long a resource or seat stays closed after its lease: 0 to 24 h of lease time. It does not if the holder
     /// releases the lease and says that its work has stopped.
     ///
-    /// It protects data that cannot check tokens. Chubby calls it lock-delay (Burrows, OSDI 2006, section 2.4).
-    Quarantine, "quarantine", "0 (no quarantine) to 24 h", none:
+    /// It protects data that cannot check tokens. The name is from Chubby (Burrows, OSDI 2006, section 2.4).
+    LockDelay, "lock_delay", "0 (no lock-delay) to 24 h", none:
     /// The resource is free as soon as its lease has ended.
 }
 

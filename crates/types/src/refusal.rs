@@ -47,14 +47,14 @@ table! {
             /// Whether the existing claims are for seats.
             has_seats: bool,
         } => "KIND_MISMATCH", FailedPrecondition, OTHER, NOT_APPLIED, NEVER;
-        /// The lease has ended, but its holder may still work, so the resource stays closed for its quarantine.
-        #[error("{resource} is in quarantine for another {} s, because the work of its last holder may go on; wait for it", .remaining_ms.div_ceil(1_000))]
-        InQuarantine {
+        /// The lease has ended, but its holder may still work, so the resource stays closed for its lock-delay.
+        #[error("{resource} is in lock-delay for another {} s, because the work of its last holder may go on; wait for it", .remaining_ms.div_ceil(1_000))]
+        InLockDelay {
             /// The resource asked for.
             resource: ResourceName,
             /// Milliseconds of lease time left.
             remaining_ms: u64,
-        } => "IN_QUARANTINE", Aborted, NOT_ACQUIRED, NOT_APPLIED, Some(*remaining_ms);
+        } => "IN_LOCK_DELAY", Aborted, NOT_ACQUIRED, NOT_APPLIED, Some(*remaining_ms);
         /// The requested ttl is longer than the cluster's setting `ttl_max`.
         #[error("a ttl of {:?} is too long: this cluster allows at most {:?}; ask for a shorter ttl and renew the lease, or raise the setting `ttl_max`", Duration::from_millis(*.ttl_ms), Duration::from_millis(*.ttl_max_ms))]
         TtlTooLong {
@@ -73,7 +73,7 @@ table! {
             /// Why it ended.
             why: EndReason,
         } => "ENDED", FailedPrecondition, LEASE_LOST, NOT_APPLIED, NEVER;
-        /// The request id belongs to a claim with another resource, holder, ttl, kind or quarantine.
+        /// The request id belongs to a claim with another resource, holder, ttl, kind or lock-delay.
         #[error("this request id belongs to a claim with another {field}; use a new request id")]
         RequestReused {
             /// The first field that differs.

@@ -1,10 +1,10 @@
-//! What a claim asks for beside its resource: who else may hold it, its quarantine, and a note.
+//! What a claim asks for beside its resource: who else may hold it, its lock-delay, and a note.
 
 use alloc::format;
 use core::fmt;
 use core::num::NonZeroU32;
 
-use crate::{BadField, FencingToken, Holder, Note, Quarantine};
+use crate::{BadField, FencingToken, Holder, LockDelay, Note};
 
 /// Who may hold a resource at the same time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -77,13 +77,13 @@ impl fmt::Display for SeatCount {
     }
 }
 
-/// What a claim asks for beside its resource. The default is an exclusive lease without quarantine and note.
+/// What a claim asks for beside its resource. The default is an exclusive lease without lock-delay and note.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Terms {
     /// Who else may hold the resource.
     pub kind: LeaseKind,
     /// How long the resource or seat stays closed after the lease.
-    pub quarantine: Quarantine,
+    pub lock_delay: LockDelay,
     /// The first note. Its owner can replace it.
     pub note: Note,
 }
@@ -91,19 +91,19 @@ pub struct Terms {
 impl Terms {
     /// Whether these are the default terms.
     pub fn are_plain(&self) -> bool {
-        self.kind == LeaseKind::Exclusive && self.quarantine.is_none() && self.note.is_empty()
+        self.kind == LeaseKind::Exclusive && self.lock_delay.is_none() && self.note.is_empty()
     }
 }
 
-/// A lease that has ended, and whose quarantine still closes its resource or seat.
+/// A lease that has ended, and whose lock-delay still closes its resource or seat.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct QuarantinedLease {
+pub struct LeaseInLockDelay {
     /// The token that the lease had.
     pub token: FencingToken,
     /// Its holder, whose work may go on.
     pub holder: Holder,
     /// Its seat, if it had one.
     pub seat: Option<u32>,
-    /// Milliseconds of lease time until the quarantine ends.
+    /// Milliseconds of lease time until the lock-delay ends.
     pub ends_in_ms: u64,
 }

@@ -23,7 +23,7 @@ pub(crate) fn judge(rig: &mut Rig, totals: &[Total]) -> Outcome<()> {
         if let Record::Belief(belief) = record {
             rig.tally.add("shared leases", belief.terms.shared.into());
             rig.tally.add("seats", belief.terms.seat.is_some().into());
-            rig.tally.add("quarantines", (belief.terms.quarantine_ms > 0).into());
+            rig.tally.add("lock_delays", (belief.terms.lock_delay_ms > 0).into());
         }
     }
     let increments: Vec<Increment> = records.iter().filter_map(increment).cloned().collect();

@@ -5,7 +5,7 @@
 use arbitrary::{Arbitrary, Unstructured};
 use leasehold_core::{Acquire, Batch, Command, DataVersion, LeaseState, Renew, Settings};
 use leasehold_types::{
-    Caller, FencingToken, Holder, LeaseKind, LeaseTime, LeaseTtl, Quarantine, RequestId,
+    Caller, FencingToken, Holder, LeaseKind, LeaseTime, LeaseTtl, LockDelay, RequestId,
     ResourceName, SeatCount, Terms, WaitLimit,
 };
 
@@ -175,8 +175,8 @@ fn terms(number: u8) -> Terms {
         3..5 => LeaseKind::Shared,
         more => LeaseKind::Seat { of: SeatCount::new((more - 4).into()).expect("a count") },
     };
-    let quarantine = Quarantine::from_ms(u64::from(number / 32) * 700).expect("a quarantine");
-    Terms { kind, quarantine, ..Terms::default() }
+    let lock_delay = LockDelay::from_ms(u64::from(number / 32) * 700).expect("a lock-delay");
+    Terms { kind, lock_delay, ..Terms::default() }
 }
 
 fn name(number: u8) -> ResourceName {

@@ -84,7 +84,7 @@ pub(crate) fn wrong_in_acquire(raw: &pb::AcquireRequest) -> Vec<String> {
         ("resource", is_text(&raw.resource, 1, if is_seat { 200 } else { 256 }) && !names_a_seat),
         ("kind", (0..=3).contains(&raw.kind)),
         ("seats", is_seat == (raw.seats > 0) && raw.seats <= 1_000_000),
-        ("quarantine", is_wait(raw.quarantine.as_ref())),
+        ("lock_delay", is_wait(raw.lock_delay.as_ref())),
         ("note", is_text(&raw.note, 0, 1_024)),
         ("holder", is_text(&raw.holder, 0, 256)),
         ("request_id", raw.request_id.len() == 16),

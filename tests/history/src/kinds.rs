@@ -1,4 +1,4 @@
-//! S2, S3 and S4 for resources with shared leases, seats or quarantines.
+//! S2, S3 and S4 for resources with shared leases, seats or lock-delays.
 //!
 //! The files `s03`, `s04` and `s09` assume that each lease ends before the next one begins. So they get only the other resources.
 //! The checks here compare each lease with those beside it, which takes O(n k) for n lines and k leases at a time.
@@ -119,7 +119,7 @@ fn answers_that_differ_from_events(history: &History) -> Vec<Violation> {
         let (request, claim) = (call.request_id.as_str(), call.outcome.ok()?);
         let (event, granted) = *grants.get(&(request, claim.token?))?;
         let answered =
-            Terms { seat: claim.seat, quarantine_ms: granted.quarantine_ms, ..call.terms };
+            Terms { seat: claim.seat, lock_delay_ms: granted.lock_delay_ms, ..call.terms };
         (answered != granted).then(|| {
             let story =
                 format!("request {request} was answered as {answered:?}, but is {granted:?}");
@@ -163,7 +163,7 @@ fn out_of_order(last: Option<(usize, Lease)>, (line, lease): (usize, Lease)) -> 
 fn compare_beliefs(mut beliefs: Vec<(usize, &Belief)>, violations: &mut Vec<Violation>) {
     beliefs.sort_by_key(|(_, belief)| belief.from_ns);
     let lease = |belief: &Belief| Lease { token: belief.token, terms: belief.terms };
-    // The beliefs that last, or whose quarantine does.
+    // The beliefs that last, or whose lock-delay does.
     let mut open: Vec<(usize, &Belief)> = Vec::new();
     let mut last_of_seat = BTreeMap::new();
     for (line, belief) in beliefs {
@@ -172,12 +172,12 @@ fn compare_beliefs(mut beliefs: Vec<(usize, &Belief)>, violations: &mut Vec<Viol
             violations.push(Violation::new(Property::S4Beliefs, lines, story));
         };
         open.retain(|(_, old)| {
-            belief.from_ns < old.until_ns.saturating_add(surely_valid_ns(old.terms.quarantine_ms))
+            belief.from_ns < old.until_ns.saturating_add(surely_valid_ns(old.terms.lock_delay_ms))
         });
         for (earlier, old) in &open {
             let is_over = old.until_ns <= belief.from_ns;
             if old.terms.excludes(&belief.terms) {
-                let what = if is_over { "quarantine" } else { "lease" };
+                let what = if is_over { "lock-delay" } else { "lease" };
                 report(&[*earlier, line], &format!("the {what} of {} excludes that", old.client));
             } else if !is_over && belief.terms.shared && old.token != belief.token {
                 report(&[*earlier, line], "another reader had another token");
@@ -278,8 +278,8 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_within_a_quarantine_is_found() {
-        let story = |at| [belief(0, "1", r#"{"quarantine_ms":100}"#), belief(at, "2", WRITER)];
+    fn a_lease_within_a_lock_delay_is_found() {
+        let story = |at| [belief(0, "1", r#"{"lock_delay_ms":100}"#), belief(at, "2", WRITER)];
         assert_eq!(broken(&story(110)), []);
         assert_eq!(broken(&story(100)), [S4Beliefs]);
     }

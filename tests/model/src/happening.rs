@@ -67,7 +67,7 @@ happenings! {
     ReaderJoined = "a reader joins other readers",
     SecondSeat = "a seat is granted beside another",
     KindRefused = "seats and other claims are kept apart",
-    QuarantineOpened = "the end of a quarantine lets a waiting claim in",
+    LockDelayOpened = "the end of a lock-delay lets a waiting claim in",
 }
 
 /// A set of events.

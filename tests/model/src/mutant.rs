@@ -112,9 +112,9 @@ pub enum Mutant {
     /// A reader joins other readers although a writer waits.
     ReadersOvertake,
     /// The release of a lost lease says that the work has stopped.
-    LossSkipsQuarantine,
-    /// A quarantine applies although the work has stopped.
-    EveryEndQuarantines,
+    LossSkipsLockDelay,
+    /// A lock-delay applies although the work has stopped.
+    EveryEndHasLockDelay,
     /// Each reader has a token of its own.
     TokenForEachReader,
     /// All seats are fenced under the name of their resource.

@@ -10,7 +10,7 @@ pub struct ForceReleaseRequest {
     /// Why the lease is ended. It stands in the node's log. 1 to 256 bytes.
     #[prost(string, tag = "3")]
     pub reason: ::prost::alloc::string::String,
-    /// Whether the work under the lease has stopped for sure. Then there is no quarantine, and one that has begun ends.
+    /// Whether the work under the lease has stopped for sure. Then there is no lock-delay, and one that has begun ends.
     /// For a shared token, this must be true of all its readers.
     #[prost(bool, tag = "4")]
     pub work_stopped: bool,
@@ -214,7 +214,7 @@ pub struct LongLease {
     pub resource: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub holder: ::prost::alloc::string::String,
-    /// The ttl plus the quarantine.
+    /// The ttl plus the lock-delay.
     #[prost(uint64, tag = "3")]
     pub ttl_ms: u64,
 }

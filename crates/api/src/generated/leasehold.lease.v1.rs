@@ -460,7 +460,7 @@ pub struct Lease {
     /// client that presented the request id. A renewal can bring a new one.
     #[prost(bytes = "bytes", tag = "7")]
     pub proof: ::prost::bytes::Bytes,
-    /// Who else may hold the resource. UNSPECIFIED: the node is too old for kinds, quarantines and notes, and has ignored them.
+    /// Who else may hold the resource. UNSPECIFIED: the node is too old for kinds, lock-delays and notes, and has ignored them.
     #[prost(enumeration = "LeaseKind", tag = "8")]
     pub kind: i32,
     /// The number of the seat, from 0. Only for seats.
@@ -578,7 +578,7 @@ pub struct AcquireRequest {
     /// For data that cannot check tokens: how long the resource or seat stays closed after the lease, up to 24 h of lease time.
     /// It does not if the holder releases the lease and says that its work has stopped. Absent or 0: free at once.
     #[prost(message, optional, tag = "8")]
-    pub quarantine: ::core::option::Option<::prost_types::Duration>,
+    pub lock_delay: ::core::option::Option<::prost_types::Duration>,
     /// The holder's text for other clients, for example its address. At most 1,024 bytes of UTF-8 without control or invisible
     /// characters.
     #[prost(string, tag = "9")]
@@ -643,7 +643,7 @@ pub struct ReleaseRequest {
     /// The token of the lease.
     #[prost(uint64, tag = "2")]
     pub token: u64,
-    /// Whether the work under the lease has stopped for sure. Then there is no quarantine.
+    /// Whether the work under the lease has stopped for sure. Then there is no lock-delay.
     #[prost(bool, tag = "3")]
     pub work_stopped: bool,
 }
@@ -735,20 +735,20 @@ pub struct ResourceState {
     /// The first claims in the queue, at most 100. Only in answers to Get.
     #[prost(message, repeated, tag = "7")]
     pub queue: ::prost::alloc::vec::Vec<Waiting>,
-    /// Number of leases that have ended and whose quarantine still closes the resource or a seat.
+    /// Number of leases that have ended and whose lock-delay still closes the resource or a seat.
     #[prost(uint64, tag = "8")]
-    pub quarantined: u64,
-    /// Lease time until the first of these quarantines ends. Absent if there is none.
+    pub in_lock_delay: u64,
+    /// Lease time until the first of these lock-delays ends. Absent if there is none.
     #[prost(message, optional, tag = "9")]
-    pub quarantine_ends_in: ::core::option::Option<::prost_types::Duration>,
-    /// The quarantines that end first, at most 100. Only in answers to Get.
+    pub lock_delay_ends_in: ::core::option::Option<::prost_types::Duration>,
+    /// The lock-delays that end first, at most 100. Only in answers to Get.
     #[prost(message, repeated, tag = "10")]
-    pub quarantines: ::prost::alloc::vec::Vec<QuarantinedLease>,
+    pub lock_delays: ::prost::alloc::vec::Vec<LeaseInLockDelay>,
 }
-/// A lease that has ended, and whose quarantine still closes its resource or seat.
+/// A lease that has ended, and whose lock-delay still closes its resource or seat.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct QuarantinedLease {
-    /// The token that the lease had. With it, ForceRelease can end the quarantine.
+pub struct LeaseInLockDelay {
+    /// The token that the lease had. With it, ForceRelease can end the lock-delay.
     #[prost(uint64, tag = "1")]
     pub token: u64,
     /// Its holder, whose work may go on.
@@ -757,7 +757,7 @@ pub struct QuarantinedLease {
     /// Its seat, if it had one.
     #[prost(uint32, optional, tag = "3")]
     pub seat: ::core::option::Option<u32>,
-    /// Lease time until the quarantine ends.
+    /// Lease time until the lock-delay ends.
     #[prost(message, optional, tag = "4")]
     pub ends_in: ::core::option::Option<::prost_types::Duration>,
 }
@@ -958,7 +958,7 @@ pub struct SessionWelcome {
     /// configured with has been replaced.
     #[prost(string, repeated, tag = "6")]
     pub member_addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Whether this node knows `kind`, `quarantine` and `note`. An older node ignores them, and grants a plain exclusive lease.
+    /// Whether this node knows `kind`, `lock_delay` and `note`. An older node ignores them, and grants a plain exclusive lease.
     #[prost(bool, tag = "7")]
     pub knows_kinds: bool,
 }
@@ -1149,7 +1149,7 @@ pub mod lease_service_client {
         /// A resource has one queue for all kinds of claims, and nobody overtakes: a claim is granted when it is the first in the
         /// queue and fits beside the leases that are held.
         ///
-        /// Errors: HELD, IN_QUARANTINE, KIND_MISMATCH, WAIT_OVER, ENDED, REQUEST_REUSED, TTL_TOO_LONG, EMBARGO,
+        /// Errors: HELD, IN_LOCK_DELAY, KIND_MISMATCH, WAIT_OVER, ENDED, REQUEST_REUSED, TTL_TOO_LONG, EMBARGO,
         /// TOO_MANY_CLAIMS, TOO_MANY_WAITERS, TOO_MANY_NOTES, EXHAUSTED.
         pub async fn acquire(
             &mut self,
@@ -1402,7 +1402,7 @@ pub mod lease_service_server {
         /// A resource has one queue for all kinds of claims, and nobody overtakes: a claim is granted when it is the first in the
         /// queue and fits beside the leases that are held.
         ///
-        /// Errors: HELD, IN_QUARANTINE, KIND_MISMATCH, WAIT_OVER, ENDED, REQUEST_REUSED, TTL_TOO_LONG, EMBARGO,
+        /// Errors: HELD, IN_LOCK_DELAY, KIND_MISMATCH, WAIT_OVER, ENDED, REQUEST_REUSED, TTL_TOO_LONG, EMBARGO,
         /// TOO_MANY_CLAIMS, TOO_MANY_WAITERS, TOO_MANY_NOTES, EXHAUSTED.
         async fn acquire(
             &self,

@@ -42,7 +42,7 @@ pub(crate) struct ClaimArgs {
     note: String,
     /// Keep the resource closed for this long after a lease whose work may go on; for data that cannot check tokens
     #[arg(long, default_value = "0s", value_name = "DURATION", value_parser = duration, allow_hyphen_values = true)]
-    quarantine: Duration,
+    lock_delay: Duration,
 }
 
 /// The kind of a lease.
@@ -93,7 +93,7 @@ impl ClaimArgs {
         loop {
             let wait = left.min(WAIT_AT_ONCE_MAX);
             let asked = client.acquire(&self.name).wait(wait);
-            let asked = asked.note(&self.note).quarantine(self.quarantine);
+            let asked = asked.note(&self.note).lock_delay(self.lock_delay);
             let mut asked = match kind {
                 LeaseKind::Exclusive => asked,
                 LeaseKind::Shared => asked.shared(),
@@ -160,10 +160,10 @@ impl ClaimArgs {
             && let Ok(status) = client.get(&self.name).await
         {
             let held_for = human(status.held_for.unwrap_or_default());
-            let why = match (status.lease, status.quarantine_ends_in) {
+            let why = match (status.lease, status.lock_delay_ends_in) {
                 _ if status.holders > 1 => format!("{} clients hold it", status.holders),
                 (Some(lease), _) => format!("{} has held it for {held_for}", lease.holder),
-                (None, Some(left)) => format!("its quarantine lasts another {}", human(left)),
+                (None, Some(left)) => format!("its lock-delay lasts another {}", human(left)),
                 (None, None) => return,
             };
             let (name, others) = (&self.name, status.queue_length.saturating_sub(1));

@@ -138,7 +138,7 @@ fn address(text: &str) -> Result<String, BadField> {
 /// What a new cluster must respect of an earlier one.
 #[derive(Debug, clap::Args)]
 struct AfterArgs {
-    /// Grant nothing for this long, because clients may still hold leases of an earlier cluster: their longest ttl plus quarantine
+    /// Grant nothing for this long, because clients may still hold leases of an earlier cluster: their longest ttl plus lock-delay
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     closed_for: Option<Duration>,
     /// Issue only tokens above this one. Without it, tokens follow from the time of day, which is larger than all earlier ones

@@ -16,7 +16,7 @@ use crate::exit::{Exit, Failure};
 #[command(mut_arg("wait", |wait| wait.default_value("forever")), after_long_help = "\
 Examples:
   leasehold elect services/api --note 10.0.0.7:8080 -- ./serve.sh
-  leasehold elect services/api --ttl 10s --quarantine 30s -- ./serve.sh")]
+  leasehold elect services/api --ttl 10s --lock-delay 30s -- ./serve.sh")]
 pub(crate) struct ElectArgs {
     #[command(flatten)]
     job: JobArgs,

@@ -15,7 +15,7 @@ use crate::output::Show;
 ///
 /// The client may still be at work until it learns of the end. Stores that check tokens refuse its late writes. All other systems are not protected, so stop the client first if you can.
 ///
-/// The quarantine of the lease applies, unless you pass --work-stopped. The token of a shared lease ends all shared leases of the resource.
+/// The lock-delay of the lease applies, unless you pass --work-stopped. The token of a shared lease ends all shared leases of the resource.
 ///
 /// Needs the right "force". The reason stands in the log of the lease node.
 /// Exits with 76 if the lease has ended before.
@@ -33,7 +33,7 @@ pub(crate) struct ForceReleaseArgs {
     /// Why the lease is ended
     #[arg(long, value_name = "TEXT")]
     reason: String,
-    /// Say that the work has stopped for sure: there is no quarantine, and one that has begun ends
+    /// Say that the work has stopped for sure: there is no lock-delay, and one that has begun ends
     #[arg(long)]
     work_stopped: bool,
 }
@@ -69,7 +69,7 @@ pub(crate) async fn run(common: &Common, args: &ForceReleaseArgs) -> Result<Exit
     let answer = answer.await.map_err(|failure| match failure.code {
         LEASE_LOST if !args.work_stopped => Failure {
             message: format!(
-                "no live lease has token {token}; if it has left a quarantine, --work-stopped ends that"
+                "no live lease has token {token}; if it has left a lock-delay, --work-stopped ends that"
             ),
             ..failure
         },
@@ -79,7 +79,7 @@ pub(crate) async fn run(common: &Common, args: &ForceReleaseArgs) -> Result<Exit
     common.output.show(&released).map(|()| Exit::Done)
 }
 
-/// The quarantine of a dead reader has the token of the live readers. They would end, too, and without their quarantines.
+/// The lock-delay of a dead reader has the token of the live readers. They would end, too, and without their lock-delays.
 async fn refuse_if_readers_hold(
     common: &Common,
     name: &str,
@@ -91,9 +91,9 @@ async fn refuse_if_readers_hold(
         status => status?,
     };
     let is_held = status.lease.is_some_and(|lease| lease.standing == Standing::Held { token });
-    if is_held && status.quarantines.iter().any(|lease| lease.token == token) {
+    if is_held && status.lock_delays.iter().any(|lease| lease.token == token) {
         return Err(Failure::other(format!(
-            "token {token} belongs to a quarantine, but also to readers that still hold {name}; repeat this command after they \
+            "token {token} belongs to a lock-delay, but also to readers that still hold {name}; repeat this command after they \
              have ended, or end them first without --work-stopped"
         )));
     }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use leasehold_client::{Client, ResourceStatus};
-use leasehold_types::{ClaimAnswer, LeaseKind, Note, QuarantinedLease, Standing, resource_of_seat};
+use leasehold_types::{ClaimAnswer, LeaseInLockDelay, LeaseKind, Note, Standing, resource_of_seat};
 use serde::Serialize;
 
 use crate::common::Common;
@@ -12,12 +12,12 @@ use crate::output::{Format, Show, human, ms, say};
 
 /// Show who holds a resource, and who waits for it
 ///
-/// Text: one line for each lease, each quarantine and each waiting claim. The columns are resource, token,
+/// Text: one line for each lease, each lock-delay and each waiting claim. The columns are resource, token,
 /// holder, time left, queue length, kind and note, separated by tabs; "-" stands for none. An exclusive lease without a note has
 /// only the first five.
 ///
-/// JSON: resource, held, holders, queue_length, quarantined, quarantine_ends_in_ms, held_for_ms, and of the oldest lease token,
-/// holder, ttl_ms, ends_in_ms, kind, seat, seats and note; null for none. The lists other_leases, quarantines and queue have at most 100 claims
+/// JSON: resource, held, holders, queue_length, in_lock_delay, lock_delay_ends_in_ms, held_for_ms, and of the oldest lease token,
+/// holder, ttl_ms, ends_in_ms, kind, seat, seats and note; null for none. The lists other_leases, lock_delays and queue have at most 100 claims
 /// each.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
@@ -81,7 +81,7 @@ struct ClaimColumns {
 }
 
 impl ClaimColumns {
-    fn of_quarantine(lease: &QuarantinedLease) -> Self {
+    fn of_lock_delay(lease: &LeaseInLockDelay) -> Self {
         Self {
             token: Some(lease.token.get()),
             holder: Some(lease.holder.to_string()),
@@ -116,8 +116,8 @@ pub(super) struct Resource {
     held_for_ms: Option<u64>,
     queue_length: u64,
     holders: u64,
-    quarantined: u64,
-    quarantine_ends_in_ms: Option<u64>,
+    in_lock_delay: u64,
+    lock_delay_ends_in_ms: Option<u64>,
 }
 
 impl From<&ResourceStatus> for Resource {
@@ -130,8 +130,8 @@ impl From<&ResourceStatus> for Resource {
             held_for_ms: status.held_for.map(ms),
             queue_length: status.queue_length,
             holders: status.holders,
-            quarantined: status.quarantined,
-            quarantine_ends_in_ms: status.quarantine_ends_in.map(ms),
+            in_lock_delay: status.in_lock_delay,
+            lock_delay_ends_in_ms: status.lock_delay_ends_in.map(ms),
         }
     }
 }
@@ -153,17 +153,17 @@ impl Resource {
         self.first_columns(lease) + &lease.terms.text()
     }
 
-    fn quarantine_line(&self, lease: &ClaimColumns) -> String {
+    fn lock_delay_line(&self, lease: &ClaimColumns) -> String {
         let seat = lease.terms.seat.map(|seat| format!(": seat {seat}")).unwrap_or_default();
-        format!("{}\tin quarantine{seat}\t-", self.first_columns(lease))
+        format!("{}\tin lock-delay{seat}\t-", self.first_columns(lease))
     }
 }
 
 impl Show for Resource {
     fn text(&self) -> String {
-        match self.quarantine_ends_in_ms.filter(|_| !self.held) {
+        match self.lock_delay_ends_in_ms.filter(|_| !self.held) {
             None => self.lease_line(&self.lease),
-            ends_in_ms => self.quarantine_line(&ClaimColumns { ends_in_ms, ..Default::default() }),
+            ends_in_ms => self.lock_delay_line(&ClaimColumns { ends_in_ms, ..Default::default() }),
         }
     }
 }
@@ -174,17 +174,17 @@ struct Details {
     #[serde(flatten)]
     resource: Resource,
     other_leases: Vec<ClaimColumns>,
-    quarantines: Vec<ClaimColumns>,
+    lock_delays: Vec<ClaimColumns>,
     queue: Vec<ClaimColumns>,
 }
 
 impl Show for Details {
     fn text(&self) -> String {
-        let Self { resource, other_leases, quarantines, queue } = self;
+        let Self { resource, other_leases, lock_delays, queue } = self;
         let mut lines =
-            Vec::from_iter((resource.held || quarantines.is_empty()).then(|| resource.text()));
+            Vec::from_iter((resource.held || lock_delays.is_empty()).then(|| resource.text()));
         lines.extend(other_leases.iter().map(|lease| resource.lease_line(lease)));
-        lines.extend(quarantines.iter().map(|lease| resource.quarantine_line(lease)));
+        lines.extend(lock_delays.iter().map(|lease| resource.lock_delay_line(lease)));
         lines.extend(queue.iter().map(|claim| {
             format!("{}\twaits: {}\t-", resource.first_columns(claim), claim.terms.kind())
         }));
@@ -205,10 +205,10 @@ pub(super) async fn status_of(client: &Client, name: &str) -> Result<ResourceSta
 
 pub(crate) async fn run(common: &Common, args: &GetArgs) -> Result<Exit, Failure> {
     let status = status_of(&common.client()?, &args.name).await?;
-    let ResourceStatus { other_leases, queue, holders, queue_length, quarantined, .. } = &status;
+    let ResourceStatus { other_leases, queue, holders, queue_length, in_lock_delay, .. } = &status;
     common.output.show(&Details {
         resource: Resource::from(&status),
-        quarantines: status.quarantines.iter().map(ClaimColumns::of_quarantine).collect(),
+        lock_delays: status.lock_delays.iter().map(ClaimColumns::of_lock_delay).collect(),
         other_leases: other_leases
             .iter()
             .map(|other| ClaimColumns::new(&other.lease, &other.note))
@@ -217,10 +217,10 @@ pub(crate) async fn run(common: &Common, args: &GetArgs) -> Result<Exit, Failure
     })?;
     let is_cut = *holders > other_leases.len() as u64 + 1
         || *queue_length > queue.len() as u64
-        || *quarantined > status.quarantines.len() as u64;
+        || *in_lock_delay > status.lock_delays.len() as u64;
     if is_cut && common.output == Format::Text {
         say(&format!(
-            "leasehold: these are only the first of {holders} leases, {quarantined} quarantines and {queue_length} waiting claims"
+            "leasehold: these are only the first of {holders} leases, {in_lock_delay} lock-delays and {queue_length} waiting claims"
         ));
     }
     Ok(Exit::Done)

@@ -35,7 +35,7 @@ const OUTLASTS_A_CHANGE_OF_LEADER: Duration = Duration::from_secs(6);
 /// CMD's environment has LEASEHOLD_RESOURCE, LEASEHOLD_TOKEN, LEASEHOLD_FENCED_AS (the name for stores), LEASEHOLD_KIND,
 /// LEASEHOLD_SEAT (with --seats), LEASEHOLD_REQUEST_ID, LEASEHOLD_CLUSTER_ID and LEASEHOLD_PROOF (if the cluster makes proofs).
 ///
-/// If CMD exits by itself, there is no --quarantine. The quarantine applies if the lease is lost, if the status is above 128
+/// If CMD exits by itself, there is no --lock-delay. The lock-delay applies if the lease is lost, if the status is above 128
 /// (a signal), or if `lock` had to stop children of CMD.
 ///
 /// If renewals get no answer for too long, all descendants are stopped with TERM and then KILL before the

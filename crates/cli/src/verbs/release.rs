@@ -23,7 +23,7 @@ Examples:
 pub(crate) struct ReleaseArgs {
     #[command(flatten)]
     lease: LeaseArgs,
-    /// Say that the work under the lease has stopped, so that there is no quarantine
+    /// Say that the work under the lease has stopped, so that there is no lock-delay
     #[arg(long)]
     work_stopped: bool,
 }

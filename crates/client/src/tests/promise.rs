@@ -20,7 +20,7 @@ use crate::message::{Command, Reply};
 use crate::{AcquireError, Random, Validity};
 use leasehold_clock::Reading;
 use leasehold_types::{
-    Acquire, Caller, Fault, FencingToken, Holder, LeaseKind, LeaseTtl, Note, Quarantine, Refusal,
+    Acquire, Caller, Fault, FencingToken, Holder, LeaseKind, LeaseTtl, LockDelay, Note, Refusal,
     RequestId, ResourceName, SeatCount, Terms, WaitLimit,
 };
 use proptest::prelude::*;
@@ -241,8 +241,8 @@ impl World {
                 1 => LeaseKind::Shared,
                 _ => LeaseKind::Seat { of: SeatCount::new(1).unwrap() },
             };
-            let quarantine = Quarantine::from_ms(dice.roll(3)).unwrap();
-            machine.terms = Terms { kind, quarantine, note: Note::new("n").unwrap() };
+            let lock_delay = LockDelay::from_ms(dice.roll(3)).unwrap();
+            machine.terms = Terms { kind, lock_delay, note: Note::new("n").unwrap() };
             let ask = Acquire {
                 resource: ResourceName::new("r").unwrap(),
                 holder: Holder::new("h").unwrap(),

@@ -73,8 +73,8 @@ async fn only_the_release_of_a_valid_or_unused_lease_says_that_the_work_has_stop
     for way in stopping.into_iter().chain(others) {
         for kind in ["exclusive", "shared", "seat"] {
             let (name, before) = (format!("{way} {kind}"), cluster.ends().len());
-            let one = client.acquire(&name).ttl(TTL).quarantine(TTL);
-            let all = client.acquire_all([&name]).ttl(TTL).quarantine(TTL);
+            let one = client.acquire(&name).ttl(TTL).lock_delay(TTL);
+            let all = client.acquire_all([&name]).ttl(TTL).lock_delay(TTL);
             let (one, all) = match kind {
                 "shared" => (one.shared(), all.shared()),
                 "seat" => (one.seats(2), all.seats(2)),
@@ -134,13 +134,13 @@ async fn only_the_release_of_a_valid_or_unused_lease_says_that_the_work_has_stop
 async fn the_options_of_a_campaign_reach_the_cluster_and_its_notes_are_numbered() {
     let (cluster, clock) = FakeCluster::start(1).await;
     let campaign = client(cluster.endpoints(), &clock).campaign("r");
-    let leader = within(campaign.ttl(TTL).holder("ann").note("a").quarantine(ms(7))).await.unwrap();
+    let leader = within(campaign.ttl(TTL).holder("ann").note("a").lock_delay(ms(7))).await.unwrap();
     let Command::Acquire(Acquire { ttl, holder, terms, .. }) = &cluster.log()[0].command else {
         panic!()
     };
     assert_eq!((ttl.as_duration(), holder.as_str()), (TTL, "ann"));
     assert_eq!(
-        (terms.kind.name(), terms.note.as_str(), terms.quarantine.as_ms()),
+        (terms.kind.name(), terms.note.as_str(), terms.lock_delay.as_ms()),
         ("exclusive", "a", 7)
     );
     for note in ["b", "c"] {
@@ -158,7 +158,7 @@ async fn a_node_that_would_ignore_the_terms_of_a_claim_is_not_asked_for_it() {
     let client = client(cluster.endpoints(), &clock);
     within(client.acquire("plain").ttl(TTL)).await.unwrap().leave();
     let ask = || client.acquire("r");
-    let asks = [ask().quarantine(TTL), ask().shared(), ask().seats(2), ask().note("n")];
+    let asks = [ask().lock_delay(TTL), ask().shared(), ask().seats(2), ask().note("n")];
     for asked in asks.map(|ask| tokio::spawn(ask.into_future())) {
         until_as_time_passes("the answer", &clock, ms(500), || yes(asked.is_finished())).await;
         assert_eq!(asked.await.unwrap().unwrap_err(), Fault::OldMember.into());

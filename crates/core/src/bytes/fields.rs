@@ -1,7 +1,7 @@
 //! The encoding of the types that client and server share.
 
 use leasehold_types::{
-    Caller, EndReason, FencingToken, Holder, LeaseKind, LeaseTime, LeaseTtl, Note, Quarantine,
+    Caller, EndReason, FencingToken, Holder, LeaseKind, LeaseTime, LeaseTtl, LockDelay, Note,
     RequestId, ResourceName, Revision, SeatCount, Terms, WaitLimit,
 };
 
@@ -130,13 +130,13 @@ impl Field for WaitLimit {
     }
 }
 
-impl Field for Quarantine {
+impl Field for LockDelay {
     fn write(&self, writer: &mut Writer) {
         writer.number(self.as_ms());
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Self::from_ms(reader.number("quarantine")?).map_err(|why| bad("quarantine", why.got))
+        Self::from_ms(reader.number("lock_delay")?).map_err(|why| bad("lock_delay", why.got))
     }
 }
 
@@ -206,9 +206,9 @@ impl Field for Terms {
         }
         writer.flag(!self.are_plain());
         if !self.are_plain() {
-            let Self { kind, quarantine, note } = self;
+            let Self { kind, lock_delay, note } = self;
             writer.field(kind);
-            writer.field(quarantine);
+            writer.field(lock_delay);
             writer.field(note);
         }
     }
@@ -218,8 +218,8 @@ impl Field for Terms {
         if reader.version < DataVersion::KINDS || !reader.flag("terms")? {
             return Ok(Self::default());
         }
-        let (kind, quarantine, note) = (reader.field()?, reader.field()?, reader.field()?);
-        let terms = Self { kind, quarantine, note };
+        let (kind, lock_delay, note) = (reader.field()?, reader.field()?, reader.field()?);
+        let terms = Self { kind, lock_delay, note };
         match terms.are_plain() {
             true => Err(bad("terms", "plain terms, which have a shorter encoding")),
             false => Ok(terms),

@@ -96,7 +96,7 @@ fn read_claims(reader: &mut Reader<'_>) -> Result<Claims, DecodeError> {
             (invariants::I5, last.is_some_and(|last| claim.age <= last)),
             (
                 invariants::I4,
-                !claim.is_quarantined() && claims.with_request(&claim.request).is_some(),
+                !claim.is_in_lock_delay() && claims.with_request(&claim.request).is_some(),
             ),
             (invariants::I2, token_again.is_some_and(|slot| !is_same_group(slot))),
             (invariants::I6, !claims.has_room_for(&claim)),
@@ -250,7 +250,7 @@ impl Field for Phase {
                 writer.field(token);
                 writer.field(since);
             }
-            Self::Quarantined { token, until } => {
+            Self::InLockDelay { token, until } => {
                 writer.byte(3);
                 writer.field(token);
                 writer.field(until);
@@ -263,7 +263,7 @@ impl Field for Phase {
             1 => Self::Waiting { since: reader.field()?, until: reader.field()? },
             2 => Self::Held { token: reader.field()?, since: reader.field()? },
             3 if reader.version >= DataVersion::KINDS => {
-                Self::Quarantined { token: reader.field()?, until: reader.field()? }
+                Self::InLockDelay { token: reader.field()?, until: reader.field()? }
             }
             other => return Err(bad("standing", other)),
         })

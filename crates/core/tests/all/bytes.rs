@@ -10,7 +10,7 @@ use leasehold_core::{
     encode_outcomes,
 };
 use leasehold_types::{
-    EndReason, HeldBy, Holder, LeaseKind, LeaseTime, Quarantine, Refusal, RequestId, Revision,
+    EndReason, HeldBy, Holder, LeaseKind, LeaseTime, LockDelay, Refusal, RequestId, Revision,
     SeatCount, Terms, WaitLimit,
 };
 use proptest::prelude::*;
@@ -39,7 +39,7 @@ fn one_of_each_kind() -> Batch {
     let of = SeatCount::new(5).expect("a count");
     let terms = Terms {
         kind: LeaseKind::Seat { of },
-        quarantine: Quarantine::from_ms(1_000_000).expect("a quarantine"),
+        lock_delay: LockDelay::from_ms(1_000_000).expect("a lock-delay"),
         note: note("hi"),
     };
     let Command::Cancel { request, caller, .. } = cancel("ann") else { panic!("a cancel") };
@@ -190,7 +190,7 @@ fn every_outcome() -> Vec<Outcome> {
     let mut refusals = vec![
         Refusal::Held { resource: lock.clone(), by },
         Refusal::KindMismatch { resource: lock.clone(), has_seats: true },
-        Refusal::InQuarantine { resource: lock.clone(), remaining_ms: 6 },
+        Refusal::InLockDelay { resource: lock.clone(), remaining_ms: 6 },
         Refusal::SharedToken { token: token(3) },
         Refusal::TooManyNotes { limit: 2, per_caller: true },
         Refusal::WaitOver,
@@ -250,8 +250,8 @@ fn busy_state() -> LeaseState {
     let mut number = 0;
     let mut of_kind = |resource: &str, kind| {
         number += 1;
-        let quarantine = Quarantine::from_ms(20_000 * (number % 2)).expect("a quarantine");
-        let terms = Terms { kind, quarantine, note: note("hi") };
+        let lock_delay = LockDelay::from_ms(20_000 * (number % 2)).expect("a lock-delay");
+        let terms = Terms { kind, lock_delay, note: note("hi") };
         let who = format!("k{number}@{resource}");
         let wait = WaitLimit::from_ms(30_000).expect("a wait");
         Command::Acquire(Acquire { wait, terms, ..request_of(&who) })

@@ -35,7 +35,7 @@ fn by_owner(number: u64, command: Command) -> Command {
     by(1 + draw(number, 0, 20) * draw(number, 1, 20), command)
 }
 
-/// The claim with this number, of any kind, with or without a quarantine and a note.
+/// The claim with this number, of any kind, with or without a lock-delay and a note.
 fn claim(number: u64) -> Command {
     let (resource, kind) = match draw(number, 2, 10) {
         0..3 => ("file".to_owned(), LeaseKind::Shared),
@@ -49,8 +49,8 @@ fn claim(number: u64) -> Command {
         ..request_of(&format!("c{number}@{resource}"))
     };
     let note = "n".repeat([0, 0, 0, 5, 200][draw(number, 6, 5) as usize]);
-    let quarantine_ms = [0, 0, 700, 30_000][draw(number, 7, 4) as usize];
-    by_owner(number, noting(&note, closing(quarantine_ms, of(kind, Command::Acquire(acquire)))))
+    let lock_delay_ms = [0, 0, 700, 30_000][draw(number, 7, 4) as usize];
+    by_owner(number, noting(&note, closing(lock_delay_ms, of(kind, Command::Acquire(acquire)))))
 }
 
 /// A random command for one of the first `claims` claims, which may have ended.
@@ -139,7 +139,7 @@ fn all_pages(state: &LeaseState) -> Vec<ResourceView> {
 fn check_backup(state: &LeaseState) {
     let (all, few) = (state.freeze().summary(usize::MAX), state.freeze().summary(10));
     let listed = all_pages(state);
-    let claims = listed.iter().map(|one| one.holders + one.quarantined + one.queue_length);
+    let claims = listed.iter().map(|one| one.holders + one.in_lock_delay + one.queue_length);
     assert_eq!(all.longest.len() as u64, claims.sum::<u64>());
     assert!(all.longest.is_sorted_by(|one, next| one.lasts_ms >= next.lasts_ms));
     assert_eq!(few.longest, all.longest[..all.longest.len().min(10)]);
@@ -162,7 +162,7 @@ fn a_large_state_keeps_its_invariants_and_is_the_same_after_a_restore() {
     }
     let [file, pool, queue] = CROWDED.map(|resource| twins.state.get(resource).unwrap());
     assert!(twins.state.claims_len() > 1 << 14 && twins.frozen.1.len() > 1 << 20);
-    assert!(pool.quarantined > 32 && pool.queue_length > 1_024 && queue.queue_length > 1_024);
+    assert!(pool.in_lock_delay > 32 && pool.queue_length > 1_024 && queue.queue_length > 1_024);
 
     let Standing::Held { token } = file.lease.unwrap().claim.standing else { unreachable!() };
     let release = force("file", token.get());

@@ -9,7 +9,7 @@ use leasehold_core::{
     SettingsChange, decode_commands, decode_outcomes, encode_commands, encode_outcomes,
 };
 use leasehold_types::{
-    Caller, FencingToken, Holder, LeaseKind, LeaseTime, LeaseTtl, Note, Quarantine, Refusal,
+    Caller, FencingToken, Holder, LeaseKind, LeaseTime, LeaseTtl, LockDelay, Note, Refusal,
     RequestId, ResourceName, SeatCount, Terms, WaitLimit,
 };
 use proptest::prelude::*;
@@ -35,7 +35,7 @@ enum Action {
 #[derive(Clone, Debug)]
 struct Wish {
     kind: u8,
-    quarantine: u16,
+    lock_delay: u16,
     note: u8,
 }
 
@@ -48,8 +48,8 @@ impl Wish {
             0..60 => LeaseKind::Exclusive,
             _ => LeaseKind::Shared,
         };
-        let quarantine = Quarantine::from_ms(self.quarantine.into()).expect("a quarantine");
-        Terms { kind, quarantine, note: note(self.note) }
+        let lock_delay = LockDelay::from_ms(self.lock_delay.into()).expect("a lock-delay");
+        Terms { kind, lock_delay, note: note(self.note) }
     }
 }
 
@@ -84,9 +84,9 @@ fn action() -> impl Strategy<Value = Action> {
     let ttl = prop_oneof![9 => 1..25_000_u16, 1 => 25_000..45_000_u16];
     // Caller 1 sends most commands, so that it reaches the limits for one caller.
     let caller = || prop_oneof![3 => Just(1), 2 => 2..5_u64];
-    let quarantine = prop_oneof![4 => Just(0), 1 => 1..9_000_u16];
-    let wish = (0..100_u8, quarantine, prop_oneof![3 => Just(0), 1 => 0..3_u8])
-        .prop_map(|(kind, quarantine, note)| Wish { kind, quarantine, note });
+    let lock_delay = prop_oneof![4 => Just(0), 1 => 1..9_000_u16];
+    let wish = (0..100_u8, lock_delay, prop_oneof![3 => Just(0), 1 => 0..3_u8])
+        .prop_map(|(kind, lock_delay, note)| Wish { kind, lock_delay, note });
     prop_oneof![
         10 => (any::<Index>(), ttl, wait, caller(), wish).prop_map(
             |(resource, ttl, wait, caller, wish)| {
@@ -177,20 +177,20 @@ struct Seen {
     shared_with_others: u64,
     seats: u64,
     seats_from_the_queue: u64,
-    quarantined: u64,
+    in_lock_delay: u64,
 }
 
 impl Seen {
     fn least(self) -> u64 {
-        let Self { shared_with_others, seats, seats_from_the_queue, quarantined } = self;
-        shared_with_others.min(seats).min(seats_from_the_queue).min(quarantined)
+        let Self { shared_with_others, seats, seats_from_the_queue, in_lock_delay } = self;
+        shared_with_others.min(seats).min(seats_from_the_queue).min(in_lock_delay)
     }
 
     fn add(&mut self, other: Self) {
         self.shared_with_others += other.shared_with_others;
         self.seats += other.seats;
         self.seats_from_the_queue += other.seats_from_the_queue;
-        self.quarantined += other.quarantined;
+        self.in_lock_delay += other.in_lock_delay;
     }
 }
 
@@ -298,7 +298,7 @@ impl Story {
             self.seen.shared_with_others += u64::from(shares);
         }
         let listed = self.straight.list("", None, 10);
-        self.seen.quarantined += u64::from(listed.iter().any(|view| view.quarantined > 0));
+        self.seen.in_lock_delay += u64::from(listed.iter().any(|view| view.in_lock_delay > 0));
     }
 
     fn resolve_stamp(&self, stamp: &Stamp) -> LeaseTime {
@@ -405,7 +405,7 @@ impl Story {
             // The client has another address now.
             6 => acquire.caller = Caller::from_number(acquire.caller.number() + 1),
             7 => acquire.terms.kind = LeaseKind::Shared,
-            8 => acquire.terms.quarantine = Quarantine::from_ms(7).expect("a quarantine"),
+            8 => acquire.terms.lock_delay = LockDelay::from_ms(7).expect("a lock-delay"),
             _ => {}
         }
         Command::Acquire(acquire)

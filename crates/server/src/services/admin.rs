@@ -197,7 +197,7 @@ impl<RT: AsyncRuntime> Services<RT> {
         let task = RT::spawn(async move {
             let released = services.release_in_steps(source, &resource, token, work_stopped).await;
             let act =
-                if work_stopped { "forced release without quarantine" } else { "forced release" };
+                if work_stopped { "forced release without lock-delay" } else { "forced release" };
             client.acts(act, resource.as_str(), &format!("token {token}: {reason}"), &released);
             released
         });

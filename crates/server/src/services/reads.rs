@@ -7,7 +7,7 @@ use leasehold_api::{
 use leasehold_core::{LeaseState, LeaseView, ResourceView};
 use leasehold_net::CallInfo;
 use leasehold_raft::AsyncRuntime;
-use leasehold_types::{ClaimAnswer, QuarantinedLease, RequestId, ResourceName, Source, Standing};
+use leasehold_types::{ClaimAnswer, LeaseInLockDelay, RequestId, ResourceName, Source, Standing};
 use tonic::Response;
 
 use super::Services;
@@ -31,7 +31,7 @@ impl<RT: AsyncRuntime> Services<RT> {
         let crowd = answer
             .state
             .as_ref()
-            .map_or(0, |state| state.holders.max(state.queue_length).max(state.quarantined));
+            .map_or(0, |state| state.holders.max(state.queue_length).max(state.in_lock_delay));
         if crowd <= CROWD_SMALL as u64 {
             return Ok(Response::new(answer));
         }
@@ -62,7 +62,7 @@ impl<RT: AsyncRuntime> Services<RT> {
         let state = pb::ResourceState {
             other_leases: crowd.others.iter().filter_map(lease_to_wire).collect(),
             queue: queue.collect(),
-            quarantines: crowd.quarantines.iter().map(quarantine_to_wire).collect(),
+            lock_delays: crowd.lock_delays.iter().map(lock_delay_to_wire).collect(),
             ..state
         };
         Ok(pb::GetResponse { state: Some(state), revision: revision.0 })
@@ -119,8 +119,8 @@ fn taken(view: &ResourceView) -> pb::ResourceState {
         held_for: view.lease.as_ref().map(|lease| duration_from_ms(lease.held_for_ms)),
         queue_length: view.queue_length,
         holders: view.holders,
-        quarantined: view.quarantined,
-        quarantine_ends_in: view.quarantine_ends_in_ms.map(duration_from_ms),
+        in_lock_delay: view.in_lock_delay,
+        lock_delay_ends_in: view.lock_delay_ends_in_ms.map(duration_from_ms),
         ..Default::default()
     }
 }
@@ -130,8 +130,8 @@ fn lease_to_wire(lease: &LeaseView) -> Option<pb::Lease> {
     lease_from_answer(&hidden(&lease.claim)).map(|lease| pb::Lease { note, ..lease })
 }
 
-fn quarantine_to_wire(lease: &QuarantinedLease) -> pb::QuarantinedLease {
-    pb::QuarantinedLease {
+fn lock_delay_to_wire(lease: &LeaseInLockDelay) -> pb::LeaseInLockDelay {
+    pb::LeaseInLockDelay {
         token: lease.token.get(),
         holder: lease.holder.to_string(),
         seat: lease.seat,

@@ -87,7 +87,7 @@ async fn follow(cluster: &Cluster, case: Case) {
         wait: waits.then(|| wire(HOUR)),
         kind,
         seats,
-        quarantine: Some(wire(HOUR * 2)),
+        lock_delay: Some(wire(HOUR * 2)),
         note: "first".into(),
     });
     let let_in = async {
@@ -160,11 +160,11 @@ async fn follow(cluster: &Cluster, case: Case) {
         }
     }
     let state = get(&mut client, &resource).await;
-    let ends_in = state.quarantine_ends_in;
+    let ends_in = state.lock_delay_ends_in;
     assert!(ends_in.is_none_or(|_| (HOUR..=HOUR * 2).contains(&std(ends_in))), "{state:?}");
-    let closed = pb::QuarantinedLease { token, holder: holder.clone(), seat, ends_in };
-    assert_eq!(state.quarantines, Vec::from_iter((!work_stopped).then_some(closed)), "{case:?}");
-    assert_eq!(state.quarantined, u64::from(!work_stopped));
+    let closed = pb::LeaseInLockDelay { token, holder: holder.clone(), seat, ends_in };
+    assert_eq!(state.lock_delays, Vec::from_iter((!work_stopped).then_some(closed)), "{case:?}");
+    assert_eq!(state.in_lock_delay, u64::from(!work_stopped));
 
     let event = |what: EventKind, ttl, note: &str| pb::Event {
         kind: what.into(),

@@ -17,7 +17,7 @@ pub struct Acquire {
     /// The longest wait in milliseconds. 0 means not to wait.
     #[serde(default)]
     pub wait_ms: u64,
-    /// The kind of the claim, its seat and its quarantine.
+    /// The kind of the claim, its seat and its lock-delay.
     #[serde(default, skip_serializing_if = "Terms::are_plain")]
     pub terms: Terms,
     /// Whether a client library may have sent several messages for this line.

@@ -1,9 +1,9 @@
-//! The kind of a claim, its seat and its quarantine.
+//! The kind of a claim, its seat and its lock-delay.
 
 use leasehold_types::LeaseKind;
 use serde::{Deserialize, Serialize};
 
-/// How a claim differs from an exclusive one without quarantine.
+/// How a claim differs from an exclusive one without lock-delay.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Terms {
@@ -13,15 +13,15 @@ pub struct Terms {
     pub seats: Option<u32>,
     /// The seat that was granted.
     pub seat: Option<u32>,
-    /// The quarantine. In a belief it is 0 if the client said that its work had stopped.
-    pub quarantine_ms: u64,
+    /// The lock-delay. In a belief it is 0 if the client said that its work had stopped.
+    pub lock_delay_ms: u64,
 }
 
 impl Terms {
-    /// The terms of a claim without quarantine.
+    /// The terms of a claim without lock-delay.
     pub fn of(kind: LeaseKind, seat: Option<u32>) -> Self {
         let seats = if let LeaseKind::Seat { of } = kind { Some(of.get()) } else { None };
-        Self { shared: kind == LeaseKind::Shared, seats, seat, quarantine_ms: 0 }
+        Self { shared: kind == LeaseKind::Shared, seats, seat, lock_delay_ms: 0 }
     }
 
     /// Whether these are the default terms.

@@ -39,7 +39,7 @@ pub enum Verdict {
     GaveUp,
 }
 
-/// Searches every resource that has only exclusive leases without quarantine.
+/// Searches every resource that has only exclusive leases without lock-delay.
 pub fn search(history: &History) -> BTreeMap<String, Verdict> {
     let plain = super::kinds::plain_part(history);
     let by_resource = calls::by_resource(plain.as_ref().unwrap_or(history));

@@ -1,4 +1,4 @@
-//! The third model: one resource with claims of all kinds, quarantines, and a fenced store.
+//! The third model: one resource with claims of all kinds, lock-delays, and a fenced store.
 //!
 //! [`leasehold_core::LeaseState`] and [`leasehold_fence::Mark`] make all decisions. Claims come, renew, end and expire in any
 //! order and without end, but only a few exist at a time. One former holder can write late. There is no network and no change of
@@ -15,7 +15,7 @@ pub(crate) use resource::Resource;
 const I2: &str = "I2 only readers of one group share a token";
 const I6: &str = "I6 no two leases exclude each other";
 const I7: &str = "I7 nobody overtakes";
-const I8: &str = "I8 a quarantine keeps its resource or seat closed";
+const I8: &str = "I8 a lock-delay keeps its resource or seat closed";
 const L1: &str = "L1 the first claim in the queue is granted when it fits";
 const F3: &str = "F3 the store accepts every lease that is held";
 const S5: &str = "S5 fenced store";
@@ -29,13 +29,13 @@ pub struct Config {
     pub about: &'static str,
     /// The change to the protocol, if any.
     pub mutant: Mutant,
-    /// Maximum number of claims and quarantines at a time.
+    /// Maximum number of claims and lock-delays at a time.
     pub claims: usize,
 }
 
 impl Config {
     pub(crate) fn new(claims: usize) -> Self {
-        let about = "readers, writers and seats, with quarantines and a late write";
+        let about = "readers, writers and seats, with lock-delays and a late write";
         Self { name: "kinds", about, mutant: Mutant::None, claims }
     }
 }
@@ -50,13 +50,13 @@ pub(crate) fn trials() -> Vec<Trial> {
         trial(Mutant::OneSeatTooMany, "a resource has one seat more than its clients name", I6),
         trial(Mutant::ReadersOvertake, "a reader joins other readers although a writer waits", I7),
         trial(
-            Mutant::LossSkipsQuarantine,
+            Mutant::LossSkipsLockDelay,
             "the release of a lost lease says that the work has stopped",
             I8,
         ),
         trial(
-            Mutant::EveryEndQuarantines,
-            "a quarantine applies although the work has stopped",
+            Mutant::EveryEndHasLockDelay,
+            "a lock-delay applies although the work has stopped",
             L1,
         ),
         trial(Mutant::TokenForEachReader, "each reader has a token of its own", F3),

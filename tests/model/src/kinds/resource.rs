@@ -5,7 +5,7 @@ use leasehold_core::{
 };
 use leasehold_fence::Mark;
 use leasehold_types::{
-    Caller, FencingToken, Holder, LeaseKind, LeaseTime, LeaseTtl, Quarantine, Refusal, RequestId,
+    Caller, FencingToken, Holder, LeaseKind, LeaseTime, LeaseTtl, LockDelay, Refusal, RequestId,
     ResourceName, SeatCount, Terms, WaitLimit,
 };
 use stateright::Property;
@@ -16,14 +16,14 @@ use crate::happening::{Happening, Happenings};
 use crate::model::{ProtocolModel, Searchable};
 use crate::mutant::Mutant;
 
-/// The length of a ttl and of a quarantine.
+/// The length of a ttl and of a lock-delay.
 const TICKS: u64 = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Action {
     Acquire {
         kind: LeaseKind,
-        has_quarantine: bool,
+        has_lock_delay: bool,
     },
     Renew(usize),
     End {
@@ -43,7 +43,7 @@ pub(crate) enum Action {
 struct Claim {
     request: u8,
     kind: LeaseKind,
-    has_quarantine: bool,
+    has_lock_delay: bool,
     phase: Phase,
     seat: Option<u32>,
     ticks_left: u64,
@@ -53,7 +53,7 @@ struct Claim {
 enum Phase {
     Waiting,
     Held(FencingToken),
-    Quarantined,
+    InLockDelay,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -115,7 +115,7 @@ impl Resource {
         self.claims.iter().filter(|claim| phases(claim.phase)).copied().collect()
     }
 
-    fn acquire(&mut self, config: &Config, kind: LeaseKind, has_quarantine: bool) {
+    fn acquire(&mut self, config: &Config, kind: LeaseKind, has_lock_delay: bool) {
         let mut commands = Vec::new();
         if config.mutant == Mutant::ReadersOvertake && kind == LeaseKind::Shared {
             let waiting = self.claims_in(|phase| phase == Phase::Waiting);
@@ -126,7 +126,7 @@ impl Resource {
         self.claims.push(Claim {
             request,
             kind,
-            has_quarantine,
+            has_lock_delay,
             phase,
             seat: None,
             ticks_left: TICKS,
@@ -136,14 +136,14 @@ impl Resource {
             (Mutant::OneSeatTooMany, LeaseKind::Seat { of }) => seats(of.get() + 1),
             _ => kind,
         };
-        let quarantine = Quarantine::from_ms(u64::from(has_quarantine) * TICKS * TICK_MS);
+        let lock_delay = LockDelay::from_ms(u64::from(has_lock_delay) * TICKS * TICK_MS);
         commands.push(Command::Acquire(Acquire {
             resource: ResourceName::new("r").expect("a name"),
             holder: Holder::new("").expect("may be empty"),
             request: id(request),
             ttl: LeaseTtl::from_ms(TICKS * TICK_MS).expect("a ttl"),
             wait: WaitLimit::MAX,
-            terms: Terms { kind, quarantine: quarantine.expect("short"), ..Terms::default() },
+            terms: Terms { kind, lock_delay: lock_delay.expect("short"), ..Terms::default() },
             caller: Caller::NODE,
         }));
         self.apply(config, 0, &commands);
@@ -151,8 +151,8 @@ impl Resource {
 
     fn end(&mut self, index: usize, work_stopped: bool) {
         let claim = &mut self.claims[index];
-        if matches!(claim.phase, Phase::Held(_)) && claim.has_quarantine && !work_stopped {
-            (claim.phase, claim.ticks_left) = (Phase::Quarantined, TICKS);
+        if matches!(claim.phase, Phase::Held(_)) && claim.has_lock_delay && !work_stopped {
+            (claim.phase, claim.ticks_left) = (Phase::InLockDelay, TICKS);
         } else {
             self.claims.remove(index);
         }
@@ -169,7 +169,7 @@ impl Resource {
         let before = self.last_token;
         self.apply(config, TICK_MS, &[Command::Pulse]);
         if is_closed && self.last_token != before {
-            self.happened.note(Happening::QuarantineOpened);
+            self.happened.note(Happening::LockDelayOpened);
         }
     }
 
@@ -271,12 +271,12 @@ impl Searchable for Resource {
         if self.claims.len() < config.claims {
             for kind in [LeaseKind::Exclusive, LeaseKind::Shared, seats(1), seats(2)] {
                 actions.extend(
-                    [false, true].map(|has_quarantine| Action::Acquire { kind, has_quarantine }),
+                    [false, true].map(|has_lock_delay| Action::Acquire { kind, has_lock_delay }),
                 );
             }
         }
         for (claim, Claim { phase, kind, .. }) in self.claims.iter().enumerate() {
-            if *phase != Phase::Quarantined {
+            if *phase != Phase::InLockDelay {
                 actions.extend([Action::Renew(claim), Action::End { claim, work_stopped: false }]);
             }
             if let Phase::Held(_) = phase {
@@ -290,7 +290,7 @@ impl Searchable for Resource {
     fn after(&self, config: &Config, action: Action) -> Self {
         let mut next = Self { happened: Happenings::default(), ..self.clone() };
         match action {
-            Action::Acquire { kind, has_quarantine } => next.acquire(config, kind, has_quarantine),
+            Action::Acquire { kind, has_lock_delay } => next.acquire(config, kind, has_lock_delay),
             Action::Renew(claim) => {
                 next.claims[claim].ticks_left = TICKS;
                 let requests = vec![id(self.claims[claim].request)];
@@ -300,8 +300,8 @@ impl Searchable for Resource {
             Action::End { claim, work_stopped } => {
                 next.end(claim, work_stopped);
                 let said = match config.mutant {
-                    Mutant::LossSkipsQuarantine => true,
-                    Mutant::EveryEndQuarantines => false,
+                    Mutant::LossSkipsLockDelay => true,
+                    Mutant::EveryEndHasLockDelay => false,
                     _ => work_stopped,
                 };
                 next.apply(config, 0, &[cancel(&self.claims[claim], said)]);
@@ -345,14 +345,14 @@ impl Searchable for Resource {
             };
             let phase = match claim.phase {
                 Phase::Waiting => 0,
-                Phase::Quarantined => 1,
+                Phase::InLockDelay => 1,
                 Phase::Held(token) => 2 + rank(Some(token)),
             };
             key.extend([
                 kind,
                 phase,
                 seat(claim.seat),
-                claim.has_quarantine.into(),
+                claim.has_lock_delay.into(),
                 claim.ticks_left as u8,
             ]);
         }

@@ -97,7 +97,7 @@ impl Prober {
             wait: Some(duration_from_std(wait)),
             kind: kind.into(),
             seats: terms.seats.unwrap_or_default(),
-            quarantine: Some(duration_from_std(Duration::from_millis(terms.quarantine_ms))),
+            lock_delay: Some(duration_from_std(Duration::from_millis(terms.lock_delay_ms))),
             note: String::new(),
         };
         let mut call = Acquire {
@@ -152,10 +152,10 @@ impl Prober {
         }
         let forgets = may_forget && self.random.u8(..3) == 0;
         let work_stopped = !forgets && self.random.bool();
-        let quarantine_ms = if work_stopped { 0 } else { call.terms.quarantine_ms };
+        let lock_delay_ms = if work_stopped { 0 } else { call.terms.lock_delay_ms };
         let until_ns = if forgets { until_ns } else { until_ns.min(self.journal.now()) };
         if from_ns < until_ns {
-            let terms = Terms { seat: granted.seat, quarantine_ms, ..call.terms };
+            let terms = Terms { seat: granted.seat, lock_delay_ms, ..call.terms };
             let (client, resource) = (self.journal.client(), resource.clone());
             let belief = Belief { client, resource, token, terms, from_ns, until_ns };
             self.journal.write(&Record::Belief(belief))?;

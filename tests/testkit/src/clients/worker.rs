@@ -156,7 +156,7 @@ impl Worker {
         let releases = !self.one_in(3);
         terms.seat = guard.seat();
         if releases && guard.check().is_ok() {
-            terms.quarantine_ms = 0;
+            terms.lock_delay_ms = 0;
         }
         let (client, resource) = (self.journal.client(), guard.resource().to_owned());
         let token = guard.token().into();
@@ -272,7 +272,7 @@ impl Worker {
             None if terms.shared => asked.shared(),
             None => asked,
         };
-        let answer = asked.quarantine(Duration::from_millis(terms.quarantine_ms)).into_future();
+        let answer = asked.lock_delay(Duration::from_millis(terms.lock_delay_ms)).into_future();
         let Some(answer) = self.journal.runtime.timeout(limit, answer).await else {
             return Ok(None);
         };
@@ -333,8 +333,8 @@ impl Worker {
 
 /// Draws the terms of a claim of any kind, and a resource for which all clients compete.
 pub(super) fn any_kind(random: &mut fastrand::Rng) -> (&'static str, Terms) {
-    let quarantine_ms = if random.bool() { random.u64(1..1_000) } else { 0 };
-    let terms = Terms { quarantine_ms, ..Terms::default() };
+    let lock_delay_ms = if random.bool() { random.u64(1..1_000) } else { 0 };
+    let terms = Terms { lock_delay_ms, ..Terms::default() };
     match random.u8(..20) {
         ..7 => (FILE, Terms { shared: true, ..terms }),
         7..10 => (FILE, terms),

@@ -1,4 +1,4 @@
-//! Shared leases, seats, quarantines and notes.
+//! Shared leases, seats, lock-delays and notes.
 
 use crate::support::tell::*;
 use leasehold_core::{Answer, Command, LeaseState, Settings};
@@ -113,7 +113,7 @@ fn one_forced_release_ends_a_limited_number_of_readers_and_the_writer_waits_for_
 }
 
 #[test]
-fn a_reader_that_joins_during_a_forced_release_keeps_its_lease_and_its_quarantine() {
+fn a_reader_that_joins_during_a_forced_release_keeps_its_lease_and_its_lock_delay() {
     for between in [vec![reader("new")], vec![reader("new"), cancel("new")]] {
         let mut state = large_group();
         let (_, rest) = first_step(&mut state, &stopped(force("lock", 1)));
@@ -187,7 +187,7 @@ fn a_claim_for_fewer_seats_waits_until_fewer_are_taken() {
 }
 
 #[test]
-fn seats_do_not_mix_with_other_leases_not_even_while_they_only_wait_or_are_in_quarantine() {
+fn seats_do_not_mix_with_other_leases_not_even_while_they_only_wait_or_are_in_lock_delay() {
     check(&[
         (
             0,
@@ -214,32 +214,32 @@ fn a_resource_stays_closed_after_every_end_but_that_of_a_holder_whose_work_has_s
         (1, &[lease("bob")], &["bob held #2 for 10000", "-> bob #2 until 10001"]),
         // The library of a client that has lost its lease also releases, but the work may go on.
         (2, &[release("lock", 2)], &["released", "-> bob released"]),
-        (3, &[lease("cy")], &["IN_QUARANTINE 4999"]),
+        (3, &[lease("cy")], &["IN_LOCK_DELAY 4999"]),
         (3, &[wait("cy", 60_000)], &["cy waits at 1 for 10000", "-> cy queued at 1"]),
         (5_001, &[PULSE], &["pulsed"]),
         (5_002, &[PULSE], &["pulsed", "-> cy #3 until 10003"]),
         (5_003, &[cancel("cy")], &["cancelled #3", "-> cy cancelled"]),
         (6_000, &[lease("dan")], &["dan held #4 for 10000", "-> dan #4 until 16000"]),
         (16_000, &[PULSE], &["pulsed", "-> dan expired"]),
-        (20_999, &[acquire("eve")], &["IN_QUARANTINE 1"]),
+        (20_999, &[acquire("eve")], &["IN_LOCK_DELAY 1"]),
         (21_000, &[lease("eve")], &["eve held #5 for 10000", "-> eve #5 until 31000"]),
         (21_001, &[force("lock", 5)], &["released", "-> eve released"]),
-        (21_002, &[acquire("ann2")], &["IN_QUARANTINE 4999"]),
+        (21_002, &[acquire("ann2")], &["IN_LOCK_DELAY 4999"]),
     ]);
 }
 
 #[test]
-fn the_end_of_a_quarantine_is_a_deadline_even_if_the_lease_would_have_lasted_longer() {
+fn the_end_of_a_lock_delay_is_a_deadline_even_if_the_lease_would_have_lasted_longer() {
     let state = check(&[
         (0, &[closing(7, acquire("ann"))], &["ann held #1 for 10000", "-> ann #1 until 10000"]),
         (1, &[cancel("ann")], &["cancelled #1", "-> ann cancelled"]),
     ]);
     assert_eq!(state.next_deadline().map(|due| due.0), Some(8));
-    assert_eq!(state.get("lock").expect("it is closed").quarantine_ends_in_ms, Some(7));
+    assert_eq!(state.get("lock").expect("it is closed").lock_delay_ends_in_ms, Some(7));
 }
 
 #[test]
-fn a_seat_in_quarantine_is_given_to_nobody_while_others_are_free() {
+fn a_seat_in_lock_delay_is_given_to_nobody_while_others_are_free() {
     let seat = |who| closing(5_000, of(seat_of(2), acquire(who)));
     check(&[
         (0, &[seat("ann")], &["ann held #1 on seat 0 for 10000", "-> ann #1 until 10000"]),
@@ -251,7 +251,7 @@ fn a_seat_in_quarantine_is_given_to_nobody_while_others_are_free() {
 }
 
 #[test]
-fn the_quarantine_of_a_reader_keeps_writers_out_and_no_readers() {
+fn the_lock_delay_of_a_reader_keeps_writers_out_and_no_readers() {
     check(&[
         (
             0,
@@ -259,16 +259,16 @@ fn the_quarantine_of_a_reader_keeps_writers_out_and_no_readers() {
             &["ann held #1 for 10000", "-> ann #1 until 10000"],
         ),
         (1, &[cancel("ann")], &["cancelled #1", "-> ann cancelled"]),
-        (2, &[acquire("cy")], &["IN_QUARANTINE 4999"]),
+        (2, &[acquire("cy")], &["IN_LOCK_DELAY 4999"]),
         (3, &[of(Shared, acquire("bob"))], &["bob held #2 for 10000", "-> bob #2 until 10003"]),
         (4, &[cancel("bob")], &["cancelled #2", "-> bob cancelled"]),
-        (5, &[acquire("cy")], &["IN_QUARANTINE 4996"]),
+        (5, &[acquire("cy")], &["IN_LOCK_DELAY 4996"]),
         (5_001, &[acquire("cy")], &["cy held #3 for 10000", "-> cy #3 until 15001"]),
     ]);
 }
 
 #[test]
-fn a_repeated_acquire_must_ask_for_the_same_kind_and_quarantine_and_may_have_another_note() {
+fn a_repeated_acquire_must_ask_for_the_same_kind_and_lock_delay_and_may_have_another_note() {
     check(&[
         (
             0,
@@ -276,7 +276,7 @@ fn a_repeated_acquire_must_ask_for_the_same_kind_and_quarantine_and_may_have_ano
             &["ann held #1 for 10000", "-> ann #1 until 10000"],
         ),
         (1, &[closing(9, of(Exclusive, acquire("ann")))], &["REQUEST_REUSED kind"]),
-        (1, &[of(Shared, acquire("ann"))], &["REQUEST_REUSED quarantine"]),
+        (1, &[of(Shared, acquire("ann"))], &["REQUEST_REUSED lock_delay"]),
         (1, &[noting("b", closing(9, of(Shared, acquire("ann"))))], &["ann held #1 for 9999"]),
     ]);
 }
@@ -313,10 +313,10 @@ fn a_delayed_note_does_not_replace_a_later_one() {
 }
 
 #[test]
-fn a_backup_counts_the_quarantine_as_time_in_which_a_holder_may_work() {
+fn a_backup_counts_the_lock_delay_as_time_in_which_a_holder_may_work() {
     let mut state = leasehold_core::LeaseState::new(settings());
     let mut slow = request_of("bob@other");
-    slow.terms.quarantine = leasehold_types::Quarantine::from_ms(5_000).expect("a quarantine");
+    slow.terms.lock_delay = leasehold_types::LockDelay::from_ms(5_000).expect("a lock-delay");
     state.apply(
         leasehold_types::LeaseTime(0),
         &[acquire("ann"), leasehold_core::Command::Acquire(slow)],

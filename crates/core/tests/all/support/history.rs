@@ -16,7 +16,7 @@ pub(crate) struct History {
     last_token: Option<FencingToken>,
     next_token: Option<FencingToken>,
     leases: BTreeMap<ResourceName, Vec<Lease>>,
-    /// Resources with a lease that has ended. They may be in quarantine.
+    /// Resources with a lease that has ended. They may be in lock-delay.
     left: BTreeSet<ResourceName>,
     queues: BTreeMap<ResourceName, Vec<RequestId>>,
     granted: BTreeMap<RequestId, LeaseTime>,

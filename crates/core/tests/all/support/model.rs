@@ -50,7 +50,7 @@ pub(crate) struct ModelClaim {
     terms: Terms,
     seat: Option<u32>,
     note_sequences: Vec<u64>,
-    /// The lease has ended, and this is when its quarantine ends.
+    /// The lease has ended, and this is when its lock-delay ends.
     closed_until: Option<u64>,
     closed_by: Option<FencingToken>,
 }
@@ -223,10 +223,10 @@ impl Model {
         self.remember(claim.request, why, (claim.caller, true));
         self.event(&claim, EventKind::Ended { token: token_of(&claim), why }, events);
         self.has_left(&claim.resource);
-        let quarantine = claim.terms.quarantine.as_ms();
-        if claim.lease.is_some() && quarantine > 0 && !work_stopped {
+        let lock_delay = claim.terms.lock_delay.as_ms();
+        if claim.lease.is_some() && lock_delay > 0 && !work_stopped {
             let terms = Terms { note: Note::default(), ..claim.terms.clone() };
-            let closed_until = Some(self.now + quarantine);
+            let closed_until = Some(self.now + lock_delay);
             let closed_by = token_of(&claim);
             self.claims.push(ModelClaim { lease: None, closed_until, closed_by, terms, ..claim });
         }
@@ -274,7 +274,7 @@ impl Model {
         }
     }
 
-    /// Everything that takes the resource or a part of it: leases, and what is in quarantine.
+    /// Everything that takes the resource or a part of it: leases, and what is in lock-delay.
     fn takers(&self, resource: &ResourceName) -> impl Iterator<Item = &ModelClaim> {
         self.claims.iter().filter(move |claim| claim.resource == *resource && !claim.waits())
     }
@@ -398,7 +398,7 @@ impl Model {
                 ("holder", claim.holder == acquire.holder),
                 ("ttl", claim.ttl_asked == acquire.ttl),
                 ("kind", claim.terms.kind == acquire.terms.kind),
-                ("quarantine", claim.terms.quarantine == acquire.terms.quarantine),
+                ("lock_delay", claim.terms.lock_delay == acquire.terms.lock_delay),
             ] {
                 if !same {
                     return Err(Refusal::RequestReused { field: field.into() });
@@ -435,7 +435,7 @@ impl Model {
                     .filter(|claim| claim.resource == resource)
                     .filter_map(|claim| claim.closed_until);
                 let opens = if kind.is_seat() { ends.min() } else { ends.max() };
-                return Err(Refusal::InQuarantine {
+                return Err(Refusal::InLockDelay {
                     resource,
                     remaining_ms: opens.expect("it is closed").saturating_sub(self.now),
                 });
@@ -559,7 +559,7 @@ impl Model {
         self.claims.iter().position(|claim| claim.request == *request && claim.is_live())
     }
 
-    /// The oldest lease, or else the quarantine that ends first.
+    /// The oldest lease, or else the lock-delay that ends first.
     fn oldest_of(&self, resource: &ResourceName) -> Option<usize> {
         let closed = |claim: &ModelClaim| claim.resource == *resource && !claim.is_live();
         let closed = (0..self.claims.len()).filter(|index| closed(&self.claims[*index]));

@@ -6,7 +6,7 @@ use leasehold_core::{
     Settings, Standing,
 };
 use leasehold_types::{
-    Caller, FencingToken, Holder, LeaseKind, LeaseTime, LeaseTtl, Note, Quarantine, Refusal,
+    Caller, FencingToken, Holder, LeaseKind, LeaseTime, LeaseTtl, LockDelay, Note, Refusal,
     RequestId, ResourceName, SeatCount, Terms, WaitLimit,
 };
 
@@ -133,10 +133,10 @@ pub(crate) fn of(kind: LeaseKind, command: Command) -> Command {
     with(|terms| terms.kind = kind, command)
 }
 
-/// The same Acquire with a quarantine.
-pub(crate) fn closing(quarantine_ms: u64, command: Command) -> Command {
-    let quarantine = Quarantine::from_ms(quarantine_ms).expect("a quarantine");
-    with(|terms| terms.quarantine = quarantine, command)
+/// The same Acquire with a lock-delay.
+pub(crate) fn closing(lock_delay_ms: u64, command: Command) -> Command {
+    let lock_delay = LockDelay::from_ms(lock_delay_ms).expect("a lock-delay");
+    with(|terms| terms.lock_delay = lock_delay, command)
 }
 
 /// The same Acquire with a note.
@@ -239,7 +239,7 @@ fn refusal(refusal: &Refusal) -> String {
         Refusal::Ended { why } => format!("{reason} {why}"),
         Refusal::RequestReused { field } => format!("{reason} {field}"),
         Refusal::KindMismatch { has_seats, .. } => format!("{reason} seats: {has_seats}"),
-        Refusal::InQuarantine { remaining_ms, .. } => format!("{reason} {remaining_ms}"),
+        Refusal::InLockDelay { remaining_ms, .. } => format!("{reason} {remaining_ms}"),
         Refusal::NotHolder { token }
         | Refusal::NotOwner { token }
         | Refusal::SharedToken { token }

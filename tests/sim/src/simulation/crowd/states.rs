@@ -110,11 +110,11 @@ impl Scene {
                 1 => self.first.acquire("file").shared(),
                 _ => self.first.acquire("pool").seats(size as u32),
             };
-            claim.ttl(LONG).wait(LONG).quarantine(LONG).note(&format!("note {number}"))
+            claim.ttl(LONG).wait(LONG).lock_delay(LONG).note(&format!("note {number}"))
         };
         let mut leases = all((0..size).map(claim)).await.map_err(wrong("leases of all kinds"))?;
         let abandoned = leases.split_off(size / 2).into_iter().map(LeaseGuard::abandon);
-        all(abandoned).await.map_err(wrong("quarantines"))?;
+        all(abandoned).await.map_err(wrong("lock-delays"))?;
         let writer = |_| self.heir.acquire("file").ttl(SHORT).wait(LONG).into_future();
         let _waiting = start((0..size / 2).map(writer));
         // Time for the leader to purge the entries that the follower lacks.
