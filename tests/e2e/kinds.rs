@@ -1,4 +1,4 @@
-//! Tests shared leases, seats, notes, lock-delays, elections and the recipes on top of them, with real processes.
+//! Tests shared leases, slots, notes, lock-delays, elections and the recipes on top of them, with real processes.
 
 use std::fs::{File, read_to_string};
 use std::process::Stdio;
@@ -96,13 +96,13 @@ async fn an_operator_ends_more_readers_than_one_log_entry_can() {
 /// An exclusive lease on `pool` would not stop a late write to `pool#0`. So the two never exist together, and their data is
 /// separate.
 #[tokio::test]
-async fn a_late_write_to_a_seat_harms_neither_its_next_holder_nor_an_exclusive_lease() {
+async fn a_late_write_to_a_slot_harms_neither_its_next_holder_nor_an_exclusive_lease() {
     let cluster = Cluster::start(1).await;
     let (client, store) = connect(&cluster);
-    let seat = || client.acquire("pool").seats(2);
-    let (first, second) = (seat().await.unwrap(), seat().await.unwrap());
+    let slot = || client.acquire("pool").slots(2);
+    let (first, second) = (slot().await.unwrap(), slot().await.unwrap());
     assert_eq!((first.fenced_as(), second.fenced_as()), ("pool#0", "pool#1"));
-    assert_eq!(reason(seat().await), "HELD");
+    assert_eq!(reason(slot().await), "HELD");
     assert_eq!(reason(client.acquire("pool").wait(HOUR).await), "KIND_MISMATCH");
     assert!(matches!(client.acquire("pool#0").await, Err(AcquireError::BadField(_))));
     let token = first.token();
@@ -118,13 +118,13 @@ async fn a_late_write_to_a_seat_harms_neither_its_next_holder_nor_an_exclusive_l
     let late_write = || store.write_with("pool#0", token, 0, vec![Mutation::put("key", "late")]);
 
     let whole = client.acquire("pool").await.unwrap();
-    assert_eq!(reason(seat().await), "KIND_MISMATCH");
+    assert_eq!(reason(slot().await), "KIND_MISMATCH");
     store.fenced(&whole).put("key", "whole").await.unwrap();
     late_write().await.unwrap();
     assert_eq!(store.fenced(&whole).get("key").await.unwrap().unwrap().value, "whole");
     whole.release().await.unwrap();
 
-    let next = seat().await.unwrap();
+    let next = slot().await.unwrap();
     store.fenced(&next).get("key").await.unwrap();
     assert!(matches!(late_write().await, Err(StoreError::StaleToken { .. })));
 }
@@ -146,12 +146,12 @@ async fn the_lock_delay_holds_when_the_library_gives_up_without_a_leader_and_rel
 }
 
 #[tokio::test]
-async fn a_new_cluster_grants_seats_although_a_member_died_before_the_first_request() {
+async fn a_new_cluster_grants_slots_although_a_member_died_before_the_first_request() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.wait_for_leader().await;
     (0..3).for_each(|node| cluster.kill(node));
     (0..3).filter(|node| *node != leader).for_each(|node| cluster.start_node(node));
-    assert_eq!(connect(&cluster).0.acquire("pool").seats(2).await.unwrap().seat(), Some(0));
+    assert_eq!(connect(&cluster).0.acquire("pool").slots(2).await.unwrap().slot(), Some(0));
 }
 
 async fn next_note(observer: &mut Observer) -> Option<String> {
@@ -220,22 +220,22 @@ async fn several_resources_are_acquired_in_one_order_and_all_or_none() {
 async fn get_shows_holders_notes_lock_delays_and_the_queue() {
     let cluster = Cluster::start(1).await;
     let (client, _) = connect(&cluster);
-    let seat = |holder| client.acquire("pool").seats(3).holder(holder);
-    let _ann = seat("ann").note("half done").await.unwrap();
-    seat("eve").lock_delay(HOUR).await.unwrap().abandon().await.unwrap();
-    let _bob = seat("bob").await.unwrap();
-    let _waiting = tokio::spawn(seat("cid").wait(HOUR).into_future());
+    let slot = |holder| client.acquire("pool").slots(3).holder(holder);
+    let _ann = slot("ann").note("half done").await.unwrap();
+    slot("eve").lock_delay(HOUR).await.unwrap().abandon().await.unwrap();
+    let _bob = slot("bob").await.unwrap();
+    let _waiting = tokio::spawn(slot("cid").wait(HOUR).into_future());
     until_counts(&client, "pool", 2, 1).await;
     let lines = [
-        "ann\tseat 0 of 3\thalf done",
-        "bob\tseat 2 of 3\t-",
-        "eve\tin lock-delay: seat 1\t-",
-        "cid\twaits: seat of 3\t-",
+        "ann\tslot 0 of 3\thalf done",
+        "bob\tslot 2 of 3\t-",
+        "eve\tin lock-delay: slot 1\t-",
+        "cid\twaits: slot of 3\t-",
     ];
     assert_eq!(shell(&cluster, "leasehold get pool | cut -f3,6,7").await, lines.join("\n"));
     assert_eq!(shell(&cluster, "leasehold list | cut -f3,6,7").await, lines[0]);
 
-    let many = (0..120).map(|_| client.acquire("many").seats(200).into_future());
+    let many = (0..120).map(|_| client.acquire("many").slots(200).into_future());
     let many = futures_util::future::try_join_all(many).await.unwrap();
     let status = client.get("many").await.unwrap();
     assert_eq!((status.holders, status.other_leases.len()), (120, 100));
@@ -261,16 +261,16 @@ async fn a_script_renews_describes_and_releases_a_shared_lease_by_its_request_id
 }
 
 #[tokio::test]
-async fn a_command_knows_its_seat_and_writes_only_what_its_lease_protects() {
+async fn a_command_knows_its_slot_and_writes_only_what_its_lease_protects() {
     let cluster = Cluster::start(1).await;
     let script = r#"
-        leasehold acquire pool --seats 2 --ttl 1h > /dev/null
-        leasehold lock pool --seats 2 -- sh -ec '
-            echo $LEASEHOLD_SEAT $LEASEHOLD_FENCED_AS
+        leasehold acquire pool --slots 2 --ttl 1h > /dev/null
+        leasehold lock pool --slots 2 -- sh -ec '
+            echo $LEASEHOLD_SLOT $LEASEHOLD_FENCED_AS
             leasehold data put $LEASEHOLD_FENCED_AS key value
             leasehold data put pool key value || echo $?
             leasehold describe pool busy
-            leasehold lock inner -- printenv LEASEHOLD_SEAT || echo none'
+            leasehold lock inner -- printenv LEASEHOLD_SLOT || echo none'
         leasehold lock file --shared -- leasehold data put file key value || echo $?
         leasehold data get 'pool#1' key"#;
     assert_eq!(shell(&cluster, script).await, "1 pool#1\n2\nnone\n2\nvalue");
@@ -280,7 +280,7 @@ async fn a_command_knows_its_seat_and_writes_only_what_its_lease_protects() {
 async fn a_killed_command_leaves_a_lock_delay_and_one_that_exits_does_not() {
     let cluster = Cluster::start(1).await;
     let script = r#"
-        for verb in lock 'lock --shared' 'lock --seats=1' elect once; do
+        for verb in lock 'lock --shared' 'lock --slots=1' elect once; do
             leasehold $verb "$verb" --lock-delay 1h -- false || echo $?
             leasehold $verb "$verb" --lock-delay 1h --wait 0s -- sh -c 'kill -9 $$' || echo $?
         done
@@ -297,7 +297,7 @@ async fn a_killed_command_leaves_a_lock_delay_and_one_that_exits_does_not() {
     );
     let listed = connect(&cluster).0.list("").await.unwrap().resources;
     let closed: Vec<_> = listed.iter().map(|it| (it.resource.as_str(), it.in_lock_delay)).collect();
-    let names = ["b", "c", "elect", "lock", "lock --seats=1", "lock --shared", "once"];
+    let names = ["b", "c", "elect", "lock", "lock --slots=1", "lock --shared", "once"];
     assert_eq!(closed, names.map(|name| (name, 1)));
 }
 
@@ -335,20 +335,20 @@ async fn an_operator_who_ends_the_lock_delay_of_a_dead_reader_does_not_end_the_l
 async fn a_command_that_is_refused_says_what_fits_the_kind_of_its_lease() {
     let cluster = Cluster::start(1).await;
     let (client, _) = connect(&cluster);
-    let seat = || client.acquire("pool").seats(3).ttl(HOUR);
-    let held = seat().await.unwrap();
-    let closed = seat().lock_delay(HOUR).await.unwrap();
+    let slot = || client.acquire("pool").slots(3).ttl(HOUR);
+    let held = slot().await.unwrap();
+    let closed = slot().lock_delay(HOUR).await.unwrap();
     let (token, closed_token) = (held.token(), closed.token());
     closed.abandon().await.unwrap();
-    let _waiting = tokio::spawn(client.acquire("pool").seats(1).wait(HOUR).into_future());
+    let _waiting = tokio::spawn(client.acquire("pool").slots(1).wait(HOUR).into_future());
     until_counts(&client, "pool", 1, 1).await;
     for (command, advice) in [
         (format!("force-release pool --token {closed_token} --reason x"), "--work-stopped"),
-        (format!("force-release pool#0 --token {token} --reason x"), "pool#0 is a seat"),
-        (format!("renew pool#0 --token {token}"), "pool#0 is a seat"),
-        ("acquire pool --seats 3".into(), "earlier claims wait"),
+        (format!("force-release pool#0 --token {token} --reason x"), "pool#0 is a slot"),
+        (format!("renew pool#0 --token {token}"), "pool#0 is a slot"),
+        ("acquire pool --slots 3".into(), "earlier claims wait"),
         (
-            "lock two --seats 2 -- sh -c 'leasehold data list two --token $LEASEHOLD_TOKEN'".into(),
+            "lock two --slots 2 -- sh -c 'leasehold data list two --token $LEASEHOLD_TOKEN'".into(),
             "two#0",
         ),
     ] {

@@ -204,7 +204,7 @@ async fn a_right_is_checked_for_each_claim_and_not_for_renewals() {
 }
 
 #[tokio::test]
-async fn rights_and_proofs_cover_seats_and_observers_and_a_reader_cannot_write() {
+async fn rights_and_proofs_cover_slots_and_observers_and_a_reader_cannot_write() {
     let files = Files::new();
     let rules = format!(
         "[[rule]]\nprincipals = [\"anonymous\"]\n{EVERYTHING}
@@ -224,7 +224,7 @@ async fn rights_and_proofs_cover_seats_and_observers_and_a_reader_cannot_write()
     let mut watch = raw.watch(watch).await.unwrap().into_inner();
     assert!(cluster.cli(&["acquire", "ab"]).await.status.success());
 
-    let seat = bob.acquire("a").seats(2).await.unwrap();
+    let slot = bob.acquire("a").slots(2).await.unwrap();
     let event = loop {
         if let Some(event) = watch.message().await.unwrap().unwrap().events.into_iter().next() {
             break event;
@@ -249,10 +249,10 @@ async fn rights_and_proofs_cover_seats_and_observers_and_a_reader_cannot_write()
         files.cli(&cluster, "bob", &put).await.status.code().unwrap()
     };
     assert_eq!(
-        [write(&seat, "a#0").await, write(&seat, "a#1").await, write(&seat, "a").await],
+        [write(&slot, "a#0").await, write(&slot, "a#1").await, write(&slot, "a").await],
         [0, 77, 77]
     );
-    seat.release().await.unwrap();
+    slot.release().await.unwrap();
     let writer = bob.acquire("a").await.unwrap();
     // The reader has to wait, because the event of a grant carries no proof.
     let (reader, _) = tokio::join!(bob.acquire("a").shared().wait(PATIENCE), async {

@@ -100,7 +100,7 @@ impl Load {
     }
 }
 
-/// Counts the grants after a wait: for unary calls and for sessions, those of exclusive leases, shared ones and seats.
+/// Counts the grants after a wait: for unary calls and for sessions, those of exclusive leases, shared ones and slots.
 fn cases(records: &[Record]) -> [[u32; 3]; 2] {
     let queued = records.iter().filter_map(|record| match record {
         Record::Event(event) if event.event == EventKind::Queued => Some(&event.request_id),
@@ -113,7 +113,7 @@ fn cases(records: &[Record]) -> [[u32; 3]; 2] {
             && call.outcome.ok().is_some()
             && queued.contains(&call.request_id)
         {
-            let kind = if call.terms.seats.is_some() { 2 } else { usize::from(call.terms.shared) };
+            let kind = if call.terms.slots.is_some() { 2 } else { usize::from(call.terms.shared) };
             counts[usize::from(call.retried)][kind] += 1;
         }
     }

@@ -11,7 +11,7 @@ use subtle::ConstantTimeEq;
 pub struct Grant<'a> {
     /// The cluster that granted the lease.
     pub cluster_id: &'a str,
-    /// The resource or seat, by the name under which stores fence it.
+    /// The resource or slot, by the name under which stores fence it.
     pub resource: &'a str,
     /// The token of the lease.
     pub token: u64,
@@ -81,7 +81,7 @@ impl GrantKeys {
 fn proof(id: KeyId, key: &hmac::Key, grant: &Grant<'_>) -> GrantProof {
     let Grant { cluster_id, resource, token, is_shared } = grant;
     let mut context = hmac::Context::with_key(key);
-    // Under its own name, a seat is exclusive too.
+    // Under its own name, a slot is exclusive too.
     let kind = if *is_shared { "shared" } else { "exclusive" };
     for text in ["leasehold grant 1", cluster_id, resource, kind] {
         context.update(&(text.len() as u64).to_be_bytes());

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use leasehold_types::resource_of_seat;
+use leasehold_types::resource_of_slot;
 use serde::{Deserialize, Serialize};
 
 /// Something that a client may do.
@@ -70,13 +70,13 @@ impl Scope<'_> {
     }
 
     /// Whether a rule for `resources` covers this: "" stands for everything, "billing/" for all names that start with it,
-    /// and "billing" for exactly this name and its seats.
+    /// and "billing" for exactly this name and its slots.
     pub(crate) fn is_within(&self, resources: &str) -> bool {
         let is_prefix = resources.is_empty() || resources.ends_with('/');
         match self {
             Self::Resource(name) => {
                 *name == resources
-                    || resource_of_seat(name) == Some(resources)
+                    || resource_of_slot(name) == Some(resources)
                     || is_prefix && name.starts_with(resources)
             }
             Self::Prefix(prefix) => is_prefix && prefix.starts_with(resources),

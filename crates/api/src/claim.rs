@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use leasehold_types::{
     BadField, ClaimAnswer, EndReason, Event, EventKind, FencingToken, GrantProof, Holder,
-    LeaseKind, LeaseTtl, RequestId, ResourceName, SeatCount, Standing,
+    LeaseKind, LeaseTtl, RequestId, ResourceName, SlotCount, Standing,
 };
 
 use crate::pb::lease::v1 as pb;
@@ -32,41 +32,41 @@ pub fn claim_number(request_id: &[u8]) -> u64 {
     u64::from_be_bytes(*first)
 }
 
-/// Converts the kind of a lease to the fields `kind` and `seats`.
+/// Converts the kind of a lease to the fields `kind` and `slots`.
 pub fn kind_to_wire(kind: LeaseKind) -> (i32, u32) {
     match kind {
         LeaseKind::Exclusive => (pb::LeaseKind::Exclusive.into(), 0),
         LeaseKind::Shared => (pb::LeaseKind::Shared.into(), 0),
-        LeaseKind::Seat { of } => (pb::LeaseKind::Seat.into(), of.get()),
+        LeaseKind::Slot { of } => (pb::LeaseKind::Slot.into(), of.get()),
     }
 }
 
-/// Converts the fields `kind` and `seats`.
+/// Converts the fields `kind` and `slots`.
 ///
 /// # Errors
-/// [`BadField`] for an unknown kind, for seats without a number, and for a number of seats without seats.
+/// [`BadField`] for an unknown kind, for slots without a number, and for a number of slots without slots.
 #[inline]
-pub fn kind_from_wire(kind: i32, seats: u32) -> Result<LeaseKind, BadField> {
-    let without_seats = match pb::LeaseKind::try_from(kind) {
+pub fn kind_from_wire(kind: i32, slots: u32) -> Result<LeaseKind, BadField> {
+    let without_slots = match pb::LeaseKind::try_from(kind) {
         Ok(pb::LeaseKind::Unspecified | pb::LeaseKind::Exclusive) => LeaseKind::Exclusive,
         Ok(pb::LeaseKind::Shared) => LeaseKind::Shared,
-        Ok(pb::LeaseKind::Seat) => {
-            return Ok(LeaseKind::Seat { of: SeatCount::new(seats.into())? });
+        Ok(pb::LeaseKind::Slot) => {
+            return Ok(LeaseKind::Slot { of: SlotCount::new(slots.into())? });
         }
         Err(_) => {
-            return Err(BadField::new("kind", kind.to_string(), "EXCLUSIVE, SHARED or SEAT"));
+            return Err(BadField::new("kind", kind.to_string(), "EXCLUSIVE, SHARED or SLOT"));
         }
     };
-    match seats {
-        0 => Ok(without_seats),
-        _ => Err(BadField::new("seats", seats.to_string(), "0, because `kind` is not SEAT")),
+    match slots {
+        0 => Ok(without_slots),
+        _ => Err(BadField::new("slots", slots.to_string(), "0, because `kind` is not SLOT")),
     }
 }
 
 /// Converts a held claim to its protobuf message. Returns `None` if the claim waits in the queue.
 pub fn lease_from_answer(claim: &ClaimAnswer) -> Option<pb::Lease> {
     let Standing::Held { token } = claim.standing else { return None };
-    let (kind, seats) = kind_to_wire(claim.kind);
+    let (kind, slots) = kind_to_wire(claim.kind);
     Some(pb::Lease {
         resource: claim.resource.as_str().to_owned(),
         token: token.get(),
@@ -76,10 +76,10 @@ pub fn lease_from_answer(claim: &ClaimAnswer) -> Option<pb::Lease> {
         request_id: id_to_wire(claim.request),
         proof: claim.proof.map_or_else(Bytes::new, proof_to_wire),
         kind,
-        seat: claim.seat,
-        fenced_as: claim.seat.map_or_else(String::new, |_| claim.fenced_as().to_string()),
+        slot: claim.slot,
+        fenced_as: claim.slot.map_or_else(String::new, |_| claim.fenced_as().to_string()),
         note: String::new(),
-        seats,
+        slots,
     })
 }
 
@@ -102,7 +102,7 @@ pub fn claim_from_answer(claim: &ClaimAnswer) -> pb::Claim {
 
 /// Converts a claim that waits at this place in the queue.
 pub fn waiting_from_answer(claim: &ClaimAnswer, place: u64) -> pb::Waiting {
-    let (kind, seats) = kind_to_wire(claim.kind);
+    let (kind, slots) = kind_to_wire(claim.kind);
     pb::Waiting {
         resource: claim.resource.as_str().to_owned(),
         place,
@@ -111,7 +111,7 @@ pub fn waiting_from_answer(claim: &ClaimAnswer, place: u64) -> pb::Waiting {
         valid_for: Some(duration_from_ms(claim.valid_for_ms)),
         request_id: id_to_wire(claim.request),
         kind,
-        seats,
+        slots,
     }
 }
 
@@ -127,8 +127,8 @@ pub fn answer_from_claim(claim: &pb::Claim) -> Result<ClaimAnswer, BadField> {
             holder: Holder::new(&waiting.holder)?,
             request: id_from_wire(&waiting.request_id)?,
             ttl: ttl_from_wire(waiting.ttl.as_ref())?,
-            kind: kind_from_wire(waiting.kind, waiting.seats)?,
-            seat: None,
+            kind: kind_from_wire(waiting.kind, waiting.slots)?,
+            slot: None,
             standing: Standing::Waiting { place: waiting.place },
             valid_for_ms: valid_for_from_wire(waiting.valid_for.as_ref())?,
             proof: None,
@@ -147,8 +147,8 @@ pub fn answer_from_lease(lease: &pb::Lease) -> Result<ClaimAnswer, BadField> {
         holder: Holder::new(&lease.holder)?,
         request: id_from_wire(&lease.request_id)?,
         ttl: ttl_from_wire(lease.ttl.as_ref())?,
-        kind: kind_from_wire(lease.kind, lease.seats)?,
-        seat: lease.seat,
+        kind: kind_from_wire(lease.kind, lease.slots)?,
+        slot: lease.slot,
         standing: Standing::Held { token: FencingToken::from_wire(lease.token)? },
         valid_for_ms: valid_for_from_wire(lease.valid_for.as_ref())?,
         proof: GrantProof::if_given(&lease.proof)?,
@@ -188,7 +188,7 @@ pub fn event_to_wire(event: &Event) -> pb::Event {
         }
     };
     let has_note = matches!(event.kind, EventKind::Granted { .. } | EventKind::Described { .. });
-    let (lease_kind, seats) = kind_to_wire(event.lease_kind);
+    let (lease_kind, slots) = kind_to_wire(event.lease_kind);
     pb::Event {
         revision: event.revision.0,
         kind: kind.into(),
@@ -199,8 +199,8 @@ pub fn event_to_wire(event: &Event) -> pb::Event {
         token,
         ttl,
         lease_kind,
-        seat: event.seat,
+        slot: event.slot,
         note: if has_note { event.note.as_str().to_owned() } else { String::new() },
-        seats,
+        slots,
     }
 }

@@ -2,7 +2,7 @@
 
 use leasehold_types::{
     Acquire, BadField, Caller, FencingToken, Holder, LeaseKind, LockDelay, Note, Renew, RequestId,
-    ResourceName, Revision, SEATED_NAME_BYTES_MAX, Terms, WaitLimit, resource_of_seat,
+    ResourceName, Revision, SEMAPHORE_NAME_BYTES_MAX, Terms, WaitLimit, resource_of_slot,
 };
 
 use crate::claim::{kind_from_wire, ttl_from_wire};
@@ -30,7 +30,7 @@ pub fn acquire_from_wire(raw: pb::AcquireRequest, caller: Caller) -> Result<Acqu
         ttl,
         wait,
         kind,
-        seats,
+        slots,
         lock_delay,
         note,
     } = raw;
@@ -39,7 +39,7 @@ pub fn acquire_from_wire(raw: pb::AcquireRequest, caller: Caller) -> Result<Acqu
         Some(raw) => WaitLimit::from_duration(std_from_duration("wait", &raw)?)?,
     };
     let lock_delay = lock_delay.map(|raw| std_from_duration("lock_delay", &raw)).transpose()?;
-    let kind = kind_from_wire(kind, seats)?;
+    let kind = kind_from_wire(kind, slots)?;
     Ok(Acquire {
         resource: claimable(&resource, kind)?,
         holder: Holder::new(&holder)?,
@@ -55,18 +55,18 @@ pub fn acquire_from_wire(raw: pb::AcquireRequest, caller: Caller) -> Result<Acqu
     })
 }
 
-/// Checks the name of a resource that a client wants to acquire. The names of seats cannot be acquired themselves, because
+/// Checks the name of a resource that a client wants to acquire. The names of slots cannot be acquired themselves, because
 /// stores would take two holders for one.
 fn claimable(name: &str, kind: LeaseKind) -> Result<ResourceName, BadField> {
     let resource = ResourceName::new(name)?;
-    if let Some(whole) = resource_of_seat(name) {
+    if let Some(whole) = resource_of_slot(name) {
         let allowed = format!(
-            "a name that does not end in # and a number, because that is a seat of {whole:?}"
+            "a name that does not end in # and a number, because that is a slot of {whole:?}"
         );
         return Err(BadField::new("resource", format!("{name:?}"), allowed));
     }
-    if kind.is_seat() && name.len() > SEATED_NAME_BYTES_MAX {
-        let allowed = format!("at most {SEATED_NAME_BYTES_MAX} bytes for a resource with seats");
+    if kind.is_slot() && name.len() > SEMAPHORE_NAME_BYTES_MAX {
+        let allowed = format!("at most {SEMAPHORE_NAME_BYTES_MAX} bytes for a resource with slots");
         return Err(BadField::new("resource", format!("{} bytes", name.len()), allowed));
     }
     Ok(resource)
@@ -251,16 +251,16 @@ mod tests {
     fn every_bad_field_of_an_acquire_is_named() {
         let duration = |seconds, nanos| Some(Duration { seconds, nanos });
         assert!(acquire_from_wire(good(), Caller::NODE).is_ok());
-        let (shared, seat) = (pb::LeaseKind::Shared.into(), pb::LeaseKind::Seat.into());
+        let (shared, slot) = (pb::LeaseKind::Shared.into(), pb::LeaseKind::Slot.into());
         let long = "x".repeat(201);
         let cases = [
             (pb::AcquireRequest { resource: "pool#3".into(), ..good() }, "resource"),
-            (pb::AcquireRequest { resource: long, kind: seat, seats: 2, ..good() }, "resource"),
+            (pb::AcquireRequest { resource: long, kind: slot, slots: 2, ..good() }, "resource"),
             (pb::AcquireRequest { kind: 9, ..good() }, "kind"),
-            (pb::AcquireRequest { seats: 2, ..good() }, "seats"),
-            (pb::AcquireRequest { kind: shared, seats: 2, ..good() }, "seats"),
-            (pb::AcquireRequest { kind: seat, ..good() }, "seats"),
-            (pb::AcquireRequest { kind: seat, seats: 1_000_001, ..good() }, "seats"),
+            (pb::AcquireRequest { slots: 2, ..good() }, "slots"),
+            (pb::AcquireRequest { kind: shared, slots: 2, ..good() }, "slots"),
+            (pb::AcquireRequest { kind: slot, ..good() }, "slots"),
+            (pb::AcquireRequest { kind: slot, slots: 1_000_001, ..good() }, "slots"),
             (pb::AcquireRequest { lock_delay: duration(86_401, 0), ..good() }, "lock_delay"),
             (pb::AcquireRequest { note: "x".repeat(1_025), ..good() }, "note"),
             (pb::AcquireRequest { resource: String::new(), ..good() }, "resource"),

@@ -192,8 +192,8 @@ pub(crate) async fn reset_mark(common: &Common, resource: &str) -> Result<MarkRe
     // token of a later lease. Otherwise it refuses the call. Every key gives the mark.
     let mark_resets = store.status().await?.mark_resets;
     let from = store.get(resource, "mark", None).await?.mark;
-    // No client can choose its seat, but an exclusive lease on the resource keeps all seats empty.
-    let whole = leasehold_types::resource_of_seat(resource).unwrap_or(resource);
+    // No client can choose its slot, but an exclusive lease on the resource keeps all slots empty.
+    let whole = leasehold_types::resource_of_slot(resource).unwrap_or(resource);
     let lease = client.acquire(whole).wait(common.timeout).await?;
     let token = lease.token().get();
     let was_needed = from.token > token;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use leasehold_types::{
     Acquire, BadField, Caller, Fault, Holder, LeaseKind, LeaseTtl, LockDelay, Note, Refusal,
-    RequestId, ResourceName, SeatCount, Terms, WaitLimit,
+    RequestId, ResourceName, SlotCount, Terms, WaitLimit,
 };
 use tokio::sync::{mpsc, oneshot};
 
@@ -74,20 +74,20 @@ impl<T> AcquireBuilder<T> {
     }
 
     /// Asks for a shared lease, for reading. Any number of clients can hold one, but never beside an exclusive lease. Replaces
-    /// [`seats`](Self::seats).
+    /// [`slots`](Self::slots).
     pub fn shared(mut self) -> Self {
         self.kind = Ok(LeaseKind::Shared);
         self
     }
 
-    /// Asks for one of `count` seats: 1 to 1,000,000. The lease gets the lowest free [number](LeaseGuard::seat). All clients of a
+    /// Asks for one of `count` slots: 1 to 1,000,000. The lease gets the lowest free [number](LeaseGuard::slot). All clients of a
     /// resource should name the same count. Replaces [`shared`](Self::shared).
-    pub fn seats(mut self, count: u32) -> Self {
-        self.kind = SeatCount::new(count.into()).map(|of| LeaseKind::Seat { of });
+    pub fn slots(mut self, count: u32) -> Self {
+        self.kind = SlotCount::new(count.into()).map(|of| LeaseKind::Slot { of });
         self
     }
 
-    /// Keeps the resource or seat closed for this long after the lease has ended: 0 to 24 h. This gives late writes time to
+    /// Keeps the resource or slot closed for this long after the lease has ended: 0 to 24 h. This gives late writes time to
     /// arrive at data that cannot check tokens. Only [`LeaseGuard::release`] ends a lease without its lock-delay.
     pub fn lock_delay(mut self, lock_delay: Duration) -> Self {
         self.lock_delay = lock_delay;

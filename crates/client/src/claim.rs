@@ -82,8 +82,8 @@ pub enum News {
     Granted {
         /// The fencing token.
         token: FencingToken,
-        /// The number of the seat, if the lease is for one.
-        seat: Option<u32>,
+        /// The number of the slot, if the lease is for one.
+        slot: Option<u32>,
         /// The claim's request id.
         request: RequestId,
         /// The ttl that the cluster applies.
@@ -300,7 +300,7 @@ impl Claim {
         self.must_ask_again = is_accepted || self.in_flight.is_none();
     }
 
-    fn hold(&mut self, token: FencingToken, seat: Option<u32>, turn: &mut Turn<'_>) {
+    fn hold(&mut self, token: FencingToken, slot: Option<u32>, turn: &mut Turn<'_>) {
         let Some(validity) = self.validity else { return };
         if validity.bound().has_come(&turn.now) {
             self.phase = Phase::Accepted;
@@ -309,7 +309,7 @@ impl Claim {
         self.phase = Phase::Held { token };
         (self.told, self.may_work) = (true, true);
         let (ttl, request) = (self.ttl, self.acquire.request);
-        turn.changes.push(News::Granted { token, seat, request, ttl, validity });
+        turn.changes.push(News::Granted { token, slot, request, ttl, validity });
     }
 
     fn lose_past_bound(&mut self, turn: &mut Turn<'_>) {

@@ -34,7 +34,7 @@ const QUEUE_MAX: usize = 64;
 
 /// Reads and writes a store under one lease. All clones share one queue of writes.
 ///
-/// The keys are those of [`LeaseGuard::fenced_as`], so each seat has its own. A shared lease allows only reads.
+/// The keys are those of [`LeaseGuard::fenced_as`], so each slot has its own. A shared lease allows only reads.
 #[derive(Clone, Debug)]
 pub struct FencedStore {
     store: StoreClient,
@@ -169,7 +169,7 @@ impl HeldLease {
         sequence: u64,
     ) -> Result<pb::WriteRequest, StoreError> {
         if self.kind == LeaseKind::Shared {
-            let allowed = "an exclusive lease or a seat, because a shared lease allows only reads";
+            let allowed = "an exclusive lease or a slot, because a shared lease allows only reads";
             return Err(BadField::new("lease", "a shared lease", allowed).into());
         }
         let request = self.write_request(mutations, sequence);

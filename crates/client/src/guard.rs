@@ -56,8 +56,8 @@ pub(crate) struct HeldLease {
     pub(crate) key: ClaimKey,
     pub(crate) resource: ResourceName,
     pub(crate) kind: LeaseKind,
-    pub(crate) seat: Option<u32>,
-    /// The name of the seat, or else of the resource.
+    pub(crate) slot: Option<u32>,
+    /// The name of the slot, or else of the resource.
     pub(crate) fenced_as: ResourceName,
     pub(crate) request: RequestId,
     pub(crate) token: FencingToken,
@@ -112,12 +112,12 @@ impl LeaseGuard {
         self.lease.kind
     }
 
-    /// The number of the seat, from 0. `None` for other kinds of leases.
-    pub fn seat(&self) -> Option<u32> {
-        self.lease.seat
+    /// The number of the slot, from 0. `None` for other kinds of leases.
+    pub fn slot(&self) -> Option<u32> {
+        self.lease.slot
     }
 
-    /// The name under which storage must compare tokens: `jobs/pool#3` for seat 3 of `jobs/pool`, and the resource for other
+    /// The name under which storage must compare tokens: `jobs/pool#3` for slot 3 of `jobs/pool`, and the resource for other
     /// kinds of leases.
     pub fn fenced_as(&self) -> &str {
         self.lease.fenced_as.as_str()
@@ -291,7 +291,7 @@ mod tests {
             fenced_as: resource.clone(),
             resource,
             kind: LeaseKind::Exclusive,
-            seat: None,
+            slot: None,
             request: RequestId::HIDDEN,
             token,
             ttl: HOUR,

@@ -27,7 +27,7 @@
 //! # What is guaranteed
 //!
 //! While [`LeaseGuard::check`] returns `Ok`, the cluster has granted the resource to no other client, except
-//! to other readers of a shared lease, or to the holders of other seats. Two conditions apply:
+//! to other readers of a shared lease, or to the holders of other slots. Two conditions apply:
 //!
 //! * No other program ends the lease by its token or its request id.
 //! * The *rate* of each machine's clock is wrong by at most 0.1 %. The time of day does not matter.
@@ -43,7 +43,7 @@
 //! # Beyond one exclusive lease
 //!
 //! * Readers beside a writer: [`AcquireBuilder::shared`].
-//! * A semaphore: [`AcquireBuilder::seats`].
+//! * A semaphore: [`AcquireBuilder::slots`].
 //! * An election: [`Client::campaign`] and [`Client::observe`].
 //! * Several resources: [`Client::acquire_all`].
 //! * A job that many hosts start and one completes: [`FencedStore::once`].

@@ -80,15 +80,15 @@ impl Owners {
     pub(crate) fn tell(&mut self, key: ClaimKey, change: News) -> bool {
         let Some(owner) = self.owners.get_mut(&key) else { return true };
         match change {
-            News::Granted { token, seat, request, ttl, validity } => {
+            News::Granted { token, slot, request, ttl, validity } => {
                 owner._hold = self.hold.upgrade();
                 let belief = Arc::new(SharedBelief::new(Arc::clone(&self.clock), validity));
                 let lease = Arc::new(HeldLease {
                     key,
                     resource: owner.resource.clone(),
                     kind: owner.kind,
-                    seat,
-                    fenced_as: owner.resource.fenced_as(seat),
+                    slot,
+                    fenced_as: owner.resource.fenced_as(slot),
                     request,
                     token,
                     ttl: ttl.as_duration(),
@@ -175,7 +175,7 @@ mod tests {
         owners.add(KEY, (resource, LeaseKind::Exclusive), reply);
         let granted = News::Granted {
             token: FencingToken::new(1).expect("not zero"),
-            seat: None,
+            slot: None,
             request: RequestId::from_bytes([1; 16]),
             ttl: LeaseTtl::from_duration(TTL).expect("within bounds"),
             validity: Validity::proven(clock.read(), TTL, TTL),

@@ -56,7 +56,7 @@ pub struct ResourceStatus {
     pub other_leases: Vec<LeaseStatus>,
     /// The first claims in the queue, at most 100. Empty in a list.
     pub queue: Vec<ClaimAnswer>,
-    /// Number of lock-delays that close the resource or one of its seats.
+    /// Number of lock-delays that close the resource or one of its slots.
     pub in_lock_delay: u64,
     /// The time until the first of these lock-delays ends.
     pub lock_delay_ends_in: Option<Duration>,
@@ -320,7 +320,7 @@ fn resource_status(state: pb::ResourceState) -> Result<ResourceStatus, BadField>
         Ok(LeaseInLockDelay {
             token: FencingToken::from_wire(lease.token)?,
             holder: Holder::new(&lease.holder)?,
-            seat: lease.seat,
+            slot: lease.slot,
             ends_in_ms: u64::try_from(ends_in.as_millis()).unwrap_or(u64::MAX),
         })
     };

@@ -38,8 +38,8 @@ pub struct WatchEvent {
     pub claim: u64,
     /// Who else may hold the resource.
     pub lease_kind: LeaseKind,
-    /// The number of the seat, if the claim holds or held one.
-    pub seat: Option<u32>,
+    /// The number of the slot, if the claim holds or held one.
+    pub slot: Option<u32>,
     /// The note, if the claim was granted or described.
     pub note: Note,
 }
@@ -285,8 +285,8 @@ fn event(raw: pb::Event) -> Result<WatchEvent, BadField> {
         resource: ResourceName::new(&resource)?,
         holder: Holder::new(&holder)?,
         claim,
-        lease_kind: kind_from_wire(raw.lease_kind, raw.seats)?,
-        seat: raw.seat,
+        lease_kind: kind_from_wire(raw.lease_kind, raw.slots)?,
+        slot: raw.slot,
         note: Note::new(&raw.note)?,
     })
 }

@@ -34,7 +34,7 @@ pub struct NodeStatus {
     pub request_memory: Duration,
     /// The addresses of all members for clients.
     pub members: Vec<Address>,
-    /// Whether the node is new enough for shared leases, seats, lock-delays and notes.
+    /// Whether the node is new enough for shared leases, slots, lock-delays and notes.
     pub knows_kinds: bool,
 }
 
@@ -60,7 +60,7 @@ pub(crate) fn request(attempt: u64, command: Command) -> pb::SessionRequest {
 
 fn acquire_to_wire(acquire: &Acquire) -> pb::AcquireRequest {
     let Terms { kind, lock_delay, note } = &acquire.terms;
-    let (kind, seats) = kind_to_wire(*kind);
+    let (kind, slots) = kind_to_wire(*kind);
     pb::AcquireRequest {
         resource: acquire.resource.to_string(),
         holder: acquire.holder.to_string(),
@@ -68,7 +68,7 @@ fn acquire_to_wire(acquire: &Acquire) -> pb::AcquireRequest {
         ttl: Some(duration_from_ms(acquire.ttl.as_ms())),
         wait: (!acquire.wait.is_none()).then(|| duration_from_ms(acquire.wait.as_ms())),
         kind,
-        seats,
+        slots,
         lock_delay: (!lock_delay.is_none()).then(|| duration_from_ms(lock_delay.as_ms())),
         note: note.as_str().to_owned(),
     }

@@ -32,17 +32,17 @@ pub(crate) struct Claim {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Extra {
     pub(crate) terms: Terms,
-    /// The number of the seat that the claim holds.
-    pub(crate) seat: Option<u32>,
+    /// The number of the slot that the claim holds.
+    pub(crate) slot: Option<u32>,
     /// The largest sequence of the claim's `Describe` commands.
     pub(crate) note_sequence: u64,
 }
 
 impl Extra {
     #[inline(always)]
-    pub(crate) fn of(terms: &Terms, seat: Option<u32>, note_sequence: u64) -> Option<Box<Self>> {
+    pub(crate) fn of(terms: &Terms, slot: Option<u32>, note_sequence: u64) -> Option<Box<Self>> {
         let is_needed = !terms.are_plain() || note_sequence > 0;
-        is_needed.then(|| Box::new(Self { terms: terms.clone(), seat, note_sequence }))
+        is_needed.then(|| Box::new(Self { terms: terms.clone(), slot, note_sequence }))
     }
 }
 
@@ -61,7 +61,7 @@ pub(crate) enum Phase {
         /// Lease time of the grant.
         since: LeaseTime,
     },
-    /// The lease has ended, and its client cannot use it any more. The resource or seat stays closed.
+    /// The lease has ended, and its client cannot use it any more. The resource or slot stays closed.
     InLockDelay {
         /// The token of the lease, by which an operator names the lock-delay.
         token: FencingToken,
@@ -116,8 +116,8 @@ impl Claim {
         self.extra.as_ref().map_or(LeaseKind::Exclusive, |extra| extra.terms.kind)
     }
 
-    pub(crate) fn seat(&self) -> Option<u32> {
-        self.extra.as_ref()?.seat
+    pub(crate) fn slot(&self) -> Option<u32> {
+        self.extra.as_ref()?.slot
     }
 
     pub(crate) fn lock_delay_ms(&self) -> u64 {
@@ -138,7 +138,7 @@ impl Claim {
 
     pub(crate) fn without_note(mut self) -> Self {
         let terms = Terms { note: Note::default(), ..self.terms() };
-        self.extra = Extra::of(&terms, self.seat(), 0);
+        self.extra = Extra::of(&terms, self.slot(), 0);
         self
     }
 

@@ -12,7 +12,7 @@ use hashbrown::hash_map::{Entry, EntryRef};
 use leasehold_types::{FencingToken, LeaseKind, LeaseTime, Note, RequestId, ResourceName, Terms};
 
 use crate::claim::{Claim, Extra, Phase};
-use crate::index::{ClaimSlab, Deadlines, Index, Names, Slot, Tally};
+use crate::index::{ClaimSlab, Deadlines, Handle, Index, Names, Tally};
 use crate::resource::Resource;
 
 #[derive(Clone, Debug, Default)]
@@ -41,12 +41,12 @@ pub(crate) struct Removed {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Grant {
     pub(crate) token: FencingToken,
-    pub(crate) seat: Option<u32>,
+    pub(crate) slot: Option<u32>,
 }
 
 /// Whether the token of this lease leads to it. Of all shared leases with the same token, it leads to the oldest.
-fn is_found_by_token(resource: &Resource, claim: &Claim, slot: Slot) -> bool {
-    claim.kind() != LeaseKind::Shared || resource.lease == Some(slot)
+fn is_found_by_token(resource: &Resource, claim: &Claim, handle: Handle) -> bool {
+    claim.kind() != LeaseKind::Shared || resource.lease == Some(handle)
 }
 
 impl Claims {
@@ -54,11 +54,11 @@ impl Claims {
         self.slab.len()
     }
 
-    pub(crate) fn get(&self, slot: Slot) -> &Claim {
-        self.slab.get(slot)
+    pub(crate) fn get(&self, handle: Handle) -> &Claim {
+        self.slab.get(handle)
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (Slot, &Claim)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (Handle, &Claim)> {
         self.slab.iter()
     }
 
@@ -66,11 +66,11 @@ impl Claims {
         self.slab.freeze()
     }
 
-    pub(crate) fn with_request(&self, request: &RequestId) -> Option<Slot> {
+    pub(crate) fn with_request(&self, request: &RequestId) -> Option<Handle> {
         self.by_request.find(&self.slab, request)
     }
 
-    pub(crate) fn with_token(&self, token: FencingToken) -> Option<Slot> {
+    pub(crate) fn with_token(&self, token: FencingToken) -> Option<Handle> {
         self.by_token.find(&self.slab, &token)
     }
 
@@ -87,7 +87,7 @@ impl Claims {
         names.filter_map(|name| Some((name, self.by_resource.get(name)?)))
     }
 
-    pub(crate) fn first_due(&self) -> Option<(LeaseTime, Slot)> {
+    pub(crate) fn first_due(&self) -> Option<(LeaseTime, Handle)> {
         self.deadlines.first()
     }
 
@@ -96,38 +96,38 @@ impl Claims {
         match kind {
             LeaseKind::Exclusive => resource.oldest().is_none(),
             LeaseKind::Shared => {
-                resource.oldest().is_none_or(|slot| self.get(slot).kind() == LeaseKind::Shared)
+                resource.oldest().is_none_or(|handle| self.get(handle).kind() == LeaseKind::Shared)
             }
-            LeaseKind::Seat { of } => resource.taken() < of.get() as usize,
+            LeaseKind::Slot { of } => resource.taken() < of.get() as usize,
         }
     }
 
     /// Whether a claim from a snapshot can stand beside those that are already there.
     pub(crate) fn has_room_for(&self, claim: &Claim) -> bool {
         let is_waiting = matches!(claim.phase, Phase::Waiting { .. });
-        if claim.seat().is_some() != (claim.kind().is_seat() && !is_waiting) {
+        if claim.slot().is_some() != (claim.kind().is_slot() && !is_waiting) {
             return false;
         }
         let Some(resource) = self.by_resource.get(&claim.resource) else { return true };
-        let same_sort = self.has_seats(resource) == claim.kind().is_seat();
+        let same_sort = self.has_slots(resource) == claim.kind().is_slot();
         same_sort
-            && match (claim.kind(), claim.seat()) {
+            && match (claim.kind(), claim.slot()) {
                 _ if is_waiting => true,
-                (LeaseKind::Seat { of }, Some(seat)) => {
-                    seat < of.get() && !resource.is_seat_taken(seat)
+                (LeaseKind::Slot { of }, Some(slot)) => {
+                    slot < of.get() && !resource.is_slot_taken(slot)
                 }
                 (kind, _) => self.fits(resource, kind),
             }
     }
 
-    /// Whether the claims of this resource are for seats.
-    pub(crate) fn has_seats(&self, resource: &Resource) -> bool {
+    /// Whether the claims of this resource are for slots.
+    pub(crate) fn has_slots(&self, resource: &Resource) -> bool {
         let any = resource.oldest().or_else(|| resource.first_waiter());
-        any.is_some_and(|slot| self.get(slot).kind().is_seat())
+        any.is_some_and(|handle| self.get(handle).kind().is_slot())
     }
 
     /// The first waiter, if it can be granted at `now` or is overdue.
-    pub(crate) fn next_in_line(&self, resource: &ResourceName, now: LeaseTime) -> Option<Slot> {
+    pub(crate) fn next_in_line(&self, resource: &ResourceName, now: LeaseTime) -> Option<Handle> {
         let resource = self.by_resource.get(resource)?;
         if resource.is_held_alone() {
             return None;
@@ -142,8 +142,8 @@ impl Claims {
         self.get(self.by_resource.get(resource)?.lease?).token()
     }
 
-    pub(crate) fn lowest_free_seat(&self, resource: &ResourceName) -> u32 {
-        self.by_resource.get(resource).map_or(0, Resource::lowest_free_seat)
+    pub(crate) fn lowest_free_slot(&self, resource: &ResourceName) -> u32 {
+        self.by_resource.get(resource).map_or(0, Resource::lowest_free_slot)
     }
 
     /// Position of a waiting claim in its queue; 1 is next.
@@ -154,7 +154,7 @@ impl Claims {
     }
 
     /// Adds a claim: as a lease of its resource, at the end of the queue, or in lock-delay.
-    pub(crate) fn insert(&mut self, mut claim: Claim) -> Slot {
+    pub(crate) fn insert(&mut self, mut claim: Claim) -> Handle {
         let entry = self.by_resource.entry(claim.resource);
         claim.resource = entry.key().clone();
         if let Entry::Vacant(_) = entry {
@@ -167,26 +167,26 @@ impl Claims {
         }
         let (request, age, token, due) = (claim.request, claim.age, claim.token(), claim.due());
         let is_live = !claim.is_in_lock_delay();
-        let slot = self.slab.insert(claim);
+        let handle = self.slab.insert(claim);
         let resource = entry.or_default();
-        let claim = self.slab.get(slot);
-        resource.add(claim, slot);
+        let claim = self.slab.get(handle);
+        resource.add(claim, handle);
         if let Some(token) = token
-            && is_found_by_token(resource, claim, slot)
+            && is_found_by_token(resource, claim, handle)
         {
-            self.by_token.insert(&self.slab, slot, &token);
+            self.by_token.insert(&self.slab, handle, &token);
         }
         if is_live {
-            self.by_request.insert(&self.slab, slot, &request);
+            self.by_request.insert(&self.slab, handle, &request);
         }
-        self.deadlines.push(due, age, slot);
-        slot
+        self.deadlines.push(due, age, handle);
+        handle
     }
 
     #[inline(always)]
-    pub(crate) fn remove(&mut self, slot: Slot) -> Removed {
-        let claim = self.slab.remove(slot);
-        self.by_request.remove(slot, &claim.request);
+    pub(crate) fn remove(&mut self, handle: Handle) -> Removed {
+        let claim = self.slab.remove(handle);
+        self.by_request.remove(handle, &claim.request);
         self.by_caller.remove(claim.caller);
         if let bytes @ 1.. = claim.note_bytes() {
             self.note_bytes -= u64::from(bytes);
@@ -197,9 +197,9 @@ impl Claims {
             unreachable!("a resource with live claims is indexed")
         };
         let resource = entry.get_mut();
-        resource.remove(&claim, slot);
+        resource.remove(&claim, handle);
         if let Some(token) = claim.token() {
-            self.by_token.remove(slot, &token);
+            self.by_token.remove(handle, &token);
             if claim.kind() == LeaseKind::Shared
                 && let Some(next) = resource.lease
                 && self.by_token.find(&self.slab, &token).is_none()
@@ -216,29 +216,29 @@ impl Claims {
     }
 
     /// Makes a waiting claim a lease of its resource. Its deadline does not change.
-    pub(crate) fn grant(&mut self, slot: Slot, grant: Grant, since: LeaseTime) {
-        let Grant { token, seat } = grant;
-        self.change(slot, |claim| {
+    pub(crate) fn grant(&mut self, handle: Handle, grant: Grant, since: LeaseTime) {
+        let Grant { token, slot } = grant;
+        self.change(handle, |claim| {
             claim.phase = Phase::Held { token, since };
             if let Some(extra) = &mut claim.extra {
-                extra.seat = seat;
+                extra.slot = slot;
             }
         });
-        let claim = self.slab.get(slot);
+        let claim = self.slab.get(handle);
         let resource = self.by_resource.get_mut(&claim.resource);
         let resource = resource.expect("a resource with live claims is indexed");
         resource.leave(claim.age, claim.caller);
-        resource.add(claim, slot);
-        if is_found_by_token(resource, claim, slot) {
-            self.by_token.insert(&self.slab, slot, &token);
+        resource.add(claim, handle);
+        if is_found_by_token(resource, claim, handle) {
+            self.by_token.insert(&self.slab, handle, &token);
         }
     }
 
-    pub(crate) fn describe(&mut self, slot: Slot, note: Note, sequence: u64) {
-        let claim = self.slab.get_mut(slot);
+    pub(crate) fn describe(&mut self, handle: Handle, note: Note, sequence: u64) {
+        let claim = self.slab.get_mut(handle);
         let (caller, before) = (claim.caller, claim.note_bytes());
-        let (terms, seat) = (Terms { note, ..claim.terms() }, claim.seat());
-        claim.extra = Extra::of(&terms, seat, sequence.max(claim.note_sequence()));
+        let (terms, slot) = (Terms { note, ..claim.terms() }, claim.slot());
+        claim.extra = Extra::of(&terms, slot, sequence.max(claim.note_sequence()));
         let after = claim.note_bytes();
         self.note_bytes = self.note_bytes - u64::from(before) + u64::from(after);
         self.note_bytes_by_caller.remove_many(caller, before);
@@ -246,22 +246,22 @@ impl Claims {
     }
 
     /// Extends a deadline; never shortens it.
-    pub(crate) fn renew(&mut self, slot: Slot, deadline: LeaseTime) {
-        self.change(slot, |claim| claim.deadline = claim.deadline.max(deadline));
+    pub(crate) fn renew(&mut self, handle: Handle, deadline: LeaseTime) {
+        self.change(handle, |claim| claim.deadline = claim.deadline.max(deadline));
     }
 
     /// Extends the wait of a claim, counted from when it joined the queue; never shortens it. Does nothing
     /// for a lease.
-    pub(crate) fn lengthen_wait(&mut self, slot: Slot, wait_ms: u64) {
-        self.change(slot, |claim| {
+    pub(crate) fn lengthen_wait(&mut self, handle: Handle, wait_ms: u64) {
+        self.change(handle, |claim| {
             if let Phase::Waiting { since, until } = &mut claim.phase {
                 *until = since.plus_ms(wait_ms).max(*until);
             }
         });
     }
 
-    fn change(&mut self, slot: Slot, change: impl FnOnce(&mut Claim)) {
-        let claim = self.slab.get_mut(slot);
+    fn change(&mut self, handle: Handle, change: impl FnOnce(&mut Claim)) {
+        let claim = self.slab.get_mut(handle);
         let before = claim.due();
         change(claim);
         debug_assert!(before <= claim.due(), "a claim's due time only moves on");

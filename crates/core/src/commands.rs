@@ -9,7 +9,7 @@ use leasehold_types::{
 
 use crate::claim::{Claim, Extra, Phase};
 use crate::claims::{Grant, Removed};
-use crate::index::Slot;
+use crate::index::Handle;
 use crate::resource::Resource;
 use crate::{
     Acquire, Answer, ClaimAnswer, DataVersion, Event, EventKind, LeaseState, Renew, Standing,
@@ -28,15 +28,15 @@ impl LeaseState {
         acquire: &Acquire,
         events: &mut Vec<Event>,
     ) -> Result<Answer, Refusal> {
-        if let Some(slot) = self.claims.with_request(&acquire.request) {
-            return self.acquire_again(slot, acquire);
+        if let Some(handle) = self.claims.with_request(&acquire.request) {
+            return self.acquire_again(handle, acquire);
         }
         if let Some(why) = self.memory.why(&acquire.request) {
             return Err(Refusal::Ended { why });
         }
         self.refuse_beyond_ttl_max(acquire)?;
         self.refuse_under_embargo()?;
-        let slot = match self.claims.resource(acquire.resource.as_str()) {
+        let handle = match self.claims.resource(acquire.resource.as_str()) {
             None => self.grant_at_once(acquire, events)?,
             Some(resource) => {
                 self.refuse_other_sort(acquire, resource)?;
@@ -51,16 +51,16 @@ impl LeaseState {
                 }
             }
         };
-        Ok(Answer::Claim(self.answer(slot)))
+        Ok(Answer::Claim(self.answer(handle)))
     }
 
-    /// Seats have names of their own for the fence, so claims for seats and other claims do not mix.
+    /// Slots have names of their own for the fence, so claims for slots and other claims do not mix.
     fn refuse_other_sort(&self, acquire: &Acquire, resource: &Resource) -> Result<(), Refusal> {
-        let has_seats = self.claims.has_seats(resource);
-        if acquire.terms.kind.is_seat() == has_seats {
+        let has_slots = self.claims.has_slots(resource);
+        if acquire.terms.kind.is_slot() == has_slots {
             return Ok(());
         }
-        Err(Refusal::KindMismatch { resource: acquire.resource.clone(), has_seats })
+        Err(Refusal::KindMismatch { resource: acquire.resource.clone(), has_slots })
     }
 
     /// The refusal for a claim that would have to wait.
@@ -79,8 +79,8 @@ impl LeaseState {
                 Refusal::Held { resource: name, by }
             }
             Phase::InLockDelay { .. } | Phase::Waiting { .. } => {
-                // A seat opens with the first lock-delay that ends, but a writer waits for those of all readers.
-                let last = resource.in_lock_delay().next_back().filter(|_| !claim.kind().is_seat());
+                // A slot opens with the first lock-delay that ends, but a writer waits for those of all readers.
+                let last = resource.in_lock_delay().next_back().filter(|_| !claim.kind().is_slot());
                 let remaining_ms =
                     self.claims.get(last.unwrap_or(oldest)).due().since_ms(self.counters.now);
                 Refusal::InLockDelay { resource: name, remaining_ms }
@@ -91,8 +91,8 @@ impl LeaseState {
     /// Answers a repeated `Acquire` with the current state of the claim. It does not extend the deadline,
     /// because the message may be a delayed copy from a client that is dead by now. It can only extend the
     /// wait, which is counted from the time when the claim joined the queue.
-    fn acquire_again(&mut self, slot: Slot, acquire: &Acquire) -> Result<Answer, Refusal> {
-        let claim = self.claims.get(slot);
+    fn acquire_again(&mut self, handle: Handle, acquire: &Acquire) -> Result<Answer, Refusal> {
+        let claim = self.claims.get(handle);
         let differs = [
             ("resource", claim.resource != acquire.resource),
             ("holder", claim.holder != acquire.holder),
@@ -103,21 +103,21 @@ impl LeaseState {
         if let Some((field, _)) = differs.into_iter().find(|(_, differs)| *differs) {
             return Err(Refusal::RequestReused { field: field.into() });
         }
-        self.claims.lengthen_wait(slot, acquire.wait.as_ms());
-        Ok(Answer::Claim(self.answer(slot)))
+        self.claims.lengthen_wait(handle, acquire.wait.as_ms());
+        Ok(Answer::Claim(self.answer(handle)))
     }
 
     fn grant_at_once(
         &mut self,
         acquire: &Acquire,
         events: &mut Vec<Event>,
-    ) -> Result<Slot, Refusal> {
+    ) -> Result<Handle, Refusal> {
         self.refuse_beyond_claims_max(acquire)?;
-        let Grant { token, seat } = self.next_grant(&acquire.resource, acquire.terms.kind);
+        let Grant { token, slot } = self.next_grant(&acquire.resource, acquire.terms.kind);
         let since = self.counters.now;
-        let slot = self.add_claim(acquire, Phase::Held { token, since }, seat);
-        self.note_grant(slot, token, events);
-        Ok(slot)
+        let handle = self.add_claim(acquire, Phase::Held { token, since }, slot);
+        self.note_grant(handle, token, events);
+        Ok(handle)
     }
 
     fn join_queue(
@@ -125,20 +125,20 @@ impl LeaseState {
         acquire: &Acquire,
         queue_length: u64,
         events: &mut Vec<Event>,
-    ) -> Slot {
+    ) -> Handle {
         let since = self.counters.now;
         let until = since.plus_ms(acquire.wait.as_ms());
-        let slot = self.add_claim(acquire, Phase::Waiting { since, until }, None);
-        let claim = self.claims.get(slot);
+        let handle = self.add_claim(acquire, Phase::Waiting { since, until }, None);
+        let claim = self.claims.get(handle);
         // This event needs no revision of its own. It has the revision of the command, because joining the
         // queue is the command's direct effect.
         let kind = EventKind::Queued { place: queue_length + 1, ttl: claim.ttl_now() };
         events.push(self.event(claim.age, claim, kind));
-        slot
+        handle
     }
 
     #[inline(always)]
-    fn add_claim(&mut self, acquire: &Acquire, phase: Phase, seat: Option<u32>) -> Slot {
+    fn add_claim(&mut self, acquire: &Acquire, phase: Phase, slot: Option<u32>) -> Handle {
         let mut claim = Claim {
             resource: acquire.resource.clone(),
             holder: acquire.holder.clone(),
@@ -148,7 +148,7 @@ impl LeaseState {
             ttl_asked: acquire.ttl,
             ttl: self.settings.clamp_ttl(acquire.ttl),
             deadline: self.counters.now,
-            extra: Extra::of(&acquire.terms, seat, 0),
+            extra: Extra::of(&acquire.terms, slot, 0),
             phase,
         };
         claim.deadline = self.counters.now.plus_ms(claim.ttl_now().as_ms());
@@ -232,23 +232,28 @@ impl LeaseState {
         let mut answers = Vec::with_capacity(tokens.len() + requests.len());
         for &token in tokens {
             answers.push(match self.claims.with_token(token) {
-                Some(slot) => {
-                    self.check_token(token, *caller, slot).map(|()| self.renew_claim(slot))
+                Some(handle) => {
+                    self.check_token(token, *caller, handle).map(|()| self.renew_claim(handle))
                 }
                 None => Err(Refusal::NotHolder { token }),
             });
         }
         for request in requests {
-            let slot = self.claims.with_request(request).ok_or_else(|| self.ended(request));
-            answers.push(slot.map(|slot| self.renew_claim(slot)));
+            let handle = self.claims.with_request(request).ok_or_else(|| self.ended(request));
+            answers.push(handle.map(|handle| self.renew_claim(handle)));
         }
         Answer::Renewed(answers)
     }
 
     /// Checks that a caller that presents only the claim's token may renew and release it.
     #[inline(always)]
-    fn check_token(&self, token: FencingToken, caller: Caller, slot: Slot) -> Result<(), Refusal> {
-        let claim = self.claims.get(slot);
+    fn check_token(
+        &self,
+        token: FencingToken,
+        caller: Caller,
+        handle: Handle,
+    ) -> Result<(), Refusal> {
+        let claim = self.claims.get(handle);
         match (claim.caller.lets(caller), claim.kind()) {
             (false, _) => Err(Refusal::NotOwner { token }),
             (true, LeaseKind::Shared) => Err(Refusal::SharedToken { token }),
@@ -256,10 +261,10 @@ impl LeaseState {
         }
     }
 
-    fn renew_claim(&mut self, slot: Slot) -> ClaimAnswer {
-        let deadline = self.counters.now.plus_ms(self.claims.get(slot).ttl_now().as_ms());
-        self.claims.renew(slot, deadline);
-        self.answer(slot)
+    fn renew_claim(&mut self, handle: Handle) -> ClaimAnswer {
+        let deadline = self.counters.now.plus_ms(self.claims.get(handle).ttl_now().as_ms());
+        self.claims.renew(handle, deadline);
+        self.answer(handle)
     }
 
     /// The refusal if a client renews a request id that has no live claim. If the id is not remembered
@@ -279,16 +284,16 @@ impl LeaseState {
         work_stopped: bool,
         events: &mut Vec<Event>,
     ) -> Result<Answer, Refusal> {
-        let Some(slot) = self.claims.with_token(token) else {
+        let Some(handle) = self.claims.with_token(token) else {
             let was_issued = token < self.counters.next_token;
             let answer = Answer::Released { was_held: false };
             return was_issued.then_some(answer).ok_or(Refusal::TokenNotFound { token });
         };
         // First, because the next refusal names the resource.
         if let Some(caller) = caller {
-            self.check_token(token, caller, slot)?;
+            self.check_token(token, caller, handle)?;
         }
-        let actual = &self.claims.get(slot).resource;
+        let actual = &self.claims.get(handle).resource;
         if actual != resource {
             let (asked, actual) = (resource.clone(), actual.clone());
             return Err(Refusal::WrongResource { token, asked, actual });
@@ -296,7 +301,7 @@ impl LeaseState {
         if caller.is_none() {
             return Ok(self.end_leases(token, work_stopped, self.counters.revision, events));
         }
-        let removed = self.end(slot, EndReason::Released, work_stopped, events);
+        let removed = self.end(handle, EndReason::Released, work_stopped, events);
         self.let_in_after(&removed, events);
         Ok(Answer::Released { was_held: true })
     }
@@ -346,13 +351,13 @@ impl LeaseState {
         events: &mut Vec<Event>,
     ) -> Answer {
         let (mut ends, mut last) = (0, None);
-        while let Some(slot) = self.claims.with_token(token)
-            && self.claims.get(slot).age <= up_to
+        while let Some(handle) = self.claims.with_token(token)
+            && self.claims.get(handle).age <= up_to
         {
             if ends == FORCED_ENDS_MAX {
                 return Answer::ReleasedPart { up_to };
             }
-            last = Some(self.end(slot, EndReason::Released, work_stopped, events));
+            last = Some(self.end(handle, EndReason::Released, work_stopped, events));
             ends += 1;
         }
         if let Some(removed) = &last {
@@ -374,14 +379,14 @@ impl LeaseState {
             |claim: &Claim| claim.lock_delay_token() == Some(token) && claim.age <= up_to;
         let all =
             self.claims.resource(resource.as_str()).into_iter().flat_map(Resource::in_lock_delay);
-        let slots: Vec<Slot> =
-            all.filter(|slot| is_meant(self.claims.get(*slot))).take(FORCED_ENDS_MAX).collect();
-        if slots.is_empty() {
+        let handles: Vec<Handle> =
+            all.filter(|handle| is_meant(self.claims.get(*handle))).take(FORCED_ENDS_MAX).collect();
+        if handles.is_empty() {
             return Answer::Released { was_held };
         }
-        slots.iter().for_each(|slot| drop(self.claims.remove(*slot)));
+        handles.iter().for_each(|handle| drop(self.claims.remove(*handle)));
         self.hand_over(resource, events);
-        match slots.len() {
+        match handles.len() {
             FORCED_ENDS_MAX => Answer::ReleasedPart { up_to },
             _ => Answer::Released { was_held: true },
         }
@@ -396,11 +401,11 @@ impl LeaseState {
         work_stopped: bool,
         events: &mut Vec<Event>,
     ) -> Answer {
-        let Some(slot) = self.claims.with_request(request) else {
+        let Some(handle) = self.claims.with_request(request) else {
             self.remember(*request, EndReason::Cancelled, caller, false);
             return Answer::Cancelled { ended: None };
         };
-        let removed = self.end(slot, EndReason::Cancelled, work_stopped, events);
+        let removed = self.end(handle, EndReason::Cancelled, work_stopped, events);
         self.let_in_after(&removed, events);
         Answer::Cancelled { ended: Some(removed.claim.token()) }
     }
@@ -419,25 +424,25 @@ impl LeaseState {
         sequence: u64,
         events: &mut Vec<Event>,
     ) -> Result<Answer, Refusal> {
-        let slot = self.claims.with_request(request).ok_or_else(|| self.ended(request))?;
-        let claim = self.claims.get(slot);
+        let handle = self.claims.with_request(request).ok_or_else(|| self.ended(request))?;
+        let claim = self.claims.get(handle);
         if (1..=claim.note_sequence()).contains(&sequence) {
-            return Ok(Answer::Claim(self.answer(slot)));
+            return Ok(Answer::Claim(self.answer(handle)));
         }
         let (is_new, token) = (claim.note() != *note, claim.token());
         self.refuse_beyond_notes_max(claim.caller, note, claim.note_bytes())?;
-        self.claims.describe(slot, note.clone(), sequence);
+        self.claims.describe(handle, note.clone(), sequence);
         if is_new {
             // As for a claim that joins the queue, this is the command's direct effect.
             let (revision, kind) = (self.counters.revision, EventKind::Described { token });
-            events.push(self.event(revision, self.claims.get(slot), kind));
+            events.push(self.event(revision, self.claims.get(handle), kind));
         }
-        Ok(Answer::Claim(self.answer(slot)))
+        Ok(Answer::Claim(self.answer(handle)))
     }
 
     #[inline(always)]
-    pub(crate) fn answer(&self, slot: Slot) -> ClaimAnswer {
-        let claim = self.claims.get(slot);
+    pub(crate) fn answer(&self, handle: Handle) -> ClaimAnswer {
+        let claim = self.claims.get(handle);
         let standing = match claim.phase {
             Phase::Waiting { .. } => Standing::Waiting { place: self.claims.place(claim) },
             Phase::Held { token, .. } => Standing::Held { token },
@@ -449,7 +454,7 @@ impl LeaseState {
             request: claim.request,
             ttl: claim.ttl_now(),
             kind: claim.kind(),
-            seat: claim.seat(),
+            slot: claim.slot(),
             standing,
             valid_for_ms: claim.deadline.since_ms(self.counters.now),
             proof: None,

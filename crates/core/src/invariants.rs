@@ -14,7 +14,7 @@ use leasehold_types::{LeaseKind, LeaseTime, ResourceName, Revision};
 
 use crate::LeaseState;
 use crate::claim::{Claim, Phase};
-use crate::index::Slot;
+use crate::index::Handle;
 use crate::resource::Resource;
 use crate::state::Counters;
 
@@ -79,7 +79,7 @@ impl LeaseState {
         let claims = &self.claims;
         let resources = || claims.by_resource.values();
         let by_token = resources().map(|resource| match resource.lease {
-            Some(slot) if claims.get(slot).kind() == LeaseKind::Shared => 1,
+            Some(handle) if claims.get(handle).kind() == LeaseKind::Shared => 1,
             _ => resource.leases_len(),
         });
         let all = || claims.iter().map(|(_, claim)| claim);
@@ -88,7 +88,7 @@ impl LeaseState {
         claims.by_request.len() == self.live().count()
             && claims.by_token.len() == by_token.sum::<usize>()
             && claims.len() == resources().map(|one| one.taken() + one.waiting()).sum::<usize>()
-            && claims.iter().all(|(slot, claim)| self.is_found(slot, claim))
+            && claims.iter().all(|(handle, claim)| self.is_found(handle, claim))
             && claims.deadlines.mirror(&claims.slab)
             && claims.by_caller == all().map(|claim| claim.caller).collect()
             && claims.note_bytes == all().map(|claim| u64::from(claim.note_bytes())).sum::<u64>()
@@ -98,31 +98,33 @@ impl LeaseState {
             && claims.names.from(Bound::Unbounded).all(|name| claims.by_resource.contains_key(name))
     }
 
-    fn is_found(&self, slot: Slot, claim: &Claim) -> bool {
+    fn is_found(&self, handle: Handle, claim: &Claim) -> bool {
         let by_token = |token| {
             let found = self.claims.with_token(token);
-            found == Some(slot)
+            found == Some(handle)
                 || found.is_some_and(|oldest| {
                     let oldest = self.claims.get(oldest);
                     claim.kind() == LeaseKind::Shared && oldest.resource == claim.resource
                 })
         };
-        let by_request = self.claims.with_request(&claim.request) == Some(slot);
+        let by_request = self.claims.with_request(&claim.request) == Some(handle);
         by_request != claim.is_in_lock_delay() && claim.token().is_none_or(by_token)
     }
 
     fn mirrors(&self, name: &ResourceName, resource: &Resource) -> bool {
-        let get = |slot| self.claims.get(slot);
-        let callers = resource.waiters().map(|(_, slot)| get(slot).caller);
-        let seats = resource.leases().chain(resource.in_lock_delay());
-        resource.leases().all(|slot| get(slot).token().is_some() && get(slot).resource == *name)
+        let get = |handle| self.claims.get(handle);
+        let callers = resource.waiters().map(|(_, handle)| get(handle).caller);
+        let slots = resource.leases().chain(resource.in_lock_delay());
+        resource
+            .leases()
+            .all(|handle| get(handle).token().is_some() && get(handle).resource == *name)
             && resource
                 .in_lock_delay()
-                .all(|slot| get(slot).is_in_lock_delay() && get(slot).resource == *name)
-            && resource.seats(seats.filter_map(|slot| get(slot).seat()))
+                .all(|handle| get(handle).is_in_lock_delay() && get(handle).resource == *name)
+            && resource.slots(slots.filter_map(|handle| get(handle).slot()))
             && resource.tallies(callers)
-            && resource.waiters().all(|(age, slot)| {
-                let claim = get(slot);
+            && resource.waiters().all(|(age, handle)| {
+                let claim = get(handle);
                 matches!(claim.phase, Phase::Waiting { .. })
                     && claim.resource == *name
                     && claim.age == age
@@ -149,16 +151,16 @@ impl LeaseState {
             && self.memory.is_consistent()
     }
 
-    /// An exclusive lease is alone, shared ones have the same token, and seats have different numbers below their limit.
+    /// An exclusive lease is alone, shared ones have the same token, and slots have different numbers below their limit.
     /// A claim in its lock-delay excludes as much as its lease did.
     fn nothing_is_held_twice(&self) -> bool {
         self.claims.by_resource.values().all(|resource| {
             let taken = || {
-                let slots = resource.leases().chain(resource.in_lock_delay());
-                slots.map(|slot| self.claims.get(slot))
+                let handles = resource.leases().chain(resource.in_lock_delay());
+                handles.map(|handle| self.claims.get(handle))
             };
-            let mut seats: Vec<u32> = taken().filter_map(Claim::seat).collect();
-            seats.sort_unstable();
+            let mut slots: Vec<u32> = taken().filter_map(Claim::slot).collect();
+            slots.sort_unstable();
             let mut tokens = taken().filter_map(Claim::token);
             let token = tokens.next();
             taken().all(|claim| match claim.kind() {
@@ -167,9 +169,9 @@ impl LeaseState {
                     let is_same = claim.token().is_none() || claim.token() == token;
                     is_same && taken().next().map(Claim::kind) == Some(LeaseKind::Shared)
                 }
-                LeaseKind::Seat { of } => claim.seat().is_some_and(|seat| seat < of.get()),
-            }) && seats.is_sorted_by(|a, b| a < b)
-                && (seats.is_empty() || seats.len() == resource.taken())
+                LeaseKind::Slot { of } => claim.slot().is_some_and(|slot| slot < of.get()),
+            }) && slots.is_sorted_by(|a, b| a < b)
+                && (slots.is_empty() || slots.len() == resource.taken())
         })
     }
 
@@ -178,9 +180,10 @@ impl LeaseState {
     fn queues_are_in_order_of_age(&self) -> bool {
         let now = self.counters.now;
         self.claims.by_resource.iter().all(|(name, resource)| {
-            let leases = resource.leases().map(|slot| self.claims.get(slot).age);
+            let leases = resource.leases().map(|handle| self.claims.get(handle).age);
             let ages = leases.chain(resource.waiters().map(|(age, _)| age));
-            let next = self.claims.next_in_line(name, now).map(|slot| self.claims.get(slot).due());
+            let next =
+                self.claims.next_in_line(name, now).map(|handle| self.claims.get(handle).due());
             ages.is_sorted_by(|a, b| a < b)
                 && next.is_none_or(|due| due <= now)
                 && resource.oldest().is_some()
@@ -191,12 +194,12 @@ impl LeaseState {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::index::{Deadlines, Names, Slot};
+    use crate::index::{Deadlines, Handle, Names};
     use crate::memory::{EndedId, Memory};
     use crate::{Acquire, Command, Settings};
     use alloc::vec;
     use leasehold_types::{
-        Caller, EndReason, FencingToken, Holder, LeaseTtl, Note, RequestId, SeatCount, Terms,
+        Caller, EndReason, FencingToken, Holder, LeaseTtl, Note, RequestId, SlotCount, Terms,
         WaitLimit,
     };
 
@@ -227,7 +230,7 @@ mod tests {
     }
 
     /// A state in which claim 1 holds `left`, and claims 2 and 3 wait for it. Claim 4 holds `right`. Claims 5
-    /// and 6 have ended. Claims 7 and 8 share `file`. Claims 9 and 10 have the two seats of `pool`, and claim 11 waits
+    /// and 6 have ended. Claims 7 and 8 share `file`. Claims 9 and 10 have the two slots of `pool`, and claim 11 waits
     /// for one.
     fn sound() -> LeaseState {
         let mut state = LeaseState::new(Settings::default());
@@ -241,10 +244,10 @@ mod tests {
         });
         state.apply(LeaseTime(100), &gone);
         state.apply(LeaseTime(200), &[acquire(3, "left"), acquire(4, "right")]);
-        let seat = LeaseKind::Seat { of: SeatCount::new(2).expect("a count") };
+        let slot = LeaseKind::Slot { of: SlotCount::new(2).expect("a count") };
         let shared = [7, 8].map(|number| of_kind(LeaseKind::Shared, number, "file"));
-        let seats = [9, 10, 11].map(|number| of_kind(seat, number, "pool"));
-        state.apply(LeaseTime(200), &[&shared[..], &seats].concat());
+        let slots = [9, 10, 11].map(|number| of_kind(slot, number, "pool"));
+        state.apply(LeaseTime(200), &[&shared[..], &slots].concat());
         state
     }
 
@@ -254,21 +257,21 @@ mod tests {
         Command::Acquire(acquire)
     }
 
-    fn slot(state: &LeaseState, number: u8) -> Slot {
+    fn handle(state: &LeaseState, number: u8) -> Handle {
         state.claims.with_request(&id(number)).expect("a live claim")
     }
 
     fn claim(state: &mut LeaseState, number: u8) -> &mut Claim {
-        let slot = slot(state, number);
-        state.claims.slab.get_mut(slot)
+        let handle = handle(state, number);
+        state.claims.slab.get_mut(handle)
     }
 
     fn age(state: &LeaseState, number: u8) -> Revision {
-        state.claims.get(slot(state, number)).age
+        state.claims.get(handle(state, number)).age
     }
 
     fn token(state: &LeaseState, number: u8) -> FencingToken {
-        state.claims.get(slot(state, number)).token().expect("a lease")
+        state.claims.get(handle(state, number)).token().expect("a lease")
     }
 
     fn resource<'a>(state: &'a mut LeaseState, text: &str) -> &'a mut Resource {
@@ -315,17 +318,17 @@ mod tests {
                 state.counters.next_token = token(state, 4);
             }),
             (I3, "an id that is not indexed", |state| {
-                let slot = slot(state, 4);
-                state.claims.by_request.remove(slot, &id(4));
+                let handle = handle(state, 4);
+                state.claims.by_request.remove(handle, &id(4));
             }),
             (I3, "ids that name each other's claims", |state| {
-                let (one, other) = (slot(state, 1), slot(state, 4));
+                let (one, other) = (handle(state, 1), handle(state, 4));
                 state.claims.slab.get_mut(one).request = id(4);
                 state.claims.slab.get_mut(other).request = id(1);
             }),
             (I3, "a token that is not indexed", |state| {
-                let (slot, token) = (slot(state, 4), token(state, 4));
-                state.claims.by_token.remove(slot, &token);
+                let (handle, token) = (handle(state, 4), token(state, 4));
+                state.claims.by_token.remove(handle, &token);
             }),
             (I3, "tokens that name each other's claims", |state| {
                 let (one, other) = (claim(state, 1).phase, claim(state, 4).phase);
@@ -336,8 +339,8 @@ mod tests {
                 state.claims.deadlines = Deadlines::default();
             }),
             (I3, "a deadline that is indexed twice", |state| {
-                let (slot, age) = (slot(state, 4), age(state, 4));
-                state.claims.deadlines.push(LeaseTime(10_200), age, slot);
+                let (handle, age) = (handle(state, 4), age(state, 4));
+                state.claims.deadlines.push(LeaseTime(10_200), age, handle);
             }),
             (I3, "a deadline that is indexed too late", |state| {
                 claim(state, 4).deadline = LeaseTime(10_199);
@@ -355,18 +358,18 @@ mod tests {
                 resource(state, "left").leave(age, caller(3));
             }),
             (I3, "a waiter in another queue", |state| {
-                let (age, slot) = (age(state, 3), slot(state, 3));
+                let (age, handle) = (age(state, 3), handle(state, 3));
                 resource(state, "left").leave(age, caller(3));
-                resource(state, "right").join(age, slot, caller(3));
+                resource(state, "right").join(age, handle, caller(3));
             }),
             (I3, "a waiter under another age", |state| {
-                let (age, slot) = (age(state, 3), slot(state, 3));
+                let (age, handle) = (age(state, 3), handle(state, 3));
                 resource(state, "left").leave(age, caller(3));
-                resource(state, "left").join(Revision(age.0 + 1), slot, caller(3));
+                resource(state, "left").join(Revision(age.0 + 1), handle, caller(3));
             }),
             (I3, "a holder that waits for what it holds", |state| {
                 let (first, last) = (age(state, 2), age(state, 3));
-                let (waiter, holder) = (slot(state, 2), slot(state, 1));
+                let (waiter, holder) = (handle(state, 2), handle(state, 1));
                 resource(state, "left").leave(first, caller(2));
                 resource(state, "left").leave(last, caller(3));
                 claim(state, 1).age = last;
@@ -382,10 +385,10 @@ mod tests {
                 state.claims.by_caller.add(caller(4));
             }),
             (I3, "a waiter that is taken for the holder", |state| {
-                resource(state, "left").lease = Some(slot(state, 2));
+                resource(state, "left").lease = Some(handle(state, 2));
             }),
             (I3, "a holder of something else", |state| {
-                let (one, other) = (slot(state, 1), slot(state, 4));
+                let (one, other) = (handle(state, 1), handle(state, 4));
                 resource(state, "left").lease = Some(other);
                 resource(state, "right").lease = Some(one);
             }),
@@ -413,33 +416,33 @@ mod tests {
             (I5, "a share that is not ranked by its length", |state| state.memory.lose_a_length()),
             (I3, "a lease of nothing", |state| resource(state, "right").lease = None),
             (I3, "a lease that is found by no resource", |state| {
-                let slot = slot(state, 7);
-                let claim = state.claims.get(slot).clone();
-                resource(state, "file").remove(&claim, slot);
+                let handle = handle(state, 7);
+                let claim = state.claims.get(handle).clone();
+                resource(state, "file").remove(&claim, handle);
             }),
             (I3, "a note that is not counted", |state| state.claims.note_bytes = 0),
             (I3, "a note that is counted for another caller", |state| {
                 state.claims.note_bytes_by_caller.remove_many(caller(7), 1);
                 state.claims.note_bytes_by_caller.add_many(caller(8), 1);
             }),
-            (I3, "a seat that its resource does not know", |state| {
-                claim(state, 10).extra.as_mut().expect("a seat").seat = Some(5);
+            (I3, "a slot that its resource does not know", |state| {
+                claim(state, 10).extra.as_mut().expect("a slot").slot = Some(5);
             }),
             (I6, "an exclusive lease beside another", |state| claim(state, 7).extra = None),
             (I6, "readers with two tokens", |state| {
                 let (token, since) = (token(state, 1), LeaseTime(0));
                 claim(state, 8).phase = Phase::Held { token, since };
             }),
-            (I6, "a seat that is given twice", |state| {
-                claim(state, 10).extra.as_mut().expect("a seat").seat = Some(0);
+            (I6, "a slot that is given twice", |state| {
+                claim(state, 10).extra.as_mut().expect("a slot").slot = Some(0);
             }),
-            (I6, "a seat beyond the limit", |state| {
-                claim(state, 10).extra.as_mut().expect("a seat").seat = Some(2);
+            (I6, "a slot beyond the limit", |state| {
+                claim(state, 10).extra.as_mut().expect("a slot").slot = Some(2);
             }),
-            (I7, "a waiter for a seat that is free", |state| {
-                let of = SeatCount::new(3).expect("a count");
-                let extra = claim(state, 11).extra.as_mut().expect("a seat");
-                extra.terms.kind = LeaseKind::Seat { of };
+            (I7, "a waiter for a slot that is free", |state| {
+                let of = SlotCount::new(3).expect("a count");
+                let extra = claim(state, 11).extra.as_mut().expect("a slot");
+                extra.terms.kind = LeaseKind::Slot { of };
             }),
             (I7, "a free resource that is waited for", |state| {
                 resource(state, "left").lease = None;

@@ -20,7 +20,7 @@ use hashbrown::HashMap;
 use hashbrown::hash_map::Entry;
 use leasehold_types::{Caller, EndReason, LeaseTime, RequestId};
 
-use crate::index::{Index, Key, Slab, Slot};
+use crate::index::{Handle, Index, Key, Slab};
 
 type Ids = Slab<Remembered, 128>;
 
@@ -54,9 +54,9 @@ impl EndedId {
 #[derive(Clone, Debug)]
 struct Remembered {
     id: EndedId,
-    before: Option<Slot>,
-    after: Option<Slot>,
-    after_in_share: Option<Slot>,
+    before: Option<Handle>,
+    after: Option<Handle>,
+    after_in_share: Option<Handle>,
 }
 
 impl Key<Remembered> for RequestId {
@@ -67,8 +67,8 @@ impl Key<Remembered> for RequestId {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Line {
-    oldest: Slot,
-    youngest: Slot,
+    oldest: Handle,
+    youngest: Handle,
     len: u32,
 }
 
@@ -76,8 +76,8 @@ struct Line {
 pub(crate) struct Memory {
     ids: Ids,
     by_request: Index<RequestId>,
-    oldest: Option<Slot>,
-    youngest: Option<Slot>,
+    oldest: Option<Handle>,
+    youngest: Option<Handle>,
     shares: HashMap<Share, Line>,
     /// The shares of ended claims with their lengths, the largest last.
     claims: BTreeSet<(u32, Share)>,
@@ -96,8 +96,8 @@ impl Memory {
     }
 
     pub(crate) fn why(&self, request: &RequestId) -> Option<EndReason> {
-        let slot = self.by_request.find(&self.ids, request)?;
-        Some(self.ids.get(slot).id.why)
+        let handle = self.by_request.find(&self.ids, request)?;
+        Some(self.ids.get(handle).id.why)
     }
 
     /// The id that is forgotten next if the memory is full: the oldest id of the largest share.
@@ -157,11 +157,13 @@ impl Memory {
     pub(crate) fn is_consistent(&self) -> bool {
         let is_found = |id: &EndedId| self.why(&id.request) == Some(id.why);
         let lists_its_own = |(share, line): (&Share, &Line)| {
-            let next = |slot: &Slot| self.ids.get(*slot).after_in_share;
-            let slots = core::iter::successors(Some(line.oldest), next);
-            slots.clone().count() == line.len as usize
-                && slots.clone().last() == Some(line.youngest)
-                && slots.map(|slot| self.ids.get(slot).id.share()).all(|other| other == *share)
+            let next = |handle: &Handle| self.ids.get(*handle).after_in_share;
+            let handles = core::iter::successors(Some(line.oldest), next);
+            handles.clone().count() == line.len as usize
+                && handles.clone().last() == Some(line.youngest)
+                && handles
+                    .map(|handle| self.ids.get(handle).id.share())
+                    .all(|other| other == *share)
                 && [&self.claims, &self.cancelled].iter().any(|of| of.contains(&(line.len, *share)))
         };
         self.iter().count() == self.len()
@@ -175,24 +177,24 @@ impl Memory {
 
     fn push(&mut self, id: EndedId) {
         let before = self.youngest;
-        let slot = self.ids.insert(Remembered { id, before, after: None, after_in_share: None });
-        self.by_request.insert(&self.ids, slot, &id.request);
-        self.youngest = Some(slot);
+        let handle = self.ids.insert(Remembered { id, before, after: None, after_in_share: None });
+        self.by_request.insert(&self.ids, handle, &id.request);
+        self.youngest = Some(handle);
         let share = id.share();
-        let new = Line { oldest: slot, youngest: slot, len: 0 };
+        let new = Line { oldest: handle, youngest: handle, len: 0 };
         let line = self.shares.entry(share).or_insert(new);
         // Often both lists end in the same id, and one access to it is enough.
         let is_same_end = before == Some(line.youngest);
         match before.map(|before| self.ids.get_mut(before)) {
             Some(last) => {
-                (last.after, last.after_in_share) = (Some(slot), is_same_end.then_some(slot))
+                (last.after, last.after_in_share) = (Some(handle), is_same_end.then_some(handle))
             }
-            None => self.oldest = Some(slot),
+            None => self.oldest = Some(handle),
         }
         if line.len > 0 && !is_same_end {
-            self.ids.get_mut(line.youngest).after_in_share = Some(slot);
+            self.ids.get_mut(line.youngest).after_in_share = Some(handle);
         }
-        line.youngest = slot;
+        line.youngest = handle;
         line.len += 1;
         let len = line.len;
         self.cancelled_len += usize::from(!id.was_claim);
@@ -203,9 +205,9 @@ impl Memory {
 
     fn forget_oldest_of(&mut self, share: Share) {
         let Entry::Occupied(mut line) = self.shares.entry(share) else { return };
-        let Line { oldest: slot, youngest, len } = *line.get();
-        let Remembered { id, before, after, after_in_share } = self.ids.remove(slot);
-        self.by_request.remove(slot, &id.request);
+        let Line { oldest: handle, youngest, len } = *line.get();
+        let Remembered { id, before, after, after_in_share } = self.ids.remove(handle);
+        self.by_request.remove(handle, &id.request);
         match before {
             Some(before) => self.ids.get_mut(before).after = after,
             None => self.oldest = after,
@@ -231,7 +233,7 @@ impl Memory {
 #[derive(Clone, Debug)]
 pub(crate) struct FrozenMemory {
     ids: Ids,
-    oldest: Option<Slot>,
+    oldest: Option<Handle>,
 }
 
 impl FrozenMemory {
@@ -240,9 +242,9 @@ impl FrozenMemory {
     }
 }
 
-fn in_order(ids: &Ids, oldest: Option<Slot>) -> impl Iterator<Item = &EndedId> {
-    let remembered = core::iter::successors(oldest.map(|slot| ids.get(slot)), |remembered| {
-        remembered.after.map(|slot| ids.get(slot))
+fn in_order(ids: &Ids, oldest: Option<Handle>) -> impl Iterator<Item = &EndedId> {
+    let remembered = core::iter::successors(oldest.map(|handle| ids.get(handle)), |remembered| {
+        remembered.after.map(|handle| ids.get(handle))
     });
     remembered.map(|remembered| &remembered.id)
 }
@@ -255,14 +257,14 @@ mod tests {
     impl Memory {
         /// Breaks the index.
         pub(crate) fn lose_an_id(&mut self, request: &RequestId) {
-            let slot = self.by_request.find(&self.ids, request).expect("it is remembered");
-            self.by_request.remove(slot, request);
+            let handle = self.by_request.find(&self.ids, request).expect("it is remembered");
+            self.by_request.remove(handle, request);
         }
 
         /// Breaks the list of a share.
         pub(crate) fn change_a_caller(&mut self, request: &RequestId) {
-            let slot = self.by_request.find(&self.ids, request).expect("it is remembered");
-            self.ids.get_mut(slot).id.caller = Caller::from_number(u64::MAX);
+            let handle = self.by_request.find(&self.ids, request).expect("it is remembered");
+            self.ids.get_mut(handle).id.caller = Caller::from_number(u64::MAX);
         }
 
         /// Breaks the ranking.

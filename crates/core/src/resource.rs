@@ -6,14 +6,14 @@ use alloc::collections::BTreeMap;
 use leasehold_types::{Caller, LeaseKind, LeaseTime, Revision};
 
 use crate::claim::{Claim, Phase};
-use crate::index::{Queue, Seats, Slot, Tally};
+use crate::index::{Handle, Queue, Slots, Tally};
 
 /// A resource with live claims. An idle resource has no entry and costs nothing.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Resource {
     /// The oldest lease. `None` if the resource is only in lock-delay, and, within one `apply`, between the end of a lease
     /// and the next grant.
-    pub(crate) lease: Option<Slot>,
+    pub(crate) lease: Option<Handle>,
     /// Boxed, because most resources have one exclusive lease and no waiters.
     more: Option<Box<More>>,
 }
@@ -30,11 +30,11 @@ struct More {
 #[derive(Clone, Debug, Default)]
 struct Company {
     /// The leases beside the oldest one, by age.
-    leases: BTreeMap<Revision, Slot>,
+    leases: BTreeMap<Revision, Handle>,
     /// By the time at which they end, then by age.
-    in_lock_delay: BTreeMap<(LeaseTime, Revision), Slot>,
-    /// The seats of the leases and of the claims in their lock-delay.
-    seats: Seats,
+    in_lock_delay: BTreeMap<(LeaseTime, Revision), Handle>,
+    /// The slots of the leases and of the claims in their lock-delay.
+    slots: Slots,
 }
 
 impl Resource {
@@ -46,11 +46,11 @@ impl Resource {
         self.more.as_ref().map_or(0, |more| more.waiting_by_caller.of(caller))
     }
 
-    pub(crate) fn waiters(&self) -> impl Iterator<Item = (Revision, Slot)> {
+    pub(crate) fn waiters(&self) -> impl Iterator<Item = (Revision, Handle)> {
         self.more.iter().flat_map(|more| more.queue.iter())
     }
 
-    pub(crate) fn first_waiter(&self) -> Option<Slot> {
+    pub(crate) fn first_waiter(&self) -> Option<Handle> {
         self.more.as_ref()?.queue.first()
     }
 
@@ -64,7 +64,7 @@ impl Resource {
     }
 
     /// All leases, the oldest first.
-    pub(crate) fn leases(&self) -> impl Iterator<Item = Slot> {
+    pub(crate) fn leases(&self) -> impl Iterator<Item = Handle> {
         let others = self.company().into_iter().flat_map(|company| company.leases.values());
         self.lease.into_iter().chain(others.copied())
     }
@@ -74,7 +74,7 @@ impl Resource {
     }
 
     /// The claims in lock-delay, in the order in which they end.
-    pub(crate) fn in_lock_delay(&self) -> impl DoubleEndedIterator<Item = Slot> {
+    pub(crate) fn in_lock_delay(&self) -> impl DoubleEndedIterator<Item = Handle> {
         self.company().into_iter().flat_map(|company| company.in_lock_delay.values().copied())
     }
 
@@ -84,7 +84,7 @@ impl Resource {
     }
 
     /// The oldest lease, or else the lock-delay that ends first.
-    pub(crate) fn oldest(&self) -> Option<Slot> {
+    pub(crate) fn oldest(&self) -> Option<Handle> {
         self.lease.or_else(|| self.in_lock_delay().next())
     }
 
@@ -93,12 +93,12 @@ impl Resource {
         self.lease.is_some() && self.company().is_none()
     }
 
-    pub(crate) fn lowest_free_seat(&self) -> u32 {
-        self.company().map_or(0, |company| company.seats.lowest_free())
+    pub(crate) fn lowest_free_slot(&self) -> u32 {
+        self.company().map_or(0, |company| company.slots.lowest_free())
     }
 
-    pub(crate) fn is_seat_taken(&self, seat: u32) -> bool {
-        self.company().is_some_and(|company| company.seats.is_taken(seat))
+    pub(crate) fn is_slot_taken(&self, slot: u32) -> bool {
+        self.company().is_some_and(|company| company.slots.is_taken(slot))
     }
 
     pub(crate) fn is_idle(&self) -> bool {
@@ -112,44 +112,44 @@ impl Resource {
         tally.is_none_or(|tally| *tally == callers.collect())
     }
 
-    /// Whether the stored seats are those of these claims.
-    pub(crate) fn seats(&self, taken: impl Iterator<Item = u32>) -> bool {
-        let mut seats = Seats::default();
-        taken.for_each(|seat| seats.take(seat));
-        self.company().map_or_else(Seats::default, |company| company.seats.clone()) == seats
+    /// Whether the stored slots are those of these claims.
+    pub(crate) fn slots(&self, taken: impl Iterator<Item = u32>) -> bool {
+        let mut slots = Slots::default();
+        taken.for_each(|slot| slots.take(slot));
+        self.company().map_or_else(Slots::default, |company| company.slots.clone()) == slots
     }
 
     /// Adds a claim that is not here yet, in the place that its phase says. It must be younger than all others there.
     #[inline(always)]
-    pub(crate) fn add(&mut self, claim: &Claim, slot: Slot) {
+    pub(crate) fn add(&mut self, claim: &Claim, handle: Handle) {
         let age = claim.age;
         match claim.phase {
-            Phase::Waiting { .. } => self.join(age, slot, claim.caller),
-            Phase::Held { .. } if claim.kind() == LeaseKind::Exclusive => self.lease = Some(slot),
+            Phase::Waiting { .. } => self.join(age, handle, claim.caller),
+            Phase::Held { .. } if claim.kind() == LeaseKind::Exclusive => self.lease = Some(handle),
             Phase::Held { .. } if self.lease.is_some() => {
-                self.company_for(claim).leases.insert(age, slot);
+                self.company_for(claim).leases.insert(age, handle);
             }
             Phase::Held { .. } => {
                 self.company_for(claim);
-                self.lease = Some(slot);
+                self.lease = Some(handle);
             }
             Phase::InLockDelay { .. } => {
-                self.company_for(claim).in_lock_delay.insert((claim.due(), age), slot);
+                self.company_for(claim).in_lock_delay.insert((claim.due(), age), handle);
             }
         }
     }
 
     fn company_for(&mut self, claim: &Claim) -> &mut Company {
         let company = self.more.get_or_insert_default().company.get_or_insert_default();
-        if let Some(seat) = claim.seat() {
-            company.seats.take(seat);
+        if let Some(slot) = claim.slot() {
+            company.slots.take(slot);
         }
         company
     }
 
     /// Removes a claim from the place that its phase says.
     #[inline(always)]
-    pub(crate) fn remove(&mut self, claim: &Claim, slot: Slot) {
+    pub(crate) fn remove(&mut self, claim: &Claim, handle: Handle) {
         if let Phase::Waiting { .. } = claim.phase {
             return self.leave(claim.age, claim.caller);
         }
@@ -158,24 +158,24 @@ impl Resource {
             self.lease = None;
             return;
         };
-        if self.lease == Some(slot) {
+        if self.lease == Some(handle) {
             self.lease = company.leases.pop_first().map(|(_, next)| next);
         } else if claim.is_in_lock_delay() {
             company.in_lock_delay.remove(&(claim.due(), claim.age));
         } else {
             company.leases.remove(&claim.age);
         }
-        if let Some(seat) = claim.seat() {
-            company.seats.free(seat);
+        if let Some(slot) = claim.slot() {
+            company.slots.free(slot);
         }
         if self.lease.is_none() && company.in_lock_delay.is_empty() {
             self.shrink(|more| more.company = None);
         }
     }
 
-    pub(crate) fn join(&mut self, age: Revision, slot: Slot, caller: Caller) {
+    pub(crate) fn join(&mut self, age: Revision, handle: Handle, caller: Caller) {
         let more = self.more.get_or_insert_default();
-        more.queue.push(age, slot);
+        more.queue.push(age, handle);
         more.waiting_by_caller.add(caller);
     }
 

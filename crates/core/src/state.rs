@@ -9,7 +9,7 @@ use leasehold_types::{
 
 use crate::claim::{Claim, Phase};
 use crate::claims::{Claims, Grant, Removed};
-use crate::index::Slot;
+use crate::index::Handle;
 use crate::memory::{EndedId, Memory};
 use crate::{
     Answer, Applied, Batch, Command, DataVersion, Event, EventKind, Outcome, Renew, Settings,
@@ -158,14 +158,14 @@ impl LeaseState {
     fn end_due(&mut self, events: &mut Vec<Event>) {
         let (mut freed, mut ends, mut last) = (Vec::new(), 0, None);
         self.counters.ends_left = None;
-        while let Some((due, slot)) = self.claims.first_due()
+        while let Some((due, handle)) = self.claims.first_due()
             && due <= self.counters.now
         {
             if ends == self.settings.ends_per_entry {
                 self.counters.ends_left = last;
                 break;
             }
-            let Removed { claim, may_let_in } = self.end_as_due(slot, events);
+            let Removed { claim, may_let_in } = self.end_as_due(handle, events);
             (ends, last) = (ends + 1, Some((due, claim.age)));
             if may_let_in {
                 freed.push(claim.resource);
@@ -199,9 +199,11 @@ impl LeaseState {
         }
     }
 
-    fn end_if_due(&mut self, slot: Option<Slot>, events: &mut Vec<Event>) {
-        if let Some(slot) = slot.filter(|slot| self.claims.get(*slot).due() <= self.counters.now) {
-            let removed = self.end_as_due(slot, events);
+    fn end_if_due(&mut self, handle: Option<Handle>, events: &mut Vec<Event>) {
+        if let Some(handle) =
+            handle.filter(|handle| self.claims.get(*handle).due() <= self.counters.now)
+        {
+            let removed = self.end_as_due(handle, events);
             self.let_in_after(&removed, events);
         }
     }
@@ -254,25 +256,25 @@ impl LeaseState {
         Outcome { revision: self.counters.revision, at: self.counters.now, answer }
     }
 
-    fn end_as_due(&mut self, slot: Slot, events: &mut Vec<Event>) -> Removed {
-        let claim = self.claims.get(slot);
+    fn end_as_due(&mut self, handle: Handle, events: &mut Vec<Event>) -> Removed {
+        let claim = self.claims.get(handle);
         if claim.is_in_lock_delay() {
             self.next_revision();
-            return self.claims.remove(slot);
+            return self.claims.remove(handle);
         }
         let why = claim.reason_when_due();
-        self.end(slot, why, false, events)
+        self.end(handle, why, false, events)
     }
 
     /// Ends a claim. If it was a lease, its lock-delay begins, unless its holder says that its work has stopped.
     pub(crate) fn end(
         &mut self,
-        slot: Slot,
+        handle: Handle,
         why: EndReason,
         work_stopped: bool,
         events: &mut Vec<Event>,
     ) -> Removed {
-        let removed = self.claims.remove(slot);
+        let removed = self.claims.remove(handle);
         let claim = &removed.claim;
         self.remember(claim.request, why, claim.caller, true);
         let revision = self.next_revision();
@@ -304,39 +306,44 @@ impl LeaseState {
     /// Grants a resource to its first waiters, in order of age, as long as there is room for the next one. Ends those that
     /// are overdue.
     pub(crate) fn hand_over(&mut self, resource: &ResourceName, events: &mut Vec<Event>) {
-        while let Some(slot) = self.claims.next_in_line(resource, self.counters.now) {
-            let claim = self.claims.get(slot);
+        while let Some(handle) = self.claims.next_in_line(resource, self.counters.now) {
+            let claim = self.claims.get(handle);
             if claim.due() <= self.counters.now {
-                self.end_as_due(slot, events);
+                self.end_as_due(handle, events);
                 continue;
             }
             let kind = claim.kind();
             let grant = self.next_grant(resource, kind);
-            self.claims.grant(slot, grant, self.counters.now);
-            self.note_grant(slot, grant.token, events);
+            self.claims.grant(handle, grant, self.counters.now);
+            self.note_grant(handle, grant.token, events);
             if kind == LeaseKind::Exclusive {
                 return;
             }
         }
     }
 
-    /// The token and the seat of the next lease of this kind. Leases that exclude each other never have the same token, and
+    /// The token and the slot of the next lease of this kind. Leases that exclude each other never have the same token, and
     /// the later one has the larger token. Shared leases do not exclude each other. They have one token in common, because a
     /// store that has seen a larger one would refuse the older readers.
     #[inline(always)]
     pub(crate) fn next_grant(&mut self, resource: &ResourceName, kind: LeaseKind) -> Grant {
-        let (shared, seat) = match kind {
+        let (shared, slot) = match kind {
             LeaseKind::Exclusive => (None, None),
             LeaseKind::Shared => (self.claims.shared_token(resource), None),
-            LeaseKind::Seat { .. } => (None, Some(self.claims.lowest_free_seat(resource))),
+            LeaseKind::Slot { .. } => (None, Some(self.claims.lowest_free_slot(resource))),
         };
-        Grant { token: shared.unwrap_or_else(|| self.issue_token()), seat }
+        Grant { token: shared.unwrap_or_else(|| self.issue_token()), slot }
     }
 
     #[inline(always)]
-    pub(crate) fn note_grant(&mut self, slot: Slot, token: FencingToken, events: &mut Vec<Event>) {
+    pub(crate) fn note_grant(
+        &mut self,
+        handle: Handle,
+        token: FencingToken,
+        events: &mut Vec<Event>,
+    ) {
         let revision = self.next_revision();
-        let claim = self.claims.get(slot);
+        let claim = self.claims.get(handle);
         let kind = EventKind::Granted { token, ttl: claim.ttl, deadline: claim.deadline };
         events.push(self.event(revision, claim, kind));
     }
@@ -350,7 +357,7 @@ impl LeaseState {
             holder: claim.holder.clone(),
             request: claim.request,
             lease_kind: claim.kind(),
-            seat: claim.seat(),
+            slot: claim.slot(),
             note: claim.note(),
             kind,
         }

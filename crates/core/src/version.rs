@@ -20,7 +20,7 @@ impl DataVersion {
     pub const OLDEST: Self = Self(1);
     /// The newest version that this program reads.
     pub const NEWEST: Self = Self::TTL_LIMIT;
-    /// The first version with shared leases, seats, lock-delays and notes.
+    /// The first version with shared leases, slots, lock-delays and notes.
     pub const KINDS: Self = Self(2);
     /// The first version that refuses a ttl above the limit. Earlier ones reduce it to the limit.
     pub const TTL_LIMIT: Self = Self(3);

@@ -6,7 +6,7 @@ use core::ops::Bound;
 use leasehold_types::{FencingToken, LeaseInLockDelay, LeaseTime, Note, ResourceName, Revision};
 
 use crate::claim::Phase;
-use crate::index::Slot;
+use crate::index::Handle;
 use crate::resource::Resource;
 use crate::{ClaimAnswer, DataVersion, LeaseState, Settings};
 
@@ -19,7 +19,7 @@ pub struct ResourceView {
     pub lease: Option<LeaseView>,
     /// Number of leases.
     pub holders: u64,
-    /// Number of lock-delays that still close the resource or a seat.
+    /// Number of lock-delays that still close the resource or a slot.
     pub in_lock_delay: u64,
     /// Milliseconds of lease time until the first of these lock-delays ends.
     pub lock_delay_ends_in_ms: Option<u64>,
@@ -132,21 +132,25 @@ impl LeaseState {
     pub fn crowd(&self, resource: &str, limit: usize) -> Crowd {
         let Some(resource) = self.claims.resource(resource) else { return Crowd::default() };
         let others = resource.leases().skip(1).take(limit);
-        let lock_delay = |slot| {
-            let claim = self.claims.get(slot);
+        let lock_delay = |handle| {
+            let claim = self.claims.get(handle);
             let (holder, ends_in_ms) =
                 (claim.holder.clone(), claim.due().since_ms(self.counters.now));
             Some(LeaseInLockDelay {
                 token: claim.lock_delay_token()?,
                 holder,
-                seat: claim.seat(),
+                slot: claim.slot(),
                 ends_in_ms,
             })
         };
         Crowd {
             lock_delays: resource.in_lock_delay().take(limit).filter_map(lock_delay).collect(),
-            others: others.filter_map(|slot| self.lease(slot)).collect(),
-            waiting: resource.waiters().take(limit).map(|(_, slot)| self.answer(slot)).collect(),
+            others: others.filter_map(|handle| self.lease(handle)).collect(),
+            waiting: resource
+                .waiters()
+                .take(limit)
+                .map(|(_, handle)| self.answer(handle))
+                .collect(),
         }
     }
 
@@ -164,10 +168,10 @@ impl LeaseState {
 
     fn view(&self, name: &ResourceName, resource: &Resource) -> ResourceView {
         let lock_delay = resource.in_lock_delay().next();
-        let ends_in_ms = |slot| self.claims.get(slot).due().since_ms(self.counters.now);
+        let ends_in_ms = |handle| self.claims.get(handle).due().since_ms(self.counters.now);
         ResourceView {
             resource: name.clone(),
-            lease: resource.lease.and_then(|slot| self.lease(slot)),
+            lease: resource.lease.and_then(|handle| self.lease(handle)),
             holders: resource.leases_len() as u64,
             in_lock_delay: (resource.taken() - resource.leases_len()) as u64,
             lock_delay_ends_in_ms: lock_delay.map(ends_in_ms),
@@ -175,10 +179,10 @@ impl LeaseState {
         }
     }
 
-    fn lease(&self, slot: Slot) -> Option<LeaseView> {
-        let claim = self.claims.get(slot);
+    fn lease(&self, handle: Handle) -> Option<LeaseView> {
+        let claim = self.claims.get(handle);
         let Phase::Held { since, .. } = claim.phase else { return None };
         let held_for_ms = self.counters.now.since_ms(since);
-        Some(LeaseView { claim: self.answer(slot), note: claim.note(), held_for_ms })
+        Some(LeaseView { claim: self.answer(handle), note: claim.note(), held_for_ms })
     }
 }

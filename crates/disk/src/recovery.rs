@@ -39,7 +39,7 @@ use crate::manifest::{self, Manifest};
 use crate::record::{
     GroupPosition, Header, Record, SEAL, Salt, align_to_block, chain, decode_header, payload_of,
 };
-use crate::segment::{self, DATA_START, Head, HeadRead, MarkSlot, file_name, newest_mark};
+use crate::segment::{self, DATA_START, Head, HeadRead, MarkBlock, file_name, newest_mark};
 
 /// The result of reading a stream.
 pub(crate) struct Inspection {
@@ -73,7 +73,7 @@ pub(crate) struct Tail {
     /// How many times the stream has been opened, including this time.
     pub(crate) life: u64,
     pub(crate) chain: u32,
-    pub(crate) next_mark: MarkSlot,
+    pub(crate) next_mark: MarkBlock,
     pub(crate) repair_offset: u64,
     /// The bytes to write at `repair_offset`: the last group unchanged, then zeros over everything after it.
     pub(crate) repair: Vec<u8>,
@@ -326,7 +326,7 @@ impl Walk {
         let repair_end = align_to_block(self.last_used(bytes));
         repair.resize((repair_end - self.group_start) as usize, 0);
         let next_mark =
-            newest_mark(bytes, self.salt).map_or(MarkSlot::FIRST, |(slot, _)| slot.other());
+            newest_mark(bytes, self.salt).map_or(MarkBlock::FIRST, |(block, _)| block.other());
         Tail {
             head: self.head,
             end: self.end,

@@ -92,9 +92,9 @@ impl Head {
 
 /// The two places for a mark, used alternately.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct MarkSlot(u64);
+pub(crate) struct MarkBlock(u64);
 
-impl MarkSlot {
+impl MarkBlock {
     pub(crate) const FIRST: Self = Self(1);
     const ALL: [Self; 2] = [Self::FIRST, Self(2)];
 
@@ -107,24 +107,24 @@ impl MarkSlot {
     }
 }
 
-pub(crate) fn encode_mark(salt: Salt, slot: MarkSlot, synced: u64) -> [u8; MARK_BYTES] {
+pub(crate) fn encode_mark(salt: Salt, block: MarkBlock, synced: u64) -> [u8; MARK_BYTES] {
     let mut bytes = [0; MARK_BYTES];
     put(&mut bytes, 0, &MARK_MAGIC);
     put(&mut bytes, 8, &synced.to_le_bytes());
-    let checksum = salt.checksum(slot.offset(), &bytes[..20]);
+    let checksum = salt.checksum(block.offset(), &bytes[..20]);
     put(&mut bytes, 20, &checksum.to_le_bytes());
     bytes
 }
 
-/// The newest intact mark: its slot, and the last group that it names as synced. Panics if the segment is too
+/// The newest intact mark: its block, and the last group that it names as synced. Panics if the segment is too
 /// short for marks, so the caller must check the head first.
-pub(crate) fn newest_mark(segment: &[u8], salt: Salt) -> Option<(MarkSlot, u64)> {
-    let read = |slot: MarkSlot| {
-        let at = slot.offset() as usize;
+pub(crate) fn newest_mark(segment: &[u8], salt: Salt) -> Option<(MarkBlock, u64)> {
+    let read = |block: MarkBlock| {
+        let at = block.offset() as usize;
         let bytes = &segment[at..at + MARK_BYTES];
         let intact = bytes[..4] == MARK_MAGIC
-            && salt.checksum(slot.offset(), &bytes[..20]) == u32_at(bytes, 20);
-        intact.then(|| (slot, u64_at(bytes, 8)))
+            && salt.checksum(block.offset(), &bytes[..20]) == u32_at(bytes, 20);
+        intact.then(|| (block, u64_at(bytes, 8)))
     };
-    MarkSlot::ALL.into_iter().filter_map(read).max_by_key(|(_, synced)| *synced)
+    MarkBlock::ALL.into_iter().filter_map(read).max_by_key(|(_, synced)| *synced)
 }

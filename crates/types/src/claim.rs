@@ -54,8 +54,8 @@ pub struct ClaimAnswer {
     pub ttl: LeaseTtl,
     /// Who else may hold the resource.
     pub kind: LeaseKind,
-    /// The number of the seat, if the claim holds one.
-    pub seat: Option<u32>,
+    /// The number of the slot, if the claim holds one.
+    pub slot: Option<u32>,
     /// Waiting or held.
     pub standing: Standing,
     /// Deadline minus the lease time at which this request was applied, in ms. The claim lasts at least this
@@ -66,9 +66,9 @@ pub struct ClaimAnswer {
 }
 
 impl ClaimAnswer {
-    /// The name under which stores fence the lease: that of its seat, or else of the resource.
+    /// The name under which stores fence the lease: that of its slot, or else of the resource.
     pub fn fenced_as(&self) -> ResourceName {
-        self.resource.fenced_as(self.seat)
+        self.resource.fenced_as(self.slot)
     }
 }
 
@@ -102,8 +102,8 @@ pub struct Event {
     pub request: RequestId,
     /// Who else may hold the resource.
     pub lease_kind: LeaseKind,
-    /// The number of the seat, if the claim holds or held one.
-    pub seat: Option<u32>,
+    /// The number of the slot, if the claim holds or held one.
+    pub slot: Option<u32>,
     /// The holder's text for other clients.
     pub note: Note,
     /// What happened.

@@ -43,7 +43,7 @@ table! {
             why: String,
         } => "DATABASE", Unavailable, UNAVAILABLE, NOT_APPLIED, SOON;
         /// A member of the cluster runs a version that does not know this request yet. The request was surely not applied.
-        #[error("a member of the cluster is too old for shared leases, seats, lock-delays and notes; upgrade and start all members")]
+        #[error("a member of the cluster is too old for shared leases, slots, lock-delays and notes; upgrade and start all members")]
         OldMember
             => "OLD_MEMBER", Unavailable, UNAVAILABLE, NOT_APPLIED, SOON;
         /// A node belongs to another cluster than the client. The request was surely not applied.

@@ -35,8 +35,8 @@ pub use fault::Fault;
 pub use members::{Address, NodeId};
 pub use names::{
     CLUSTER_ID_BYTES_MAX, ClusterId, GrantProof, HOLDER_BYTES_MAX, Holder, NOTE_BYTES_MAX, Name,
-    Note, RESOURCE_NAME_BYTES_MAX, RequestId, ResourceName, SEATED_NAME_BYTES_MAX,
-    resource_of_seat,
+    Note, RESOURCE_NAME_BYTES_MAX, RequestId, ResourceName, SEMAPHORE_NAME_BYTES_MAX,
+    resource_of_slot,
 };
 pub use numbers::{FencingToken, LeaseTime, LeaseTtl, LockDelay, Revision, WaitLimit};
 pub use other_refusals::{AccessRefusal, MembersRefusal, StoreRefusal, WatchRefusal};
@@ -46,5 +46,5 @@ pub use store_requests::{
     MutationKind, PAGE_BYTES_MAX, VALUE_BYTES_MAX, WRITE_BYTES_MAX,
 };
 pub use table::{Codes, Facts, FindFact, GrpcStatus, exit_code};
-pub use terms::{LeaseInLockDelay, LeaseKind, SeatCount, Terms};
+pub use terms::{LeaseInLockDelay, LeaseKind, SlotCount, Terms};
 pub use text::{check_text, from_hex};

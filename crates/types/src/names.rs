@@ -17,8 +17,8 @@ pub const HOLDER_BYTES_MAX: usize = 256;
 /// Longest note, in bytes of UTF-8.
 pub const NOTE_BYTES_MAX: usize = 1_024;
 
-/// Longest name of a resource with seats, in bytes of UTF-8. The names of the seats are longer.
-pub const SEATED_NAME_BYTES_MAX: usize = 200;
+/// Longest name of a resource with slots, in bytes of UTF-8. The names of the slots are longer.
+pub const SEMAPHORE_NAME_BYTES_MAX: usize = 200;
 
 /// Longest cluster id, in bytes of UTF-8.
 pub const CLUSTER_ID_BYTES_MAX: usize = 256;
@@ -109,15 +109,15 @@ impl ResourceName {
         &self.0
     }
 
-    /// The name under which stores fence a lease on this resource: `jobs/pool#3` for seat 3, and else the name itself.
+    /// The name under which stores fence a lease on this resource: `jobs/pool#3` for slot 3, and else the name itself.
     #[must_use]
-    pub fn fenced_as(&self, seat: Option<u32>) -> Self {
-        seat.map_or_else(|| self.clone(), |seat| Self(format!("{self}#{seat}").into()))
+    pub fn fenced_as(&self, slot: Option<u32>) -> Self {
+        slot.map_or_else(|| self.clone(), |slot| Self(format!("{self}#{slot}").into()))
     }
 }
 
-/// The resource that a seat belongs to: `jobs/pool` for `jobs/pool#3`. `None` if this is not the name of a seat.
-pub fn resource_of_seat(name: &str) -> Option<&str> {
+/// The resource that a slot belongs to: `jobs/pool` for `jobs/pool#3`. `None` if this is not the name of a slot.
+pub fn resource_of_slot(name: &str) -> Option<&str> {
     // Fast path: many names end in digits, but few have this character.
     crate::text::has_byte(name, b'#').then_some(())?;
     let digits = name.bytes().rev().take_while(u8::is_ascii_digit).count();
@@ -331,12 +331,12 @@ mod tests {
     use alloc::string::ToString;
 
     #[test]
-    fn a_seat_has_a_name_that_leads_back_to_its_resource() {
-        let seat = ResourceName::new("jobs/pool").expect("a name").fenced_as(Some(31));
-        assert_eq!(seat.as_str(), "jobs/pool#31");
-        assert_eq!(resource_of_seat(seat.as_str()), Some("jobs/pool"));
+    fn a_slot_has_a_name_that_leads_back_to_its_resource() {
+        let slot = ResourceName::new("jobs/pool").expect("a name").fenced_as(Some(31));
+        assert_eq!(slot.as_str(), "jobs/pool#31");
+        assert_eq!(resource_of_slot(slot.as_str()), Some("jobs/pool"));
         for other in ["jobs/pool", "jobs/pool#", "jobs/pool#a", "jobs#1/pool", "3"] {
-            assert_eq!(resource_of_seat(other), None, "{other}");
+            assert_eq!(resource_of_slot(other), None, "{other}");
         }
     }
 

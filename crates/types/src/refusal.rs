@@ -6,7 +6,7 @@ use alloc::string::String;
 use core::time::Duration;
 
 use crate::table::{NEVER, table};
-use crate::{FencingToken, Holder, ResourceName, resource_of_seat};
+use crate::{FencingToken, Holder, ResourceName, resource_of_slot};
 
 /// The current holder of a resource, for a client whose `Acquire` was refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,14 +38,14 @@ table! {
             /// The current holder.
             by: HeldBy,
         } => "HELD", Aborted, NOT_ACQUIRED, NOT_APPLIED, NEVER;
-        /// The resource has claims of another kind. Seats have names of their own for the fence, so they do not mix with
+        /// The resource has claims of another kind. Slots have names of their own for the fence, so they do not mix with
         /// other leases.
-        #[error("{resource} {}; use another name, or wait until these claims have ended", if *.has_seats { "has seats, and this claim is not for a seat" } else { "has claims that are not for seats, and this one is" })]
+        #[error("{resource} {}; use another name, or wait until these claims have ended", if *.has_slots { "has slots, and this claim is not for a slot" } else { "has claims that are not for slots, and this one is" })]
         KindMismatch {
             /// The resource asked for.
             resource: ResourceName,
-            /// Whether the existing claims are for seats.
-            has_seats: bool,
+            /// Whether the existing claims are for slots.
+            has_slots: bool,
         } => "KIND_MISMATCH", FailedPrecondition, OTHER, NOT_APPLIED, NEVER;
         /// The lease has ended, but its holder may still work, so the resource stays closed for its lock-delay.
         #[error("{resource} is in lock-delay for another {} s, because the work of its last holder may go on; wait for it", .remaining_ms.div_ceil(1_000))]
@@ -155,8 +155,8 @@ table! {
 }
 
 fn advice_for(asked: &ResourceName, actual: &ResourceName) -> String {
-    match resource_of_seat(asked.as_str()) == Some(actual.as_str()) {
-        true => format!("{asked} is a seat, so name its resource"),
+    match resource_of_slot(asked.as_str()) == Some(actual.as_str()) {
+        true => format!("{asked} is a slot, so name its resource"),
         false => format!("use the token of your lease on {asked}"),
     }
 }

@@ -14,27 +14,27 @@ pub enum LeaseKind {
     Exclusive,
     /// Any number of other shared holders, but no exclusive one: readers beside one writer.
     Shared,
-    /// A limited number of holders. Each holds another seat: the lowest free number below the limit.
-    Seat {
+    /// A limited number of holders. Each holds another slot: the lowest free number below the limit.
+    Slot {
         /// The limit.
-        of: SeatCount,
+        of: SlotCount,
     },
 }
 
 impl LeaseKind {
-    /// One word: `exclusive`, `shared` or `seat`.
+    /// One word: `exclusive`, `shared` or `slot`.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Exclusive => "exclusive",
             Self::Shared => "shared",
-            Self::Seat { .. } => "seat",
+            Self::Slot { .. } => "slot",
         }
     }
 
-    /// Whether this is a seat. Seats have names of their own for the fence, so claims for seats and other claims exclude
+    /// Whether this is a slot. Slots have names of their own for the fence, so claims for slots and other claims exclude
     /// each other.
-    pub const fn is_seat(self) -> bool {
-        matches!(self, Self::Seat { .. })
+    pub const fn is_slot(self) -> bool {
+        matches!(self, Self::Slot { .. })
     }
 }
 
@@ -42,27 +42,27 @@ impl fmt::Display for LeaseKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Exclusive | Self::Shared => f.write_str(self.name()),
-            Self::Seat { of } => write!(f, "seat of {of}"),
+            Self::Slot { of } => write!(f, "slot of {of}"),
         }
     }
 }
 
-/// The number of seats of a resource: 1 to 1,000,000.
+/// The number of slots of a resource: 1 to 1,000,000.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct SeatCount(NonZeroU32);
+pub struct SlotCount(NonZeroU32);
 
-impl SeatCount {
-    /// The largest number of seats.
+impl SlotCount {
+    /// The largest number of slots.
     pub const MAX: u32 = 1_000_000;
 
     /// Checks the bounds.
     ///
     /// # Errors
-    /// [`BadField`] naming `seats` for 0 and for more than 1,000,000.
+    /// [`BadField`] naming `slots` for 0 and for more than 1,000,000.
     pub fn new(count: u64) -> Result<Self, BadField> {
         let number = u32::try_from(count).ok().filter(|number| *number <= Self::MAX);
         let number = number.and_then(NonZeroU32::new).map(Self);
-        number.ok_or_else(|| BadField::new("seats", format!("{count}"), "1 to 1,000,000"))
+        number.ok_or_else(|| BadField::new("slots", format!("{count}"), "1 to 1,000,000"))
     }
 
     /// The number.
@@ -71,7 +71,7 @@ impl SeatCount {
     }
 }
 
-impl fmt::Display for SeatCount {
+impl fmt::Display for SlotCount {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
     }
@@ -82,7 +82,7 @@ impl fmt::Display for SeatCount {
 pub struct Terms {
     /// Who else may hold the resource.
     pub kind: LeaseKind,
-    /// How long the resource or seat stays closed after the lease.
+    /// How long the resource or slot stays closed after the lease.
     pub lock_delay: LockDelay,
     /// The first note. Its owner can replace it.
     pub note: Note,
@@ -95,15 +95,15 @@ impl Terms {
     }
 }
 
-/// A lease that has ended, and whose lock-delay still closes its resource or seat.
+/// A lease that has ended, and whose lock-delay still closes its resource or slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaseInLockDelay {
     /// The token that the lease had.
     pub token: FencingToken,
     /// Its holder, whose work may go on.
     pub holder: Holder,
-    /// Its seat, if it had one.
-    pub seat: Option<u32>,
+    /// Its slot, if it had one.
+    pub slot: Option<u32>,
     /// Milliseconds of lease time until the lock-delay ends.
     pub ends_in_ms: u64,
 }

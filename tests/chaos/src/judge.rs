@@ -22,7 +22,7 @@ pub(crate) fn judge(rig: &mut Rig, totals: &[Total]) -> Outcome<()> {
     for record in &records {
         if let Record::Belief(belief) = record {
             rig.tally.add("shared leases", belief.terms.shared.into());
-            rig.tally.add("seats", belief.terms.seat.is_some().into());
+            rig.tally.add("slots", belief.terms.slot.is_some().into());
             rig.tally.add("lock_delays", (belief.terms.lock_delay_ms > 0).into());
         }
     }
@@ -89,7 +89,7 @@ fn write(path: &Path, records: &[Record]) -> Outcome<()> {
 
 fn read_logs(rig: &mut Rig) {
     let daemons = rig.cluster.daemons().map(|daemon| &**daemon);
-    let daemons = daemons.chain(rig.crew.seats.iter().map(|seat| &seat.daemon));
+    let daemons = daemons.chain(rig.crew.slots.iter().map(|slot| &slot.daemon));
     let (mut found, mut years) = (Vec::new(), BTreeSet::new());
     for daemon in daemons {
         let said = daemon.log();

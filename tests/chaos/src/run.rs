@@ -108,7 +108,7 @@ async fn quiet(rig: &mut Rig) -> Outcome<()> {
         rig.complaints.push(format!("with all faults gone {name} did not come to its end"));
     }
     rig.crew.start_as(0, "closer", &rig.network)?;
-    let closer = &rig.crew.seats[0].daemon;
+    let closer = &rig.crew.slots[0].daemon;
     let deadline = Instant::now() + PATIENCE;
     loop {
         match closer.ended()? {

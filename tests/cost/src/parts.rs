@@ -13,7 +13,7 @@ use leasehold_disk::{DiskId, MachineDisk, RecordRef, RecordStream, StreamOptions
 use leasehold_fence::Mark;
 use leasehold_types::{
     Caller, FencingToken, Holder, LeaseKind, LeaseTime, LeaseTtl, RequestId, ResourceName,
-    SeatCount, WaitLimit,
+    SlotCount, WaitLimit,
 };
 use prost::Message;
 
@@ -78,19 +78,19 @@ pub(crate) const ALL: &[Part] = &[
         },
     ),
     part(
-        "hand-over-10-seats",
-        "a release of one of 10 seats, and one who joins",
+        "hand-over-10-slots",
+        "a release of one of 10 slots, and one who joins",
         2_000,
         |times, begin| {
-            hand_over(SeatCount::new(10).ok(), 10, times, begin);
+            hand_over(SlotCount::new(10).ok(), 10, times, begin);
         },
     ),
     part(
-        "hand-over-10000-seats",
-        "a release of one of 10,000 seats, and one who joins",
+        "hand-over-10000-slots",
+        "a release of one of 10,000 slots, and one who joins",
         2_000,
         |times, begin| {
-            hand_over(SeatCount::new(10_000).ok(), 10, times, begin);
+            hand_over(SlotCount::new(10_000).ok(), 10, times, begin);
         },
     ),
     part("outcomes", "an outcome written for another node and read there", 64 * 40, outcomes),
@@ -220,13 +220,13 @@ fn apply_renewals(leases: u64, times: u32, begin: &dyn Fn()) {
     std::mem::forget(state);
 }
 
-fn hand_over(seats: Option<SeatCount>, waiters: u64, times: u32, begin: &dyn Fn()) {
+fn hand_over(slots: Option<SlotCount>, waiters: u64, times: u32, begin: &dyn Fn()) {
     let waiting = |number| {
         let mut acquire = waiting(number);
-        acquire.terms.kind = seats.map_or(LeaseKind::Exclusive, |of| LeaseKind::Seat { of });
+        acquire.terms.kind = slots.map_or(LeaseKind::Exclusive, |of| LeaseKind::Slot { of });
         acquire
     };
-    let claims = waiters + seats.map_or(1, |seats| u64::from(seats.get()));
+    let claims = waiters + slots.map_or(1, |slots| u64::from(slots.get()));
     let mut state = state_with(0);
     apply_all(&mut state, &batches((0..claims).map(|number| Command::Acquire(waiting(number)))));
     let resource = ResourceName::new("one").expect("a name");

@@ -6,7 +6,7 @@ use arbitrary::{Arbitrary, Unstructured};
 use leasehold_core::{Acquire, Batch, Command, DataVersion, LeaseState, Renew, Settings};
 use leasehold_types::{
     Caller, FencingToken, Holder, LeaseKind, LeaseTime, LeaseTtl, LockDelay, RequestId,
-    ResourceName, SeatCount, Terms, WaitLimit,
+    ResourceName, SlotCount, Terms, WaitLimit,
 };
 
 use crate::input::{pieces, value};
@@ -173,7 +173,7 @@ fn terms(number: u8) -> Terms {
     let kind = match number % 8 {
         ..3 => LeaseKind::Exclusive,
         3..5 => LeaseKind::Shared,
-        more => LeaseKind::Seat { of: SeatCount::new((more - 4).into()).expect("a count") },
+        more => LeaseKind::Slot { of: SlotCount::new((more - 4).into()).expect("a count") },
     };
     let lock_delay = LockDelay::from_ms(u64::from(number / 32) * 700).expect("a lock-delay");
     Terms { kind, lock_delay, ..Terms::default() }

@@ -307,7 +307,7 @@ impl World {
             valid_for_ms,
             proof: None,
             kind: Default::default(),
-            seat: None,
+            slot: None,
         })
     }
 

@@ -77,13 +77,13 @@ fn is_wait(raw: Option<&prost_types::Duration>) -> bool {
 }
 
 pub(crate) fn wrong_in_acquire(raw: &pb::AcquireRequest) -> Vec<String> {
-    let is_seat = raw.kind() == pb::LeaseKind::Seat;
+    let is_slot = raw.kind() == pb::LeaseKind::Slot;
     let stem = raw.resource.trim_end_matches(|c: char| c.is_ascii_digit());
-    let names_a_seat = stem.ends_with('#') && stem != raw.resource;
+    let names_a_slot = stem.ends_with('#') && stem != raw.resource;
     wrong([
-        ("resource", is_text(&raw.resource, 1, if is_seat { 200 } else { 256 }) && !names_a_seat),
+        ("resource", is_text(&raw.resource, 1, if is_slot { 200 } else { 256 }) && !names_a_slot),
         ("kind", (0..=3).contains(&raw.kind)),
-        ("seats", is_seat == (raw.seats > 0) && raw.seats <= 1_000_000),
+        ("slots", is_slot == (raw.slots > 0) && raw.slots <= 1_000_000),
         ("lock_delay", is_wait(raw.lock_delay.as_ref())),
         ("note", is_text(&raw.note, 0, 1_024)),
         ("holder", is_text(&raw.holder, 0, 256)),

@@ -1,4 +1,4 @@
-//! S2, S3 and S4 for resources with shared leases, seats or lock-delays.
+//! S2, S3 and S4 for resources with shared leases, slots or lock-delays.
 //!
 //! The files `s03`, `s04` and `s09` assume that each lease ends before the next one begins. So they get only the other resources.
 //! The checks here compare each lease with those beside it, which takes O(n k) for n lines and k leases at a time.
@@ -75,10 +75,10 @@ impl Lease {
             }
             count += 1;
         }
-        match (terms.seat, terms.seats) {
+        match (terms.slot, terms.slots) {
             (None, None) => None,
-            (Some(seat), Some(seats)) if seat.max(count) < seats => None,
-            (seat, seats) => Some(format!("seat {seat:?} of {seats:?} beside {count} others")),
+            (Some(slot), Some(slots)) if slot.max(count) < slots => None,
+            (slot, slots) => Some(format!("slot {slot:?} of {slots:?} beside {count} others")),
         }
     }
 }
@@ -105,7 +105,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Violation> {
     violations
 }
 
-/// A claim is granted with the kind that it asked for, and its answer names the seat that its event names.
+/// A claim is granted with the kind that it asked for, and its answer names the slot that its event names.
 fn answers_that_differ_from_events(history: &History) -> Vec<Violation> {
     let grants = history.lines.iter().filter_map(|line| match &line.record {
         Record::Event(event) if event.event == EventKind::Granted => {
@@ -119,7 +119,7 @@ fn answers_that_differ_from_events(history: &History) -> Vec<Violation> {
         let (request, claim) = (call.request_id.as_str(), call.outcome.ok()?);
         let (event, granted) = *grants.get(&(request, claim.token?))?;
         let answered =
-            Terms { seat: claim.seat, lock_delay_ms: granted.lock_delay_ms, ..call.terms };
+            Terms { slot: claim.slot, lock_delay_ms: granted.lock_delay_ms, ..call.terms };
         (answered != granted).then(|| {
             let story =
                 format!("request {request} was answered as {answered:?}, but is {granted:?}");
@@ -165,7 +165,7 @@ fn compare_beliefs(mut beliefs: Vec<(usize, &Belief)>, violations: &mut Vec<Viol
     let lease = |belief: &Belief| Lease { token: belief.token, terms: belief.terms };
     // The beliefs that last, or whose lock-delay does.
     let mut open: Vec<(usize, &Belief)> = Vec::new();
-    let mut last_of_seat = BTreeMap::new();
+    let mut last_of_slot = BTreeMap::new();
     for (line, belief) in beliefs {
         let mut report = |lines: &[usize], what: &str| {
             let story = format!("{} relied on {}: {what}", belief.client, belief.resource);
@@ -183,12 +183,12 @@ fn compare_beliefs(mut beliefs: Vec<(usize, &Belief)>, violations: &mut Vec<Viol
                 report(&[*earlier, line], "another reader had another token");
             }
         }
-        // Different seats below n are at most n.
+        // Different slots below n are at most n.
         if let Some(misfit) = lease(belief).misfit(std::iter::empty()) {
             report(&[line], &misfit);
         }
         let this = (line, lease(belief));
-        if let Some(found) = out_of_order(last_of_seat.insert(belief.terms.seat, this), this) {
+        if let Some(found) = out_of_order(last_of_slot.insert(belief.terms.slot, this), this) {
             report(&found.lines, &found.story);
         }
         open.push((line, belief));
@@ -203,8 +203,8 @@ mod tests {
     const WRITER: &str = "{}";
     const READER: &str = r#"{"shared":true}"#;
 
-    fn seat(number: u32, of: u32) -> String {
-        format!(r#"{{"seat":{number},"seats":{of}}}"#)
+    fn slot(number: u32, of: u32) -> String {
+        format!(r#"{{"slot":{number},"slots":{of}}}"#)
     }
 
     fn broken(lines: &[String]) -> Vec<Property> {
@@ -235,10 +235,10 @@ mod tests {
             (READER, READER, "2", false),
             (READER, WRITER, "2", false),
             (WRITER, READER, "2", false),
-            (&seat(0, 2), &seat(1, 2), "2", true),
-            (&seat(0, 2), &seat(0, 2), "2", false),
-            (&seat(0, 2), &seat(2, 2), "2", false),
-            (&seat(0, 2), WRITER, "2", false),
+            (&slot(0, 2), &slot(1, 2), "2", true),
+            (&slot(0, 2), &slot(0, 2), "2", false),
+            (&slot(0, 2), &slot(2, 2), "2", false),
+            (&slot(0, 2), WRITER, "2", false),
         ] {
             let expected = |property| Vec::from_iter((!is_allowed).then_some(property));
             let events =
@@ -250,17 +250,17 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_has_the_kind_and_the_seat_of_its_event() {
+    fn an_answer_has_the_kind_and_the_slot_of_its_event() {
         let story = |terms: &str, answer: &str| {
             let acquire = format!(
                 r#"{{"kind":"acquire","client":"c","request_id":"a","resource":"r","terms":{terms},"invoked_ns":1,"answered_ns":9,"outcome":{{"ok":{answer}}}}}"#
             );
-            broken(&[acquire, event(2, "a", "granted", "1", &seat(1, 2))])
+            broken(&[acquire, event(2, "a", "granted", "1", &slot(1, 2))])
         };
-        assert_eq!(story(r#"{"seats":2}"#, r#"{"token":1,"seat":1}"#), []);
-        assert_eq!(story(r#"{"seats":2}"#, r#"{"token":1,"seat":0}"#), [S3Exclusion]);
-        assert_eq!(story(r#"{"seats":2}"#, r#"{"token":1}"#), [S3Exclusion]);
-        assert_eq!(story(r#"{"seats":3}"#, r#"{"token":1,"seat":1}"#), [S3Exclusion]);
+        assert_eq!(story(r#"{"slots":2}"#, r#"{"token":1,"slot":1}"#), []);
+        assert_eq!(story(r#"{"slots":2}"#, r#"{"token":1,"slot":0}"#), [S3Exclusion]);
+        assert_eq!(story(r#"{"slots":2}"#, r#"{"token":1}"#), [S3Exclusion]);
+        assert_eq!(story(r#"{"slots":3}"#, r#"{"token":1,"slot":1}"#), [S3Exclusion]);
     }
 
     #[test]

@@ -65,8 +65,8 @@ happenings! {
     CopyNeverHeard = "a node has not heard of what an old copy lacks",
     DiskEmptied = "a disk is emptied",
     ReaderJoined = "a reader joins other readers",
-    SecondSeat = "a seat is granted beside another",
-    KindRefused = "seats and other claims are kept apart",
+    SecondSlot = "a slot is granted beside another",
+    KindRefused = "slots and other claims are kept apart",
     LockDelayOpened = "the end of a lock-delay lets a waiting claim in",
 }
 

@@ -1,6 +1,6 @@
 //! Explicit-state model checks: search all orders of events in a small world.
 //!
-//! There are three models. `members` has the members of the cluster and their disks, and `kinds` has shared leases, seats and
+//! There are three models. `members` has the members of the cluster and their disks, and `kinds` has shared leases, slots and
 //! lock-delays. Both explain themselves. This page is
 //! about the lease protocol. Its world has one resource, two or three clients, a leader, a replaced leader, a replicated log, a
 //! network, clocks with different rates, and a fenced store. The code that ships makes all decisions:

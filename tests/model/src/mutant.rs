@@ -107,8 +107,8 @@ pub enum Mutant {
     EmptiedKeepsId,
     /// A writer is granted beside readers.
     WriterJoinsReaders,
-    /// A resource has one seat more than its clients name.
-    OneSeatTooMany,
+    /// A resource has one slot more than its clients name.
+    OneSlotTooMany,
     /// A reader joins other readers although a writer waits.
     ReadersOvertake,
     /// The release of a lost lease says that the work has stopped.
@@ -117,8 +117,8 @@ pub enum Mutant {
     EveryEndHasLockDelay,
     /// Each reader has a token of its own.
     TokenForEachReader,
-    /// All seats are fenced under the name of their resource.
-    SeatsFencedTogether,
+    /// All slots are fenced under the name of their resource.
+    SlotsFencedTogether,
     /// A reader does not present its token to the store.
     ReadersRaiseNoMark,
 }

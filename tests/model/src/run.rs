@@ -20,7 +20,7 @@ pub enum Configuration {
     Leases(Config),
     /// The members of the cluster and their disks.
     Members(members::Config),
-    /// Shared leases, seats and lock-delays.
+    /// Shared leases, slots and lock-delays.
     Kinds(kinds::Config),
 }
 

@@ -463,19 +463,19 @@ pub struct Lease {
     /// Who else may hold the resource. UNSPECIFIED: the node is too old for kinds, lock-delays and notes, and has ignored them.
     #[prost(enumeration = "LeaseKind", tag = "8")]
     pub kind: i32,
-    /// The number of the seat, from 0. Only for seats.
+    /// The number of the slot, from 0. Only for slots.
     #[prost(uint32, optional, tag = "9")]
-    pub seat: ::core::option::Option<u32>,
-    /// The name to send to stores instead of `resource`, because the tokens of seats must not be compared: "jobs/pool#3" for
-    /// seat 3 of "jobs/pool". Empty if it is `resource`.
+    pub slot: ::core::option::Option<u32>,
+    /// The name to send to stores instead of `resource`, because the tokens of slots must not be compared: "jobs/pool#3" for
+    /// slot 3 of "jobs/pool". Empty if it is `resource`.
     #[prost(string, tag = "10")]
     pub fenced_as: ::prost::alloc::string::String,
     /// The holder's text for other clients. Only in answers to Get and List.
     #[prost(string, tag = "11")]
     pub note: ::prost::alloc::string::String,
-    /// For a seat: how many there are.
+    /// For a slot: how many there are.
     #[prost(uint32, tag = "12")]
-    pub seats: u32,
+    pub slots: u32,
 }
 /// A claim that waits in the queue of a resource.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -502,9 +502,9 @@ pub struct Waiting {
     /// Who else may hold the resource.
     #[prost(enumeration = "LeaseKind", tag = "7")]
     pub kind: i32,
-    /// For a seat: how many there are.
+    /// For a slot: how many there are.
     #[prost(uint32, tag = "8")]
-    pub seats: u32,
+    pub slots: u32,
 }
 /// A live claim: it is held, or it waits.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -550,7 +550,7 @@ pub struct Failure {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AcquireRequest {
     /// The name of the resource: 1 to 256 bytes of UTF-8 without control or invisible characters. By
-    /// convention, "/" separates segments. It must not end in "#" and digits, because that is the name of a seat. With seats,
+    /// convention, "/" separates segments. It must not end in "#" and digits, because that is the name of a slot. With slots,
     /// it has at most 200 bytes.
     #[prost(string, tag = "1")]
     pub resource: ::prost::alloc::string::String,
@@ -572,10 +572,10 @@ pub struct AcquireRequest {
     /// Who may hold the resource at the same time.
     #[prost(enumeration = "LeaseKind", tag = "6")]
     pub kind: i32,
-    /// For a seat: how many there are, 1 to 1,000,000. All clients should send the same number.
+    /// For a slot: how many there are, 1 to 1,000,000. All clients should send the same number.
     #[prost(uint32, tag = "7")]
-    pub seats: u32,
-    /// For data that cannot check tokens: how long the resource or seat stays closed after the lease, up to 24 h of lease time.
+    pub slots: u32,
+    /// For data that cannot check tokens: how long the resource or slot stays closed after the lease, up to 24 h of lease time.
     /// It does not if the holder releases the lease and says that its work has stopped. Absent or 0: free at once.
     #[prost(message, optional, tag = "8")]
     pub lock_delay: ::core::option::Option<::prost_types::Duration>,
@@ -735,7 +735,7 @@ pub struct ResourceState {
     /// The first claims in the queue, at most 100. Only in answers to Get.
     #[prost(message, repeated, tag = "7")]
     pub queue: ::prost::alloc::vec::Vec<Waiting>,
-    /// Number of leases that have ended and whose lock-delay still closes the resource or a seat.
+    /// Number of leases that have ended and whose lock-delay still closes the resource or a slot.
     #[prost(uint64, tag = "8")]
     pub in_lock_delay: u64,
     /// Lease time until the first of these lock-delays ends. Absent if there is none.
@@ -745,7 +745,7 @@ pub struct ResourceState {
     #[prost(message, repeated, tag = "10")]
     pub lock_delays: ::prost::alloc::vec::Vec<LeaseInLockDelay>,
 }
-/// A lease that has ended, and whose lock-delay still closes its resource or seat.
+/// A lease that has ended, and whose lock-delay still closes its resource or slot.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaseInLockDelay {
     /// The token that the lease had. With it, ForceRelease can end the lock-delay.
@@ -754,9 +754,9 @@ pub struct LeaseInLockDelay {
     /// Its holder, whose work may go on.
     #[prost(string, tag = "2")]
     pub holder: ::prost::alloc::string::String,
-    /// Its seat, if it had one.
+    /// Its slot, if it had one.
     #[prost(uint32, optional, tag = "3")]
-    pub seat: ::core::option::Option<u32>,
+    pub slot: ::core::option::Option<u32>,
     /// Lease time until the lock-delay ends.
     #[prost(message, optional, tag = "4")]
     pub ends_in: ::core::option::Option<::prost_types::Duration>,
@@ -840,15 +840,15 @@ pub struct Event {
     /// Who else may hold the resource.
     #[prost(enumeration = "LeaseKind", tag = "9")]
     pub lease_kind: i32,
-    /// The number of the seat, as in Lease. Absent if the claim has not been granted.
+    /// The number of the slot, as in Lease. Absent if the claim has not been granted.
     #[prost(uint32, optional, tag = "10")]
-    pub seat: ::core::option::Option<u32>,
+    pub slot: ::core::option::Option<u32>,
     /// The holder's text for other clients. Only for GRANTED and DESCRIBED.
     #[prost(string, tag = "11")]
     pub note: ::prost::alloc::string::String,
-    /// For a seat: how many there are.
+    /// For a slot: how many there are.
     #[prost(uint32, tag = "12")]
-    pub seats: u32,
+    pub slots: u32,
 }
 /// One attempt on a Session stream: a request, or a retry of one.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -973,8 +973,8 @@ pub enum LeaseKind {
     /// Any number of other shared holders, but no exclusive one: readers beside one writer. All of them have the same token,
     /// which is good for reads only.
     Shared = 2,
-    /// A limited number of holders. Each holds another seat: the lowest free number.
-    Seat = 3,
+    /// A limited number of holders. Each holds another slot: the lowest free number.
+    Slot = 3,
 }
 impl LeaseKind {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -986,7 +986,7 @@ impl LeaseKind {
             Self::Unspecified => "LEASE_KIND_UNSPECIFIED",
             Self::Exclusive => "LEASE_KIND_EXCLUSIVE",
             Self::Shared => "LEASE_KIND_SHARED",
-            Self::Seat => "LEASE_KIND_SEAT",
+            Self::Slot => "LEASE_KIND_SLOT",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -995,7 +995,7 @@ impl LeaseKind {
             "LEASE_KIND_UNSPECIFIED" => Some(Self::Unspecified),
             "LEASE_KIND_EXCLUSIVE" => Some(Self::Exclusive),
             "LEASE_KIND_SHARED" => Some(Self::Shared),
-            "LEASE_KIND_SEAT" => Some(Self::Seat),
+            "LEASE_KIND_SLOT" => Some(Self::Slot),
             _ => None,
         }
     }

@@ -4,7 +4,7 @@ use std::env::var;
 use std::process::Command;
 
 use leasehold_client::LeaseGuard;
-use leasehold_types::{LeaseKind, RequestId, resource_of_seat};
+use leasehold_types::{LeaseKind, RequestId, resource_of_slot};
 
 /// Sets or removes all variables, because the command may also run under an outer `lock`.
 pub(crate) fn export(lease: &LeaseGuard, command: &mut Command) {
@@ -16,8 +16,8 @@ pub(crate) fn export(lease: &LeaseGuard, command: &mut Command) {
         .env("LEASEHOLD_REQUEST_ID", lease.request_id().to_string())
         .env("LEASEHOLD_CLUSTER_ID", lease.cluster_id())
         .env("LEASEHOLD_PROOF", lease.proof().map_or_else(String::new, |it| it.to_string()))
-        .env_remove("LEASEHOLD_SEAT")
-        .envs(lease.seat().map(|seat| ("LEASEHOLD_SEAT", seat.to_string())));
+        .env_remove("LEASEHOLD_SLOT")
+        .envs(lease.slot().map(|slot| ("LEASEHOLD_SLOT", slot.to_string())));
 }
 
 /// The lease under which this process runs.
@@ -35,7 +35,7 @@ impl OuterLease {
         let resource = var("LEASEHOLD_RESOURCE").ok()?;
         let token = var("LEASEHOLD_TOKEN").ok()?.parse().ok()?;
         // If a script has set another resource, the other variables belong to an outer `lock`.
-        let is_own = |name: &String| resource_of_seat(name).unwrap_or(name) == resource;
+        let is_own = |name: &String| resource_of_slot(name).unwrap_or(name) == resource;
         let fenced_as = var("LEASEHOLD_FENCED_AS").ok().filter(is_own);
         let own = |name| fenced_as.as_ref().and(var(name).ok());
         Some(Self {

@@ -18,7 +18,7 @@ use crate::supervise::signals::{self, Signals};
 ///
 /// All shared leases of a resource have the same token. So `renew` and `release` need the request id of a shared lease.
 ///
-/// Text: the token alone. JSON: resource, token, kind, seat, fenced_as (the name for stores), request_id, ttl_ms, valid_for_ms,
+/// Text: the token alone. JSON: resource, token, kind, slot, fenced_as (the name for stores), request_id, ttl_ms, valid_for_ms,
 /// cluster_id, and the proof of the grant, if the cluster makes proofs.
 /// Exits with 75 if another client still holds the resource after --wait.
 #[derive(Debug, clap::Args)]
@@ -28,7 +28,7 @@ Examples:
   leasehold acquire jobs/nightly --ttl 60s --wait 10m || echo \"no: $?\"
   leasehold --output json acquire jobs/nightly
   id=$(leasehold --output json acquire data/index --shared | jq -r .request_id)
-  leasehold --output json acquire api/calls --seats 5")]
+  leasehold --output json acquire api/calls --slots 5")]
 pub(crate) struct AcquireArgs {
     #[command(flatten)]
     claim: ClaimArgs,
@@ -41,7 +41,7 @@ struct Acquired {
     resource: String,
     token: u64,
     kind: &'static str,
-    seat: Option<u32>,
+    slot: Option<u32>,
     fenced_as: String,
     request_id: String,
     ttl_ms: u64,
@@ -68,7 +68,7 @@ pub(crate) async fn run(common: &Common, args: &AcquireArgs) -> Result<Exit, Fai
         resource: lease.resource().to_owned(),
         token: lease.token().get(),
         kind: lease.kind().name(),
-        seat: lease.seat(),
+        slot: lease.slot(),
         fenced_as: lease.fenced_as().to_owned(),
         request_id: lease.request_id().to_string(),
         ttl_ms: ms(lease.ttl()),
@@ -93,8 +93,8 @@ pub(crate) async fn run(common: &Common, args: &AcquireArgs) -> Result<Exit, Fai
         LeaseKind::Shared => {
             say(&format!("leasehold: renew and release with --request-id {request_id}"))
         }
-        LeaseKind::Seat { .. } => {
-            say(&format!("leasehold: the seat is {fenced_as}; use this name in stores"))
+        LeaseKind::Slot { .. } => {
+            say(&format!("leasehold: the slot is {fenced_as}; use this name in stores"))
         }
     }
     lease.leave();

@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use leasehold_client::{AcquireError, Client, LeaseGuard};
-use leasehold_types::{Fault, LeaseKind, Refusal, SeatCount};
+use leasehold_types::{Fault, LeaseKind, Refusal, SlotCount};
 use rustix::process::Signal;
 
 use crate::common::duration;
@@ -49,25 +49,25 @@ pub(crate) struct ClaimArgs {
 #[derive(Debug, clap::Args)]
 pub(crate) struct KindArgs {
     /// Take a lease for reading: any number of clients can hold one, but never beside an exclusive lease
-    #[arg(long, conflicts_with = "seats")]
+    #[arg(long, conflicts_with = "slots")]
     shared: bool,
-    /// Take one of N seats: at most N clients hold the resource, and each has its own number from 0
-    #[arg(long, value_name = "N", value_parser = seats, allow_negative_numbers = true)]
-    seats: Option<SeatCount>,
+    /// Take one of N slots: at most N clients hold the resource, and each has its own number from 0
+    #[arg(long, value_name = "N", value_parser = slots, allow_negative_numbers = true)]
+    slots: Option<SlotCount>,
 }
 
 impl KindArgs {
     pub(super) fn kind(&self) -> LeaseKind {
-        match self.seats {
-            Some(of) => LeaseKind::Seat { of },
+        match self.slots {
+            Some(of) => LeaseKind::Slot { of },
             None if self.shared => LeaseKind::Shared,
             None => LeaseKind::Exclusive,
         }
     }
 }
 
-fn seats(text: &str) -> Result<SeatCount, &'static str> {
-    let count = text.parse().ok().and_then(|count| SeatCount::new(count).ok());
+fn slots(text: &str) -> Result<SlotCount, &'static str> {
+    let count = text.parse().ok().and_then(|count| SlotCount::new(count).ok());
     count.ok_or("a number from 1 to 1000000 is allowed")
 }
 
@@ -97,7 +97,7 @@ impl ClaimArgs {
             let mut asked = match kind {
                 LeaseKind::Exclusive => asked,
                 LeaseKind::Shared => asked.shared(),
-                LeaseKind::Seat { of } => asked.seats(of.get()),
+                LeaseKind::Slot { of } => asked.slots(of.get()),
             };
             if let Some(ttl) = self.ttl {
                 asked = asked.ttl(ttl);
@@ -134,9 +134,9 @@ impl ClaimArgs {
                 Ok(Err(AcquireError::Refused(Refusal::Held { resource, by })))
                     if kind != LeaseKind::Exclusive =>
                 {
-                    let why = match (by.queue_length, kind.is_seat()) {
+                    let why = match (by.queue_length, kind.is_slot()) {
                         (1.., _) => "earlier claims wait, and --wait joins their queue: ",
-                        (0, true) => "no seat is free: ",
+                        (0, true) => "no slot is free: ",
                         (0, false) => "",
                     };
                     let held = Refusal::Held { resource, by };

@@ -99,7 +99,7 @@ enum DataVerb {
     /// Such a token makes the store refuse all real ones. This command acquires the resource, and makes the store go on from
     /// this token. All older tokens stay refused. Waits for a present holder for at most --timeout. JSON: resource, token
     ResetMark {
-        /// The resource, or a seat such as jobs/pool#3. For a seat, first stop all clients of its resource
+        /// The resource, or a slot such as jobs/pool#3. For a slot, first stop all clients of its resource
         resource: String,
     },
     /// Put the fence into a PostgreSQL database, to protect data that is already there
@@ -115,7 +115,7 @@ enum DataVerb {
 
 #[derive(Debug, clap::Args)]
 struct WriteArgs {
-    /// The lease's token [default: LEASEHOLD_TOKEN, under a `leasehold lock` of this resource or seat]
+    /// The lease's token [default: LEASEHOLD_TOKEN, under a `leasehold lock` of this resource or slot]
     #[arg(long, allow_negative_numbers = true)]
     token: Option<u64>,
     /// Number of this write under its token, so that a retry is not applied twice; 0: no number
@@ -437,7 +437,7 @@ fn token_for(resource: &str, given: Option<u64>) -> Result<FencingToken, Failure
             )))
         }
         (_, Some(lease)) if lease.fenced_as == resource => connect::token(lease.token),
-        (_, Some(lease)) if lease.resource == resource => Err(only_one_seat(&lease)),
+        (_, Some(lease)) if lease.resource == resource => Err(only_one_slot(&lease)),
         (Some(value), _) => connect::token(value),
         (None, _) => Err(Failure::usage(
             "no token given: pass --token with the token that `leasehold acquire` printed",
@@ -445,19 +445,19 @@ fn token_for(resource: &str, given: Option<u64>) -> Result<FencingToken, Failure
     }
 }
 
-/// A read with a token raises the mark. Under the name of the whole resource, one seat would shut out the older ones.
+/// A read with a token raises the mark. Under the name of the whole resource, one slot would shut out the older ones.
 fn token_for_read(resource: &str, given: u64) -> Result<FencingToken, Failure> {
     match OuterLease::from_environment().filter(|lease| lease.token == given) {
         Some(lease) if lease.resource == resource && lease.fenced_as != resource => {
-            Err(only_one_seat(&lease))
+            Err(only_one_slot(&lease))
         }
         _ => connect::token(given),
     }
 }
 
-fn only_one_seat(OuterLease { resource, fenced_as, .. }: &OuterLease) -> Failure {
+fn only_one_slot(OuterLease { resource, fenced_as, .. }: &OuterLease) -> Failure {
     Failure::usage(format!(
-        "the lease is for one seat of {resource}; use the name {fenced_as} (LEASEHOLD_FENCED_AS)"
+        "the lease is for one slot of {resource}; use the name {fenced_as} (LEASEHOLD_FENCED_AS)"
     ))
 }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use leasehold_client::{Client, ResourceStatus};
-use leasehold_types::{ClaimAnswer, LeaseInLockDelay, LeaseKind, Note, Standing, resource_of_seat};
+use leasehold_types::{ClaimAnswer, LeaseInLockDelay, LeaseKind, Note, Standing, resource_of_slot};
 use serde::Serialize;
 
 use crate::common::Common;
@@ -17,7 +17,7 @@ use crate::output::{Format, Show, human, ms, say};
 /// only the first five.
 ///
 /// JSON: resource, held, holders, queue_length, in_lock_delay, lock_delay_ends_in_ms, held_for_ms, and of the oldest lease token,
-/// holder, ttl_ms, ends_in_ms, kind, seat, seats and note; null for none. The lists other_leases, lock_delays and queue have at most 100 claims
+/// holder, ttl_ms, ends_in_ms, kind, slot, slots and note; null for none. The lists other_leases, lock_delays and queue have at most 100 claims
 /// each.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
@@ -33,29 +33,29 @@ pub(crate) struct GetArgs {
 #[derive(Debug, Default, Serialize)]
 pub(super) struct TermColumns {
     kind: Option<&'static str>,
-    seat: Option<u32>,
-    seats: Option<u32>,
+    slot: Option<u32>,
+    slots: Option<u32>,
     note: Option<String>,
 }
 
 impl TermColumns {
-    pub(super) fn new(kind: LeaseKind, seat: Option<u32>, note: &Note) -> Self {
-        let seats = match kind {
-            LeaseKind::Seat { of } => Some(of.get()),
+    pub(super) fn new(kind: LeaseKind, slot: Option<u32>, note: &Note) -> Self {
+        let slots = match kind {
+            LeaseKind::Slot { of } => Some(of.get()),
             LeaseKind::Exclusive | LeaseKind::Shared => None,
         };
         Self {
             kind: Some(kind.name()),
-            seat,
-            seats,
+            slot,
+            slots,
             note: (!note.is_empty()).then(|| note.to_string()),
         }
     }
 
     fn kind(&self) -> String {
-        match (self.seat, self.seats) {
-            (Some(seat), Some(seats)) => format!("seat {seat} of {seats}"),
-            (None, Some(seats)) => format!("seat of {seats}"),
+        match (self.slot, self.slots) {
+            (Some(slot), Some(slots)) => format!("slot {slot} of {slots}"),
+            (None, Some(slots)) => format!("slot of {slots}"),
             (_, None) => self.kind.unwrap_or_default().to_owned(),
         }
     }
@@ -87,7 +87,7 @@ impl ClaimColumns {
             holder: Some(lease.holder.to_string()),
             ttl_ms: None,
             ends_in_ms: Some(lease.ends_in_ms),
-            terms: TermColumns { seat: lease.seat, ..TermColumns::default() },
+            terms: TermColumns { slot: lease.slot, ..TermColumns::default() },
         }
     }
 
@@ -101,7 +101,7 @@ impl ClaimColumns {
             holder: Some(claim.holder.to_string()),
             ttl_ms: Some(claim.ttl.as_ms()),
             ends_in_ms: token.map(|_| claim.valid_for_ms),
-            terms: TermColumns::new(claim.kind, claim.seat, note),
+            terms: TermColumns::new(claim.kind, claim.slot, note),
         }
     }
 }
@@ -154,8 +154,8 @@ impl Resource {
     }
 
     fn lock_delay_line(&self, lease: &ClaimColumns) -> String {
-        let seat = lease.terms.seat.map(|seat| format!(": seat {seat}")).unwrap_or_default();
-        format!("{}\tin lock-delay{seat}\t-", self.first_columns(lease))
+        let slot = lease.terms.slot.map(|slot| format!(": slot {slot}")).unwrap_or_default();
+        format!("{}\tin lock-delay{slot}\t-", self.first_columns(lease))
     }
 }
 
@@ -192,12 +192,12 @@ impl Show for Details {
     }
 }
 
-/// Reads a resource. The name of a seat is an error, because the seat would always seem free.
+/// Reads a resource. The name of a slot is an error, because the slot would always seem free.
 pub(super) async fn status_of(client: &Client, name: &str) -> Result<ResourceStatus, Failure> {
     let status = client.get(name).await?;
-    match (resource_of_seat(name), &status.lease) {
+    match (resource_of_slot(name), &status.lease) {
         (Some(whole), None) => {
-            Err(Failure::usage(format!("{name} is a seat; name its resource, {whole}")))
+            Err(Failure::usage(format!("{name} is a slot; name its resource, {whole}")))
         }
         _ => Ok(status),
     }

@@ -33,7 +33,7 @@ const OUTLASTS_A_CHANGE_OF_LEADER: Duration = Duration::from_secs(6);
 /// `lock` forwards signals to CMD's process group. INT and TERM also go to descendants in other groups of the session.
 ///
 /// CMD's environment has LEASEHOLD_RESOURCE, LEASEHOLD_TOKEN, LEASEHOLD_FENCED_AS (the name for stores), LEASEHOLD_KIND,
-/// LEASEHOLD_SEAT (with --seats), LEASEHOLD_REQUEST_ID, LEASEHOLD_CLUSTER_ID and LEASEHOLD_PROOF (if the cluster makes proofs).
+/// LEASEHOLD_SLOT (with --slots), LEASEHOLD_REQUEST_ID, LEASEHOLD_CLUSTER_ID and LEASEHOLD_PROOF (if the cluster makes proofs).
 ///
 /// If CMD exits by itself, there is no --lock-delay. The lock-delay applies if the lease is lost, if the status is above 128
 /// (a signal), or if `lock` had to stop children of CMD.
@@ -65,7 +65,7 @@ Examples:
   leasehold lock jobs/nightly -- ./backup.sh
   leasehold lock jobs/nightly --ttl 30s --wait 10m -- ./backup.sh --full
   leasehold lock jobs/nightly -E 200 -- ./backup.sh || [ $? = 200 ]    # 200: another host runs it
-  leasehold lock api/calls --seats 5 --wait 1m -- ./call.sh           # at most five at a time
+  leasehold lock api/calls --slots 5 --wait 1m -- ./call.sh           # at most five at a time
   leasehold lock data/index --shared --wait 1m -- ./search.sh         # beside other readers
   leasehold lock deploy/web -- sh -c 'leasehold data put deploy/web version 42'")]
 pub(crate) struct LockArgs {

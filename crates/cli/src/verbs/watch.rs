@@ -20,7 +20,7 @@ use crate::supervise::signals;
 ///
 /// Text: time, revision, event, resource, token and holder, separated by tabs; "-" stands for none. The
 /// time is when the event arrived here, by this machine's clock. Kind and note follow, as in `get`.
-/// JSON: time, revision, event, resource, token, holder, claim, ttl_ms, kind, seat, seats, note; null for none.
+/// JSON: time, revision, event, resource, token, holder, claim, ttl_ms, kind, slot, slots, note; null for none.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -68,7 +68,7 @@ impl From<WatchEvent> for EventLine {
             holder: happened.holder.to_string(),
             claim: format!("{:016x}", happened.claim),
             ttl_ms: ttl.map(ms),
-            terms: TermColumns::new(happened.lease_kind, happened.seat, &happened.note),
+            terms: TermColumns::new(happened.lease_kind, happened.slot, &happened.note),
         }
     }
 }

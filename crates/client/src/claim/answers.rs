@@ -173,7 +173,7 @@ impl Claim {
                 self.phase = Phase::Accepted;
             }
             (Phase::Asking | Phase::Accepted, Standing::Held { token }) => {
-                self.hold(token, answer.seat, turn);
+                self.hold(token, answer.slot, turn);
             }
             (Phase::Held { token }, Standing::Held { token: other }) if *token != other => {
                 self.not_known(turn);

@@ -130,7 +130,7 @@ fn claim(command: &Command, standing: Standing, valid_for_ms: u64) -> ClaimAnswe
         valid_for_ms,
         proof: None,
         kind: Default::default(),
-        seat: None,
+        slot: None,
     }
 }
 

@@ -21,7 +21,7 @@ use crate::{AcquireError, Random, Validity};
 use leasehold_clock::Reading;
 use leasehold_types::{
     Acquire, Caller, Fault, FencingToken, Holder, LeaseKind, LeaseTtl, LockDelay, Note, Refusal,
-    RequestId, ResourceName, SeatCount, Terms, WaitLimit,
+    RequestId, ResourceName, SlotCount, Terms, WaitLimit,
 };
 use proptest::prelude::*;
 
@@ -239,7 +239,7 @@ impl World {
             let kind = match dice.roll(3) {
                 0 => LeaseKind::Exclusive,
                 1 => LeaseKind::Shared,
-                _ => LeaseKind::Seat { of: SeatCount::new(1).unwrap() },
+                _ => LeaseKind::Slot { of: SlotCount::new(1).unwrap() },
             };
             let lock_delay = LockDelay::from_ms(dice.roll(3)).unwrap();
             machine.terms = Terms { kind, lock_delay, note: Note::new("n").unwrap() };

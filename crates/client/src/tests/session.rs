@@ -71,13 +71,13 @@ async fn only_the_release_of_a_valid_or_unused_lease_says_that_the_work_has_stop
     let stopping = ["release", "release the set", "by token with", "by id with", "unused"];
     let others = ["abandon", "drop", "drop the set", "lost", "by token", "by id"];
     for way in stopping.into_iter().chain(others) {
-        for kind in ["exclusive", "shared", "seat"] {
+        for kind in ["exclusive", "shared", "slot"] {
             let (name, before) = (format!("{way} {kind}"), cluster.ends().len());
             let one = client.acquire(&name).ttl(TTL).lock_delay(TTL);
             let all = client.acquire_all([&name]).ttl(TTL).lock_delay(TTL);
             let (one, all) = match kind {
                 "shared" => (one.shared(), all.shared()),
-                "seat" => (one.seats(2), all.seats(2)),
+                "slot" => (one.slots(2), all.slots(2)),
                 _ => (one, all),
             };
             let one = async || within(one).await.unwrap();
@@ -158,7 +158,7 @@ async fn a_node_that_would_ignore_the_terms_of_a_claim_is_not_asked_for_it() {
     let client = client(cluster.endpoints(), &clock);
     within(client.acquire("plain").ttl(TTL)).await.unwrap().leave();
     let ask = || client.acquire("r");
-    let asks = [ask().lock_delay(TTL), ask().shared(), ask().seats(2), ask().note("n")];
+    let asks = [ask().lock_delay(TTL), ask().shared(), ask().slots(2), ask().note("n")];
     for asked in asks.map(|ask| tokio::spawn(ask.into_future())) {
         until_as_time_passes("the answer", &clock, ms(500), || yes(asked.is_finished())).await;
         assert_eq!(asked.await.unwrap().unwrap_err(), Fault::OldMember.into());

@@ -117,10 +117,10 @@ async fn an_event_says_what_happened_to_whom() {
 #[tokio::test]
 async fn an_observer_reports_each_change_of_the_exclusive_lease_and_nothing_else() {
     use pb::EventKind::{Described, Expired, Granted, Queued, Released};
-    use pb::LeaseKind::{Exclusive, Seat, Shared};
+    use pb::LeaseKind::{Exclusive, Shared, Slot};
     let mut script = vec![
         (Granted, "r", Shared, 1, "a reader"),
-        (Granted, "r", Seat, 2, "a seat"),
+        (Granted, "r", Slot, 2, "a slot"),
         (Granted, "r2", Exclusive, 3, "another election"),
         (Granted, "r", Exclusive, 4, "a"),
     ];
@@ -135,7 +135,7 @@ async fn an_observer_reports_each_change_of_the_exclusive_lease_and_nothing_else
             kind: kind.into(),
             resource: name.into(),
             lease_kind: of.into(),
-            seats: u32::from(of == Seat),
+            slots: u32::from(of == Slot),
             token,
             note: note.into(),
             ttl: Some(Default::default()),

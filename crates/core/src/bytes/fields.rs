@@ -2,7 +2,7 @@
 
 use leasehold_types::{
     Caller, EndReason, FencingToken, Holder, LeaseKind, LeaseTime, LeaseTtl, LockDelay, Note,
-    RequestId, ResourceName, Revision, SeatCount, Terms, WaitLimit,
+    RequestId, ResourceName, Revision, SlotCount, Terms, WaitLimit,
 };
 
 use crate::DataVersion;
@@ -160,7 +160,7 @@ impl Field for LeaseKind {
         match self {
             Self::Exclusive => writer.byte(1),
             Self::Shared => writer.byte(2),
-            Self::Seat { of } => {
+            Self::Slot { of } => {
                 writer.byte(3);
                 writer.number(of.get().into());
             }
@@ -176,24 +176,24 @@ impl Field for LeaseKind {
             1 => Self::Exclusive,
             2 => Self::Shared,
             3 => {
-                let of = SeatCount::new(reader.number("seats")?);
-                Self::Seat { of: of.map_err(|why| bad("seats", why.got))? }
+                let of = SlotCount::new(reader.number("slots")?);
+                Self::Slot { of: of.map_err(|why| bad("slots", why.got))? }
             }
             other => return Err(bad("kind", other)),
         })
     }
 }
 
-/// Writes the number of a seat plus one, or 0 for a claim that has none yet.
-pub(crate) fn write_seat(writer: &mut Writer, seat: Option<u32>) {
-    writer.number(seat.map_or(0, |seat| u64::from(seat) + 1));
+/// Writes the number of a slot plus one, or 0 for a claim that has none yet.
+pub(crate) fn write_slot(writer: &mut Writer, slot: Option<u32>) {
+    writer.number(slot.map_or(0, |slot| u64::from(slot) + 1));
 }
 
-pub(crate) fn read_seat(reader: &mut Reader<'_>) -> Result<Option<u32>, DecodeError> {
-    let number = reader.number("seat")?;
+pub(crate) fn read_slot(reader: &mut Reader<'_>) -> Result<Option<u32>, DecodeError> {
+    let number = reader.number("slot")?;
     match u32::try_from(number) {
-        Ok(number) if number <= SeatCount::MAX => Ok(number.checked_sub(1)),
-        _ => Err(bad("seat", number)),
+        Ok(number) if number <= SlotCount::MAX => Ok(number.checked_sub(1)),
+        _ => Err(bad("slot", number)),
     }
 }
 

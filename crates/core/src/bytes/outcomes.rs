@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use leasehold_types::{LeaseKind, Refusal};
 
 use crate::bytes::codec::{DecodeError, Document, Reader, Writer, bad};
-use crate::bytes::fields::{Field, read_seat, write_seat};
+use crate::bytes::fields::{Field, read_slot, write_slot};
 use crate::{Answer, ClaimAnswer, DataVersion, Outcome, Standing};
 
 /// Encodes outcomes for the node that forwarded the commands.
@@ -116,7 +116,7 @@ impl Field for Result<ClaimAnswer, Refusal> {
 
 impl Field for ClaimAnswer {
     fn write(&self, writer: &mut Writer) {
-        let Self { resource, holder, request, ttl, kind, seat, standing, valid_for_ms, proof: _ } =
+        let Self { resource, holder, request, ttl, kind, slot, standing, valid_for_ms, proof: _ } =
             self;
         writer.field(resource);
         writer.field(holder);
@@ -134,8 +134,8 @@ impl Field for ClaimAnswer {
         }
         writer.number(*valid_for_ms);
         writer.field(kind);
-        if kind.is_seat() {
-            write_seat(writer, *seat);
+        if kind.is_slot() {
+            write_slot(writer, *slot);
         }
     }
 
@@ -148,9 +148,9 @@ impl Field for ClaimAnswer {
             other => return Err(bad("standing", other)),
         };
         let (valid_for_ms, kind) = (reader.number("valid_for")?, reader.field::<LeaseKind>()?);
-        let seat = if kind.is_seat() { read_seat(reader)? } else { None };
+        let slot = if kind.is_slot() { read_slot(reader)? } else { None };
         let proof = None;
-        Ok(Self { resource, holder, request, ttl, kind, seat, standing, valid_for_ms, proof })
+        Ok(Self { resource, holder, request, ttl, kind, slot, standing, valid_for_ms, proof })
     }
 }
 

@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 use leasehold_types::{BadField, LeaseKind, LeaseTime};
 
 use crate::bytes::codec::{DecodeError, Document, Reader, Writer, bad};
-use crate::bytes::fields::{Field, read_seat, write_seat};
+use crate::bytes::fields::{Field, read_slot, write_slot};
 use crate::claim::{Claim, Extra, Phase};
 use crate::claims::Claims;
 use crate::index::ClaimSlab;
@@ -88,8 +88,8 @@ fn read_claims(reader: &mut Reader<'_>) -> Result<Claims, DecodeError> {
     for _ in 0..reader.length("claims", Claim::BYTES_MIN)? {
         let claim: Claim = reader.field()?;
         let token_again = claim.token().and_then(|token| claims.with_token(token));
-        let is_same_group = |slot| {
-            let other = claims.get(slot);
+        let is_same_group = |handle| {
+            let other = claims.get(handle);
             claim.kind() == LeaseKind::Shared && other.resource == claim.resource
         };
         let clashes = [
@@ -98,7 +98,7 @@ fn read_claims(reader: &mut Reader<'_>) -> Result<Claims, DecodeError> {
                 invariants::I4,
                 !claim.is_in_lock_delay() && claims.with_request(&claim.request).is_some(),
             ),
-            (invariants::I2, token_again.is_some_and(|slot| !is_same_group(slot))),
+            (invariants::I2, token_again.is_some_and(|handle| !is_same_group(handle))),
             (invariants::I6, !claims.has_room_for(&claim)),
         ];
         if let Some((name, _)) = clashes.into_iter().find(|(_, clashes)| *clashes) {
@@ -206,9 +206,9 @@ impl Field for Claim {
         writer.field(deadline);
         writer.field(phase);
         writer.newer_flag(extra.is_some());
-        if let Some(Extra { terms, seat, note_sequence }) = extra.as_deref() {
+        if let Some(Extra { terms, slot, note_sequence }) = extra.as_deref() {
             writer.field(terms);
-            write_seat(writer, *seat);
+            write_slot(writer, *slot);
             writer.number(*note_sequence);
         }
     }
@@ -226,8 +226,8 @@ impl Field for Claim {
             phase: reader.field()?,
             extra: match reader.newer_flag("extra")? {
                 true => {
-                    let (terms, seat) = (reader.field()?, read_seat(reader)?);
-                    let extra = Extra::of(&terms, seat, reader.number("note_sequence")?);
+                    let (terms, slot) = (reader.field()?, read_slot(reader)?);
+                    let extra = Extra::of(&terms, slot, reader.number("note_sequence")?);
                     Some(extra.ok_or_else(|| bad("extra", "plain terms"))?)
                 }
                 false => None,

@@ -1,5 +1,5 @@
-//! A hash index over a slab, by a field that is unique. The table stores only slots, and reads the field from
-//! the item in the slot.
+//! A hash index over a slab, by a field that is unique. The table stores only handles, and reads the field from
+//! the item with that handle.
 //!
 //! Tables that also store the field would take 59 more bytes for each of a million leases (request id and
 //! token together). They would save no cache miss, because the caller reads the claim next in any case.
@@ -14,7 +14,7 @@ use hashbrown::{DefaultHashBuilder, HashTable};
 use leasehold_types::{FencingToken, RequestId};
 
 use crate::claim::Claim;
-use crate::index::{Slab, Slot};
+use crate::index::{Handle, Slab};
 
 /// A field by which an item is found. It is unique in the slab.
 pub(crate) trait Key<T>: Hash + Eq + Sized {
@@ -36,20 +36,20 @@ impl Key<Claim> for FencingToken {
 
 #[derive(Clone, Debug)]
 pub(crate) struct Index<K> {
-    slots: HashTable<Slot>,
+    handles: HashTable<Handle>,
     hasher: DefaultHashBuilder,
     key: PhantomData<K>,
 }
 
 impl<K> Default for Index<K> {
     fn default() -> Self {
-        Self { slots: HashTable::new(), hasher: DefaultHashBuilder::default(), key: PhantomData }
+        Self { handles: HashTable::new(), hasher: DefaultHashBuilder::default(), key: PhantomData }
     }
 }
 
 impl<K: Hash + Eq> Index<K> {
     pub(crate) fn len(&self) -> usize {
-        self.slots.len()
+        self.handles.len()
     }
 
     #[inline]
@@ -57,12 +57,12 @@ impl<K: Hash + Eq> Index<K> {
         &self,
         slab: &Slab<T, CHUNK>,
         key: &K,
-    ) -> Option<Slot>
+    ) -> Option<Handle>
     where
         K: Key<T>,
     {
-        let is_it = |slot: &Slot| K::of(slab.get(*slot)).as_ref() == Some(key);
-        self.slots.find(self.hasher.hash_one(key), is_it).copied()
+        let is_it = |handle: &Handle| K::of(slab.get(*handle)).as_ref() == Some(key);
+        self.handles.find(self.hasher.hash_one(key), is_it).copied()
     }
 
     /// Adds an item that is in the slab and has this key.
@@ -70,22 +70,23 @@ impl<K: Hash + Eq> Index<K> {
     pub(crate) fn insert<T: Clone, const CHUNK: usize>(
         &mut self,
         slab: &Slab<T, CHUNK>,
-        slot: Slot,
+        handle: Handle,
         key: &K,
     ) where
         K: Key<T>,
     {
         let hash = self.hasher.hash_one(key);
-        self.slots.insert_unique(hash, slot, |slot| {
-            let key = K::of(slab.get(*slot)).expect("what is in an index has a key");
+        self.handles.insert_unique(hash, handle, |handle| {
+            let key = K::of(slab.get(*handle)).expect("what is in an index has a key");
             self.hasher.hash_one(key)
         });
     }
 
     /// Removes an item by its key. The item may already be gone from the slab.
     #[inline]
-    pub(crate) fn remove(&mut self, slot: Slot, key: &K) {
-        if let Ok(entry) = self.slots.find_entry(self.hasher.hash_one(key), |other| *other == slot)
+    pub(crate) fn remove(&mut self, handle: Handle, key: &K) {
+        if let Ok(entry) =
+            self.handles.find_entry(self.hasher.hash_one(key), |other| *other == handle)
         {
             entry.remove();
         }

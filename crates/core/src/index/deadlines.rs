@@ -13,7 +13,7 @@ use core::cmp::Reverse;
 use leasehold_types::{LeaseTime, Revision};
 
 use crate::index::ClaimSlab;
-use crate::index::Slot;
+use crate::index::Handle;
 
 /// A heap with fewer entries is never searched for ended claims.
 const SWEEP_MIN: usize = 64;
@@ -28,27 +28,27 @@ pub(crate) struct Deadlines {
 struct Due {
     at: LeaseTime,
     age: Revision,
-    slot: Slot,
+    handle: Handle,
 }
 
 impl Due {
-    /// The claim's due time, or `None` if the claim has ended. The age must match, because the slot may hold
+    /// The claim's due time, or `None` if the claim has ended. The age must match, because the handle may name
     /// another claim by now.
     fn now(&self, slab: &ClaimSlab) -> Option<LeaseTime> {
-        let claim = slab.find(self.slot).filter(|claim| claim.age == self.age)?;
+        let claim = slab.find(self.handle).filter(|claim| claim.age == self.age)?;
         Some(claim.due())
     }
 }
 
 impl Deadlines {
-    pub(crate) fn push(&mut self, at: LeaseTime, age: Revision, slot: Slot) {
-        self.heap.push(Reverse(Due { at, age, slot }));
+    pub(crate) fn push(&mut self, at: LeaseTime, age: Revision, handle: Handle) {
+        self.heap.push(Reverse(Due { at, age, handle }));
     }
 
     /// The claim that is due first, and its due time. If several are due at that time, this is the oldest.
     /// The result is only correct if [`Self::settle`] was called after the last change.
-    pub(crate) fn first(&self) -> Option<(LeaseTime, Slot)> {
-        self.heap.peek().map(|Reverse(due)| (due.at, due.slot))
+    pub(crate) fn first(&self) -> Option<(LeaseTime, Handle)> {
+        self.heap.peek().map(|Reverse(due)| (due.at, due.handle))
     }
 
     /// Corrects the front of the heap: afterwards the first entry is a live claim with its due time.
@@ -99,10 +99,10 @@ mod tests {
         }
     }
 
-    fn insert(slab: &mut ClaimSlab, deadlines: &mut Deadlines, age: u64, deadline: u64) -> Slot {
-        let slot = slab.insert(claim(age, deadline));
-        deadlines.push(LeaseTime(deadline), Revision(age), slot);
-        slot
+    fn insert(slab: &mut ClaimSlab, deadlines: &mut Deadlines, age: u64, deadline: u64) -> Handle {
+        let handle = slab.insert(claim(age, deadline));
+        deadlines.push(LeaseTime(deadline), Revision(age), handle);
+        handle
     }
 
     #[test]
@@ -131,13 +131,13 @@ mod tests {
     }
 
     #[test]
-    fn a_slot_that_was_taken_again_is_due_when_its_new_claim_is() {
+    fn a_handle_that_was_taken_again_is_due_when_its_new_claim_is() {
         let (mut slab, mut deadlines) = (ClaimSlab::default(), Deadlines::default());
-        let slot = insert(&mut slab, &mut deadlines, 1, 10);
-        slab.remove(slot);
-        assert_eq!(insert(&mut slab, &mut deadlines, 2, 30), slot);
+        let handle = insert(&mut slab, &mut deadlines, 1, 10);
+        slab.remove(handle);
+        assert_eq!(insert(&mut slab, &mut deadlines, 2, 30), handle);
         deadlines.settle(&slab);
-        assert_eq!((deadlines.first(), deadlines.heap.len()), (Some((LeaseTime(30), slot)), 1));
+        assert_eq!((deadlines.first(), deadlines.heap.len()), (Some((LeaseTime(30), handle)), 1));
     }
 
     #[test]
@@ -149,8 +149,8 @@ mod tests {
             let mut ending: alloc::vec::Vec<_> =
                 (1..=entries).map(|n| insert(&mut slab, &mut deadlines, n, n)).skip(1).collect();
             let swept = loop {
-                let Some(slot) = ending.pop() else { break None };
-                slab.remove(slot);
+                let Some(handle) = ending.pop() else { break None };
+                slab.remove(handle);
                 deadlines.settle(&slab);
                 if deadlines.heap.len() < entries as usize {
                     break Some(slab.len());
@@ -165,15 +165,15 @@ mod tests {
         let (mut slab, mut deadlines) = (ClaimSlab::default(), Deadlines::default());
         insert(&mut slab, &mut deadlines, 1, 5);
         for age in 2..10_000 {
-            let slot = insert(&mut slab, &mut deadlines, age, 1_000_000 + age);
-            slab.remove(slot);
+            let handle = insert(&mut slab, &mut deadlines, age, 1_000_000 + age);
+            slab.remove(handle);
             deadlines.settle(&slab);
             assert!(deadlines.heap.len() <= SWEEP_MIN, "{} entries", deadlines.heap.len());
         }
         let kept: alloc::vec::Vec<_> =
             (0..500).map(|age| insert(&mut slab, &mut deadlines, 10_000 + age, 7)).collect();
-        kept.iter().take(300).for_each(|slot| {
-            slab.remove(*slot);
+        kept.iter().take(300).for_each(|handle| {
+            slab.remove(*handle);
             deadlines.settle(&slab);
         });
         assert!(deadlines.heap.len() <= 2 * slab.len(), "{} entries", deadlines.heap.len());

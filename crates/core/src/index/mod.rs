@@ -4,16 +4,16 @@ mod by_key;
 mod deadlines;
 mod names;
 mod queue;
-mod seats;
 mod slab;
+mod slots;
 mod tally;
 
 pub(crate) use by_key::{Index, Key};
 pub(crate) use deadlines::Deadlines;
 pub(crate) use names::Names;
 pub(crate) use queue::Queue;
-pub(crate) use seats::Seats;
-pub(crate) use slab::{Slab, Slot};
+pub(crate) use slab::{Handle, Slab};
+pub(crate) use slots::Slots;
 pub(crate) use tally::Tally;
 
 pub(crate) type ClaimSlab = Slab<crate::claim::Claim, 16>;

@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 
 use leasehold_types::Revision;
 
-use crate::index::Slot;
+use crate::index::Handle;
 
 /// A shorter array is never compacted.
 const CLOSE_UP_MIN: usize = 32;
@@ -28,7 +28,7 @@ pub(crate) struct Queue {
 #[derive(Clone, Copy, Debug)]
 struct Waiter {
     age: Revision,
-    slot: Slot,
+    handle: Handle,
     gone: bool,
 }
 
@@ -41,20 +41,20 @@ impl Queue {
         self.len == 0
     }
 
-    pub(crate) fn first(&self) -> Option<Slot> {
-        self.iter().next().map(|(_, slot)| slot)
+    pub(crate) fn first(&self) -> Option<Handle> {
+        self.iter().next().map(|(_, handle)| handle)
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (Revision, Slot)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (Revision, Handle)> {
         let start = self.gaps_in_front();
         let there = self.row[start..].iter().filter(|waiter| !waiter.gone);
-        there.map(|waiter| (waiter.age, waiter.slot))
+        there.map(|waiter| (waiter.age, waiter.handle))
     }
 
     /// Adds a waiter at the end. Its `age` must be above every other in the queue.
-    pub(crate) fn push(&mut self, age: Revision, slot: Slot) {
+    pub(crate) fn push(&mut self, age: Revision, handle: Handle) {
         debug_assert!(self.row.last().is_none_or(|last| last.age < age), "ages only grow");
-        self.row.push(Waiter { age, slot, gone: false });
+        self.row.push(Waiter { age, handle, gone: false });
         let end = self.row.len();
         let before = self.count_to(end - 1) - self.count_to(end - lowest_bit(end));
         self.present.push(before + 1);
@@ -115,7 +115,7 @@ impl Queue {
         *self = Self::default();
         row.iter()
             .filter(|waiter| !waiter.gone)
-            .for_each(|waiter| self.push(waiter.age, waiter.slot));
+            .for_each(|waiter| self.push(waiter.age, waiter.handle));
     }
 }
 
@@ -147,7 +147,7 @@ mod tests {
 
     fn full(waiters: u64) -> Queue {
         let mut queue = Queue::default();
-        (0..waiters).for_each(|age| queue.push(Revision(age), Slot::new(0)));
+        (0..waiters).for_each(|age| queue.push(Revision(age), Handle::new(0)));
         queue
     }
 
@@ -177,7 +177,7 @@ mod tests {
             for (age, step) in (0..).zip(steps) {
                 match step {
                     Step::Push => {
-                        queue.push(Revision(age), Slot::new(age as usize));
+                        queue.push(Revision(age), Handle::new(age as usize));
                         list.push(age);
                     }
                     Step::Remove(index) if !list.is_empty() => {
@@ -193,7 +193,7 @@ mod tests {
                 prop_assert_eq!(queue.len(), list.len());
                 let gaps = queue.row.iter().take_while(|waiter| waiter.gone).count();
                 prop_assert_eq!(queue.gaps_in_front(), gaps);
-                prop_assert_eq!(queue.first(), list.first().map(|age| Slot::new(*age as usize)));
+                prop_assert_eq!(queue.first(), list.first().map(|age| Handle::new(*age as usize)));
                 prop_assert_eq!(queue.iter().map(|(age, _)| age.0).collect::<Vec<_>>(), list.clone());
                 for (place, age) in (1..).zip(&list) {
                     prop_assert_eq!(queue.place(Revision(*age)), Some(place));

@@ -11,9 +11,9 @@ use core::num::NonZeroU32;
 
 /// The index of an item in its slab. After the item is removed, another item can get the same index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Slot(NonZeroU32);
+pub(crate) struct Handle(NonZeroU32);
 
-impl Slot {
+impl Handle {
     pub(crate) fn new(index: usize) -> Self {
         let number = u32::try_from(index + 1).ok().and_then(NonZeroU32::new);
         Self(number.expect("settings bound the number of items far below 2^32"))
@@ -29,7 +29,7 @@ impl Slot {
 #[derive(Clone, Debug)]
 pub(crate) struct Slab<T, const CHUNK: usize> {
     chunks: Vec<Arc<[Option<T>; CHUNK]>>,
-    free: Vec<Slot>,
+    free: Vec<Handle>,
     used: usize,
 }
 
@@ -44,36 +44,36 @@ impl<T: Clone, const CHUNK: usize> Slab<T, CHUNK> {
         self.used - self.free.len()
     }
 
-    pub(crate) fn get(&self, slot: Slot) -> &T {
-        self.find(slot).expect("an index names live items only")
+    pub(crate) fn get(&self, handle: Handle) -> &T {
+        self.find(handle).expect("an index names live items only")
     }
 
-    /// The item in this slot; `None` if the slot is free.
-    pub(crate) fn find(&self, slot: Slot) -> Option<&T> {
-        let index = slot.index();
+    /// The item with this handle; `None` if the handle is free.
+    pub(crate) fn find(&self, handle: Handle) -> Option<&T> {
+        let index = handle.index();
         self.chunks.get(index / CHUNK).and_then(|chunk| chunk[index % CHUNK].as_ref())
     }
 
-    pub(crate) fn get_mut(&mut self, slot: Slot) -> &mut T {
-        self.cell(slot).as_mut().expect("an index names live items only")
+    pub(crate) fn get_mut(&mut self, handle: Handle) -> &mut T {
+        self.cell(handle).as_mut().expect("an index names live items only")
     }
 
-    pub(crate) fn insert(&mut self, item: T) -> Slot {
-        let slot = self.free.pop().unwrap_or_else(|| self.extend());
-        *self.cell(slot) = Some(item);
-        slot
+    pub(crate) fn insert(&mut self, item: T) -> Handle {
+        let handle = self.free.pop().unwrap_or_else(|| self.extend());
+        *self.cell(handle) = Some(item);
+        handle
     }
 
-    pub(crate) fn remove(&mut self, slot: Slot) -> T {
-        let item = self.cell(slot).take().expect("an index names live items only");
-        self.free.push(slot);
+    pub(crate) fn remove(&mut self, handle: Handle) -> T {
+        let item = self.cell(handle).take().expect("an index names live items only");
+        self.free.push(handle);
         item
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (Slot, &T)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (Handle, &T)> {
         let cells = self.chunks.iter().flat_map(|chunk| chunk.iter());
         let numbered = cells.enumerate();
-        numbered.filter_map(|(index, cell)| cell.as_ref().map(|item| (Slot::new(index), item)))
+        numbered.filter_map(|(index, cell)| cell.as_ref().map(|item| (Handle::new(index), item)))
     }
 
     /// A copy-on-write snapshot of the items.
@@ -81,17 +81,17 @@ impl<T: Clone, const CHUNK: usize> Slab<T, CHUNK> {
         Self { chunks: self.chunks.clone(), free: Vec::new(), used: self.used }
     }
 
-    fn extend(&mut self) -> Slot {
+    fn extend(&mut self) -> Handle {
         if self.used == self.chunks.len() * CHUNK {
             self.chunks.push(Arc::new(array::from_fn(|_| None)));
         }
         self.used += 1;
-        Slot::new(self.used - 1)
+        Handle::new(self.used - 1)
     }
 
     #[inline(always)]
-    fn cell(&mut self, slot: Slot) -> &mut Option<T> {
-        let index = slot.index();
+    fn cell(&mut self, handle: Handle) -> &mut Option<T> {
+        let index = handle.index();
         &mut Arc::make_mut(&mut self.chunks[index / CHUNK])[index % CHUNK]
     }
 }

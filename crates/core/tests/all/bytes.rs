@@ -11,7 +11,7 @@ use leasehold_core::{
 };
 use leasehold_types::{
     EndReason, HeldBy, Holder, LeaseKind, LeaseTime, LockDelay, Refusal, RequestId, Revision,
-    SeatCount, Terms, WaitLimit,
+    SlotCount, Terms, WaitLimit,
 };
 use proptest::prelude::*;
 use proptest::sample::Index;
@@ -36,9 +36,9 @@ const ONE_OF_EACH_KIND: &str = "0104 ac02 06 \
     08 046c6f636b 07 01 ac02";
 
 fn one_of_each_kind() -> Batch {
-    let of = SeatCount::new(5).expect("a count");
+    let of = SlotCount::new(5).expect("a count");
     let terms = Terms {
-        kind: LeaseKind::Seat { of },
+        kind: LeaseKind::Slot { of },
         lock_delay: LockDelay::from_ms(1_000_000).expect("a lock-delay"),
         note: note("hi"),
     };
@@ -173,7 +173,7 @@ fn every_outcome() -> Vec<Outcome> {
         request: RequestId::from_bytes([9; 16]),
         ttl: ttl(10_000),
         kind: LeaseKind::Exclusive,
-        seat: None,
+        slot: None,
         standing,
         valid_for_ms: 1 << 40,
         proof: None,
@@ -189,7 +189,7 @@ fn every_outcome() -> Vec<Outcome> {
         [EndReason::Released, EndReason::Cancelled, EndReason::Expired, EndReason::WaitOver];
     let mut refusals = vec![
         Refusal::Held { resource: lock.clone(), by },
-        Refusal::KindMismatch { resource: lock.clone(), has_seats: true },
+        Refusal::KindMismatch { resource: lock.clone(), has_slots: true },
         Refusal::InLockDelay { resource: lock.clone(), remaining_ms: 6 },
         Refusal::SharedToken { token: token(3) },
         Refusal::TooManyNotes { limit: 2, per_caller: true },
@@ -207,11 +207,11 @@ fn every_outcome() -> Vec<Outcome> {
     let (waiting, held) = (Standing::Waiting { place: 3 }, Standing::Held { token: token(4) });
     let mut items: Vec<_> = refusals.iter().cloned().map(Err).collect();
     items.extend([Ok(claim(waiting)), Ok(claim(held))]);
-    let seat = LeaseKind::Seat { of: SeatCount::new(3).expect("a count") };
+    let slot = LeaseKind::Slot { of: SlotCount::new(3).expect("a count") };
     items.extend([
         Ok(ClaimAnswer { kind: LeaseKind::Shared, ..claim(held) }),
-        Ok(ClaimAnswer { kind: seat, ..claim(waiting) }),
-        Ok(ClaimAnswer { kind: seat, seat: Some(2), ..claim(held) }),
+        Ok(ClaimAnswer { kind: slot, ..claim(waiting) }),
+        Ok(ClaimAnswer { kind: slot, slot: Some(2), ..claim(held) }),
     ]);
     let mut answers = vec![
         Answer::Claim(claim(waiting)),
@@ -256,9 +256,9 @@ fn busy_state() -> LeaseState {
         let wait = WaitLimit::from_ms(30_000).expect("a wait");
         Command::Acquire(Acquire { wait, terms, ..request_of(&who) })
     };
-    let seat = LeaseKind::Seat { of: SeatCount::new(2).expect("a count") };
+    let slot = LeaseKind::Slot { of: SlotCount::new(2).expect("a count") };
     let (shared, exclusive) = (LeaseKind::Shared, LeaseKind::Exclusive);
-    let mut commands: Vec<_> = [seat; 4].map(|kind| of_kind("pool", kind)).into();
+    let mut commands: Vec<_> = [slot; 4].map(|kind| of_kind("pool", kind)).into();
     commands.extend([shared, shared, exclusive, shared].map(|kind| of_kind("file", kind)));
     commands.extend([cancel("k1"), cancel("k5")]);
     state.apply_batch(&Batch { version: DataVersion::KINDS, at: LeaseTime(10_900), commands });

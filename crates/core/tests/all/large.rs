@@ -13,7 +13,7 @@ use leasehold_types::{LeaseKind, LeaseTime, WaitLimit};
 use crate::support::history::History;
 use crate::support::tell::{
     PULSE, by, cancel, closing, describe_numbered, force, noting, of, renew, request_of, rest_of,
-    seat_of, settings, stopped, ttl,
+    settings, slot_of, stopped, ttl,
 };
 
 /// Claims that arrive in each entry, and the number of these entries.
@@ -21,7 +21,7 @@ const CLAIMS_PER_ENTRY: u64 = 500;
 const ENTRIES: u64 = 48;
 /// Fewer ids than end, so that the memory is full.
 const ENDED_MEMORY_MAX: u64 = 10_000;
-/// Resources with thousands of readers, of seats and of waiting claims.
+/// Resources with thousands of readers, of slots and of waiting claims.
 const CROWDED: [&str; 3] = ["file", "pool", "queue"];
 
 /// A pseudo-random number below `end`, which depends only on `number` and `purpose`.
@@ -39,7 +39,7 @@ fn by_owner(number: u64, command: Command) -> Command {
 fn claim(number: u64) -> Command {
     let (resource, kind) = match draw(number, 2, 10) {
         0..3 => ("file".to_owned(), LeaseKind::Shared),
-        3..5 => ("pool".to_owned(), seat_of(2_500)),
+        3..5 => ("pool".to_owned(), slot_of(2_500)),
         5 => ("queue".to_owned(), LeaseKind::Exclusive),
         _ => (format!("r/{}", draw(number, 3, 20_000)), LeaseKind::Exclusive),
     };

@@ -10,7 +10,7 @@ use leasehold_core::{
 };
 use leasehold_types::{
     Caller, FencingToken, Holder, LeaseKind, LeaseTime, LeaseTtl, LockDelay, Note, Refusal,
-    RequestId, ResourceName, SeatCount, Terms, WaitLimit,
+    RequestId, ResourceName, SlotCount, Terms, WaitLimit,
 };
 use proptest::prelude::*;
 use proptest::sample::Index;
@@ -41,10 +41,10 @@ struct Wish {
 
 impl Wish {
     fn terms(&self, resource: &str) -> Terms {
-        let for_seats = resource.starts_with('b') != (self.kind >= 95);
-        let seats = SeatCount::new(u64::from(self.kind % 3) + 1).expect("a count");
+        let for_slots = resource.starts_with('b') != (self.kind >= 95);
+        let slots = SlotCount::new(u64::from(self.kind % 3) + 1).expect("a count");
         let kind = match self.kind {
-            _ if for_seats => LeaseKind::Seat { of: seats },
+            _ if for_slots => LeaseKind::Slot { of: slots },
             0..60 => LeaseKind::Exclusive,
             _ => LeaseKind::Shared,
         };
@@ -175,21 +175,21 @@ struct Story {
 #[derive(Clone, Copy, Debug, Default)]
 struct Seen {
     shared_with_others: u64,
-    seats: u64,
-    seats_from_the_queue: u64,
+    slots: u64,
+    slots_from_the_queue: u64,
     in_lock_delay: u64,
 }
 
 impl Seen {
     fn least(self) -> u64 {
-        let Self { shared_with_others, seats, seats_from_the_queue, in_lock_delay } = self;
-        shared_with_others.min(seats).min(seats_from_the_queue).min(in_lock_delay)
+        let Self { shared_with_others, slots, slots_from_the_queue, in_lock_delay } = self;
+        shared_with_others.min(slots).min(slots_from_the_queue).min(in_lock_delay)
     }
 
     fn add(&mut self, other: Self) {
         self.shared_with_others += other.shared_with_others;
-        self.seats += other.seats;
-        self.seats_from_the_queue += other.seats_from_the_queue;
+        self.slots += other.slots;
+        self.slots_from_the_queue += other.slots_from_the_queue;
         self.in_lock_delay += other.in_lock_delay;
     }
 }
@@ -288,9 +288,9 @@ impl Story {
         };
         for event in &applied.events {
             let EventKind::Granted { .. } = event.kind else { continue };
-            self.seen.seats += u64::from(event.seat.is_some());
-            let from_queue = event.seat.is_some() && !at_once(event.request);
-            self.seen.seats_from_the_queue += u64::from(from_queue);
+            self.seen.slots += u64::from(event.slot.is_some());
+            let from_queue = event.slot.is_some() && !at_once(event.request);
+            self.seen.slots_from_the_queue += u64::from(from_queue);
             let shares = self
                 .straight
                 .get(event.resource.as_str())

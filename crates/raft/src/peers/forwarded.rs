@@ -97,7 +97,7 @@ fn to_wire(
 ) -> pb::ForwardedOutcome {
     use pb::forwarded_outcome::Outcome as Wire;
     let outcome = match outcome {
-        // A follower that has just started can ask in an older version than the log's. The answer must not lose its seat.
+        // A follower that has just started can ask in an older version than the log's. The answer must not lose its slot.
         Ok(outcome) => {
             Wire::Applied(encode_outcomes(version.max(outcome.version()), &[outcome]).into())
         }

@@ -131,7 +131,7 @@ impl Story {
             kind,
             lease_kind: Default::default(),
             note: Default::default(),
-            seat: None,
+            slot: None,
         }
     }
 

@@ -166,7 +166,7 @@ pub(super) mod tests {
             kind: EventKind::Ended { token: None, why: EndReason::Cancelled },
             lease_kind: Default::default(),
             note: Default::default(),
-            seat: None,
+            slot: None,
         }
     }
 

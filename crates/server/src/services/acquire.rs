@@ -113,7 +113,7 @@ impl<RT: AsyncRuntime> Services<RT> {
                 let held = ClaimAnswer {
                     standing: Standing::Held { token },
                     ttl,
-                    seat: event.seat,
+                    slot: event.slot,
                     valid_for_ms: deadline.since_ms(acquired_at),
                     ..claim.clone()
                 };

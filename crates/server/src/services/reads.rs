@@ -134,7 +134,7 @@ fn lock_delay_to_wire(lease: &LeaseInLockDelay) -> pb::LeaseInLockDelay {
     pb::LeaseInLockDelay {
         token: lease.token.get(),
         holder: lease.holder.to_string(),
-        seat: lease.seat,
+        slot: lease.slot,
         ends_in: Some(duration_from_ms(lease.ends_in_ms)),
     }
 }

@@ -70,11 +70,11 @@ async fn follow(cluster: &Cluster, case: Case) {
     let watch = pb::WatchRequest { prefix: resource.clone(), after_revision: None, exact: true };
     let mut watch = watched(&mut client, watch).await.unwrap();
     let mut session = if in_session { Some(Session::open(&mut client).await.0) } else { None };
-    let (seats, seat) = if kind == LeaseKind::Seat { (2, Some(1)) } else { (0, None) };
-    let rival_kind = if seat.is_some() { kind } else { LeaseKind::Exclusive }.into();
+    let (slots, slot) = if kind == LeaseKind::Slot { (2, Some(1)) } else { (0, None) };
+    let rival_kind = if slot.is_some() { kind } else { LeaseKind::Exclusive }.into();
     let mut rivals = Vec::new();
-    for _ in 0..seat.unwrap_or(0) + u32::from(waits) {
-        let rival = pb::AcquireRequest { kind: rival_kind, seats, ..acquire_long(&resource) };
+    for _ in 0..slot.unwrap_or(0) + u32::from(waits) {
+        let rival = pb::AcquireRequest { kind: rival_kind, slots, ..acquire_long(&resource) };
         rivals.push(granted(&mut client, rival).await);
     }
 
@@ -86,7 +86,7 @@ async fn follow(cluster: &Cluster, case: Case) {
         ttl,
         wait: waits.then(|| wire(HOUR)),
         kind,
-        seats,
+        slots,
         lock_delay: Some(wire(HOUR * 2)),
         note: "first".into(),
     });
@@ -102,7 +102,7 @@ async fn follow(cluster: &Cluster, case: Case) {
             valid_for: queue[0].valid_for,
             request_id: Default::default(),
             kind,
-            seats,
+            slots,
         };
         assert_eq!(queue, [waiting]);
         release(&mut client.clone(), rival).await;
@@ -119,9 +119,9 @@ async fn follow(cluster: &Cluster, case: Case) {
         valid_for: ttl,
         request_id: request_id.clone(),
         kind,
-        seat,
-        seats,
-        fenced_as: seat.map_or_else(String::new, |seat| format!("{resource}#{seat}")),
+        slot,
+        slots,
+        fenced_as: slot.map_or_else(String::new, |slot| format!("{resource}#{slot}")),
         ..Default::default()
     };
     assert_eq!(renewed, Some(Standing::Lease(lease.clone())));
@@ -138,7 +138,7 @@ async fn follow(cluster: &Cluster, case: Case) {
         send(&client, &mut session, Command::Describe(describe)).await;
     }
     let state = get(&mut client, &resource).await;
-    assert_eq!(state.holders, if seat.is_some() { 2 } else { 1 });
+    assert_eq!(state.holders, if slot.is_some() { 2 } else { 1 });
     let shown = state.lease.into_iter().chain(state.other_leases).next_back().unwrap();
     let public = pb::Lease { note: "second".into(), request_id: Default::default(), ..lease };
     assert_eq!(pb::Lease { valid_for: ttl, ..shown }, public);
@@ -162,7 +162,7 @@ async fn follow(cluster: &Cluster, case: Case) {
     let state = get(&mut client, &resource).await;
     let ends_in = state.lock_delay_ends_in;
     assert!(ends_in.is_none_or(|_| (HOUR..=HOUR * 2).contains(&std(ends_in))), "{state:?}");
-    let closed = pb::LeaseInLockDelay { token, holder: holder.clone(), seat, ends_in };
+    let closed = pb::LeaseInLockDelay { token, holder: holder.clone(), slot, ends_in };
     assert_eq!(state.lock_delays, Vec::from_iter((!work_stopped).then_some(closed)), "{case:?}");
     assert_eq!(state.in_lock_delay, u64::from(!work_stopped));
 
@@ -171,11 +171,11 @@ async fn follow(cluster: &Cluster, case: Case) {
         resource: resource.clone(),
         holder: holder.clone(),
         token: if what == EventKind::Queued { 0 } else { token },
-        seat: seat.filter(|_| what != EventKind::Queued),
+        slot: slot.filter(|_| what != EventKind::Queued),
         ttl,
         claim,
         lease_kind: kind,
-        seats,
+        slots,
         note: note.into(),
         ..Default::default()
     };
@@ -201,7 +201,7 @@ async fn follow(cluster: &Cluster, case: Case) {
 async fn every_answer_and_event_has_the_terms_of_its_lease_on_every_path_and_after_every_end() {
     let cluster = Cluster::start(1).await;
     let mut cases = Vec::new();
-    for kind in [LeaseKind::Exclusive, LeaseKind::Shared, LeaseKind::Seat] {
+    for kind in [LeaseKind::Exclusive, LeaseKind::Shared, LeaseKind::Slot] {
         for end in [End::Release, End::Cancel, End::Force] {
             for (in_session, work_stopped) in
                 [(false, false), (false, true), (true, false), (true, true)]

@@ -52,8 +52,8 @@ pub(super) async fn store(rig: &mut Rig) -> Outcome<()> {
 /// Kills up to three clients while they may hold leases. New clients replace them.
 pub(super) async fn clients(rig: &mut Rig) -> Outcome<()> {
     for _ in 0..rig.random.u8(1..=3) {
-        let at = rig.random.usize(..rig.crew.seats.len());
-        let really = rig.crew.seats[at].daemon.kill()?;
+        let at = rig.random.usize(..rig.crew.slots.len());
+        let really = rig.crew.slots[at].daemon.kill()?;
         killed(rig, "kills of a client", really);
         rig.crew.start(at, &rig.network)?;
     }

@@ -23,10 +23,10 @@ pub(super) async fn follower(rig: &mut Rig) -> Outcome<()> {
 
 /// Pauses a client for longer than its ttl.
 pub(super) async fn client(rig: &mut Rig) -> Outcome<()> {
-    let at = rig.random.usize(..rig.crew.seats.len());
+    let at = rig.random.usize(..rig.crew.slots.len());
     let late = 1.1 + rig.random.f64();
     let time = rig.crew.workload.ttl.mul_f64(late);
-    pause(rig, "pauses of a client", time, |rig| &rig.crew.seats[at].daemon).await
+    pause(rig, "pauses of a client", time, |rig| &rig.crew.slots[at].daemon).await
 }
 
 /// Pauses a store. Requests wait in its sockets, and the store processes them afterwards.

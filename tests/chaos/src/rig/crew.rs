@@ -11,7 +11,7 @@ use leasehold_testkit::Process;
 
 /// A host for clients, with its current client.
 #[derive(Debug)]
-pub(crate) struct Seat {
+pub(crate) struct Slot {
     pub(crate) host: Host,
     pub(crate) daemon: Process,
     role: &'static str,
@@ -24,7 +24,7 @@ pub(crate) struct Seat {
 /// All clients of a run.
 #[derive(Debug)]
 pub(crate) struct Crew {
-    pub(crate) seats: Vec<Seat>,
+    pub(crate) slots: Vec<Slot>,
     journals: Vec<PathBuf>,
     directory: PathBuf,
     endpoints: String,
@@ -34,7 +34,7 @@ pub(crate) struct Crew {
 }
 
 impl Crew {
-    /// Starts no client yet. The last seat is for a watcher, and the two before it are for probers.
+    /// Starts no client yet. The last slot is for a watcher, and the two before it are for probers.
     pub(crate) fn new(
         size: Size,
         network: &Network,
@@ -49,7 +49,7 @@ impl Crew {
         };
         let first = usize::from(size.nodes) + usize::from(size.stores);
         let clients = &hosts[first..];
-        let seat = |(at, host): (usize, &Host)| Seat {
+        let slot = |(at, host): (usize, &Host)| Slot {
             host: host.clone(),
             daemon: Process::new(&host.name, directory),
             role: match clients.len() - at {
@@ -61,7 +61,7 @@ impl Crew {
             wake_at: None,
         };
         Self {
-            seats: clients.iter().enumerate().map(seat).collect(),
+            slots: clients.iter().enumerate().map(slot).collect(),
             journals: Vec::new(),
             directory: directory.to_owned(),
             endpoints: named("node", CLIENT_PORT),
@@ -71,27 +71,27 @@ impl Crew {
         }
     }
 
-    /// Starts a new client on a seat.
+    /// Starts a new client on a slot.
     pub(crate) fn start(&mut self, at: usize, network: &Network) -> Outcome<()> {
-        let role = self.seats[at].role;
+        let role = self.slots[at].role;
         self.start_as(at, role, network)
     }
 
-    /// Starts a new client on a seat, with another role than the seat's own.
+    /// Starts a new client on a slot, with another role than the slot's own.
     pub(crate) fn start_as(&mut self, at: usize, role: &str, network: &Network) -> Outcome<()> {
-        let seat = &mut self.seats[at];
-        seat.lives += 1;
-        seat.wake_at = None;
-        let name = format!("c{}x{}", at + 1, seat.lives);
+        let slot = &mut self.slots[at];
+        slot.lives += 1;
+        slot.wake_at = None;
+        let name = format!("c{}x{}", at + 1, slot.lives);
         let journal = self.directory.join(format!("{name}.journal"));
         // Creates the journal, because the client may be killed before it does so itself.
         std::fs::write(&journal, "")?;
         self.journals.push(journal.clone());
         let Workload { counters, lanes, ttl, stops_one_in, increments_per_lease, increments_only } =
             self.workload;
-        let mut command = network.commands()(&seat.host.name, &std::env::current_exe()?);
+        let mut command = network.commands()(&slot.host.name, &std::env::current_exe()?);
         command.args(["client", "--role", role, "--name", &name]).arg("--journal").arg(journal);
-        let seed = self.seed ^ (u64::from(seat.lives) << 32) ^ (at as u64);
+        let seed = self.seed ^ (u64::from(slot.lives) << 32) ^ (at as u64);
         command.args(["--seed", &seed.to_string(), "--ttl-ms", &ttl.as_millis().to_string()]);
         command.args(["--endpoints", &self.endpoints, "--stores", &self.stores]);
         command.args(["--counters", &counters.to_string(), "--lanes", &lanes.to_string()]);
@@ -100,22 +100,22 @@ impl Crew {
         if increments_only {
             command.arg("--increments-only");
         }
-        Ok(seat.daemon.spawn(&mut command, None)?)
+        Ok(slot.daemon.spawn(&mut command, None)?)
     }
 
     /// Wakes clients that stopped themselves, but only after their leases have expired. Returns how many
     /// clients were newly found stopped.
     pub(crate) fn wake(&mut self, random: &mut fastrand::Rng) -> u64 {
         let mut found = 0;
-        for seat in self.seats.iter_mut().filter(|seat| !seat.daemon.is_paused()) {
-            match seat.wake_at {
+        for slot in self.slots.iter_mut().filter(|slot| !slot.daemon.is_paused()) {
+            match slot.wake_at {
                 Some(at) if at <= Instant::now() => {
-                    seat.daemon.resume();
-                    seat.wake_at = None;
+                    slot.daemon.resume();
+                    slot.wake_at = None;
                 }
-                None if seat.daemon.is_stopped() => {
+                None if slot.daemon.is_stopped() => {
                     let late = 1.1 + random.f64();
-                    seat.wake_at = Some(Instant::now() + self.workload.ttl.mul_f64(late));
+                    slot.wake_at = Some(Instant::now() + self.workload.ttl.mul_f64(late));
                     found += 1;
                 }
                 Some(_) | None => {}
@@ -132,25 +132,25 @@ impl Crew {
     /// Sends SIGTERM to all clients and waits until they have ended. After `patience`, kills the remaining
     /// ones and returns their names.
     pub(crate) async fn end(&self, patience: Duration) -> Outcome<Vec<String>> {
-        for seat in &self.seats {
-            seat.daemon.resume();
-            seat.daemon.signal(rustix::process::Signal::TERM);
+        for slot in &self.slots {
+            slot.daemon.resume();
+            slot.daemon.signal(rustix::process::Signal::TERM);
         }
         let deadline = Instant::now() + patience;
         loop {
             let mut still = Vec::new();
-            for seat in &self.seats {
+            for slot in &self.slots {
                 // A client may stop itself during its last increment. Then it must be woken to end.
-                if seat.daemon.is_stopped() {
-                    seat.daemon.resume();
+                if slot.daemon.is_stopped() {
+                    slot.daemon.resume();
                 }
-                match seat.daemon.ended()? {
+                match slot.daemon.ended()? {
                     Some(status) if !status.success() => {
-                        let words = seat.daemon.log_tail();
-                        return Err(format!("{}: {status}\n{words}", seat.host.name).into());
+                        let words = slot.daemon.log_tail();
+                        return Err(format!("{}: {status}\n{words}", slot.host.name).into());
                     }
                     Some(_) => {}
-                    None if seat.daemon.is_up() => still.push(seat.host.name.clone()),
+                    None if slot.daemon.is_up() => still.push(slot.host.name.clone()),
                     None => {}
                 }
             }
@@ -158,8 +158,8 @@ impl Crew {
                 return Ok(still);
             }
             if Instant::now() > deadline {
-                for seat in &self.seats {
-                    seat.daemon.kill()?;
+                for slot in &self.slots {
+                    slot.daemon.kill()?;
                 }
                 return Ok(still);
             }

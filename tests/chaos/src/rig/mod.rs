@@ -86,8 +86,8 @@ impl Rig {
             may_end: None,
         };
         rig.cluster.start().await?;
-        for seat in 0..rig.crew.seats.len() {
-            rig.crew.start(seat, &rig.network)?;
+        for slot in 0..rig.crew.slots.len() {
+            rig.crew.start(slot, &rig.network)?;
         }
         Ok(rig)
     }
@@ -126,8 +126,8 @@ impl Rig {
                 machine.start()?;
             }
         }
-        for at in 0..self.crew.seats.len() {
-            let daemon = &mut self.crew.seats[at].daemon;
+        for at in 0..self.crew.slots.len() {
+            let daemon = &mut self.crew.slots[at].daemon;
             if let Some(status) = daemon.ended()? {
                 let (name, words) = (&daemon.name, daemon.log_tail());
                 self.complaints.push(format!("{name} ended by itself: {status}\n{words}"));

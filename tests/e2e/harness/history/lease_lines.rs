@@ -22,7 +22,7 @@ pub(super) fn of_claim(claim: &pb::Claim, revision: u64) -> Standing {
         pb::claim::Standing::Lease(lease) => of_lease(lease, revision),
         pb::claim::Standing::Waiting(waiting) => Standing {
             token: None,
-            seat: None,
+            slot: None,
             place: Some(waiting.place),
             valid_for_ms: ms(&waiting.valid_for),
             revision: Some(revision),
@@ -47,8 +47,8 @@ pub(super) fn of_event(client: &str, event: &pb::Event, received_ns: u64) -> Eve
         revision: event.revision,
         received_ns,
         terms: leasehold_history::record::Terms::of(
-            leasehold_api::kind_from_wire(event.lease_kind, event.seats).unwrap(),
-            event.seat,
+            leasehold_api::kind_from_wire(event.lease_kind, event.slots).unwrap(),
+            event.slot,
         ),
     }
 }
@@ -67,7 +67,7 @@ impl Asks for pb::AcquireRequest {
             invoked_ns: at.invoked_ns,
             answered_ns: at.answered_ns,
             outcome: map(outcome, Clone::clone),
-            terms: leasehold_api::kind_from_wire(self.kind, self.seats)
+            terms: leasehold_api::kind_from_wire(self.kind, self.slots)
                 .map(|kind| record::Terms::of(kind, None))
                 .ok()?,
         };

@@ -89,7 +89,7 @@ fn histories(seeds: &Seeds) -> Result<(), Box<dyn Error>> {
         (|| "c1".to_owned(), || "jobs/nightly".to_owned(), || "q1".to_owned());
     let held = |revision| {
         Outcome::Ok(Standing {
-            seat: None,
+            slot: None,
             token: Some(token(7)),
             valid_for_ms: Some(10_000),
             revision: Some(revision),

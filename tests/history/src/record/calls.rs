@@ -17,7 +17,7 @@ pub struct Acquire {
     /// The longest wait in milliseconds. 0 means not to wait.
     #[serde(default)]
     pub wait_ms: u64,
-    /// The kind of the claim, its seat and its lock-delay.
+    /// The kind of the claim, its slot and its lock-delay.
     #[serde(default, skip_serializing_if = "Terms::are_plain")]
     pub terms: Terms,
     /// Whether a client library may have sent several messages for this line.
@@ -40,9 +40,9 @@ pub struct Standing {
     /// The token, if the claim is held.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token: Option<Token>,
-    /// The seat, if the claim holds one.
+    /// The slot, if the claim holds one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub seat: Option<u32>,
+    pub slot: Option<u32>,
     /// The place in the queue, if the claim waits. The next claim has place 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub place: Option<u64>,

@@ -16,7 +16,7 @@ pub struct Event {
     pub request_id: String,
     /// What happened.
     pub event: EventKind,
-    /// The kind of the claim, its seat and its lock-delay.
+    /// The kind of the claim, its slot and its lock-delay.
     #[serde(default, skip_serializing_if = "Terms::are_plain")]
     pub terms: Terms,
     /// The lease's token. Absent if the claim was never granted.
@@ -74,7 +74,7 @@ pub struct Belief {
     pub resource: String,
     /// The lease's token.
     pub token: Token,
-    /// The kind of the claim, its seat and its lock-delay.
+    /// The kind of the claim, its slot and its lock-delay.
     #[serde(default, skip_serializing_if = "Terms::are_plain")]
     pub terms: Terms,
     /// The start of this time.

@@ -1,4 +1,4 @@
-//! The kind of a claim, its seat and its lock-delay.
+//! The kind of a claim, its slot and its lock-delay.
 
 use leasehold_types::LeaseKind;
 use serde::{Deserialize, Serialize};
@@ -9,19 +9,19 @@ use serde::{Deserialize, Serialize};
 pub struct Terms {
     /// Whether the claim is for a shared lease.
     pub shared: bool,
-    /// The number of seats, if the claim is for a seat.
-    pub seats: Option<u32>,
-    /// The seat that was granted.
-    pub seat: Option<u32>,
+    /// The number of slots, if the claim is for a slot.
+    pub slots: Option<u32>,
+    /// The slot that was granted.
+    pub slot: Option<u32>,
     /// The lock-delay. In a belief it is 0 if the client said that its work had stopped.
     pub lock_delay_ms: u64,
 }
 
 impl Terms {
     /// The terms of a claim without lock-delay.
-    pub fn of(kind: LeaseKind, seat: Option<u32>) -> Self {
-        let seats = if let LeaseKind::Seat { of } = kind { Some(of.get()) } else { None };
-        Self { shared: kind == LeaseKind::Shared, seats, seat, lock_delay_ms: 0 }
+    pub fn of(kind: LeaseKind, slot: Option<u32>) -> Self {
+        let slots = if let LeaseKind::Slot { of } = kind { Some(of.get()) } else { None };
+        Self { shared: kind == LeaseKind::Shared, slots, slot, lock_delay_ms: 0 }
     }
 
     /// Whether these are the default terms.
@@ -31,7 +31,7 @@ impl Terms {
 
     /// Whether two leases with these terms must not be held at the same time.
     pub fn excludes(&self, other: &Self) -> bool {
-        match (self.seat, other.seat) {
+        match (self.slot, other.slot) {
             (Some(one), Some(other)) => one == other,
             _ => !(self.shared && other.shared),
         }

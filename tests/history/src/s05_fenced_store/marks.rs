@@ -138,7 +138,7 @@ fn falsely_refused(
 
 fn wrong_resource(one: &Presented<'_>, evidence: &Evidence<'_>) -> Option<Violation> {
     let grant = evidence.grants.get(&one.token)?;
-    let resource = leasehold_types::resource_of_seat(one.place.1).unwrap_or(one.place.1);
+    let resource = leasehold_types::resource_of_slot(one.place.1).unwrap_or(one.place.1);
     (grant.resource != resource).then(|| {
         let story = format!(
             "token {} was granted for {} and accepted on {}",

@@ -15,7 +15,7 @@ pub(crate) use resource::Resource;
 const I2: &str = "I2 only readers of one group share a token";
 const I6: &str = "I6 no two leases exclude each other";
 const I7: &str = "I7 nobody overtakes";
-const I8: &str = "I8 a lock-delay keeps its resource or seat closed";
+const I8: &str = "I8 a lock-delay keeps its resource or slot closed";
 const L1: &str = "L1 the first claim in the queue is granted when it fits";
 const F3: &str = "F3 the store accepts every lease that is held";
 const S5: &str = "S5 fenced store";
@@ -35,7 +35,7 @@ pub struct Config {
 
 impl Config {
     pub(crate) fn new(claims: usize) -> Self {
-        let about = "readers, writers and seats, with lock-delays and a late write";
+        let about = "readers, writers and slots, with lock-delays and a late write";
         Self { name: "kinds", about, mutant: Mutant::None, claims }
     }
 }
@@ -47,7 +47,7 @@ pub(crate) fn trials() -> Vec<Trial> {
     };
     vec![
         trial(Mutant::WriterJoinsReaders, "a writer is granted beside readers", I6),
-        trial(Mutant::OneSeatTooMany, "a resource has one seat more than its clients name", I6),
+        trial(Mutant::OneSlotTooMany, "a resource has one slot more than its clients name", I6),
         trial(Mutant::ReadersOvertake, "a reader joins other readers although a writer waits", I7),
         trial(
             Mutant::LossSkipsLockDelay,
@@ -61,8 +61,8 @@ pub(crate) fn trials() -> Vec<Trial> {
         ),
         trial(Mutant::TokenForEachReader, "each reader has a token of its own", F3),
         trial(
-            Mutant::SeatsFencedTogether,
-            "all seats are fenced under the name of their resource",
+            Mutant::SlotsFencedTogether,
+            "all slots are fenced under the name of their resource",
             F3,
         ),
         trial(Mutant::ReadersRaiseNoMark, "a reader does not present its token to the store", S5),

@@ -6,7 +6,7 @@ use leasehold_core::{
 use leasehold_fence::Mark;
 use leasehold_types::{
     Caller, FencingToken, Holder, LeaseKind, LeaseTime, LeaseTtl, LockDelay, Refusal, RequestId,
-    ResourceName, SeatCount, Terms, WaitLimit,
+    ResourceName, SlotCount, Terms, WaitLimit,
 };
 use stateright::Property;
 
@@ -45,7 +45,7 @@ struct Claim {
     kind: LeaseKind,
     has_lock_delay: bool,
     phase: Phase,
-    seat: Option<u32>,
+    slot: Option<u32>,
     ticks_left: u64,
 }
 
@@ -59,7 +59,7 @@ enum Phase {
 #[derive(Clone, Copy, Debug)]
 struct LateWrite {
     token: FencingToken,
-    seat: Option<u32>,
+    slot: Option<u32>,
     /// A later holder has used the same data.
     is_overtaken: bool,
 }
@@ -71,15 +71,15 @@ pub(crate) struct Resource {
     last_token: Option<FencingToken>,
     /// In order of arrival.
     claims: Vec<Claim>,
-    /// The marks of the resource and of its seats.
+    /// The marks of the resource and of its slots.
     marks: [Mark; 4],
     late: Option<LateWrite>,
     broken: Vec<&'static str>,
     happened: Happenings,
 }
 
-fn seats(count: u32) -> LeaseKind {
-    LeaseKind::Seat { of: SeatCount::new(count.into()).expect("a small count") }
+fn slots(count: u32) -> LeaseKind {
+    LeaseKind::Slot { of: SlotCount::new(count.into()).expect("a small count") }
 }
 
 fn id(request: u8) -> RequestId {
@@ -90,15 +90,15 @@ fn cancel(claim: &Claim, work_stopped: bool) -> Command {
     Command::Cancel { request: id(claim.request), caller: Caller::NODE, work_stopped }
 }
 
-/// The seat that a claim of this kind must get beside `others`. `None` if it does not fit.
+/// The slot that a claim of this kind must get beside `others`. `None` if it does not fit.
 fn room(kind: LeaseKind, others: &[Claim]) -> Option<Option<u32>> {
     match kind {
         LeaseKind::Exclusive => others.is_empty().then_some(None),
         LeaseKind::Shared => others.iter().all(|other| other.kind == kind).then_some(None),
-        LeaseKind::Seat { of } => {
+        LeaseKind::Slot { of } => {
             let fits =
-                others.len() < of.get() as usize && others.iter().all(|other| other.kind.is_seat());
-            let is_free = |seat: &u32| others.iter().all(|other| other.seat != Some(*seat));
+                others.len() < of.get() as usize && others.iter().all(|other| other.kind.is_slot());
+            let is_free = |slot: &u32| others.iter().all(|other| other.slot != Some(*slot));
             fits.then(|| (0..of.get()).find(is_free))
         }
     }
@@ -128,12 +128,12 @@ impl Resource {
             kind,
             has_lock_delay,
             phase,
-            seat: None,
+            slot: None,
             ticks_left: TICKS,
         });
         let kind = match (config.mutant, kind) {
             (Mutant::WriterJoinsReaders, LeaseKind::Exclusive) => LeaseKind::Shared,
-            (Mutant::OneSeatTooMany, LeaseKind::Seat { of }) => seats(of.get() + 1),
+            (Mutant::OneSlotTooMany, LeaseKind::Slot { of }) => slots(of.get() + 1),
             _ => kind,
         };
         let lock_delay = LockDelay::from_ms(u64::from(has_lock_delay) * TICKS * TICK_MS);
@@ -181,8 +181,8 @@ impl Resource {
         let answer = &applied.outcomes[commands.len() - 1].answer;
         if let Answer::Refused(Refusal::KindMismatch { .. }) = answer {
             self.happened.note(Happening::KindRefused);
-            let is_seat = self.claims.pop().is_some_and(|refused| refused.kind.is_seat());
-            self.demand(L1, self.claims.iter().any(|claim| claim.kind.is_seat() != is_seat));
+            let is_slot = self.claims.pop().is_some_and(|refused| refused.kind.is_slot());
+            self.demand(L1, self.claims.iter().any(|claim| claim.kind.is_slot() != is_slot));
         }
         applied.events.iter().for_each(|event| self.check_grant(config, event));
         let first = self.claims.iter().find(|claim| claim.phase == Phase::Waiting);
@@ -201,43 +201,43 @@ impl Resource {
         let held = self.claims_in(|phase| matches!(phase, Phase::Held(_)));
         let taken = self.claims_in(|phase| phase != Phase::Waiting);
         let property = if held.len() == taken.len() { I6 } else { I8 };
-        self.demand(property, room(kind, &taken) == Some(event.seat));
+        self.demand(property, room(kind, &taken) == Some(event.slot));
         let joins = kind == LeaseKind::Shared && !held.is_empty();
         self.demand(
             I2,
             if joins { Some(token) == self.last_token } else { Some(token) > self.last_token },
         );
         if !held.is_empty() {
-            self.happened.note(if joins { Happening::ReaderJoined } else { Happening::SecondSeat });
+            self.happened.note(if joins { Happening::ReaderJoined } else { Happening::SecondSlot });
         }
         self.last_token = Some(token);
         if config.mutant == Mutant::TokenForEachReader {
             token = crate::lease::token(event.revision.0);
         }
-        (self.claims[index].phase, self.claims[index].seat) = (Phase::Held(token), event.seat);
+        (self.claims[index].phase, self.claims[index].slot) = (Phase::Held(token), event.slot);
     }
 
     /// Presents a token to the store. Returns whether the store accepts it.
-    fn fence(&mut self, config: &Config, token: FencingToken, seat: Option<u32>) -> bool {
-        let seat = seat.filter(|_| config.mutant != Mutant::SeatsFencedTogether);
-        let mark = &mut self.marks[seat.map_or(0, |seat| seat as usize + 1)];
+    fn fence(&mut self, config: &Config, token: FencingToken, slot: Option<u32>) -> bool {
+        let slot = slot.filter(|_| config.mutant != Mutant::SlotsFencedTogether);
+        let mark = &mut self.marks[slot.map_or(0, |slot| slot as usize + 1)];
         mark.raise(token).map(|raised| *mark = raised).is_ok()
     }
 
     fn lease(&self, index: usize) -> (FencingToken, Option<u32>) {
         let Phase::Held(token) = self.claims[index].phase else { unreachable!("only holders act") };
-        (token, self.claims[index].seat)
+        (token, self.claims[index].slot)
     }
 
     fn access(&mut self, config: &Config, index: usize) {
-        let (token, seat) = self.lease(index);
+        let (token, slot) = self.lease(index);
         if let Some(late) = &mut self.late {
-            late.is_overtaken |= late.seat == seat && late.token != token;
+            late.is_overtaken |= late.slot == slot && late.token != token;
         }
         if config.mutant != Mutant::ReadersRaiseNoMark
             || self.claims[index].kind != LeaseKind::Shared
         {
-            let is_accepted = self.fence(config, token, seat);
+            let is_accepted = self.fence(config, token, slot);
             self.demand(F3, is_accepted);
         }
     }
@@ -269,7 +269,7 @@ impl Searchable for Resource {
         actions.push(Action::Tick);
         actions.extend(self.late.map(|_| Action::DeliverWrite));
         if self.claims.len() < config.claims {
-            for kind in [LeaseKind::Exclusive, LeaseKind::Shared, seats(1), seats(2)] {
+            for kind in [LeaseKind::Exclusive, LeaseKind::Shared, slots(1), slots(2)] {
                 actions.extend(
                     [false, true].map(|has_lock_delay| Action::Acquire { kind, has_lock_delay }),
                 );
@@ -308,12 +308,12 @@ impl Searchable for Resource {
             }
             Action::Access(claim) => next.access(config, claim),
             Action::DelayWrite(claim) => {
-                let (token, seat) = self.lease(claim);
-                next.late = Some(LateWrite { token, seat, is_overtaken: false });
+                let (token, slot) = self.lease(claim);
+                next.late = Some(LateWrite { token, slot, is_overtaken: false });
             }
             Action::DeliverWrite => {
                 let late = next.late.take().expect("a write is under way");
-                let is_accepted = next.fence(config, late.token, late.seat);
+                let is_accepted = next.fence(config, late.token, late.slot);
                 next.demand(S5, !(is_accepted && late.is_overtaken));
             }
             Action::Tick => next.tick(config),
@@ -332,16 +332,16 @@ impl Searchable for Resource {
         let in_use =
             || self.claims.iter().filter_map(token_of).chain(self.late.map(|late| late.token));
         let rank = |token| in_use().filter(|other| Some(*other) < token).count() as u8;
-        let seat = |seat: Option<u32>| seat.map_or(0, |seat| seat as u8 + 1);
+        let slot = |slot: Option<u32>| slot.map_or(0, |slot| slot as u8 + 1);
         let mut key = Vec::from(self.marks.map(|mark| rank(mark.token())));
         key.extend(self.late.map_or([u8::MAX; 3], |late| {
-            [rank(Some(late.token)), seat(late.seat), late.is_overtaken.into()]
+            [rank(Some(late.token)), slot(late.slot), late.is_overtaken.into()]
         }));
         for claim in &self.claims {
             let kind = match claim.kind {
                 LeaseKind::Exclusive => 0,
                 LeaseKind::Shared => 1,
-                LeaseKind::Seat { of } => 1 + of.get() as u8,
+                LeaseKind::Slot { of } => 1 + of.get() as u8,
             };
             let phase = match claim.phase {
                 Phase::Waiting => 0,
@@ -351,7 +351,7 @@ impl Searchable for Resource {
             key.extend([
                 kind,
                 phase,
-                seat(claim.seat),
+                slot(claim.slot),
                 claim.has_lock_delay.into(),
                 claim.ticks_left as u8,
             ]);

@@ -123,8 +123,8 @@ impl Fingerprint {
     }
 
     fn event(&mut self, event: &Event) {
-        let Event { revision, at, resource, holder, request, lease_kind, seat, note, kind } = event;
-        self.text(seat.map_or(0, u64::from), lease_kind.name());
+        let Event { revision, at, resource, holder, request, lease_kind, slot, note, kind } = event;
+        self.text(slot.map_or(0, u64::from), lease_kind.name());
         self.bytes(note.as_str().as_bytes());
         self.all([revision.0, at.0]);
         self.bytes(resource.as_str().as_bytes());

@@ -30,7 +30,7 @@ pub struct Figures {
 const EXPECTED: [(&str, u64); 31] = [
     ("grants", 12_000),
     ("shared leases", 2_000),
-    ("seats", 2_000),
+    ("slots", 2_000),
     ("notes replaced", 2_000),
     ("claims queued", 14_000),
     ("expiries", 1_000),
@@ -143,7 +143,7 @@ impl Figures {
                 EventKind::Granted { .. } if event.lease_kind == LeaseKind::Shared => {
                     "shared leases"
                 }
-                EventKind::Granted { .. } if event.seat.is_some() => "seats",
+                EventKind::Granted { .. } if event.slot.is_some() => "slots",
                 EventKind::Described { .. } => "notes replaced",
                 EventKind::Granted { .. } => "grants",
                 EventKind::Queued { .. } => "claims queued",

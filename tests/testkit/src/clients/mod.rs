@@ -4,7 +4,7 @@
 //! them on virtual time. What differs is in the trait [`Notes`].
 //!
 //! * [`Worker`] increments counters in the store under leases.
-//!   It also takes shared leases and seats, with lock-delays and notes.
+//!   It also takes shared leases and slots, with lock-delays and notes.
 //! * [`Prober`] claims the same resources with unary calls, as clients in other languages do.
 //! * [`race()`] reads and writes one resource with old and new tokens at the same moment.
 //! * [`watch`] records all events.

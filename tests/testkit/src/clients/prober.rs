@@ -84,8 +84,8 @@ impl Prober {
         let id = RequestId::from_bytes(std::array::from_fn(|_| self.random.u8(..)));
         // A claim that waits for two ttls needs the renewals of its node.
         let wait = if ttl != LONG_TTL && self.random.u8(..3) == 0 { 0 } else { 2 } * self.ttl;
-        let kind = match terms.seats {
-            Some(_) => pb::LeaseKind::Seat,
+        let kind = match terms.slots {
+            Some(_) => pb::LeaseKind::Slot,
             None if terms.shared => pb::LeaseKind::Shared,
             None => pb::LeaseKind::Exclusive,
         };
@@ -96,7 +96,7 @@ impl Prober {
             ttl: Some(duration_from_std(ttl)),
             wait: Some(duration_from_std(wait)),
             kind: kind.into(),
-            seats: terms.seats.unwrap_or_default(),
+            slots: terms.slots.unwrap_or_default(),
             lock_delay: Some(duration_from_std(Duration::from_millis(terms.lock_delay_ms))),
             note: String::new(),
         };
@@ -143,7 +143,7 @@ impl Prober {
             let by_token = (!call.terms.shared && self.random.bool()).then_some(token);
             let renewal = self.renew(request, by_token).await?;
             if let Some(claim) = renewal.outcome.ok() {
-                if (claim.token, claim.seat) != (granted.token, granted.seat) {
+                if (claim.token, claim.slot) != (granted.token, granted.slot) {
                     return Err(format!("{granted:?} was renewed as {claim:?}").into());
                 }
                 until_ns = until_ns.max(promise(renewal.invoked_ns, claim));
@@ -155,7 +155,7 @@ impl Prober {
         let lock_delay_ms = if work_stopped { 0 } else { call.terms.lock_delay_ms };
         let until_ns = if forgets { until_ns } else { until_ns.min(self.journal.now()) };
         if from_ns < until_ns {
-            let terms = Terms { seat: granted.seat, lock_delay_ms, ..call.terms };
+            let terms = Terms { slot: granted.slot, lock_delay_ms, ..call.terms };
             let (client, resource) = (self.journal.client(), resource.clone());
             let belief = Belief { client, resource, token, terms, from_ns, until_ns };
             self.journal.write(&Record::Belief(belief))?;
@@ -337,11 +337,11 @@ fn must_fit(lease: &pb::Lease, request: &pb::AcquireRequest) -> Outcome<()> {
         holder: request.holder.clone(),
         ttl: request.ttl,
         kind: request.kind,
-        seats: request.seats,
-        seat: (request.seats > 0).then(|| lease.seat.unwrap_or_default()),
+        slots: request.slots,
+        slot: (request.slots > 0).then(|| lease.slot.unwrap_or_default()),
         fenced_as: lease
-            .seat
-            .map(|seat| format!("{}#{seat}", request.resource))
+            .slot
+            .map(|slot| format!("{}#{slot}", request.resource))
             .unwrap_or_default(),
         ..lease.clone()
     };
@@ -358,7 +358,7 @@ fn valid_for_ms(lease: &pb::Lease) -> Option<u64> {
 /// A lease in an answer, as a history records it.
 pub fn standing(lease: &pb::Lease, revision: u64) -> Standing {
     let (token, valid_for_ms) = (Token::new(lease.token), valid_for_ms(lease));
-    Standing { token, seat: lease.seat, place: None, valid_for_ms, revision: Some(revision) }
+    Standing { token, slot: lease.slot, place: None, valid_for_ms, revision: Some(revision) }
 }
 
 /// The answer to a read, as a history records it.

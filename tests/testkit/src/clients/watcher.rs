@@ -86,7 +86,7 @@ fn line(journal: &Journal, event: WatchEvent) -> Event {
         resource: event.resource.to_string(),
         request_id: format!("{:016x}", event.claim),
         event: kind,
-        terms: Terms::of(event.lease_kind, event.seat),
+        terms: Terms::of(event.lease_kind, event.slot),
         token: token.map(FencingToken::into),
         revision: event.revision.0,
         received_ns: journal.now(),

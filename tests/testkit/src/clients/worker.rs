@@ -19,7 +19,7 @@ use leasehold_history::record::{
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(20);
 /// Number of counters without protection.
 const CONTROLS: u64 = 2;
-/// The resource of readers and writers, and the resource with seats.
+/// The resource of readers and writers, and the resource with slots.
 const FILE: &str = "kinds/file";
 const POOL: &str = "kinds/pool";
 
@@ -154,7 +154,7 @@ impl Worker {
             until_ns = now_ns;
         }
         let releases = !self.one_in(3);
-        terms.seat = guard.seat();
+        terms.slot = guard.slot();
         if releases && guard.check().is_ok() {
             terms.lock_delay_ms = 0;
         }
@@ -267,8 +267,8 @@ impl Worker {
         };
         self.journal.write(&Record::Acquire(call.clone()))?;
         let asked = self.client.acquire(resource).ttl(ttl).wait(wait);
-        let asked = match terms.seats {
-            Some(seats) => asked.seats(seats),
+        let asked = match terms.slots {
+            Some(slots) => asked.slots(slots),
             None if terms.shared => asked.shared(),
             None => asked,
         };
@@ -280,8 +280,8 @@ impl Worker {
         let (outcome, guard) = match answer {
             Ok(guard) => {
                 call.request_id = claim_name(guard.request_id().as_bytes());
-                let (token, seat) = (Some(guard.token().into()), guard.seat());
-                (Answer::Ok(Standing { token, seat, ..Standing::default() }), Some(Arc::new(guard)))
+                let (token, slot) = (Some(guard.token().into()), guard.slot());
+                (Answer::Ok(Standing { token, slot, ..Standing::default() }), Some(Arc::new(guard)))
             }
             Err(AcquireError::Refused(no)) => {
                 (Answer::Refused(Refused::because(no.reason())), None)
@@ -339,8 +339,8 @@ pub(super) fn any_kind(random: &mut fastrand::Rng) -> (&'static str, Terms) {
         ..7 => (FILE, Terms { shared: true, ..terms }),
         7..10 => (FILE, terms),
         10 => (POOL, terms),
-        11 => (POOL, Terms { seats: Some(1), ..terms }),
-        _ => (POOL, Terms { seats: Some(2), ..terms }),
+        11 => (POOL, Terms { slots: Some(1), ..terms }),
+        _ => (POOL, Terms { slots: Some(2), ..terms }),
     }
 }
 

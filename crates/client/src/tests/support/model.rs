@@ -147,7 +147,7 @@ impl Model {
             valid_for_ms: claim.deadline - self.now,
             proof: None,
             kind: Default::default(),
-            seat: None,
+            slot: None,
         })
     }
 }

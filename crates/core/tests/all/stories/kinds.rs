@@ -1,4 +1,4 @@
-//! Shared leases, seats, lock-delays and notes.
+//! Shared leases, slots, lock-delays and notes.
 
 use crate::support::tell::*;
 use leasehold_core::{Answer, Command, LeaseState, Settings};
@@ -126,16 +126,16 @@ fn a_reader_that_joins_during_a_forced_release_keeps_its_lease_and_its_lock_dela
 }
 
 #[test]
-fn each_holder_has_the_lowest_free_seat_and_the_next_waits() {
-    let seat = |who| of(seat_of(3), wait(who, 60_000));
+fn each_holder_has_the_lowest_free_slot_and_the_next_waits() {
+    let slot = |who| of(slot_of(3), wait(who, 60_000));
     check(&[
         (
             0,
-            &[seat("ann"), seat("bob"), seat("cy"), seat("dan")],
+            &[slot("ann"), slot("bob"), slot("cy"), slot("dan")],
             &[
-                "ann held #1 on seat 0 for 10000",
-                "bob held #2 on seat 1 for 10000",
-                "cy held #3 on seat 2 for 10000",
+                "ann held #1 on slot 0 for 10000",
+                "bob held #2 on slot 1 for 10000",
+                "cy held #3 on slot 2 for 10000",
                 "dan waits at 1 for 10000",
                 "-> ann #1 until 10000",
                 "-> bob #2 until 10000",
@@ -144,28 +144,28 @@ fn each_holder_has_the_lowest_free_seat_and_the_next_waits() {
             ],
         ),
         (1, &[release("lock", 2)], &["released", "-> bob released", "-> dan #4 until 10000"]),
-        (1, &[renew(&[4], &[])], &["dan held #4 on seat 1 for 10000"]),
+        (1, &[renew(&[4], &[])], &["dan held #4 on slot 1 for 10000"]),
         (2, &[release("lock", 1)], &["released", "-> ann released"]),
-        (2, &[seat("eve")], &["eve held #5 on seat 0 for 10000", "-> eve #5 until 10002"]),
+        (2, &[slot("eve")], &["eve held #5 on slot 0 for 10000", "-> eve #5 until 10002"]),
     ]);
 }
 
 #[test]
-fn a_claim_for_fewer_seats_waits_until_fewer_are_taken() {
+fn a_claim_for_fewer_slots_waits_until_fewer_are_taken() {
     check(&[
         (
             0,
-            &[of(seat_of(3), acquire("ann")), of(seat_of(3), acquire("bob"))],
+            &[of(slot_of(3), acquire("ann")), of(slot_of(3), acquire("bob"))],
             &[
-                "ann held #1 on seat 0 for 10000",
-                "bob held #2 on seat 1 for 10000",
+                "ann held #1 on slot 0 for 10000",
+                "bob held #2 on slot 1 for 10000",
                 "-> ann #1 until 10000",
                 "-> bob #2 until 10000",
             ],
         ),
         (
             0,
-            &[of(seat_of(2), wait("cy", 60_000)), of(seat_of(3), wait("dan", 60_000))],
+            &[of(slot_of(2), wait("cy", 60_000)), of(slot_of(3), wait("dan", 60_000))],
             &[
                 "cy waits at 1 for 10000",
                 "dan waits at 2 for 10000",
@@ -181,26 +181,26 @@ fn a_claim_for_fewer_seats_waits_until_fewer_are_taken() {
         (
             1,
             &[renew(&[3, 4], &[])],
-            &["cy held #3 on seat 0 for 10000, dan held #4 on seat 2 for 10000"],
+            &["cy held #3 on slot 0 for 10000, dan held #4 on slot 2 for 10000"],
         ),
     ]);
 }
 
 #[test]
-fn seats_do_not_mix_with_other_leases_not_even_while_they_only_wait_or_are_in_lock_delay() {
+fn slots_do_not_mix_with_other_leases_not_even_while_they_only_wait_or_are_in_lock_delay() {
     check(&[
         (
             0,
-            &[closing(5_000, of(seat_of(1), acquire("ann")))],
-            &["ann held #1 on seat 0 for 10000", "-> ann #1 until 10000"],
+            &[closing(5_000, of(slot_of(1), acquire("ann")))],
+            &["ann held #1 on slot 0 for 10000", "-> ann #1 until 10000"],
         ),
-        (1, &[wait("bob", 60_000), of(Shared, acquire("bob"))], &["KIND_MISMATCH seats: true"; 2]),
+        (1, &[wait("bob", 60_000), of(Shared, acquire("bob"))], &["KIND_MISMATCH slots: true"; 2]),
         (2, &[release("lock", 1)], &["released", "-> ann released"]),
-        (3, &[wait("bob", 60_000)], &["KIND_MISMATCH seats: true"]),
+        (3, &[wait("bob", 60_000)], &["KIND_MISMATCH slots: true"]),
         (
             5_002,
-            &[acquire("bob"), of(seat_of(9), wait("ann2", 60_000))],
-            &["bob held #2 for 10000", "KIND_MISMATCH seats: false", "-> bob #2 until 15002"],
+            &[acquire("bob"), of(slot_of(9), wait("ann2", 60_000))],
+            &["bob held #2 for 10000", "KIND_MISMATCH slots: false", "-> bob #2 until 15002"],
         ),
     ]);
 }
@@ -239,14 +239,14 @@ fn the_end_of_a_lock_delay_is_a_deadline_even_if_the_lease_would_have_lasted_lon
 }
 
 #[test]
-fn a_seat_in_lock_delay_is_given_to_nobody_while_others_are_free() {
-    let seat = |who| closing(5_000, of(seat_of(2), acquire(who)));
+fn a_slot_in_lock_delay_is_given_to_nobody_while_others_are_free() {
+    let slot = |who| closing(5_000, of(slot_of(2), acquire(who)));
     check(&[
-        (0, &[seat("ann")], &["ann held #1 on seat 0 for 10000", "-> ann #1 until 10000"]),
+        (0, &[slot("ann")], &["ann held #1 on slot 0 for 10000", "-> ann #1 until 10000"]),
         (1, &[release("lock", 1)], &["released", "-> ann released"]),
-        (2, &[seat("bob")], &["bob held #2 on seat 1 for 10000", "-> bob #2 until 10002"]),
-        (3, &[seat("cy")], &["HELD by bob #2 for 1 and another 9999, 0 waiting"]),
-        (5_001, &[seat("cy")], &["cy held #3 on seat 0 for 10000", "-> cy #3 until 15001"]),
+        (2, &[slot("bob")], &["bob held #2 on slot 1 for 10000", "-> bob #2 until 10002"]),
+        (3, &[slot("cy")], &["HELD by bob #2 for 1 and another 9999, 0 waiting"]),
+        (5_001, &[slot("cy")], &["cy held #3 on slot 0 for 10000", "-> cy #3 until 15001"]),
     ]);
 }
 

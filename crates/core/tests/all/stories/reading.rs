@@ -69,7 +69,7 @@ fn stamps_are_needed_while_a_claim_lives_or_an_id_is_remembered() {
 }
 
 #[test]
-fn a_snapshot_does_not_depend_on_which_slots_a_node_uses() {
+fn a_snapshot_does_not_depend_on_which_handles_a_node_uses() {
     let batches: Vec<Vec<Command>> = (0..200)
         .map(|number: u64| {
             let who = format!("h{number}@r{}", number % 7);

@@ -35,7 +35,7 @@ pub(crate) struct History {
 struct Lease {
     request: RequestId,
     kind: LeaseKind,
-    seat: Option<u32>,
+    slot: Option<u32>,
     token: FencingToken,
 }
 
@@ -44,8 +44,8 @@ impl Lease {
     fn stands_beside(&self, other: &Self) -> bool {
         match (self.kind, other.kind) {
             (LeaseKind::Shared, LeaseKind::Shared) => self.token == other.token,
-            (LeaseKind::Seat { .. }, LeaseKind::Seat { .. }) => {
-                self.seat != other.seat && self.token > other.token
+            (LeaseKind::Slot { .. }, LeaseKind::Slot { .. }) => {
+                self.slot != other.slot && self.token > other.token
             }
             _ => false,
         }
@@ -115,8 +115,8 @@ impl History {
                 let first = if queue.is_empty() { event.request } else { queue.remove(0) };
                 assert_eq!(event.request, first, "I7: grants come in order of arrival");
                 assert!(*deadline > event.at, "nothing dead is granted");
-                let (request, kind, seat) = (event.request, event.lease_kind, event.seat);
-                let lease = Lease { request, kind, seat, token: *token };
+                let (request, kind, slot) = (event.request, event.lease_kind, event.slot);
+                let lease = Lease { request, kind, slot, token: *token };
                 let held = self.leases.entry(event.resource.clone()).or_default();
                 assert!(
                     held.iter().all(|other| lease.stands_beside(other)),
@@ -127,9 +127,9 @@ impl History {
                     joins || self.last_token < Some(*token),
                     "I2: a later grant has a larger token"
                 );
-                if let LeaseKind::Seat { of } = kind {
+                if let LeaseKind::Slot { of } = kind {
                     assert!(
-                        held.len() < of.get() as usize && seat < Some(of.get()),
+                        held.len() < of.get() as usize && slot < Some(of.get()),
                         "at most {of}"
                     );
                 }

@@ -48,7 +48,7 @@ pub(crate) struct ModelClaim {
     /// Token and lease time of the grant.
     pub(crate) lease: Option<(u64, u64)>,
     terms: Terms,
-    seat: Option<u32>,
+    slot: Option<u32>,
     note_sequences: Vec<u64>,
     /// The lease has ended, and this is when its lock-delay ends.
     closed_until: Option<u64>,
@@ -285,7 +285,7 @@ impl Model {
             LeaseKind::Shared => {
                 self.takers(resource).all(|claim| claim.terms.kind == LeaseKind::Shared)
             }
-            LeaseKind::Seat { of } => self.takers(resource).count() < of.get() as usize,
+            LeaseKind::Slot { of } => self.takers(resource).count() < of.get() as usize,
         }
     }
 
@@ -299,10 +299,10 @@ impl Model {
                 self.next_token - 1
             }
         };
-        if kind.is_seat() {
+        if kind.is_slot() {
             let free =
-                (0..).find(|seat| self.takers(&resource).all(|claim| claim.seat != Some(*seat)));
-            self.claims[index].seat = free;
+                (0..).find(|slot| self.takers(&resource).all(|claim| claim.slot != Some(*slot)));
+            self.claims[index].slot = free;
         }
         self.claims[index].lease = Some((token, self.now));
         let claim = self.claims[index].clone();
@@ -325,7 +325,7 @@ impl Model {
             holder: claim.holder.clone(),
             request: claim.request,
             lease_kind: claim.terms.kind,
-            seat: claim.seat,
+            slot: claim.slot,
             note: claim.terms.note.clone(),
             kind,
         });
@@ -419,9 +419,9 @@ impl Model {
         }
         let kind = acquire.terms.kind;
         let same = self.claims.iter().find(|claim| claim.resource == acquire.resource);
-        if let Some(other) = same.filter(|claim| claim.terms.kind.is_seat() != kind.is_seat()) {
-            let (resource, has_seats) = (acquire.resource.clone(), other.terms.kind.is_seat());
-            return Err(Refusal::KindMismatch { resource, has_seats });
+        if let Some(other) = same.filter(|claim| claim.terms.kind.is_slot() != kind.is_slot()) {
+            let (resource, has_slots) = (acquire.resource.clone(), other.terms.kind.is_slot());
+            return Err(Refusal::KindMismatch { resource, has_slots });
         }
         let queue = self.queue_of(&acquire.resource).len() as u64;
         let must_wait = queue > 0 || !self.fits(&acquire.resource, kind);
@@ -434,7 +434,7 @@ impl Model {
                     .iter()
                     .filter(|claim| claim.resource == resource)
                     .filter_map(|claim| claim.closed_until);
-                let opens = if kind.is_seat() { ends.min() } else { ends.max() };
+                let opens = if kind.is_slot() { ends.min() } else { ends.max() };
                 return Err(Refusal::InLockDelay {
                     resource,
                     remaining_ms: opens.expect("it is closed").saturating_sub(self.now),
@@ -483,7 +483,7 @@ impl Model {
             wait: acquire.wait.as_ms(),
             lease: None,
             terms: acquire.terms.clone(),
-            seat: None,
+            slot: None,
             note_sequences: Vec::new(),
             closed_until: None,
             closed_by: None,
@@ -576,7 +576,7 @@ impl Model {
             request: claim.request,
             ttl: LeaseTtl::from_ms(ttl_now(claim)).expect("a ttl"),
             kind: claim.terms.kind,
-            seat: claim.seat,
+            slot: claim.slot,
             standing: match (token_of(claim), place) {
                 (Some(token), _) => Standing::Held { token },
                 (None, place) => Standing::Waiting { place: place.expect("it waits") as u64 + 1 },

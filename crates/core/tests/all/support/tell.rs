@@ -7,7 +7,7 @@ use leasehold_core::{
 };
 use leasehold_types::{
     Caller, FencingToken, Holder, LeaseKind, LeaseTime, LeaseTtl, LockDelay, Note, Refusal,
-    RequestId, ResourceName, SeatCount, Terms, WaitLimit,
+    RequestId, ResourceName, SlotCount, Terms, WaitLimit,
 };
 
 use super::history::History;
@@ -151,8 +151,8 @@ fn with(change: impl FnOnce(&mut Terms), mut command: Command) -> Command {
     command
 }
 
-pub(crate) fn seat_of(count: u64) -> LeaseKind {
-    LeaseKind::Seat { of: SeatCount::new(count).expect("a count") }
+pub(crate) fn slot_of(count: u64) -> LeaseKind {
+    LeaseKind::Slot { of: SlotCount::new(count).expect("a count") }
 }
 
 pub(crate) fn describe(who: &str, text: &str) -> Command {
@@ -222,8 +222,8 @@ fn claim(claim: &ClaimAnswer) -> String {
     let standing = match claim.standing {
         Standing::Waiting { place } => format!("waits at {place}"),
         Standing::Held { token } => {
-            let seat = claim.seat.map_or_else(String::new, |seat| format!(" on seat {seat}"));
-            format!("held #{token}{seat}")
+            let slot = claim.slot.map_or_else(String::new, |slot| format!(" on slot {slot}"));
+            format!("held #{token}{slot}")
         }
     };
     format!("{} {standing} for {}", claim.holder, claim.valid_for_ms)
@@ -238,7 +238,7 @@ fn refusal(refusal: &Refusal) -> String {
         ),
         Refusal::Ended { why } => format!("{reason} {why}"),
         Refusal::RequestReused { field } => format!("{reason} {field}"),
-        Refusal::KindMismatch { has_seats, .. } => format!("{reason} seats: {has_seats}"),
+        Refusal::KindMismatch { has_slots, .. } => format!("{reason} slots: {has_slots}"),
         Refusal::InLockDelay { remaining_ms, .. } => format!("{reason} {remaining_ms}"),
         Refusal::NotHolder { token }
         | Refusal::NotOwner { token }

@@ -69,7 +69,7 @@ mod tests {
             kind: EventKind::Ended { token: Some(token(number)), why },
             lease_kind: Default::default(),
             note: Default::default(),
-            seat: None,
+            slot: None,
         }
     }
 

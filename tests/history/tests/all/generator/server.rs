@@ -176,7 +176,7 @@ impl World {
         for (call, applied) in self.server.waiting.remove(&event.request).unwrap_or_default() {
             let answer = match event.kind {
                 EventKind::Granted { token, deadline, .. } => Answer::Standing(Standing {
-                    seat: None,
+                    slot: None,
                     token: Some(token.into()),
                     valid_for_ms: Some(deadline.since_ms(applied)),
                     revision: Some(event.revision.0),
@@ -231,7 +231,7 @@ fn standing(claim: &ClaimAnswer, revision: Option<u64>) -> Standing {
         Stands::Held { token } => (Some(token.into()), None),
         Stands::Waiting { place } => (None, Some(place)),
     };
-    Standing { token, seat: None, place, valid_for_ms: Some(claim.valid_for_ms), revision }
+    Standing { token, slot: None, place, valid_for_ms: Some(claim.valid_for_ms), revision }
 }
 
 fn refused(refusal: &Refusal, revision: Option<u64>) -> Answer {

@@ -108,7 +108,7 @@ impl Scene {
             let claim = match number % 3 {
                 0 => self.first.acquire(&self.names[number]),
                 1 => self.first.acquire("file").shared(),
-                _ => self.first.acquire("pool").seats(size as u32),
+                _ => self.first.acquire("pool").slots(size as u32),
             };
             claim.ttl(LONG).wait(LONG).lock_delay(LONG).note(&format!("note {number}"))
         };

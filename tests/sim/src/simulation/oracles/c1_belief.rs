@@ -37,9 +37,9 @@ impl Oracle for BeliefInsideLease {
             let earlier =
                 self.leases.iter().filter_map(Weak::upgrade).filter(|lease| lease.token() < token);
             for lease in earlier.filter(|lease| lease.resource() == event.resource.as_str()) {
-                let is_other_seat =
-                    lease.seat().zip(event.seat).is_some_and(|(old, new)| old != new);
-                if !is_other_seat && lease.check().is_ok() {
+                let is_other_slot =
+                    lease.slot().zip(event.slot).is_some_and(|(old, new)| old != new);
+                if !is_other_slot && lease.check().is_ok() {
                     return Err(format!(
                         "{} was granted {token} while {} was valid for its client: {:?}",
                         event.resource,

@@ -24,7 +24,7 @@ impl Oracle for Exclusion {
         for event in &batch.events {
             let resource = &event.resource;
             let held = self.held.entry(resource.clone()).or_default();
-            let terms = Terms::of(event.lease_kind, event.seat);
+            let terms = Terms::of(event.lease_kind, event.slot);
             match event.kind {
                 EventKind::Granted { token, .. } => {
                     let lease = Lease { token: token.into(), terms };

@@ -223,9 +223,9 @@ impl Hostile {
         let is_stolen = self.chance.u8(..10) == 0;
         let request_id = if is_stolen { self.request_id() } else { self.new_request_id() };
         self.request_ids.push(request_id.clone());
-        let (kind, seats) = match self.chance.u8(..6) {
+        let (kind, slots) = match self.chance.u8(..6) {
             0 => (lease::LeaseKind::Shared, 0),
-            1 => (lease::LeaseKind::Seat, 2),
+            1 => (lease::LeaseKind::Slot, 2),
             _ => (lease::LeaseKind::Exclusive, 0),
         };
         lease::AcquireRequest {
@@ -235,7 +235,7 @@ impl Hostile {
             ttl: Some(duration_from_ms(self.chance.u64(2_000..4_000))),
             wait: Some(duration_from_ms(self.pick(&[0, 4_000, 4_000, 4_000]))),
             kind: kind.into(),
-            seats,
+            slots,
             ..Default::default()
         }
     }

@@ -251,11 +251,11 @@ impl Monitor {
                 self.fail(SECRETS, format!("{} got a proof without its request id", call.name()));
             }
             call.learn(&mut self.secrets, "a proof", &lease.proof);
-            let seat = lease.seat.map(|seat| format!("#{seat}")).unwrap_or_default();
+            let slot = lease.slot.map(|slot| format!("#{slot}")).unwrap_or_default();
             for writes in [false, lease.kind() != LeaseKind::Shared] {
                 self.proven.insert(Fence {
                     cluster_id: self.cluster_id.clone(),
-                    resource: format!("{}{seat}", lease.resource),
+                    resource: format!("{}{slot}", lease.resource),
                     token: lease.token,
                     proof: lease.proof.clone(),
                     writes,
@@ -360,20 +360,20 @@ impl Secrets {
         let digits = format!("{:032x}", u128::from_be_bytes(raw));
         let needles: [Needle; 2] = [raw, *digits.as_bytes().last_chunk()?];
         for needle in needles {
-            self.filter[Self::slot(&needle)] = true;
+            self.filter[Self::bucket(&needle)] = true;
             self.kinds.insert(needle, kind);
         }
         Some(needles)
     }
 
-    fn slot(needle: &Needle) -> usize {
+    fn bucket(needle: &Needle) -> usize {
         ((u128::from_le_bytes(*needle) >> 64) as u64).wrapping_mul(0x9E37_79B9_7F4A_7C15) as usize
             >> 48
     }
 
     fn found_in(&self, bytes: &[u8]) -> impl Iterator<Item = (Needle, &'static str)> {
         let windows = bytes.windows(16).filter_map(|window| Needle::try_from(window).ok());
-        let likely = windows.filter(|window| self.filter[Self::slot(window)]);
+        let likely = windows.filter(|window| self.filter[Self::bucket(window)]);
         likely.filter_map(|window| Some((window, *self.kinds.get(&window)?)))
     }
 }

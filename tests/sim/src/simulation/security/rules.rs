@@ -108,8 +108,8 @@ impl Rule {
             };
             match need {
                 Need::Resource(right, name) => {
-                    let without_seat = name.split_once('#').map_or(name.as_str(), |it| it.0);
-                    self.may.contains(right) && (without_seat == *own || is_below(name))
+                    let without_slot = name.split_once('#').map_or(name.as_str(), |it| it.0);
+                    self.may.contains(right) && (without_slot == *own || is_below(name))
                 }
                 Need::Prefix(prefix) => self.may.contains(&"inspect") && is_below(prefix),
                 Need::Admin => self.may.contains(&"admin") && own.is_empty(),
