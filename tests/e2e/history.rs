@@ -73,7 +73,7 @@ impl LeaseService for Puppet {
         panic!("not in any script")
     }
 
-    async fn describe(&self, _: Request<pb::DescribeRequest>) -> Answer<pb::DescribeResponse> {
+    async fn set_note(&self, _: Request<pb::SetNoteRequest>) -> Answer<pb::SetNoteResponse> {
         panic!("not in any script")
     }
 

@@ -172,7 +172,7 @@ async fn an_observer_follows_the_leaders_and_their_notes_also_through_a_restart(
     withdrawn.abort();
     until_counts(&client, "api", 1, 0).await;
     let bob = tokio::spawn(client.campaign("api").note("bob:1").into_future());
-    ann.describe("ann:2").await.unwrap();
+    ann.set_note("ann:2").await.unwrap();
     assert_eq!(next_note(&mut observer).await.unwrap(), "ann:2");
 
     cluster.kill(0);
@@ -244,7 +244,7 @@ async fn get_shows_holders_notes_lock_delays_and_the_queue() {
 }
 
 #[tokio::test]
-async fn a_script_renews_describes_and_releases_a_shared_lease_by_its_request_id() {
+async fn a_script_renews_sets_the_note_of_and_releases_a_shared_lease_by_its_request_id() {
     let cluster = Cluster::start(1).await;
     let script = r#"
         token=$(leasehold acquire file --shared --ttl 1h)
@@ -252,7 +252,7 @@ async fn a_script_renews_describes_and_releases_a_shared_lease_by_its_request_id
         leasehold release file --token $token || echo $?
         leasehold release other --request-id $id || echo $?
         leasehold renew file --request-id $id
-        leasehold describe file reading --request-id $id
+        leasehold set-note file reading --request-id $id
         leasehold get file | cut -f7
         leasehold release file --request-id $id
         leasehold renew file --request-id $id || echo $?
@@ -269,7 +269,7 @@ async fn a_command_knows_its_slot_and_writes_only_what_its_lease_protects() {
             echo $LEASEHOLD_SLOT $LEASEHOLD_FENCED_AS
             leasehold data put $LEASEHOLD_FENCED_AS key value
             leasehold data put pool key value || echo $?
-            leasehold describe pool busy
+            leasehold set-note pool busy
             leasehold lock inner -- printenv LEASEHOLD_SLOT || echo none'
         leasehold lock file --shared -- leasehold data put file key value || echo $?
         leasehold data get 'pool#1' key"#;

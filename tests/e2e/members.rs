@@ -8,7 +8,7 @@ use crate::harness::patient::{KEPT_TTL as TTL, assert_held, status, until};
 use crate::harness::wire::{self, acquire};
 use crate::harness::{Cluster, PATIENCE, free_ports, wait_for};
 use leasehold_api::pb::admin::v1::admin_service_client::AdminServiceClient;
-use leasehold_api::pb::admin::v1::{ChangeMembersRequest, DescribeRequest};
+use leasehold_api::pb::admin::v1::{ChangeMembersRequest, NodeInfoRequest};
 use leasehold_api::pb::lease::v1::{Member, NodeRole, StatusResponse};
 use leasehold_client::{Client, ClientConfig, LeaseGuard};
 
@@ -335,9 +335,9 @@ async fn a_replace_that_stopped_with_two_members_of_one_name_blocks_no_command()
         cluster.start_node(new);
         until(&cluster, new, |status| status.members.is_empty()).await;
         let admin = |at| AdminServiceClient::new(wire::channel(cluster.address(at)));
-        let describe =
-            async |at| admin(at).describe(DescribeRequest {}).await.unwrap().into_inner();
-        let (old, successor) = (describe(0).await, describe(new).await);
+        let node_info =
+            async |at| admin(at).node_info(NodeInfoRequest {}).await.unwrap().into_inner();
+        let (old, successor) = (node_info(0).await, node_info(new).await);
         let request = ChangeMembersRequest {
             add: successor.node.into_iter().collect(),
             remove_node_ids: vec![old.node_id],

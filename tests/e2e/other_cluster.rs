@@ -173,7 +173,7 @@ async fn after_a_restore_only_a_client_without_a_lease_and_without_an_id_follows
 
     let both = Fault::OtherCluster { address, found: new, expected: lost };
     assert_eq!(stuck.next().await, Err(WatchError::Fault(both.clone())));
-    assert_eq!(holder.describe(leader.request_id(), "x").await, Err(RequestError::Fault(both)));
+    assert_eq!(holder.set_note(leader.request_id(), "x").await, Err(RequestError::Fault(both)));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -49,7 +49,7 @@ rpcs! {
         RENEW = "Renew" Nothing(OWNER);
         RELEASE = "Release" Nothing(OWNER);
         CANCEL = "Cancel" Nothing(OWNER);
-        DESCRIBE_CLAIM = "Describe" Nothing(OWNER);
+        SET_NOTE = "SetNote" Nothing(OWNER);
         GET = "Get" Resource(Inspect);
         LIST = "List" Prefix(Inspect);
         WATCH = "Watch" Prefix(Inspect);
@@ -59,7 +59,7 @@ rpcs! {
         CLUSTER_STATUS = "Status" AnyRight;
     }
     "leasehold.admin.v1.AdminService": {
-        DESCRIBE = "Describe" Server(Admin);
+        NODE_INFO = "NodeInfo" Server(Admin);
         INIT = "Init" Server(Admin);
         CHANGE_MEMBERS = "ChangeMembers" Server(Admin);
         READDRESS = "Readdress" Server(Admin);

@@ -176,8 +176,8 @@ pub fn event_to_wire(event: &Event) -> pb::Event {
         EventKind::Queued { ttl, .. } => {
             (pb::EventKind::Queued, 0, Some(duration_from_ms(ttl.as_ms())))
         }
-        EventKind::Described { token } => {
-            (pb::EventKind::Described, token.map_or(0, FencingToken::get), None)
+        EventKind::NoteSet { token } => {
+            (pb::EventKind::NoteSet, token.map_or(0, FencingToken::get), None)
         }
         EventKind::Ended { token, why } => {
             let kind = match why {
@@ -187,7 +187,7 @@ pub fn event_to_wire(event: &Event) -> pb::Event {
             (kind, token.map_or(0, FencingToken::get), None)
         }
     };
-    let has_note = matches!(event.kind, EventKind::Granted { .. } | EventKind::Described { .. });
+    let has_note = matches!(event.kind, EventKind::Granted { .. } | EventKind::NoteSet { .. });
     let (lease_kind, slots) = kind_to_wire(event.lease_kind);
     pb::Event {
         revision: event.revision.0,

@@ -139,7 +139,7 @@ impl TryFrom<pb::CancelRequest> for CheckedCancel {
 
 /// A checked request to replace the note of a claim.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CheckedDescribe {
+pub struct CheckedSetNote {
     /// The claim's request id.
     pub request: RequestId,
     /// The new note.
@@ -148,11 +148,11 @@ pub struct CheckedDescribe {
     pub sequence: u64,
 }
 
-impl TryFrom<pb::DescribeRequest> for CheckedDescribe {
+impl TryFrom<pb::SetNoteRequest> for CheckedSetNote {
     type Error = BadField;
 
-    fn try_from(raw: pb::DescribeRequest) -> Result<Self, BadField> {
-        let pb::DescribeRequest { request_id, note, sequence } = raw;
+    fn try_from(raw: pb::SetNoteRequest) -> Result<Self, BadField> {
+        let pb::SetNoteRequest { request_id, note, sequence } = raw;
         Ok(Self { request: RequestId::from_slice(&request_id)?, note: Note::new(&note)?, sequence })
     }
 }

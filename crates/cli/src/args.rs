@@ -11,9 +11,9 @@ use crate::lock::watchdog::{self, WatchdogArgs};
 use crate::output::Format;
 use crate::unanswered::{of_cluster, of_store};
 use crate::verbs::{
-    self, access, acquire, bench, certs, client, cluster, completions, data, demo, describe, dev,
-    elect, force_release, get, health, list, lock, observe, once, release, renew, server, status,
-    store, watch,
+    self, access, acquire, bench, certs, client, cluster, completions, data, demo, dev, elect,
+    force_release, get, health, list, lock, observe, once, release, renew, server, set_note,
+    status, store, watch,
 };
 
 /// Leases with fencing tokens, and a store that refuses writes with stale tokens.
@@ -31,7 +31,7 @@ pub(crate) enum Verb {
     Acquire(verbs::acquire::AcquireArgs),
     Renew(verbs::renew::RenewArgs),
     Release(verbs::release::ReleaseArgs),
-    Describe(verbs::describe::DescribeArgs),
+    SetNote(verbs::set_note::SetNoteArgs),
     ForceRelease(verbs::force_release::ForceReleaseArgs),
     Get(verbs::get::GetArgs),
     List(verbs::list::ListArgs),
@@ -92,7 +92,7 @@ pub(crate) fn run(cli: Cli) -> Result<Exit, Failure> {
         Verb::List(args) => client(log, of_cluster(&common, list::run(&common, &args))),
         Verb::Watch(args) => client(log, of_cluster(&common, watch::run(&common, &args))),
         Verb::Lock(args) => client(log, of_cluster(&common, lock::run(&common, &args))),
-        Verb::Describe(args) => client(log, of_cluster(&common, describe::run(&common, &args))),
+        Verb::SetNote(args) => client(log, of_cluster(&common, set_note::run(&common, &args))),
         Verb::Once(args) => client(log, of_cluster(&common, once::run(&common, &args))),
         Verb::Elect(args) => client(log, of_cluster(&common, elect::run(&common, &args))),
         Verb::Observe(args) => client(log, of_cluster(&common, observe::run(&common, &args))),

@@ -12,7 +12,7 @@ use leasehold_api::Problem;
 use leasehold_api::pb::admin::v1::admin_service_client::AdminServiceClient;
 use leasehold_api::pb::admin::v1::{
     BackupRequest, BackupResponse, ChangeMembersRequest, ChangeMembersResponse, ConfigureRequest,
-    DescribeRequest, DescribeResponse, InitRequest, ListedNode, ReaddressRequest,
+    InitRequest, ListedNode, NodeInfoRequest, NodeInfoResponse, ReaddressRequest,
     TransferLeaderRequest,
 };
 use leasehold_clock::{clocks_differ, first_token_now, time_of_first_token};
@@ -63,7 +63,7 @@ pub(crate) struct Beginning {
 
 impl Beginning {
     /// Fails unless the cluster of this node began as requested.
-    fn check_initialised(&self, address: &str, node: &DescribeResponse) -> Result<(), Failure> {
+    fn check_initialised(&self, address: &str, node: &NodeInfoResponse) -> Result<(), Failure> {
         let closed_for = Duration::from_millis(node.closed_for_ms);
         let differs =
             |(name, value): &(&String, &String)| node.first_settings.get(*name) != Some(*value);
@@ -86,7 +86,7 @@ impl Beginning {
     }
 
     /// The token of the first grant. It follows from the latest of all clocks, and the clocks must agree.
-    fn first_token(&self, nodes: &[(String, DescribeResponse)]) -> Result<u64, Failure> {
+    fn first_token(&self, nodes: &[(String, NodeInfoResponse)]) -> Result<u64, Failure> {
         let after = self.above.saturating_add(1);
         if self.ignores_clock {
             return Ok(after);
@@ -174,8 +174,8 @@ impl Progress {
 pub(crate) type Admin = AdminServiceClient<Channel>;
 
 /// Asks a node to describe itself. Fails if the node denies the call, because a retry cannot help.
-async fn describe(address: &str, patience: Duration) -> Result<Described, Failure> {
-    let ask = async || Ok(Admin::new(dial(address).await?).describe(DescribeRequest {}).await);
+async fn node_info(address: &str, patience: Duration) -> Result<NodeInfoResult, Failure> {
+    let ask = async || Ok(Admin::new(dial(address).await?).node_info(NodeInfoRequest {}).await);
     match timeout(patience, hedged(ask)).await.unwrap_or_else(|_| Err(no_answer(address))) {
         Ok(Ok(answer)) => Ok(Ok(answer.into_inner())),
         Ok(Err(status)) => match Problem::from(&status) {
@@ -190,11 +190,14 @@ async fn describe(address: &str, patience: Duration) -> Result<Described, Failur
 }
 
 /// A node's description, or the reason why there is none.
-type Described = Result<DescribeResponse, String>;
+type NodeInfoResult = Result<NodeInfoResponse, String>;
 
 /// Asks nodes to describe themselves. Fails if two addresses lead to the same node.
-async fn describe_all(addresses: &[String], patience: Duration) -> Result<Vec<Described>, Failure> {
-    let nodes = try_join_all(addresses.iter().map(|address| describe(address, patience))).await?;
+async fn node_infos(
+    addresses: &[String],
+    patience: Duration,
+) -> Result<Vec<NodeInfoResult>, Failure> {
+    let nodes = try_join_all(addresses.iter().map(|address| node_info(address, patience))).await?;
     let mut seen = BTreeMap::new();
     for (address, node) in answering(addresses, &nodes) {
         if let Some(first) = seen.insert(node.node_id, address) {
@@ -207,15 +210,15 @@ async fn describe_all(addresses: &[String], patience: Duration) -> Result<Vec<De
 
 fn answering<'a>(
     addresses: &'a [String],
-    nodes: &'a [Described],
-) -> impl Iterator<Item = (&'a String, &'a DescribeResponse)> {
+    nodes: &'a [NodeInfoResult],
+) -> impl Iterator<Item = (&'a String, &'a NodeInfoResponse)> {
     addresses.iter().zip(nodes).filter_map(|(address, node)| Some((address, node.as_ref().ok()?)))
 }
 
 /// The addresses that do not answer and that `matter`, each with the reason.
 fn silent(
     addresses: &[String],
-    nodes: &[Described],
+    nodes: &[NodeInfoResult],
     matters: impl Fn(&str) -> bool,
 ) -> Option<String> {
     let all = addresses.iter().zip(nodes).filter(|(address, _)| matters(address));
@@ -237,7 +240,7 @@ pub(crate) async fn init(
     loop {
         let mut since = Instant::now();
         let (leader, nodes) =
-            tokio::join!(leader(endpoints, None, patience), describe_all(addresses, patience));
+            tokio::join!(leader(endpoints, None, patience), node_infos(addresses, patience));
         let nodes = nodes?;
         let wait = grace(since.elapsed()).min(patience);
         let living = match leader {
@@ -302,7 +305,7 @@ async fn node_with_majority(endpoints: &[String], patience: Duration) -> Option<
 }
 
 /// Whether a node has no leader, and calls one of `nodes` at an old address.
-fn is_cut_off(report: &NodeReport, nodes: &[Described]) -> bool {
+fn is_cut_off(report: &NodeReport, nodes: &[NodeInfoResult]) -> bool {
     let mut nodes =
         nodes.iter().flatten().filter_map(|one| Some((one.node_id, one.node.as_ref()?)));
     report.leader_id.is_none() && nodes.any(|(id, node)| report.misses(id, &node.peer_address))
@@ -311,16 +314,16 @@ fn is_cut_off(report: &NodeReport, nodes: &[Described]) -> bool {
 /// The state of the nodes that are to form a cluster.
 enum Look<'a> {
     /// Some of them belong to a cluster, among them this one.
-    Initialised { address: &'a str, node: &'a DescribeResponse },
+    Initialised { address: &'a str, node: &'a NodeInfoResponse },
     /// None of those that answer belongs to a cluster. The text names the others.
     Missing(String),
     /// All answer, and none belongs to a cluster.
-    Ready(Vec<(String, DescribeResponse)>),
+    Ready(Vec<(String, NodeInfoResponse)>),
 }
 
-fn look<'a>(addresses: &'a [String], nodes: &'a [Described]) -> Result<Look<'a>, Failure> {
+fn look<'a>(addresses: &'a [String], nodes: &'a [NodeInfoResult]) -> Result<Look<'a>, Failure> {
     let known = || answering(addresses, nodes);
-    let disagree = |what: &str, says: fn(&DescribeResponse) -> &str| {
+    let disagree = |what: &str, says: fn(&NodeInfoResponse) -> &str| {
         let all: BTreeSet<&str> =
             known().map(|(_, node)| says(node)).filter(|said| !said.is_empty()).collect();
         let each = || known().map(|(address, node)| format!("{address}: {:?}", says(node)));
@@ -347,7 +350,7 @@ fn unlisted(
     cluster_id: &str,
     members: &[Member],
     addresses: &[String],
-    nodes: &[Described],
+    nodes: &[NodeInfoResult],
 ) -> Result<Option<String>, Failure> {
     let is_member = |id: u64| members.iter().any(|member| member.node_id == id);
     match answering(addresses, nodes).find(|(_, node)| !is_member(node.node_id)) {
@@ -373,7 +376,7 @@ async fn refuse_emptied_members(
     NodeReport { cluster_id, members, .. }: &NodeReport,
     endpoints: &[String],
     addresses: &[String],
-    nodes: &[Described],
+    nodes: &[NodeInfoResult],
     patience: Duration,
 ) -> Result<(), Failure> {
     let is_member = |id| members.iter().any(|member| member.node_id == id);
@@ -393,7 +396,7 @@ async fn refuse_emptied_members(
 
 /// Asks the nodes to initialise the cluster, in the order of their ids. So two commands at the same time ask the same node.
 async fn start_init(
-    mut nodes: Vec<(String, DescribeResponse)>,
+    mut nodes: Vec<(String, NodeInfoResponse)>,
     beginning: &Beginning,
     patience: Duration,
 ) -> Result<Result<(), Problem>, Failure> {
@@ -476,7 +479,7 @@ impl Committed {
         };
         // The operator may reach a node at another address than the one that it announces.
         let reached = match text.contains(':') && !self.members.iter().any(is_named) {
-            true => describe(text, patience).await?.ok().map(|node| node.node_id),
+            true => node_info(text, patience).await?.ok().map(|node| node.node_id),
             false => None,
         };
         let matches = |node: &&Member| is_named(node) || reached == Some(node.node_id);
@@ -525,7 +528,7 @@ fn at_most_one<'a>(text: &str, members: &[&'a Member]) -> Result<Option<&'a Memb
 #[derive(Default)]
 struct Request {
     /// The new members, each with the address at which it has described itself.
-    add: Vec<(String, DescribeResponse)>,
+    add: Vec<(String, NodeInfoResponse)>,
     remove: Vec<u64>,
 }
 
@@ -533,7 +536,7 @@ impl Request {
     /// Names a new member that no longer answers.
     async fn missing(&self, patience: Duration) -> Option<String> {
         for (address, node) in &self.add {
-            match describe(address, patience).await.unwrap_or_else(|denied| Err(denied.message)) {
+            match node_info(address, patience).await.unwrap_or_else(|denied| Err(denied.message)) {
                 Ok(now) if now.node_id == node.node_id => {}
                 Ok(_) => return Some(format!("another node answers at {address} now")),
                 Err(why) => return Some(format!("waiting for {address} ({why})")),
@@ -689,7 +692,7 @@ fn replaced(
     text: &str,
     members: &[&Member],
     was_removed: bool,
-    (address, new): &(String, DescribeResponse),
+    (address, new): &(String, NodeInfoResponse),
 ) -> Result<Vec<u64>, Failure> {
     // The new node often has the old name. So has a learner that an interrupted command has left.
     let old = || members.iter().copied().filter(|member| member.node_id != new.node_id);
@@ -717,13 +720,13 @@ async fn new_nodes(
     addresses: &[String],
     patience: Duration,
     progress: &mut Progress,
-) -> Result<Vec<(String, DescribeResponse)>, Failure> {
+) -> Result<Vec<(String, NodeInfoResponse)>, Failure> {
     let cluster_id = &list.leader.cluster_id;
     // The id of a cluster is its name and a random number.
     let cluster_name = cluster_id.rsplit_once('-').map_or("", |(name, _)| name);
     loop {
         let since = Instant::now();
-        let nodes = describe_all(addresses, patience).await?;
+        let nodes = node_infos(addresses, patience).await?;
         for (address, node) in answering(addresses, &nodes) {
             if node.cluster_id.is_empty() && node.cluster_name != cluster_name {
                 return Err(Failure::usage(format!(
@@ -759,8 +762,8 @@ pub(crate) async fn readdress(
     let each = timeout(patience, join_all(addresses.iter().map(|name| addresses_of(name)))).await;
     let addresses = &each.map_or_else(|_| addresses.to_vec(), |each| each.concat());
     let (nodes, cluster_id) = loop {
-        let nodes = describe_all(addresses, patience).await?;
-        for (address, DescribeResponse { cluster_id, .. }) in answering(addresses, &nodes) {
+        let nodes = node_infos(addresses, patience).await?;
+        for (address, NodeInfoResponse { cluster_id, .. }) in answering(addresses, &nodes) {
             if cluster_id.is_empty() {
                 return Err(Failure::usage(format!(
                     "{address} belongs to no cluster, because its disk is empty; leave it out, and give it the place of its \
@@ -922,7 +925,7 @@ pub(crate) async fn identity(
     endpoints: &Endpoints<'_>,
     patience: Duration,
 ) -> Result<(String, FencingToken), Failure> {
-    let ask = async |mut admin: Admin| admin.describe(DescribeRequest {}).await;
+    let ask = async |mut admin: Admin| admin.node_info(NodeInfoRequest {}).await;
     let leader = ask_leader(endpoints, patience, ask).await?;
     Ok((leader.cluster_id, FencingToken::from_wire(leader.first_token)?))
 }
@@ -992,7 +995,7 @@ mod beginning_tests {
     fn the_first_token_follows_the_latest_clock_and_is_above_the_earlier_cluster() {
         let now = first_token_now().expect("the clock is right");
         let first_token = |above, clocks: [u64; 3]| {
-            let node = |first_token_now| DescribeResponse { first_token_now, ..Default::default() };
+            let node = |first_token_now| NodeInfoResponse { first_token_now, ..Default::default() };
             let nodes = clocks.map(|clock| ("node".to_owned(), node(clock)));
             let beginning = Beginning { above, ..Beginning::default() };
             beginning.first_token(&nodes).map_err(|failure| failure.message)
@@ -1013,12 +1016,12 @@ mod beginning_tests {
     #[test]
     fn an_initialisation_counts_as_done_only_if_the_cluster_began_as_requested() {
         let settings = || [("a", "1"), ("b", "2")].map(|(key, value)| (key.into(), value.into()));
-        let node = DescribeResponse {
+        let node = NodeInfoResponse {
             cluster_id: "new".to_owned(),
             first_token: 100,
             closed_for_ms: 5_000,
             first_settings: settings().into(),
-            ..DescribeResponse::default()
+            ..NodeInfoResponse::default()
         };
         let is_done = |change: fn(&mut Beginning)| {
             let mut beginning = Beginning {

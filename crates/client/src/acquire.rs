@@ -95,7 +95,7 @@ impl<T> AcquireBuilder<T> {
     }
 
     /// A text for other clients, such as this holder's address: one line of at most 1,024 bytes.
-    /// [`LeaseGuard::describe`] replaces it.
+    /// [`LeaseGuard::set_note`] replaces it.
     pub fn note(mut self, note: &str) -> Self {
         note.clone_into(&mut self.note);
         self

@@ -164,7 +164,7 @@ impl Observer {
                 _ if resource.as_str() != self.name => {}
                 _ if lease_kind != LeaseKind::Exclusive => {}
                 WatchEventKind::Granted { token, .. }
-                | WatchEventKind::Described { token: Some(token) } => {
+                | WatchEventKind::NoteSet { token: Some(token) } => {
                     return Ok(Some(Leader { token, holder, note }));
                 }
                 WatchEventKind::Released { token: Some(_) }

@@ -30,7 +30,7 @@ pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(200);
 pub struct LeaseGuard {
     lease: Arc<HeldLease>,
     client: Client,
-    /// Number of calls of [`Self::describe`].
+    /// Number of calls of [`Self::set_note`].
     notes: AtomicU64,
 }
 
@@ -132,9 +132,9 @@ impl LeaseGuard {
     ///
     /// # Errors
     /// [`RequestError`]. If the lease has ended, the refusal says so.
-    pub async fn describe(&self, note: &str) -> Result<(), RequestError> {
+    pub async fn set_note(&self, note: &str) -> Result<(), RequestError> {
         let sequence = self.notes.fetch_add(1, Ordering::Relaxed) + 1;
-        self.client.describe_numbered(self.lease.request, note, sequence).await
+        self.client.set_note_numbered(self.lease.request, note, sequence).await
     }
 
     /// The fencing token: send it with every write to the protected storage.

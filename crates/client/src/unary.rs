@@ -178,25 +178,25 @@ impl Client {
     }
 
     /// Replaces the note of a claim. A delayed copy of this request can replace a later note.
-    /// [`LeaseGuard::describe`](crate::LeaseGuard::describe) prevents that.
+    /// [`LeaseGuard::set_note`](crate::LeaseGuard::set_note) prevents that.
     ///
     /// # Errors
     /// [`Refusal::Ended`] if the claim has ended, or another [`RequestError`].
-    pub async fn describe(&self, request: RequestId, note: &str) -> Result<(), RequestError> {
-        self.describe_numbered(request, note, 0).await
+    pub async fn set_note(&self, request: RequestId, note: &str) -> Result<(), RequestError> {
+        self.set_note_numbered(request, note, 0).await
     }
 
-    pub(crate) async fn describe_numbered(
+    pub(crate) async fn set_note_numbered(
         &self,
         request: RequestId,
         note: &str,
         sequence: u64,
     ) -> Result<(), RequestError> {
         let (request_id, note) = (request.as_bytes().to_vec().into(), Note::new(note)?.to_string());
-        let request = pb::DescribeRequest { request_id, note, sequence };
+        let request = pb::SetNoteRequest { request_id, note, sequence };
         let call = self.ask(Purpose::Claim, |mut client| {
             let request = request.clone();
-            async move { client.describe(request).await }
+            async move { client.set_note(request).await }
         });
         call.await?;
         Ok(())

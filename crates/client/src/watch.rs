@@ -40,7 +40,7 @@ pub struct WatchEvent {
     pub lease_kind: LeaseKind,
     /// The number of the slot, if the claim holds or held one.
     pub slot: Option<u32>,
-    /// The note, if the claim was granted or described.
+    /// The note, if the claim was granted or its note was set.
     pub note: Note,
 }
 
@@ -60,7 +60,7 @@ pub enum WatchEventKind {
         ttl: Duration,
     },
     /// The claim has another note.
-    Described {
+    NoteSet {
         /// The fencing token, if the claim is a lease.
         token: Option<FencingToken>,
     },
@@ -272,7 +272,7 @@ fn event(raw: pb::Event) -> Result<WatchEvent, BadField> {
             WatchEventKind::Granted { token, ttl: ttl()? }
         }
         pb::EventKind::Queued => WatchEventKind::Queued { ttl: ttl()? },
-        pb::EventKind::Described => WatchEventKind::Described { token },
+        pb::EventKind::NoteSet => WatchEventKind::NoteSet { token },
         pb::EventKind::Released => WatchEventKind::Released { token },
         pb::EventKind::Expired => WatchEventKind::Expired { token },
         pb::EventKind::Unspecified => {

@@ -103,8 +103,8 @@ pub(crate) fn node_message(response: pb::SessionResponse) -> Result<NodeMessage,
         }
         Message::Released(raw) => Reply::Released { was_held: raw.was_held },
         Message::Cancelled(raw) => Reply::Cancelled { was_live: raw.was_live },
-        Message::Described(_) => {
-            return Err(BadField::new("message", "described", "an answer to a request"));
+        Message::NoteSet(_) => {
+            return Err(BadField::new("message", "note_set", "an answer to a request"));
         }
         Message::Failed(raw) => {
             let failure = Failure::from(raw);

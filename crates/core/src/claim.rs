@@ -34,7 +34,7 @@ pub(crate) struct Extra {
     pub(crate) terms: Terms,
     /// The number of the slot that the claim holds.
     pub(crate) slot: Option<u32>,
-    /// The largest sequence of the claim's `Describe` commands.
+    /// The largest sequence of the claim's `SetNote` commands.
     pub(crate) note_sequence: u64,
 }
 

@@ -234,7 +234,7 @@ impl Claims {
         }
     }
 
-    pub(crate) fn describe(&mut self, handle: Handle, note: Note, sequence: u64) {
+    pub(crate) fn set_note(&mut self, handle: Handle, note: Note, sequence: u64) {
         let claim = self.slab.get_mut(handle);
         let (caller, before) = (claim.caller, claim.note_bytes());
         let (terms, slot) = (Terms { note, ..claim.terms() }, claim.slot());

@@ -53,7 +53,7 @@ pub enum Command {
         work_stopped: bool,
     },
     /// Replaces the note of a claim.
-    Describe {
+    SetNote {
         /// The claim's request id.
         request: RequestId,
         /// The new note. An empty one removes the old one.
@@ -72,7 +72,7 @@ impl Command {
     /// The oldest version of the data that can contain this command.
     pub fn version(&self) -> DataVersion {
         match self {
-            Self::Describe { .. } | Self::ReleaseRest { .. } => DataVersion::KINDS,
+            Self::SetNote { .. } | Self::ReleaseRest { .. } => DataVersion::KINDS,
             Self::Acquire(acquire) if !acquire.terms.are_plain() => DataVersion::KINDS,
             _ => DataVersion::OLDEST,
         }
@@ -107,7 +107,7 @@ impl Outcome {
 /// The answer to one command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// To `Acquire` and `Describe`: the current state of the claim, which may wait or be held.
+    /// To `Acquire` and `SetNote`: the current state of the claim, which may wait or be held.
     Claim(ClaimAnswer),
     /// To `Renew`: one item for each token, then one for each request id.
     Renewed(Vec<Result<ClaimAnswer, Refusal>>),

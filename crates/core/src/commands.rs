@@ -416,8 +416,8 @@ impl LeaseState {
         }
     }
 
-    /// Replaces the note of a claim, unless a later `Describe` has overtaken this one.
-    pub(crate) fn describe(
+    /// Replaces the note of a claim, unless a later `SetNote` has overtaken this one.
+    pub(crate) fn set_note(
         &mut self,
         request: &RequestId,
         note: &Note,
@@ -431,10 +431,10 @@ impl LeaseState {
         }
         let (is_new, token) = (claim.note() != *note, claim.token());
         self.refuse_beyond_notes_max(claim.caller, note, claim.note_bytes())?;
-        self.claims.describe(handle, note.clone(), sequence);
+        self.claims.set_note(handle, note.clone(), sequence);
         if is_new {
             // As for a claim that joins the queue, this is the command's direct effect.
-            let (revision, kind) = (self.counters.revision, EventKind::Described { token });
+            let (revision, kind) = (self.counters.revision, EventKind::NoteSet { token });
             events.push(self.event(revision, self.claims.get(handle), kind));
         }
         Ok(Answer::Claim(self.answer(handle)))

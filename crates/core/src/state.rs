@@ -183,7 +183,7 @@ impl LeaseState {
         }
         let named = match command {
             Command::Acquire(acquire) => self.claims.with_request(&acquire.request),
-            Command::Cancel { request, .. } | Command::Describe { request, .. } => {
+            Command::Cancel { request, .. } | Command::SetNote { request, .. } => {
                 self.claims.with_request(request)
             }
             Command::Release { token, .. } | Command::ReleaseRest { token, .. } => {
@@ -231,8 +231,8 @@ impl LeaseState {
             Command::Cancel { request, caller, work_stopped } => {
                 Ok(self.cancel(request, *caller, *work_stopped, events))
             }
-            Command::Describe { request, note, sequence } => {
-                self.describe(request, note, *sequence, events)
+            Command::SetNote { request, note, sequence } => {
+                self.set_note(request, note, *sequence, events)
             }
             Command::Configure(change) => Ok(self.configure(change)),
             Command::Pulse => Ok(Answer::Pulsed),

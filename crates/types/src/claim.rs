@@ -130,7 +130,7 @@ pub enum EventKind {
         ttl: LeaseTtl,
     },
     /// The claim has another note.
-    Described {
+    NoteSet {
         /// Its token, if it is a lease.
         token: Option<FencingToken>,
     },

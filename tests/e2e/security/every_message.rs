@@ -80,21 +80,21 @@ fn table(leases: &Leases) -> Vec<Row> {
         |token| Command::Renew(pb::RenewRequest { tokens: vec![token], request_ids: vec![] });
     let release = pb::ReleaseRequest { resource: resource.clone(), token, work_stopped: false };
     let cancel = pb::CancelRequest { request_id: wire::request_id(), work_stopped: false };
-    let describe = pb::DescribeRequest { request_id: wire::request_id(), ..Default::default() };
+    let set_note = pb::SetNoteRequest { request_id: wire::request_id(), ..Default::default() };
     for (command, needs) in [
         (Command::Acquire(acquire(&resource, "held by ann", TTL)), Rights(&["hold"], "t/owned")),
         (renew(public.token), Nothing),
         (renew(token), Impossible),
         (Command::Release(release), Impossible),
         (Command::Cancel(cancel), Nothing),
-        (Command::Describe(describe), Nothing),
+        (Command::SetNote(set_note), Nothing),
     ] {
         let (method, message) = match &command {
             Command::Acquire(it) => ("Acquire", it.encode_to_vec()),
             Command::Renew(it) => ("Renew", it.encode_to_vec()),
             Command::Release(it) => ("Release", it.encode_to_vec()),
             Command::Cancel(it) => ("Cancel", it.encode_to_vec()),
-            Command::Describe(it) => ("Describe", it.encode_to_vec()),
+            Command::SetNote(it) => ("SetNote", it.encode_to_vec()),
         };
         row(LEASES, method, message, needs);
         let on_stream = pb::SessionRequest { attempt: ATTEMPT, command: Some(command) };
@@ -161,7 +161,7 @@ fn table(leases: &Leases) -> Vec<Row> {
     row(operators, "Ping", Vec::new(), AnyRight);
     let transfer = admin::TransferLeaderRequest { to_node_id: u64::MAX };
     row(operators, "TransferLeader", transfer.encode_to_vec(), Admin);
-    for method in ["Describe", "Init", "ChangeMembers", "Readdress", "Configure", "Backup"] {
+    for method in ["NodeInfo", "Init", "ChangeMembers", "Readdress", "Configure", "Backup"] {
         row(operators, method, Vec::new(), Admin);
     }
     for method in ["Backup", "Adopt", "ResetMark"] {
@@ -369,7 +369,7 @@ async fn each_message_needs_its_right_and_no_answer_has_a_secret() {
         // An event for all watches.
         let note = if round == 0 { "early" } else { LATE_NOTE }.to_owned();
         let request_id = leases.public.request_id.clone();
-        anonymous.describe(pb::DescribeRequest { request_id, note, sequence: 0 }).await.unwrap();
+        anonymous.set_note(pb::SetNoteRequest { request_id, note, sequence: 0 }).await.unwrap();
         for visitor in &mut visitors {
             let who = format!("{:?} on {:?} in round {round}", visitor.may, visitor.resources);
             for (needs, goes_on) in soon("the watches", visitor.watches_go_on()).await {

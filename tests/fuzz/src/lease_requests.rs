@@ -7,7 +7,7 @@ use std::fmt::Debug;
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::session_request::Command as Wire;
 use leasehold_api::{
-    CheckedCancel, CheckedDescribe, CheckedList, CheckedRelease, CheckedWatch, RENEW_ITEMS_MAX,
+    CheckedCancel, CheckedList, CheckedRelease, CheckedSetNote, CheckedWatch, RENEW_ITEMS_MAX,
     acquire_from_wire, renew_from_wire,
 };
 use leasehold_client::fuzz::Command;
@@ -30,7 +30,7 @@ pub fn check(bytes: &[u8]) {
         4 => read(body, get),
         5 => read(body, list),
         6 => read(body, watch),
-        _ => read(body, describe),
+        _ => read(body, set_note),
     }
 }
 
@@ -138,10 +138,10 @@ fn cancel(raw: pb::CancelRequest) {
     assert_eq!(checked.request.as_bytes()[..], raw.request_id[..]);
 }
 
-fn describe(raw: pb::DescribeRequest) {
+fn set_note(raw: pb::SetNoteRequest) {
     let wrong =
         wrong([("request_id", raw.request_id.len() == 16), ("note", is_text(&raw.note, 0, 1_024))]);
-    let Some(checked) = judge(CheckedDescribe::try_from(raw.clone()), &wrong) else { return };
+    let Some(checked) = judge(CheckedSetNote::try_from(raw.clone()), &wrong) else { return };
     assert_eq!((checked.note.as_str(), checked.sequence), (&*raw.note, raw.sequence));
 }
 

@@ -41,7 +41,7 @@ fn asked(raw: pb::SessionRequest) {
             })
         }
         // The client sends notes in single calls.
-        Some(Wire::Describe(_)) | None => return,
+        Some(Wire::SetNote(_)) | None => return,
     };
     let Ok(command) = command else { return };
     let sent = request(raw.attempt, command.clone());

@@ -126,7 +126,7 @@ fn sign<'a>(
             let sign = match event.event {
                 EventKind::Granted => Sign::Granted,
                 EventKind::Released | EventKind::Expired => Sign::Ended,
-                EventKind::Queued | EventKind::Described => return None,
+                EventKind::Queued | EventKind::NoteSet => return None,
             };
             Some((&event.resource, event.token?, event.revision, sign))
         }

@@ -72,10 +72,10 @@ fn contradiction(record: &Record) -> Option<&'static str> {
         }
         Record::Renew(call) => standing(&call.outcome),
         Record::Event(event) => {
-            use super::record::EventKind::{Described, Granted, Queued};
+            use super::record::EventKind::{Granted, NoteSet, Queued};
             match (event.event, event.token) {
                 (Granted, None) => Some("a granted event needs token"),
-                (Described, Some(_)) => Some("a described event has no token"),
+                (NoteSet, Some(_)) => Some("a note_set event has no token"),
                 (Queued, Some(_)) => Some("a queued event has no token"),
                 _ => None,
             }

@@ -77,7 +77,7 @@ fn replay<'a>(
         let times = evidence.asked.get(request).zip(queue.front());
         let came_later = knows_all || times.is_some_and(|(asked, first)| asked.0 > first.2);
         match event.event {
-            EventKind::Described => continue,
+            EventKind::NoteSet => continue,
             EventKind::Queued => {
                 queue.push_back((request, line, event.received_ns));
                 continue;

@@ -74,7 +74,7 @@ impl History {
     fn judge(&mut self, world: &mut World, event: &Event) {
         let request = event.request.as_bytes()[0];
         match event.kind {
-            EventKind::Described { .. } => {}
+            EventKind::NoteSet { .. } => {}
             EventKind::Queued { .. } => self.queue.push(request),
             EventKind::Granted { token, deadline, .. } => {
                 self.judge_grant(world, request, token.get(), deadline.0);

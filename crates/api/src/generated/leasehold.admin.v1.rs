@@ -39,9 +39,9 @@ pub struct Node {
     pub peer_address: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct DescribeRequest {}
+pub struct NodeInfoRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct DescribeResponse {
+pub struct NodeInfoResponse {
     /// The cluster that the node belongs to. Empty if it belongs to none.
     #[prost(string, tag = "1")]
     pub cluster_id: ::prost::alloc::string::String,
@@ -322,11 +322,11 @@ pub mod admin_service_client {
             self
         }
         /// Describes this node, so that it can become a member of a cluster.
-        pub async fn describe(
+        pub async fn node_info(
             &mut self,
-            request: impl tonic::IntoRequest<super::DescribeRequest>,
+            request: impl tonic::IntoRequest<super::NodeInfoRequest>,
         ) -> std::result::Result<
-            tonic::Response<super::DescribeResponse>,
+            tonic::Response<super::NodeInfoResponse>,
             tonic::Status,
         > {
             self.inner
@@ -339,11 +339,11 @@ pub mod admin_service_client {
                 })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static(
-                "/leasehold.admin.v1.AdminService/Describe",
+                "/leasehold.admin.v1.AdminService/NodeInfo",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("leasehold.admin.v1.AdminService", "Describe"));
+                .insert(GrpcMethod::new("leasehold.admin.v1.AdminService", "NodeInfo"));
             self.inner.unary(req, path, codec).await
         }
         /// Initialises a cluster. This node must be one of the members, and all of them must be up and belong to no cluster.
@@ -564,11 +564,11 @@ pub mod admin_service_server {
     #[async_trait]
     pub trait AdminService: std::marker::Send + std::marker::Sync + 'static {
         /// Describes this node, so that it can become a member of a cluster.
-        async fn describe(
+        async fn node_info(
             &self,
-            request: tonic::Request<super::DescribeRequest>,
+            request: tonic::Request<super::NodeInfoRequest>,
         ) -> std::result::Result<
-            tonic::Response<super::DescribeResponse>,
+            tonic::Response<super::NodeInfoResponse>,
             tonic::Status,
         >;
         /// Initialises a cluster. This node must be one of the members, and all of them must be up and belong to no cluster.
@@ -708,25 +708,25 @@ pub mod admin_service_server {
         }
         fn call(&mut self, req: http::Request<B>) -> Self::Future {
             match req.uri().path() {
-                "/leasehold.admin.v1.AdminService/Describe" => {
+                "/leasehold.admin.v1.AdminService/NodeInfo" => {
                     #[allow(non_camel_case_types)]
-                    struct DescribeSvc<T: AdminService>(pub Arc<T>);
+                    struct NodeInfoSvc<T: AdminService>(pub Arc<T>);
                     impl<
                         T: AdminService,
-                    > tonic::server::UnaryService<super::DescribeRequest>
-                    for DescribeSvc<T> {
-                        type Response = super::DescribeResponse;
+                    > tonic::server::UnaryService<super::NodeInfoRequest>
+                    for NodeInfoSvc<T> {
+                        type Response = super::NodeInfoResponse;
                         type Future = BoxFuture<
                             tonic::Response<Self::Response>,
                             tonic::Status,
                         >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<super::DescribeRequest>,
+                            request: tonic::Request<super::NodeInfoRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as AdminService>::describe(&inner, request).await
+                                <T as AdminService>::node_info(&inner, request).await
                             };
                             Box::pin(fut)
                         }
@@ -737,7 +737,7 @@ pub mod admin_service_server {
                     let max_encoding_message_size = self.max_encoding_message_size;
                     let inner = self.inner.clone();
                     let fut = async move {
-                        let method = DescribeSvc(inner);
+                        let method = NodeInfoSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

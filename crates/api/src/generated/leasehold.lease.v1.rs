@@ -678,7 +678,7 @@ pub struct CancelResponse {
     pub revision: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct DescribeRequest {
+pub struct SetNoteRequest {
     /// The claim's request id: exactly 16 bytes.
     #[prost(bytes = "bytes", tag = "1")]
     pub request_id: ::prost::bytes::Bytes,
@@ -691,7 +691,7 @@ pub struct DescribeRequest {
     pub sequence: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct DescribeResponse {
+pub struct SetNoteResponse {
     /// The revision just after this request.
     #[prost(uint64, tag = "1")]
     pub revision: u64,
@@ -843,7 +843,7 @@ pub struct Event {
     /// The number of the slot, as in Lease. Absent if the claim has not been granted.
     #[prost(uint32, optional, tag = "10")]
     pub slot: ::core::option::Option<u32>,
-    /// The holder's text for other clients. Only for GRANTED and DESCRIBED.
+    /// The holder's text for other clients. Only for GRANTED and NOTE_SET.
     #[prost(string, tag = "11")]
     pub note: ::prost::alloc::string::String,
     /// For a slot: how many there are.
@@ -879,7 +879,7 @@ pub mod session_request {
         Cancel(super::CancelRequest),
         /// Like the unary call.
         #[prost(message, tag = "6")]
-        Describe(super::DescribeRequest),
+        SetNote(super::SetNoteRequest),
     }
 }
 /// One message from the node on a Session stream.
@@ -920,9 +920,9 @@ pub mod session_response {
         /// claim before you act on it.
         #[prost(message, tag = "8")]
         Pushed(super::Event),
-        /// Answers `describe`.
+        /// Answers `set_note`.
         #[prost(message, tag = "9")]
-        Described(super::DescribeResponse),
+        NoteSet(super::SetNoteResponse),
     }
 }
 /// The answer to an `acquire` on a Session stream.
@@ -1015,7 +1015,7 @@ pub enum EventKind {
     /// The claim was not renewed in time, or not granted within `wait`.
     Expired = 4,
     /// The claim has another note.
-    Described = 5,
+    NoteSet = 5,
 }
 impl EventKind {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1029,7 +1029,7 @@ impl EventKind {
             Self::Queued => "EVENT_KIND_QUEUED",
             Self::Released => "EVENT_KIND_RELEASED",
             Self::Expired => "EVENT_KIND_EXPIRED",
-            Self::Described => "EVENT_KIND_DESCRIBED",
+            Self::NoteSet => "EVENT_KIND_NOTE_SET",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1040,7 +1040,7 @@ impl EventKind {
             "EVENT_KIND_QUEUED" => Some(Self::Queued),
             "EVENT_KIND_RELEASED" => Some(Self::Released),
             "EVENT_KIND_EXPIRED" => Some(Self::Expired),
-            "EVENT_KIND_DESCRIBED" => Some(Self::Described),
+            "EVENT_KIND_NOTE_SET" => Some(Self::NoteSet),
             _ => None,
         }
     }
@@ -1249,11 +1249,11 @@ pub mod lease_service_client {
             self.inner.unary(req, path, codec).await
         }
         /// Replaces the note of a claim. Errors: ENDED, TOO_MANY_NOTES.
-        pub async fn describe(
+        pub async fn set_note(
             &mut self,
-            request: impl tonic::IntoRequest<super::DescribeRequest>,
+            request: impl tonic::IntoRequest<super::SetNoteRequest>,
         ) -> std::result::Result<
-            tonic::Response<super::DescribeResponse>,
+            tonic::Response<super::SetNoteResponse>,
             tonic::Status,
         > {
             self.inner
@@ -1266,11 +1266,11 @@ pub mod lease_service_client {
                 })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static(
-                "/leasehold.lease.v1.LeaseService/Describe",
+                "/leasehold.lease.v1.LeaseService/SetNote",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("leasehold.lease.v1.LeaseService", "Describe"));
+                .insert(GrpcMethod::new("leasehold.lease.v1.LeaseService", "SetNote"));
             self.inner.unary(req, path, codec).await
         }
         /// Reads one resource with its holders and its queue, linearizably. A free resource is no error: the answer has no
@@ -1428,13 +1428,10 @@ pub mod lease_service_server {
             request: tonic::Request<super::CancelRequest>,
         ) -> std::result::Result<tonic::Response<super::CancelResponse>, tonic::Status>;
         /// Replaces the note of a claim. Errors: ENDED, TOO_MANY_NOTES.
-        async fn describe(
+        async fn set_note(
             &self,
-            request: tonic::Request<super::DescribeRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DescribeResponse>,
-            tonic::Status,
-        >;
+            request: tonic::Request<super::SetNoteRequest>,
+        ) -> std::result::Result<tonic::Response<super::SetNoteResponse>, tonic::Status>;
         /// Reads one resource with its holders and its queue, linearizably. A free resource is no error: the answer has no
         /// `lease`.
         async fn get(
@@ -1732,25 +1729,25 @@ pub mod lease_service_server {
                     };
                     Box::pin(fut)
                 }
-                "/leasehold.lease.v1.LeaseService/Describe" => {
+                "/leasehold.lease.v1.LeaseService/SetNote" => {
                     #[allow(non_camel_case_types)]
-                    struct DescribeSvc<T: LeaseService>(pub Arc<T>);
+                    struct SetNoteSvc<T: LeaseService>(pub Arc<T>);
                     impl<
                         T: LeaseService,
-                    > tonic::server::UnaryService<super::DescribeRequest>
-                    for DescribeSvc<T> {
-                        type Response = super::DescribeResponse;
+                    > tonic::server::UnaryService<super::SetNoteRequest>
+                    for SetNoteSvc<T> {
+                        type Response = super::SetNoteResponse;
                         type Future = BoxFuture<
                             tonic::Response<Self::Response>,
                             tonic::Status,
                         >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<super::DescribeRequest>,
+                            request: tonic::Request<super::SetNoteRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as LeaseService>::describe(&inner, request).await
+                                <T as LeaseService>::set_note(&inner, request).await
                             };
                             Box::pin(fut)
                         }
@@ -1761,7 +1758,7 @@ pub mod lease_service_server {
                     let max_encoding_message_size = self.max_encoding_message_size;
                     let inner = self.inner.clone();
                     let fut = async move {
-                        let method = DescribeSvc(inner);
+                        let method = SetNoteSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -183,7 +183,7 @@ impl State {
             EventKind::Granted => Ok(event.token),
             EventKind::Expired => Err(Failed("WAIT_OVER")),
             EventKind::Released => Err(Failed("ENDED")),
-            EventKind::Queued | EventKind::Described | EventKind::Unspecified => return,
+            EventKind::Queued | EventKind::NoteSet | EventKind::Unspecified => return,
         };
         self.decided(&event.request_id, outcome);
     }

@@ -1,4 +1,4 @@
-//! Names an existing lease for `renew`, `release` and `describe`: by its token, or by its request id.
+//! Names an existing lease for `renew`, `release` and `set-note`: by its token, or by its request id.
 
 use leasehold_client::Client;
 use leasehold_types::{ClaimAnswer, FencingToken, Refusal, RequestId};

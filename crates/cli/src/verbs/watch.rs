@@ -14,7 +14,7 @@ use crate::supervise::signals;
 
 /// Print events of leases and waiting claims until stopped
 ///
-/// The events are granted, queued, described, released and expired. Each is printed exactly once, even if connections
+/// The events are granted, queued, note_set, released and expired. Each is printed exactly once, even if connections
 /// break or the leader changes. After a restart of this command, continue with --after and the last
 /// revision that it printed.
 ///
@@ -55,7 +55,7 @@ impl From<WatchEvent> for EventLine {
         let (event, token, ttl) = match happened.kind {
             WatchEventKind::Granted { token, ttl } => ("granted", Some(token), Some(ttl)),
             WatchEventKind::Queued { ttl } => ("queued", None, Some(ttl)),
-            WatchEventKind::Described { token } => ("described", token, None),
+            WatchEventKind::NoteSet { token } => ("note_set", token, None),
             WatchEventKind::Released { token } => ("released", token, None),
             WatchEventKind::Expired { token } => ("expired", token, None),
         };

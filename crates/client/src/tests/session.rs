@@ -144,7 +144,7 @@ async fn the_options_of_a_campaign_reach_the_cluster_and_its_notes_are_numbered(
         ("exclusive", "a", 7)
     );
     for note in ["b", "c"] {
-        within(leader.describe(note)).await.unwrap();
+        within(leader.set_note(note)).await.unwrap();
     }
     assert_eq!(cluster.notes(), [("b".into(), 1), ("c".into(), 2)]);
     within(leader.resign()).await.unwrap();

@@ -116,7 +116,7 @@ async fn an_event_says_what_happened_to_whom() {
 
 #[tokio::test]
 async fn an_observer_reports_each_change_of_the_exclusive_lease_and_nothing_else() {
-    use pb::EventKind::{Described, Expired, Granted, Queued, Released};
+    use pb::EventKind::{Expired, Granted, NoteSet, Queued, Released};
     use pb::LeaseKind::{Exclusive, Shared, Slot};
     let mut script = vec![
         (Granted, "r", Shared, 1, "a reader"),
@@ -125,9 +125,9 @@ async fn an_observer_reports_each_change_of_the_exclusive_lease_and_nothing_else
         (Granted, "r", Exclusive, 4, "a"),
     ];
     // These are the events of candidates that wait.
-    script.extend([Queued, Described, Released, Expired].map(|kind| (kind, "r", Exclusive, 0, "")));
+    script.extend([Queued, NoteSet, Released, Expired].map(|kind| (kind, "r", Exclusive, 0, "")));
     script.extend(
-        [(Described, 4, "b"), (Expired, 4, ""), (Granted, 5, "b"), (Released, 5, "")]
+        [(NoteSet, 4, "b"), (Expired, 4, ""), (Granted, 5, "b"), (Released, 5, "")]
             .map(|(kind, token, note)| (kind, "r", Exclusive, token, note)),
     );
     let events =

@@ -80,7 +80,7 @@ mod kind {
     pub(super) const CANCEL: u8 = 4;
     pub(super) const PULSE: u8 = 5;
     pub(super) const CONFIGURE: u8 = 6;
-    pub(super) const DESCRIBE: u8 = 7;
+    pub(super) const SET_NOTE: u8 = 7;
     pub(super) const RELEASE_REST: u8 = 8;
 }
 
@@ -110,8 +110,8 @@ impl Field for Command {
                 writer.field(caller);
                 writer.newer_flag(*work_stopped);
             }
-            Self::Describe { request, note, sequence } => {
-                writer.byte(kind::DESCRIBE);
+            Self::SetNote { request, note, sequence } => {
+                writer.byte(kind::SET_NOTE);
                 writer.field(request);
                 writer.field(note);
                 writer.number(*sequence);
@@ -151,7 +151,7 @@ impl Field for Command {
                 caller: reader.field()?,
                 work_stopped: reader.newer_flag("work_stopped")?,
             },
-            kind::DESCRIBE if reader.version >= DataVersion::KINDS => Self::Describe {
+            kind::SET_NOTE if reader.version >= DataVersion::KINDS => Self::SetNote {
                 request: reader.field()?,
                 note: reader.field()?,
                 sequence: reader.number("sequence")?,

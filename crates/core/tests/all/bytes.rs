@@ -48,7 +48,7 @@ fn one_of_each_kind() -> Batch {
         acquire("ann"),
         release("lock", 7),
         Command::Cancel { request, caller, work_stopped: true },
-        Command::Describe { request, note: note("hi"), sequence: 9 },
+        Command::SetNote { request, note: note("hi"), sequence: 9 },
         rest_of(&stopped(force("lock", 7)), Revision(300)),
     ];
     Batch { version: DataVersion::KINDS, at: LeaseTime(300), commands }
@@ -113,7 +113,7 @@ fn every_first_byte_of_a_command_is_a_kind_or_refused() {
         .collect();
     assert!(known.iter().copied().eq(1..=8));
     let unknown = (0..=u8::MAX).filter(|byte| !known.contains(byte));
-    // The old format has neither Describe nor ReleaseRest.
+    // The old format has neither SetNote nor ReleaseRest.
     for (format, byte) in unknown.map(|byte| (4, byte)).chain([(3, 7), (3, 8)]) {
         let refused = decode_commands(&[2, format, 1, byte]).expect_err("no such kind");
         assert_eq!(refused, DecodeError::BadValue { what: "command", got: byte.to_string() });

@@ -12,7 +12,7 @@ use leasehold_types::{LeaseKind, LeaseTime, WaitLimit};
 
 use crate::support::history::History;
 use crate::support::tell::{
-    PULSE, by, cancel, closing, describe_numbered, force, noting, of, renew, request_of, rest_of,
+    PULSE, by, cancel, closing, force, noting, of, renew, request_of, rest_of, set_note_numbered,
     settings, slot_of, stopped, ttl,
 };
 
@@ -60,7 +60,7 @@ fn follow_up(step: u64, claims: u64) -> Command {
     let command = match draw(step, 9, 8) {
         0 | 1 => claim(number),
         2 | 3 => renew(&[], &[&name]),
-        4 => describe_numbered(&name, &format!("step {step}"), draw(step, 10, 4)),
+        4 => set_note_numbered(&name, &format!("step {step}"), draw(step, 10, 4)),
         5 => cancel(&name),
         6 => stopped(cancel(&name)),
         _ => cancel(&format!("unknown{step}")),

@@ -25,7 +25,7 @@ enum Action {
     Renew { tokens: Vec<Pick>, requests: Vec<Pick>, caller: u64 },
     Release { which: Pick, elsewhere: bool, caller: Option<u64>, work_stopped: bool },
     Cancel { which: Pick, caller: u64, work_stopped: bool },
-    Describe { which: Pick, note: u8, sequence: u64 },
+    SetNote { which: Pick, note: u8, sequence: u64 },
     CancelStranger { caller: u64 },
     Configure { which: u8, value: u64, is_old: bool },
     Pulse,
@@ -108,7 +108,7 @@ fn action() -> impl Strategy<Value = Action> {
             |(which, caller, work_stopped)| Action::Cancel { which, caller, work_stopped }
         ),
         1 => (pick(), 0..3_u8, 0..4_u64)
-            .prop_map(|(which, note, sequence)| Action::Describe { which, note, sequence }),
+            .prop_map(|(which, note, sequence)| Action::SetNote { which, note, sequence }),
         1 => caller().prop_map(|caller| Action::CancelStranger { caller }),
         1 => (0..10_u8, 1..50_u64, prop::bool::weighted(0.2))
             .prop_map(|(which, value, is_old)| Action::Configure { which, value, is_old }),
@@ -346,7 +346,7 @@ impl Story {
                 let (caller, work_stopped) = (caller_of(*caller), *work_stopped);
                 Command::Cancel { request: self.request(which), caller, work_stopped }
             }
-            Action::Describe { which, note: number, sequence } => Command::Describe {
+            Action::SetNote { which, note: number, sequence } => Command::SetNote {
                 request: self.request(which),
                 note: note(*number),
                 sequence: *sequence,

@@ -4,7 +4,7 @@
 //!
 //! * **Does the caller know the cluster's secret?** Without it, a caller learns nothing, and nothing that it sends is
 //!   stored. A node that belongs to no cluster yet does not know the secret. It accepts a caller that knows the id of its
-//!   disk ([`Gatekeeper::admit`]). The node tells this id only at its port for clients, in `AdminService.Describe`.
+//!   disk ([`Gatekeeper::admit`]). The node tells this id only at its port for clients, in `AdminService.NodeInfo`.
 //! * **Is its disk an old copy of itself?** Such a node may have lost votes and log entries. It must not vote, and its
 //!   log must not count towards a majority. So every call and every answer names the sender's run (one execution of the
 //!   process) and incarnation (how many times the disk has been started). The receiver compares them with the last start

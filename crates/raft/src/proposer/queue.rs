@@ -89,7 +89,7 @@ impl<I: Copy> Lanes<I> {
             | Command::Release { .. }
             | Command::ReleaseRest { .. }
             | Command::Cancel { .. }
-            | Command::Describe { .. }
+            | Command::SetNote { .. }
             | Command::Configure(_)
             | Command::Pulse => &mut self.others,
         }

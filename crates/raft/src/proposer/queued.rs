@@ -105,7 +105,7 @@ fn bytes_at_most(command: &Command) -> usize {
         Command::Release { resource, .. } | Command::ReleaseRest { resource, .. } => {
             resource.as_str().len()
         }
-        Command::Describe { note, .. } => note.as_str().len(),
+        Command::SetNote { note, .. } => note.as_str().len(),
         // Sixteen numbers.
         Command::Configure(_) => 2 * FRAME,
         Command::Cancel { .. } | Command::Pulse => 0,

@@ -45,7 +45,7 @@ impl Follower {
 
     pub(super) fn tell(&self, event: &Event) {
         // A client can change its note any number of times, which would fill the queue.
-        if matches!(event.kind, EventKind::Described { .. }) {
+        if matches!(event.kind, EventKind::NoteSet { .. }) {
             return;
         }
         // Fails if the follower is gone.

@@ -108,7 +108,7 @@ impl<RT: AsyncRuntime> Services<RT> {
         event: Event,
     ) -> Option<Result<pb::AcquireResponse, Problem>> {
         match event.kind {
-            EventKind::Queued { .. } | EventKind::Described { .. } => None,
+            EventKind::Queued { .. } | EventKind::NoteSet { .. } => None,
             EventKind::Granted { token, ttl, deadline } => {
                 let held = ClaimAnswer {
                     standing: Standing::Held { token },

@@ -34,14 +34,14 @@ const CLOSED_FOR_MAX_MS: u64 = 366 * 24 * 3_600_000;
 
 #[tonic::async_trait]
 impl<RT: AsyncRuntime> pb::admin_service_server::AdminService for Services<RT> {
-    async fn describe(
+    async fn node_info(
         &self,
-        request: Request<pb::DescribeRequest>,
-    ) -> GrpcResult<pb::DescribeResponse> {
-        self.operator(&request, &rpcs::DESCRIBE)?;
+        request: Request<pb::NodeInfoRequest>,
+    ) -> GrpcResult<pb::NodeInfoResponse> {
+        self.operator(&request, &rpcs::NODE_INFO)?;
         let own = self.node.own();
         let initial = self.node.initial_state();
-        answer(Ok(pb::DescribeResponse {
+        answer(Ok(pb::NodeInfoResponse {
             cluster_id: self.cluster_id(),
             node_id: own.node_id().0,
             cluster_name: self.cluster_name.to_string(),

@@ -112,8 +112,8 @@ pub(super) fn cancelled(outcome: Outcome) -> Result<pb::CancelResponse, Problem>
     }
 }
 
-pub(super) fn described(outcome: Outcome) -> Result<pb::DescribeResponse, Problem> {
-    acquired(outcome).map(|described| pb::DescribeResponse { revision: described.revision.0 })
+pub(super) fn note_set(outcome: Outcome) -> Result<pb::SetNoteResponse, Problem> {
+    acquired(outcome).map(|answer| pb::SetNoteResponse { revision: answer.revision.0 })
 }
 
 /// The refusal in an answer. Any other answer does not fit the command, so the outcome is unknown.

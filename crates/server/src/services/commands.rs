@@ -2,7 +2,7 @@
 
 use leasehold_access::rpcs;
 use leasehold_api::pb::lease::v1 as pb;
-use leasehold_api::{CheckedCancel, CheckedDescribe, CheckedRelease, Problem, renew_from_wire};
+use leasehold_api::{CheckedCancel, CheckedRelease, CheckedSetNote, Problem, renew_from_wire};
 use leasehold_core::{Command, Outcome};
 use leasehold_host::Client;
 use leasehold_raft::AsyncRuntime;
@@ -49,14 +49,14 @@ impl<RT: AsyncRuntime> Services<RT> {
         answers::cancelled(self.outcome_of(source, cancel).await?)
     }
 
-    pub(super) async fn describe_one(
+    pub(super) async fn set_note_one(
         &self,
         source: Source,
-        request: pb::DescribeRequest,
-    ) -> Result<pb::DescribeResponse, Problem> {
-        let CheckedDescribe { request, note, sequence } = request.try_into()?;
-        let describe = Command::Describe { request, note, sequence };
-        answers::described(self.outcome_of(source, describe).await?)
+        request: pb::SetNoteRequest,
+    ) -> Result<pb::SetNoteResponse, Problem> {
+        let CheckedSetNote { request, note, sequence } = request.try_into()?;
+        let set_note = Command::SetNote { request, note, sequence };
+        answers::note_set(self.outcome_of(source, set_note).await?)
     }
 
     /// Ends the claims among these that still wait, if their client may not hold the resource any more. Leases go on, so that

@@ -192,13 +192,13 @@ impl<RT: AsyncRuntime> pb::lease_service_server::LeaseService for Services<RT> {
         answer(self.cancel_one(source_of(&request), request.into_inner()).await)
     }
 
-    async fn describe(
+    async fn set_note(
         &self,
-        request: Request<pb::DescribeRequest>,
-    ) -> GrpcResult<pb::DescribeResponse> {
+        request: Request<pb::SetNoteRequest>,
+    ) -> GrpcResult<pb::SetNoteResponse> {
         let source = source_of(&request);
         self.count(source)?;
-        answer(self.describe_one(source, request.into_inner()).await)
+        answer(self.set_note_one(source, request.into_inner()).await)
     }
 
     async fn get(&self, request: Request<pb::GetRequest>) -> GrpcResult<pb::GetResponse> {

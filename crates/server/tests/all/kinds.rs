@@ -53,8 +53,8 @@ async fn send(client: &Lease, session: &mut Option<Session>, command: Command) -
             asked(async || unary().cancel(it.clone()).await).await;
             return None;
         }
-        (None, Command::Describe(it)) => {
-            asked(async || unary().describe(it.clone()).await).await;
+        (None, Command::SetNote(it)) => {
+            asked(async || unary().set_note(it.clone()).await).await;
             return None;
         }
     };
@@ -134,8 +134,8 @@ async fn follow(cluster: &Cluster, case: Case) {
 
     for (note, sequence) in [("second", 2), ("delayed", 1)] {
         let (request_id, note) = (request_id.clone(), note.into());
-        let describe = pb::DescribeRequest { request_id, note, sequence };
-        send(&client, &mut session, Command::Describe(describe)).await;
+        let set_note = pb::SetNoteRequest { request_id, note, sequence };
+        send(&client, &mut session, Command::SetNote(set_note)).await;
     }
     let state = get(&mut client, &resource).await;
     assert_eq!(state.holders, if slot.is_some() { 2 } else { 1 });
@@ -182,7 +182,7 @@ async fn follow(cluster: &Cluster, case: Case) {
     let events = [
         event(EventKind::Queued, Some(wire(TTL_IN_QUEUE)), ""),
         event(EventKind::Granted, ttl, "first"),
-        event(EventKind::Described, None, "second"),
+        event(EventKind::NoteSet, None, "second"),
         event(EventKind::Released, None, ""),
     ];
     let (events, mut seen) = (&events[usize::from(!waits)..], Vec::new());

@@ -432,7 +432,7 @@ async fn all_requests_count_for_their_client_but_those_that_keep_or_end_a_claim(
     let renew = pb::RenewRequest { tokens: vec![1], request_ids: Vec::new() };
     let release = pb::ReleaseRequest { resource: "r".into(), token: 1, work_stopped: false };
     let cancel = pb::CancelRequest { request_id: request_id.clone(), work_stopped: false };
-    let describe = pb::DescribeRequest { request_id, ..Default::default() };
+    let set_note = pb::SetNoteRequest { request_id, ..Default::default() };
     // Five requests count, two of them also on a session.
     let mut limited = [false; 7];
     let is_limited = |answer: Result<(), Status>| {
@@ -448,9 +448,9 @@ async fn all_requests_count_for_their_client_but_those_that_keep_or_end_a_claim(
             is_limited(client.list(pb::ListRequest::default()).await.map(drop)),
             is_limited(client.watch(pb::WatchRequest::default()).await.map(drop)),
             is_limited(client.acquire(acquire("r")).await.map(drop)),
-            is_limited(client.describe(describe.clone()).await.map(drop)),
+            is_limited(client.set_note(set_note.clone()).await.map(drop)),
             fails(Command::Acquire(acquire("r"))).await,
-            fails(Command::Describe(describe.clone())).await,
+            fails(Command::SetNote(set_note.clone())).await,
         ];
         let others = [
             is_limited(client.renew(renew.clone()).await.map(drop)),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use leasehold_api::pb::admin::v1::admin_service_client::AdminServiceClient;
-use leasehold_api::pb::admin::v1::{DescribeRequest, Node};
+use leasehold_api::pb::admin::v1::{Node, NodeInfoRequest};
 use leasehold_api::pb::peer::v1 as pb;
 use leasehold_api::pb::peer::v1::peer_service_client::PeerServiceClient;
 use tonic::Request;
@@ -68,7 +68,7 @@ fn client(target: &Target, node: usize) -> PeerServiceClient<Channel> {
 /// Calls every node in the names of all others, and sends forged votes and entries.
 pub(crate) async fn impersonate(target: Target) -> Outcome<()> {
     while !target.is_over() {
-        let nodes = describe_all(&target.cluster, &target).await;
+        let nodes = node_infos(&target.cluster, &target).await;
         for (to, from) in pairs(nodes.len()) {
             let (mask, to_node) = (Mask::of(nodes[from].0), &nodes[to].1);
             let mut client = client(&target, to);
@@ -111,11 +111,11 @@ async fn forge(target: &Target, client: &mut PeerServiceClient<Channel>, mask: &
 }
 
 /// The id of each node, and how it describes itself.
-async fn describe_all(cluster: &Cluster, target: &Target) -> Vec<(u64, Node)> {
+async fn node_infos(cluster: &Cluster, target: &Target) -> Vec<(u64, Node)> {
     let mut nodes = Vec::new();
     for at in &cluster.nodes {
         let mut admin = AdminServiceClient::new(target.channel(at.address));
-        if let Ok(answer) = admin.describe(DescribeRequest {}).await {
+        if let Ok(answer) = admin.node_info(NodeInfoRequest {}).await {
             let answer = answer.into_inner();
             nodes.extend(answer.node.map(|node| (answer.node_id, node)));
         }
@@ -134,7 +134,7 @@ pub(crate) async fn prevent_init(target: Target) -> Outcome<()> {
     std::fs::create_dir_all(&directory)?;
     let new = Cluster::prepare(Setup::USUAL, &directory, &target.cluster.setup.binary)?;
     new.nodes.iter().try_for_each(|node| node.start())?;
-    while describe_all(&new, &target).await.len() < new.nodes.len() {
+    while node_infos(&new, &target).await.len() < new.nodes.len() {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     for at in &new.nodes {

@@ -142,9 +142,9 @@ impl Script {
     async fn init(self, channel: &Channel) {
         let found = async {
             let mut node = AdminServiceClient::new(channel.clone());
-            let described = node.describe(admin::DescribeRequest {}).await?.into_inner();
-            if described.cluster_id.is_empty() {
-                let members = described.node.into_iter().collect();
+            let info = node.node_info(admin::NodeInfoRequest {}).await?.into_inner();
+            if info.cluster_id.is_empty() {
+                let members = info.node.into_iter().collect();
                 node.init(admin::InitRequest { members, first_token: 1, ..Default::default() })
                     .await?;
             }

@@ -38,12 +38,12 @@ pub(super) fn of_event(client: &str, event: &pb::Event, received_ns: u64) -> Eve
         event: match event.kind() {
             pb::EventKind::Granted => EventKind::Granted,
             pb::EventKind::Queued => EventKind::Queued,
-            pb::EventKind::Described => EventKind::Described,
+            pb::EventKind::NoteSet => EventKind::NoteSet,
             pb::EventKind::Released => EventKind::Released,
             pb::EventKind::Expired => EventKind::Expired,
             pb::EventKind::Unspecified => panic!("an event without a kind: {event:?}"),
         },
-        token: Token::new(event.token).filter(|_| event.kind() != pb::EventKind::Described),
+        token: Token::new(event.token).filter(|_| event.kind() != pb::EventKind::NoteSet),
         revision: event.revision,
         received_ns,
         terms: leasehold_history::record::Terms::of(

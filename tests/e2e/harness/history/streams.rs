@@ -123,7 +123,7 @@ impl Session {
                 Command::Acquire(acquire) => Attempt::Acquire(history.attempt(&client, acquire)),
                 Command::Renew(renew) => Attempt::Renew(history.attempt(&client, renew)),
                 Command::Release(release) => Attempt::Release(history.attempt(&client, release)),
-                Command::Describe(_) => panic!("histories have no line for a Describe"),
+                Command::SetNote(_) => panic!("histories have no line for a SetNote"),
                 Command::Cancel(cancel) => Attempt::Cancel(history.attempt(&client, cancel)),
             });
             if let Some(attempt) = attempt {

@@ -70,8 +70,8 @@ pub(crate) async fn record(seeds: &Seeds) -> Result<(), Box<dyn Error>> {
 /// Initialises a cluster of this node alone.
 async fn init(channel: Channel) -> Result<(), Status> {
     let mut node = AdminServiceClient::new(channel);
-    let described = node.describe(admin::DescribeRequest {}).await?.into_inner();
-    let members = described.node.into_iter().collect();
+    let info = node.node_info(admin::NodeInfoRequest {}).await?.into_inner();
+    let members = info.node.into_iter().collect();
     node.init(admin::InitRequest { members, first_token: 1, ..Default::default() }).await.map(drop)
 }
 
@@ -175,12 +175,12 @@ impl LeaseService for LeaseProxy {
         self.to.clone().cancel(request).await
     }
 
-    async fn describe(
+    async fn set_note(
         &self,
-        request: Request<lease::DescribeRequest>,
-    ) -> Result<Response<lease::DescribeResponse>, Status> {
+        request: Request<lease::SetNoteRequest>,
+    ) -> Result<Response<lease::SetNoteResponse>, Status> {
         self.note(7, &request);
-        self.to.clone().describe(request).await
+        self.to.clone().set_note(request).await
     }
 
     async fn get(
@@ -238,7 +238,7 @@ fn note_command(seeds: &Seeds, message: &lease::SessionRequest) {
         Some(Command::Renew(raw)) => seeds.message("lease_requests", 1, raw),
         Some(Command::Release(raw)) => seeds.message("lease_requests", 2, raw),
         Some(Command::Cancel(raw)) => seeds.message("lease_requests", 3, raw),
-        Some(Command::Describe(raw)) => seeds.message("lease_requests", 7, raw),
+        Some(Command::SetNote(raw)) => seeds.message("lease_requests", 7, raw),
         None => {}
     }
 }

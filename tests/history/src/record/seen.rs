@@ -37,7 +37,7 @@ pub enum EventKind {
     /// The claim joined the queue.
     Queued,
     /// The claim has another note.
-    Described,
+    NoteSet,
     /// The client released or cancelled the claim.
     Released,
     /// The claim's deadline or its wait time is over.

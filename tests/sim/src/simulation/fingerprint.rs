@@ -135,7 +135,7 @@ impl Fingerprint {
                 self.all([1, token.get(), ttl.as_ms(), deadline.0]);
             }
             EventKind::Queued { place, ttl } => self.all([2, *place, ttl.as_ms()]),
-            EventKind::Described { .. } => self.all([4]),
+            EventKind::NoteSet { .. } => self.all([4]),
             EventKind::Ended { token, why } => {
                 self.all([3, token.map_or(0, FencingToken::get), *why as u64]);
             }

@@ -144,7 +144,7 @@ impl Figures {
                     "shared leases"
                 }
                 EventKind::Granted { .. } if event.slot.is_some() => "slots",
-                EventKind::Described { .. } => "notes replaced",
+                EventKind::NoteSet { .. } => "notes replaced",
                 EventKind::Granted { .. } => "grants",
                 EventKind::Queued { .. } => "claims queued",
                 EventKind::Ended { why: EndReason::Expired, .. } => "expiries",

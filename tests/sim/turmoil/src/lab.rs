@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use leasehold_api::pb::admin::v1::admin_service_client::AdminServiceClient;
-use leasehold_api::pb::admin::v1::{DescribeRequest, InitRequest};
+use leasehold_api::pb::admin::v1::{InitRequest, NodeInfoRequest};
 use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
 use leasehold_client::{Client, ClientConfig, Random, StoreClient, StoreConfig};
 use leasehold_disk::fake::FakeDisk;
@@ -312,8 +312,8 @@ impl Lab {
         let init = async || {
             let mut members = Vec::new();
             for node in NODES {
-                match admin(node).describe(DescribeRequest {}).await {
-                    Ok(described) => members.extend(described.into_inner().node),
+                match admin(node).node_info(NodeInfoRequest {}).await {
+                    Ok(info) => members.extend(info.into_inner().node),
                     Err(_) => return false,
                 }
             }

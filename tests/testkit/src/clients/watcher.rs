@@ -73,7 +73,7 @@ pub fn kind_and_token(kind: &WatchEventKind) -> (EventKind, Option<FencingToken>
     match kind {
         WatchEventKind::Granted { token, .. } => (EventKind::Granted, Some(*token)),
         WatchEventKind::Queued { .. } => (EventKind::Queued, None),
-        WatchEventKind::Described { .. } => (EventKind::Described, None),
+        WatchEventKind::NoteSet { .. } => (EventKind::NoteSet, None),
         WatchEventKind::Released { token } => (EventKind::Released, *token),
         WatchEventKind::Expired { token } => (EventKind::Expired, *token),
     }

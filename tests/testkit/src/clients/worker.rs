@@ -145,7 +145,7 @@ impl Worker {
             pause(&self.journal, &mut self.random, self.habits.pause).await;
             if self.one_in(10) {
                 // A failure changes nothing that the history checks.
-                let _ = guard.describe(&format!("step {step}")).await;
+                let _ = guard.set_note(&format!("step {step}")).await;
             }
             let now_ns = self.journal.now();
             if guard.check().is_err() {

@@ -453,13 +453,13 @@ impl LeaseService for FakeNode {
         }
     }
 
-    async fn describe(
+    async fn set_note(
         &self,
-        request: Request<pb::DescribeRequest>,
-    ) -> Result<Response<pb::DescribeResponse>, Status> {
-        let pb::DescribeRequest { note, sequence, .. } = request.into_inner();
+        request: Request<pb::SetNoteRequest>,
+    ) -> Result<Response<pb::SetNoteResponse>, Status> {
+        let pb::SetNoteRequest { note, sequence, .. } = request.into_inner();
         self.cluster.lock().notes.push((note, sequence));
-        Ok(Response::new(pb::DescribeResponse { revision: 1 }))
+        Ok(Response::new(pb::SetNoteResponse { revision: 1 }))
     }
 
     async fn get(
@@ -522,7 +522,7 @@ impl FakeNode {
                     Command::Cancel { request, work_stopped }
                 })
             }
-            Wire::Describe(_) => unreachable!("the client sends notes in single calls"),
+            Wire::SetNote(_) => unreachable!("the client sends notes in single calls"),
         };
         let command = command.expect("the client sends what is allowed");
         let Some(answer) = self.cluster.take(self.node, command) else { return Vec::new() };

@@ -289,10 +289,10 @@ fn a_note_is_replaced_with_the_request_id_and_everybody_sees_it() {
             &[noting("10.0.0.7", acquire("ann"))],
             &["ann held #1 for 10000", "-> ann #1 until 10000"],
         ),
-        (1, &[describe("ann", "10.0.0.8")], &["ann held #1 for 9999", "-> ann says \"10.0.0.8\""]),
+        (1, &[set_note("ann", "10.0.0.8")], &["ann held #1 for 9999", "-> ann says \"10.0.0.8\""]),
         // Nothing has changed, so there is no event.
-        (2, &[describe("ann", "10.0.0.8")], &["ann held #1 for 9998"]),
-        (3, &[describe("bob", "me")], &["ENDED expired"]),
+        (2, &[set_note("ann", "10.0.0.8")], &["ann held #1 for 9998"]),
+        (3, &[set_note("bob", "me")], &["ENDED expired"]),
     ]);
     let lease = state.get("lock").and_then(|view| view.lease).expect("it is held");
     assert_eq!(lease.note.as_str(), "10.0.0.8");
@@ -302,11 +302,11 @@ fn a_note_is_replaced_with_the_request_id_and_everybody_sees_it() {
 fn a_delayed_note_does_not_replace_a_later_one() {
     check(&[
         (0, &[acquire("ann")], &["ann held #1 for 10000", "-> ann #1 until 10000"]),
-        (0, &[describe_numbered("ann", "", 2)], &["ann held #1 for 10000"]),
-        (0, &[describe_numbered("ann", "old", 1)], &["ann held #1 for 10000"]),
+        (0, &[set_note_numbered("ann", "", 2)], &["ann held #1 for 10000"]),
+        (0, &[set_note_numbered("ann", "old", 1)], &["ann held #1 for 10000"]),
         (
             0,
-            &[describe_numbered("ann", "new", 3)],
+            &[set_note_numbered("ann", "new", 3)],
             &["ann held #1 for 10000", "-> ann says \"new\""],
         ),
     ]);
@@ -351,14 +351,14 @@ fn all_notes_together_have_a_limit_and_one_caller_may_use_half_of_it() {
         &[
             (1, &[noting("x", acquire("ann"))], &[refused]),
             (1, &[acquire("ann")], &["ann held #32769 for 10000", "-> ann #32769 until 10001"]),
-            (1, &[describe("ann", "x")], &[refused]),
+            (1, &[set_note("ann", "x")], &[refused]),
             // A note of the same length needs no more room, and a shorter one makes room.
             (
                 1,
-                &[describe("7", &"y".repeat(1_023))],
+                &[set_note("7", &"y".repeat(1_023))],
                 &["7 held #8 for 9999", &format!("-> 7 says {:?}", "y".repeat(1_023))],
             ),
-            (1, &[describe("ann", "x")], &["ann held #32769 for 10000", "-> ann says \"x\""]),
+            (1, &[set_note("ann", "x")], &["ann held #32769 for 10000", "-> ann says \"x\""]),
             (
                 1,
                 &[by(2, noting("x", acquire("bob@door")))],

@@ -137,7 +137,7 @@ impl History {
                 held.push(lease);
                 self.watch_grant_of_id(event);
             }
-            EventKind::Described { .. } => {}
+            EventKind::NoteSet { .. } => {}
             EventKind::Ended { token, why } => {
                 match token {
                     Some(_) => {

@@ -197,7 +197,7 @@ impl Model {
     fn end_what_it_meets(&mut self, command: &Command, events: &mut Vec<Event>) {
         let named = match command {
             Command::Acquire(acquire) => self.live(&acquire.request),
-            Command::Cancel { request, .. } | Command::Describe { request, .. } => {
+            Command::Cancel { request, .. } | Command::SetNote { request, .. } => {
                 self.live(request)
             }
             Command::Release { token, .. } | Command::ReleaseRest { token, .. } => {
@@ -315,7 +315,7 @@ impl Model {
     }
 
     fn event(&mut self, claim: &ModelClaim, kind: EventKind, events: &mut Vec<Event>) {
-        if !matches!(kind, EventKind::Queued { .. } | EventKind::Described { .. }) {
+        if !matches!(kind, EventKind::Queued { .. } | EventKind::NoteSet { .. }) {
             self.revision += 1;
         }
         events.push(Event {
@@ -353,7 +353,7 @@ impl Model {
                 self.cancel(request, *caller, *work_stopped, events)
             }
             Command::ReleaseRest { .. } => unreachable!("the groups of the model are small"),
-            Command::Describe { request, note, sequence } => match self.live(request) {
+            Command::SetNote { request, note, sequence } => match self.live(request) {
                 Some(index) => {
                     let is_newest = *sequence == 0
                         || self.claims[index]
@@ -365,7 +365,7 @@ impl Model {
                         self.claims[index].terms.note = note.clone();
                         let claim = self.claims[index].clone();
                         let token = claim.lease.and_then(|(token, _)| FencingToken::new(token));
-                        self.event(&claim, EventKind::Described { token }, events);
+                        self.event(&claim, EventKind::NoteSet { token }, events);
                     }
                     Answer::Claim(self.answer(index))
                 }

@@ -155,12 +155,12 @@ pub(crate) fn slot_of(count: u64) -> LeaseKind {
     LeaseKind::Slot { of: SlotCount::new(count).expect("a count") }
 }
 
-pub(crate) fn describe(who: &str, text: &str) -> Command {
-    describe_numbered(who, text, 0)
+pub(crate) fn set_note(who: &str, text: &str) -> Command {
+    set_note_numbered(who, text, 0)
 }
 
-pub(crate) fn describe_numbered(who: &str, text: &str, sequence: u64) -> Command {
-    Command::Describe { request: request(who), note: note(text), sequence }
+pub(crate) fn set_note_numbered(who: &str, text: &str, sequence: u64) -> Command {
+    Command::SetNote { request: request(who), note: note(text), sequence }
 }
 
 /// The next step of a forced release.
@@ -263,7 +263,7 @@ fn event(event: &Event) -> String {
     let what = match &event.kind {
         EventKind::Granted { token, deadline, .. } => format!("#{token} until {}", deadline.0),
         EventKind::Queued { place, .. } => format!("queued at {place}"),
-        EventKind::Described { .. } => format!("says {:?}", event.note.as_str()),
+        EventKind::NoteSet { .. } => format!("says {:?}", event.note.as_str()),
         EventKind::Ended { why, .. } => format!("{why}"),
     };
     format!("-> {} {what}", event.holder)

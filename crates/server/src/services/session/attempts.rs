@@ -5,7 +5,7 @@
 
 use leasehold_api::pb::lease::v1::session_request::Command as RawCommand;
 use leasehold_api::{
-    CheckedCancel, CheckedDescribe, CheckedRelease, acquire_from_wire, renew_from_wire,
+    CheckedCancel, CheckedRelease, CheckedSetNote, acquire_from_wire, renew_from_wire,
 };
 use leasehold_core::{Command, Outcome};
 use leasehold_raft::{AsyncRuntime, Node, Outcomes};
@@ -22,7 +22,7 @@ pub(super) enum Kind {
     },
     Release,
     Cancel,
-    Describe,
+    SetNote,
 }
 
 impl Kind {
@@ -52,12 +52,12 @@ pub(super) fn checked(
             let CheckedCancel { request, work_stopped } = raw.try_into()?;
             (Kind::Cancel, Command::Cancel { request, caller, work_stopped })
         }
-        Some(RawCommand::Describe(raw)) => {
-            let CheckedDescribe { request, note, sequence } = raw.try_into()?;
-            (Kind::Describe, Command::Describe { request, note, sequence })
+        Some(RawCommand::SetNote(raw)) => {
+            let CheckedSetNote { request, note, sequence } = raw.try_into()?;
+            (Kind::SetNote, Command::SetNote { request, note, sequence })
         }
         None => {
-            let allowed = "acquire, renew, release, cancel or describe";
+            let allowed = "acquire, renew, release, cancel or set_note";
             return Err(BadField::new("command", "nothing", allowed));
         }
     })
@@ -109,7 +109,7 @@ impl Attempts {
     fn admit(&self, kind: Kind) -> Result<(), Fault> {
         let (count, limit) = match kind {
             Kind::Renew { .. } => (self.renewals, self.renewals_max),
-            Kind::Acquire | Kind::Release | Kind::Cancel | Kind::Describe => {
+            Kind::Acquire | Kind::Release | Kind::Cancel | Kind::SetNote => {
                 (self.under_way.len() - self.renewals, self.others_max)
             }
         };

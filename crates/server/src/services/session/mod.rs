@@ -260,7 +260,7 @@ impl<RT: AsyncRuntime> Session<RT> {
                 self.services.count(self.source)?;
                 None
             }
-            Command::Describe { .. } => {
+            Command::SetNote { .. } => {
                 self.services.count(self.source)?;
                 None
             }
@@ -344,7 +344,7 @@ impl<RT: AsyncRuntime> Session<RT> {
                 Message::Released(audited?)
             }
             Kind::Cancel => Message::Cancelled(answers::cancelled(outcome)?),
-            Kind::Describe => Message::Described(answers::described(outcome)?),
+            Kind::SetNote => Message::NoteSet(answers::note_set(outcome)?),
         })
     }
 

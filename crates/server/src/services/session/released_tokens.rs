@@ -45,7 +45,7 @@ impl ReleasedTokens {
             EventKind::Ended { .. }
             | EventKind::Granted { .. }
             | EventKind::Queued { .. }
-            | EventKind::Described { .. } => false,
+            | EventKind::NoteSet { .. } => false,
         }
     }
 }

@@ -318,9 +318,8 @@ pub(crate) async fn init(nodes: Vec<Channel>) {
     let mut admins: Vec<_> = nodes.into_iter().map(AdminServiceClient::new).collect();
     let mut members = Vec::new();
     for admin in &mut admins {
-        let described =
-            asked(async || admin.clone().describe(admin::DescribeRequest {}).await).await;
-        members.extend(described.node);
+        let info = asked(async || admin.clone().node_info(admin::NodeInfoRequest {}).await).await;
+        members.extend(info.node);
     }
     let request = admin::InitRequest { members, first_token: 1, ..Default::default() };
     asked(async || admins[0].clone().init(request.clone()).await).await;

@@ -186,7 +186,7 @@ impl World {
                     refused(&Refusal::WaitOver, None)
                 }
                 EventKind::Ended { why, .. } => refused(&Refusal::Ended { why }, None),
-                EventKind::Described { .. } => unreachable!("these clients write no notes"),
+                EventKind::NoteSet { .. } => unreachable!("these clients write no notes"),
                 EventKind::Queued { .. } => unreachable!("passed over above"),
             };
             self.reply(call, answer);
@@ -245,7 +245,7 @@ fn refused(refusal: &Refusal, revision: Option<u64>) -> Answer {
 fn event_line(event: &Event) -> Record {
     let (kind, token) = match event.kind {
         EventKind::Granted { token, .. } => (record::EventKind::Granted, Some(token)),
-        EventKind::Described { .. } => (record::EventKind::Described, None),
+        EventKind::NoteSet { .. } => (record::EventKind::NoteSet, None),
         EventKind::Queued { .. } => (record::EventKind::Queued, None),
         EventKind::Ended { token, why } => match why {
             EndReason::Released | EndReason::Cancelled => (record::EventKind::Released, token),

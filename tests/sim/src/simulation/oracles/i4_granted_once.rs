@@ -45,7 +45,7 @@ impl Oracle for GrantedOnce {
                         *ended = Some(event.at);
                     }
                 }
-                EventKind::Queued { .. } | EventKind::Described { .. } => {}
+                EventKind::Queued { .. } | EventKind::NoteSet { .. } => {}
             }
         }
         Ok(())

@@ -40,7 +40,7 @@ impl Oracle for Exclusion {
                 }
                 EventKind::Ended { token: None, .. }
                 | EventKind::Queued { .. }
-                | EventKind::Described { .. } => {}
+                | EventKind::NoteSet { .. } => {}
             }
         }
         Ok(())

@@ -38,7 +38,7 @@ impl Oracle for Fifo {
                         ));
                     }
                 }
-                EventKind::Described { .. } => {}
+                EventKind::NoteSet { .. } => {}
                 EventKind::Ended { .. } => queue.retain(|waiting| *waiting != event.request),
             }
         }

@@ -136,9 +136,7 @@ impl Oracle for AnswersSoon {
                     self.grants.insert(token, (at, event.resource.clone()));
                 }
                 EventKind::Ended { token: Some(token), .. } => _ = self.grants.remove(&token),
-                EventKind::Ended { .. }
-                | EventKind::Queued { .. }
-                | EventKind::Described { .. } => {}
+                EventKind::Ended { .. } | EventKind::Queued { .. } | EventKind::NoteSet { .. } => {}
             }
         }
         Ok(())

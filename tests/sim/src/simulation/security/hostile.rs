@@ -140,7 +140,7 @@ impl Hostile {
             Method::Renew => self.renew().encode_to_vec(),
             Method::Release => self.release().encode_to_vec(),
             Method::Cancel => self.cancel().encode_to_vec(),
-            Method::Describe => self.describe().encode_to_vec(),
+            Method::SetNote => self.set_note().encode_to_vec(),
             Method::Get => lease::GetRequest { resource: self.lease().resource }.encode_to_vec(),
             Method::List => {
                 let prefix = self.pick(&PREFIXES).to_owned();
@@ -156,7 +156,7 @@ impl Hostile {
                     0 | 1 => Command::Renew(self.renew()),
                     2 => Command::Release(self.release()),
                     3 => Command::Cancel(self.cancel()),
-                    4 => Command::Describe(self.describe()),
+                    4 => Command::SetNote(self.set_note()),
                     _ => Command::Acquire(self.acquire()),
                 });
                 lease::SessionRequest { attempt: self.sent, command }.encode_to_vec()
@@ -191,7 +191,7 @@ impl Hostile {
             _ if path.ends_with("/ChangeMembers") || path.ends_with("/Readdress") => {
                 admin::ReaddressRequest { nodes: vec![admin::Node::default()] }.encode_to_vec()
             }
-            Method::Status | Method::DescribeNode | Method::Admin => Vec::new(),
+            Method::Status | Method::NodeInfo | Method::Admin => Vec::new(),
         }
     }
 
@@ -255,8 +255,8 @@ impl Hostile {
         lease::CancelRequest { request_id: self.request_id(), work_stopped: false }
     }
 
-    fn describe(&mut self) -> lease::DescribeRequest {
-        lease::DescribeRequest { request_id: self.request_id(), note: "x".to_owned(), sequence: 0 }
+    fn set_note(&mut self) -> lease::SetNoteRequest {
+        lease::SetNoteRequest { request_id: self.request_id(), note: "x".to_owned(), sequence: 0 }
     }
 
     /// The grant of a recent lease. In half of all cases, one of its parts is wrong.

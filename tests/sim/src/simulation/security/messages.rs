@@ -22,7 +22,7 @@ pub(super) enum Method {
     Renew,
     Release,
     Cancel,
-    Describe,
+    SetNote,
     Get,
     List,
     Watch,
@@ -33,7 +33,7 @@ pub(super) enum Method {
     StoreGet,
     StoreList,
     Status,
-    DescribeNode,
+    NodeInfo,
     Admin,
 }
 
@@ -90,7 +90,7 @@ impl Method {
             ("LeaseService", "Renew") => Self::Renew,
             ("LeaseService", "Release") => Self::Release,
             ("LeaseService", "Cancel") => Self::Cancel,
-            ("LeaseService", "Describe") => Self::Describe,
+            ("LeaseService", "SetNote") => Self::SetNote,
             ("LeaseService", "Get") => Self::Get,
             ("LeaseService", "List") => Self::List,
             ("LeaseService", "Watch") => Self::Watch,
@@ -100,7 +100,7 @@ impl Method {
             ("StoreService", "Get") => Self::StoreGet,
             ("StoreService", "List") => Self::StoreList,
             ("AdminService", "ForceRelease") => Self::ForceRelease,
-            ("AdminService", "Describe") => Self::DescribeNode,
+            ("AdminService", "NodeInfo") => Self::NodeInfo,
             (_, "Status" | "Ping") => Self::Status,
             ("AdminService" | "StoreAdminService", _) => Self::Admin,
             _ => panic!("the simulator does not know which right {path} needs"),
@@ -115,7 +115,7 @@ impl Method {
             Self::Renew => each(data, |it| command(Command::Renew(it))),
             Self::Release => each(data, |it| command(Command::Release(it))),
             Self::Cancel => each(data, |it| command(Command::Cancel(it))),
-            Self::Describe => each(data, |it| command(Command::Describe(it))),
+            Self::SetNote => each(data, |it| command(Command::SetNote(it))),
             Self::Get => each(data, |it: lease::GetRequest| inspect(it.resource)),
             Self::List => each(data, |it: lease::ListRequest| needs(Need::Prefix(it.prefix))),
             Self::Watch => each(data, |it: lease::WatchRequest| match it.exact {
@@ -141,7 +141,7 @@ impl Method {
                 read(it.cluster_id, it.resource, it.token, it.proof)
             }),
             Self::Status => each(data, |()| needs(Need::AnyRight)),
-            Self::DescribeNode | Self::Admin => each(data, |()| needs(Need::Admin)),
+            Self::NodeInfo | Self::Admin => each(data, |()| needs(Need::Admin)),
         }
     }
 
@@ -215,7 +215,7 @@ fn command(command: Command) -> Ask {
         }
         Command::Release(it) => Ask { tokens: vec![it.token], ..Ask::default() },
         Command::Cancel(it) => by_id(it.request_id),
-        Command::Describe(it) => by_id(it.request_id),
+        Command::SetNote(it) => by_id(it.request_id),
     }
 }
 
@@ -269,7 +269,7 @@ fn message(message: Message) -> Reply {
         Message::Released(released) => reply.items.extend(released.was_held.then(String::new)),
         Message::Failed(failure) => reply.reason = failure.reason,
         Message::Welcome(welcome) => reply.cluster_id = welcome.cluster_id,
-        Message::Cancelled(_) | Message::Described(_) | Message::Pushed(_) => {}
+        Message::Cancelled(_) | Message::NoteSet(_) | Message::Pushed(_) => {}
     }
     for standing in claims.into_iter().filter_map(|claim| claim.standing) {
         match standing {

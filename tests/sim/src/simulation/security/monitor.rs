@@ -169,7 +169,7 @@ impl Monitor {
         let holder = event.holder.as_str();
         match event.kind {
             EventKind::Queued { .. } => _ = self.waiting.insert(holder.to_owned()),
-            EventKind::Described { .. } => {}
+            EventKind::NoteSet { .. } => {}
             EventKind::Granted { .. } | EventKind::Ended { .. } => _ = self.waiting.remove(holder),
         }
         self.note_trace(holder, false);
@@ -231,8 +231,7 @@ impl Monitor {
             }
         }
         let is_foreign = |(needle, kind): &(Needle, &str)| {
-            !(call.known.contains(needle)
-                || *kind == DISK_ID && call.method == Method::DescribeNode)
+            !(call.known.contains(needle) || *kind == DISK_ID && call.method == Method::NodeInfo)
         };
         let leak = self.secrets.found_in(bytes).find(is_foreign);
         if let Some((_, kind)) = leak {

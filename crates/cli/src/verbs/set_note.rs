@@ -1,4 +1,4 @@
-//! `leasehold describe`: replaces the note of a lease.
+//! `leasehold set-note`: replaces the note of a lease.
 
 use leasehold_types::RequestId;
 
@@ -15,9 +15,9 @@ use crate::lock::environment::OuterLease;
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
-  leasehold lock jobs/nightly -- sh -c 'leasehold describe jobs/nightly \"step 1\"; ./step-1.sh'
-  leasehold describe jobs/nightly '80 % done' --request-id \"$id\"")]
-pub(crate) struct DescribeArgs {
+  leasehold lock jobs/nightly -- sh -c 'leasehold set-note jobs/nightly \"step 1\"; ./step-1.sh'
+  leasehold set-note jobs/nightly '80 % done' --request-id \"$id\"")]
+pub(crate) struct SetNoteArgs {
     /// Name of the resource
     name: String,
     /// The new note: one line of at most 1,024 bytes; "" removes the note
@@ -27,8 +27,8 @@ pub(crate) struct DescribeArgs {
     request_id: Option<RequestId>,
 }
 
-pub(crate) async fn run(common: &Common, args: &DescribeArgs) -> Result<Exit, Failure> {
-    let DescribeArgs { name, note, request_id } = args;
+pub(crate) async fn run(common: &Common, args: &SetNoteArgs) -> Result<Exit, Failure> {
+    let SetNoteArgs { name, note, request_id } = args;
     let outer = OuterLease::from_environment().filter(|lease| lease.resource == *name);
     let Some(request) = request_id.or_else(|| outer?.request_id) else {
         return Err(Failure::usage(format!(
@@ -39,6 +39,6 @@ pub(crate) async fn run(common: &Common, args: &DescribeArgs) -> Result<Exit, Fa
     if request_id.is_some() {
         LeaseKey::Request(request).renew(&client, name).await??;
     }
-    client.describe(request, note).await?;
+    client.set_note(request, note).await?;
     Ok(Exit::Done)
 }
