@@ -21,7 +21,7 @@ use crate::harness::patient::write_script;
 use crate::harness::{binary, wait_for};
 
 /// How long the story keeps a new cluster closed. The document says 2m.
-const CLOSED_FOR: &str = "11s";
+const GRACE_PERIOD: &str = "11s";
 
 /// `systemctl COMMAND [--now] UNIT` for one machine. The groups of the unit must exist. The unit runs as a user of its
 /// own, so other users must be able to read its config and the files that the config names.
@@ -155,7 +155,7 @@ impl Story {
     fn run(&mut self, machine: &str, commands: &str) -> Output {
         let (disk, home) = (self.disk(machine), self.home(machine));
         let mut commands = commands.replace("10.0.0.", &format!("{}.", self.network));
-        commands = commands.replace("--closed-for 2m", &format!("--closed-for {CLOSED_FOR}"));
+        commands = commands.replace("--grace-period 2m", &format!("--grace-period {GRACE_PERIOD}"));
         for folder in ["/etc/", "/var/lib/", "/usr/local/"] {
             commands = commands.replace(folder, &format!("{}{folder}", disk.display()));
         }
@@ -335,16 +335,16 @@ fn a_restored_cluster_stays_closed_for_leases_that_the_backup_does_not_know() {
 
     let restore = "leasehold cluster restore cluster.backup --single 10.0.0.1:7100";
     let complaint = refused(&mut story, 2, restore);
-    let says = ["--closed-for is missing", "known (10s for ann)", "ttl_max was 1day"];
+    let says = ["--grace-period is missing", "known (10s for ann)", "ttl_max was 1day"];
     assert!(says.iter().all(|part| complaint.contains(part)), "{complaint}");
-    let complaint = refused(&mut story, 2, &format!("{restore} --closed-for 9s"));
+    let complaint = refused(&mut story, 2, &format!("{restore} --grace-period 9s"));
     assert!(complaint.contains("too short") && complaint.contains("known (10s"), "{complaint}");
 
-    story.run("here", &format!("{restore} --closed-for 5s --holders-stopped"));
+    story.run("here", &format!("{restore} --grace-period 5s --holders-stopped"));
     let complaint = refused(&mut story, 69, "leasehold acquire unknown");
     assert!(complaint.contains("grants nothing for another"), "{complaint}");
     // The node belongs to the new cluster now, so the second time nothing is left to do.
-    story.run("here", &format!("{restore} --closed-for 5s --holders-stopped"));
+    story.run("here", &format!("{restore} --grace-period 5s --holders-stopped"));
     // The same backup is restored again and again, as fast as a node starts.
     for _ in 0..3 {
         let next = acquired(&mut story);
@@ -352,7 +352,7 @@ fn a_restored_cluster_stays_closed_for_leases_that_the_backup_does_not_know() {
         last = next;
         story.lose("lease-1");
         start_one(&mut story);
-        story.run("here", &format!("{restore} --closed-for 0s --holders-stopped"));
+        story.run("here", &format!("{restore} --grace-period 0s --holders-stopped"));
     }
 }
 

@@ -215,7 +215,7 @@ async fn a_slip_of_the_operator_is_refused_and_changes_nothing() {
     done(&cluster, &[&ours, "init", "--single", &foreign]).await;
     let backup = cluster.directory().join("backup").display().to_string();
     done(&cluster, &["--endpoints", &foreign, "backup", &backup]).await;
-    let restore = ["restore", &backup, "--closed-for=0s"];
+    let restore = ["restore", &backup, "--grace-period=0s"];
     let slips: [(&[&str], &str); 18] = [
         (&["init", &new], "--single"),
         (&[&restore[..], &[&new]].concat(), "--single"),

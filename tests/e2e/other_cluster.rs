@@ -180,7 +180,7 @@ async fn after_a_restore_only_a_client_without_a_lease_and_without_an_id_follows
 async fn a_restored_cluster_that_grants_nothing_yet_is_not_called_healthy_or_held() {
     let mut cluster = Cluster::start(1).await;
     let node = cluster.start_new_node();
-    init_alone(&cluster, node, &["--closed-for", "1h"]).await;
+    init_alone(&cluster, node, &["--grace-period", "1h"]).await;
     for verb in ["status", "acquire r", "acquire r --wait 1s", "lock -E 0 r -- true"] {
         let output = run(&cluster, &format!("--endpoints {} {verb}", cluster.address(node))).await;
         assert_fails(&output, 69, &["grants nothing for another 3"]);
@@ -190,7 +190,8 @@ async fn a_restored_cluster_that_grants_nothing_yet_is_not_called_healthy_or_hel
     let saved =
         run(&cluster, &format!("--endpoints {address} cluster backup {}", backup.display())).await;
     assert!(saved.status.success(), "{saved:?}");
-    let again = format!("cluster restore {} --single {address} --closed-for 1m", backup.display());
+    let again =
+        format!("cluster restore {} --single {address} --grace-period 1m", backup.display());
     assert_fails(&run(&cluster, &again).await, 2, &["too short", "the cluster before"]);
 }
 

@@ -81,7 +81,7 @@ async fn settings_tokens_and_floors_carry_over_also_if_the_tokens_are_ahead_of_t
     for (backup, too_short, above) in [("cluster.backup", "69m", 0), ("disk", "119m", 3_u64 << 51)]
     {
         cluster.start_wiped(NODE);
-        let restore = format!("cluster restore {backup} {nodes} --above {above} --closed-for");
+        let restore = format!("cluster restore {backup} {nodes} --above {above} --grace-period");
         run(&cluster, 2, &format!("{restore} {too_short}"));
         run(&cluster, 0, &format!("{restore} 0s --holders-stopped"));
         let settings = run(&cluster, 0, "cluster set");

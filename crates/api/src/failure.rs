@@ -184,7 +184,7 @@ mod tests {
             Refusal::WrongResource { token, asked: resource.clone(), actual: other }.into(),
             Refusal::TooManyClaims { limit: 3, per_caller: false }.into(),
             Refusal::TooManyWaiters { resource, limit: 4, per_caller: true }.into(),
-            Refusal::Embargo { remaining_ms: 60 }.into(),
+            Refusal::GracePeriod { remaining_ms: 60 }.into(),
             Refusal::Exhausted.into(),
             StoreRefusal::StaleToken { token: 1, mark_token: 2, mark_sequence: 3 }.into(),
             StoreRefusal::StaleSequence { sequence: 1, mark_token: 2, mark_sequence: 3 }.into(),

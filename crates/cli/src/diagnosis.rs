@@ -15,7 +15,7 @@ use crate::exit::{Failure, OTHER};
 use crate::members::Admin;
 use crate::output::human;
 use crate::supervise::node::{
-    Contact, Member, NO_ANSWER, NodeReport, REMOVED, addresses_of, bare, grace, hedged,
+    Contact, Member, NO_ANSWER, NodeReport, REMOVED, addresses_of, bare, hedged, straggler_wait,
 };
 
 /// A look-up, an answer or a commit that takes this long is named as slow.
@@ -91,7 +91,7 @@ pub(crate) struct Problem {
 
 impl Members {
     /// Asks the endpoints and the members that they list, all at the same time. Waits up to `--timeout`. When it is decided
-    /// whether the cluster serves, the nodes that are still silent get only a [`grace`].
+    /// whether the cluster serves, the nodes that are still silent get only a [`straggler_wait`].
     pub(crate) async fn ask(common: &Common) -> Self {
         let (began, endpoints) = (Instant::now(), &common.endpoints);
         let silent = |address: &String| (address.clone(), Err(NO_ANSWER.to_owned()));
@@ -177,7 +177,7 @@ impl Members {
             let is_decided =
                 is_mixed || members.serves() || members.answering() >= members.majority();
             limit = match is_decided && open_commits == 0 {
-                true => common.timeout.min(measured + grace(measured)),
+                true => common.timeout.min(measured + straggler_wait(measured)),
                 false => common.timeout,
             };
         }
@@ -297,11 +297,11 @@ impl Members {
     }
 
     /// The refusal that a restored cluster gives to all claims at first.
-    pub(crate) fn embargo(&self) -> Option<Refusal> {
+    pub(crate) fn grace_period(&self) -> Option<Refusal> {
         // A node that lags reports too much.
         let initialised = self.reports().filter(|node| !node.cluster_id.is_empty());
-        let remaining_ms = initialised.map(|node| node.closed_for_ms).min()?;
-        (remaining_ms > 0).then_some(Refusal::Embargo { remaining_ms })
+        let remaining_ms = initialised.map(|node| node.grace_period_ms).min()?;
+        (remaining_ms > 0).then_some(Refusal::GracePeriod { remaining_ms })
     }
 
     /// Whether a node calls another one at an address that the other one no longer has.
@@ -500,7 +500,7 @@ mod tests {
             version: "0".to_owned(),
             access_digest: String::new(),
             accepts_plain_text: true,
-            closed_for_ms: 0,
+            grace_period_ms: 0,
         }
     }
 

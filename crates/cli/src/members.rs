@@ -26,8 +26,8 @@ use crate::diagnosis::MOVED;
 use crate::exit::{Failure, UNAVAILABLE};
 use crate::output::{human, ms};
 use crate::supervise::node::{
-    Contact, Member, NO_ANSWER, NodeReport, addresses_of, ask, ask_all, bare, dial, grace, hedged,
-    no_answer, test_commit,
+    Contact, Member, NO_ANSWER, NodeReport, addresses_of, ask, ask_all, bare, dial, hedged,
+    no_answer, straggler_wait, test_commit,
 };
 
 /// How often new numbers in a text of progress are reported.
@@ -54,7 +54,7 @@ pub(crate) struct Beginning {
     /// The first token is `above` + 1, and the clocks are ignored. Only for clusters whose tokens no store has seen before.
     pub(crate) ignores_clock: bool,
     /// For how long the cluster grants nothing.
-    pub(crate) closed_for: Duration,
+    pub(crate) grace_period: Duration,
     /// Settings that replace those of the nodes' configs.
     pub(crate) settings: BTreeMap<String, String>,
     /// The id of the cluster whose place the new one takes.
@@ -64,15 +64,15 @@ pub(crate) struct Beginning {
 impl Beginning {
     /// Fails unless the cluster of this node began as requested.
     fn check_initialised(&self, address: &str, node: &NodeInfoResponse) -> Result<(), Failure> {
-        let closed_for = Duration::from_millis(node.closed_for_ms);
+        let grace_period = Duration::from_millis(node.grace_period_ms);
         let differs =
             |(name, value): &(&String, &String)| node.first_settings.get(*name) != Some(*value);
         let why = if self.lost_cluster.as_ref() == Some(&node.cluster_id) {
             "of which this is a backup".to_owned()
         } else if node.first_token <= self.above {
             format!("whose tokens begin with {}", node.first_token)
-        } else if closed_for < self.closed_for {
-            format!("which was closed for {} at first", human(closed_for))
+        } else if grace_period < self.grace_period {
+            format!("which had a straggler_wait period of {}", human(grace_period))
         } else if let Some((name, value)) = self.settings.iter().find(differs) {
             format!("which did not begin with {name} = {value}")
         } else {
@@ -242,7 +242,7 @@ pub(crate) async fn init(
         let (leader, nodes) =
             tokio::join!(leader(endpoints, None, patience), node_infos(addresses, patience));
         let nodes = nodes?;
-        let wait = grace(since.elapsed()).min(patience);
+        let wait = straggler_wait(since.elapsed()).min(patience);
         let living = match leader {
             Some(leader) => Some(leader.report),
             None => node_with_majority(endpoints, wait).await,
@@ -404,7 +404,7 @@ async fn start_init(
     let request = InitRequest {
         members: nodes.iter().filter_map(|(_, node)| node.node.clone()).collect(),
         first_token: beginning.first_token(&nodes)?,
-        closed_for_ms: ms(beginning.closed_for),
+        grace_period_ms: ms(beginning.grace_period),
         settings: beginning.settings.clone().into_iter().collect(),
     };
     let mut refused = Ok(());
@@ -1019,7 +1019,7 @@ mod beginning_tests {
         let node = NodeInfoResponse {
             cluster_id: "new".to_owned(),
             first_token: 100,
-            closed_for_ms: 5_000,
+            grace_period_ms: 5_000,
             first_settings: settings().into(),
             ..NodeInfoResponse::default()
         };
@@ -1027,7 +1027,7 @@ mod beginning_tests {
             let mut beginning = Beginning {
                 above: 99,
                 ignores_clock: false,
-                closed_for: Duration::from_secs(5),
+                grace_period: Duration::from_secs(5),
                 settings: settings().into(),
                 lost_cluster: Some("lost".to_owned()),
             };
@@ -1036,7 +1036,7 @@ mod beginning_tests {
         };
         assert!(is_done(|_| ()) && is_done(|asked| *asked = Beginning::default()));
         assert!(!is_done(|asked| asked.above += 1));
-        assert!(!is_done(|asked| asked.closed_for += Duration::from_millis(1)));
+        assert!(!is_done(|asked| asked.grace_period += Duration::from_millis(1)));
         assert!(!is_done(|asked| drop(asked.settings.insert("b".into(), "3".into()))));
         assert!(!is_done(|asked| asked.lost_cluster = Some("new".to_owned())));
     }

@@ -47,7 +47,7 @@ const PAUSE_FIRST: Duration = Duration::from_millis(20);
 const PAUSE_LONGEST: Duration = Duration::from_secs(1);
 /// If a claim still waits this long after its wait limit, the client renews it to learn its state, because
 /// the event about its end may have been lost.
-const WAIT_OVER_GRACE: Duration = Duration::from_millis(50);
+const WAIT_OVER_MARGIN: Duration = Duration::from_millis(50);
 
 /// Settings shared by all claims of a client.
 #[derive(Clone, Debug)]
@@ -132,8 +132,8 @@ pub(crate) struct Claim {
     unsettled: u32,
     /// The last Acquire failed because a member of the cluster is too old for it.
     met_old_member: bool,
-    /// The log has said that this claim waits for the end of an embargo.
-    met_embargo: bool,
+    /// The log has said that this claim waits for the end of a grace period.
+    met_grace_period: bool,
     /// The attempt under way. Nothing else is sent until it is answered or times out.
     in_flight: Option<u64>,
     /// An event was pushed or a stream was opened since the last attempt, so the next answer can be outdated.
@@ -171,7 +171,7 @@ impl Claim {
             first_sent: None,
             unsettled: 0,
             met_old_member: false,
-            met_embargo: false,
+            met_grace_period: false,
             in_flight: None,
             must_ask_again: false,
             send_at: turn.at,
@@ -351,7 +351,7 @@ impl Claim {
             due.saturating_sub(Duration::from_nanos(number_below(turn.random, most)))
         };
         self.send_at = if self.must_ask_again { turn.at } else { turn.at + pause };
-        let wait_over = self.asked_at + wait_of(&self.acquire) + WAIT_OVER_GRACE;
+        let wait_over = self.asked_at + wait_of(&self.acquire) + WAIT_OVER_MARGIN;
         if matches!(self.phase, Phase::Accepted) && turn.at < wait_over {
             self.send_at = self.send_at.min(wait_over);
         }

@@ -65,7 +65,8 @@ impl IntoFuture for Campaign {
         Box::pin(async move {
             loop {
                 match self.0.claim(&self.0.target, wait).await {
-                    Err(AcquireError::Refused(Refusal::WaitOver | Refusal::Embargo { .. })) => {}
+                    Err(AcquireError::Refused(Refusal::WaitOver | Refusal::GracePeriod { .. })) => {
+                    }
                     Err(error @ AcquireError::Fault(Fault::OtherCluster { .. })) => {
                         return Err(error);
                     }

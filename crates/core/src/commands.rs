@@ -35,7 +35,7 @@ impl LeaseState {
             return Err(Refusal::Ended { why });
         }
         self.refuse_beyond_ttl_max(acquire)?;
-        self.refuse_under_embargo()?;
+        self.refuse_in_grace_period()?;
         let handle = match self.claims.resource(acquire.resource.as_str()) {
             None => self.grant_at_once(acquire, events)?,
             Some(resource) => {
@@ -164,10 +164,10 @@ impl LeaseState {
         Ok(())
     }
 
-    fn refuse_under_embargo(&self) -> Result<(), Refusal> {
-        match self.counters.embargo.since_ms(self.counters.now) {
+    fn refuse_in_grace_period(&self) -> Result<(), Refusal> {
+        match self.counters.grace_period_end.since_ms(self.counters.now) {
             0 => Ok(()),
-            remaining_ms => Err(Refusal::Embargo { remaining_ms }),
+            remaining_ms => Err(Refusal::GracePeriod { remaining_ms }),
         }
     }
 

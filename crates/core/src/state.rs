@@ -44,7 +44,7 @@ pub(crate) struct Counters {
     /// The token of the next grant. It stops at `u64::MAX`, so that every token issued is below it.
     pub(crate) next_token: FencingToken,
     /// Nothing is granted before this lease time, because clients may still hold leases of an earlier cluster.
-    pub(crate) embargo: LeaseTime,
+    pub(crate) grace_period_end: LeaseTime,
 }
 
 impl LeaseState {
@@ -59,7 +59,7 @@ impl LeaseState {
             ends_left: None,
             revision: Revision(0),
             next_token: FencingToken::new(1).expect("1 is a token"),
-            embargo: LeaseTime(0),
+            grace_period_end: LeaseTime(0),
         };
         let (claims, memory) = (Claims::default(), Memory::default());
         Self { version: DataVersion::OLDEST, settings, counters, claims, memory }
@@ -69,17 +69,17 @@ impl LeaseState {
     /// the earlier cluster, and stores remember its tokens. Therefore:
     ///
     /// * `first_token` must be larger than every token that was issued before.
-    /// * For `closed_for_ms`, every new claim is refused with [`Refusal::Embargo`].
+    /// * For `grace_period_ms`, every new claim is refused with [`Refusal::GracePeriod`].
     /// * Revisions start above those of the earlier cluster, so that no watch resumes in its history. A cluster uses
     ///   fewer than a million revisions a second, and the first token grows by more than that.
     ///
     /// # Panics
     /// As [`Self::new`].
-    pub fn succeeding(settings: Settings, first_token: FencingToken, closed_for_ms: u64) -> Self {
+    pub fn succeeding(settings: Settings, first_token: FencingToken, grace_period_ms: u64) -> Self {
         let mut state = Self::new(settings);
         state.counters.next_token = first_token;
         state.counters.revision = Revision(first_token.get() - 1);
-        state.counters.embargo = state.counters.now.plus_ms(closed_for_ms);
+        state.counters.grace_period_end = state.counters.now.plus_ms(grace_period_ms);
         state
     }
 

@@ -17,7 +17,7 @@ pub struct Summary {
     /// The token of the next grant. Every token issued so far is smaller.
     pub next_token: FencingToken,
     /// For how much longer clients of an even earlier cluster may hold leases, in ms.
-    pub embargo_ms: u64,
+    pub grace_period_ms: u64,
     /// Number of live claims, waiting and held.
     pub claims: u64,
     /// The claims with the longest ttls, the longest first.
@@ -53,7 +53,7 @@ impl FrozenState {
         Summary {
             settings: self.settings.clone(),
             next_token: self.counters.next_token,
-            embargo_ms: self.counters.embargo.since_ms(self.counters.now),
+            grace_period_ms: self.counters.grace_period_end.since_ms(self.counters.now),
             claims: self.claims.len() as u64,
             longest: longest.collect(),
         }

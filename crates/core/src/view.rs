@@ -72,7 +72,7 @@ impl LeaseState {
 
     /// The lease time until which the cluster grants nothing, because clients may still hold leases of an earlier one.
     pub fn closed_until(&self) -> LeaseTime {
-        self.counters.embargo
+        self.counters.grace_period_end
     }
 
     /// The cluster's settings.
@@ -117,9 +117,11 @@ impl LeaseState {
     }
 
     /// Whether the leader must commit lease time every [`Settings::stamp_interval_ms`], because a live claim,
-    /// a remembered id or an embargo depends on it.
+    /// a remembered id or a grace period depends on it.
     pub fn has_live_claims_or_memory(&self) -> bool {
-        self.claims.len() > 0 || self.memory.len() > 0 || self.counters.now < self.counters.embargo
+        self.claims.len() > 0
+            || self.memory.len() > 0
+            || self.counters.now < self.counters.grace_period_end
     }
 
     /// The current state of a resource; `None` if it is free.

@@ -142,10 +142,10 @@ table! {
         /// The cluster is new and follows a lost one. It grants nothing until all leases of the lost one have
         /// expired.
         #[error("this new cluster grants nothing for another {} s, because leases of the lost one may still be held; try again then", .remaining_ms.div_ceil(1_000))]
-        Embargo {
+        GracePeriod {
             /// Milliseconds of lease time left.
             remaining_ms: u64,
-        } => "EMBARGO", FailedPrecondition, UNAVAILABLE, NOT_APPLIED, Some(*remaining_ms);
+        } => "GRACE_PERIOD", FailedPrecondition, UNAVAILABLE, NOT_APPLIED, Some(*remaining_ms);
         /// A 64-bit counter of the cluster would overflow. All commands are refused, because a token must
         /// never be issued twice.
         #[error("a 64-bit counter of the cluster has reached its end; the cluster accepts no more commands")]

@@ -9,7 +9,7 @@
 //! * when a wait began, because all waits are equally long and the snapshot has their end;
 //! * when a lease was granted, because this is only reported to people;
 //! * whether a remembered id had a claim, because this matters only when there are too many ids;
-//! * the embargo, which is always zero because no backup is restored here;
+//! * the grace period, which is always zero because no backup is restored here;
 //! * whether expired claims were left to a later entry. This never happens here, because there are fewer
 //!   claims than one entry can end. The core's own tests and the simulator cover it.
 //!
@@ -98,7 +98,7 @@ impl Facts {
         let start = reader.at;
         let next_token = reader.number();
         let next_token_bytes = start..reader.at;
-        let _embargo = reader.number();
+        let _grace_period = reader.number();
         let claims = (0..reader.number()).map(|_| reader.claim()).collect();
         let start = reader.at;
         let ended = (0..reader.number()).map(|_| reader.ended()).collect();

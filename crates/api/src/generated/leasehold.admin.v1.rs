@@ -63,7 +63,7 @@ pub struct NodeInfoResponse {
     pub first_token: u64,
     /// For how long the node's cluster granted nothing after its initialisation.
     #[prost(uint64, tag = "7")]
-    pub closed_for_ms: u64,
+    pub grace_period_ms: u64,
     /// The settings with which the node's cluster was initialised, as in the section \[cluster\] of the config.
     #[prost(map = "string, string", tag = "8")]
     pub first_settings: ::std::collections::HashMap<
@@ -82,7 +82,7 @@ pub struct InitRequest {
     pub first_token: u64,
     /// For this long, the cluster grants nothing, because clients may still hold leases of an earlier cluster.
     #[prost(uint64, tag = "3")]
-    pub closed_for_ms: u64,
+    pub grace_period_ms: u64,
     /// Settings that replace those of the node's config, with names and values as in its section \[cluster\].
     #[prost(map = "string, string", tag = "4")]
     pub settings: ::std::collections::HashMap<

@@ -54,9 +54,9 @@ pub struct StatusResponse {
     /// Whether this node accepts connections without TLS from other machines.
     #[prost(bool, tag = "17")]
     pub accepts_plain_text: bool,
-    /// For how much longer the cluster refuses claims with EMBARGO, in ms of lease time, as far as this node knows.
+    /// For how much longer the cluster refuses claims with GRACE_PERIOD, in ms of lease time, as far as this node knows.
     #[prost(uint64, tag = "19")]
-    pub closed_for_ms: u64,
+    pub grace_period_ms: u64,
     /// How long this node's last writes to its log took, with their syncs, in microseconds. 0 if it wrote nothing for 20 s.
     #[prost(uint64, tag = "20")]
     pub sync_us: u64,
@@ -1149,7 +1149,7 @@ pub mod lease_service_client {
         /// A resource has one queue for all kinds of claims, and nobody overtakes: a claim is granted when it is the first in the
         /// queue and fits beside the leases that are held.
         ///
-        /// Errors: HELD, IN_LOCK_DELAY, KIND_MISMATCH, WAIT_OVER, ENDED, REQUEST_REUSED, TTL_TOO_LONG, EMBARGO,
+        /// Errors: HELD, IN_LOCK_DELAY, KIND_MISMATCH, WAIT_OVER, ENDED, REQUEST_REUSED, TTL_TOO_LONG, GRACE_PERIOD,
         /// TOO_MANY_CLAIMS, TOO_MANY_WAITERS, TOO_MANY_NOTES, EXHAUSTED.
         pub async fn acquire(
             &mut self,
@@ -1402,7 +1402,7 @@ pub mod lease_service_server {
         /// A resource has one queue for all kinds of claims, and nobody overtakes: a claim is granted when it is the first in the
         /// queue and fits beside the leases that are held.
         ///
-        /// Errors: HELD, IN_LOCK_DELAY, KIND_MISMATCH, WAIT_OVER, ENDED, REQUEST_REUSED, TTL_TOO_LONG, EMBARGO,
+        /// Errors: HELD, IN_LOCK_DELAY, KIND_MISMATCH, WAIT_OVER, ENDED, REQUEST_REUSED, TTL_TOO_LONG, GRACE_PERIOD,
         /// TOO_MANY_CLAIMS, TOO_MANY_WAITERS, TOO_MANY_NOTES, EXHAUSTED.
         async fn acquire(
             &self,

@@ -22,9 +22,9 @@ const TERM_LEAD_MAX: Duration = Duration::from_secs(10);
 /// KILL is sent at most this long before the bound.
 const KILL_LEAD_MAX: Duration = Duration::from_secs(2);
 /// Time between TERM and KILL if the supervisor has died, so that nothing renews the lease.
-const GRACE_SUPERVISOR_GONE: Duration = Duration::from_millis(500);
+const KILL_DELAY_SUPERVISOR_GONE: Duration = Duration::from_millis(500);
 /// Time between TERM and KILL for processes that still run after the command has exited.
-const GRACE_LEFTOVERS: Duration = Duration::from_secs(1);
+const KILL_DELAY_LEFTOVERS: Duration = Duration::from_secs(1);
 /// Longest sleep between two checks of the schedule. It is short, because timers stand still while the
 /// machine is suspended. The clocks go on, so the first check after a resume sends the signals that are
 /// overdue.
@@ -141,15 +141,15 @@ impl Schedule {
     }
 
     fn due_for_kill(&self, cause: Cause, since: &Reading, now: &Reading) -> Duration {
-        let grace = match cause {
+        let kill_delay = match cause {
             Cause::BoundNear => self.term_lead().saturating_sub(self.kill_lead()),
             Cause::LeaseLost => Duration::ZERO,
-            Cause::SupervisorGone => GRACE_SUPERVISOR_GONE,
-            Cause::CommandExited => GRACE_LEFTOVERS,
+            Cause::SupervisorGone => KILL_DELAY_SUPERVISOR_GONE,
+            Cause::CommandExited => KILL_DELAY_LEFTOVERS,
         };
-        let by_grace = grace.saturating_sub(now.holder_elapsed_since(since));
+        let by_kill_delay = kill_delay.saturating_sub(now.holder_elapsed_since(since));
         let by_bound = self.bound.remaining(now).saturating_sub(self.kill_lead());
-        by_grace.min(by_bound)
+        by_kill_delay.min(by_bound)
     }
 }
 
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn no_grace_reaches_past_the_bound() {
+    fn no_kill_delay_reaches_past_the_bound() {
         for cause in [Cause::SupervisorGone, Cause::CommandExited] {
             let mut schedule = Schedule::new(TTL, bound(0));
             assert_eq!(schedule.stop(cause, &at(2_999)), Some(Act::Term), "{cause:?}");

@@ -73,7 +73,7 @@ pub(crate) struct NodeReport {
     /// Whether the node accepts connections without TLS.
     pub(crate) accepts_plain_text: bool,
     /// For how much longer a restored cluster grants nothing.
-    pub(crate) closed_for_ms: u64,
+    pub(crate) grace_period_ms: u64,
 }
 
 /// A member of a cluster, as a node reports it.
@@ -131,7 +131,7 @@ impl From<StatusResponse> for NodeReport {
             version: said.version,
             access_digest: said.access_digest,
             accepts_plain_text: said.accepts_plain_text,
-            closed_for_ms: said.closed_for_ms,
+            grace_period_ms: said.grace_period_ms,
         }
     }
 }
@@ -180,7 +180,8 @@ impl Contact {
     pub(crate) async fn test(&mut self) -> Result<Duration, String> {
         let (before, committed) =
             (self.report.applied_index, test_commit(self.channel.clone()).await);
-        let (began, limit) = (Instant::now(), grace(committed.clone().unwrap_or_default()));
+        let (began, limit) =
+            (Instant::now(), straggler_wait(committed.clone().unwrap_or_default()));
         loop {
             // Also after a failure, because the commit may have waited for an election.
             *self = Self::on(self.channel.clone()).await?;
@@ -253,7 +254,7 @@ pub(crate) async fn hedged<F: Future>(attempt: impl Fn() -> F) -> F::Output {
 }
 
 /// How much longer to wait for stragglers, when the answers that decide a question have taken `measured`.
-pub(crate) fn grace(measured: Duration) -> Duration {
+pub(crate) fn straggler_wait(measured: Duration) -> Duration {
     Duration::from_secs(1) + measured * 2
 }
 

@@ -125,9 +125,9 @@ impl ClaimArgs {
                 Ok(Err(AcquireError::Fault(fault @ Fault::OtherCluster { .. }))) => {
                     return Err(fault.into());
                 }
-                // This part of the wait has ended during an outage or an embargo.
+                // This part of the wait has ended during an outage or a grace period.
                 Ok(Err(
-                    AcquireError::Fault(_) | AcquireError::Refused(Refusal::Embargo { .. }),
+                    AcquireError::Fault(_) | AcquireError::Refused(Refusal::GracePeriod { .. }),
                 )) if left > wait => {
                     left -= wait;
                 }

@@ -36,7 +36,7 @@ Examples:
   leasehold cluster set                              # shows all settings
   leasehold cluster set ttl_min 2s
   leasehold cluster backup cluster.backup
-  leasehold cluster restore cluster.backup 10.0.0.1:7100 10.0.0.2:7100 10.0.0.3:7100 --closed-for 2m")]
+  leasehold cluster restore cluster.backup 10.0.0.1:7100 10.0.0.2:7100 10.0.0.3:7100 --grace-period 2m")]
 pub(crate) struct ClusterArgs {
     #[command(subcommand)]
     verb: Verb,
@@ -61,7 +61,7 @@ enum Verb {
     /// Initialise a new cluster in place of a lost one. All nodes must be up, with empty data directories
     ///
     /// The new cluster has the settings of the lost one, and larger tokens. It has no leases, because nobody knows which of
-    /// them were released after the backup. So --closed-for must be long enough for all of them to end.
+    /// them were released after the backup. So --grace-period must be long enough for all of them to end.
     Restore {
         /// A file of `cluster backup`, or the data directory of a stopped node
         backup: PathBuf,
@@ -69,7 +69,7 @@ enum Verb {
         nodes: FirstNodes,
         #[command(flatten)]
         after: AfterArgs,
-        /// Allow a --closed-for that is shorter than leases in the backup, because their holders have surely stopped
+        /// Allow a --grace-period that is shorter than leases in the backup, because their holders have surely stopped
         #[arg(long)]
         holders_stopped: bool,
     },
@@ -140,7 +140,7 @@ fn address(text: &str) -> Result<String, BadField> {
 struct AfterArgs {
     /// Grant nothing for this long, because clients may still hold leases of an earlier cluster: their longest ttl plus lock-delay
     #[arg(long, value_name = "DURATION", value_parser = duration)]
-    closed_for: Option<Duration>,
+    grace_period: Option<Duration>,
     /// Issue only tokens above this one. Without it, tokens follow from the time of day, which is larger than all earlier ones
     #[arg(long, value_name = "TOKEN", default_value_t = 0, hide_default_value = true)]
     above: u64,
@@ -197,7 +197,7 @@ pub(crate) async fn run(common: &Common, args: &ClusterArgs) -> Result<Exit, Fai
         Verb::Init { nodes, after } => {
             let beginning = Beginning {
                 above: after.above,
-                closed_for: after.closed_for.unwrap_or_default(),
+                grace_period: after.grace_period.unwrap_or_default(),
                 ..Beginning::default()
             };
             common.output.show(&init(common, nodes, &beginning, &mut progress).await?)?;
@@ -217,7 +217,7 @@ pub(crate) async fn run(common: &Common, args: &ClusterArgs) -> Result<Exit, Fai
             say(&format!(
                 "leasehold: the cluster grants nothing in its first {}; if a store belonged to the lost cluster, run \
                  `leasehold data adopt {}`",
-                human(beginning.closed_for),
+                human(beginning.grace_period),
                 members.cluster_id
             ));
             return Ok(Exit::Done);
@@ -311,23 +311,23 @@ fn restored(
     after: &AfterArgs,
     holders_stopped: bool,
 ) -> Result<Beginning, Failure> {
-    let Some(closed_for) = after.closed_for else {
+    let Some(grace_period) = after.grace_period else {
         return Err(Failure::usage(format!(
-            "--closed-for is missing: name the time after which surely no client holds a lease of the lost cluster. Leases \
+            "--grace-period is missing: name the time after which surely no client holds a lease of the lost cluster. Leases \
              granted after the backup are not in it; {}",
             backup.describe_ttls()
         )));
     };
-    if let Some(longer) = backup.leases_longer_than(closed_for).filter(|_| !holders_stopped) {
+    if let Some(longer) = backup.leases_longer_than(grace_period).filter(|_| !holders_stopped) {
         return Err(Failure::usage(format!(
-            "--closed-for {} is too short, because these leases may still be held then: {longer}. Use --closed-for {}, or \
+            "--grace-period {} is too short, because these leases may still be held then: {longer}. Use --grace-period {}, or \
              stop their holders and add --holders-stopped",
-            human(closed_for),
+            human(grace_period),
             human(backup.longest_ttl())
         )));
     }
     let above = after.above.max(backup.next_token.saturating_sub(1));
     let settings = backup.settings.clone();
     let lost_cluster = Some(backup.cluster_id.clone());
-    Ok(Beginning { above, ignores_clock: false, closed_for, settings, lost_cluster })
+    Ok(Beginning { above, ignores_clock: false, grace_period, settings, lost_cluster })
 }

@@ -172,15 +172,21 @@ fn show_cluster(common: &Common, members: &Members) -> Result<(), Failure> {
     show_nodes(common.output, members)?;
     let other_clusters = members.other_clusters(&common.cluster_id);
     let cluster_id = members.cluster_id().filter(|_| other_clusters.is_none());
-    let (majority, failure) = match (other_clusters, members.problem(), members.embargo()) {
+    let (majority, failure) = match (other_clusters, members.problem(), members.grace_period()) {
         (Some(failure), ..) => (false, Some(failure)),
         (_, Some(Problem { serves: false, message }), _) => {
             (false, Some(Failure::new(UNAVAILABLE, "NO_LEADER", message)))
         }
-        (_, missing, Some(embargo)) => {
+        (_, missing, Some(grace_period)) => {
             let missing =
                 missing.map_or_else(String::new, |problem| format!("; {}", problem.message));
-            (true, Some(Failure { message: format!("{embargo}{missing}"), ..embargo.into() }))
+            (
+                true,
+                Some(Failure {
+                    message: format!("{grace_period}{missing}"),
+                    ..grace_period.into()
+                }),
+            )
         }
         (_, missing, None) => {
             (true, missing.map(|problem| Failure::new(OTHER, "MEMBER_MISSING", problem.message)))

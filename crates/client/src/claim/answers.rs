@@ -48,10 +48,10 @@ impl Claim {
             // ending.
             Problem::Refusal(_) if !matches!(self.phase, Phase::Asking) => {}
             // A new cluster grants nothing at first. The application waits for that, too.
-            Problem::Refusal(Refusal::Embargo { .. })
+            Problem::Refusal(Refusal::GracePeriod { .. })
                 if !self.acquire.wait.is_none() && !self.wait_is_over(turn.at) =>
             {
-                if !std::mem::replace(&mut self.met_embargo, true) {
+                if !std::mem::replace(&mut self.met_grace_period, true) {
                     tracing::error!(resource = %self.acquire.resource, "a claim waits, because {problem}");
                 }
                 if awaited {

@@ -196,7 +196,7 @@ fn a_late_answer_to_the_first_attempt_still_proves_what_it_proves() {
 
 #[test]
 fn a_claim_that_may_wait_also_waits_until_a_new_cluster_grants() {
-    let closed = Refusal::Embargo { remaining_ms: 4_000 };
+    let closed = Refusal::GracePeriod { remaining_ms: 4_000 };
     let mut desk = Desk::asking(5_000);
     let mut ids = Vec::new();
     let mut last = 0;

@@ -168,7 +168,7 @@ impl Field for Counters {
         }
         writer.field(&self.revision);
         writer.field(&self.next_token);
-        writer.field(&self.embargo);
+        writer.field(&self.grace_period_end);
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
@@ -185,7 +185,7 @@ impl Field for Counters {
             },
             revision: reader.field()?,
             next_token: reader.field()?,
-            embargo: reader.field()?,
+            grace_period_end: reader.field()?,
         })
     }
 }

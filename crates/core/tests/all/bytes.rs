@@ -200,7 +200,7 @@ fn every_outcome() -> Vec<Outcome> {
         Refusal::WrongResource { token: token(2), asked: lock.clone(), actual: lock.clone() },
         Refusal::TooManyClaims { limit: 3, per_caller: false },
         Refusal::TooManyWaiters { resource: lock.clone(), limit: 4, per_caller: true },
-        Refusal::Embargo { remaining_ms: 5 },
+        Refusal::GracePeriod { remaining_ms: 5 },
         Refusal::Exhausted,
     ];
     refusals.extend(reasons.map(|why| Refusal::Ended { why }));
@@ -405,7 +405,7 @@ fn a_snapshot_that_contradicts_itself_is_refused_by_the_name_of_what_it_breaks()
 #[test]
 fn a_token_counter_at_its_end_fails_closed_whatever_the_revision() {
     let fresh = LeaseState::new(settings()).snapshot();
-    // The last six bytes: no claims left to end, revision 0, next token 1, no embargo, claims or ended ids.
+    // The last six bytes: no claims left to end, revision 0, next token 1, no grace period, claims or ended ids.
     let settings_end = fresh.len() - 6;
     assert_eq!(fresh[settings_end..], [0, 0, 1, 0, 0, 0]);
     let largest = hex("00 00 ffffffffffffffffff01 00 00 00");

@@ -205,12 +205,12 @@ impl Story {
         Self::starting_at(LeaseState::succeeding(settings(2), first, 40_000), 40_000)
     }
 
-    fn starting_at(straight: LeaseState, embargo_ms: u64) -> Self {
+    fn starting_at(straight: LeaseState, grace_period_ms: u64) -> Self {
         Self {
             restored: straight.clone(),
             start: straight.clone(),
             log: Vec::new(),
-            model: Model::of(&straight, embargo_ms),
+            model: Model::of(&straight, grace_period_ms),
             straight,
             history: History::default(),
             requests: Vec::new(),

@@ -30,7 +30,7 @@ const TAKE_OVER: Duration = Duration::from_secs(5);
 /// How many claims a backup names.
 const LONGEST_MAX: usize = 10;
 /// The longest time for which a new cluster may be closed.
-const CLOSED_FOR_MAX_MS: u64 = 366 * 24 * 3_600_000;
+const GRACE_PERIOD_MAX_MS: u64 = 366 * 24 * 3_600_000;
 
 #[tonic::async_trait]
 impl<RT: AsyncRuntime> pb::admin_service_server::AdminService for Services<RT> {
@@ -48,7 +48,7 @@ impl<RT: AsyncRuntime> pb::admin_service_server::AdminService for Services<RT> {
             node: Some(node_to_wire(own)),
             first_token_now: first_token_now().unwrap_or_default(),
             first_token: initial.as_ref().map_or(0, |state| state.next_token().get()),
-            closed_for_ms: initial.as_ref().map_or(0, |state| state.closed_until().0),
+            grace_period_ms: initial.as_ref().map_or(0, |state| state.closed_until().0),
             first_settings: initial.iter().flat_map(|state| spelled(state.settings())).collect(),
         }))
     }
@@ -235,7 +235,7 @@ impl<RT: AsyncRuntime> Services<RT> {
     }
 
     fn init_from_wire(&self, request: pb::InitRequest) -> Result<ClusterInit, BadField> {
-        let pb::InitRequest { members, first_token, closed_for_ms, settings } = request;
+        let pb::InitRequest { members, first_token, grace_period_ms, settings } = request;
         let members = nodes_from_wire("members", members)?;
         let values = settings.iter().map(|(name, value)| (name.as_str(), value.as_str()));
         let settings = with_settings(&self.settings, values)?;
@@ -246,11 +246,11 @@ impl<RT: AsyncRuntime> Services<RT> {
         };
         let first_token = if first_token == 0 { by_clock()? } else { first_token };
         let first_token = FencingToken::from_wire(first_token)?;
-        if closed_for_ms > CLOSED_FOR_MAX_MS {
-            let allowed = format!("at most {CLOSED_FOR_MAX_MS} (a year)");
-            return Err(BadField::new("closed_for_ms", closed_for_ms.to_string(), allowed));
+        if grace_period_ms > GRACE_PERIOD_MAX_MS {
+            let allowed = format!("at most {GRACE_PERIOD_MAX_MS} (a year)");
+            return Err(BadField::new("grace_period_ms", grace_period_ms.to_string(), allowed));
         }
-        let state = Some(LeaseState::succeeding(settings, first_token, closed_for_ms));
+        let state = Some(LeaseState::succeeding(settings, first_token, grace_period_ms));
         Ok(ClusterInit { members, state })
     }
 
@@ -312,18 +312,19 @@ impl<RT: AsyncRuntime> Services<RT> {
 
 /// Reads every claim.
 pub(crate) fn backup_to_wire(cluster_id: String, state: &FrozenState) -> pb::BackupResponse {
-    let Summary { settings, next_token, embargo_ms, claims, longest } = state.summary(LONGEST_MAX);
+    let Summary { settings, next_token, grace_period_ms, claims, longest } =
+        state.summary(LONGEST_MAX);
     let long_lease = |lease: LongLease| pb::LongLease {
         resource: lease.resource.to_string(),
         holder: lease.holder.to_string(),
         ttl_ms: lease.lasts_ms,
     };
     let mut longest: Vec<_> = longest.into_iter().map(long_lease).collect();
-    if embargo_ms > 0 {
-        // A second restore must wait for the leases of the first lost cluster, too. No claim exists during an embargo.
+    if grace_period_ms > 0 {
+        // A second restore must wait for the leases of the first lost cluster, too. No claim exists during a grace period.
         let (resource, holder) =
             ("any resource".to_owned(), "clients of the cluster before".to_owned());
-        longest.push(pb::LongLease { resource, holder, ttl_ms: embargo_ms });
+        longest.push(pb::LongLease { resource, holder, ttl_ms: grace_period_ms });
     }
     pb::BackupResponse {
         cluster_id,

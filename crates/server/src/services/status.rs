@@ -47,7 +47,7 @@ impl<RT: AsyncRuntime> Services<RT> {
         pb::StatusResponse {
             sync_us: us(sync),
             round_trips_us: round_trips.collect(),
-            closed_for_ms: initial.map_or(0, |state| state.closed_until().since_ms(status.at)),
+            grace_period_ms: initial.map_or(0, |state| state.closed_until().since_ms(status.at)),
             cluster_id: self.cluster_id(),
             node_id: status.node_id.0,
             version: env!("CARGO_PKG_VERSION").to_owned(),

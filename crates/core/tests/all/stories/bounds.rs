@@ -1,4 +1,4 @@
-//! Limits, the overflow of counters, and the embargo of a cluster that follows a lost one.
+//! Limits, the overflow of counters, and the grace period of a cluster that follows a lost one.
 
 use leasehold_core::{LeaseState, Settings};
 
@@ -98,8 +98,12 @@ fn a_cluster_that_follows_a_lost_one_grants_nothing_while_leases_of_that_one_can
                 &[release("lock", 77), release("lock", 78)],
                 &["was not held", "TOKEN_NOT_FOUND #78"],
             ),
-            (2_000, &[acquire("cy"), wait("dan", 9_000)], &["EMBARGO 58000", "EMBARGO 58000"]),
-            (59_999, &[acquire("cy")], &["EMBARGO 1"]),
+            (
+                2_000,
+                &[acquire("cy"), wait("dan", 9_000)],
+                &["GRACE_PERIOD 58000", "GRACE_PERIOD 58000"],
+            ),
+            (59_999, &[acquire("cy")], &["GRACE_PERIOD 1"]),
             (60_000, &[acquire("cy")], &["cy held #78 for 10000", "-> cy #78 until 70000"]),
         ],
     );

@@ -16,7 +16,7 @@ pub(crate) struct Model {
     pub(crate) now: u64,
     pub(crate) revision: u64,
     pub(crate) next_token: u64,
-    embargo: u64,
+    grace_period_end: u64,
     /// In order of arrival.
     pub(crate) claims: Vec<ModelClaim>,
     /// In order of end.
@@ -67,14 +67,14 @@ impl ModelClaim {
 
 impl Model {
     /// Creates a model of `state`, which must not have claims.
-    pub(crate) fn of(state: &LeaseState, embargo_ms: u64) -> Self {
+    pub(crate) fn of(state: &LeaseState, grace_period_ms: u64) -> Self {
         assert_eq!(state.claims_len(), 0);
         Self {
             settings: state.settings().clone(),
             now: state.now().0,
             revision: state.revision().0,
             next_token: state.next_token().get(),
-            embargo: state.now().0 + embargo_ms,
+            grace_period_end: state.now().0 + grace_period_ms,
             claims: Vec::new(),
             ended: Vec::new(),
             left: Vec::new(),
@@ -414,8 +414,8 @@ impl Model {
             let (ttl_ms, ttl_max_ms) = (acquire.ttl.as_ms(), self.settings.ttl_max.as_ms());
             return Err(Refusal::TtlTooLong { ttl_ms, ttl_max_ms });
         }
-        if self.now < self.embargo {
-            return Err(Refusal::Embargo { remaining_ms: self.embargo - self.now });
+        if self.now < self.grace_period_end {
+            return Err(Refusal::GracePeriod { remaining_ms: self.grace_period_end - self.now });
         }
         let kind = acquire.terms.kind;
         let same = self.claims.iter().find(|claim| claim.resource == acquire.resource);

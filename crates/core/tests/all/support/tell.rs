@@ -253,7 +253,7 @@ fn refusal(refusal: &Refusal) -> String {
             true => format!("{reason} {limit} per caller"),
             false => format!("{reason} {limit}"),
         },
-        Refusal::Embargo { remaining_ms } => format!("{reason} {remaining_ms}"),
+        Refusal::GracePeriod { remaining_ms } => format!("{reason} {remaining_ms}"),
         Refusal::TtlTooLong { ttl_max_ms, .. } => format!("{reason} {ttl_max_ms}"),
         Refusal::WaitOver | Refusal::Exhausted => reason.into(),
     }
