@@ -73,11 +73,11 @@ impl Files {
 
     /// The sections of a port for clients that accepts TLS and plain text.
     fn tls(&self, section: &str, names: [&str; 2], plain_text: bool) -> String {
-        let [own, authority] = names.map(|name| self.path("certs").join(name));
-        let (own, authority) = (own.display(), authority.display());
+        let [own, ca] = names.map(|name| self.path("certs").join(name));
+        let (own, ca) = (own.display(), ca.display());
         format!(
             "[{section}]\ncertificate = \"{own}.pem\"\nkey = \"{own}.key\"\n\
-             authority = \"{authority}.pem\"\nplain_text = {plain_text}\n"
+             ca = \"{ca}.pem\"\nplain_text = {plain_text}\n"
         )
     }
 
@@ -124,7 +124,7 @@ fn connector(folder: &Path, client: &str) -> TlsConnector {
     let files = TlsFiles {
         certificate: file(format!("{client}.pem")),
         key: file(format!("{client}.key")),
-        authority: file("ca.pem".into()),
+        ca: file("ca.pem".into()),
     };
     TlsConnector::load(&files, None).unwrap()
 }
@@ -433,7 +433,7 @@ async fn tls_is_switched_on_in_a_rolling_restart_without_a_lost_lease() {
 }
 
 #[tokio::test]
-async fn certificates_and_authorities_are_exchanged_without_a_dropped_connection() {
+async fn certificates_and_cas_are_exchanged_without_a_dropped_connection() {
     let files = Files::new();
     let cluster = Cluster::start_with(1, files.options()).await;
     let old = files.path("old");
@@ -465,7 +465,7 @@ async fn certificates_and_authorities_are_exchanged_without_a_dropped_connection
     let seen = connected.get(get.clone()).await.unwrap().into_inner().state.unwrap();
     assert_eq!(seen.lease.unwrap().token, token, "the old connection goes on");
     let mut late = LeaseServiceClient::new(channel(&connector(&old, "bob"), cluster.address(0)));
-    assert!(late.get(get).await.is_err(), "the old authority is not accepted any more");
+    assert!(late.get(get).await.is_err(), "the old CA is not accepted any more");
 }
 
 #[tokio::test]
@@ -539,7 +539,7 @@ async fn an_operator_ends_a_lease_and_frees_a_resource_that_a_forged_token_has_l
     assert_eq!(put(&token).await, Some(0));
 }
 
-/// Certificates that must not be accepted: of another authority, expired, and none.
+/// Certificates that must not be accepted: of another CA, expired, and none.
 #[tokio::test]
 async fn strangers_are_refused_in_the_handshake() {
     use rcgen::{CertificateParams, DistinguishedName, DnType, Issuer, KeyPair};
@@ -563,9 +563,8 @@ async fn strangers_are_refused_in_the_handshake() {
         params.distinguished_name.push(DnType::CommonName, name);
         params
     };
-    let authority =
-        KeyPair::from_pem(&std::fs::read_to_string(certs.join("ca.key")).unwrap()).unwrap();
-    let authority = Issuer::new(named("leasehold ca"), authority);
+    let ca = KeyPair::from_pem(&std::fs::read_to_string(certs.join("ca.key")).unwrap()).unwrap();
+    let ca = Issuer::new(named("leasehold ca"), ca);
     for (name, until) in [("expired", 2020), ("nameless", 4000)] {
         let mut params = named("ann");
         if name == "nameless" {
@@ -574,7 +573,7 @@ async fn strangers_are_refused_in_the_handshake() {
         params.not_after = rcgen::date_time_ymd(until, 1, 1);
         let key = KeyPair::generate().unwrap();
         std::fs::write(certs.join(format!("{name}.key")), key.serialize_pem()).unwrap();
-        let certificate = params.signed_by(&key, &authority).unwrap();
+        let certificate = params.signed_by(&key, &ca).unwrap();
         std::fs::write(certs.join(format!("{name}.pem")), certificate.pem()).unwrap();
     }
     let get = pb::GetRequest { resource: "jobs/a".into() };
@@ -586,15 +585,15 @@ async fn strangers_are_refused_in_the_handshake() {
     for stranger in ["foreign", "expired", "nameless"] {
         assert!(ask(files.connector(stranger)).await.is_err(), "{stranger}");
     }
-    let nobody = TlsFiles { authority: Some(certs.join("ca.pem")), ..TlsFiles::default() };
+    let nobody = TlsFiles { ca: Some(certs.join("ca.pem")), ..TlsFiles::default() };
     assert!(ask(TlsConnector::load(&nobody, None).unwrap()).await.is_err());
-    // The port for members has an authority of its own.
+    // The port for members has a CA of its own.
     let log = cluster.log(0);
     let (_, peer) = log.split_once("peer=").unwrap();
     let files = TlsFiles {
         certificate: Some(certs.join("ann.pem")),
         key: Some(certs.join("ann.key")),
-        authority: Some(certs.join("peer-ca.pem")),
+        ca: Some(certs.join("peer-ca.pem")),
     };
     let connector = TlsConnector::load(&files, None).unwrap();
     let peer = channel(&connector, peer.split_whitespace().next().unwrap());
@@ -624,14 +623,14 @@ async fn a_bearer_token_names_its_owner_and_a_list_says_who_may_connect_at_all()
     options.node_config = options.node_config.replacen("[peer_tls]", keys, 1);
     options.store_config += "certificate_needed = false\n";
     let cluster = Cluster::start_with(1, options).await;
-    let authority = Some(files.path("certs").join("ca.pem"));
+    let ca = Some(files.path("certs").join("ca.pem"));
     let ask = async |bearer: Option<&str>, resource: &str| {
         let bearer = bearer.map(|token| {
             files.write("bearer", &format!("{token}\n"));
             files.path("bearer")
         });
-        let only_authority = TlsFiles { authority: authority.clone(), ..TlsFiles::default() };
-        let connector = TlsConnector::load(&only_authority, bearer).unwrap();
+        let only_ca = TlsFiles { ca: ca.clone(), ..TlsFiles::default() };
+        let connector = TlsConnector::load(&only_ca, bearer).unwrap();
         let mut client = LeaseServiceClient::new(channel(&connector, cluster.address(0)));
         client.acquire(acquire(resource, "ci", TTL)).await
     };
@@ -650,8 +649,8 @@ async fn a_bearer_token_names_its_owner_and_a_list_says_who_may_connect_at_all()
     assert_eq!(reason(&plain.acquire(request).await.unwrap_err()), "NOT_AUTHENTICATED");
     // A stream ends when its token is not valid any more.
     files.write("bearer", &token);
-    let only_authority = TlsFiles { authority: authority.clone(), ..TlsFiles::default() };
-    let connector = TlsConnector::load(&only_authority, Some(files.path("bearer"))).unwrap();
+    let only_ca = TlsFiles { ca: ca.clone(), ..TlsFiles::default() };
+    let connector = TlsConnector::load(&only_ca, Some(files.path("bearer"))).unwrap();
     let watch = pb::WatchRequest { prefix: "jobs/".into(), after_revision: None, exact: false };
     let mut client = LeaseServiceClient::new(channel(&connector, cluster.address(0)));
     let mut watch = client.watch(watch).await.unwrap().into_inner();

@@ -55,7 +55,7 @@ impl Principal {
             .map_err(|error| BadCertificate::Unreadable(error.to_string()))?;
         let uri = read.valid_uri_names().next().map(|name| format!("uri:{name}"));
         let dns = || read.valid_dns_names().next().map(|name| format!("dns:{name}"));
-        // The common name does not replace a URI or DNS name that is not valid, because many authorities check only the latter.
+        // The common name does not replace a URI or DNS name that is not valid, because many CAs check only the latter.
         let common_name = || {
             common_name(read.subject())
                 .filter(|_| !has_other_name(certificate))

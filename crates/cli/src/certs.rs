@@ -1,4 +1,4 @@
-//! Makes certificates for trying TLS out: two authorities, one for clients and servers and one for the members of a cluster.
+//! Makes certificates for trying TLS out: two CAs, one for clients and servers and one for the members of a cluster.
 
 use std::fmt::Display;
 use std::fs::{self, File};
@@ -20,7 +20,7 @@ use crate::exit::Failure;
 
 /// How long the certificates of `leasehold certs` are valid.
 pub(crate) const YEAR: Duration = Duration::days(365);
-/// How long an authority is valid. It signs certificates in later years, too.
+/// How long a CA is valid. It signs certificates in later years, too.
 pub(crate) const DECADE: Duration = Duration::days(3_650);
 /// For machines whose clocks are late.
 const TOLERANCE: Duration = Duration::hours(1);
@@ -58,7 +58,7 @@ pub(crate) fn make(
     plan.write()
 }
 
-/// A certificate that an authority signs.
+/// A certificate that a CA signs.
 struct Leaf<'a> {
     name: &'a str,
     hosts: &'a [String],
@@ -100,8 +100,8 @@ impl Plan<'_> {
         self.files.push((self.folder.join(format!("{name}.pem")), certificate.pem()));
     }
 
-    /// Adds the missing leaves of an authority, and checks the others.
-    fn add(&mut self, authority: &str, leaves: &[Leaf<'_>]) -> Result<(), Failure> {
+    /// Adds the missing leaves of a CA, and checks the others.
+    fn add(&mut self, ca: &str, leaves: &[Leaf<'_>]) -> Result<(), Failure> {
         let mut missing = Vec::new();
         for leaf in leaves {
             match self.has_pair(leaf.name)? {
@@ -112,7 +112,7 @@ impl Plan<'_> {
         if missing.is_empty() {
             return Ok(());
         }
-        let issuer = self.authority(authority)?;
+        let issuer = self.ca(ca)?;
         for leaf in missing {
             let mut params = params(leaf.name, leaf.hosts, self.valid_for)?;
             params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -124,8 +124,8 @@ impl Plan<'_> {
         Ok(())
     }
 
-    /// Reads an authority, or adds a new one.
-    fn authority(&mut self, name: &str) -> Result<Issuer<'static, KeyPair>, Failure> {
+    /// Reads a CA, or adds a new one.
+    fn ca(&mut self, name: &str) -> Result<Issuer<'static, KeyPair>, Failure> {
         let mut params = params(&format!("leasehold {name}"), &[], DECADE)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
@@ -134,7 +134,7 @@ impl Plan<'_> {
             let pem = fs::read_to_string(&file).map_err(at(&file))?;
             return Ok(Issuer::new(params, KeyPair::from_pem(&pem).map_err(at(&file))?));
         }
-        // A new authority would not fit the certificate of the servers.
+        // A new CA would not fit the certificate of the servers.
         let signed = if name == "ca" { "server.pem" } else { "peer.pem" };
         if self.has(signed) {
             return Err(self.incomplete(signed, &format!("{name}.pem")));

@@ -69,7 +69,7 @@ pub(crate) struct Common {
 #[derive(Clone, Debug, Default, clap::Args)]
 #[command(next_help_heading = "TLS options")]
 pub(crate) struct Tls {
-    /// The authority of the servers' certificates; with it, all connections use TLS
+    /// The CA of the servers' certificates; with it, all connections use TLS
     #[arg(long, global = true, env = "LEASEHOLD_CA", value_name = "FILE")]
     pub(crate) ca: Option<PathBuf>,
 

@@ -21,7 +21,7 @@ pub(crate) fn connector() -> Arc<dyn Connector> {
     CONNECTOR.get_or_init(|| Arc::new(TcpConnector)).clone()
 }
 
-/// Makes all connections of this process with TLS, if `tls` names an authority.
+/// Makes all connections of this process with TLS, if `tls` names a CA.
 ///
 /// # Errors
 /// If the options contradict each other, or a file cannot be used.
@@ -31,7 +31,7 @@ pub(crate) fn use_tls(tls: &Tls) -> Result<(), Failure> {
         let without = [(&cert, "--cert"), (&key, "--key"), (&bearer_file, "--bearer-file")];
         return match without.into_iter().find(|(file, _)| file.is_some()) {
             Some((_, option)) => Err(Failure::usage(format!(
-                "{option} needs --ca FILE, the authority of the servers' certificates (or LEASEHOLD_CA)"
+                "{option} needs --ca FILE, the CA of the servers' certificates (or LEASEHOLD_CA)"
             ))),
             None => Ok(()),
         };
@@ -39,7 +39,7 @@ pub(crate) fn use_tls(tls: &Tls) -> Result<(), Failure> {
     if cert.is_some() != key.is_some() {
         return Err(Failure::usage("--cert and --key belong together: give both, or none"));
     }
-    let files = TlsFiles { certificate: cert, key, authority: ca };
+    let files = TlsFiles { certificate: cert, key, ca };
     let tls = TlsConnector::load(&files, bearer_file);
     let tls = tls.map_err(|error| Failure::config(with_causes(&error)))?;
     // Fails only if this process has connected to something before, which it has not.

@@ -146,7 +146,7 @@ pub(crate) fn endpoint(
         (Some(("http", bare)), false) | (Some(("https", bare)), true) => bare,
         (Some(("https", _)), false) => {
             return Err(bad(
-                "http://host:port, or a connector with TLS: the authority of the server's certificate is needed",
+                "http://host:port, or a connector with TLS: the CA of the server's certificate is needed",
             ));
         }
         (Some(("http", _)), true) => {

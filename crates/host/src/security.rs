@@ -14,7 +14,7 @@ use serde::Deserialize;
 pub struct TlsSection {
     certificate: Option<PathBuf>,
     key: Option<PathBuf>,
-    authority: Option<PathBuf>,
+    ca: Option<PathBuf>,
     certificate_needed: Option<bool>,
     allowed: Option<Vec<String>>,
     plain_text: Option<bool>,
@@ -46,7 +46,7 @@ impl TlsSection {
     /// # Errors
     /// [`BadField`].
     pub fn checked(self, listen: SocketAddr) -> Result<PortSecurity, BadField> {
-        let Self { certificate, key, authority, certificate_needed, allowed, plain_text } = self;
+        let Self { certificate, key, ca, certificate_needed, allowed, plain_text } = self;
         let is_local = listen.ip().to_canonical().is_loopback();
         if certificate.is_none() && !plain_text.unwrap_or(is_local) {
             let allowed = "a certificate and its key, or `plain_text = true`, because other machines reach this port";
@@ -54,25 +54,25 @@ impl TlsSection {
         }
         let pair = [("certificate", &certificate), ("key", &key)];
         if let Some((missing, _)) = pair.into_iter().find(|(_, file)| file.is_none())
-            && (certificate.is_some() || key.is_some() || authority.is_some())
+            && (certificate.is_some() || key.is_some() || ca.is_some())
         {
             return Err(BadField::new(missing, "nothing", "the path of a PEM file"));
         }
-        if certificate_needed == Some(true) && authority.is_none() {
-            let allowed = "the authority of the certificates that clients need";
-            return Err(BadField::new("authority", "nothing", allowed));
+        if certificate_needed == Some(true) && ca.is_none() {
+            let allowed = "the CA of the certificates that clients need";
+            return Err(BadField::new("ca", "nothing", allowed));
         }
         let allowed = allowed.map(|all| all.iter().map(|one| Pattern::new(one)).collect());
         let allowed: Option<Vec<_>> = allowed
             .transpose()
             .map_err(|bad: BadField| BadField { field: "allowed".into(), ..bad })?;
-        if allowed.is_some() && authority.is_none() {
-            let expected = "the authority of the certificates that `allowed` names";
-            return Err(BadField::new("authority", "nothing", expected));
+        if allowed.is_some() && ca.is_none() {
+            let expected = "the CA of the certificates that `allowed` names";
+            return Err(BadField::new("ca", "nothing", expected));
         }
         let security = PortSecurity {
             plain_text: plain_text.unwrap_or(certificate.is_none()),
-            tls: certificate.is_some().then_some(TlsFiles { certificate, key, authority }),
+            tls: certificate.is_some().then_some(TlsFiles { certificate, key, ca }),
             certificate_needed: certificate_needed.unwrap_or(true),
             allowed,
         };
@@ -141,10 +141,10 @@ mod tests {
         for (text, missing) in [
             ("certificate = 'a'", "key"),
             ("key = 'a'", "certificate"),
-            ("authority = 'a'", "certificate"),
-            ("certificate = 'a'\nkey = 'b'\nallowed = ['*']", "authority"),
-            ("certificate = 'a'\nkey = 'b'\ncertificate_needed = true", "authority"),
-            ("certificate = 'a'\nkey = 'b'\nauthority = 'c'\nallowed = ['w']", "allowed"),
+            ("ca = 'a'", "certificate"),
+            ("certificate = 'a'\nkey = 'b'\nallowed = ['*']", "ca"),
+            ("certificate = 'a'\nkey = 'b'\ncertificate_needed = true", "ca"),
+            ("certificate = 'a'\nkey = 'b'\nca = 'c'\nallowed = ['w']", "allowed"),
             ("certificate = '/none/a'\nkey = '/none/b'", "certificate"),
         ] {
             let bad = section(text, "127.0.0.1:1").expect_err(text);

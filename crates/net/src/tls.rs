@@ -1,6 +1,6 @@
-//! TLS for both sides of a connection. Certificates, keys and authorities are read again when their files change.
+//! TLS for both sides of a connection. Certificates, keys and CAs are read again when their files change.
 //!
-//! Only TLS 1.3 is used. Sessions are not resumed, because a resumed one would not be checked against a new authority.
+//! Only TLS 1.3 is used. Sessions are not resumed, because a resumed one would not be checked against a new CA.
 
 use std::io;
 use std::path::PathBuf;
@@ -21,13 +21,13 @@ use crate::reloaded::{LoadError, Reloaded};
 /// The files for one side of a TLS connection, all in PEM format.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsFiles {
-    /// The certificate that this side presents, followed by those between it and the authority. A server needs one.
+    /// The certificate that this side presents, followed by those between it and the CA. A server needs one.
     pub certificate: Option<PathBuf>,
     /// The private key of the certificate.
     pub key: Option<PathBuf>,
-    /// The certificates of the authorities that the other side's certificate must come from. A client needs them. A server
+    /// The certificates of the CAs that the other side's certificate must come from. A client needs them. A server
     /// without them asks for no certificate.
-    pub authority: Option<PathBuf>,
+    pub ca: Option<PathBuf>,
 }
 
 /// Files that cannot be used for TLS.
@@ -43,9 +43,9 @@ pub enum BadTls {
     /// A certificate or key cannot be used.
     #[error(transparent)]
     Tls(#[from] Error),
-    /// The authorities cannot be used.
-    #[error("the authority cannot be used")]
-    Authority(#[from] VerifierBuilderError),
+    /// The CAs cannot be used.
+    #[error("the CA cannot be used")]
+    Ca(#[from] VerifierBuilderError),
     /// A path is missing.
     #[error("{0} is missing")]
     Missing(&'static str),
@@ -62,7 +62,7 @@ pub struct TlsServer {
 impl TlsServer {
     /// Reads the files.
     ///
-    /// * `certificate_needed`: whether a client must present a certificate, if there is an authority.
+    /// * `certificate_needed`: whether a client must present a certificate, if there is a CA.
     /// * `allowed`: who may connect. `None`: everybody whose certificate is valid.
     /// * `plain_text`: whether connections without TLS are accepted as well.
     ///
@@ -74,12 +74,12 @@ impl TlsServer {
         allowed: Option<Vec<Pattern>>,
         plain_text: bool,
     ) -> Result<Self, LoadError> {
-        let config = load(files, move |pair, authority| {
+        let config = load(files, move |pair, ca| {
             let (certificates, key) =
                 pair.ok_or(BadTls::Missing("the certificate of the server"))?;
             let builder = ServerConfig::builder_with_provider(provider());
             let builder = builder.with_safe_default_protocol_versions()?;
-            let builder = match authority {
+            let builder = match ca {
                 None => builder.with_no_client_auth(),
                 Some(roots) => {
                     let check =
@@ -107,9 +107,8 @@ pub(crate) struct TlsClient(Reloaded<ClientConfig>);
 impl TlsClient {
     /// Reads the files.
     pub(crate) fn load(files: &TlsFiles) -> Result<Self, LoadError> {
-        let config = load(files, move |pair, authority| {
-            let roots =
-                authority.ok_or(BadTls::Missing("the authority of the server's certificate"))?;
+        let config = load(files, move |pair, ca| {
+            let roots = ca.ok_or(BadTls::Missing("the CA of the server's certificate"))?;
             let builder = ClientConfig::builder_with_provider(provider());
             let builder =
                 builder.with_safe_default_protocol_versions()?.with_root_certificates(roots);
@@ -152,17 +151,17 @@ fn load<T: Send + Sync + 'static>(
     files: &TlsFiles,
     make: impl Fn(Option<Pair>, Option<RootCertStore>) -> Result<T, BadTls> + Send + 'static,
 ) -> Result<Reloaded<T>, LoadError> {
-    let TlsFiles { certificate, key, authority } = files.clone();
+    let TlsFiles { certificate, key, ca } = files.clone();
     if let (Some(path), None) | (None, Some(path)) = (&certificate, &key) {
         let source = BadTls::Missing("the certificate of this key, or the key of this certificate");
         return Err(LoadError::Invalid { path: path.clone(), source: source.into() });
     }
-    let (has_pair, has_authority) = (certificate.is_some(), authority.is_some());
-    let files = [certificate, key, authority].into_iter().flatten();
+    let (has_pair, has_ca) = (certificate.is_some(), ca.is_some());
+    let files = [certificate, key, ca].into_iter().flatten();
     Reloaded::load(files.collect(), move |contents: &[Vec<u8>]| {
         let pair = has_pair.then(|| pair_from_pem(&contents[0], &contents[1])).transpose()?;
-        let authority = contents.last().filter(|_| has_authority);
-        make(pair, authority.map(|pem| roots_from_pem(pem)).transpose()?)
+        let ca = contents.last().filter(|_| has_ca);
+        make(pair, ca.map(|pem| roots_from_pem(pem)).transpose()?)
     })
 }
 
@@ -198,7 +197,7 @@ mod tests {
     fn a_certificate_without_its_key_is_refused_and_not_left_out() {
         let file = || Some(PathBuf::from("worker"));
         for (certificate, key) in [(file(), None), (None, file())] {
-            let files = TlsFiles { certificate, key, authority: Some("ca.pem".into()) };
+            let files = TlsFiles { certificate, key, ca: Some("ca.pem".into()) };
             let refused = TlsClient::load(&files).expect_err("half a pair");
             let text = leasehold_types::with_causes(&refused);
             assert!(text.contains("worker") && text.contains("is missing"), "{text}");

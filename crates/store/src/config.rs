@@ -31,8 +31,8 @@ pub struct PostgresConfig {
     pub(crate) url: Box<tokio_postgres::Config>,
     /// Whether writes are accepted although no standby has them.
     pub(crate) single: bool,
-    /// The authority of the server's certificate. `None`: connections are not encrypted.
-    pub(crate) authority: Option<PathBuf>,
+    /// The CA of the server's certificate. `None`: connections are not encrypted.
+    pub(crate) ca: Option<PathBuf>,
 }
 
 /// A checked configuration. Every value is within its limits.
@@ -143,13 +143,13 @@ enum EngineName {
 struct PostgresSection {
     url: Option<String>,
     single: Option<bool>,
-    authority: Option<PathBuf>,
+    ca: Option<PathBuf>,
 }
 
 impl PostgresSection {
     #[cfg(not(feature = "postgres"))]
     fn checked(self) -> Result<Engine, BadField> {
-        let _ = (self.url, self.single, self.authority);
+        let _ = (self.url, self.single, self.ca);
         let allowed = "\"embedded\", because this program was built without PostgreSQL; the image has it, and so has \
                        `cargo build --release --features postgres`";
         Err(BadField::new("engine", "\"postgres\"", allowed))
@@ -158,8 +158,7 @@ impl PostgresSection {
     #[cfg(feature = "postgres")]
     fn checked(self) -> Result<Engine, BadField> {
         let single = self.single.unwrap_or(false);
-        crate::postgres::configure(self.url.as_deref(), self.authority, single)
-            .map(Engine::Postgres)
+        crate::postgres::configure(self.url.as_deref(), self.ca, single).map(Engine::Postgres)
     }
 }
 

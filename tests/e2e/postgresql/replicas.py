@@ -88,7 +88,7 @@ def a_store_says_why_it_cannot_use_a_database(folder, primary):
         (primary.url(database="other"), "leasehold data install-sql"),
         (owned("postgres"), "is a superuser"),
         (primary.url().replace(f":{primary.port}", ":1"), "no server of postgres.url can be used"),
-        (primary.url() + "?sslmode=require", "postgres.authority"),
+        (primary.url() + "?sslmode=require", "postgres.ca"),
         ("postgresql://[", "postgres.url"),
     ]:
         assert expected in (said := Replica(folder, url).refusal()), said
@@ -142,7 +142,7 @@ def a_store_accepts_the_certificates_that_psql_accepts(folder):
     (server.data / "index").touch()
     dated = "ca -batch -config ca.cnf -selfsign -keyfile server.key -in request -startdate {}0101000000Z -enddate {}0101000000Z".format
     own, name = "req -x509 -key server.key -subj", "-addext subjectAltName="
-    by_authority = "-CA ca.crt -CAkey ca.key -addext basicConstraints=CA:FALSE"
+    by_ca = "-CA ca.crt -CAkey ca.key -addext basicConstraints=CA:FALSE"
     url = f"postgresql://postgres@localhost:{server.port}/postgres"
     server.start("listen_addresses=127.0.0.1")
     install(server.url())
@@ -151,15 +151,15 @@ def a_store_accepts_the_certificates_that_psql_accepts(folder):
     assert plain.address() and "not encrypted" in plain.output()
     plain.kill()
     assert "does not support TLS" in store(f"?sslmode=prefer&sslrootcert={server.data}/ca.crt").refusal()
-    for make, authority, is_accepted in [
+    for make, ca, is_accepted in [
         (f"{own} /CN=db {name}DNS:localhost", "server", True),
         (f"{own} /CN=localhost", "server", True),
         (dated(1999, 2099), "server", True),
-        (f"{own} /CN=db {name}DNS:localhost {by_authority}", "ca", True),
-        (f"{own} /O=corp/CN=localhost {by_authority}", "ca", True),
+        (f"{own} /CN=db {name}DNS:localhost {by_ca}", "ca", True),
+        (f"{own} /O=corp/CN=localhost {by_ca}", "ca", True),
         (f"{own} /CN=db", "server", False),
         (f"{own} /CN=localhost {name}DNS:db", "server", False),
-        (f"{own} /CN=db {by_authority}", "ca", False),
+        (f"{own} /CN=db {by_ca}", "ca", False),
         (f"{own} /CN=localhost", "ca", False),
         (f"{own} /CN=localhost -addext basicConstraints=CA:FALSE", "ca", False),
         (dated(1999, 2001), "server", False),
@@ -168,7 +168,7 @@ def a_store_accepts_the_certificates_that_psql_accepts(folder):
         openssl(f"{make} -out server.crt")
         server.stop()
         server.start("listen_addresses=127.0.0.1", "ssl=on")
-        options = f"?sslmode=verify-full&sslrootcert={server.data}/{authority}.crt"
+        options = f"?sslmode=verify-full&sslrootcert={server.data}/{ca}.crt"
         by_psql = attempt(programs() / "psql", "-c", "", url + options)
         assert (by_psql.returncode == 0) == is_accepted, (make, by_psql)
         replica = store(options)

@@ -54,7 +54,7 @@ fn certify(files: &Files, name: &str, hosts: &[&str], issuer: Option<&str>) {
 fn section(files: &Files, own: &str, keys: &str) -> PortSecurity {
     let pair = format!("certificate = '@/{own}.pem'\nkey = '@/{own}.key'\n");
     let text = format!("{}{}", if own.is_empty() { "" } else { &pair }, keys.replace("; ", "\n"));
-    let text = text.replace("trusts", "authority = '@/both.pem'");
+    let text = text.replace("trusts", "ca = '@/both.pem'");
     let text = text.replace('@', files.0.path().to_str().unwrap());
     toml::from_str::<TlsSection>(&text).unwrap().checked(([127, 0, 0, 1], 0).into()).unwrap()
 }
@@ -84,7 +84,7 @@ async fn each_port_accepts_exactly_the_clients_that_its_section_allows_and_knows
     files.write("access.toml", &format!("[[rule]]\nprincipals = ['*']\n{EVERYTHING}{bearer}"));
     let access = Access::load(Some(&files.path("access.toml"))).unwrap();
 
-    let nameless = TlsFiles { authority: Some(files.path("ca.pem")), ..TlsFiles::default() };
+    let nameless = TlsFiles { ca: Some(files.path("ca.pem")), ..TlsFiles::default() };
     let member = |name, keys| Arc::new(section(&files, name, keys).connector().unwrap().unwrap());
     let bob = section(&files, "bob", "trusts").tls.unwrap();
     let clients: [Arc<dyn Connector>; 7] = [

@@ -49,7 +49,7 @@ struct ServerFile<'a> {
 struct TlsPart<'a> {
     certificate: &'a Path,
     key: &'a Path,
-    authority: &'a Path,
+    ca: &'a Path,
 }
 
 #[derive(Debug, Serialize)]
@@ -127,9 +127,9 @@ impl Layout {
         let [server, server_key, ca] = ["server.pem", "server.key", "ca.pem"].map(file);
         let [peer, peer_key, peer_ca] = ["peer.pem", "peer.key", "peer-ca.pem"].map(file);
         let for_clients =
-            || tls.then_some(TlsPart { certificate: &server, key: &server_key, authority: &ca });
+            || tls.then_some(TlsPart { certificate: &server, key: &server_key, ca: &ca });
         let for_peers =
-            || tls.then_some(TlsPart { certificate: &peer, key: &peer_key, authority: &peer_ca });
+            || tls.then_some(TlsPart { certificate: &peer, key: &peer_key, ca: &peer_ca });
         if tls {
             certs::make(&certs, &[], &["client".to_owned()], certs::DECADE)?;
         }

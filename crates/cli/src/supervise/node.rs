@@ -300,7 +300,7 @@ pub(crate) fn explained(error: String) -> String {
             "the server asks for a certificate: pass --cert and --key"
         }
         _ if error.contains("UnknownIssuer") => {
-            "the server's certificate is from another authority than --ca"
+            "the server's certificate is from another CA than --ca"
         }
         _ if error.contains("NotValidForName") => {
             "the server's certificate does not name this address"

@@ -10,13 +10,13 @@ use crate::output::{print_line, say};
 
 /// Make certificates for trying TLS out
 ///
-/// Writes an authority (ca), a certificate for the servers, one for each client, and an authority and a certificate for
+/// Writes a certificate authority (ca), a certificate for the servers, one for each client, and a CA and a certificate for
 /// the members among each other (peer-ca, peer). Each has a NAME.pem and a NAME.key. They are valid for a year.
 ///
 /// It never replaces a file. Run it again with --client for more clients. To renew a certificate, delete its two files and
 /// run it again; for those of the servers, name all hosts.
 ///
-/// In production, use the authority of your organisation.
+/// In production, use the CA of your organisation.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:

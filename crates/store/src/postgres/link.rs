@@ -69,7 +69,7 @@ const POOLER: &str = "postgres.url names a connection pooler that does not keep 
 /// Why the database cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// The authority of the server's certificate cannot be used.
+    /// The CA of the server's certificate cannot be used.
     #[error(transparent)]
     Tls(#[from] LoadError),
     /// There is no primary.
@@ -186,11 +186,9 @@ pub(crate) struct Connector {
 impl Connector {
     pub(crate) fn new(configured: &PostgresConfig) -> Result<Self, OpenError> {
         let config = Config::clone(&configured.url);
-        let tls = configured.authority.as_deref().map(Tls::load).transpose()?;
+        let tls = configured.ca.as_deref().map(Tls::load).transpose()?;
         if tls.is_none() && url::uses_tcp(&config) {
-            warn!(
-                "connections to the database are not encrypted; for TLS, set `postgres.authority`"
-            );
+            warn!("connections to the database are not encrypted; for TLS, set `postgres.ca`");
         }
         let hosts = 0..config.get_hosts().len().max(1);
         Ok(Self {

@@ -32,12 +32,12 @@ use tokio_rustls::rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
 };
 
-/// The client's side of TLS. The file of the authority is read again when it changes.
+/// The client's side of TLS. The file of the CA is read again when it changes.
 #[derive(Clone, Debug)]
 pub(super) struct Tls(Reloaded<ClientConfig>);
 
 impl Tls {
-    pub(super) fn load(authority: &Path) -> Result<Self, LoadError> {
+    pub(super) fn load(ca: &Path) -> Result<Self, LoadError> {
         let read = |contents: &[Vec<u8>]| -> Result<_, Box<dyn StdError + Send + Sync>> {
             let (provider, trusted) = (tls_provider(), certificates_from_pem(&contents[0])?);
             let mut roots = RootCertStore::empty();
@@ -49,17 +49,17 @@ impl Tls {
                 .with_custom_certificate_verifier(Arc::new(Verifier { trusted, roots, algorithms }))
                 .with_no_client_auth();
             config.alpn_protocols = vec![b"postgresql".to_vec()];
-            // A resumed session would not be checked against a new authority.
+            // A resumed session would not be checked against a new CA.
             config.resumption = Resumption::disabled();
             Ok(config)
         };
-        Reloaded::load(vec![authority.to_owned()], read).map(Self)
+        Reloaded::load(vec![ca.to_owned()], read).map(Self)
     }
 }
 
 /// Checks certificates as rustls does, with two additions that psql has and PostgreSQL's manual relies on:
 ///
-/// * A certificate that is itself in the file of the authority needs no issuer. It may be an authority, or have X.509 version 1.
+/// * A certificate that is itself in the file of the CA needs no issuer. It may be a CA, or have X.509 version 1.
 /// * The common name counts if the certificate has no DNS name.
 #[derive(Debug)]
 struct Verifier {

@@ -14,13 +14,13 @@ const FIELD: &str = "postgres.url";
 const ALLOWED: &str = "the database, such as \"postgresql://store:password@db-1,db-2/orders?sslrootcert=ca.pem\", with special \
                        characters percent-encoded (%40 for @); sslcert, sslkey, passfile and service are not supported";
 
-/// Checks the section `[postgres]`, and reads the file of the authority.
+/// Checks the section `[postgres]`, and reads the file of the CA.
 ///
-/// With an authority, every connection is encrypted and checked. Without one, the URL must name only this machine, or say
+/// With a CA, every connection is encrypted and checked. Without one, the URL must name only this machine, or say
 /// `sslmode=disable`. The store never falls back from one to the other, because an attacker could cause that.
 pub(crate) fn configure(
     url: Option<&str>,
-    authority: Option<PathBuf>,
+    ca: Option<PathBuf>,
     single: bool,
 ) -> Result<PostgresConfig, BadField> {
     let url = url.ok_or_else(|| BadField::new(FIELD, "nothing", ALLOWED))?;
@@ -32,39 +32,39 @@ pub(crate) fn configure(
         )
     })?;
     let root = root.map(PathBuf::from);
-    if root.is_some() && authority.is_some() && root != authority {
-        let allowed = "either `sslrootcert` or `postgres.authority`";
-        return Err(BadField::new(FIELD, "another file than `postgres.authority`", allowed));
+    if root.is_some() && ca.is_some() && root != ca {
+        let allowed = "either `sslrootcert` or `postgres.ca`";
+        return Err(BadField::new(FIELD, "another file than `postgres.ca`", allowed));
     }
-    let authority = authority.or(root);
-    let no_authority = |allowed| Err(BadField::new("postgres.authority", "nothing", allowed));
-    match (mode.as_deref().unwrap_or("prefer"), &authority) {
+    let ca = ca.or(root);
+    let no_ca = |allowed| Err(BadField::new("postgres.ca", "nothing", allowed));
+    match (mode.as_deref().unwrap_or("prefer"), &ca) {
         ("disable", None) => {}
         ("disable", Some(_)) => {
-            let allowed = "`sslmode=verify-full`, or no `postgres.authority` and no `sslrootcert`";
+            let allowed = "`sslmode=verify-full`, or no `postgres.ca` and no `sslrootcert`";
             return Err(BadField::new(FIELD, "sslmode=disable", allowed));
         }
         ("allow" | "prefer", None) if is_local(&url) => {}
         ("allow" | "prefer", None) => {
-            return no_authority(
-                "the file with the authority of the server's certificate, because the database is on another machine; \
+            return no_ca(
+                "the file with the CA of the server's certificate, because the database is on another machine; \
                  for plain text, add `sslmode=disable` to postgres.url",
             );
         }
         ("require" | "verify-ca" | "verify-full", None) => {
-            return no_authority(
-                "the file with the authority of the server's certificate, because postgres.url asks for TLS",
+            return no_ca(
+                "the file with the CA of the server's certificate, because postgres.url asks for TLS",
             );
         }
         ("allow" | "prefer" | "require" | "verify-ca" | "verify-full", Some(file)) => {
             Tls::load(file).map_err(|error| {
-                BadField::new("postgres.authority", with_causes(&error), "the path of a PEM file")
+                BadField::new("postgres.ca", with_causes(&error), "the path of a PEM file")
             })?;
         }
         _ => return Err(BadField::new(FIELD, "an unknown sslmode", "verify-full or disable")),
     }
-    url.ssl_mode(if authority.is_some() { SslMode::Require } else { SslMode::Disable });
-    Ok(PostgresConfig { url: Box::new(url), single, authority })
+    url.ssl_mode(if ca.is_some() { SslMode::Require } else { SslMode::Disable });
+    Ok(PostgresConfig { url: Box::new(url), single, ca })
 }
 
 pub(super) fn uses_tcp(url: &Config) -> bool {

@@ -105,7 +105,7 @@ pub(crate) async fn handshakes(target: Target) -> Outcome<()> {
     /// Each attacker makes at most 40 handshakes a second, so that it does not use up the machine itself.
     const PAUSE: Duration = Duration::from_millis(25);
     let mut roots = RootCertStore::empty();
-    for certificate in CertificateDer::pem_file_iter(target.cluster.authority())? {
+    for certificate in CertificateDer::pem_file_iter(target.cluster.ca())? {
         roots.add(certificate?)?;
     }
     #[expect(deprecated, reason = "as in the servers, which need only a C compiler to build")]

@@ -108,8 +108,8 @@ impl Cluster {
         Ok(self.daemons().try_for_each(|daemon| self.logs.break_log(daemon))?)
     }
 
-    /// The file with the authority that has signed the certificates of the servers.
-    pub(crate) fn authority(&self) -> PathBuf {
+    /// The file with the CA that has signed the certificates of the servers.
+    pub(crate) fn ca(&self) -> PathBuf {
         self.setup.directory.join(CERTIFICATES).join("ca.pem")
     }
 }
@@ -135,6 +135,6 @@ fn tls_section(certificates: &Path, binary: &Path) -> Outcome<String> {
     let at = certificates.display();
     Ok(format!(
         "[tls]\ncertificate = \"{at}/server.pem\"\nkey = \"{at}/server.key\"\n\
-         authority = \"{at}/ca.pem\"\nplain_text = true\n"
+         ca = \"{at}/ca.pem\"\nplain_text = true\n"
     ))
 }
