@@ -33,7 +33,7 @@ lease_rpc = importlib.import_module("leasehold.lease.v1.lease_pb2_grpc")
 store_pb = importlib.import_module("leasehold.store.v1.store_pb2")
 store_rpc = importlib.import_module("leasehold.store.v1.store_pb2_grpc")
 
-PATIENCE = 60.0
+TIMEOUT = 60.0
 
 
 def seconds(value):
@@ -70,10 +70,10 @@ def main():
     def acquire(node, resource, holder, ttl, wait=0):
         request = lease_pb.AcquireRequest(
             resource=resource, holder=holder, request_id=os.urandom(16), ttl=seconds(ttl), wait=seconds(wait))
-        return node.Acquire(request, timeout=PATIENCE).lease
+        return node.Acquire(request, timeout=TIMEOUT).lease
 
     seen = queue.Queue()
-    watch = nodes[1].Watch(lease_pb.WatchRequest(prefix="python/"), timeout=PATIENCE)
+    watch = nodes[1].Watch(lease_pb.WatchRequest(prefix="python/"), timeout=TIMEOUT)
     first = next(watch)
     assert not first.events and first.revision >= 0
 
@@ -99,15 +99,15 @@ def main():
     granted = queue.Queue()
     threading.Thread(
         target=lambda: granted.put(acquire(nodes[2], "python/job", "bob", 10, wait=50)), daemon=True).start()
-    while nodes[0].Get(lease_pb.GetRequest(resource="python/job"), timeout=PATIENCE).state.queue_length == 0:
+    while nodes[0].Get(lease_pb.GetRequest(resource="python/job"), timeout=TIMEOUT).state.queue_length == 0:
         pass
-    renewed = nodes[0].Renew(lease_pb.RenewRequest(tokens=[ann.token]), timeout=PATIENCE)
+    renewed = nodes[0].Renew(lease_pb.RenewRequest(tokens=[ann.token]), timeout=TIMEOUT)
     assert renewed.results[0].claim.lease.token == ann.token
     print("renewed; one waits behind it")
 
     release = lease_pb.ReleaseRequest(resource="python/job", token=ann.token)
-    assert nodes[0].Release(release, timeout=PATIENCE).was_held
-    bob = granted.get(timeout=PATIENCE)
+    assert nodes[0].Release(release, timeout=TIMEOUT).was_held
+    bob = granted.get(timeout=TIMEOUT)
     assert bob.token > ann.token
     print("released; the waiter got token", bob.token)
 
@@ -115,19 +115,19 @@ def main():
         put = store_pb.Put(key="owner", value=value)
         return store.Write(store_pb.WriteRequest(
             resource="python/job", token=token, sequence=sequence, mutations=[store_pb.Mutation(put=put)]),
-            timeout=PATIENCE)
+            timeout=TIMEOUT)
 
     assert write(bob.token, 1, b"bob").mark.token == bob.token
     code, info = refused(lambda: write(ann.token, 1, b"ann, late"))
     assert (code, info.reason) == (grpc.StatusCode.FAILED_PRECONDITION, "STALE_TOKEN"), (code, info)
-    entry = store.Get(store_pb.GetRequest(resource="python/job", key="owner"), timeout=PATIENCE).entry
+    entry = store.Get(store_pb.GetRequest(resource="python/job", key="owner"), timeout=TIMEOUT).entry
     assert entry.value == b"bob" and entry.token == bob.token
     print("wrote; a stale write was refused and changed nothing")
 
     code, info = refused(lambda: acquire(nodes[0], "", "ann", 30))
     assert (code, info.metadata["field"]) == (grpc.StatusCode.INVALID_ARGUMENT, "resource"), (code, info)
 
-    kinds = [seen.get(timeout=PATIENCE).kind for _ in range(4)]
+    kinds = [seen.get(timeout=TIMEOUT).kind for _ in range(4)]
     assert kinds == [lease_pb.EVENT_KIND_GRANTED, lease_pb.EVENT_KIND_QUEUED,
                      lease_pb.EVENT_KIND_RELEASED, lease_pb.EVENT_KIND_GRANTED], kinds
     watch.cancel()

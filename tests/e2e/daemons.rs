@@ -12,7 +12,7 @@ use std::process::{Child, Command, Stdio};
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 use rustix::process::{Pid, Signal, geteuid, kill_process};
 
-use crate::harness::{Cluster, PATIENCE, binary, free_ports, wait_for};
+use crate::harness::{Cluster, TIMEOUT, binary, free_ports, wait_for};
 
 /// The user of the container image.
 const USER: u32 = 65_532;
@@ -129,7 +129,7 @@ fn a_daemon_reports_its_start_to_the_service_manager_only_if_it_has_started() {
         fs::write(folder.path().join("config"), config(verb)).unwrap();
         let path = folder.path().join("notify");
         let manager = UnixDatagram::bind(&path).unwrap();
-        manager.set_read_timeout(Some(PATIENCE)).unwrap();
+        manager.set_read_timeout(Some(TIMEOUT)).unwrap();
         let start = || {
             Process::start(folder.path(), |command| {
                 command.arg(binary()).args([verb, "--config", "config"]).env("NOTIFY_SOCKET", &path)

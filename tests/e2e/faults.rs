@@ -4,11 +4,11 @@ use std::time::{Duration, Instant};
 
 use crate::harness::patient::{LONG_TTL as TTL, status, steady_cluster, until};
 use crate::harness::wire::{self, acquire, acquire_waiting, read, reason, write};
-use crate::harness::{Cluster, Options, PATIENCE};
+use crate::harness::{Cluster, Options, TIMEOUT};
 use leasehold_api::pb::lease::v1 as pb;
 
 async fn holder_of(cluster: &Cluster, resource: &str) -> Option<pb::Lease> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     for node in (0..cluster.nodes.len()).cycle() {
         let get = pb::GetRequest { resource: resource.into() };
         let call = async { cluster.lease_client(node).get(get).await };
@@ -101,12 +101,12 @@ async fn a_stopped_leader_is_replaced_and_believes_nothing_old_when_it_wakes() {
     let stopped = cluster.wait_for_leader().await;
     cluster.pause(stopped);
     let others: Vec<usize> = (0..3).filter(|node| *node != stopped).collect();
-    let request = acquire_waiting("stopped", "bob", TTL, PATIENCE);
+    let request = acquire_waiting("stopped", "bob", TTL, TIMEOUT);
     let second = cluster.acquire_through(&others, request).await.unwrap();
     assert!(second.token > first.token);
     cluster.resume(stopped);
     let mut woken = cluster.lease_client(stopped);
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     let renewed = loop {
         let renew = pb::RenewRequest { tokens: vec![first.token], request_ids: vec![] };
         match woken.renew(renew).await {
@@ -163,7 +163,7 @@ async fn without_a_majority_nothing_is_granted_and_with_one_again_it_is() {
     }
     let request = acquire("alone", "ann", TTL);
     let mut client = cluster.lease_client(leader);
-    let call = tokio::time::timeout(PATIENCE, client.acquire(request.clone()));
+    let call = tokio::time::timeout(TIMEOUT, client.acquire(request.clone()));
     let status = call.await.expect("every call is answered").expect_err("no majority, no grant");
     assert!(
         matches!(reason(&status).as_str(), "NO_LEADER" | "OUTCOME_UNKNOWN"),
@@ -215,7 +215,7 @@ async fn a_node_on_a_wiped_disk_is_no_member() {
     let other = (leader + 2) % 3;
     cluster.kill(other);
     let mut client = cluster.lease_client(leader);
-    let call = tokio::time::timeout(PATIENCE, client.acquire(acquire("new", "ann", TTL)));
+    let call = tokio::time::timeout(TIMEOUT, client.acquire(acquire("new", "ann", TTL)));
     call.await
         .expect("answered")
         .expect_err("one node that remembers and one that forgot are no majority");

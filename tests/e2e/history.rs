@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::harness::history::{History, LeaseClient, StoreClient};
 use crate::harness::patient::LONG_TTL as TTL;
 use crate::harness::wire::{acquire, acquire_waiting, channel, read, write};
-use crate::harness::{Cluster, PATIENCE};
+use crate::harness::{Cluster, TIMEOUT};
 use leasehold_api::Problem;
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::lease_service_server::{LeaseService, LeaseServiceServer};
@@ -203,7 +203,7 @@ async fn a_real_cluster_is_recorded_and_watched_from_its_first_grant_to_its_last
     let mut cluster = Cluster::start(3).await;
     let short = acquire("short", "ann", Duration::from_secs(5));
     cluster.acquire(short).await.unwrap();
-    let queue = acquire_waiting("short", "bob", TTL, PATIENCE);
+    let queue = acquire_waiting("short", "bob", TTL, TIMEOUT);
     let second = cluster.acquire_through(&[1], queue).await.unwrap();
     let leader = cluster.wait_for_leader().await;
     cluster.kill(leader);

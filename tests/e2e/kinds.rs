@@ -10,18 +10,18 @@ use leasehold_client::{
 use leasehold_types::Refusal;
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::harness::{Cluster, PATIENCE, lines, runs, text, wait_for};
+use crate::harness::{Cluster, TIMEOUT, lines, runs, text, wait_for};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
 fn connect(cluster: &Cluster) -> (Client, StoreClient) {
     let endpoints = cluster.endpoints().split(',').map(str::to_owned).collect();
-    let config = ClientConfig { endpoints, request_timeout: PATIENCE, ..ClientConfig::default() };
+    let config = ClientConfig { endpoints, request_timeout: TIMEOUT, ..ClientConfig::default() };
     (Client::new(config).unwrap(), StoreClient::new(cluster.store_address()).unwrap())
 }
 
 async fn within<T>(future: impl IntoFuture<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, future).await.expect("in time")
+    tokio::time::timeout(TIMEOUT, future).await.expect("in time")
 }
 
 async fn until_counts(client: &Client, name: &str, holders: u64, waiting: u64) {

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use crate::harness::history::Watch;
 use crate::harness::patient::{LONG_TTL as TTL, steady_cluster};
 use crate::harness::wire::{self, acquire, acquire_waiting, bad_field, reason};
-use crate::harness::{Cluster, PATIENCE};
+use crate::harness::{Cluster, TIMEOUT};
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::std_from_duration;
 use tonic::Code;
@@ -113,7 +113,7 @@ async fn a_waiting_acquire_is_complete_as_it_is() {
     for node in [1, 2] {
         let before = revision(&cluster).await;
         let mut client = cluster.lease_client(node);
-        let request = acquire_waiting("queue", &format!("waiter-{node}"), ttl, PATIENCE);
+        let request = acquire_waiting("queue", &format!("waiter-{node}"), ttl, TIMEOUT);
         waiters.push(tokio::spawn(async move {
             let sent = Instant::now();
             let lease = client.acquire(request).await.unwrap().into_inner().lease.unwrap();
@@ -158,7 +158,7 @@ async fn wait_for_lease_time(cluster: &Cluster, time: Duration) {
     let name = format!("clock/{}", revision(cluster).await);
     let request = acquire(&name, "clock", time);
     client.acquire(request).await.unwrap();
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while client
         .get(pb::GetRequest { resource: name.clone() })
         .await
@@ -180,7 +180,7 @@ async fn revision(cluster: &Cluster) -> u64 {
 }
 
 async fn wait_for_queue(cluster: &Cluster, resource: &str, length: u64) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     let mut client = cluster.lease_client(0);
     loop {
         let get = pb::GetRequest { resource: resource.into() };
@@ -212,7 +212,7 @@ async fn a_lease_that_nobody_renews_ends_and_never_before_its_deadline() {
     let sent = Instant::now();
     let first =
         client.acquire(acquire("dead", "ann", ttl)).await.unwrap().into_inner().lease.unwrap();
-    let request = acquire_waiting("dead", "bob", ttl, PATIENCE);
+    let request = acquire_waiting("dead", "bob", ttl, TIMEOUT);
     let second = client.acquire(request).await.unwrap().into_inner().lease.unwrap();
     assert!(second.token > first.token);
     assert!(sent.elapsed() >= ttl, "granted after {:?} of a lease of {ttl:?}", sent.elapsed());
@@ -245,7 +245,7 @@ async fn list_pages_through_live_claims_in_order_of_their_names() {
 async fn events(stream: &mut Watch, count: usize) -> Vec<pb::Event> {
     let mut seen = Vec::new();
     while seen.len() < count {
-        let message = tokio::time::timeout(PATIENCE, stream.message()).await;
+        let message = tokio::time::timeout(TIMEOUT, stream.message()).await;
         let message = message.expect("an event comes").unwrap().expect("the watch goes on");
         seen.extend(message.events);
     }
@@ -269,7 +269,7 @@ async fn a_watch_sees_every_event_and_resumes_between_two_of_them() {
     let lease =
         client.acquire(acquire("watched/a", "ann", TTL)).await.unwrap().into_inner().lease.unwrap();
     client.acquire(acquire("elsewhere", "ann", TTL)).await.unwrap();
-    let waiting = acquire_waiting("watched/a", "bob", TTL, PATIENCE);
+    let waiting = acquire_waiting("watched/a", "bob", TTL, TIMEOUT);
     let mut waiter = cluster.lease_client(2);
     let waiter = tokio::spawn(async move { waiter.acquire(waiting).await });
     wait_for_queue(&cluster, "watched/a", 1).await;
@@ -312,7 +312,7 @@ async fn a_session_carries_everything_one_client_does() {
     let mut answers = client.session(requests).await.unwrap();
     let mut next = async || {
         let message =
-            tokio::time::timeout(PATIENCE, answers.message()).await.expect("an answer comes");
+            tokio::time::timeout(TIMEOUT, answers.message()).await.expect("an answer comes");
         message.unwrap().expect("the session goes on")
     };
     let send = async |attempt, command| {
@@ -326,7 +326,7 @@ async fn a_session_carries_everything_one_client_does() {
     assert!(welcome.cluster_id.starts_with("test-") && welcome.node_id > 0, "{welcome:?}");
 
     let ann = acquire("session", "ann", TTL);
-    let bob = acquire_waiting("session", "bob", TTL, PATIENCE);
+    let bob = acquire_waiting("session", "bob", TTL, TIMEOUT);
     send(1, Command::Acquire(ann)).await;
     let answer = loop {
         let message = next().await;

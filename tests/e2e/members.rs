@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::harness::patient::{KEPT_TTL as TTL, assert_held, status, until};
 use crate::harness::wire::{self, acquire};
-use crate::harness::{Cluster, PATIENCE, free_ports, wait_for};
+use crate::harness::{Cluster, TIMEOUT, free_ports, wait_for};
 use leasehold_api::pb::admin::v1::admin_service_client::AdminServiceClient;
 use leasehold_api::pb::admin::v1::{ChangeMembersRequest, NodeInfoRequest};
 use leasehold_api::pb::lease::v1::{Member, NodeRole, StatusResponse};
@@ -161,7 +161,7 @@ async fn the_only_member_is_replaced_and_stays_up_to_refuse_calls() {
 async fn nodes_that_return_on_new_addresses_are_readdressed_and_keep_their_leases() {
     let mut cluster = Cluster::start(3).await;
     let token =
-        cluster.acquire(acquire("kept", "ann", PATIENCE * 10)).await.unwrap().token.to_string();
+        cluster.acquire(acquire("kept", "ann", TIMEOUT * 10)).await.unwrap().token.to_string();
     let [one, two, three] = [0, 1, 2].map(|at| cluster.address(at).to_owned());
     for (at, port) in free_ports(3).into_iter().enumerate() {
         cluster.kill(at);
@@ -355,7 +355,7 @@ async fn a_replace_that_stopped_with_two_members_of_one_name_blocks_no_command()
                 drop(admin(at).change_members(request.clone()).await);
             }
         };
-        let members = tokio::time::timeout(PATIENCE, steps).await.unwrap();
+        let members = tokio::time::timeout(TIMEOUT, steps).await.unwrap();
         assert_eq!(members.iter().filter(|member| member.name == "node-1").count(), 2);
 
         done(&cluster, &["transfer-leader"]).await;

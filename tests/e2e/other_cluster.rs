@@ -8,7 +8,7 @@ use leasehold_client::types::{Fault, WatchRefusal};
 use leasehold_client::{Client, ClientConfig, RequestError, WatchError};
 
 use crate::harness::patient::{status, until};
-use crate::harness::{Cluster, Options, PATIENCE, text, wire};
+use crate::harness::{Cluster, Options, TIMEOUT, text, wire};
 
 async fn id_of(cluster: &Cluster, node: usize) -> String {
     status(cluster, node).await.cluster_id
@@ -24,7 +24,7 @@ async fn init_alone(cluster: &Cluster, node: usize, more: &[&str]) -> String {
 
 fn client(endpoint: &str, cluster_id: &str) -> Client {
     let (endpoints, cluster_id) = (vec![endpoint.to_owned()], cluster_id.to_owned());
-    let request_timeout = PATIENCE;
+    let request_timeout = TIMEOUT;
     Client::new(ClientConfig { endpoints, cluster_id, request_timeout, ..Default::default() })
         .unwrap()
 }
@@ -117,7 +117,7 @@ async fn a_client_stays_with_its_cluster_if_another_one_answers_at_the_address_o
         cluster.terminate(node);
         cluster.start_node(node);
     }
-    let deadline = tokio::time::Instant::now() + PATIENCE;
+    let deadline = tokio::time::Instant::now() + TIMEOUT;
     let follower = 'found: loop {
         for node in 0..3 {
             let Some(status) = wire::status(cluster.address(node)).await else { continue };
@@ -131,7 +131,7 @@ async fn a_client_stays_with_its_cluster_if_another_one_answers_at_the_address_o
         tokio::time::sleep(Duration::from_millis(20)).await;
     };
     let holder = client(follower, "");
-    let _held = holder.acquire("job").ttl(PATIENCE * 2).await.unwrap();
+    let _held = holder.acquire("job").ttl(TIMEOUT * 2).await.unwrap();
 
     let waited = run(&cluster, &format!("--endpoints {follower} lock job --wait 3s -- true")).await;
     assert_fails(&waited, 75, &[&other]);
@@ -151,7 +151,7 @@ async fn after_a_restore_only_a_client_without_a_lease_and_without_an_id_follows
     let (lost, address) = (init_alone(&cluster, node, &[]).await, cluster.address(node).to_owned());
     let (holder, pinned, free) =
         (client(&address, ""), client(&address, &lost), client(&address, ""));
-    let leader = holder.campaign("api").ttl(PATIENCE * 10).await.unwrap();
+    let leader = holder.campaign("api").ttl(TIMEOUT * 10).await.unwrap();
     let (mut observer, mut stuck) = (free.observe("api"), pinned.observe("api"));
     assert!(observer.next().await.unwrap().is_some() && stuck.next().await.unwrap().is_some());
     let mut watch = free.watch("", None).await.unwrap();

@@ -30,7 +30,7 @@ use crate::harness::patient::{
     KEPT_TTL, LONG_TTL as TTL, RENEWED_TTL, assert_held, status, until_rejoined,
 };
 use crate::harness::wire::{self, acquire, reason};
-use crate::harness::{Cluster, Options, PATIENCE, binary, text, wait_for};
+use crate::harness::{Cluster, Options, TIMEOUT, binary, text, wait_for};
 
 /// A folder with certificates, an access file and keys for proofs.
 struct Files(tempfile::TempDir);
@@ -160,15 +160,15 @@ async fn a_right_is_checked_for_each_claim_and_not_for_renewals() {
     }
     let connector = files.connector("bob");
     let mut session = LeaseServiceClient::new(channel(&connector, cluster.address(0)));
-    let mut asked = acquire("jobs/held", "bob", PATIENCE);
-    asked.wait = Some(PATIENCE.try_into().unwrap());
+    let mut asked = acquire("jobs/held", "bob", TIMEOUT);
+    asked.wait = Some(TIMEOUT.try_into().unwrap());
     let command = Some(pb::session_request::Command::Acquire(asked));
     let first = pb::SessionRequest { attempt: 1, command };
     let requests = futures_util::stream::iter([first]).chain(futures_util::stream::pending());
     let mut session = session.session(requests).await.unwrap().into_inner();
     let mut unary = LeaseServiceClient::new(channel(&connector, cluster.address(0)));
     let mut asked = acquire("jobs/held", "bob", RENEWED_TTL);
-    asked.wait = Some(PATIENCE.try_into().unwrap());
+    asked.wait = Some(TIMEOUT.try_into().unwrap());
     let in_call = tokio::spawn(async move { unary.acquire(asked).await });
     while ann.get("jobs/held").await.unwrap().queue_length < 2 {
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -255,7 +255,7 @@ async fn rights_and_proofs_cover_slots_and_observers_and_a_reader_cannot_write()
     slot.release().await.unwrap();
     let writer = bob.acquire("a").await.unwrap();
     // The reader has to wait, because the event of a grant carries no proof.
-    let (reader, _) = tokio::join!(bob.acquire("a").shared().wait(PATIENCE), async {
+    let (reader, _) = tokio::join!(bob.acquire("a").shared().wait(TIMEOUT), async {
         while bob.get("a").await.unwrap().queue_length == 0 {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
@@ -452,7 +452,7 @@ async fn certificates_and_cas_are_exchanged_without_a_dropped_connection() {
     files.make_certificates("new", &["ann", "bob"]);
     copy(&files.path("new"), &files.path("certs"));
     let get = pb::GetRequest { resource: "jobs/a".into() };
-    let deadline = std::time::Instant::now() + PATIENCE;
+    let deadline = std::time::Instant::now() + TIMEOUT;
     loop {
         let mut newcomer =
             LeaseServiceClient::new(channel(&files.connector("bob"), cluster.address(0)));
@@ -667,7 +667,7 @@ async fn a_bearer_token_names_its_owner_and_a_list_says_who_may_connect_at_all()
     };
     assert_eq!(reason(&ended), "NOT_AUTHENTICATED");
     // The client reads its new token, and still owns its lease.
-    let deadline = std::time::Instant::now() + PATIENCE;
+    let deadline = std::time::Instant::now() + TIMEOUT;
     while let Err(refused) = client.release(release.clone()).await {
         assert!(std::time::Instant::now() < deadline, "{refused:?}");
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -714,7 +714,7 @@ async fn unfinished_handshakes_end_soon_and_delay_nobody() {
         ann.acquire(&format!("jobs/{number}")).ttl(TTL).await.unwrap().check().unwrap();
     }
     let ended = async { while strangers.join_next().await.is_some() {} };
-    tokio::time::timeout(PATIENCE, ended).await.expect("the node closes all of them");
+    tokio::time::timeout(TIMEOUT, ended).await.expect("the node closes all of them");
 }
 
 #[tokio::test]

@@ -23,7 +23,7 @@ use nix::sys::signal::kill;
 use nix::unistd::Pid;
 use tokio::sync::Semaphore;
 
-use crate::harness::{Cluster, PATIENCE, runs};
+use crate::harness::{Cluster, TIMEOUT, runs};
 
 const SIGNALS: [Signal; 10] =
     [SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGCONT, SIGTSTP, SIGSTOP, SIGWINCH, SIGKILL];
@@ -354,7 +354,7 @@ impl<'a> Trial<'a> {
 
     /// Polls until `is_reached`. Checks at each poll that the job does not run beside the next holder.
     async fn until(&mut self, property: &str, is_reached: impl Fn(&Self) -> bool) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let status = self.command.try_wait().unwrap();
             self.code = status.map(|it| it.code().unwrap_or_else(|| -it.signal().unwrap()));
@@ -494,7 +494,7 @@ async fn run(stage: &Stage, number: usize, series: &Series) -> (i32, WatchEventK
     let start = stage.starts.acquire().await.unwrap();
     let mut earlier = None;
     if series.begins_early() {
-        earlier = Some(stage.client.acquire(&resource).ttl(PATIENCE * 60).await.unwrap());
+        earlier = Some(stage.client.acquire(&resource).ttl(TIMEOUT * 60).await.unwrap());
     }
     let mut trial = Trial::start(stage, series, resource);
     match series.begins_early() {
@@ -530,7 +530,7 @@ async fn lock_and_once_keep_their_promises_under_every_series_of_signals() {
     let seed = std::env::var("SEED").map_or(1, |seed| seed.parse().expect("SEED is a number"));
     let cluster = Cluster::start(1).await;
     let endpoints = vec![cluster.endpoints()];
-    let config = ClientConfig { endpoints, request_timeout: PATIENCE, ..ClientConfig::default() };
+    let config = ClientConfig { endpoints, request_timeout: TIMEOUT, ..ClientConfig::default() };
     let client = Client::new(config).unwrap();
     let store = StoreClient::new(cluster.store_address()).unwrap();
     let mut watch = client.watch("", None).await.unwrap();

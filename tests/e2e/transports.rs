@@ -15,7 +15,7 @@ use leasehold_testkit::clients::{
 use tokio::task::JoinSet;
 use tonic::transport::Endpoint;
 
-use crate::harness::{Cluster, Options, PATIENCE};
+use crate::harness::{Cluster, Options, TIMEOUT};
 
 const TTL: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_millis(20);
@@ -85,7 +85,7 @@ impl Load {
 
     /// Waits until each kind of lease was granted to a waiting claim once more, over each transport.
     async fn wait_for_every_case(&mut self) {
-        let (before, deadline) = (cases(&self.records()), Instant::now() + 2 * PATIENCE);
+        let (before, deadline) = (cases(&self.records()), Instant::now() + 2 * TIMEOUT);
         loop {
             if let Some(ended) = self.tasks.try_join_next() {
                 panic!("an application has ended: {ended:?}");

@@ -18,7 +18,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
 use crate::harness::patient::LONG_TTL;
-use crate::harness::{PATIENCE, binary, runs, wait_for};
+use crate::harness::{TIMEOUT, binary, runs, wait_for};
 
 /// The ttl of the tests that wait for the bound.
 const SHORT_TTL: Duration = Duration::from_secs(6);
@@ -84,7 +84,7 @@ impl Watchdog {
 
     /// The next message of the watchdog. Null if the watchdog has closed the socket.
     fn hear(&mut self) -> Value {
-        self.socket.set_read_timeout(Some(PATIENCE)).unwrap();
+        self.socket.set_read_timeout(Some(TIMEOUT)).unwrap();
         let mut line = String::new();
         self.said.read_line(&mut line).unwrap();
         if line.is_empty() { Value::Null } else { serde_json::from_str(&line).unwrap() }

@@ -56,13 +56,13 @@ pub trait Client: Send + 'static {
     fn missed(&mut self, due: Duration, waited: Duration);
 }
 
-/// Runs the clients until the end of `window`. Then waits for the last answers, but at most for `patience`.
+/// Runs the clients until the end of `window`. Then waits for the last answers, but at most for `timeout`.
 /// Returns the number of operations without an answer.
 pub async fn drive<C: Clock>(
     clock: &C,
     pace: Pace,
     window: Window,
-    patience: Duration,
+    timeout: Duration,
     clients: impl IntoIterator<Item = impl Client>,
 ) -> u64 {
     let instants = Arc::new(Instants {
@@ -87,7 +87,7 @@ pub async fn drive<C: Clock>(
             }
         });
     }
-    let too_late = clock.until(window.until.saturating_add(patience));
+    let too_late = clock.until(window.until.saturating_add(timeout));
     tokio::pin!(too_late);
     loop {
         tokio::select! {

@@ -19,7 +19,7 @@ use leasehold_clock::{clocks_differ, first_token_now, time_of_first_token};
 use leasehold_net::{Channel, for_cluster};
 use leasehold_types::{ClusterId, Fault, FencingToken, MembersRefusal};
 use serde::Serialize;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use crate::common::Common;
 use crate::diagnosis::MOVED;
@@ -150,18 +150,18 @@ impl Progress {
         }
     }
 
-    /// Reports a state that has lasted `since` then, and waits a moment. Fails if the state has lasted for `patience`.
+    /// Reports a state that has lasted `since` then, and waits a moment. Fails if the state has lasted for `timeout`.
     async fn wait(
         &mut self,
         state: String,
         since: Instant,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<(), Failure> {
         self.note(state);
         self.changed = self.changed.min(since);
-        if self.changed.elapsed() > patience {
+        if self.changed.elapsed() > timeout {
             let why = format!(
-                "no progress within {patience:?}: {}; the outcome is unknown, so run the command again",
+                "no progress within {timeout:?}: {}; the outcome is unknown, so run the command again",
                 self.last
             );
             return Err(Failure::new(UNAVAILABLE, "NO_PROGRESS", why));
@@ -174,9 +174,12 @@ impl Progress {
 pub(crate) type Admin = AdminServiceClient<Channel>;
 
 /// Asks a node to describe itself. Fails if the node denies the call, because a retry cannot help.
-async fn node_info(address: &str, patience: Duration) -> Result<NodeInfoResult, Failure> {
+async fn node_info(address: &str, timeout: Duration) -> Result<NodeInfoResult, Failure> {
     let ask = async || Ok(Admin::new(dial(address).await?).node_info(NodeInfoRequest {}).await);
-    match timeout(patience, hedged(ask)).await.unwrap_or_else(|_| Err(no_answer(address))) {
+    match tokio::time::timeout(timeout, hedged(ask))
+        .await
+        .unwrap_or_else(|_| Err(no_answer(address)))
+    {
         Ok(Ok(answer)) => Ok(Ok(answer.into_inner())),
         Ok(Err(status)) => match Problem::from(&status) {
             denied @ Problem::Access(_) => Err(denied.into()),
@@ -195,9 +198,9 @@ type NodeInfoResult = Result<NodeInfoResponse, String>;
 /// Asks nodes to describe themselves. Fails if two addresses lead to the same node.
 async fn node_infos(
     addresses: &[String],
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<Vec<NodeInfoResult>, Failure> {
-    let nodes = try_join_all(addresses.iter().map(|address| node_info(address, patience))).await?;
+    let nodes = try_join_all(addresses.iter().map(|address| node_info(address, timeout))).await?;
     let mut seen = BTreeMap::new();
     for (address, node) in answering(addresses, &nodes) {
         if let Some(first) = seen.insert(node.node_id, address) {
@@ -233,16 +236,16 @@ pub(crate) async fn init(
     addresses: &[String],
     mut endpoints: &[String],
     beginning: &Beginning,
-    patience: Duration,
+    timeout: Duration,
     progress: &mut Progress,
 ) -> Result<ClusterMembers, Failure> {
     let mut changed = false;
     loop {
         let mut since = Instant::now();
         let (leader, nodes) =
-            tokio::join!(leader(endpoints, None, patience), node_infos(addresses, patience));
+            tokio::join!(leader(endpoints, None, timeout), node_infos(addresses, timeout));
         let nodes = nodes?;
-        let wait = straggler_wait(since.elapsed()).min(patience);
+        let wait = straggler_wait(since.elapsed()).min(timeout);
         let living = match leader {
             Some(leader) => Some(leader.report),
             None => node_with_majority(endpoints, wait).await,
@@ -257,7 +260,7 @@ pub(crate) async fn init(
                 beginning.check_initialised(address, node)?;
                 let cluster_id = &node.cluster_id;
                 // The node's own list comes first, because a cluster that has lost its majority confirms nothing.
-                let report = ask(address, patience).await.ok();
+                let report = ask(address, timeout).await.ok();
                 let is_cut_off = report.as_ref().is_some_and(|report| is_cut_off(report, &nodes));
                 let listed = report.map(|report| report.members).unwrap_or_default();
                 if listed.is_empty() {
@@ -270,8 +273,7 @@ pub(crate) async fn init(
                 } else {
                     let initialised =
                         Endpoints { addresses, cluster_id: ClusterId::new(cluster_id)? };
-                    let list =
-                        commit(&initialised, &Request::default(), patience, progress).await?;
+                    let list = commit(&initialised, &Request::default(), timeout, progress).await?;
                     match unlisted(cluster_id, &list.members, addresses, &nodes)? {
                         None => return Ok(list.into_members(changed)),
                         Some(missing) => format!("waiting for {missing}"),
@@ -282,20 +284,20 @@ pub(crate) async fn init(
             Look::Ready(nodes) => {
                 changed = true;
                 since = Instant::now();
-                match start_init(nodes, beginning, patience).await? {
+                match start_init(nodes, beginning, timeout).await? {
                     Ok(()) => continue,
                     Err(problem) if may_pass(&problem) => problem.to_string(),
                     Err(problem) => return Err(problem.into()),
                 }
             }
         };
-        progress.wait(state, since, patience).await?;
+        progress.wait(state, since, timeout).await?;
     }
 }
 
 /// A node of a cluster whose majority answers at `endpoints`. Such a cluster is not lost, even if it is electing its leader.
-async fn node_with_majority(endpoints: &[String], patience: Duration) -> Option<NodeReport> {
-    let alive: Vec<_> = ask_all(endpoints, patience).await.into_iter().flatten().collect();
+async fn node_with_majority(endpoints: &[String], timeout: Duration) -> Option<NodeReport> {
+    let alive: Vec<_> = ask_all(endpoints, timeout).await.into_iter().flatten().collect();
     let answers = |member: &&Member| alive.iter().any(|node| node.node_id == member.node_id);
     let has_majority = |node: &&NodeReport| {
         let voters = || node.members.iter().filter(|member| member.is_voter);
@@ -377,13 +379,13 @@ async fn refuse_emptied_members(
     endpoints: &[String],
     addresses: &[String],
     nodes: &[NodeInfoResult],
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<(), Failure> {
     let is_member = |id| members.iter().any(|member| member.node_id == id);
     for (address, node) in answering(addresses, nodes).filter(|(_, node)| !is_member(node.node_id))
     {
         // A member that answers has not lost its disk. Its address only leads elsewhere from this machine.
-        let alive: Vec<_> = ask_all(endpoints, patience).await.into_iter().flatten().collect();
+        let alive: Vec<_> = ask_all(endpoints, timeout).await.into_iter().flatten().collect();
         let mut lost =
             members.iter().filter(|member| alive.iter().all(|one| one.node_id != member.node_id));
         let own = node.node.as_ref().map(|node| &node.client_address);
@@ -398,7 +400,7 @@ async fn refuse_emptied_members(
 async fn start_init(
     mut nodes: Vec<(String, NodeInfoResponse)>,
     beginning: &Beginning,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<Result<(), Problem>, Failure> {
     nodes.sort_unstable_by_key(|(_, node)| node.node_id);
     let request = InitRequest {
@@ -410,7 +412,7 @@ async fn start_init(
     let mut refused = Ok(());
     for (address, _) in &nodes {
         let request = request.clone();
-        match step(dial(address), patience, async |mut admin| admin.init(request).await).await {
+        match step(dial(address), timeout, async |mut admin| admin.init(request).await).await {
             Err(Problem::Members(MembersRefusal::HasVoted)) => {
                 refused = Err(MembersRefusal::HasVoted.into());
             }
@@ -434,7 +436,7 @@ fn may_pass(problem: &Problem) -> bool {
 /// Makes one call to a node.
 async fn step<T>(
     connect: impl Future<Output = Result<Channel, String>>,
-    patience: Duration,
+    timeout: Duration,
     call: impl AsyncFnOnce(Admin) -> Result<tonic::Response<T>, tonic::Status>,
 ) -> Result<T, Problem> {
     let unknown = |why: String| Problem::from(Fault::OutcomeUnknown { why });
@@ -442,8 +444,8 @@ async fn step<T>(
         let admin = Admin::new(connect.await.map_err(unknown)?);
         call(admin).await.map(tonic::Response::into_inner).map_err(|status| Problem::from(&status))
     };
-    let late = || unknown(format!("the node did not answer within {}", human(patience)));
-    timeout(patience, asked).await.unwrap_or_else(|_| Err(late()))
+    let late = || unknown(format!("the node did not answer within {}", human(timeout)));
+    tokio::time::timeout(timeout, asked).await.unwrap_or_else(|_| Err(late()))
 }
 
 /// The committed members of a cluster, as its leader has confirmed them.
@@ -470,7 +472,7 @@ impl Committed {
     async fn named(
         &self,
         text: &str,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<(Vec<&Member>, Vec<&Member>), Failure> {
         let is_named = |node: &Member| {
             node.name == text
@@ -479,7 +481,7 @@ impl Committed {
         };
         // The operator may reach a node at another address than the one that it announces.
         let reached = match text.contains(':') && !self.members.iter().any(is_named) {
-            true => node_info(text, patience).await?.ok().map(|node| node.node_id),
+            true => node_info(text, timeout).await?.ok().map(|node| node.node_id),
             false => None,
         };
         let matches = |node: &&Member| is_named(node) || reached == Some(node.node_id);
@@ -534,9 +536,9 @@ struct Request {
 
 impl Request {
     /// Names a new member that no longer answers.
-    async fn missing(&self, patience: Duration) -> Option<String> {
+    async fn missing(&self, timeout: Duration) -> Option<String> {
         for (address, node) in &self.add {
-            match node_info(address, patience).await.unwrap_or_else(|denied| Err(denied.message)) {
+            match node_info(address, timeout).await.unwrap_or_else(|denied| Err(denied.message)) {
                 Ok(now) if now.node_id == node.node_id => {}
                 Ok(_) => return Some(format!("another node answers at {address} now")),
                 Err(why) => return Some(format!("waiting for {address} ({why})")),
@@ -550,7 +552,7 @@ impl Request {
 async fn commit(
     endpoints: &Endpoints<'_>,
     request: &Request,
-    patience: Duration,
+    timeout: Duration,
     progress: &mut Progress,
 ) -> Result<Committed, Failure> {
     let mut refused_since = None;
@@ -562,11 +564,11 @@ async fn commit(
     loop {
         let refused_before: Option<Instant> = refused_since.take();
         let mut since = Instant::now();
-        let state = match leader(addresses, Some(cluster_id), patience).await {
+        let state = match leader(addresses, Some(cluster_id), timeout).await {
             None => "waiting for a leader".to_owned(),
             Some(Contact { report: leader, channel }) => {
                 let ask = async |mut admin: Admin| admin.change_members(wire.clone()).await;
-                let answer = step(ready(Ok(channel.clone())), patience, ask).await;
+                let answer = step(ready(Ok(channel.clone())), timeout, ask).await;
                 // If this leader hangs, the next one gets its own time.
                 since = Instant::now();
                 match answer {
@@ -582,9 +584,9 @@ async fn commit(
                         members.sort_by(|one, other| one.name.cmp(&other.name));
                         return Ok(Committed { channel, leader, members, leavers });
                     }
-                    Ok(answer) => match request.missing(patience).await {
+                    Ok(answer) => match request.missing(timeout).await {
                         Some(missing) => missing,
-                        // A large snapshot can take longer than `patience`, and shows no progress.
+                        // A large snapshot can take longer than `timeout`, and shows no progress.
                         None => {
                             progress.note(describe_progress(&answer));
                             sleep(LOOK_EVERY).await;
@@ -594,7 +596,7 @@ async fn commit(
                     Err(problem) if may_pass(&problem) => problem.to_string(),
                     // A new leader has not heard from all members yet. An addition is half done by now, so it is not refused.
                     Err(problem @ Problem::Members(MembersRefusal::MajorityWouldBeLost { .. }))
-                        if refused_before.is_none_or(|since| since.elapsed() < patience / 2)
+                        if refused_before.is_none_or(|since| since.elapsed() < timeout / 2)
                             || !wire.add.is_empty() =>
                     {
                         refused_since = refused_before.or(Some(Instant::now()));
@@ -604,7 +606,7 @@ async fn commit(
                 }
             }
         };
-        progress.wait(state, since, patience).await?;
+        progress.wait(state, since, timeout).await?;
     }
 }
 
@@ -640,29 +642,29 @@ pub(crate) enum Change<'a> {
 pub(crate) async fn change(
     endpoints: &Endpoints<'_>,
     change: Change<'_>,
-    patience: Duration,
+    timeout: Duration,
     progress: &mut Progress,
 ) -> Result<ClusterMembers, Failure> {
-    let mut list = commit(endpoints, &Request::default(), patience, progress).await?;
+    let mut list = commit(endpoints, &Request::default(), timeout, progress).await?;
     let mut request = Request::default();
     match change {
         Change::Add { addresses } => {
-            request.add = new_nodes(&list, addresses, patience, progress).await?;
+            request.add = new_nodes(&list, addresses, timeout, progress).await?;
         }
         Change::Remove { member } => {
-            let (members, _) = list.named(member, patience).await?;
+            let (members, _) = list.named(member, timeout).await?;
             request.remove.extend(at_most_one(member, &members)?.map(|member| member.node_id));
         }
         Change::Replace { member, address } => {
-            let (members, removed) = list.named(member, patience).await?;
+            let (members, removed) = list.named(member, timeout).await?;
             let old = members.iter().find(|member| member.is_voter);
             let old = old.or(members.first()).or(removed.first());
             let address = address.or(old.map(|old| &old.client_address));
             let addresses: Vec<String> = address.into_iter().cloned().collect();
-            request.add = new_nodes(&list, &addresses, patience, progress).await?;
+            request.add = new_nodes(&list, &addresses, timeout, progress).await?;
             // Another command may have replaced the member while this one waited for the new node.
-            list = commit(endpoints, &Request::default(), patience, progress).await?;
-            let (members, removed) = list.named(member, patience).await?;
+            list = commit(endpoints, &Request::default(), timeout, progress).await?;
+            let (members, removed) = list.named(member, timeout).await?;
             for new in &request.add {
                 request.remove = replaced(&list, member, &members, !removed.is_empty(), new)?;
             }
@@ -671,7 +673,7 @@ pub(crate) async fn change(
     if request.remove.is_empty() && request.add.iter().all(|(_, node)| list.votes(node.node_id)) {
         return Ok(list.into_members(false));
     }
-    let after = commit(endpoints, &request, patience, progress).await?;
+    let after = commit(endpoints, &request, timeout, progress).await?;
     let is_asked = |id| list.votes(id) || request.add.iter().any(|(_, new)| new.node_id == id);
     if matches!(change, Change::Replace { .. })
         && after.members.iter().any(|member| member.is_voter && !is_asked(member.node_id))
@@ -718,7 +720,7 @@ fn replaced(
 async fn new_nodes(
     list: &Committed,
     addresses: &[String],
-    patience: Duration,
+    timeout: Duration,
     progress: &mut Progress,
 ) -> Result<Vec<(String, NodeInfoResponse)>, Failure> {
     let cluster_id = &list.leader.cluster_id;
@@ -726,7 +728,7 @@ async fn new_nodes(
     let cluster_name = cluster_id.rsplit_once('-').map_or("", |(name, _)| name);
     loop {
         let since = Instant::now();
-        let nodes = node_infos(addresses, patience).await?;
+        let nodes = node_infos(addresses, timeout).await?;
         for (address, node) in answering(addresses, &nodes) {
             if node.cluster_id.is_empty() && node.cluster_name != cluster_name {
                 return Err(Failure::usage(format!(
@@ -746,7 +748,7 @@ async fn new_nodes(
         let Some(missing) = silent(addresses, &nodes, |_| true) else {
             return Ok(addresses.iter().cloned().zip(nodes.into_iter().flatten()).collect());
         };
-        progress.wait(format!("waiting for {missing}"), since, patience).await?;
+        progress.wait(format!("waiting for {missing}"), since, timeout).await?;
     }
 }
 
@@ -757,12 +759,14 @@ pub(crate) async fn readdress(
     addresses: &[String],
     progress: &mut Progress,
 ) -> Result<ClusterMembers, Failure> {
-    let (began, patience) = (Instant::now(), common.timeout);
+    let (began, timeout) = (Instant::now(), common.timeout);
     let mut pinned = ClusterId::if_told(&common.cluster_id)?;
-    let each = timeout(patience, join_all(addresses.iter().map(|name| addresses_of(name)))).await;
+    let each =
+        tokio::time::timeout(timeout, join_all(addresses.iter().map(|name| addresses_of(name))))
+            .await;
     let addresses = &each.map_or_else(|_| addresses.to_vec(), |each| each.concat());
     let (nodes, cluster_id) = loop {
-        let nodes = node_infos(addresses, patience).await?;
+        let nodes = node_infos(addresses, timeout).await?;
         for (address, NodeInfoResponse { cluster_id, .. }) in answering(addresses, &nodes) {
             if cluster_id.is_empty() {
                 return Err(Failure::usage(format!(
@@ -777,7 +781,7 @@ pub(crate) async fn readdress(
             }
         }
         if let Some(missing) = silent(addresses, &nodes, |_| true) {
-            match progress.wait(format!("waiting for {missing}"), began, patience).await {
+            match progress.wait(format!("waiting for {missing}"), began, timeout).await {
                 Ok(()) => continue,
                 Err(late) if nodes.iter().all(Result::is_err) => return Err(late),
                 Err(_) => progress
@@ -795,7 +799,7 @@ pub(crate) async fn readdress(
     loop {
         let tell = async |mut admin: Admin| admin.readdress(request.clone()).await;
         let answers =
-            join_all(present.iter().map(|address| step(endpoints.dial(address), patience, &tell)))
+            join_all(present.iter().map(|address| step(endpoints.dial(address), timeout, &tell)))
                 .await;
         let is_done = answers.iter().flatten().any(|answer| answer.done);
         let mut state =
@@ -809,15 +813,15 @@ pub(crate) async fn readdress(
             break;
         }
         changed = true;
-        progress.wait(state, *since.get_or_insert_with(Instant::now), patience).await?;
+        progress.wait(state, *since.get_or_insert_with(Instant::now), timeout).await?;
     }
-    let list = commit(&endpoints, &Request::default(), patience, progress).await?;
+    let list = commit(&endpoints, &Request::default(), timeout, progress).await?;
     if let Some((address, _)) =
         answering(addresses, &nodes).find(|(_, node)| list.member(node.node_id).is_none())
     {
         return Err(list.no_member(address));
     }
-    let committed = timeout(patience, test_commit(list.channel.clone())).await;
+    let committed = tokio::time::timeout(timeout, test_commit(list.channel.clone())).await;
     committed
         .unwrap_or_else(|_| Err(NO_ANSWER.to_owned()))
         .map_err(|why| Fault::OutcomeUnknown { why })?;
@@ -828,15 +832,15 @@ pub(crate) async fn readdress(
 pub(crate) async fn transfer_leader(
     endpoints: &Endpoints<'_>,
     to: Option<&str>,
-    patience: Duration,
+    timeout: Duration,
     progress: &mut Progress,
 ) -> Result<(String, bool), Failure> {
-    let mut list = commit(endpoints, &Request::default(), patience, progress).await?;
+    let mut list = commit(endpoints, &Request::default(), timeout, progress).await?;
     let first = list.leader.node_id;
     let to_node_id = match to {
         None => 0,
         Some(text) => {
-            let member = at_most_one(text, &list.named(text, patience).await?.0)?;
+            let member = at_most_one(text, &list.named(text, timeout).await?.0)?;
             member.ok_or_else(|| list.no_member(text))?.node_id
         }
     };
@@ -846,16 +850,16 @@ pub(crate) async fn transfer_leader(
             to.map_or("no other member votes".to_owned(), |to| format!("{to} does not vote yet"));
         return Err(Failure::usage(format!("{wanted}; only a member that votes can lead")));
     }
-    let deadline = Instant::now() + patience;
+    let deadline = Instant::now() + timeout;
     // Another member than the wanted one can win the election, so only the next confirmed leader counts.
     while !is_wanted(list.leader.node_id) {
         if Instant::now() > deadline {
             let why =
-                format!("{} leads after {patience:?}; check `leasehold status`", list.leader.name);
+                format!("{} leads after {timeout:?}; check `leasehold status`", list.leader.name);
             return Err(Failure::new(UNAVAILABLE, "NO_PROGRESS", why));
         }
         let transfer = TransferLeaderRequest { to_node_id };
-        match step(ready(Ok(list.channel.clone())), patience, async |mut admin| {
+        match step(ready(Ok(list.channel.clone())), timeout, async |mut admin| {
             admin.transfer_leader(transfer).await
         })
         .await
@@ -867,7 +871,7 @@ pub(crate) async fn transfer_leader(
             }
             Err(problem) => return Err(problem.into()),
         }
-        list = commit(endpoints, &Request::default(), patience, progress).await?;
+        list = commit(endpoints, &Request::default(), timeout, progress).await?;
     }
     Ok((list.leader.name, list.leader.node_id != first))
 }
@@ -877,29 +881,29 @@ pub(crate) async fn configure(
     endpoints: &Endpoints<'_>,
     setting: &str,
     value: &str,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<BTreeMap<String, String>, Failure> {
     let request = ConfigureRequest { setting: setting.to_owned(), value: value.to_owned() };
     let ask = async |mut admin: Admin| admin.configure(request.clone()).await;
-    Ok(ask_leader(endpoints, patience, ask).await?.settings.into_iter().collect())
+    Ok(ask_leader(endpoints, timeout, ask).await?.settings.into_iter().collect())
 }
 
 /// Makes one call to the leader, and repeats it while the problem may pass.
 pub(crate) async fn ask_leader<T>(
     endpoints: &Endpoints<'_>,
-    patience: Duration,
+    timeout: Duration,
     call: impl AsyncFn(Admin) -> Result<tonic::Response<T>, tonic::Status>,
 ) -> Result<T, Failure> {
     let Endpoints { addresses, cluster_id } = endpoints;
-    let deadline = Instant::now() + patience;
+    let deadline = Instant::now() + timeout;
     loop {
-        let answer = match leader(addresses, Some(cluster_id), patience).await {
-            Some(leader) => step(ready(Ok(leader.channel)), patience, &call).await,
+        let answer = match leader(addresses, Some(cluster_id), timeout).await {
+            Some(leader) => step(ready(Ok(leader.channel)), timeout, &call).await,
             None if Instant::now() >= deadline => {
                 Err(Fault::NoLeader { leader_address: None }.into())
             }
             // Without a leader, any node says what is wrong.
-            None => step(endpoints.dial(&addresses[0]), patience, &call).await,
+            None => step(endpoints.dial(&addresses[0]), timeout, &call).await,
         };
         let problem = match answer {
             Ok(answer) => return Ok(answer),
@@ -915,18 +919,18 @@ pub(crate) async fn ask_leader<T>(
 /// What a new cluster must know of this one.
 pub(crate) async fn backup(
     endpoints: &Endpoints<'_>,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<BackupResponse, Failure> {
-    ask_leader(endpoints, patience, async |mut admin| admin.backup(BackupRequest {}).await).await
+    ask_leader(endpoints, timeout, async |mut admin| admin.backup(BackupRequest {}).await).await
 }
 
 /// The id of the cluster at `endpoints`, and its first token.
 pub(crate) async fn identity(
     endpoints: &Endpoints<'_>,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<(String, FencingToken), Failure> {
     let ask = async |mut admin: Admin| admin.node_info(NodeInfoRequest {}).await;
-    let leader = ask_leader(endpoints, patience, ask).await?;
+    let leader = ask_leader(endpoints, timeout, ask).await?;
     Ok((leader.cluster_id, FencingToken::from_wire(leader.first_token)?))
 }
 
@@ -955,7 +959,7 @@ pub(crate) async fn endpoints(common: &Common) -> Result<Endpoints<'_>, Failure>
 async fn leader(
     endpoints: &[String],
     cluster_id: Option<&ClusterId>,
-    patience: Duration,
+    timeout: Duration,
 ) -> Option<Contact> {
     let leads = |node: &NodeReport| node.leader_id == Some(node.node_id);
     let through = async |endpoint: &String| {
@@ -979,7 +983,7 @@ async fn leader(
     };
     // Hedged, because the nodes may still name a leader that hangs.
     let search = hedged(|| first_found(endpoints.iter().map(&through)));
-    let Contact { report, channel } = timeout(patience, search).await.ok()??;
+    let Contact { report, channel } = tokio::time::timeout(timeout, search).await.ok()??;
     Some(Contact { report, channel: for_cluster(channel, cluster_id) })
 }
 

@@ -97,8 +97,8 @@ pub(crate) async fn backup(
     }
 }
 
-fn late(patience: Duration) -> Failure {
-    let why = format!("the store sent nothing for {patience:?}; try again, or raise --timeout");
+fn late(timeout: Duration) -> Failure {
+    let why = format!("the store sent nothing for {timeout:?}; try again, or raise --timeout");
     Failure::new(UNAVAILABLE, "NO_ANSWER", why)
 }
 

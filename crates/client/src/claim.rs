@@ -242,7 +242,7 @@ impl Claim {
 
     /// When [`Self::tick`] must be called next.
     pub(crate) fn tick_at(&self, turn: &Turn<'_>) -> Option<Duration> {
-        let patience = (!self.told).then(|| self.patience_over_at(turn.settings));
+        let timeout_at = (!self.told).then(|| self.times_out_at(turn.settings));
         let own = match &self.phase {
             Phase::Asking => self.id_too_old_at(turn.settings),
             Phase::Accepted => None,
@@ -256,7 +256,7 @@ impl Claim {
             Phase::Ending(ending) => self.told.then_some(ending.until),
             Phase::Over => return None,
         };
-        patience.into_iter().chain(own).min()
+        timeout_at.into_iter().chain(own).min()
     }
 
     /// Handles deadlines that have passed: reports a lease as lost when it is no longer valid, and gives up a
@@ -264,7 +264,7 @@ impl Claim {
     pub(crate) fn tick(&mut self, turn: &mut Turn<'_>) {
         self.lose_past_bound(turn);
         self.doubt_overdue(turn);
-        if !self.told && turn.at >= self.patience_over_at(turn.settings) {
+        if !self.told && turn.at >= self.times_out_at(turn.settings) {
             self.fail(self.unanswered(turn).into(), turn);
             self.give_up(turn);
         }
@@ -417,7 +417,7 @@ impl Claim {
         }
     }
 
-    fn patience_over_at(&self, settings: &Settings) -> Duration {
+    fn times_out_at(&self, settings: &Settings) -> Duration {
         self.asked_at + wait_of(&self.acquire) + settings.request_timeout
     }
 

@@ -99,9 +99,9 @@ impl Queue {
         }
     }
 
-    fn flush(&self, patience: Duration) {
+    fn flush(&self, timeout: Duration) {
         let unfinished = |state: &mut State| state.writing || !state.lines.is_empty();
-        drop(self.0.changed.wait_timeout_while(self.state(), patience, unfinished));
+        drop(self.0.changed.wait_timeout_while(self.state(), timeout, unfinished));
     }
 
     /// The loop of the writer thread.
@@ -133,13 +133,13 @@ impl Queue {
         }
     }
 
-    /// Takes all queued lines. If there are none, waits for some, at most for `patience`.
-    fn take(&self, patience: Option<Duration>) -> Vec<u8> {
+    /// Takes all queued lines. If there are none, waits for some, at most for `timeout`.
+    fn take(&self, timeout: Option<Duration>) -> Vec<u8> {
         let empty = |state: &mut State| state.lines.is_empty();
         let changed = &self.0.changed;
-        let mut state = match patience {
-            Some(patience) => {
-                let waited = changed.wait_timeout_while(self.state(), patience, empty);
+        let mut state = match timeout {
+            Some(timeout) => {
+                let waited = changed.wait_timeout_while(self.state(), timeout, empty);
                 waited.unwrap_or_else(PoisonError::into_inner).0
             }
             None => {
@@ -229,7 +229,7 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(60);
+    const TIMEOUT: Duration = Duration::from_secs(60);
 
     /// Passes each write to the test, which decides the result.
     struct Asked {
@@ -279,7 +279,7 @@ mod tests {
         answer.send(Ok(5)).expect("the thread waits for it");
         assert_eq!(written.recv().expect("the thread goes on"), "wo\n");
         answer.send(Err(ErrorKind::StorageFull.into())).expect("the thread waits for it");
-        queue.flush(PATIENCE);
+        queue.flush(TIMEOUT);
         assert_eq!(queue.state().lost, 1);
         queue.push(b"three\n");
         assert_eq!(written.recv().expect("the thread writes"), "\n");

@@ -155,7 +155,7 @@ pub(crate) mod tests {
     use super::*;
     use crate::{Connector, TcpConnector, endpoint, no_answer};
 
-    const PATIENCE: Duration = Duration::from_secs(60);
+    const TIMEOUT: Duration = Duration::from_secs(60);
     const SHORT: Duration = Duration::from_millis(20);
 
     /// The answers for each name. A look-up takes one, and waits if there is none.
@@ -196,16 +196,16 @@ pub(crate) mod tests {
     #[tokio::test]
     async fn a_slow_look_up_is_named_and_outlasts_the_connect_timeout_and_the_calls_that_wait() {
         let (address, listener, answer) = name("slow").await;
-        let channel = TcpConnector.connect_lazily(endpoint(&address, SHORT, PATIENCE));
+        let channel = TcpConnector.connect_lazily(endpoint(&address, SHORT, TIMEOUT));
         let calls = async {
             while !no_answer(&address).contains("the look-up of slow is still running after") {
                 let call = channel.clone().oneshot(Request::default());
                 assert!(timeout(SHORT, call).await.is_err(), "the call waits");
             }
         };
-        timeout(PATIENCE, calls).await.unwrap();
+        timeout(TIMEOUT, calls).await.unwrap();
         answer.send("127.0.0.1").unwrap();
-        timeout(PATIENCE, listener.accept()).await.expect("without another call").unwrap();
+        timeout(TIMEOUT, listener.accept()).await.expect("without another call").unwrap();
         assert!(no_answer(&address).contains("the look-up of slow took"));
     }
 
@@ -222,7 +222,7 @@ pub(crate) mod tests {
     async fn the_last_known_address_is_used_until_a_look_up_finds_another() {
         let (address, old, answer) = name("moving").await;
         let new = TcpListener::bind(("127.0.0.2", old.local_addr().unwrap().port())).await.unwrap();
-        let dial = dial(&address, PATIENCE);
+        let dial = dial(&address, TIMEOUT);
         answer.send("127.0.0.1").unwrap();
         answer.send("a failure").unwrap();
         let moves = async {
@@ -237,7 +237,7 @@ pub(crate) mod tests {
                 dial.open().await.unwrap();
             }
         };
-        timeout(PATIENCE, moves).await.unwrap();
+        timeout(TIMEOUT, moves).await.unwrap();
     }
 
     #[tokio::test]
@@ -245,12 +245,12 @@ pub(crate) mod tests {
         let (address, listener, answer) = name("several").await;
         let _dead = dead(listener.local_addr().unwrap().port()).await;
         answer.send("127.0.0.2 127.0.0.3 127.0.0.1").unwrap();
-        timeout(PATIENCE, dial(&address, PATIENCE * 2).open()).await.unwrap().unwrap();
+        timeout(TIMEOUT, dial(&address, TIMEOUT * 2).open()).await.unwrap().unwrap();
 
         let each = TcpConnector.addresses(&address).await;
         assert_eq!(each.len(), 3);
         assert_eq!(dial(&each[2], SHORT).origin(), *format!("http://{address}"));
-        dial(&each[2], PATIENCE).open().await.unwrap();
+        dial(&each[2], TIMEOUT).open().await.unwrap();
         let dropped = dial(&each[0], SHORT);
         for limit in ["20ms", "40ms", "80ms"] {
             let error = dropped.open().await.err().unwrap().to_string();

@@ -31,12 +31,12 @@ pub(crate) struct RequestBody {
     call: Arc<Call>,
     body: Body,
     framing: Framing,
-    patience: Patience,
+    idle_timeout: IdleTimeout,
 }
 
 impl RequestBody {
     pub(crate) fn new(call: Arc<Call>, body: Body) -> Self {
-        Self { call, body, framing: Framing::default(), patience: Patience::new() }
+        Self { call, body, framing: Framing::default(), idle_timeout: IdleTimeout::new() }
     }
 
     /// Whether the client must send more now. It may be silent between two messages of a stream, but only
@@ -46,7 +46,7 @@ impl RequestBody {
     }
 
     fn on_data(&mut self, data: &[u8]) -> Result<(), Full> {
-        self.patience.reward(data.len());
+        self.idle_timeout.reward(data.len());
         let unfinished = self.framing.follow(data).min(MESSAGE_BYTES_MAX);
         match self.call.is_answered() {
             // The message is complete. It stays counted until the service waits for the next message.
@@ -75,20 +75,20 @@ impl http_body::Body for RequestBody {
             Poll::Pending => {
                 if !this.is_owed() {
                     this.call.hold_request(0).expect("fewer bytes always fit");
-                    this.patience.renew();
+                    this.idle_timeout.renew();
                     return Poll::Pending;
                 }
                 if this.on_data(&[]).is_err() {
                     return Poll::Ready(Some(Err(too_much())));
                 }
-                ready!(this.patience.poll_over(context));
+                ready!(this.idle_timeout.poll_over(context));
                 if !this.call.place.is_earned() {
                     this.call.place.close();
                 }
                 return Poll::Ready(Some(Err(too_slow())));
             }
         };
-        this.patience.pause();
+        this.idle_timeout.pause();
         if let Some(Ok(frame)) = &next
             && let Some(data) = frame.data_ref()
             && this.on_data(data).is_err()
@@ -162,13 +162,13 @@ impl Framing {
 
 /// The time that a silent client has left. It passes only while the service waits for data.
 #[derive(Debug)]
-struct Patience {
+struct IdleTimeout {
     left: Duration,
     waits_since: Option<Instant>,
     timer: Option<Pin<Box<Sleep>>>,
 }
 
-impl Patience {
+impl IdleTimeout {
     fn new() -> Self {
         Self { left: SILENCE_MAX, waits_since: None, timer: None }
     }

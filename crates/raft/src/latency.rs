@@ -217,7 +217,7 @@ impl<RT: AsyncRuntime> Latencies<RT> {
         for (id, peer) in &mut state.peers {
             peer.silence.tick(now, tick);
             let (silence, round_trip) = (peer.silence.lasted(now, tick), peer.round_trip());
-            if peer.answers && silence > self.timing.quorum_patience + round_trip * 2 {
+            if peer.answers && silence > self.timing.quorum_timeout + round_trip * 2 {
                 let fault = peer.fault.as_deref().unwrap_or("no answer");
                 tracing::warn!(peer = %peer.name, ?silence, fault, "a peer does not answer");
                 peer.answers = false;

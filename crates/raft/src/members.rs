@@ -360,7 +360,7 @@ impl<RT: AsyncRuntime> Members<RT> {
     /// died just now, or may answer calls while its disk hangs.
     async fn check_majority(&self, after: &BTreeSet<NodeId>) -> Result<(), Problem> {
         let pulse = Some(self.read_points.through_the_log().await?);
-        let deadline = RT::Instant::now() + self.timing.quorum_patience;
+        let deadline = RT::Instant::now() + self.timing.quorum_timeout;
         let (voters, needed) = (after.len() as u64, after.len() as u64 / 2 + 1);
         loop {
             let reached = self.as_leader()?.replication.unwrap_or_default();
@@ -482,7 +482,7 @@ impl<RT: AsyncRuntime> Members<RT> {
             tokio::select! {
                 biased;
                 () = stopped => return,
-                () = RT::sleep(self.timing.leaderless_patience) => {}
+                () = RT::sleep(self.timing.leaderless_timeout) => {}
             }
             match self.leader_view.now() {
                 LeaderView::Leading { .. } => {

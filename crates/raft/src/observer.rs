@@ -182,7 +182,7 @@ impl<RT: AsyncRuntime> Observer<RT> {
                 Outage::No
             }
             Outage::Began(since)
-                if now.saturating_duration_since(since) >= self.timing.leaderless_patience =>
+                if now.saturating_duration_since(since) >= self.timing.leaderless_timeout =>
             {
                 match status.role {
                     Role::Leader => tracing::warn!(

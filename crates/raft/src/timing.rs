@@ -36,11 +36,11 @@ pub struct Timing {
     pub snapshot_whole: Duration,
     /// How long a leader continues although no majority answers. Four times `election_max`, because a disk
     /// that stalls for half a second is no reason to elect another leader.
-    pub quorum_patience: Duration,
+    pub quorum_timeout: Duration,
     /// How long a request may wait for a leader before it fails with `NO_LEADER`. Three times `election_max`:
     /// long enough to hide an ordinary failover from clients, and short enough that a node that is cut off
     /// refuses them soon.
-    pub leaderless_patience: Duration,
+    pub leaderless_timeout: Duration,
     /// How long a request may take in total before its outcome is reported as unknown. Enough for two
     /// failovers, and at least 2 s.
     pub proposal_deadline: Duration,
@@ -76,8 +76,8 @@ impl Timing {
             keepalive: (election_max * 2).max(Duration::from_secs(2)),
             answer_max: (election_max * 8).max(Duration::from_secs(10)),
             snapshot_whole: (election_max * 100).max(Duration::from_secs(60)),
-            quorum_patience: election_max * 4,
-            leaderless_patience: election_max * 3,
+            quorum_timeout: election_max * 4,
+            leaderless_timeout: election_max * 3,
             proposal_deadline: (election_max * 6).max(Duration::from_secs(2)),
             barrier_deadline: election_max * 3,
             turn: Duration::from_millis(100),
@@ -104,10 +104,10 @@ impl Timing {
         self.election_max + latency * 2
     }
 
-    /// [`Timing::quorum_patience`] at this latency of the majority. The leader then stays quiet for the same time,
+    /// [`Timing::quorum_timeout`] at this latency of the majority. The leader then stays quiet for the same time,
     /// which is long enough for its followers to begin an election.
-    pub(crate) fn patience(&self, latency: Duration) -> Duration {
-        self.quorum_patience + latency * 4
+    pub(crate) fn quorum_timeout_at(&self, latency: Duration) -> Duration {
+        self.quorum_timeout + latency * 4
     }
 
     /// Checks that the durations are allowed and consistent.

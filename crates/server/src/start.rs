@@ -233,7 +233,7 @@ fn waiting_room<RT: AsyncRuntime>(
     node: &Node<RT>,
     config: &Config,
 ) -> (WaitingRoom, waiting::Task<RT>) {
-    let patience = config.timing.of_raft().proposal_deadline;
+    let timeout = config.timing.of_raft().proposal_deadline;
     let places = Quota::new(config.limits.waiting_calls_max, config.limits.streams_per_client_max);
-    WaitingRoom::new(node.clone(), places, patience)
+    WaitingRoom::new(node.clone(), places, timeout)
 }

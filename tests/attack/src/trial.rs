@@ -21,9 +21,9 @@ const IDLE: Duration = Duration::from_secs(3);
 /// How long the load continues after the attack, because harm can appear late.
 const AFTERMATH: Duration = Duration::from_secs(2);
 /// How long an attacker may take to end after its time is over.
-const ATTACKER_PATIENCE: Duration = Duration::from_secs(20);
+const ATTACKER_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long the cluster may take to grant a lease after the attack.
-const GRANT_PATIENCE: Duration = Duration::from_secs(10);
+const GRANT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// If a process takes more memory than this, the attack has done harm.
 const MEMORY_MAX: u64 = 1 << 30;
@@ -84,7 +84,7 @@ async fn run(
     tokio::time::sleep(IDLE).await;
 
     let before =
-        cluster.wait_for_leader(GRANT_PATIENCE).await.ok_or("no leader before the attack")?;
+        cluster.wait_for_leader(GRANT_TIMEOUT).await.ok_or("no leader before the attack")?;
     let began = Instant::now();
     evidence.attack_begins();
     let target = Target {
@@ -108,7 +108,7 @@ async fn run(
     report_ended(&cluster, &evidence)?;
 
     if attack.judged == Judged::Everything {
-        match cluster.wait_for_leader(GRANT_PATIENCE).await {
+        match cluster.wait_for_leader(GRANT_TIMEOUT).await {
             Some(after) if after == before => {}
             after => evidence.harm("leader changed", &format!("from {before:?} to {after:?}")),
         }
@@ -128,7 +128,7 @@ fn attack_in_thread(attack: &Attack, target: Target) -> JoinHandle<Outcome<()>> 
     std::thread::spawn(move || {
         stay_on_one_processor()?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let last = tokio::time::Instant::from_std(target.until + ATTACKER_PATIENCE);
+        let last = tokio::time::Instant::from_std(target.until + ATTACKER_TIMEOUT);
         let attack = async { tokio::time::timeout_at(last, strike(target)).await };
         runtime.block_on(attack).map_err(|_| "the attacker did not end in time")?
     })
@@ -200,10 +200,10 @@ async fn grant_through_every_node(cluster: &Cluster, evidence: &Evidence) -> Out
     for (number, endpoint) in cluster.endpoints().into_iter().enumerate() {
         let client = honest::client(vec![endpoint])?;
         let acquire = client.acquire(&format!("after/{number}")).into_future();
-        let why = match tokio::time::timeout(GRANT_PATIENCE, acquire).await {
+        let why = match tokio::time::timeout(GRANT_TIMEOUT, acquire).await {
             Ok(Ok(_)) => continue,
             Ok(Err(error)) => error.to_string(),
-            Err(_) => format!("no answer within {GRANT_PATIENCE:?}"),
+            Err(_) => format!("no answer within {GRANT_TIMEOUT:?}"),
         };
         evidence.harm("no grant after the attack", &format!("through node-{}: {why}", number + 1));
     }

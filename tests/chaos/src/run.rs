@@ -11,7 +11,7 @@ use crate::nemesis::Nemesis;
 use crate::paths::Paths;
 use crate::profile::Profile;
 use crate::rig::cluster::Size;
-use crate::rig::{PATIENCE, Rig};
+use crate::rig::{Rig, TIMEOUT};
 use crate::tally::Tally;
 use crate::{judge, verdict};
 
@@ -101,15 +101,15 @@ async fn campaign(
 /// more increment. Finally judges the campaign.
 async fn quiet(rig: &mut Rig) -> Outcome<()> {
     rig.calm()?;
-    if !rig.observer.wait_for_leader(PATIENCE).await {
+    if !rig.observer.wait_for_leader(TIMEOUT).await {
         rig.complaints.push("with all faults gone no leader came".to_owned());
     }
-    for name in rig.crew.end(PATIENCE).await? {
+    for name in rig.crew.end(TIMEOUT).await? {
         rig.complaints.push(format!("with all faults gone {name} did not come to its end"));
     }
     rig.crew.start_as(0, "closer", &rig.network)?;
     let closer = &rig.crew.slots[0].daemon;
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         match closer.ended()? {
             Some(status) if status.success() => break,
@@ -128,11 +128,7 @@ async fn quiet(rig: &mut Rig) -> Outcome<()> {
         Vec::from_iter(rig.cluster.stores.iter().map(|store| store.address.to_string()));
     let client = |endpoint: &String| {
         let endpoints = vec![endpoint.clone()];
-        StoreClient::with(StoreConfig {
-            endpoints,
-            request_timeout: PATIENCE,
-            ..Default::default()
-        })
+        StoreClient::with(StoreConfig { endpoints, request_timeout: TIMEOUT, ..Default::default() })
     };
     let stores = addresses.iter().map(client).collect::<Result<Vec<_>, _>>()?;
     for (resource, store) in places(rig.crew.workload.counters, stores.len()) {

@@ -17,7 +17,7 @@ use etcd_client::{
     LeaseKeepAliveStream, LeaseKeeper, LockClient, LockOptions, PutOptions, Txn, TxnOp,
 };
 use futures_util::future::try_join_all;
-use leasehold_bench::locks::{LockRequest, Failed, Locks, Renewed};
+use leasehold_bench::locks::{Failed, LockRequest, Locks, Renewed};
 use tokio::sync::Mutex;
 
 /// The ttl of a client's lease. It is longer than any run.

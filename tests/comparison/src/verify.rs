@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 
 const TTL: Duration = Duration::from_secs(10);
 /// Longer than everything here takes.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const CONTENDERS: usize = 8;
 const TURNS: usize = 5;
 const HOLD: Duration = Duration::from_millis(2);
@@ -85,7 +85,7 @@ async fn holds_one_at_a_time<L: Locks>(links: &[L]) -> Result<(), String> {
         contenders.spawn(async move {
             for turn in 0..TURNS {
                 let number = 1_000_000 + contender * TURNS + turn;
-                let claim = ask("verify/line", number as u64, PATIENCE);
+                let claim = ask("verify/line", number as u64, TIMEOUT);
                 let granted = link.acquire(claim).await.map_err(|why| format!("{why:?}"))?;
                 if held.swap(true, Ordering::SeqCst) {
                     return Err("two hold the same resource".to_owned());
@@ -99,6 +99,6 @@ async fn holds_one_at_a_time<L: Locks>(links: &[L]) -> Result<(), String> {
             Ok(())
         });
     }
-    let all = timeout(PATIENCE, contenders.join_all()).await;
+    let all = timeout(TIMEOUT, contenders.join_all()).await;
     all.map_err(|_| "the line does not move".to_owned())?.into_iter().collect()
 }

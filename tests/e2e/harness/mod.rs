@@ -24,7 +24,7 @@ use tonic::Status;
 use history::{Checked, History, LeaseClient, StoreClient, Witness};
 
 /// The timeout for a state that must be reached. It is long because it only ends failed tests.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Lease nodes and a store.
 pub struct Cluster {
@@ -134,7 +134,7 @@ impl Cluster {
 
     /// Waits for a leader that a majority follows.
     pub async fn wait_for_leader(&self) -> usize {
-        let leader = self.processes.wait_for_leader(PATIENCE).await;
+        let leader = self.processes.wait_for_leader(TIMEOUT).await;
         leader.expect("a leader comes").node
     }
 
@@ -293,9 +293,9 @@ pub fn runs(pid: u32) -> bool {
     !matches!(state, None | Some('Z' | 'X'))
 }
 
-/// Polls until `poll` returns a value. Panics after [`PATIENCE`].
+/// Polls until `poll` returns a value. Panics after [`TIMEOUT`].
 pub fn wait_for<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         if let Some(value) = poll() {
             return value;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use leasehold_api::pb::lease::v1::StatusResponse;
 use leasehold_client::{Client, LeaseGuard};
 
-use super::{Cluster, Options, PATIENCE, wire};
+use super::{Cluster, Options, TIMEOUT, wire};
 
 /// The ttl of a lease whose test waits for neither a renewal nor an expiry.
 pub const LONG_TTL: Duration = Duration::from_secs(3_600);
@@ -25,7 +25,7 @@ pub async fn steady_cluster(nodes: usize) -> Cluster {
     Cluster::start_with(nodes, Options { node_config, ..Options::default() }).await
 }
 
-/// Polls until `poll` returns a value, without blocking the thread. Panics after [`PATIENCE`].
+/// Polls until `poll` returns a value, without blocking the thread. Panics after [`TIMEOUT`].
 pub async fn eventually<T>(what: &str, mut poll: impl AsyncFnMut() -> Option<T>) -> T {
     let polls = async {
         loop {
@@ -35,7 +35,7 @@ pub async fn eventually<T>(what: &str, mut poll: impl AsyncFnMut() -> Option<T>)
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    let value = tokio::time::timeout(PATIENCE, polls).await;
+    let value = tokio::time::timeout(TIMEOUT, polls).await;
     value.unwrap_or_else(|_| panic!("waited too long for {what}"))
 }
 

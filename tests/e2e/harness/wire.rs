@@ -58,7 +58,7 @@ pub async fn acquire_anywhere(
     mut clients: Vec<LeaseClient>,
     request: AcquireRequest,
 ) -> Result<Lease, Status> {
-    let deadline = tokio::time::Instant::now() + super::PATIENCE;
+    let deadline = tokio::time::Instant::now() + super::TIMEOUT;
     let count = clients.len();
     for turn in 0.. {
         let call = clients[turn % count].acquire(request.clone());

@@ -13,7 +13,7 @@ import psycopg
 
 from servers import install
 from stubs import channel, reason_of, store_pb, store_rpc
-from testkit import LEASEHOLD, PATIENCE, ROOT, attempt, json_rows, run, wait_for
+from testkit import LEASEHOLD, TIMEOUT, ROOT, attempt, json_rows, run, wait_for
 
 RECIPES = (ROOT / "docs" / "recipes.md").read_text()
 
@@ -151,7 +151,7 @@ def writers_that_sleep_between_all_steps_never_overwrite_a_later_holder(primary)
         admin.execute("insert into kept values (1, 0)")
         admin.execute("grant all on history, history_number_seq, kept to app")
     tokens, lock, counts = iter(range(1, 1 << 30)), threading.Lock(), {"done": 0, "stale": 0}
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + TIMEOUT
 
     def work(seed):
         choose = random.Random(seed)
@@ -231,7 +231,7 @@ def a_protected_table_does_not_change_through_its_parent_or_its_children(primary
 def the_file_is_installed_again_beside_an_open_transaction(primary):
     with primary.connect() as app:
         fence(app, "open", 1)
-        run(LEASEHOLD, "data", "install-sql", primary.url(), timeout=PATIENCE)
+        run(LEASEHOLD, "data", "install-sql", primary.url(), timeout=TIMEOUT)
 
 
 def a_floor_and_a_repeated_write_wait_for_the_standby(primary, standby):

@@ -9,7 +9,7 @@ import time
 
 import psycopg
 
-from testkit import PATIENCE
+from testkit import TIMEOUT
 
 
 def change(connection, token, value):
@@ -93,7 +93,7 @@ def keeps_the_data_of_the_successor(server, protocol, old_comes_first, point, va
             if next(pauses) != point:
                 return
             other.start()
-            deadline = time.monotonic() + PATIENCE
+            deadline = time.monotonic() + TIMEOUT
             waits = "select 1 from pg_stat_activity where pid = %s and wait_event_type = 'Lock'"
             while other.is_alive() and not admin.execute(waits, (second.info.backend_pid,)).fetchone():
                 assert time.monotonic() < deadline, "the other holder neither ends nor waits"

@@ -18,7 +18,7 @@ import psycopg
 
 from servers import PGBOUNCER, Server, add_standby, distant, install, pooler, programs
 from stubs import channel, reason, store_pb, store_rpc
-from testkit import LEASEHOLD, PATIENCE, ROOT, Process, attempt, free_port, json_rows, run, wait_for
+from testkit import LEASEHOLD, TIMEOUT, ROOT, Process, attempt, free_port, json_rows, run, wait_for
 
 SUCCESSOR = 1 << 40
 
@@ -48,13 +48,13 @@ class Replica(Process):
         return store_rpc.StoreServiceStub(channel(self.address()))
 
 
-def append(store, resource, token, sequence, text, timeout=PATIENCE):
+def append(store, resource, token, sequence, text, timeout=TIMEOUT):
     mutation = store_pb.Mutation(append=store_pb.Append(key="log", value=text.encode()))
     return store.Write(store_pb.WriteRequest(resource=resource, token=token, sequence=sequence, mutations=[mutation]), timeout=timeout)
 
 
 def log_of(store, resource, token=None):
-    return store.Get(store_pb.GetRequest(resource=resource, key="log", token=token), timeout=PATIENCE).entry.value.decode()
+    return store.Get(store_pb.GetRequest(resource=resource, key="log", token=token), timeout=TIMEOUT).entry.value.decode()
 
 
 @contextmanager
@@ -96,7 +96,7 @@ def a_store_says_why_it_cannot_use_a_database(folder, primary):
     run("psql", "--no-psqlrc", "-qc", "alter schema leasehold owner to postgres", owned("postgres"))
     for user in ["postgres", "maker"]:
         assert "the role owner owns objects" in (said := Replica(folder, owned(user)).refusal()), said
-    assert Replica(folder, "postgresql://[").wait(PATIENCE) == 78, "an error in the config"
+    assert Replica(folder, "postgresql://[").wait(TIMEOUT) == 78, "an error in the config"
     with replicas(folder, primary.url(), settings=["postgres.single = true"]) as [single]:
         assert append(single.stub(), "single", 1, 1, "x").revision == 1
     primary.set_standby_names("*")
@@ -184,7 +184,7 @@ def uses_every_path(replica, resource):
     store = replica.stub()
     append(store, resource, 1, 1, "a")
     assert [log_of(store, resource), log_of(store, resource, token=2)] == ["a", "a"]
-    store.Status(store_pb.StatusRequest(), timeout=PATIENCE)
+    store.Status(store_pb.StatusRequest(), timeout=TIMEOUT)
 
 
 def a_store_serves_from_a_distant_primary_beside_a_near_standby_and_names_the_delay(folder, primary, standby):
@@ -226,7 +226,7 @@ def late_and_impatient_writers_leave_a_right_history(*stores):
     """The same for every engine. Holders sleep past their successors, give up calls and repeat them, and delete the data."""
     tokens, acknowledged, stale, unanswered = itertools.count(1), set(), set(), set()
     is_enough = lambda: min(len(acknowledged), len(stale), len(unanswered)) >= 200
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + TIMEOUT
 
     def hold(seed):
         choose = random.Random(seed)
@@ -234,7 +234,7 @@ def late_and_impatient_writers_leave_a_right_history(*stores):
             token = next(tokens)
             for sequence in (1, 2, 3):
                 time.sleep(choose.random() * 0.01)
-                for timeout in (choose.choice([choose.random() * 0.002, PATIENCE]), PATIENCE):
+                for timeout in (choose.choice([choose.random() * 0.002, TIMEOUT]), TIMEOUT):
                     try:
                         append(choose.choice(stores), "traps", token, sequence, f"{token}.{sequence} ", timeout)
                         result = acknowledged
@@ -253,7 +253,7 @@ def late_and_impatient_writers_leave_a_right_history(*stores):
     assert acknowledged <= set(history), "an acknowledged write is lost"
     assert not (stale - unanswered) & set(history), "a refused write was applied"
     delete = store_pb.Mutation(delete=store_pb.Delete(key="log"))
-    stores[0].Write(store_pb.WriteRequest(resource="traps", token=last, sequence=1, mutations=[delete]), timeout=PATIENCE)
+    stores[0].Write(store_pb.WriteRequest(resource="traps", token=last, sequence=1, mutations=[delete]), timeout=TIMEOUT)
     assert reason(lambda: append(stores[-1], "traps", last - 1, 1, "late")) == "STALE_TOKEN", "the mark must outlive the data"
 
 
@@ -277,7 +277,7 @@ def two_databases_are_noticed_although_counting_the_rows_takes_long(primary, sto
 def an_operator_resets_a_mark_although_the_first_store_is_down(store):
     append(store.stub(), "forged", 1 << 62, 1, "x")
     run(LEASEHOLD, "--store", f"127.0.0.1:1,{store.address()}", "data", "reset-mark", "forged")
-    assert store.stub().Status(store_pb.StatusRequest(), timeout=PATIENCE).highest_token < 1 << 62
+    assert store.stub().Status(store_pb.StatusRequest(), timeout=TIMEOUT).highest_token < 1 << 62
 
 
 def a_copy_of_the_database_is_another_database(folder, primary, store):
@@ -318,7 +318,7 @@ def a_frozen_store_does_not_keep_its_locks(primary, frozen, other):
 def a_write_without_a_sequence_waits_for_a_locked_resource(primary, store):
     with primary.connect() as app:
         app.execute("select leasehold.fence('locked', 1)")
-        put = [LEASEHOLD, "--store", store.address(), "--timeout", f"{PATIENCE}s", "--log", "leasehold_client=debug", "data", "put", "locked", "k", "v"]
+        put = [LEASEHOLD, "--store", store.address(), "--timeout", f"{TIMEOUT}s", "--log", "leasehold_client=debug", "data", "put", "locked", "k", "v"]
         command = subprocess.Popen([*put, "--token", "2"], stderr=subprocess.PIPE, text=True)
         assert any("pg_stat_activity" in line for line in command.stderr), "it gave up before the store had answered"
     command.communicate()
@@ -378,14 +378,14 @@ def a_stream_of_appends_to_a_long_value_has_no_gap(store):
     append(store, "long", 1, 1, "x" * 1_000_000)
     mutation = store_pb.Mutation(append=store_pb.Append(key="log", value=b"12345"))
     writes = [store_pb.WriteRequest(resource="long", token=1, sequence=number, mutations=[mutation]) for number in range(2, 1002)]
-    answers = store.WriteStream(iter([store_pb.WriteStreamRequest(attempt=write.sequence, write=write) for write in writes]), timeout=PATIENCE)
+    answers = store.WriteStream(iter([store_pb.WriteStreamRequest(attempt=write.sequence, write=write) for write in writes]), timeout=TIMEOUT)
     assert [answer.written.revision for answer in answers] == list(range(2, 1002))
 
 
 def adopting_a_cluster_waits_for_older_transactions_and_holds_up_nobody(primary, stores):
     first, second = stores[0].stub(), stores[1].stub()
     adopt = lambda: store_rpc.StoreAdminServiceStub(channel(stores[0].address())).Adopt(
-        store_pb.AdoptRequest(cluster_id="next", first_token=1000), timeout=PATIENCE)
+        store_pb.AdoptRequest(cluster_id="next", first_token=1000), timeout=TIMEOUT)
     with ThreadPoolExecutor() as threads, primary.connect() as app:
         app.execute("select leasehold.fence('adopted', 1)")
         adopting = [threads.submit(reason, adopt)]
@@ -443,7 +443,7 @@ def a_write_is_not_acknowledged_when_an_operator_turns_the_standby_off(primary, 
 
 def a_repeated_adoption_waits_for_the_standby(primary, standby, store):
     admin = store_rpc.StoreAdminServiceStub(channel(store.address()))
-    adopt = lambda: admin.Adopt(store_pb.AdoptRequest(cluster_id="third", first_token=2000), timeout=PATIENCE)
+    adopt = lambda: admin.Adopt(store_pb.AdoptRequest(cluster_id="third", first_token=2000), timeout=TIMEOUT)
     with ThreadPoolExecutor() as threads, standby.frozen():
         for _ in range(2):
             answer = threads.submit(reason, adopt)

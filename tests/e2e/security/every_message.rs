@@ -22,7 +22,7 @@ use tonic::{Request, Status, Streaming};
 
 use super::{EVERYTHING, Files, channel};
 use crate::harness::wire::{self, acquire, reason};
-use crate::harness::{Cluster, PATIENCE};
+use crate::harness::{Cluster, TIMEOUT};
 
 const RIGHTS: [&str; 6] = ["hold", "inspect", "read", "write", "force", "admin"];
 /// Longer than the test.
@@ -317,7 +317,7 @@ async fn install(files: &Files, cluster: &Cluster, visitors: &[Visitor]) {
 }
 
 async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, future).await.expect(what)
+    tokio::time::timeout(TIMEOUT, future).await.expect(what)
 }
 
 /// Each client sends each message. Then the clients exchange their rights, and go on with the same streams.

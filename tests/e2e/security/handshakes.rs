@@ -121,8 +121,8 @@ async fn each_port_accepts_exactly_the_clients_that_its_section_allows_and_knows
         let terms = Terms {
             connections_max: 100,
             streams_per_connection_max: 10,
-            keepalive: PATIENCE,
-            keepalive_timeout: PATIENCE,
+            keepalive: TIMEOUT,
+            keepalive_timeout: TIMEOUT,
             members_only: false,
             access: access.rules(),
         };

@@ -22,8 +22,8 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[3]
 LEASEHOLD = Path(os.environ.get("LEASEHOLD_BINARY", ROOT / "target" / "release" / "leasehold")).resolve()
 # Seconds. Only a test that fails waits so long.
-PATIENCE = 300
-STOP_PATIENCE = 15
+TIMEOUT = 300
+STOP_TIMEOUT = 15
 # These are below the ports of `leasehold dev` and of outgoing connections, which could take the port of a stopped node.
 PORTS, BLOCK = range(10_000, 18_000), 100
 
@@ -62,14 +62,14 @@ def free_port(unused=_own_ports()):
     raise Failure(f"all ports from {PORTS.start} to {PORTS.stop} are taken")
 
 
-def wait_for(condition, description, *processes, patience=PATIENCE, pause=0.05):
+def wait_for(condition, description, *processes, timeout=TIMEOUT, pause=0.05):
     """Returns the first result of `condition` that is true. Fails early if one of the processes ends."""
-    deadline = time.monotonic() + patience
+    deadline = time.monotonic() + timeout
     while not (result := condition()):
         for process in processes:
             process.check()
         if time.monotonic() > deadline:
-            raise Failure(f"waited {patience} s for {description}")
+            raise Failure(f"waited {timeout} s for {description}")
         time.sleep(pause)
     return result
 
@@ -118,9 +118,9 @@ class Process(subprocess.Popen):
         if self.poll() is not None:
             raise Failure(f"{self.name} ended with {self.returncode}:{self.last_lines()}")
 
-    def finish(self, patience=PATIENCE):
+    def finish(self, timeout=TIMEOUT):
         """Waits until the process has succeeded. Returns its output."""
-        if self.wait(patience):
+        if self.wait(timeout):
             self.check()
         return self.output()
 
@@ -128,7 +128,7 @@ class Process(subprocess.Popen):
         """Sends a signal, and SIGKILL if the process does not end."""
         self.send_signal(number)
         try:
-            self.wait(STOP_PATIENCE)
+            self.wait(STOP_TIMEOUT)
         except subprocess.TimeoutExpired:
             self.kill()
             self.wait()
@@ -209,7 +209,7 @@ class Cluster(Client):
         self.nodes = [self.new_node(f"node-{number}").start(binary) for number in (1, 2, 3)]
         self.stores = [Daemon(folder, "store", "store", "").start(binary)] if with_store else []
         super().__init__([node.address for node in self.nodes], self.stores[0].address if with_store else None, binary)
-        self.run("cluster", "--timeout", f"{PATIENCE}s", "init", *self.endpoints)
+        self.run("cluster", "--timeout", f"{TIMEOUT}s", "init", *self.endpoints)
         wait_for(lambda: self.attempt("status").returncode == 0, "a cluster that serves", *self.processes)
 
     @property

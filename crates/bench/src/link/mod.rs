@@ -38,7 +38,7 @@ use crate::Target;
 /// Maximum number of messages that wait to be sent on a connection.
 pub(crate) const OUTGOING_MAX: usize = 1_024;
 /// Time limit for connecting to a node and receiving its welcome message.
-const DIAL_PATIENCE: Duration = Duration::from_secs(5);
+const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The holder name of all leases.
 pub(crate) const HOLDER: &str = "leasehold-bench";
 
@@ -172,7 +172,7 @@ pub(crate) async fn dial_leader(target: &Target) -> Result<Dialled, String> {
 /// Connects to a node and opens a stream. Also returns the leader's address if another node leads.
 async fn dial(target: &Target, address: &str) -> Result<(Dialled, Option<String>), String> {
     let late = |_| "no welcome message in time".to_owned();
-    let welcomed = tokio::time::timeout(DIAL_PATIENCE, async {
+    let welcomed = tokio::time::timeout(DIAL_TIMEOUT, async {
         let channel = connect(target, address).await?;
         let (outgoing, requests) = mpsc::channel(OUTGOING_MAX);
         let mut client = LeaseServiceClient::new(channel.clone());
@@ -194,7 +194,7 @@ pub(crate) async fn connect(target: &Target, address: &str) -> Result<Channel, S
     let bare = address.split_once("://").map_or(address, |(_, bare)| bare);
     let endpoint = Endpoint::from_shared(format!("http://{bare}"));
     let endpoint = endpoint.map_err(|error| error.to_string())?;
-    let endpoint = endpoint.connect_timeout(DIAL_PATIENCE).tcp_nodelay(true);
+    let endpoint = endpoint.connect_timeout(DIAL_TIMEOUT).tcp_nodelay(true);
     let dialled = target.connector.connect(endpoint).await;
     dialled.map_err(|_| "cannot connect".to_owned())
 }

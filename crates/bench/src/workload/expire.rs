@@ -44,10 +44,10 @@ pub(crate) async fn run(run: &Run) -> Result<Vec<Measured>, Error> {
         let resource = OwnResource::new(format!("{}beside", run.prefix));
         tokio::spawn(async move { pairs(&asker, resource, first, &over, &figures).await })
     };
-    let patience = last + run.settings.timeout;
+    let deadline = last + run.settings.timeout;
     let unseen = tokio::select! {
         unseen = see_all_end(watch, deadlines.clone(), &run.clock, &figures) => unseen,
-        () = run.clock.until(patience) => {
+        () = run.clock.until(deadline) => {
             let seen = seen(&figures);
             deadlines.len() as u64 - seen
         }

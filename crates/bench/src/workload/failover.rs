@@ -21,9 +21,9 @@ use crate::{Error, Over, Victim, workload};
 /// Pause between two calls.
 const PAUSE: Duration = Duration::from_millis(5);
 /// How long the first call may take. It grows by this much with each call that gets no answer in time.
-const CALL_PATIENCE: Duration = Duration::from_millis(200);
+const CALL_TIMEOUT: Duration = Duration::from_millis(200);
 /// The run ends if there is no grant for this long after a kill.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) async fn run(
     run: &Run,
@@ -46,7 +46,7 @@ pub(crate) async fn run(
         let resource = format!("{}after-kill-{kill}", run.prefix);
         let killed = run.clock.now();
         victim.kill(&leader).await.map_err(Error::Other)?;
-        let granted = tokio::time::timeout(PATIENCE, async {
+        let granted = tokio::time::timeout(TIMEOUT, async {
             match run.settings.over {
                 Over::Session => next_grant(run, &client, &resource, &figures).await,
                 Over::Unary => next_answer(run, &resource, &figures).await,
@@ -92,7 +92,7 @@ async fn next_grant(run: &Run, client: &Client, resource: &str, figures: &Figure
 /// because they are part of the search for the new leader.
 async fn next_answer(run: &Run, resource: &str, figures: &Figures) {
     let request = run.requests.next();
-    let mut patience = CALL_PATIENCE;
+    let mut timeout = CALL_TIMEOUT;
     for endpoint in run.target.endpoints.iter().cycle() {
         let call = async {
             let channel = connect(&run.target, endpoint).await.map_err(|_| crate::link::BROKEN)?;
@@ -105,8 +105,8 @@ async fn next_answer(run: &Run, resource: &str, figures: &Figures) {
             let answer = LeaseServiceClient::new(channel).acquire(ask.into_wire()).await;
             answer.map(drop).map_err(|status| Failed::from(&status))
         };
-        let answer = tokio::time::timeout(patience, call).await;
-        match answer.inspect_err(|_| patience += CALL_PATIENCE).unwrap_or(Err(NOT_ANSWERED)) {
+        let answer = tokio::time::timeout(timeout, call).await;
+        match answer.inspect_err(|_| timeout += CALL_TIMEOUT).unwrap_or(Err(NOT_ANSWERED)) {
             Ok(()) => return,
             Err(failed) => figures.count("call", failed.0, 1),
         }

@@ -13,7 +13,7 @@ use crate::own_program;
 use crate::supervise::cluster::Cluster;
 
 /// Time limit for a report. The slowest order is to acquire a lease that another client holds.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A client process. Dropping it kills it.
 #[derive(Debug)]
@@ -61,7 +61,7 @@ impl Player {
 
     /// Waits for the next report. The client executes its orders one after the other, and reports after each.
     pub(super) async fn hear(&mut self) -> Result<Report, Failure> {
-        let heard = tokio::time::timeout(PATIENCE, self.reports.next_line()).await;
+        let heard = tokio::time::timeout(TIMEOUT, self.reports.next_line()).await;
         let line = heard.map_err(|_| Failure::other(format!("client {} timed out", self.name)))?;
         match line.map_err(Failure::because)? {
             Some(line) => serde_json::from_str(&line).map_err(Failure::because),

@@ -21,7 +21,7 @@ const TTL: Duration = Duration::from_secs(2);
 /// new leader.
 const WAIT: Duration = Duration::from_secs(15);
 /// Time limit for an event that is observed by polling.
-const PATIENCE: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = Duration::from_secs(15);
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 /// Runs the demonstration. Fails at the first expected event that is not observed, or at a signal.
@@ -210,7 +210,7 @@ impl Story {
     }
 
     async fn until_somebody_queues(&self) -> Result<(), Failure> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while self.client.get(RESOURCE).await?.queue_length == 0 {
             before(deadline, "B in the queue").await?;
         }
@@ -224,7 +224,7 @@ impl Story {
         let killed = Instant::now();
         self.timeline
             .tell(Who::Trouble, &format!("{}, the leader, is killed (SIGKILL)", old.name))?;
-        let deadline = killed + PATIENCE;
+        let deadline = killed + TIMEOUT;
         let new = loop {
             match self.cluster.leader().await {
                 Some(leader) if leader.term > old.term && leader.node_id != old.node_id => {
@@ -253,7 +253,7 @@ impl Story {
         let name = self.killed.clone().ok_or_else(|| missing("a killed node"))?;
         let last = self.token(0)?;
         self.cluster.start_node(&name)?;
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         let node = loop {
             match self.cluster.node(&name).await {
                 Some(node) if node.last_token >= last => break node,

@@ -18,10 +18,10 @@ use crate::connect::{connector, use_tls};
 use crate::exit::Failure;
 use crate::members::{self, Beginning, Progress};
 
-const START_PATIENCE: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// For a status, which a node on this machine answers from its memory. The callers ask again.
-const NODE_PATIENCE: Duration = Duration::from_secs(1);
+const NODE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A resource that is never claimed. Reading it changes nothing, and succeeds only if there is a leader with
 /// a majority.
 const PROBE: &str = "leasehold/dev";
@@ -115,14 +115,14 @@ impl Cluster {
     /// The status of the leader. If several nodes say that they lead, the one with the latest term is the
     /// leader.
     pub(crate) async fn leader(&self) -> Option<NodeReport> {
-        let reports = ask_all(&self.endpoints(), NODE_PATIENCE).await;
+        let reports = ask_all(&self.endpoints(), NODE_TIMEOUT).await;
         let leads = |node: &NodeReport| node.leader_id == Some(node.node_id);
         reports.into_iter().flatten().filter(leads).max_by_key(|node| node.term)
     }
 
     pub(crate) async fn node(&self, name: &str) -> Option<NodeReport> {
         let member = self.layout.members.iter().find(|member| member.name == name)?;
-        ask(&member.client_address, NODE_PATIENCE).await.ok()
+        ask(&member.client_address, NODE_TIMEOUT).await.ok()
     }
 
     /// Kills a node with SIGKILL, and waits until the process has ended.
@@ -196,20 +196,20 @@ impl Cluster {
         let client = Client::new(ClientConfig {
             endpoints: endpoints.clone(),
             cluster_id: String::new(),
-            request_timeout: START_PATIENCE,
+            request_timeout: START_TIMEOUT,
             connector: connector(),
             ..ClientConfig::default()
         })?;
         let store = StoreClient::with(StoreConfig {
             endpoints: vec![self.store_address().to_owned()],
-            request_timeout: START_PATIENCE,
+            request_timeout: START_TIMEOUT,
             connector: connector(),
             ..StoreConfig::default()
         })?;
         let mut ready = pin!(async {
             let mut progress = Progress::new(|text| tracing::debug!("{text}"));
             let beginning = Beginning { ignores_clock: true, ..Beginning::default() };
-            members::init(&endpoints, &[], &beginning, START_PATIENCE, &mut progress).await?;
+            members::init(&endpoints, &[], &beginning, START_TIMEOUT, &mut progress).await?;
             client.get(PROBE).await?;
             store.status().await.map(drop).map_err(Failure::from)
         });

@@ -15,7 +15,7 @@ use super::layout::{config_file, log_file};
 use crate::own_program;
 
 /// How long a daemon may take to stop after SIGTERM.
-const STOP_PATIENCE: Duration = Duration::from_secs(5);
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A daemon that was started. It may have ended since.
 #[derive(Debug)]
@@ -74,7 +74,7 @@ impl Daemon {
         self.child.kill().await
     }
 
-    /// Sends SIGTERM, and kills the daemon if it has not ended after [`STOP_PATIENCE`].
+    /// Sends SIGTERM, and kills the daemon if it has not ended after [`STOP_TIMEOUT`].
     pub(crate) async fn stop(&mut self) -> io::Result<()> {
         if self.child.try_wait()?.is_some() {
             return Ok(());
@@ -83,7 +83,7 @@ impl Daemon {
         // after CONT.
         kill_process(self.pid, Signal::TERM)?;
         kill_process(self.pid, Signal::CONT)?;
-        match tokio::time::timeout(STOP_PATIENCE, self.child.wait()).await {
+        match tokio::time::timeout(STOP_TIMEOUT, self.child.wait()).await {
             Ok(ended) => ended.map(drop),
             Err(_) => self.child.kill().await,
         }

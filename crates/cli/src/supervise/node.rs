@@ -15,7 +15,7 @@ use leasehold_api::status_text;
 use leasehold_net::{Channel, slow_look_up};
 use leasehold_types::Address;
 use serde::Serialize;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 use tonic::Code;
 use tonic::transport::Endpoint;
 
@@ -211,8 +211,8 @@ impl Contact {
 ///
 /// # Errors
 /// The reason why there is no answer, as a text for people.
-pub(crate) async fn ask(address: &str, patience: Duration) -> Result<NodeReport, String> {
-    let asked = timeout(patience, hedged(|| Contact::with(address))).await;
+pub(crate) async fn ask(address: &str, timeout: Duration) -> Result<NodeReport, String> {
+    let asked = tokio::time::timeout(timeout, hedged(|| Contact::with(address))).await;
     Ok(asked.map_err(|_| no_answer(address))??.report)
 }
 
@@ -246,7 +246,7 @@ pub(crate) async fn hedged<F: Future>(attempt: impl Fn() -> F) -> F::Output {
     let (mut attempts, mut interval) = (FuturesUnordered::new(), HEDGE_AFTER);
     loop {
         attempts.push(attempt());
-        if let Ok(Some(result)) = timeout(interval, attempts.next()).await {
+        if let Ok(Some(result)) = tokio::time::timeout(interval, attempts.next()).await {
             return result;
         }
         interval += interval / 2;
@@ -320,7 +320,7 @@ pub(crate) fn explained(error: String) -> String {
 
 pub(crate) async fn ask_all(
     addresses: &[String],
-    patience: Duration,
+    timeout: Duration,
 ) -> Vec<Result<NodeReport, String>> {
-    futures_util::future::join_all(addresses.iter().map(|address| ask(address, patience))).await
+    futures_util::future::join_all(addresses.iter().map(|address| ask(address, timeout))).await
 }

@@ -26,7 +26,7 @@ use crate::verbs::client_on;
 use crate::connect::connector;
 
 /// Time limit for an election, and for a restarted node to catch up.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 /// Measure the latency and throughput of a cluster and a store
@@ -401,15 +401,15 @@ impl OwnCluster {
         }
     }
 
-    /// Polls `look` until it returns a value. Fails after [`PATIENCE`].
+    /// Polls `look` until it returns a value. Fails after [`TIMEOUT`].
     async fn wait_for<T>(what: &str, look: impl AsyncFn() -> Option<T>) -> Result<T, String> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             if let Some(seen) = look().await {
                 return Ok(seen);
             }
             if Instant::now() > deadline {
-                return Err(format!("{what} within {PATIENCE:?}"));
+                return Err(format!("{what} within {TIMEOUT:?}"));
             }
             sleep(LOOK_EVERY).await;
         }

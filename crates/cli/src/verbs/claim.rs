@@ -182,15 +182,15 @@ fn wait(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// Waits at most `patience` for the answer to a release.
+/// Waits at most `timeout` for the answer to a release.
 ///
 /// # Errors
 /// The reason why the release was not confirmed. The lease then ends after its ttl.
 pub(super) async fn confirm(
     release: impl Future<Output = Result<bool, Fault>>,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<(), String> {
-    match tokio::time::timeout(patience, release).await {
+    match tokio::time::timeout(timeout, release).await {
         Ok(Ok(_was_held)) => Ok(()),
         Ok(Err(fault)) => Err(fault.to_string()),
         Err(_) => Err("no answer".to_owned()),

@@ -532,7 +532,7 @@ async fn a_cluster_that_never_answers_is_a_fault_and_not_a_no() {
     cluster.harm(1, |faults| faults.mute = true);
     let client = client(cluster.endpoints(), &clock);
     let pending = tokio::spawn(client.acquire("r").ttl(TTL).into_future());
-    until_as_time_passes("patience ends", &clock, STEP, || yes(pending.is_finished())).await;
+    until_as_time_passes("the timeout ends", &clock, STEP, || yes(pending.is_finished())).await;
     match within(pending).await.unwrap().unwrap_err() {
         AcquireError::Fault(Fault::OutcomeUnknown { why }) => {
             assert!(why.contains(&format!("{} has not answered for", cluster.endpoint(1))), "{why}")

@@ -14,14 +14,14 @@ use crate::Member;
 impl<RT: AsyncRuntime> Members<RT> {
     /// Takes the next step of such a replacement, if this node leads.
     pub(super) async fn replace_emptied(&self) {
-        let patience = self.timing.replace_emptied;
-        let Some(metrics) = self.as_leader().ok().filter(|_| !patience.is_zero()) else { return };
+        let timeout = self.timing.replace_emptied;
+        let Some(metrics) = self.as_leader().ok().filter(|_| !timeout.is_zero()) else { return };
         let members = metrics.membership_config.membership();
         let voters: BTreeSet<_> = members.voter_ids().collect();
         let learners = || members.nodes().filter(|(id, _)| !voters.contains(id));
         for old in voters.iter().filter(|id| **id != metrics.id) {
             let silent = self.quorum.silence(*old);
-            let Some(record) = members.get_node(old).filter(|_| silent >= patience) else {
+            let Some(record) = members.get_node(old).filter(|_| silent >= timeout) else {
                 continue;
             };
             let record = self.leader_view.directory().member(&record.member);

@@ -96,7 +96,7 @@ impl<RT: AsyncRuntime> Shared<RT> {
         let (edition, known) = news.unwrap_or((edition, Vec::new()));
         let others = self.peers.reach(target.node_id());
         let request = pb::AppendRequest { known, others, ..wire::append_to_wire(request) };
-        let within = self.timing.quorum_patience + self.latencies.allowance();
+        let within = self.timing.quorum_timeout + self.latencies.allowance();
         let within = within.min(self.timing.answer_max);
         let reply = self.peers.call(target, Lane::Urgent, rpc::Append(request), within).await;
         let reply = wire::append_reply_from_wire(reply.map_err(rpc_error)?).map_err(bad_reply)?;
@@ -246,7 +246,7 @@ impl<RT: AsyncRuntime> Network<RT> {
         });
         let (shared, target) = (self.shared.clone(), self.target());
         let id = target.node_id();
-        let within = shared.timeout(id, Lane::Log, shared.timing.quorum_patience);
+        let within = shared.timeout(id, Lane::Log, shared.timing.quorum_timeout);
         let call = rpc::StreamAppend(requests.boxed());
         let opens_within = within + shared.latencies.allowance();
         let opened = shared.peers.call(&target, Lane::Log, call, opens_within).await;

@@ -34,9 +34,9 @@ pub(crate) struct QuorumGate<RT: AsyncRuntime> {
 pub(crate) enum Majority {
     /// A majority answered within [`Timing::trust`].
     Answers,
-    /// No majority answered within that time, but [`Timing::patience`] is not over yet.
+    /// No majority answered within that time, but [`Timing::quorum_timeout_at`] is not over yet.
     Silent,
-    /// No majority has answered for [`Timing::patience`], so clients should ask another node.
+    /// No majority has answered for [`Timing::quorum_timeout_at`], so clients should ask another node.
     Lost,
 }
 
@@ -134,12 +134,12 @@ impl<RT: AsyncRuntime> QuorumGate<RT> {
         };
         let sets = metrics.membership_config.membership().get_joint_config();
         let silence = sets.iter().map(of_majority).max().unwrap_or_default();
-        let patience = self.timing.patience(latency);
+        let timeout = self.timing.quorum_timeout_at(latency);
         // A leader without answers cannot measure how long an election takes, so it stays quiet.
-        leadership.is_open = silence < patience || (is_heard && may_send(silence, patience));
+        leadership.is_open = silence < timeout || (is_heard && may_send(silence, timeout));
         leadership.majority = match silence {
             silence if silence < self.timing.trust(latency) => Majority::Answers,
-            silence if silence < patience => Majority::Silent,
+            silence if silence < timeout => Majority::Silent,
             _ => Majority::Lost,
         };
     }
@@ -171,8 +171,8 @@ fn majority_silence(mut silences: Vec<Duration>) -> Duration {
 }
 
 /// Whether the leader may send after no majority has answered it for `silence`.
-fn may_send(silence: Duration, patience: Duration) -> bool {
-    (silence.as_millis() / patience.as_millis().max(1)).is_multiple_of(2)
+fn may_send(silence: Duration, timeout: Duration) -> bool {
+    (silence.as_millis() / timeout.as_millis().max(1)).is_multiple_of(2)
 }
 
 #[cfg(test)]

@@ -61,11 +61,11 @@ impl<I> FlightResult<I> {
 
 impl<I: Instant> Cargo<I> {
     /// The deadline for answering all callers: the earliest deadline of any caller, but at least half of
-    /// `patience` from now. Otherwise one old command would leave the others too little time.
-    pub(super) fn deadline(&self, patience: Duration) -> I {
-        let first = self.waiters.iter().map(|waiter| waiter.deadline(patience)).min();
-        let least = I::now() + patience / 2;
-        first.map_or_else(|| I::now() + patience, |first| first.max(least))
+    /// `timeout` from now. Otherwise one old command would leave the others too little time.
+    pub(super) fn deadline(&self, timeout: Duration) -> I {
+        let first = self.waiters.iter().map(|waiter| waiter.deadline(timeout)).min();
+        let least = I::now() + timeout / 2;
+        first.map_or_else(|| I::now() + timeout, |first| first.max(least))
     }
 }
 

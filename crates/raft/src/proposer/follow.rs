@@ -79,14 +79,14 @@ async fn forward<RT: AsyncRuntime>(
     route: Route<RT>,
     version: DataVersion,
     cargo: Cargo<RT::Instant>,
-    patience: Duration,
+    timeout: Duration,
 ) -> FlightResult<RT::Instant> {
-    let deadline = cargo.deadline(patience);
+    let deadline = cargo.deadline(timeout);
     let left = deadline.saturating_duration_since(RT::Instant::now());
     let sources = || cargo.waiters.iter().map(|waiter| waiter.source);
     let request = pb::ForwardRequest {
         commands: encode_commands(version, &cargo.commands).into(),
-        waited_ms: u64::try_from((patience - left.min(patience)).as_millis()).unwrap_or(u64::MAX),
+        waited_ms: u64::try_from((timeout - left.min(timeout)).as_millis()).unwrap_or(u64::MAX),
         callers: sources().map(|source| source.caller.number()).collect(),
         connections: sources().map(|source| source.connection).collect(),
     };

@@ -213,15 +213,15 @@ impl<RT: AsyncRuntime> Proposer<RT> {
             return;
         }
         self.state.searched = Some(now);
-        let (patience, fault) = if self.held_back() || *leader_view == LeaderView::Leaderless {
+        let (timeout, fault) = if self.held_back() || *leader_view == LeaderView::Leaderless {
             let leader_address = leader_view.leader_address();
-            (self.timing.leaderless_patience, Fault::NoLeader { leader_address })
+            (self.timing.leaderless_timeout, Fault::NoLeader { leader_address })
         } else {
             let limit = self.limits.queue_commands_max as u64;
             (self.timing.proposal_deadline, Fault::QueueFull { limit })
         };
-        let patience = patience + self.latencies.allowance();
-        for queued in self.queue.overdue(|waiter| waiter.waited(now), patience) {
+        let timeout = timeout + self.latencies.allowance();
+        for queued in self.queue.overdue(|waiter| waiter.waited(now), timeout) {
             queued.waiter.answer(Err(fault.clone()));
         }
     }

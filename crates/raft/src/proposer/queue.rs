@@ -192,13 +192,13 @@ impl<I: Copy> Queue<I> {
         }
     }
 
-    /// Takes out the commands that have waited for `patience` or longer.
+    /// Takes out the commands that have waited for `timeout` or longer.
     pub(crate) fn overdue(
         &self,
         waited: impl Fn(&Waiter<I>) -> Duration,
-        patience: Duration,
+        timeout: Duration,
     ) -> Vec<Queued<I>> {
-        let is_overdue = |queued: &Queued<I>| waited(&queued.waiter) >= patience;
+        let is_overdue = |queued: &Queued<I>| waited(&queued.waiter) >= timeout;
         self.lines().take_out(|line| line.take_from_fronts(is_overdue))
     }
 

@@ -35,9 +35,9 @@ impl<I: Instant> Waiter<I> {
         now.saturating_duration_since(self.since) + self.before
     }
 
-    /// When the command will have waited for `patience` in total.
-    pub(crate) fn deadline(&self, patience: Duration) -> I {
-        self.since + patience.saturating_sub(self.before)
+    /// When the command will have waited for `timeout` in total.
+    pub(crate) fn deadline(&self, timeout: Duration) -> I {
+        self.since + timeout.saturating_sub(self.before)
     }
 }
 

@@ -239,9 +239,9 @@ async fn a_member_that_moved_to_another_host_is_found_again() {
 }
 
 #[test]
-fn the_leader_replaces_a_member_whose_disk_was_emptied_but_not_before_its_patience_ends() {
-    const PATIENCE: Duration = Duration::from_secs(6);
-    let timing = Timing { replace_emptied: PATIENCE, ..Timing::quick() };
+fn the_leader_replaces_a_member_whose_disk_was_emptied_but_not_before_its_timeout_ends() {
+    const TIMEOUT: Duration = Duration::from_secs(6);
+    let timing = Timing { replace_emptied: TIMEOUT, ..Timing::quick() };
     let options = Options { timing, ..Options::default() };
     SimRuntime::with_seed(1).block_on(async {
         let mut world = World::start_with(1, options.clone()).await;
@@ -249,16 +249,16 @@ fn the_leader_replaces_a_member_whose_disk_was_emptied_but_not_before_its_patien
         let others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
         let [emptied, away] = others[..] else { panic!("three nodes") };
         world.kill(away).await;
-        SimRuntime::sleep(PATIENCE * 2).await;
+        SimRuntime::sleep(TIMEOUT * 2).await;
         world.start_node(away).await;
-        SimRuntime::sleep(PATIENCE).await;
+        SimRuntime::sleep(TIMEOUT).await;
         assert_eq!(world.nodes[&leader].status().voters, ids(1..=3), "it kept its disk");
 
         world.kill(emptied).await;
         world.empty_disk(emptied);
         world.start_node(emptied).await;
-        SimRuntime::sleep(PATIENCE / 2).await;
-        assert_eq!(world.nodes[&leader].status().voters, ids(1..=3), "its patience has not ended");
+        SimRuntime::sleep(TIMEOUT / 2).await;
+        assert_eq!(world.nodes[&leader].status().voters, ids(1..=3), "its timeout has not ended");
         // The new node has become a learner, and its disk is emptied as well.
         while world.nodes[&leader].status().members.len() == 3 {
             SimRuntime::sleep(Duration::from_millis(1)).await;
@@ -266,7 +266,7 @@ fn the_leader_replaces_a_member_whose_disk_was_emptied_but_not_before_its_patien
         world.kill(emptied).await;
         world.empty_disk(emptied);
         world.start_node(emptied).await;
-        SimRuntime::sleep(PATIENCE).await;
+        SimRuntime::sleep(TIMEOUT).await;
         let new = world.nodes[&emptied].own().node_id();
         assert_eq!(world.nodes[&emptied].status().voters, ids([leader, away, new.0]));
         let members = world.nodes[&leader].status().members;
@@ -277,7 +277,7 @@ fn the_leader_replaces_a_member_whose_disk_was_emptied_but_not_before_its_patien
         let mut stranger = config(away, &options);
         stranger.name = config(9, &options).name;
         world.start_configured(away, stranger).await;
-        SimRuntime::sleep(PATIENCE * 3 / 2).await;
+        SimRuntime::sleep(TIMEOUT * 3 / 2).await;
         assert_eq!(world.nodes[&leader].status().members, members, "it has another name");
         for node in world.nodes.values() {
             node.shutdown().await;

@@ -87,9 +87,9 @@ impl World {
     /// Checks that a request to `hub` is granted within ten election timeouts, and that the term does not
     /// change for five more.
     async fn is_led_in_peace(&self, hub: u64, resource: &str) {
-        let patience = Timing::quick().election_max * 10;
+        let timeout = Timing::quick().election_max * 10;
         let wish = acquire(resource, 60_000);
-        let granted = SimRuntime::timeout(patience, async {
+        let granted = SimRuntime::timeout(timeout, async {
             loop {
                 let asked = self.nodes[&hub].propose(Source::NODE, wish.clone());
                 if let Ok(outcome) = asked.expect("there is room").await {
@@ -102,7 +102,7 @@ impl World {
         assert!(matches!(granted, Ok(Some(_))), "{resource}: nothing granted");
         let term = self.nodes[&hub].status().term;
         for _ in 0..50 {
-            SimRuntime::sleep(patience / 100).await;
+            SimRuntime::sleep(timeout / 100).await;
             let status = self.nodes[&hub].status();
             assert!(status.serving && status.term == term, "{resource}: {term}, then {status:?}");
         }

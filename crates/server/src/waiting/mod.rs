@@ -68,14 +68,14 @@ pub(crate) struct WaitingRoom {
 
 impl WaitingRoom {
     /// Creates the handle and the task, which the caller must run ([`Task::run`]). A call fails when its
-    /// claim could not be renewed for its ttl or for `patience`, whichever is longer.
+    /// claim could not be renewed for its ttl or for `timeout`, whichever is longer.
     pub(crate) fn new<RT: AsyncRuntime>(
         node: Node<RT>,
         places: Quota,
-        patience: Duration,
+        timeout: Duration,
     ) -> (Self, Task<RT>) {
         let (arrivals, inbox) = mpsc::channel(ARRIVALS_MAX);
-        let schedule = Schedule::new(patience);
+        let schedule = Schedule::new(timeout);
         let task = Task { node, schedule, inbox, under_way: FuturesUnordered::new() };
         (Self { arrivals, places }, task)
     }

@@ -9,7 +9,7 @@ use proptest::prelude::*;
 
 use super::schedule::Schedule;
 
-const PATIENCE: Duration = Duration::from_secs(4);
+const TIMEOUT: Duration = Duration::from_secs(4);
 /// Claims with at most this ttl are renewed in vain if the cluster does not answer for an hour.
 const TTL_MAX_MS: u64 = 30_000;
 
@@ -56,7 +56,7 @@ struct Story {
 
 impl Story {
     fn new() -> Self {
-        let (schedule, claims) = (Schedule::new(PATIENCE), BTreeMap::new());
+        let (schedule, claims) = (Schedule::new(TIMEOUT), BTreeMap::new());
         let ids = BTreeMap::new();
         Self { now: Instant::now(), schedule, claims, ids, claims_made: 0, calls: 0 }
     }
@@ -118,7 +118,7 @@ impl Story {
             claim.has_failed = true;
             let ended = self.schedule.failed(now, request);
             if let Some(renewed) = claim.renewed {
-                let is_late = now - renewed >= claim.ttl.max(PATIENCE);
+                let is_late = now - renewed >= claim.ttl.max(TIMEOUT);
                 prop_assert_eq!(!ended.is_empty(), is_late, "{:?} after a renewal", now - renewed);
             }
             ended

@@ -33,13 +33,13 @@ struct Timer<I, W> {
 pub(super) struct Schedule<I, W> {
     entries: HashMap<RequestId, Timer<I, W>>,
     by_due: BTreeSet<(I, RequestId)>,
-    patience: Duration,
+    timeout: Duration,
 }
 
 impl<I: Instant, W> Schedule<I, W> {
-    /// A claim is given up when it could not be renewed for its ttl or for `patience`, whichever is longer.
-    pub(super) fn new(patience: Duration) -> Self {
-        Self { entries: HashMap::new(), by_due: BTreeSet::new(), patience }
+    /// A claim is given up when it could not be renewed for its ttl or for `timeout`, whichever is longer.
+    pub(super) fn new(timeout: Duration) -> Self {
+        Self { entries: HashMap::new(), by_due: BTreeSet::new(), timeout }
     }
 
     /// Adds a waiting call for a claim that has `valid_for` left of its `ttl`.
@@ -108,7 +108,7 @@ impl<I: Instant, W> Schedule<I, W> {
     /// Records that a renewal failed. Returns the waiting calls if the claim is given up now.
     pub(super) fn failed(&mut self, now: I, request: RequestId) -> Vec<W> {
         let Some(entry) = self.entries.get(&request) else { return Vec::new() };
-        if now.saturating_duration_since(entry.confirmed) >= entry.ttl.max(self.patience) {
+        if now.saturating_duration_since(entry.confirmed) >= entry.ttl.max(self.timeout) {
             return self.remove(request);
         }
         let due = now + (entry.ttl / 12).max(RETRY_MIN);
@@ -140,7 +140,7 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(6);
+    const TIMEOUT: Duration = Duration::from_secs(6);
 
     fn request(number: u8) -> RequestId {
         RequestId::from_bytes([number; 16])
@@ -152,7 +152,7 @@ mod tests {
 
     /// A schedule with one new claim, whose ttl is 3 s. The call `"ann"` waits for it.
     fn with_one() -> (Instant, Schedule<Instant, &'static str>) {
-        let (now, mut schedule) = (Instant::now(), Schedule::new(PATIENCE));
+        let (now, mut schedule) = (Instant::now(), Schedule::new(TIMEOUT));
         let ttl = LeaseTtl::from_ms(3_000).expect("a ttl");
         schedule.add(now, Caller::NODE, request(1), ttl, ms(3_000), "ann");
         (now, schedule)
@@ -201,14 +201,14 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_renewal_is_repeated_soon_and_given_up_after_ttl_and_patience() {
+    fn a_failed_renewal_is_repeated_soon_and_given_up_after_ttl_and_timeout() {
         let (now, mut schedule) = with_one();
         let at = now + ms(1_000);
         take(&mut schedule, at);
         assert_eq!(schedule.failed(at, request(1)), Vec::<&str>::new());
         assert_eq!(schedule.next_due(), Some(at + ms(250)));
         take(&mut schedule, at + ms(250));
-        assert_eq!(schedule.failed(now + PATIENCE, request(1)), ["ann"]);
+        assert_eq!(schedule.failed(now + TIMEOUT, request(1)), ["ann"]);
         assert!(schedule.entries.is_empty() && schedule.next_due().is_none());
     }
 

@@ -9,7 +9,7 @@ use crate::target::Target;
 /// Maximum log volume of a node while the same event happens again and again.
 const BYTES_PER_SECOND_MAX: u64 = 500;
 /// How long the election of a new leader may take.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Makes all logs unwritable and kills the leader. Another node must lead, although it cannot log this.
 pub(crate) async fn change_leader(target: Target) -> Outcome<()> {
@@ -17,8 +17,8 @@ pub(crate) async fn change_leader(target: Target) -> Outcome<()> {
     let leader = &target.cluster.nodes[target.leader];
     leader.kill()?;
     target.evidence.count("leaders ended", 1);
-    if target.cluster.wait_for_leader(PATIENCE).await.is_none() {
-        target.evidence.harm("no leader", &format!("{PATIENCE:?} after the leader was ended"));
+    if target.cluster.wait_for_leader(TIMEOUT).await.is_none() {
+        target.evidence.harm("no leader", &format!("{TIMEOUT:?} after the leader was ended"));
     }
     leader.start()?;
     tokio::time::sleep_until(target.until.into()).await;

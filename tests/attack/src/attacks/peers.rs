@@ -17,7 +17,7 @@ use crate::rig::{Cluster, Setup};
 use crate::target::Target;
 
 /// How long a cluster may take until it is initialised or has a leader again.
-const PATIENCE: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = Duration::from_secs(15);
 /// Larger than every term that an honest cluster reaches.
 const HUGE: u64 = 1 << 40;
 
@@ -87,7 +87,7 @@ pub(crate) async fn impersonate_and_restart(target: Target) -> Outcome<()> {
     impersonate(target.clone()).await?;
     target.cluster.nodes.iter().try_for_each(|node| node.kill().map(drop))?;
     target.cluster.nodes.iter().try_for_each(|node| node.start())?;
-    if target.cluster.wait_for_leader(PATIENCE).await.is_none() {
+    if target.cluster.wait_for_leader(TIMEOUT).await.is_none() {
         target.evidence.harm("no leader", "after all nodes were started again");
     }
     Ok(())
@@ -149,8 +149,8 @@ pub(crate) async fn prevent_init(target: Target) -> Outcome<()> {
     }
     if let Err(error) = new.init().await {
         target.evidence.harm("initialisation prevented", &error.to_string());
-    } else if new.wait_for_leader(PATIENCE).await.is_none() {
-        let what = format!("no leader within {PATIENCE:?}: {}", new.nodes[0].log_tail());
+    } else if new.wait_for_leader(TIMEOUT).await.is_none() {
+        let what = format!("no leader within {TIMEOUT:?}: {}", new.nodes[0].log_tail());
         target.evidence.harm("initialisation prevented", &what);
     }
     Ok(())

@@ -14,7 +14,7 @@ use leasehold_testkit::fill;
 
 const KEY: &str = "value";
 /// How long the store may take to accept writes again after the disk has room.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Fills the store's disk. Reads must still work. Writes must work again when the disk has room.
 pub(crate) async fn full_disk(target: Target) -> Outcome<()> {
@@ -46,12 +46,12 @@ pub(crate) async fn full_disk(target: Target) -> Outcome<()> {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     std::fs::remove_file(&filler)?;
-    let deadline = std::time::Instant::now() + PATIENCE;
+    let deadline = std::time::Instant::now() + TIMEOUT;
     while let Err(error) = write(b"after".to_vec()).await {
         if std::time::Instant::now() > deadline {
             target
                 .evidence
-                .harm("write failed", &format!("{PATIENCE:?} after there was room: {error}"));
+                .harm("write failed", &format!("{TIMEOUT:?} after there was room: {error}"));
             break;
         }
         tokio::time::sleep(Duration::from_millis(100)).await;

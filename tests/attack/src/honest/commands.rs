@@ -13,7 +13,7 @@ use crate::Outcome;
 use crate::rig::Cluster;
 
 /// How long `lock` may take to stop its command and release its lease.
-const END_PATIENCE: Duration = Duration::from_secs(10);
+const END_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Starts a command under a lease, and returns a task that waits for its end.
 pub(super) async fn lock(
@@ -63,6 +63,6 @@ async fn watch(
         kill_process(pid, Signal::TERM)?;
     }
     // A process that does not end in time is killed when it is dropped.
-    let _ = tokio::time::timeout(END_PATIENCE, child.wait()).await;
+    let _ = tokio::time::timeout(END_TIMEOUT, child.wait()).await;
     Ok(())
 }

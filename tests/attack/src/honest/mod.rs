@@ -26,7 +26,7 @@ pub(crate) use latency::Latencies;
 const TTLS: [Duration; 3] =
     [Duration::from_secs(5), Duration::from_secs(10), Duration::from_secs(30)];
 /// The time limit for each holder to get its lease, and for all clients to end after the attack.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The running load.
 #[derive(Debug)]
@@ -83,14 +83,14 @@ impl Honest {
         for ttl in TTLS {
             for number in 1..=2 {
                 let held = holders::hold(&context, &client, ttl, number);
-                clients.spawn(tokio::time::timeout(PATIENCE, held).await??);
+                clients.spawn(tokio::time::timeout(TIMEOUT, held).await??);
             }
             let running = commands::lock(&context, cluster, directory, ttl);
-            clients.spawn(tokio::time::timeout(PATIENCE, running).await??);
+            clients.spawn(tokio::time::timeout(TIMEOUT, running).await??);
         }
         for node in 0..cluster.nodes.len() {
             let held = plain::hold(&context, cluster.endpoints(), node);
-            clients.spawn(tokio::time::timeout(PATIENCE, held).await??);
+            clients.spawn(tokio::time::timeout(TIMEOUT, held).await??);
         }
         clients.spawn(newcomers::come(context.clone(), cluster.endpoints()));
         let jobs = jobs::Jobs::new(&context, cluster, &acquires, &writes)?;
@@ -107,7 +107,7 @@ impl Honest {
             }
             Outcome::Ok(())
         };
-        match tokio::time::timeout(PATIENCE, end).await {
+        match tokio::time::timeout(TIMEOUT, end).await {
             Ok(ended) => ended?,
             Err(_) => evidence.harm("stuck", "honest clients did not end after the attack"),
         }

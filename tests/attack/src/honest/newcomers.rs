@@ -7,7 +7,7 @@ use crate::Outcome;
 
 const PERIOD: Duration = Duration::from_millis(500);
 /// How long a node may take to accept a new client and to answer it.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Sends one new client after another. Each goes to the next node.
 pub(super) async fn come(mut context: Context, endpoints: Vec<String>) -> Outcome<()> {
@@ -16,10 +16,10 @@ pub(super) async fn come(mut context: Context, endpoints: Vec<String>) -> Outcom
             break;
         }
         let newcomer = client(vec![endpoint.clone()])?;
-        let why = match tokio::time::timeout(PATIENCE, newcomer.get("newcomer")).await {
+        let why = match tokio::time::timeout(TIMEOUT, newcomer.get("newcomer")).await {
             Ok(Ok(_)) => continue,
             Ok(Err(error)) => error.to_string(),
-            Err(_) => format!("no answer within {PATIENCE:?}"),
+            Err(_) => format!("no answer within {TIMEOUT:?}"),
         };
         if context.judged.answers {
             context.evidence.harm("new client unanswered", &format!("{endpoint}: {why}"));

@@ -17,7 +17,7 @@ use crate::paths::Paths;
 use crate::rig::network::Network;
 use crate::tally::Tally;
 use crate::traced::script::{Script, Sent};
-use crate::traced::{self, ALONE, PATIENCE};
+use crate::traced::{self, ALONE, TIMEOUT};
 use crate::{Outcome, verdict};
 use leasehold_testkit::Daemon;
 
@@ -94,7 +94,7 @@ impl Trial<'_> {
             traced::command(self.network, &self.machine, self.binary, &self.trace, &options);
         self.machine.spawn(&mut command, None)?;
         let address = format!("http://{}", self.machine.address);
-        let sent = self.script.play(&address, &self.machine, PATIENCE).await?;
+        let sent = self.script.play(&address, &self.machine, TIMEOUT).await?;
         let errors = errors::errors(&self.trace)?;
         let title = format!("{:?}, sync {}", self.script, self.call);
         if let Some(first) = errors.iter().min() {
@@ -115,7 +115,7 @@ impl Trial<'_> {
         }
         traced::end(&self.machine).await?;
         self.machine.start()?;
-        match self.script.read_back(&address, &sent, PATIENCE).await {
+        match self.script.read_back(&address, &sent, TIMEOUT).await {
             Ok(lost) => complaints.extend(lost.into_iter().map(|lost| format!("{title}: {lost}"))),
             Err(error) => {
                 let words = self.machine.log_tail();
@@ -128,7 +128,7 @@ impl Trial<'_> {
     }
 
     async fn has_stopped(&mut self) -> Outcome<bool> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while self.machine.is_up() {
             if self.machine.ended()?.is_some_and(|status| !status.success()) {
                 return Ok(true);

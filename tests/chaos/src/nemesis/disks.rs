@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use crate::Outcome;
-use crate::rig::{PATIENCE, Rig};
+use crate::rig::{Rig, TIMEOUT};
 
 /// Fills the disk of one node, which should stop that node. The other nodes must have a leader.
 pub(super) async fn full(rig: &mut Rig) -> Outcome<()> {
@@ -99,9 +99,9 @@ fn flip(path: &Path, length: u64, random: &mut fastrand::Rng) -> Outcome<()> {
     Ok(())
 }
 
-/// Waits until a node ends by itself, without a complaint. Returns false if it still runs after `patience`.
-async fn ends(rig: &mut Rig, at: usize, patience: Duration) -> Outcome<bool> {
-    let deadline = Instant::now() + patience;
+/// Waits until a node ends by itself, without a complaint. Returns false if it still runs after `timeout`.
+async fn ends(rig: &mut Rig, at: usize, timeout: Duration) -> Outcome<bool> {
+    let deadline = Instant::now() + timeout;
     rig.may_end = Some(at);
     while rig.cluster.nodes[at].is_up() && Instant::now() < deadline {
         rig.pass(Duration::from_millis(40)).await?;
@@ -112,7 +112,7 @@ async fn ends(rig: &mut Rig, at: usize, patience: Duration) -> Outcome<bool> {
 
 /// Waits until another node leads. The others are a majority, so this must happen.
 async fn others_lead(rig: &mut Rig, without: usize) -> Outcome<()> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while rig.observer.leader().is_none_or(|leader| leader == without) {
         if Instant::now() > deadline {
             let words = rig.cluster.logs();

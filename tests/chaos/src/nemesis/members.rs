@@ -7,7 +7,7 @@ use std::time::Instant;
 use tokio::process::Command;
 
 use crate::Outcome;
-use crate::rig::{PATIENCE, Rig};
+use crate::rig::{Rig, TIMEOUT};
 
 /// A node loses its disk, and takes its own place again.
 pub(super) async fn replace(rig: &mut Rig) -> Outcome<()> {
@@ -61,7 +61,7 @@ async fn change(rig: &mut Rig, arguments: &[&str]) -> Outcome<()> {
         }
         rig.tally.add("changes of members interrupted", 1);
     }
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let output = command(rig).output().await?;
         if output.status.success() {

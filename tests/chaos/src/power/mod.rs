@@ -21,7 +21,7 @@ use crate::paths::Paths;
 use crate::rig::network::Network;
 use crate::tally::Tally;
 use crate::traced::script::{Script, Sent};
-use crate::traced::{self, ALONE, PATIENCE};
+use crate::traced::{self, ALONE, TIMEOUT};
 use crate::{Outcome, verdict};
 use calls::{Call, Made};
 use leasehold_testkit::Daemon;
@@ -30,7 +30,7 @@ use replay::{Cut, Replay};
 /// Stops after this many complaints, because more of them show nothing new.
 const COMPLAINTS_MAX: usize = 3;
 /// The timeout for a control. If the daemon does not serve by then, that counts as a loss.
-const CONTROL_PATIENCE: Duration = Duration::from_secs(3);
+const CONTROL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The arguments of `leasehold-chaos power`.
 #[derive(Clone, Debug, clap::Args)]
@@ -71,7 +71,7 @@ pub(crate) async fn run(args: PowerArgs) -> Outcome<bool> {
         };
         let cuts = replay::cuts(&calls, args.seed);
         for cut in cuts.iter().step_by(usize::try_from(args.step)?) {
-            let lost = trial.run(&calls, cut, PATIENCE, &mut tally).await?;
+            let lost = trial.run(&calls, cut, TIMEOUT, &mut tally).await?;
             complaints.extend(lost.map(|lost| format!("{script:?}, {}: {lost}", cut.told(&calls))));
             if complaints.len() >= COMPLAINTS_MAX {
                 break;
@@ -79,7 +79,7 @@ pub(crate) async fn run(args: PowerArgs) -> Outcome<bool> {
         }
         println!("{script:?}: {} cuts around the syncs of {} calls", cuts.len(), calls.len());
         let control = Cut::without_syncs(&calls);
-        match trial.run(&calls, &control, CONTROL_PATIENCE, &mut Tally::default()).await? {
+        match trial.run(&calls, &control, CONTROL_TIMEOUT, &mut Tally::default()).await? {
             Some(_) => tally.add("controls that lost something", 1),
             None => complaints.push(format!("{script:?}: without any sync nothing was lost")),
         }
@@ -117,7 +117,7 @@ async fn record(
     let mut command = traced::command(network, &machine, binary, &log, calls::OPTIONS);
     machine.spawn(&mut command, None)?;
     let address = format!("http://{}", machine.address);
-    let sent = script.play(&address, &machine, PATIENCE).await?;
+    let sent = script.play(&address, &machine, TIMEOUT).await?;
     traced::end(&machine).await?;
     let log = std::fs::read_to_string(&log)?;
     Ok((sent, calls::read(&log, &machine.data)?, calls::made(&log, &machine.data)?))
@@ -136,7 +136,7 @@ impl Trial<'_> {
         &mut self,
         calls: &[Call],
         cut: &Cut,
-        patience: Duration,
+        timeout: Duration,
         tally: &mut Tally,
     ) -> Outcome<Option<String>> {
         Replay::until(calls, cut)?.write_to(&self.machine.data)?;
@@ -146,7 +146,7 @@ impl Trial<'_> {
         tally.add("acknowledged before", sent.len() as u64);
         self.machine.start()?;
         let address = format!("http://{}", self.machine.address);
-        let lost = match self.script.read_back(&address, &sent, patience).await {
+        let lost = match self.script.read_back(&address, &sent, timeout).await {
             Ok(lost) => lost.into_iter().next(),
             Err(error) => {
                 let words = self.machine.log_tail();

@@ -129,14 +129,14 @@ impl Crew {
         &self.journals
     }
 
-    /// Sends SIGTERM to all clients and waits until they have ended. After `patience`, kills the remaining
+    /// Sends SIGTERM to all clients and waits until they have ended. After `timeout`, kills the remaining
     /// ones and returns their names.
-    pub(crate) async fn end(&self, patience: Duration) -> Outcome<Vec<String>> {
+    pub(crate) async fn end(&self, timeout: Duration) -> Outcome<Vec<String>> {
         for slot in &self.slots {
             slot.daemon.resume();
             slot.daemon.signal(rustix::process::Signal::TERM);
         }
-        let deadline = Instant::now() + patience;
+        let deadline = Instant::now() + timeout;
         loop {
             let mut still = Vec::new();
             for slot in &self.slots {

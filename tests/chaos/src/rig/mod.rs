@@ -27,7 +27,7 @@ use proxy::{Hits, Proxies};
 /// The interval between checks of the processes.
 const LOOK: Duration = Duration::from_millis(40);
 /// The timeout for a state that must be reached. It is long because it only has to end a failed run.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(90);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Room for two segments of the log, which grow to 64 MiB each, but small enough to be filled quickly.
 const SMALL_DISK_MEBIBYTES: u32 = 160;
@@ -137,9 +137,9 @@ impl Rig {
         Ok(())
     }
 
-    /// Waits until a node leads, and returns its index. After [`PATIENCE`], adds a complaint.
+    /// Waits until a node leads, and returns its index. After [`TIMEOUT`], adds a complaint.
     pub(crate) async fn wait_for_leader(&mut self) -> Outcome<Option<usize>> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while Instant::now() < deadline {
             if let Some(leader) = self.observer.leader() {
                 return Ok(Some(leader));
@@ -147,7 +147,7 @@ impl Rig {
             self.pass(LOOK).await?;
         }
         let words = self.cluster.logs();
-        self.complaints.push(format!("no leader came within {PATIENCE:?}\n{words}"));
+        self.complaints.push(format!("no leader came within {TIMEOUT:?}\n{words}"));
         Ok(None)
     }
 

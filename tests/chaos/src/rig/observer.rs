@@ -52,15 +52,15 @@ impl Observer {
         self.seen().snapshot_index
     }
 
-    /// Waits until a poll that begins after this call finds a leader. Returns false after `patience`.
-    pub(crate) async fn wait_for_leader(&self, patience: Duration) -> bool {
+    /// Waits until a poll that begins after this call finds a leader. Returns false after `timeout`.
+    pub(crate) async fn wait_for_leader(&self, timeout: Duration) -> bool {
         let fresh = self.seen().rounds + 2;
         let led = async {
             while self.seen().rounds < fresh || self.leader().is_none() {
                 tokio::time::sleep(EVERY / 3).await;
             }
         };
-        tokio::time::timeout(patience, led).await.is_ok()
+        tokio::time::timeout(timeout, led).await.is_ok()
     }
 
     async fn ask_on(self, channels: Vec<Channel>) {

@@ -15,7 +15,7 @@ use crate::rig::network::Network;
 use script::Script;
 
 /// The timeout for a daemon to serve or to stop.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 /// A cluster of one node, and one store. Snapshots are frequent.
 pub(crate) const ALONE: Size = Size { nodes: 1, stores: 1, clients: 0, snapshot_entries: 8 };
 
@@ -53,7 +53,7 @@ pub(crate) fn machine_for(
 pub(crate) async fn end(machine: &Daemon) -> Outcome<()> {
     if let Some(traced) = machine.pid().and_then(traced) {
         kill_process(traced, Signal::KILL)?;
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while machine.ended()?.is_none() && Instant::now() < deadline {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }

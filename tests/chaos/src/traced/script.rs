@@ -44,10 +44,10 @@ impl Script {
         self,
         address: &str,
         daemon: &Daemon,
-        patience: Duration,
+        timeout: Duration,
     ) -> Outcome<Vec<Sent>> {
         let channel = Endpoint::from_shared(address.to_owned())?.connect_lazy();
-        let deadline = Instant::now() + patience;
+        let deadline = Instant::now() + timeout;
         let mut sent: Vec<Sent> = Vec::new();
         let mut number = 0;
         while number < REQUESTS {
@@ -111,10 +111,10 @@ impl Script {
         self,
         address: &str,
         sent: &[Sent],
-        patience: Duration,
+        timeout: Duration,
     ) -> Outcome<Vec<String>> {
         let channel = Endpoint::from_shared(address.to_owned())?.connect_lazy();
-        let deadline = Instant::now() + patience;
+        let deadline = Instant::now() + timeout;
         let kept: Vec<&Sent> = sent.iter().filter(|one| one.acknowledged).collect();
         loop {
             let asked = async {

@@ -13,7 +13,7 @@ mod session;
 
 use std::io;
 
-use leasehold_bench::locks::{LockRequest, Failed, Locks, Renewed};
+use leasehold_bench::locks::{Failed, LockRequest, Locks, Renewed};
 
 use session::{CONNECTION_LOSS, Code, Kind, NO_NODE, NODE_EXISTS, Session};
 

@@ -98,13 +98,13 @@ async fn watch(
     history: &History,
     is_over: &AtomicBool,
 ) -> Result<(), Status> {
-    const PATIENCE: Duration = Duration::from_millis(200);
+    const TIMEOUT: Duration = Duration::from_millis(200);
     let request = WatchRequest { prefix: String::new(), after_revision: *after, exact: false };
-    let opened = tokio::time::timeout(5 * PATIENCE, node.watch(request)).await;
+    let opened = tokio::time::timeout(5 * TIMEOUT, node.watch(request)).await;
     let Ok(stream) = opened else { return Ok(()) };
     let mut stream = stream?;
     while !is_over.load(Ordering::Relaxed) {
-        match tokio::time::timeout(PATIENCE, stream.message()).await {
+        match tokio::time::timeout(TIMEOUT, stream.message()).await {
             Ok(Ok(Some(message))) => *after = Some(message.revision),
             Ok(Ok(None)) => return Ok(()),
             Ok(Err(status)) => return Err(status),

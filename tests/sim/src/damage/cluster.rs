@@ -28,7 +28,7 @@ use crate::simulation::transport::Port;
 pub(crate) type SimNode = Node<SimProcesses>;
 
 /// The timeout of every wait, in virtual time. Only a bug takes this long.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The id of the first disk of a node.
 pub(crate) fn disk_id(node: u64) -> DiskId {
@@ -242,7 +242,7 @@ impl Cluster {
 
     /// Waits until these nodes have the same revision, and returns their states.
     pub(crate) async fn converge(&self, ids: &[u64]) -> Result<Vec<Glance>, String> {
-        let end = true_time() + PATIENCE;
+        let end = true_time() + TIMEOUT;
         while true_time() < end {
             let seen = future::join_all(ids.iter().map(|id| self.glance(*id))).await;
             if let Some(seen) = seen.into_iter().collect::<Option<Vec<_>>>()
@@ -273,7 +273,7 @@ impl Cluster {
 }
 
 async fn ask(node: &SimNode, command: &Command) -> Result<Outcome, String> {
-    let end = true_time() + PATIENCE;
+    let end = true_time() + TIMEOUT;
     let mut last = String::new();
     while true_time() < end {
         let answered = match node.propose(Source::NODE, command.clone()) {
@@ -292,7 +292,7 @@ async fn ask(node: &SimNode, command: &Command) -> Result<Outcome, String> {
 
 /// Calls `look` until it returns a value, or until the timeout.
 pub(crate) async fn patiently<T>(mut look: impl FnMut() -> Option<T>) -> Option<T> {
-    let end = true_time() + PATIENCE;
+    let end = true_time() + TIMEOUT;
     while true_time() < end {
         if let Some(found) = look() {
             return Some(found);

@@ -14,7 +14,7 @@ use std::time::Duration;
 use leasehold_core::Command;
 use leasehold_types::{Acquire, Caller, Holder, LeaseTtl, RequestId, ResourceName, WaitLimit};
 
-use super::cluster::{Cluster, PATIENCE, SimNode};
+use super::cluster::{Cluster, SimNode, TIMEOUT};
 use super::image::Image;
 use super::notes::{Notes, Stands};
 use crate::simulation::process::{self, true_time};
@@ -103,7 +103,7 @@ impl Trial {
 
     /// The reason why the damaged node takes no part. `None` if it has caught up with the leader.
     async fn left_out(&self, cluster: &Cluster, leader: u64) -> Result<Option<String>, String> {
-        let end = true_time() + PATIENCE;
+        let end = true_time() + TIMEOUT;
         let mut followed = false;
         while true_time() < end {
             let node = cluster.node(self.damaged).ok_or("it vanished")?;

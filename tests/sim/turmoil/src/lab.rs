@@ -25,7 +25,7 @@ use crate::{panics, runtime};
 const TICK: Duration = Duration::from_millis(4);
 const LATENCY_MAX: Duration = Duration::from_millis(16);
 /// Timeout for each wait of a story, in simulated time.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(crate) struct World {
     sim: Sim<'static>,
@@ -173,9 +173,9 @@ impl Lab {
         self.until(word, async || self.has_heard(word)).await;
     }
 
-    /// Waits until `met` returns true. Panics after [`PATIENCE`].
+    /// Waits until `met` returns true. Panics after [`TIMEOUT`].
     pub(crate) async fn until(&self, what: &str, mut met: impl AsyncFnMut() -> bool) {
-        let deadline = self.now() + PATIENCE;
+        let deadline = self.now() + TIMEOUT;
         while !met().await {
             assert!(self.now() < deadline, "never: {what}");
             tokio::time::sleep(2 * TICK).await;

@@ -23,7 +23,7 @@ use tokio::task::JoinHandle;
 use tonic::transport::{Channel, Endpoint};
 
 /// The timeout of every wait in these tests. Only a bug takes this long.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The shortest ttl that these clusters allow.
 pub(crate) const TTL: Duration = Duration::from_millis(2_400);
@@ -227,12 +227,12 @@ pub(crate) async fn eventually<T>(what: &str, mut look: impl AsyncFnMut() -> Opt
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, look).await.unwrap_or_else(|_| panic!("never: {what}"))
+    tokio::time::timeout(TIMEOUT, look).await.unwrap_or_else(|_| panic!("never: {what}"))
 }
 
-/// Waits for a future, and fails the test after [`PATIENCE`].
+/// Waits for a future, and fails the test after [`TIMEOUT`].
 pub(crate) async fn within<F: Future>(future: F) -> F::Output {
-    tokio::time::timeout(PATIENCE, future).await.expect("in time")
+    tokio::time::timeout(TIMEOUT, future).await.expect("in time")
 }
 
 /// A request id that is unique in this process.
@@ -268,9 +268,9 @@ pub(crate) fn acquire_long(resource: &str) -> pb::AcquireRequest {
     pb::AcquireRequest { ttl: Some(wire(Duration::from_secs(600))), ..acquire(resource) }
 }
 
-/// An acquire with the shortest ttl that waits for up to [`PATIENCE`].
+/// An acquire with the shortest ttl that waits for up to [`TIMEOUT`].
 pub(crate) fn acquire_waiting(resource: &str) -> pb::AcquireRequest {
-    pb::AcquireRequest { wait: Some(wire(PATIENCE)), ..acquire(resource) }
+    pb::AcquireRequest { wait: Some(wire(TIMEOUT)), ..acquire(resource) }
 }
 
 pub(crate) fn problem(status: &tonic::Status) -> Problem {

@@ -116,7 +116,7 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(20);
+    const TIMEOUT: Duration = Duration::from_secs(20);
 
     /// A connection through the proxy: the connecting end, the accepting end, and the link.
     async fn linked() -> (TcpStream, TcpStream, Link) {
@@ -141,19 +141,19 @@ mod tests {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, counted).await.expect("the fault happens");
+        tokio::time::timeout(TIMEOUT, counted).await.expect("the fault happens");
     }
 
     async fn read(stream: &mut TcpStream, length: usize) -> Vec<u8> {
         let mut bytes = vec![0; length];
         let read = stream.read_exact(&mut bytes);
-        tokio::time::timeout(PATIENCE, read).await.expect("in time").expect("open");
+        tokio::time::timeout(TIMEOUT, read).await.expect("in time").expect("open");
         bytes
     }
 
     async fn is_reset(stream: &mut TcpStream) -> bool {
         let mut rest = Vec::new();
-        let read = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut rest)).await;
+        let read = tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut rest)).await;
         let error = read.expect("it ends").expect_err("and not in order");
         error.kind() == io::ErrorKind::ConnectionReset
     }

@@ -153,7 +153,7 @@ impl World {
 
     /// Sends a request, and schedules its timeout.
     pub fn call(&mut self, client: usize, ask: Ask) {
-        let patience = match &ask {
+        let timeout = match &ask {
             Ask::Acquire { wait_ms, .. } if *wait_ms > 0 => wait_ms * MS + 800 * MS,
             _ => 500 * MS,
         };
@@ -162,7 +162,7 @@ impl World {
         if let Some(delay) = self.latency() {
             self.later(delay, Happening::Arrival { call });
         }
-        self.later(patience, Happening::Timeout { call });
+        self.later(timeout, Happening::Timeout { call });
     }
 
     pub fn reply(&mut self, call: usize, answer: answers::Answer) {

@@ -54,9 +54,9 @@ impl Scene {
     async fn round(&self, round: usize, session: &mut RawSession) -> Outcome<()> {
         let names = || self.names.iter().enumerate();
         let leavers = start(names().map(|(number, name)| {
-            let patience = Duration::from_millis(((7 * number + 3 * round) % 50) as u64);
+            let timeout = Duration::from_millis(((7 * number + 3 * round) % 50) as u64);
             let acquire = self.heir.acquire(name).ttl(LONG).wait(LONG).into_future();
-            async move { drop(SimProcesses::timeout(patience, acquire).await) }
+            async move { drop(SimProcesses::timeout(timeout, acquire).await) }
         }));
         let leases = all(names().map(|(_, name)| self.use_once(name)));
         let calls = all(names().map(|(number, _)| self.call_once(number, round)));
