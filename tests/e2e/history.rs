@@ -2,8 +2,10 @@
 
 use std::collections::VecDeque;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use crate::harness::history::{History, LeaseClient, StoreClient};
 use crate::harness::patient::LONG_TTL as TTL;
@@ -40,7 +42,7 @@ type Messages<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 impl Puppet {
     async fn next(&self) -> Result<Says, Status> {
-        let says = self.lines.lock().unwrap().pop_front();
+        let says = self.lines.lock().pop_front();
         match says.expect("the script has an answer for each call") {
             Says::No(problem) => Err(problem.into()),
             Says::Nothing => std::future::pending().await,

@@ -6,10 +6,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
+use parking_lot::Mutex;
 use serde::Serialize;
 
 use crate::load::Window;
@@ -72,7 +72,7 @@ impl Figures {
             return;
         }
         self.counted.fetch_add(count, Ordering::Relaxed);
-        let mut rows = self.rows.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut rows = self.rows.lock();
         let row = rows.entry((measure, outcome)).or_insert_with(|| Row::new(due));
         row.count += count;
         row.first = row.first.min(due);
@@ -84,7 +84,7 @@ impl Figures {
     /// Adds `count` operations without a latency, also outside the measurement window. The row is shown even
     /// if the count is zero.
     pub fn count(&self, measure: &'static str, outcome: &'static str, count: u64) {
-        let mut rows = self.rows.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut rows = self.rows.lock();
         rows.entry((measure, outcome)).or_insert_with(|| Row::new(Duration::ZERO)).count += count;
     }
 
@@ -95,7 +95,7 @@ impl Figures {
 
     /// All rows, sorted by measure. Within a measure, the successes come first.
     pub fn read(&self) -> Vec<Measured> {
-        let rows = self.rows.lock().unwrap_or_else(PoisonError::into_inner);
+        let rows = self.rows.lock();
         let mut measured: Vec<_> =
             rows.iter().map(|((measure, outcome), row)| self.one(measure, outcome, row)).collect();
         measured.sort_by_key(|row| (row.measure, row.outcome != OK, row.outcome));

@@ -7,10 +7,11 @@
 //! One lock protects the view together with the state that was last announced. It is held only for a short
 //! computation.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use leasehold_clock::{Clock, Reading};
 use leasehold_types::GrantProof;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use crate::{LeaseState, LostReason, Moment, Validity};
@@ -48,13 +49,13 @@ impl SharedBelief {
 
     /// The state of the lease at this moment.
     pub(crate) fn look(&self) -> LeaseState {
-        self.settle(self.belief())
+        self.settle(self.belief.lock())
     }
 
     /// Sets a new validity. Returns false if the lease is already lost, because the old validity ran out
     /// first.
     pub(crate) fn prove(&self, validity: Validity) -> bool {
-        let mut belief = self.belief();
+        let mut belief = self.belief.lock();
         // Once the validity has run out, a late renewal must not revive the lease, even if nobody has read
         // its state.
         if belief.state(&self.clock.read()).may_act() {
@@ -65,19 +66,19 @@ impl SharedBelief {
 
     /// Marks the lease as lost. If it was lost before, it keeps its first reason.
     pub(crate) fn lose(&self, reason: LostReason) {
-        let mut belief = self.belief();
+        let mut belief = self.belief.lock();
         belief.lost.get_or_insert(reason);
         self.settle(belief);
     }
 
     /// The moment until which the lease is or was valid.
     pub(crate) fn bound(&self) -> Moment {
-        self.belief().validity.bound()
+        self.belief.lock().validity.bound()
     }
 
     /// The newest proof of the grant.
     pub(crate) fn proof(&self) -> Option<GrantProof> {
-        self.belief().validity.proof()
+        self.belief.lock().validity.proof()
     }
 
     pub(crate) fn changes(&self) -> watch::Receiver<LeaseState> {
@@ -95,10 +96,6 @@ impl SharedBelief {
         }
         state
     }
-
-    fn belief(&self) -> MutexGuard<'_, Belief> {
-        self.belief.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 #[cfg(test)]
@@ -114,7 +111,7 @@ mod tests {
 
     impl TestClock {
         fn advance(&self, by: Duration) {
-            let mut now = self.0.lock().expect("not poisoned");
+            let mut now = self.0.lock();
             *now =
                 Reading { monotonic: now.monotonic + by, raw: now.raw + by, boot: now.boot + by };
         }
@@ -122,7 +119,7 @@ mod tests {
 
     impl Clock for TestClock {
         fn read(&self) -> Reading {
-            *self.0.lock().expect("not poisoned")
+            *self.0.lock()
         }
     }
 

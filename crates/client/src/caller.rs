@@ -8,14 +8,15 @@
 
 use std::future::{Future, pending};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::{join_all, select_all};
 use leasehold_api::Problem;
 use leasehold_net::{Channel, Runtime, for_cluster, no_answer, slow_look_up};
 use leasehold_types::{Address, ClusterId, Fault};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::{Response, Status};
 
@@ -106,7 +107,7 @@ impl Caller {
         let runtime = &*self.runtime;
         let deadline = runtime.now() + self.request_timeout;
         let mut backoff = Backoff::new(PAUSE_FIRST, PAUSE_LONGEST);
-        let mut timeouts = self.timeouts().clone();
+        let mut timeouts = self.timeouts.lock().clone();
         let mut route = Route::new(self.preferred.load(Ordering::Relaxed));
         let mut unknown: Option<Fault> = None;
         let mut other_clusters_in_a_row = 0;
@@ -132,7 +133,7 @@ impl Caller {
                 let fault = match runtime.timeout_at(until, first_answer(&mut open)).await {
                     Some((at, Ok(response))) => {
                         let now = runtime.now();
-                        self.timeouts().answered(now - open[at].sent, now - self.started);
+                        self.timeouts.lock().answered(now - open[at].sent, now - self.started);
                         self.preferred.store(open[at].endpoint, Ordering::Relaxed);
                         return Ok(response.into_inner());
                     }
@@ -154,7 +155,7 @@ impl Caller {
                     None if is_backing_off => break,
                     None => {
                         timeouts.timed_out(timeout);
-                        self.timeouts().timed_out(timeout);
+                        self.timeouts.lock().timed_out(timeout);
                         self.silence(&open[0])
                     }
                 };
@@ -191,7 +192,7 @@ impl Caller {
 
     fn silence<F>(&self, attempt: &Attempt<F>) -> Fault {
         let waited = self.runtime.now() - attempt.sent;
-        let mut why = self.timeouts().describe(&attempt.address, waited);
+        let mut why = self.timeouts.lock().describe(&attempt.address, waited);
         why.extend(slow_look_up(&attempt.address).map(|slowness| format!(": {slowness}")));
         Fault::OutcomeUnknown { why }
     }
@@ -210,7 +211,8 @@ impl Caller {
     where
         Fut: Future<Output = Result<Response<T>, Status>>,
     {
-        let (now, measured) = (self.runtime.now(), self.timeouts().within(self.request_timeout));
+        let (now, measured) =
+            (self.runtime.now(), self.timeouts.lock().within(self.request_timeout));
         let until = now + ANSWER_OF_EACH_MIN.max(measured).min(self.request_timeout);
         let asked = known_addresses(&*self.channels.connector, &self.endpoints)
             .into_iter()
@@ -220,10 +222,6 @@ impl Caller {
             self.preferred.store(at, Ordering::Relaxed);
         }
         answers.into_iter().flatten().flatten().map(Response::into_inner).collect()
-    }
-
-    fn timeouts(&self) -> std::sync::MutexGuard<'_, Timeouts> {
-        self.timeouts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

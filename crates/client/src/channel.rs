@@ -1,12 +1,13 @@
 //! gRPC channels for unary calls, one for each address.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use leasehold_net::{Channel, Connector, endpoint};
 use leasehold_types::{Address, Fault};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Interval of keepalive probes, and time limit for their answers. A peer that vanished is noticed within
@@ -45,7 +46,7 @@ impl Channels {
     }
 
     pub(crate) fn to(&self, address: &Address, now: Instant) -> Channel {
-        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.open.lock();
         if open.len() >= CHANNELS_MAX && !open.contains_key(address) {
             open.clear();
         }
@@ -60,7 +61,7 @@ impl Channels {
         let is_busy = matches!(fault, Fault::QueueFull { .. } | Fault::TooManyRequests { .. });
         // A channel that could not connect dials again by itself, with a longer timeout.
         if !is_busy && !matches!(fault, Fault::Unreachable { .. }) {
-            let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut open = self.open.lock();
             open.retain(|to, (_, created)| to != address || *created > sent);
         }
     }

@@ -13,8 +13,8 @@
 //! The writer also checks the lease before each write, but only to fail early: the process can be paused
 //! right after the check.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError};
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -192,7 +192,7 @@ impl HeldLease {
 
 /// The queue of the lease's writer for this store. Starts the writer if necessary.
 fn writer(store: &StoreClient, lease: &HeldLease) -> mpsc::Sender<Job> {
-    let mut open = lease.writers.open.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut open = lease.writers.open.lock();
     let is_same = |known: &[Address]| known.iter().any(|one| store.addresses().contains(one));
     if let Some((_, writer)) = open.iter().find(|(addresses, _)| is_same(addresses)) {
         return writer.clone();

@@ -260,10 +260,10 @@ impl Drop for LeaseGuard {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Mutex;
 
     use leasehold_clock::{Clock, Reading};
     use leasehold_net::Tokio;
+    use parking_lot::Mutex;
 
     use super::*;
     use crate::Validity;
@@ -275,7 +275,7 @@ mod tests {
 
     impl Clock for TestClock {
         fn read(&self) -> Reading {
-            *self.0.lock().expect("not poisoned")
+            *self.0.lock()
         }
     }
 
@@ -307,7 +307,7 @@ mod tests {
             reason = &mut waiting => panic!("{reason}"),
             () = tokio::task::yield_now() => {}
         }
-        clock.0.lock().expect("not poisoned").boot += HOUR;
+        clock.0.lock().boot += HOUR;
         let noticed = tokio::time::timeout(Duration::from_secs(30), waiting).await;
         assert_eq!(noticed, Ok(LostReason::BoundPassed));
     }

@@ -12,7 +12,7 @@
 //! again while there is a conflict. Each address of a name counts as an endpoint.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
@@ -21,6 +21,7 @@ use leasehold_api::pb::lease::v1::cluster_service_client::ClusterServiceClient;
 use leasehold_api::pb::lease::v1::{NodeRole, StatusRequest};
 use leasehold_net::{endpoint, no_answer};
 use leasehold_types::{Address, ClusterId, Fault};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::channel::{CONNECT_TIMEOUTS_MAX, KEEPALIVE, is_looked_up};
@@ -99,7 +100,7 @@ impl Identity {
     }
 
     pub(crate) fn is_own(&self, cluster_id: &ClusterId) -> bool {
-        self.state().own.as_ref() == Some(cluster_id)
+        self.state.lock().own.as_ref() == Some(cluster_id)
     }
 
     pub(crate) fn is_pinned(&self) -> bool {
@@ -108,12 +109,12 @@ impl Identity {
 
     /// Whether the endpoints have ever agreed on the client's cluster. A conflict before that is an error of the configuration.
     pub(crate) fn is_confirmed(&self) -> bool {
-        self.state().is_confirmed
+        self.state.lock().is_confirmed
     }
 
     /// The error for an endpoint at which another cluster has answered.
     pub(crate) fn conflict(&self) -> Option<Fault> {
-        let state = self.state();
+        let state = self.state.lock();
         let expected = state.own.as_ref().or_else(|| state.seen.values().next())?;
         let (address, found) = state.seen.iter().find(|(_, found)| *found != expected)?;
         Some(other_cluster(address, found, expected))
@@ -122,9 +123,13 @@ impl Identity {
     /// Adds the conflict, if there is one, to the fault of a request that got no definite answer.
     pub(crate) fn explain(&self, fault: Fault, purpose: Purpose) -> Fault {
         match self.conflict() {
-            None => {
-                self.state().doubt.clone().filter(|_| fault.surely_not_applied()).unwrap_or(fault)
-            }
+            None => self
+                .state
+                .lock()
+                .doubt
+                .clone()
+                .filter(|_| fault.surely_not_applied())
+                .unwrap_or(fault),
             Some(conflict) if purpose == Purpose::Read || fault.surely_not_applied() => conflict,
             Some(conflict) => Fault::OutcomeUnknown {
                 why: format!("no answer from the own cluster, and {conflict}"),
@@ -136,7 +141,7 @@ impl Identity {
     pub(crate) fn saw(&self, address: &Address, cluster_id: &ClusterId) -> bool {
         let is_endpoint = self.config.endpoints.iter().any(|one| one.has_name_of(address));
         if is_endpoint {
-            self.state().seen.insert(address.clone(), cluster_id.clone());
+            self.state.lock().seen.insert(address.clone(), cluster_id.clone());
         }
         is_endpoint
     }
@@ -156,7 +161,7 @@ impl Identity {
             return Ok(());
         }
         let conflict = self.conflict().filter(|_| is_endpoint || !self.is_confirmed());
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let Some(expected) = state.own.clone().filter(|own| own != found) else {
             let silence = || Fault::Unreachable { why: "no endpoint has named its cluster".into() };
             return Err(conflict.or_else(|| state.doubt.clone()).unwrap_or_else(silence));
@@ -181,36 +186,38 @@ impl Identity {
         purpose: Purpose,
         deadline: Instant,
     ) -> Result<Option<ClusterId>, Fault> {
-        if purpose == Purpose::Read || self.state().own.is_none() {
+        if purpose == Purpose::Read || self.state.lock().own.is_none() {
             let surveyed = self.config.runtime.timeout_at(deadline, self.survey(None)).await;
             if surveyed.is_none() && !self.is_confirmed() {
                 return Err(Fault::Unreachable { why: no_answer(&self.config.endpoints[0]) });
             }
         }
-        let own = self.state().own.clone();
+        let own = self.state.lock().own.clone();
         let goes_on = self.is_confirmed() || purpose == Purpose::Claim && own.is_some();
-        let fault = self.conflict().or_else(|| self.state().doubt.clone());
+        let fault = self.conflict().or_else(|| self.state.lock().doubt.clone());
         fault.filter(|_| !goes_on).map_or(Ok(own), Err)
     }
 
     /// Asks all endpoints for their cluster, unless that is settled.
     pub(crate) async fn survey(&self, known: Known<'_>) {
-        let (runtime, before) = (&self.config.runtime, self.state().surveyed_at);
+        let (runtime, before) = (&self.config.runtime, self.state.lock().surveyed_at);
         let is_needed = || match self.conflict() {
             None => !self.is_confirmed(),
-            Some(_) => self.state().surveyed_at.is_none_or(|at| runtime.now() >= at + SURVEY_GAP),
+            Some(_) => {
+                self.state.lock().surveyed_at.is_none_or(|at| runtime.now() >= at + SURVEY_GAP)
+            }
         };
         if !is_needed() {
             return;
         }
         let _surveying = self.surveying.lock().await;
-        if !is_needed() || known.is_none() && self.state().surveyed_at != before {
+        if !is_needed() || known.is_none() && self.state.lock().surveyed_at != before {
             return;
         }
         let answers = self.ask_all(known).await;
         let (seen, doubt) = self.judge(&answers);
         let (commonest, count) = commonest(&seen).unzip();
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let all_agree = count == Some(answers.len());
         if self.may_follow() && (!state.is_confirmed || all_agree) {
             if let (true, Some(old), Some(new)) = (state.is_confirmed, &state.own, commonest)
@@ -329,10 +336,6 @@ impl Identity {
 
     fn may_follow(&self) -> bool {
         !self.is_pinned() && Arc::strong_count(&self.leases) == 1
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -146,12 +146,12 @@ fn answer(reply: oneshot::Sender<Result<bool, Fault>>, outcome: Result<bool, Fau
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Mutex;
     use std::time::Duration;
 
     use leasehold_clock::Reading;
     use leasehold_net::Tokio;
     use leasehold_types::{FencingToken, LeaseTtl, RequestId};
+    use parking_lot::Mutex;
 
     use super::*;
 
@@ -163,7 +163,7 @@ mod tests {
 
     impl Clock for TestClock {
         fn read(&self) -> Reading {
-            *self.0.lock().expect("not poisoned")
+            *self.0.lock()
         }
     }
 
@@ -196,7 +196,7 @@ mod tests {
     fn a_claim_whose_guard_saw_the_bound_pass_is_to_be_given_up_though_the_session_proved_more() {
         let (clock, mut owners, guard) = granted();
         let later = Reading { monotonic: TTL, raw: TTL, boot: TTL };
-        *clock.0.lock().expect("not poisoned") = later;
+        *clock.0.lock() = later;
         assert_eq!(guard.check(), Err(LostReason::BoundPassed));
         assert!(!owners.tell(KEY, News::Proven(Validity::proven(later, TTL, TTL))));
         assert_eq!(guard.check(), Err(LostReason::BoundPassed));

@@ -1,10 +1,11 @@
 //! The writer tasks of one lease. See [`FencedStore`](crate::FencedStore).
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex};
 
 use leasehold_api::pb::store::v1 as pb;
 use leasehold_types::Address;
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::StoreError;

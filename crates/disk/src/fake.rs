@@ -18,7 +18,9 @@ mod mount;
 
 use std::fmt;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use crate::disk::Disk;
 use medium::Medium;
@@ -60,11 +62,6 @@ enum Verdict {
     PowerOff,
 }
 
-/// Ignores a poisoned lock, because the state no longer matters after a test has panicked.
-fn lock(shared: &Mutex<State>) -> MutexGuard<'_, State> {
-    shared.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Access for processes and tests.
 impl FakeDisk {
     /// Creates an empty disk. The seed decides which unsynced changes survive a crash.
@@ -88,51 +85,47 @@ impl FakeDisk {
     /// The disk as a new process sees it. After a [`FakeDisk::crash`] or [`FakeDisk::kill_process`], older
     /// mounts and the files opened through them fail every call.
     pub fn mount(&self) -> Arc<dyn Disk> {
-        let generation = self.state().generation;
+        let generation = self.shared.lock().generation;
         Arc::new(Mount { shared: self.shared.clone(), generation })
     }
 
     /// An independent copy, with the unsynced changes and the state of the random generator.
     pub fn image(&self) -> Self {
-        Self { shared: Arc::new(Mutex::new(self.state().clone())) }
+        Self { shared: Arc::new(Mutex::new(self.shared.lock().clone())) }
     }
 
     /// Like [`FakeDisk::image`], but with a new seed, so that crashes have other results.
     pub fn image_with_seed(&self, seed: u64) -> Self {
         let image = self.image();
-        image.state().random = seed;
+        image.shared.lock().random = seed;
         image
     }
 
     /// The number of writes, creations, renames and removals so far.
     pub fn writes(&self) -> u64 {
-        self.state().writes
+        self.shared.lock().writes
     }
 
     /// The number of syncs so far, of files and of the directory.
     pub fn syncs(&self) -> u64 {
-        self.state().syncs
+        self.shared.lock().syncs
     }
 
     /// The names of all files that a process sees, sorted.
     pub fn names(&self) -> Vec<String> {
-        self.state().medium.names()
+        self.shared.lock().medium.names()
     }
 
     /// The bytes of a file as a process sees them. `None` if there is no such file.
     pub fn contents(&self, name: &str) -> Option<Vec<u8>> {
-        let state = self.state();
+        let state = self.shared.lock();
         let file = state.medium.find(name).ok()?;
         Some(state.medium.cached(file).ok()?.to_vec())
     }
 
     /// The memory that the bytes of all files take.
     pub fn memory(&self) -> usize {
-        self.state().medium.memory()
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        lock(&self.shared)
+        self.shared.lock().medium.memory()
     }
 }
 
@@ -141,23 +134,23 @@ impl FakeDisk {
     /// Simulates a power failure. The seed decides which unsynced changes survive, and which unsynced writes
     /// survive only partly. Planned faults are cancelled.
     pub fn crash(&self) {
-        let mut random = self.state().random;
+        let mut random = self.shared.lock().random;
         let mut fates = Fates { random: &mut random, write: 0, fate: 0, block: None, kept: false };
         self.crash_keeping(|change| fates.keeps(change));
-        self.state().random = random;
+        self.shared.lock().random = random;
     }
 
     /// Simulates a power failure after which random sectors of each unsynced write survive.
     pub fn tear(&self) {
-        let mut random = self.state().random;
+        let mut random = self.shared.lock().random;
         self.crash_keeping(|_| draw(&mut random) & 1 == 1);
-        self.state().random = random;
+        self.shared.lock().random = random;
     }
 
     /// Simulates a power failure after which exactly those unsynced changes survive for which `keep` returns
     /// true.
     pub fn crash_keeping(&self, mut keep: impl FnMut(Unsynced<'_>) -> bool) {
-        let mut state = self.state();
+        let mut state = self.shared.lock();
         state.medium.crash(&mut keep);
         state.restart();
     }
@@ -165,7 +158,7 @@ impl FakeDisk {
     /// Simulates a killed process on a machine that goes on running: everything written stays, synced or not.
     /// Planned faults are cancelled.
     pub fn kill_process(&self) {
-        self.state().restart();
+        self.shared.lock().restart();
     }
 }
 
@@ -173,37 +166,37 @@ impl FakeDisk {
 impl FakeDisk {
     /// The `n`-th write from now fails and does nothing.
     pub fn fail_write_at(&self, n: u64) {
-        let mut state = self.state();
+        let mut state = self.shared.lock();
         state.failing_write = Some(state.writes + n);
     }
 
     /// The `n`-th sync from now fails. Its data stays readable, but is not durable.
     pub fn fail_sync_at(&self, n: u64) {
-        let mut state = self.state();
+        let mut state = self.shared.lock();
         state.failing_sync = Some(state.syncs + n);
     }
 
     /// The power fails during the `n`-th write or sync from now. Such a write becomes one more unsynced
     /// change; such a sync does nothing. Then every call fails until [`FakeDisk::crash`].
     pub fn lose_power_at(&self, n: u64) {
-        let mut state = self.state();
+        let mut state = self.shared.lock();
         state.last_operation = Some(state.writes + state.syncs + n);
     }
 
     /// The power fails during the next write of at least this many bytes into allocated space. Zeros at the
     /// end of the write do not count.
     pub fn lose_power_in_write_of(&self, bytes: u64) {
-        self.state().last_write = Some(bytes);
+        self.shared.lock().last_write = Some(bytes);
     }
 
     /// Cancels the planned faults that have not happened yet.
     pub fn forget_faults(&self) {
-        self.state().forget_faults();
+        self.shared.lock().forget_faults();
     }
 
     /// Limits the total size of all files. `None` removes the limit.
     pub fn set_capacity(&self, bytes: Option<u64>) {
-        self.state().capacity = bytes;
+        self.shared.lock().capacity = bytes;
     }
 }
 
@@ -211,7 +204,7 @@ impl FakeDisk {
 impl FakeDisk {
     /// Flips one bit of a file. Does nothing if the file is shorter.
     pub fn flip_bit(&self, name: &str, bit: u64) -> io::Result<()> {
-        self.state().medium.damage(name, |bytes| {
+        self.shared.lock().medium.damage(name, |bytes| {
             if let Some(byte) = bytes.get_mut((bit / 8) as usize) {
                 *byte ^= 1 << (bit % 8);
             }
@@ -220,17 +213,17 @@ impl FakeDisk {
 
     /// Truncates a file.
     pub fn truncate(&self, name: &str, len: u64) -> io::Result<()> {
-        self.state().medium.damage(name, |bytes| bytes.truncate(len as usize))
+        self.shared.lock().medium.damage(name, |bytes| bytes.truncate(len as usize))
     }
 
     /// Replaces the bytes of a file, for example with an older copy.
     pub fn overwrite(&self, name: &str, with: &[u8]) -> io::Result<()> {
-        self.state().medium.damage(name, |bytes| *bytes = with.to_vec())
+        self.shared.lock().medium.damage(name, |bytes| *bytes = with.to_vec())
     }
 
     /// Removes a file durably.
     pub fn lose(&self, name: &str) -> io::Result<()> {
-        let mut state = self.state();
+        let mut state = self.shared.lock();
         state.medium.remove(name)?;
         state.medium.sync_names();
         Ok(())

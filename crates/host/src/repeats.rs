@@ -11,10 +11,11 @@
 use std::collections::HashMap;
 use std::fmt;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_clock::{Clock, MachineClock};
+use parking_lot::Mutex;
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level, Subscriber, callsite};
 use tracing_subscriber::Layer;
@@ -35,15 +36,11 @@ const PEERS_MAX: usize = 16;
 pub(crate) struct Repeats(Arc<Mutex<Table>>);
 
 impl Repeats {
-    fn table(&self) -> MutexGuard<'_, Table> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Logs how many lines were left out in the windows that have ended. Returns the time until the next open
     /// window ends.
     pub(crate) fn report(&self) -> Option<Duration> {
         let now = MachineClock.read().monotonic;
-        let (sums, next) = self.table().end_windows(now);
+        let (sums, next) = self.0.lock().end_windows(now);
         for Sum { lines, over, level, message } in sums {
             let over = over.as_secs();
             match level {
@@ -69,7 +66,7 @@ impl<S: Subscriber> Layer<S> for Repeats {
         event.record(&mut line);
         let kind = Kind { place: metadata.callsite(), peer: line.peer };
         let now = MachineClock.read().monotonic;
-        self.table().admit(kind, now, *metadata.level(), line.message)
+        self.0.lock().admit(kind, now, *metadata.level(), line.message)
     }
 }
 

@@ -5,10 +5,11 @@
 //! works again.
 
 use std::io::{self, ErrorKind, Write};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::Duration;
 
+use parking_lot::{Condvar, Mutex};
 use rustix::event::{PollFd, PollFlags, poll};
 
 /// Capacity of the queue, in bytes. Lines that do not fit are lost.
@@ -84,13 +85,9 @@ impl Queue {
         Ok(queue)
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Queues whole lines. If they do not fit, they are lost.
     pub(crate) fn push(&self, lines: &[u8]) {
-        let mut state = self.state();
+        let mut state = self.0.state.lock();
         if state.lines.len() + lines.len() > QUEUED_BYTES_MAX {
             state.lost += count(lines);
         } else {
@@ -101,7 +98,7 @@ impl Queue {
 
     fn flush(&self, timeout: Duration) {
         let unfinished = |state: &mut State| state.writing || !state.lines.is_empty();
-        drop(self.0.changed.wait_timeout_while(self.state(), timeout, unfinished));
+        self.0.changed.wait_while_for(&mut self.0.state.lock(), unfinished, timeout);
     }
 
     /// The loop of the writer thread.
@@ -117,7 +114,7 @@ impl Queue {
                 continue;
             }
             let lost_now = output.write(&lines);
-            let mut state = self.state();
+            let mut state = self.0.state.lock();
             state.writing = false;
             state.lost += lost_now;
             let lost = state.lost;
@@ -137,16 +134,13 @@ impl Queue {
     fn take(&self, timeout: Option<Duration>) -> Vec<u8> {
         let empty = |state: &mut State| state.lines.is_empty();
         let changed = &self.0.changed;
-        let mut state = match timeout {
+        let mut state = self.0.state.lock();
+        match timeout {
             Some(timeout) => {
-                let waited = changed.wait_timeout_while(self.state(), timeout, empty);
-                waited.unwrap_or_else(PoisonError::into_inner).0
+                changed.wait_while_for(&mut state, empty, timeout);
             }
-            None => {
-                let waited = changed.wait_while(self.state(), empty);
-                waited.unwrap_or_else(PoisonError::into_inner)
-            }
-        };
+            None => changed.wait_while(&mut state, empty),
+        }
         state.writing = !state.lines.is_empty();
         std::mem::take(&mut state.lines)
     }
@@ -266,7 +260,7 @@ mod tests {
         for _ in 0..fit + 3 {
             queue.push(&line);
         }
-        assert_eq!(queue.state().lost, 3);
+        assert_eq!(queue.0.state.lock().lost, 3);
         answer.send(Ok(6)).expect("the thread waits for it");
         assert_eq!(written.recv().expect("the thread goes on").len(), fit * line.len());
     }
@@ -280,7 +274,7 @@ mod tests {
         assert_eq!(written.recv().expect("the thread goes on"), "wo\n");
         answer.send(Err(ErrorKind::StorageFull.into())).expect("the thread waits for it");
         queue.flush(TIMEOUT);
-        assert_eq!(queue.state().lost, 1);
+        assert_eq!(queue.0.state.lock().lost, 1);
         queue.push(b"three\n");
         assert_eq!(written.recv().expect("the thread writes"), "\n");
         answer.send(Ok(1)).expect("the thread waits for it");
@@ -293,6 +287,6 @@ mod tests {
         queue.push(b"first\n");
         written.recv().expect("the thread writes");
         queue.flush(Duration::from_millis(1));
-        assert!(queue.state().writing);
+        assert!(queue.0.state.lock().writing);
     }
 }

@@ -11,7 +11,7 @@ use tonic::body::Body;
 use tonic::codegen::http::HeaderMap;
 
 use crate::call::{OpenCall, counted, not_read};
-use crate::place::{Full, Holding as _, lock};
+use crate::place::{Full, Holding as _};
 
 /// Larger chunks are passed to HTTP/2 in pieces, because HTTP/2 keeps a chunk in memory until all of it is
 /// sent. When the call is ended, the remaining pieces can be dropped.
@@ -29,7 +29,7 @@ type Next = Option<Result<Frame<Bytes>, Status>>;
 
 impl AnswerBody {
     pub(crate) fn new(call: OpenCall, body: Body) -> Self {
-        lock(&call.answer).body = Some(body);
+        call.answer.lock().body = Some(body);
         Self { call, is_over: false }
     }
 
@@ -41,7 +41,7 @@ impl AnswerBody {
             }
             // Polled without holding the lock, because polling runs code of the service. That code can end
             // any call, even this one, which needs the lock.
-            let mut body = lock(&self.call.answer).body.take().ok_or(Full)?;
+            let mut body = self.call.answer.lock().body.take().ok_or(Full)?;
             let next = Pin::new(&mut body).poll_frame(context);
             self.put_back(body, next.is_pending().then(|| context.waker()))?;
             let frame = match next {
@@ -57,12 +57,12 @@ impl AnswerBody {
             if data.len() <= CHUNK_BYTES_MAX {
                 return Poll::Ready(Ok(Some(Ok(Frame::data(data)))));
             }
-            lock(&self.call.answer).rest = data;
+            self.call.answer.lock().rest = data;
         }
     }
 
     fn next_piece(&self) -> Result<Option<Bytes>, Full> {
-        let mut answer = lock(&self.call.answer);
+        let mut answer = self.call.answer.lock();
         if self.call.is_ended() {
             return Err(Full);
         }
@@ -78,7 +78,7 @@ impl AnswerBody {
     }
 
     fn put_back(&self, body: Body, sender: Option<&Waker>) -> Result<(), Full> {
-        let mut answer = lock(&self.call.answer);
+        let mut answer = self.call.answer.lock();
         if self.call.is_ended() {
             drop(answer);
             drop(body);
@@ -101,7 +101,7 @@ impl http_body::Body for AnswerBody {
         self.poll_next(context).map(|next| {
             next.unwrap_or_else(|Full| {
                 self.is_over = true;
-                drop(lock(&self.call.answer).end());
+                drop(self.call.answer.lock().end());
                 Some(Ok(Frame::trailers(not_read_trailers())))
             })
         })

@@ -1,18 +1,19 @@
 //! A gRPC call, and the memory that its unfinished request and its unread answers use.
 
 use std::ops::Deref;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::task::Waker;
 
 use bytes::Bytes;
 use futures_util::task::AtomicWaker;
 use leasehold_api::Problem;
 use leasehold_types::Fault;
+use parking_lot::Mutex;
 use tonic::Request;
 use tonic::body::Body;
 
-use crate::place::{Full, Holding, Place, lock};
+use crate::place::{Full, Holding, Place};
 
 /// The part of an answer that was not passed to HTTP/2 yet.
 #[derive(Debug, Default)]
@@ -98,7 +99,7 @@ impl Holding for Call {
     /// Ends the call with an error status and frees the memory that it holds.
     fn end(&self) {
         self.is_ended.store(true, Ordering::Release);
-        let let_go = lock(&self.answer).end();
+        let let_go = self.answer.lock().end();
         self.hold_request(0).expect("fewer bytes always fit");
         self.reader.wake();
         // Dropped outside the lock, because dropping an answer can run code of the service.
@@ -148,7 +149,7 @@ impl Drop for OpenCall {
     fn drop(&mut self) {
         self.call.place.end(self.number);
         // Frees the rest of the answer now, because the service may still hold a reference to the call.
-        drop(lock(&self.call.answer).end());
+        drop(self.call.answer.lock().end());
     }
 }
 

@@ -145,9 +145,10 @@ fn speaks_no_tls(error: &io::Error) -> bool {
 #[cfg(test)]
 pub(crate) mod tests {
     use std::collections::BTreeMap;
-    use std::sync::{Mutex, mpsc};
+    use std::sync::mpsc;
 
     use leasehold_types::Address;
+    use parking_lot::Mutex;
     use tokio::net::{TcpListener, TcpSocket};
     use tonic::codegen::http::Request;
     use tower::ServiceExt;
@@ -162,9 +163,9 @@ pub(crate) mod tests {
     static ANSWERS: Mutex<BTreeMap<String, mpsc::Receiver<&str>>> = Mutex::new(BTreeMap::new());
 
     pub(crate) fn ask_system(host: &str) -> io::Result<Vec<SocketAddr>> {
-        let answers = ANSWERS.lock().unwrap().remove(host).expect("one look-up at a time");
+        let answers = ANSWERS.lock().remove(host).expect("one look-up at a time");
         let answer = answers.recv().unwrap_or_default();
-        ANSWERS.lock().unwrap().insert(host.to_owned(), answers);
+        ANSWERS.lock().insert(host.to_owned(), answers);
         let found = answer.split(' ').map(|ip| ip.parse().map(|ip| SocketAddr::new(ip, 0)));
         found.collect::<Result<_, _>>().map_err(|_| io::Error::other("no such name"))
     }
@@ -172,7 +173,7 @@ pub(crate) mod tests {
     /// A name with the port of a new listener on 127.0.0.1, and the sender of the name server's answers.
     async fn name(host: &str) -> (Address, TcpListener, mpsc::Sender<&'static str>) {
         let (answer, answers) = mpsc::channel();
-        ANSWERS.lock().unwrap().insert(host.to_owned(), answers);
+        ANSWERS.lock().insert(host.to_owned(), answers);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         (Address::new("address", &format!("{host}:{port}")).unwrap(), listener, answer)

@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use leasehold_types::Address;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
@@ -46,7 +46,7 @@ struct State {
 
 impl Name {
     pub(crate) fn of(host: &str) -> Self {
-        let mut names = NAMES.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut names = NAMES.lock();
         if names.len() >= NAMES_MAX && !names.contains_key(host) {
             names.clear();
         }
@@ -165,7 +165,7 @@ pub(crate) async fn addresses(address: Address) -> Vec<Address> {
 
 /// Describes the look-up of this address, with its duration, if it is or was slow.
 pub fn slow_look_up(address: &Address) -> Option<String> {
-    let names = NAMES.lock().unwrap_or_else(PoisonError::into_inner);
+    let names = NAMES.lock();
     names.get(address.host())?.0.borrow().slowness(address.host())
 }
 

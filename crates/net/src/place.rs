@@ -11,14 +11,15 @@
 //! most bytes is closed.
 
 use std::cmp::Reverse;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Context;
 use std::time::Duration;
 
 use futures_util::task::AtomicWaker;
 use hashbrown::HashMap;
 use leasehold_types::{Caller, Source};
+use parking_lot::Mutex;
 use slab::Slab;
 use tokio::sync::Notify;
 use tokio::task::yield_now;
@@ -120,7 +121,7 @@ impl Places {
     /// Takes a place for a new connection. If necessary, closes the least valuable connection. Returns `None`
     /// if no connection may be closed for this client address.
     pub(crate) fn take(self: &Arc<Self>, source: Source) -> Option<Arc<Place>> {
-        let mut taken = lock(&self.taken);
+        let mut taken = self.taken.lock();
         let own = taken.callers.get(&source.caller).map_or(0, |usage| usage.connections());
         let only_of = (own >= self.max.div_ceil(2)).then_some(source.caller);
         if only_of.is_some() || taken.places.len() >= self.max {
@@ -163,7 +164,7 @@ impl Places {
                 false if self.bytes.load(Ordering::Relaxed) > PORT_BYTES_MAX => None,
                 false => return Ok(()),
             };
-            let mut taken = lock(&self.taken);
+            let mut taken = self.taken.lock();
             let places = taken.places.values().filter(|place| place.is_of(only_of));
             let rank = |place: &&Arc<Place>| (!place.is_earned(), place.bytes(), place.source);
             let largest = places.max_by_key(rank).cloned();
@@ -297,18 +298,18 @@ impl Place {
     }
 
     pub(crate) fn leave(&self) {
-        lock(&self.port.taken).remove(self);
+        self.port.taken.lock().remove(self);
     }
 
     pub(crate) fn begin(&self, call: Arc<dyn Holding>) -> usize {
         self.calls_begun.fetch_add(1, Ordering::Relaxed);
         self.calls_open.fetch_add(1, Ordering::Relaxed);
-        lock(&self.calls).insert(call)
+        self.calls.lock().insert(call)
     }
 
     pub(crate) fn end(&self, number: usize) {
         self.calls_open.fetch_sub(1, Ordering::Relaxed);
-        let call = lock(&self.calls).remove(number);
+        let call = self.calls.lock().remove(number);
         drop(call);
     }
 
@@ -374,7 +375,7 @@ impl Place {
     }
 
     fn largest_call(&self, size: impl Fn(&dyn Holding) -> usize) -> Option<Arc<dyn Holding>> {
-        let calls = lock(&self.calls);
+        let calls = self.calls.lock();
         let open = calls.iter().map(|(_, call)| call).filter(|call| !call.is_ended());
         open.max_by_key(|call| size(&***call)).cloned()
     }
@@ -432,11 +433,6 @@ impl Counted {
     }
 }
 
-/// Ignores lock poisoning, because no code panics while it holds one of these locks.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
@@ -470,7 +466,7 @@ pub(crate) mod tests {
         let places = Places::new(6);
         let taken = take(&places, [(2, 1), (1, 2), (1, 3), (1, 4), (1, 5), (1, 6)]);
         assert_eq!(closed(&taken), [2, 3]);
-        assert_eq!(lock(&places.taken).places.len(), 4);
+        assert_eq!(places.taken.lock().places.len(), 4);
     }
 
     #[tokio::test(start_paused = true)]

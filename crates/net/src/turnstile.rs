@@ -1,9 +1,10 @@
 //! A semaphore with a fair queue: client addresses take turns, and so do the connections of each address. See
 //! [`Turns`].
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use leasehold_types::{Fault, Source};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tonic::Response;
 
@@ -61,7 +62,7 @@ impl Turnstile {
         // makes them fail with `QUEUE_FULL`, and must happen after the lock is released.
         let mut displaced = Vec::new();
         let (permit, full) = {
-            let mut state = self.0.lock();
+            let mut state = self.0.state.lock();
             if state.is_closed {
                 return Err(Fault::ShuttingDown);
             }
@@ -99,23 +100,17 @@ impl Turnstile {
     /// Refuses new calls. Waits until the calls that are already in the queue have had their permits, and all
     /// permits were given back.
     pub async fn close(&self) {
-        self.0.lock().is_closed = true;
-        while self.0.lock().free < self.0.places {
+        self.0.state.lock().is_closed = true;
+        while self.0.state.lock().free < self.0.places {
             self.0.is_empty.notified().await;
         }
-    }
-}
-
-impl Gate {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
         let next = {
-            let mut state = self.0.lock();
+            let mut state = self.0.state.lock();
             let next =
                 std::iter::from_fn(|| state.waiting.take_next()).find(|one| !one.is_closed());
             if next.is_none() {

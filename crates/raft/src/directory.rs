@@ -2,10 +2,11 @@
 //! was added.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use leasehold_core::DataVersion;
 use leasehold_types::NodeId;
+use parking_lot::RwLock;
 
 use crate::Member;
 
@@ -18,13 +19,13 @@ pub(crate) struct Directory {
 impl Directory {
     /// Records how a node introduces itself, and the newest version of the data that it shares with this node.
     pub(crate) fn hear(&self, node_id: NodeId, member: Member, version: DataVersion) {
-        let mut heard = self.heard.write().unwrap_or_else(PoisonError::into_inner);
+        let mut heard = self.heard.write();
         heard.insert(node_id, (member, version));
     }
 
     /// Records that a node was restarted. It may run an older program now.
     pub(crate) fn restarted(&self, node_id: NodeId) {
-        let mut heard = self.heard.write().unwrap_or_else(PoisonError::into_inner);
+        let mut heard = self.heard.write();
         if let Some((_, version)) = heard.get_mut(&node_id) {
             *version = DataVersion::OLDEST;
         }
@@ -32,13 +33,13 @@ impl Directory {
 
     /// The newest version of the data that a node reads. A node that this one has not talked to counts as old.
     pub(crate) fn version(&self, node_id: NodeId) -> DataVersion {
-        let heard = self.heard.read().unwrap_or_else(PoisonError::into_inner);
+        let heard = self.heard.read();
         heard.get(&node_id).map_or(DataVersion::OLDEST, |(_, version)| *version)
     }
 
     /// The member as it last introduced itself, or else as in the log.
     pub(crate) fn member(&self, logged: &Member) -> Member {
-        let heard = self.heard.read().unwrap_or_else(PoisonError::into_inner);
+        let heard = self.heard.read();
         heard.get(&logged.node_id()).map_or_else(
             || logged.clone(),
             // A node does not tell the id of its disk.

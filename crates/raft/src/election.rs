@@ -12,7 +12,7 @@
 //! None of this matters for safety.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -22,6 +22,7 @@ use openraft::Raft;
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::{VoteRequest, VoteResponse};
 use openraft_rt::{AsyncRuntime, Instant};
+use parking_lot::Mutex;
 use rand::RngExt;
 
 use crate::failure_detector::{LeaderDetector, Silence};
@@ -114,7 +115,7 @@ impl<RT: AsyncRuntime> Elections<RT> {
                 Some(Phase::Voting) => drop(self.raft.trigger().elect(false).await),
                 _ => {}
             }
-            if self.candidacy().phase != Phase::Asking {
+            if self.candidacy.lock().phase != Phase::Asking {
                 rounds.clear();
             }
         }
@@ -134,7 +135,7 @@ impl<RT: AsyncRuntime> Elections<RT> {
         let is_heard = is_majority(metrics.membership_config.membership(), answers);
         self.quorum.tick(&metrics, latency, is_heard);
         drop(metrics);
-        self.candidacy().since.tick(RT::Instant::now(), self.timing.heartbeat);
+        self.candidacy.lock().since.tick(RT::Instant::now(), self.timing.heartbeat);
     }
 
     /// Enters the next phase and returns it, if it is time. `won` says that a round of pre-votes has just succeeded.
@@ -144,7 +145,7 @@ impl<RT: AsyncRuntime> Elections<RT> {
         let election = self.timing.election_min + latency * LATENCIES_PER_ELECTION;
         // A node that the majority cannot call would have to hand over again, so the others go first.
         let delay = if self.can_be_called() { delay } else { (delay + election) * 2 };
-        let mut candidacy = self.candidacy();
+        let mut candidacy = self.candidacy.lock();
         let lasted = candidacy.since.lasted(RT::Instant::now(), self.timing.heartbeat);
         let next = match candidacy.phase {
             Phase::Yielding | Phase::Voting if lasted < election => return None,
@@ -205,7 +206,7 @@ impl<RT: AsyncRuntime> Elections<RT> {
     ) -> VoteResponse<Types<RT>> {
         let now = self.raft.server_metrics().borrow_watched().clone();
         let (last, has_leader) = (self.log.last(), self.has_leader());
-        let mut candidacy = self.candidacy();
+        let mut candidacy = self.candidacy.lock();
         let grants = !has_leader && candidacy.phase != Phase::Voting && request.last_log_id >= last;
         let outranks = (request.last_log_id, request.vote.leader_id.voted_for) > (last, now.id);
         if grants && !candidacy.has_yielded && (outranks || candidacy.phase == Phase::Waiting) {
@@ -226,7 +227,7 @@ impl<RT: AsyncRuntime> Elections<RT> {
 
     /// Keeps this node from disturbing an election that begins now.
     pub(crate) fn expect_election(&self) {
-        self.candidacy().enter(Phase::Voting);
+        self.candidacy.lock().enter(Phase::Voting);
     }
 
     /// Whether this node trusts a leader, or leads and has not lost its majority.
@@ -235,9 +236,5 @@ impl<RT: AsyncRuntime> Elections<RT> {
             LeaderView::Leading { .. } => self.quorum.majority() != Majority::Lost,
             LeaderView::Following { .. } | LeaderView::Leaderless => self.leader.trusts(),
         }
-    }
-
-    fn candidacy(&self) -> MutexGuard<'_, Candidacy<RT::Instant>> {
-        self.candidacy.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

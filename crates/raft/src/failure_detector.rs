@@ -4,10 +4,10 @@
 //! interval to the silence, even if more time has passed. After a pause of a second, a follower hears its
 //! leader again before it would start an election.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use openraft_rt::{AsyncRuntime, Instant};
+use parking_lot::Mutex;
 
 /// Measures how long another node has been silent.
 #[derive(Clone, Copy, Debug)]
@@ -47,24 +47,20 @@ impl<RT: AsyncRuntime> LeaderDetector<RT> {
 
     /// Records that the leader was heard.
     pub(crate) fn heard(&self) {
-        *self.silence() = Some(Silence::since(RT::Instant::now()));
+        *self.silence.lock() = Some(Silence::since(RT::Instant::now()));
     }
 
     /// Whether a leader was heard, and no tick has found it silent for too long since then.
     pub(crate) fn trusts(&self) -> bool {
-        self.silence().is_some()
+        self.silence.lock().is_some()
     }
 
     /// Ends the trust in a leader that has been silent for `trust`.
     pub(crate) fn tick(&self, trust: Duration) {
-        self.silence().take_if(|silence| {
+        self.silence.lock().take_if(|silence| {
             silence.tick(RT::Instant::now(), self.tick);
             silence.lasted >= trust
         });
-    }
-
-    fn silence(&self) -> std::sync::MutexGuard<'_, Option<Silence<RT::Instant>>> {
-        self.silence.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

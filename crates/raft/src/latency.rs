@@ -4,11 +4,12 @@
 //! trip to it plus the sync of its disk: the time in which it acknowledges an entry. Only liveness depends on these values.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_types::{Name, NodeId};
 use openraft_rt::{AsyncRuntime, Instant};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::failure_detector::Silence;
 use crate::{Member, Timing};
@@ -93,7 +94,7 @@ impl<I: Instant> SyncTimer<I> {
     }
 
     fn syncs(&self) -> MutexGuard<'_, Syncs<I>> {
-        let mut syncs = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut syncs = self.0.lock();
         if !syncs.under_way && syncs.since.elapsed() > SYNCS_KEPT {
             syncs.samples = Samples::default();
         }
@@ -165,7 +166,7 @@ impl<RT: AsyncRuntime> Latencies<RT> {
 
     /// Sets the peers that are probed from now on.
     pub(crate) fn track(&self, members: &[Member]) {
-        let peers = &mut self.state().peers;
+        let peers = &mut self.state.lock().peers;
         peers.retain(|id, _| members.iter().any(|member| member.node_id() == *id));
         for member in members {
             peers.entry(member.node_id()).or_insert_with(|| Peer {
@@ -189,7 +190,7 @@ impl<RT: AsyncRuntime> Latencies<RT> {
         sync: Duration,
         unreachable: BTreeSet<NodeId>,
     ) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let Some(peer) = state.peers.get_mut(&id) else { return };
         let now = RT::Instant::now();
         if !peer.answers {
@@ -202,7 +203,7 @@ impl<RT: AsyncRuntime> Latencies<RT> {
     }
 
     pub(crate) fn failed(&self, id: NodeId, fault: String) {
-        if let Some(peer) = self.state().peers.get_mut(&id) {
+        if let Some(peer) = self.state.lock().peers.get_mut(&id) {
             peer.fault = Some(fault);
         }
     }
@@ -211,7 +212,7 @@ impl<RT: AsyncRuntime> Latencies<RT> {
     pub(crate) fn tick(&self, voters: &BTreeSet<NodeId>) {
         let (now, tick) = (RT::Instant::now(), self.timing.heartbeat);
         let own = self.own_sync();
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.log.note(self.reported_sync(), format_args!("syncing this node's disk"));
         let (mut of_voters, mut slowest) = (vec![own], own);
         for (id, peer) in &mut state.peers {
@@ -247,13 +248,13 @@ impl<RT: AsyncRuntime> Latencies<RT> {
     /// The latency within which a majority of the voters acknowledges an entry. A slow minority does not change it, so
     /// one slow node cannot delay a failover.
     pub(crate) fn majority(&self) -> Duration {
-        self.state().majority
+        self.state.lock().majority
     }
 
     /// How much longer than on a quick cluster a request may take. It follows the slowest member that answers, because
     /// this member may be the leader.
     pub(crate) fn allowance(&self) -> Duration {
-        self.state().slowest * LATENCIES_PER_REQUEST
+        self.state.lock().slowest * LATENCIES_PER_REQUEST
     }
 
     /// Waits for `work` until `deadline` plus the [allowance](Self::allowance), which may grow meanwhile.
@@ -274,7 +275,7 @@ impl<RT: AsyncRuntime> Latencies<RT> {
 
     /// Whether `from` can call `to`, as far as this node knows.
     pub(crate) fn can_call(&self, from: NodeId, to: NodeId) -> bool {
-        let state = self.state();
+        let state = self.state.lock();
         let answering = |id| state.peers.get(&id).filter(|peer| peer.answers);
         if from == self.own {
             return to == from || answering(to).is_some();
@@ -290,12 +291,12 @@ impl<RT: AsyncRuntime> Latencies<RT> {
 
     /// Whether a write to this member's log has lately taken [`LATENCY_MAX`] or more.
     pub(crate) fn disk_hangs(&self, id: NodeId) -> bool {
-        let of_peer = self.state().peers.get(&id).map(|peer| peer.sync);
+        let of_peer = self.state.lock().peers.get(&id).map(|peer| peer.sync);
         of_peer.or_else(|| (id == self.own).then(|| self.own_sync())) >= Some(LATENCY_MAX)
     }
 
     pub(crate) fn report(&self) -> LatencyReport {
-        let state = self.state();
+        let state = self.state.lock();
         let peers = state.peers.iter();
         let round_trips = peers.map(|(id, peer)| (*id, peer.answers.then(|| peer.round_trip())));
         LatencyReport { sync: self.reported_sync(), round_trips: round_trips.collect() }
@@ -303,7 +304,7 @@ impl<RT: AsyncRuntime> Latencies<RT> {
 
     /// Adds the slowest disk or link to the text of an error, if one is slow.
     pub(crate) fn explain(&self, error: &str) -> String {
-        let state = self.state();
+        let state = self.state.lock();
         let of_peers = state.peers.values().filter(|peer| peer.answers).flat_map(|peer| {
             let link = (peer.round_trip(), format!("the round trip to {}", peer.name));
             [link, (peer.sync, format!("syncing the disk of {}", peer.name))]
@@ -313,9 +314,5 @@ impl<RT: AsyncRuntime> Latencies<RT> {
             Some((latency, what)) => format!("{error}; {what} is slow: {} ms", latency.as_millis()),
             None => error.to_owned(),
         }
-    }
-
-    fn state(&self) -> MutexGuard<'_, State<RT::Instant>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

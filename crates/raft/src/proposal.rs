@@ -2,11 +2,12 @@
 
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use leasehold_core::{Answer, Outcome};
 use leasehold_types::Fault;
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
 /// A future that resolves to the outcome of a proposed command.
@@ -171,7 +172,7 @@ impl Reply {
                 (0, Arc::new(Mutex::new(parts)))
             }
         };
-        parts.lock().unwrap_or_else(PoisonError::into_inner).unanswered += 1;
+        parts.lock().unanswered += 1;
         self.0 = Some(To::Part(first + items, parts.clone()));
         Self(Some(To::Part(first, parts)))
     }
@@ -181,7 +182,7 @@ impl Reply {
             Some(To::One(one)) => drop(one.send(outcome)),
             Some(To::Number(number, all)) => drop(all.send((number, outcome))),
             Some(To::Part(first, parts)) => {
-                parts.lock().unwrap_or_else(PoisonError::into_inner).answer(first, outcome);
+                parts.lock().answer(first, outcome);
             }
             None => {}
         }

@@ -15,11 +15,12 @@
 //! There is one snapshot file, which is replaced atomically. A restored state is checked against the
 //! invariants before it is used, also in release builds.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use leasehold_core::{DecodeError, FrozenState, LeaseState};
 use leasehold_disk::{ADVICE, Disk, DiskFault, ReadError, read_checked, replace_atomically};
+use parking_lot::Mutex;
 use prost::Message;
 
 use crate::belonging::OtherCluster;
@@ -169,13 +170,13 @@ impl SnapshotFile {
     pub(crate) fn receive(&self, bytes: &Bytes) -> Result<Received, BadSnapshot> {
         let restored = restore(bytes)?;
         let meta = restored.0.clone();
-        let mut received = self.received.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut received = self.received.lock();
         *received = Some((bytes.clone(), restored));
         Ok(Received { meta, file: self.clone() })
     }
 
     fn take_received(&self) -> Option<(Bytes, Restored)> {
-        self.received.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.received.lock().take()
     }
 
     /// Returns the content of a snapshot. Decodes it only if it is not the one that was received last.
@@ -189,7 +190,7 @@ impl SnapshotFile {
 
     /// Reads and checks the snapshot on disk. Returns it decoded, and as bytes.
     pub(crate) fn load(&self) -> Result<Option<(Document, Bytes)>, LoadError> {
-        let mut newest = self.newest.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut newest = self.newest.lock();
         let Some(bytes) = read_checked(&*self.disk, FILE)? else {
             return Ok(None);
         };
@@ -201,7 +202,7 @@ impl SnapshotFile {
 
     /// Durably replaces the snapshot on disk by `document`, unless the one on disk is newer.
     pub(crate) fn store(&self, covers: Option<LogId>, document: &[u8]) -> Result<(), DiskFault> {
-        let mut newest = self.newest.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut newest = self.newest.lock();
         if newest.is_some() && covers <= *newest {
             return Ok(());
         }

@@ -4,10 +4,10 @@
 //! not be repeated, because tokio wakes the receivers in random order.
 
 use std::fmt;
-use std::sync::{Mutex, PoisonError};
 
 use openraft_rt::AsyncRuntime;
 use openraft_rt::watch::{Watch, WatchReceiver, WatchSender};
+use parking_lot::Mutex;
 
 type Sender<RT, T> = <<RT as AsyncRuntime>::Watch as Watch>::Sender<T>;
 type Receiver<RT, T> = <<RT as AsyncRuntime>::Watch as Watch>::Receiver<T>;
@@ -48,7 +48,7 @@ impl<RT: AsyncRuntime, T: Send + Sync> Changing<RT, T> {
 
     /// Lets `change` modify the value. Wakes the receivers only if it returns true.
     pub(crate) fn send_if_modified(&self, change: impl FnOnce(&mut T) -> bool) {
-        self.sender.lock().unwrap_or_else(PoisonError::into_inner).send_if_modified(change);
+        self.sender.lock().send_if_modified(change);
     }
 
     /// The current value. Drop the guard soon, because it blocks the sender.

@@ -1,11 +1,12 @@
 //! Limits that one client cannot exhaust: of things at one time, and of requests within a second.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use hashbrown::HashMap;
 use leasehold_raft::Instant;
 use leasehold_types::{Caller, Fault};
+use parking_lot::Mutex;
 
 /// A counting limit: at most `limit` permits at one time, and at most half of them for one client ([`Caller`]). Above the limit, [`Self::take`] fails immediately.
 #[derive(Clone, Debug)]
@@ -32,7 +33,7 @@ impl Quota {
     /// # Errors
     /// [`Fault::QueueFull`] with the limit that was reached.
     pub(crate) fn take(&self, caller: Caller) -> Result<Permit, Fault> {
-        let mut taken = self.taken();
+        let mut taken = self.taken.lock();
         let full = |limit: usize| Err(Fault::QueueFull { limit: limit as u64 });
         if taken.total >= self.limit {
             return full(self.limit);
@@ -45,11 +46,6 @@ impl Quota {
         taken.total += 1;
         Ok(Permit { quota: self.clone(), caller })
     }
-
-    /// Ignores lock poisoning, because no code panics while it holds this lock.
-    fn taken(&self) -> MutexGuard<'_, Taken> {
-        self.taken.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 #[derive(Debug)]
@@ -60,7 +56,7 @@ pub(crate) struct Permit {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        let mut taken = self.quota.taken();
+        let mut taken = self.quota.taken.lock();
         taken.total -= 1;
         let left = taken.by_caller.get_mut(&self.caller).map(|own| {
             *own -= 1;
@@ -101,7 +97,7 @@ impl<I: Instant> Rate<I> {
         if self.limit == 0 {
             return Ok(());
         }
-        let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.counts.lock();
         if counts.second.is_none_or(|began| now >= began + Duration::from_secs(1)) {
             counts.second = Some(now);
             counts.by_caller.clear();
@@ -151,6 +147,6 @@ mod tests {
     fn a_caller_without_places_is_forgotten() {
         let quota = Quota::new(1, 9);
         drop(quota.take(caller(1)).expect("free"));
-        assert!(quota.taken().by_caller.is_empty());
+        assert!(quota.taken.lock().by_caller.is_empty());
     }
 }

@@ -9,13 +9,14 @@
 //! Large calls have a third queue. One transaction takes only a few large calls, but up to a thousand small
 //! ones. So large calls hardly delay small ones.
 
+use std::sync::Arc;
 #[cfg(feature = "postgres")]
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use leasehold_net::{Room, Turns};
 use leasehold_types::{Fault, Source};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use crate::rules::{Outcome, Request};
@@ -135,7 +136,7 @@ impl Queue {
     /// connection that has more bytes in the queue.
     pub(crate) fn call(&self, job: Job) -> Result<(), Closed> {
         let mut displaced = Vec::new();
-        let mut lines = lock(&self.lines);
+        let mut lines = self.lines.lock();
         if lines.is_closed {
             return Err(Closed);
         }
@@ -164,7 +165,7 @@ impl Queue {
     /// Returns the job if there is no room for it.
     fn push_stream(&self, pipeline: &Pipeline, job: Job) -> Result<Option<Job>, Closed> {
         let Pipeline(flow) = pipeline;
-        let mut lines = lock(&self.lines);
+        let mut lines = self.lines.lock();
         if lines.is_closed {
             return Err(Closed);
         }
@@ -178,7 +179,7 @@ impl Queue {
 
     /// Refuses new requests. The writer stops when it has served the queued ones.
     pub(crate) fn close(&self) {
-        lock(&self.lines).is_closed = true;
+        self.lines.lock().is_closed = true;
         self.ring();
     }
 
@@ -217,7 +218,7 @@ impl Orders {
     }
 
     fn state(&self) -> State {
-        let lines = lock(&self.lines);
+        let lines = self.lines.lock();
         let calls = lines.small.is_empty() && lines.large.is_empty();
         match (calls && lines.streams.is_empty(), lines.is_closed) {
             (false, _) => State::Queued,
@@ -228,7 +229,7 @@ impl Orders {
 
     /// Takes the next job. With `only_small`, takes only small calls.
     pub(crate) fn next(&self, only_small: bool) -> Option<Job> {
-        let mut lines = lock(&self.lines);
+        let mut lines = self.lines.lock();
         for _ in 0..3 {
             lines.taken = lines.taken.wrapping_add(1);
             let job = match lines.taken % 3 {
@@ -247,7 +248,7 @@ impl Orders {
     /// Puts a job back in front of the others of its connection.
     #[cfg(feature = "postgres")]
     pub(crate) fn give_back(&self, job: Job) {
-        let mut lines = lock(&self.lines);
+        let mut lines = self.lines.lock();
         let (source, bytes) = (job.source, job.request.bytes());
         match &job.pipeline {
             Some(Pipeline(flow)) => {
@@ -263,7 +264,7 @@ impl Orders {
     /// served sooner. The size of the request is not enough, because a small append can rewrite a long value.
     pub(crate) fn charge(&self, source: Source, bytes: u64) {
         let bytes = usize::try_from(bytes).unwrap_or(usize::MAX >> 1);
-        let mut lines = lock(&self.lines);
+        let mut lines = self.lines.lock();
         lines.small.charge(source, bytes);
         lines.large.charge(source, bytes);
         lines.streams.charge(source, bytes);
@@ -271,7 +272,7 @@ impl Orders {
 
     /// Closes the queues, and answers every queued request with this fault.
     pub(crate) fn refuse_all(&self, fault: &Fault) {
-        lock(&self.lines).is_closed = true;
+        self.lines.lock().is_closed = true;
         while let Some(job) = self.next(false) {
             job.answer(Err(fault.clone()));
         }
@@ -281,7 +282,7 @@ impl Orders {
 /// Drops all queued requests, so that no caller waits for ever after the writer has panicked.
 impl Drop for Orders {
     fn drop(&mut self) {
-        lock(&self.lines).is_closed = true;
+        self.lines.lock().is_closed = true;
         while let Some(job) = self.next(false) {
             drop(job);
         }
@@ -293,8 +294,4 @@ enum State {
     Queued,
     Empty,
     Over,
-}
-
-fn lock(lines: &Mutex<Lines>) -> MutexGuard<'_, Lines> {
-    lines.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::error::Error;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
+
+use parking_lot::Mutex;
 
 /// Maximum number of lines for each kind of harm. Further lines are only counted.
 const LINES_PER_KIND: u64 = 3;
@@ -30,18 +32,14 @@ impl Evidence {
         Self(Arc::default())
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Marks the beginning of the attack. Later reports of harm say how long ago that was.
     pub(crate) fn attack_begins(&self) {
-        self.state().attack_began = Some(Instant::now());
+        self.0.lock().attack_began = Some(Instant::now());
     }
 
     /// Reports harm. `kind` groups similar lines, for instance "lease lost".
     pub(crate) fn harm(&self, kind: &'static str, what: &str) {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         let count = state.kinds.entry(kind).or_default();
         *count += 1;
         if *count > LINES_PER_KIND {
@@ -58,12 +56,12 @@ impl Evidence {
 
     /// Counts what the attacker did, for instance "bytes sent".
     pub(crate) fn count(&self, what: &'static str, more: usize) {
-        *self.state().counts.entry(what).or_default() += more as u64;
+        *self.0.lock().counts.entry(what).or_default() += more as u64;
     }
 
     /// Keeps the largest value of a figure.
     pub(crate) fn highest(&self, what: &'static str, value: u64) {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         let highest = state.counts.entry(what).or_default();
         *highest = (*highest).max(value);
     }
@@ -79,21 +77,21 @@ impl Evidence {
     }
 
     pub(crate) fn get(&self, what: &str) -> u64 {
-        self.state().counts.get(what).copied().unwrap_or_default()
+        self.0.lock().counts.get(what).copied().unwrap_or_default()
     }
 
     pub(crate) fn counts(&self) -> BTreeMap<&'static str, u64> {
-        self.state().counts.clone()
+        self.0.lock().counts.clone()
     }
 
     /// Whether there was harm, and all of it was of this kind.
     pub(crate) fn only_harm_is(&self, kind: &str) -> bool {
-        self.state().kinds.keys().eq([&kind])
+        self.0.lock().kinds.keys().eq([&kind])
     }
 
     /// Every line of harm, and how many more there were of each kind.
     pub(crate) fn harm_done(&self) -> Vec<String> {
-        let state = self.state();
+        let state = self.0.lock();
         let more = state.kinds.iter().filter(|(_, count)| **count > LINES_PER_KIND);
         let more = more.map(|(kind, count)| format!("{kind}: {} more", count - LINES_PER_KIND));
         state.harm.iter().cloned().chain(more).collect()

@@ -1,9 +1,9 @@
 //! HTTP/2 requests written as raw bytes, so that one processor can send more than a server can answer.
 
 use std::net::SocketAddr;
-use std::sync::{Mutex, PoisonError};
 
 use bytes::{BufMut, Bytes, BytesMut};
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::Semaphore;
 
@@ -84,7 +84,7 @@ async fn write(
             out.put_u32(CANCEL);
         }
         target.evidence.count("requests", 1);
-        out.unsplit(std::mem::take(&mut *pongs.lock().unwrap_or_else(PoisonError::into_inner)));
+        out.unsplit(std::mem::take(&mut *pongs.lock()));
         if out.len() > 1 << 14 {
             flush(&mut out, writer, target).await?;
         }
@@ -121,7 +121,7 @@ async fn read(
             DATA | HEADERS if flags & END_STREAM != 0 => places.add_permits(1),
             RESET => places.add_permits(1),
             PING if flags & ACK == 0 => {
-                let mut pongs = pongs.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut pongs = pongs.lock();
                 frame(&mut pongs, payload.len(), PING, ACK, 0);
                 pongs.put_slice(&payload);
             }

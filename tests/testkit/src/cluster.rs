@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use std::{fmt, fs, io};
 
@@ -13,6 +13,7 @@ use leasehold_api::pb::lease::v1::cluster_service_client::ClusterServiceClient;
 use leasehold_api::pb::lease::v1::{StatusRequest, StatusResponse};
 use leasehold_api::pb::store::v1 as store;
 use leasehold_api::pb::store::v1::store_service_client::StoreServiceClient;
+use parking_lot::Mutex;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::{Outcome, Process, free_address};
@@ -92,7 +93,7 @@ impl Daemon {
     /// Starts the process, and does not wait until it serves.
     pub fn start(&self) -> io::Result<()> {
         let stderr = self.stderr.as_ref().map(|open| open(self)).transpose()?;
-        self.spawn(&mut self.command.lock().unwrap_or_else(PoisonError::into_inner), stderr)
+        self.spawn(&mut self.command.lock(), stderr)
     }
 
     /// Empties the data directory. The directory stays, because it can be a mounted file system.

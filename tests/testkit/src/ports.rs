@@ -5,7 +5,8 @@
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::ops::Range;
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 /// These are below the ports of `leasehold dev` and of outgoing connections, which could take the port of a stopped node.
 const PORTS: Range<u16> = 10_000..18_000;
@@ -17,7 +18,7 @@ const BLOCK: u16 = 100;
 /// If all blocks of ports are taken.
 pub fn free_address() -> SocketAddr {
     static UNUSED: Mutex<Range<u16>> = Mutex::new(0..0);
-    let mut unused = UNUSED.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut unused = UNUSED.lock();
     loop {
         match unused.next().map(loopback) {
             // This does not bind the port, because a child that another thread starts would hold it for a moment.

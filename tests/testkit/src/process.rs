@@ -5,9 +5,9 @@ use std::io;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, kill_process};
 
 const PAUSE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -36,10 +36,6 @@ impl Process {
         Self { name: name.to_owned(), log_file, state: Mutex::default() }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Starts the command. Its output goes to the log, unless `stderr` names another place.
     ///
     /// # Panics
@@ -48,13 +44,13 @@ impl Process {
         assert!(!self.is_up(), "{} runs already", self.name);
         let log = File::options().create(true).append(true).open(&self.log_file)?;
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(stderr.unwrap_or(log.into()));
-        *self.state() = State { child: Some(command.spawn()?), is_paused: false };
+        *self.state.lock() = State { child: Some(command.spawn()?), is_paused: false };
         Ok(())
     }
 
     /// The process id, if the process is up.
     pub fn pid(&self) -> Option<Pid> {
-        self.state().child.as_ref().map(Pid::from_child)
+        self.state.lock().child.as_ref().map(Pid::from_child)
     }
 
     /// Whether the process was started, and its end was not noticed yet.
@@ -64,7 +60,7 @@ impl Process {
 
     /// The exit status, if the process has ended without [`Self::kill`]. It is returned only once.
     pub fn ended(&self) -> io::Result<Option<ExitStatus>> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let status = state.child.as_mut().map(Child::try_wait).transpose()?.flatten();
         if status.is_some() {
             *state = State::default();
@@ -74,7 +70,9 @@ impl Process {
 
     /// Sends SIGKILL and waits for the end. Returns false if the process had ended before.
     pub fn kill(&self) -> io::Result<bool> {
-        let Some(mut child) = std::mem::take(&mut *self.state()).child else { return Ok(false) };
+        let Some(mut child) = std::mem::take(&mut *self.state.lock()).child else {
+            return Ok(false);
+        };
         child.kill()?;
         Ok(child.wait()?.signal() == Some(Signal::KILL.as_raw()))
     }
@@ -90,19 +88,19 @@ impl Process {
     /// Sends SIGSTOP and waits until the process has stopped. Returns false if it has ended.
     pub fn pause(&self) -> bool {
         let is_paused = self.pid().is_some_and(pause);
-        self.state().is_paused = is_paused;
+        self.state.lock().is_paused = is_paused;
         is_paused
     }
 
     /// Sends SIGCONT.
     pub fn resume(&self) {
-        self.state().is_paused = false;
+        self.state.lock().is_paused = false;
         self.signal(Signal::CONT);
     }
 
     /// Whether [`Self::pause`] has stopped the process.
     pub fn is_paused(&self) -> bool {
-        self.state().is_paused
+        self.state.lock().is_paused
     }
 
     /// Whether the process is stopped, by [`Self::pause`] or by itself.

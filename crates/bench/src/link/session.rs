@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,6 +15,7 @@ use leasehold_api::pb::lease::v1::{
     SessionResponse,
 };
 use leasehold_api::{Failure, RENEW_ITEMS_MAX};
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tonic::Streaming;
 
@@ -66,7 +67,7 @@ impl Session {
     ) -> Result<Self, String> {
         let dialled = dial_leader(&target).await?;
         let shared = Arc::new(Shared { next_attempt: AtomicU64::new(1), state: Mutex::default() });
-        shared.lock().outgoing = Some(dialled.outgoing);
+        shared.state.lock().outgoing = Some(dialled.outgoing);
         tokio::spawn(read(Arc::downgrade(&shared), dialled.incoming, target));
         tokio::spawn(keep_alive(Arc::downgrade(&shared), ttl / 3));
         Ok(Self { shared, timeout })
@@ -80,13 +81,13 @@ impl Session {
             // Register the claim before sending it, because the event with its grant may arrive right after
             // the answer.
             let waiting = Waiting { granted, answered: false };
-            self.shared.lock().waiting.insert(request.clone(), waiting);
+            self.shared.state.lock().waiting.insert(request.clone(), waiting);
         }
         let outcome = match self.ask(Command::Acquire(ask.into_wire())).await {
             Ok(Message::Acquired(answer)) => match answer.claim.and_then(|claim| claim.standing) {
                 Some(Standing::Lease(lease)) => Ok(lease.token),
                 Some(Standing::Waiting(_)) => {
-                    if let Some(waiting) = self.shared.lock().waiting.get_mut(&request) {
+                    if let Some(waiting) = self.shared.state.lock().waiting.get_mut(&request) {
                         waiting.answered = true;
                     }
                     let granted = tokio::time::timeout(wait + timeout, grant).await;
@@ -98,7 +99,7 @@ impl Session {
             Err(failed) => Err(failed),
         };
         if !wait.is_zero() {
-            self.shared.lock().waiting.remove(&request);
+            self.shared.state.lock().waiting.remove(&request);
         }
         outcome
     }
@@ -123,7 +124,7 @@ impl Session {
         let attempt = self.shared.next_attempt.fetch_add(1, Ordering::Relaxed);
         let (answered, answer) = oneshot::channel();
         let outgoing = {
-            let mut state = self.shared.lock();
+            let mut state = self.shared.state.lock();
             let outgoing = state.outgoing.clone();
             outgoing.inspect(|_| drop(state.answers.insert(attempt, answered)))
         };
@@ -140,21 +141,17 @@ impl Session {
         };
         let outcome = tokio::time::timeout(self.timeout, asked).await;
         outcome.unwrap_or_else(|_| {
-            self.shared.lock().answers.remove(&attempt);
+            self.shared.state.lock().answers.remove(&attempt);
             Err(NOT_ANSWERED)
         })
     }
 }
 
 impl Shared {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn hear(&self, response: SessionResponse) {
         let SessionResponse { attempt, message } = response;
         let Some(message) = message else { return };
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         match (state.answers.remove(&attempt), message) {
             (_, Message::Pushed(event)) => state.pushed(event),
             (Some(asked), Message::Failed(raw)) => {
@@ -170,7 +167,7 @@ impl Shared {
 
     /// Fails all requests in flight, because the stream broke.
     fn broke(&self) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.outgoing = None;
         state.answers.clear();
         state.waiting.clear();
@@ -229,7 +226,7 @@ async fn read(shared: Weak<Shared>, mut incoming: Streaming<SessionResponse>, ta
         let Dialled { outgoing, incoming: next, .. } = dialled;
         incoming = next;
         let Some(shared) = shared.upgrade() else { return };
-        shared.lock().outgoing = Some(outgoing);
+        shared.state.lock().outgoing = Some(outgoing);
     }
 }
 
@@ -239,7 +236,7 @@ async fn keep_alive(shared: Weak<Shared>, every: Duration) {
         tokio::time::sleep(every).await;
         let Some(shared) = shared.upgrade() else { return };
         let (outgoing, waiting) = {
-            let state = shared.lock();
+            let state = shared.state.lock();
             let waiting = state.waiting.iter().filter(|(_, waiting)| waiting.answered);
             let waiting: Vec<Bytes> = waiting.map(|(request, _)| request.clone()).collect();
             (state.outgoing.clone(), waiting)

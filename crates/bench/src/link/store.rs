@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use leasehold_api::Failure;
@@ -10,6 +10,7 @@ use leasehold_api::pb::store::v1::store_service_client::StoreServiceClient;
 use leasehold_api::pb::store::v1::write_stream_response::Result as Outcome;
 use leasehold_api::pb::store::v1::{WriteRequest, WriteStreamRequest, WriteStreamResponse};
 use leasehold_net::Channel;
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
@@ -74,12 +75,6 @@ struct Shared {
     answers: Mutex<HashMap<u64, oneshot::Sender<Result<(), Failed>>>>,
 }
 
-impl Shared {
-    fn lock(&self) -> MutexGuard<'_, HashMap<u64, oneshot::Sender<Result<(), Failed>>>> {
-        self.answers.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 impl WriteStream {
     async fn open(target: &Target, address: &str, timeout: Duration) -> Result<Self, String> {
         let at = |why: String| format!("{address}: {why}");
@@ -96,7 +91,7 @@ impl WriteStream {
     async fn write(&self, write: WriteRequest) -> Result<(), Failed> {
         let attempt = self.shared.next_attempt.fetch_add(1, Ordering::Relaxed);
         let (answered, answer) = oneshot::channel();
-        self.shared.lock().insert(attempt, answered);
+        self.shared.answers.lock().insert(attempt, answered);
         let asked = async {
             let request = WriteStreamRequest { attempt, write: Some(write) };
             self.outgoing.send(request).await.map_err(|_| BROKEN)?;
@@ -104,7 +99,7 @@ impl WriteStream {
         };
         let outcome = tokio::time::timeout(self.timeout, asked).await.unwrap_or(Err(NOT_ANSWERED));
         if outcome.is_err() {
-            self.shared.lock().remove(&attempt);
+            self.shared.answers.lock().remove(&attempt);
         }
         outcome
     }
@@ -118,11 +113,11 @@ async fn read(shared: Weak<Shared>, mut incoming: Streaming<WriteStreamResponse>
             Some(Outcome::Failed(raw)) => Err(Failed(Failure::from(raw).problem().reason())),
             None => Err(BROKEN),
         };
-        if let Some(asked) = shared.lock().remove(&response.attempt) {
+        if let Some(asked) = shared.answers.lock().remove(&response.attempt) {
             let _ = asked.send(outcome);
         }
     }
     if let Some(shared) = shared.upgrade() {
-        shared.lock().clear();
+        shared.answers.lock().clear();
     }
 }

@@ -1,11 +1,12 @@
 //! Unary calls over one connection that many clients share.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
 use leasehold_api::pb::lease::v1::{ReleaseRequest, RenewRequest, RenewResponse};
 use leasehold_net::Channel;
+use parking_lot::Mutex;
 use tonic::{Response, Status};
 
 use super::{Failed, LockRequest, NOT_ANSWERED, dial_leader};
@@ -55,12 +56,8 @@ impl Unary {
         self.call(Duration::ZERO, client.release(request)).await.map(drop)
     }
 
-    fn lock(&self) -> MutexGuard<'_, LeaseServiceClient<Channel>> {
-        self.client.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn client(&self) -> LeaseServiceClient<Channel> {
-        self.lock().clone()
+        self.client.lock().clone()
     }
 
     async fn call<T>(
@@ -86,7 +83,7 @@ impl Unary {
     async fn look_for_the_leader(&self) {
         let Ok(_looking) = self.looking.try_lock() else { return };
         if let Ok(dialled) = dial_leader(&self.target).await {
-            *self.lock() = LeaseServiceClient::new(dialled.channel);
+            *self.client.lock() = LeaseServiceClient::new(dialled.channel);
         }
     }
 }

@@ -5,8 +5,10 @@
 //! the holder sent its release until the next client knew of its grant. If a client joined the queue only
 //! after the release was sent, there was no handover, and only its `wait` is recorded.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use super::outcome;
 use crate::Error;
@@ -77,7 +79,7 @@ impl<L: Locks> Client for Contender<L> {
 
 impl Contended {
     fn exchange(&self, released: Option<Duration>) -> Option<Duration> {
-        let mut last = self.released.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.released.lock();
         std::mem::replace(&mut last, released)
     }
 }

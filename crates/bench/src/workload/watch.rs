@@ -6,12 +6,13 @@
 //! `UNFINISHED`. The writer's own requests are recorded as `acquire` and `release`.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use leasehold_api::claim_number;
 use leasehold_client::{Watch, WatchEventKind};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
@@ -91,7 +92,7 @@ impl Client for Writer {
         let id = asker.requests.next();
         let claim = claim_number(&id);
         let begun = asker.now();
-        sent.lock().unwrap_or_else(PoisonError::into_inner).insert(claim, begun);
+        sent.lock().insert(claim, begun);
         let acquired = asker.link.acquire(asker.ask_as(id, resource.name(), Duration::ZERO)).await;
         let answered = asker.now();
         figures.record("acquire", outcome(&acquired), due, answered.saturating_sub(due));
@@ -119,7 +120,7 @@ async fn tell(
 ) {
     while let Some(Ok(event)) = watch.next().await {
         let WatchEventKind::Granted { .. } = event.kind else { continue };
-        let sent = sent.lock().unwrap_or_else(PoisonError::into_inner);
+        let sent = sent.lock();
         let Some(begun) = sent.get(&event.claim).copied() else { continue };
         drop(sent);
         if window.counts(begun) {

@@ -1,11 +1,12 @@
 //! Tests of workloads on a system other than Leasehold.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_bench::locks::{Failed, LockRequest, Renewed};
 use leasehold_bench::{Error, Locks, Over, Pace, Report, Settings, Workload, run_over};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 /// A lock in memory, with a queue.
@@ -29,7 +30,7 @@ impl Locks for InMemory {
             return Ok(());
         }
         let turn = {
-            let mut line = self.line.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut line = self.line.lock();
             if !line.held {
                 line.held = true;
                 return Ok(());
@@ -48,7 +49,7 @@ impl Locks for InMemory {
 
     async fn release(&self, _resource: &str, (): ()) -> Result<(), Failed> {
         tokio::task::yield_now().await;
-        let mut line = self.line.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut line = self.line.lock();
         line.held = line.waiting.pop_front().is_some_and(|next| next.send(()).is_ok());
         Ok(())
     }

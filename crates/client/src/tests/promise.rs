@@ -34,11 +34,11 @@ const CALM_STEPS: u64 = 3_000;
 /// The random generator SplitMix64 (Steele, Lea and Flood, OOPSLA 2014). It is small and seeded, and good
 /// enough to choose faults.
 #[derive(Debug)]
-struct Dice(std::sync::Mutex<u64>);
+struct Dice(parking_lot::Mutex<u64>);
 
 impl Dice {
     fn roll(&self, below: u64) -> u64 {
-        let mut state = self.0.lock().unwrap();
+        let mut state = self.0.lock();
         *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = *state;
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -127,7 +127,7 @@ struct World {
 
 impl World {
     fn new(seed: u64) -> Self {
-        let dice = Arc::new(Dice(std::sync::Mutex::new(seed)));
+        let dice = Arc::new(Dice(parking_lot::Mutex::new(seed)));
         let settings = Settings {
             request_timeout: Duration::from_secs(3),
             request_memory: Duration::from_secs(60),

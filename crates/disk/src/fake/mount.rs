@@ -2,9 +2,11 @@
 
 use std::fmt;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
-use super::{State, Verdict, lock};
+use parking_lot::{Mutex, MutexGuard};
+
+use super::{State, Verdict};
 use crate::disk::{Disk, DiskFile, check_name};
 
 #[derive(Clone)]
@@ -21,7 +23,7 @@ impl fmt::Debug for Mount {
 
 impl Mount {
     fn state(&self) -> io::Result<MutexGuard<'_, State>> {
-        let state = lock(&self.shared);
+        let state = self.shared.lock();
         match state.powered_off || state.generation != self.generation {
             true => Err(io::Error::other(
                 "this disk is gone: the power failed or the process was killed",

@@ -3,13 +3,14 @@
 use std::fmt::Debug;
 use std::io;
 use std::ops::RangeBounds;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
 
 use leasehold_disk::Reached;
 use openraft::entry::EntryPayload;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 use openraft_rt::AsyncRuntime;
+use parking_lot::RwLock;
 use tokio::sync::{mpsc, oneshot};
 
 use super::flusher::{self, Done, Job};
@@ -33,25 +34,17 @@ pub(crate) struct LogReader {
 }
 
 impl LogReader {
-    fn read(&self) -> RwLockReadGuard<'_, MemoryLog> {
-        self.memory.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn write(&self) -> RwLockWriteGuard<'_, MemoryLog> {
-        self.memory.write().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Whether all entries after `last` are still in the log. False if some of them were purged.
     pub(crate) fn reaches_back_to(&self, last: Option<&LogId>) -> bool {
-        last.map_or(0, |last| last.index + 1) >= self.read().first_index()
+        last.map_or(0, |last| last.index + 1) >= self.memory.read().first_index()
     }
 
     pub(crate) fn last(&self) -> Option<LogId> {
-        self.read().last()
+        self.memory.read().last()
     }
 
     pub(crate) fn bytes(&self) -> u64 {
-        self.read().bytes()
+        self.memory.read().bytes()
     }
 }
 
@@ -166,7 +159,7 @@ impl<RT: AsyncRuntime> RaftLogStorage<Types<RT>> for LogStore<RT> {
     type LogReader = LogReader;
 
     async fn get_log_state(&mut self) -> Result<LogState<Types<RT>>, io::Error> {
-        Ok(self.reader.read().state())
+        Ok(self.reader.memory.read().state())
     }
 
     async fn get_log_reader(&mut self) -> Self::LogReader {
@@ -176,26 +169,26 @@ impl<RT: AsyncRuntime> RaftLogStorage<Types<RT>> for LogStore<RT> {
     /// Returns when the vote is synced and a seal is written after it. Recovery never drops a sealed vote as
     /// an unfinished write.
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
-        let stored = self.reader.read().vote;
+        let stored = self.reader.memory.read().vote;
         if vote.committed && stored.is_some_and(|stored| stored.leader_id == vote.leader_id) {
-            (self.won, self.reader.write().vote) = (Some(*vote), Some(*vote));
+            (self.won, self.reader.memory.write().vote) = (Some(*vote), Some(*vote));
             return Ok(());
         }
         let (waiter, sealed) = oneshot::channel();
         self.submit(vec![LogRecord::Vote(*vote)], true, Done::Waiter(waiter)).await?;
         sealed.await.map_err(|_| io::Error::other("the log's writer has ended"))??;
-        self.reader.write().vote = Some(*vote);
+        self.reader.memory.write().vote = Some(*vote);
         Ok(())
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
-        self.reader.write().committed = committed;
+        self.reader.memory.write().committed = committed;
         self.committed = Some(committed);
         Ok(())
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
-        Ok(self.reader.read().committed)
+        Ok(self.reader.memory.read().committed)
     }
 
     async fn append<I>(
@@ -209,7 +202,7 @@ impl<RT: AsyncRuntime> RaftLogStorage<Types<RT>> for LogStore<RT> {
     {
         let entries: Vec<Entry> = entries.into_iter().collect();
         {
-            let mut memory = self.reader.write();
+            let mut memory = self.reader.memory.write();
             for entry in &entries {
                 belong(&self.belonging, entry)?;
                 memory.append(entry.clone()).map_err(io::Error::other)?;
@@ -220,12 +213,12 @@ impl<RT: AsyncRuntime> RaftLogStorage<Types<RT>> for LogStore<RT> {
     }
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {
-        self.reader.write().truncate_after(last_log_id);
+        self.reader.memory.write().truncate_after(last_log_id);
         self.submit(vec![LogRecord::TruncatedAfter(last_log_id)], false, Done::Nobody).await
     }
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), io::Error> {
-        self.reader.write().purge(log_id);
+        self.reader.memory.write().purge(log_id);
         self.submit(vec![LogRecord::Purged(log_id)], false, Done::Nobody).await
     }
 }
@@ -235,11 +228,11 @@ impl<RT: AsyncRuntime> RaftLogReader<Types<RT>> for LogReader {
         &mut self,
         range: RB,
     ) -> Result<Vec<Entry>, io::Error> {
-        Ok(self.read().range(range).cloned().collect())
+        Ok(self.memory.read().range(range).cloned().collect())
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
-        Ok(self.read().vote)
+        Ok(self.memory.read().vote)
     }
 
     /// Returns no more entries than fit into one message to a peer.
@@ -248,6 +241,6 @@ impl<RT: AsyncRuntime> RaftLogReader<Types<RT>> for LogReader {
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
-        Ok(self.read().limited(start, end, self.append_bytes_max))
+        Ok(self.memory.read().limited(start, end, self.append_bytes_max))
     }
 }

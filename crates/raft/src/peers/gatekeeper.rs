@@ -28,13 +28,14 @@
 //! never wait for them, because a slow disk must not stop the heartbeats.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use leasehold_api::pb::peer::v1 as pb;
 use leasehold_core::DataVersion;
 use leasehold_disk::{AdmitError, Admitted, BootId, DiskFault, Past, PeerMemory, Reached, Start};
 use leasehold_types::{Address, BadField, Name, NodeId};
+use parking_lot::Mutex;
 
 use crate::Member;
 use crate::belonging::{Belonging, ClusterKey};
@@ -131,13 +132,13 @@ impl Gatekeeper {
     }
 
     fn secret(&self) -> Option<ClusterSecret> {
-        let early = || *self.early_secret.lock().unwrap_or_else(PoisonError::into_inner);
+        let early = || *self.early_secret.lock();
         self.belonging.cluster().map(|cluster| cluster.secret).or_else(early)
     }
 
     /// Sets the secret of the future cluster, while this node belongs to no cluster.
     pub(crate) fn adopt(&self, secret: ClusterSecret) {
-        *self.early_secret.lock().unwrap_or_else(PoisonError::into_inner) = Some(secret);
+        *self.early_secret.lock() = Some(secret);
     }
 
     /// Refuses a caller that does not know the cluster's secret. While this node belongs to no cluster, the id of its
@@ -188,7 +189,7 @@ impl Gatekeeper {
     /// A counter that says how far the log of `peer` is synced. The caller raises the counter when the peer
     /// reports progress in a stream of appends.
     pub(crate) fn reached_by(&self, peer: NodeId) -> Reached {
-        self.believed().get(&peer).map_or_else(Reached::default, |peer| peer.reached.clone())
+        self.believed.lock().get(&peer).map_or_else(Reached::default, |peer| peer.reached.clone())
     }
 
     pub(crate) fn call_to(&self, member: &Member) -> pb::Call {
@@ -232,7 +233,7 @@ impl Gatekeeper {
 
     /// Whether this start of a peer was accepted before. If so, records how far its log is synced.
     pub(crate) fn recognises(&self, facts: &pb::Facts) -> bool {
-        let believed = self.believed();
+        let believed = self.believed.lock();
         let same = believed.get(&NodeId(facts.node_id)).filter(|old| is_same(&old.facts, facts));
         same.inspect(|peer| peer.reached.raise(facts.reached)).is_some()
     }
@@ -245,7 +246,7 @@ impl Gatekeeper {
         if self.recognises(facts) {
             return Ok(());
         }
-        let (node_id, mut known) = (NodeId(facts.node_id), self.known());
+        let (node_id, mut known) = (NodeId(facts.node_id), self.known.lock());
         let (start, told) = (start_in(facts)?, self.described(facts)?);
         // If this start of the peer is new, `admit` writes a small file to disk before it returns.
         let admitted = known.memory.admit(node_id, start);
@@ -259,7 +260,7 @@ impl Gatekeeper {
         known.edition += u64::from(admitted == Admitted::Remembered);
         if let Some(reached) = known.memory.reached(node_id).cloned() {
             reached.raise(facts.reached);
-            self.believed().insert(node_id, Believed { facts: facts.clone(), reached });
+            self.believed.lock().insert(node_id, Believed { facts: facts.clone(), reached });
         }
         self.directory.hear(node_id, told, DataVersion::shared_with(facts.data_version));
         Ok(())
@@ -278,23 +279,15 @@ impl Gatekeeper {
         read().map_err(|bad| PeerFault::Malformed { why: bad.to_string() })
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn believed(&self) -> MutexGuard<'_, BTreeMap<NodeId, Believed>> {
-        self.believed.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Whether the log of a peer has grown so much that [`Self::note`] should be called.
     pub(crate) fn is_note_due(&self) -> bool {
-        let Ok(known) = self.known.try_lock() else { return false };
+        let Some(known) = self.known.try_lock() else { return false };
         known.memory.seen().any(|(node_id, _)| known.memory.is_due(node_id, self.note_every))
     }
 
     /// Writes to the disk how far the logs of the peers are synced.
     pub(crate) fn note(&self) -> Result<(), PeerFault> {
-        self.known().memory.note().map_err(|fault| self.forgets(&fault))
+        self.known.lock().memory.note().map_err(|fault| self.forgets(&fault))
     }
 
     fn forgets(&self, fault: &DiskFault) -> PeerFault {
@@ -305,15 +298,15 @@ impl Gatekeeper {
 
     /// Forgets the starts of all nodes that are not members.
     pub(crate) fn forget_all_but(&self, members: &BTreeSet<NodeId>) {
-        let Ok(mut known) = self.known.try_lock() else { return };
+        let Some(mut known) = self.known.try_lock() else { return };
         known.memory.forget_all_but(members);
-        self.believed().retain(|node_id, _| members.contains(node_id));
+        self.believed.lock().retain(|node_id, _| members.contains(node_id));
     }
 
     /// What this node knows about the latest starts of the other members, with the version of this knowledge. It is
     /// sent to the peer `to`. `None` if that peer already has this version (`told`).
     pub(crate) fn news(&self, to: NodeId, told: u64) -> Option<(u64, Vec<pb::Facts>)> {
-        let known = self.known.try_lock().ok()?;
+        let known = self.known.try_lock()?;
         let others = || known.memory.seen().filter(|(node_id, _)| *node_id != to);
         let facts = |(node_id, start)| {
             let reached = known.memory.reached(node_id).map_or(0, Reached::get);
@@ -325,7 +318,7 @@ impl Gatekeeper {
     /// How far the logs of the other members are synced. This is sent to the peer `to`, so it leaves out
     /// `to`.
     pub(crate) fn reach(&self, to: NodeId) -> Vec<pb::PeerReach> {
-        let Ok(known) = self.known.try_lock() else { return Vec::new() };
+        let Some(known) = self.known.try_lock() else { return Vec::new() };
         let others = known.memory.seen().filter(|(node_id, _)| *node_id != to);
         let reach = others.map(|(node_id, start)| pb::PeerReach {
             node_id: node_id.0,
@@ -338,7 +331,7 @@ impl Gatekeeper {
     /// Records how far the logs of the other members are synced, as a leader reports it. Ignores a report
     /// about an unknown run, because that run may have used another disk.
     pub(crate) fn hear_reach(&self, told: &[pb::PeerReach]) {
-        let Ok(known) = self.known.try_lock() else { return };
+        let Some(known) = self.known.try_lock() else { return };
         for pb::PeerReach { node_id, boot_id, reached } in told {
             let node_id = NodeId(*node_id);
             let run = known.memory.seen().find(|(seen, _)| *seen == node_id);
@@ -353,7 +346,7 @@ impl Gatekeeper {
     /// Whether [`Self::hear`] may have to write, or to wait for another write.
     pub(crate) fn is_news(&self, told: &[pb::Facts]) -> bool {
         told.iter().any(|facts| {
-            let Ok(known) = self.known.try_lock() else { return true };
+            let Some(known) = self.known.try_lock() else { return true };
             let mut seen = known.memory.seen();
             !seen.any(|(id, start)| id.0 == facts.node_id && start.incarnation >= facts.incarnation)
         })
@@ -364,11 +357,11 @@ impl Gatekeeper {
     pub(crate) fn hear(&self, told: &[pb::Facts]) -> Result<(), PeerFault> {
         for facts in told.iter().filter(|facts| facts.node_id != self.facts.node_id) {
             let start = start_in(facts)?;
-            let mut known = self.known();
+            let mut known = self.known.lock();
             let heard = known.memory.hear(NodeId(facts.node_id), start);
             if heard.map_err(|fault| self.forgets(&fault))? {
                 known.edition += 1;
-                self.believed().remove(&NodeId(facts.node_id));
+                self.believed.lock().remove(&NodeId(facts.node_id));
                 self.directory.restarted(NodeId(facts.node_id));
             }
         }

@@ -14,13 +14,14 @@ mod quorum_gate;
 use std::collections::BTreeMap;
 use std::fmt::{self, Debug};
 use std::marker::PhantomData;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_api::pb::peer::v1 as pb;
 use leasehold_disk::Reached;
 use leasehold_types::{Address, NodeId};
 use openraft_rt::AsyncRuntime;
+use parking_lot::Mutex;
 
 pub(crate) use gatekeeper::Gatekeeper;
 pub(crate) use handler::Handler;
@@ -105,7 +106,7 @@ impl<RT: AsyncRuntime> Peers<RT> {
 
     /// Returns the link to `member` for this lane. Makes a new one if the member's address has changed.
     fn link(&self, member: &Member, lane: Lane) -> Arc<dyn PeerLink> {
-        let mut links = self.links.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut links = self.links.lock();
         match links.get(&(member.node_id(), lane)) {
             Some(known) if known.address == member.peer_address => known.link.clone(),
             _ => {
@@ -119,7 +120,7 @@ impl<RT: AsyncRuntime> Peers<RT> {
 
     /// Makes the next calls to this peer look its address up and connect anew. The calls under way go on.
     pub(super) fn reconnect(&self, peer: NodeId) {
-        self.links.lock().unwrap_or_else(PoisonError::into_inner).retain(|(id, _), _| *id != peer);
+        self.links.lock().retain(|(id, _), _| *id != peer);
     }
 
     pub(crate) async fn call<R: Rpc>(

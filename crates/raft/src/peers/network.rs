@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,6 +20,7 @@ use openraft::raft::{
 };
 use openraft::{LogIdOptionExt, OptionalSend};
 use openraft_rt::{AsyncRuntime, Instant, Select2};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::commit_news::ride_on_entries;
@@ -111,24 +112,20 @@ impl<RT: AsyncRuntime> Shared<RT> {
     /// The timeout for a transfer of entries or of a snapshot. It doubles with each timeout, because the latencies say
     /// nothing about the bandwidth.
     fn timeout(&self, peer: NodeId, lane: Lane, first: Duration) -> Duration {
-        let doublings = self.timeouts().get(&(peer, lane)).copied().unwrap_or(0);
+        let doublings = self.timeouts.lock().get(&(peer, lane)).copied().unwrap_or(0);
         first * (1 << doublings.min(DOUBLINGS_MAX))
     }
 
     /// Records the result of a transfer for [`Self::timeout`].
     fn note<T>(&self, peer: NodeId, lane: Lane, result: Result<T, PeerFault>) -> RpcResult<T, RT> {
         match &result {
-            Ok(_) => drop(self.timeouts().remove(&(peer, lane))),
+            Ok(_) => drop(self.timeouts.lock().remove(&(peer, lane))),
             Err(PeerFault::NoAnswer { .. }) => {
-                *self.timeouts().entry((peer, lane)).or_default() += 1
+                *self.timeouts.lock().entry((peer, lane)).or_default() += 1
             }
             Err(_) => {}
         }
         result.map_err(rpc_error)
-    }
-
-    fn timeouts(&self) -> MutexGuard<'_, BTreeMap<(NodeId, Lane), u32>> {
-        self.timeouts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -11,13 +11,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::replace;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_types::NodeId;
 use openraft::ServerState;
 use openraft::metrics::RaftMetrics;
 use openraft_rt::{AsyncRuntime, Instant};
+use parking_lot::Mutex;
 
 use crate::Timing;
 use crate::failure_detector::Silence;
@@ -79,25 +80,25 @@ impl<RT: AsyncRuntime> QuorumGate<RT> {
     }
 
     pub(crate) fn answered_heartbeat(&self, peer: NodeId) {
-        self.leadership().follower(peer).silence = Silence::since(RT::Instant::now());
+        self.leadership.lock().follower(peer).silence = Silence::since(RT::Instant::now());
     }
 
     pub(crate) fn answered_append(&self, peer: NodeId) {
-        let (mut leadership, now) = (self.leadership(), Silence::since(RT::Instant::now()));
+        let (mut leadership, now) = (self.leadership.lock(), Silence::since(RT::Instant::now()));
         let follower = leadership.follower(peer);
         (follower.silence, follower.stall) = (now, now);
     }
 
     /// The peer need not answer appends until the returned value is dropped, because it gets a snapshot.
     pub(crate) fn sends_snapshot(&self, peer: NodeId) -> Arc<()> {
-        self.leadership().follower(peer).snapshot.clone()
+        self.leadership.lock().follower(peer).snapshot.clone()
     }
 
     /// Counts the silence of the followers. `latency` is that of the majority, and `is_heard` says whether a majority
     /// answers the probes.
     pub(crate) fn tick(&self, metrics: &RaftMetrics<Types<RT>>, latency: Duration, is_heard: bool) {
         let (now, tick) = (RT::Instant::now(), self.timing.heartbeat);
-        let mut leadership = self.leadership();
+        let mut leadership = self.leadership.lock();
         let matched = metrics.replication.as_ref().filter(|_| metrics.state == ServerState::Leader);
         if matched.is_none() || leadership.term != metrics.current_term {
             *leadership = Leadership::new(metrics.current_term);
@@ -146,20 +147,20 @@ impl<RT: AsyncRuntime> QuorumGate<RT> {
 
     /// Whether a majority answered this leader, as of the last tick.
     pub(crate) fn majority(&self) -> Majority {
-        self.leadership().majority
+        self.leadership.lock().majority
     }
 
     pub(crate) fn is_open(&self) -> bool {
-        self.leadership().is_open
+        self.leadership.lock().is_open
     }
 
     /// How long a member has not answered this leader. Only the time in this term counts.
     pub(crate) fn silence(&self, peer: NodeId) -> Duration {
-        self.leadership().follower(peer).silence.lasted(RT::Instant::now(), self.timing.heartbeat)
-    }
-
-    fn leadership(&self) -> MutexGuard<'_, Leadership<RT::Instant>> {
-        self.leadership.lock().unwrap_or_else(PoisonError::into_inner)
+        self.leadership
+            .lock()
+            .follower(peer)
+            .silence
+            .lasted(RT::Instant::now(), self.timing.heartbeat)
     }
 }
 

@@ -7,12 +7,12 @@
 //! other connections wait, a renewal of many leases is split into parts, because as a whole it could fill a
 //! batch and delay them.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use leasehold_core::Command;
 use leasehold_net::{Room, TURN_BYTES, Turns};
 use leasehold_types::Fault;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::queued::{Origin, Queued, Waiter};
@@ -140,17 +140,13 @@ impl<I: Copy> Queue<I> {
         Self { lines, arrived: Notify::new(), limits }
     }
 
-    fn lines(&self) -> MutexGuard<'_, Lanes<I>> {
-        self.lines.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Queues a command, or fails immediately. If the queue is full but another connection has more in it,
     /// that connection loses its newest command, and the new command takes its place.
     pub(crate) fn put(&self, queued: Queued<I>) -> Result<(), Fault> {
         let (source, bytes) = (queued.waiter.source, queued.waiter.bytes);
         let from_peer = is_from_peer(&queued);
         let mut displaced = Vec::new();
-        let mut lines = self.lines();
+        let mut lines = self.lines.lock();
         if !lines.open {
             queued.waiter.dismiss();
             return Err(Fault::ShuttingDown);
@@ -178,13 +174,13 @@ impl<I: Copy> Queue<I> {
 
     /// Takes the next batch out of the queue. Empty if no command waits.
     pub(crate) fn take(&self) -> Vec<Queued<I>> {
-        self.lines().take(&self.limits)
+        self.lines.lock().take(&self.limits)
     }
 
     /// Returns unsent commands to the front of the queue, in their old order. Ignores the limits, because the
     /// queue had accepted these commands before.
     pub(crate) fn give_back(&self, batch: Vec<Queued<I>>) {
-        let mut lines = self.lines();
+        let mut lines = self.lines.lock();
         lines.has_peers |= batch.iter().any(is_from_peer);
         for queued in batch.into_iter().rev() {
             let (source, bytes) = (queued.waiter.source, queued.waiter.bytes);
@@ -199,11 +195,11 @@ impl<I: Copy> Queue<I> {
         timeout: Duration,
     ) -> Vec<Queued<I>> {
         let is_overdue = |queued: &Queued<I>| waited(&queued.waiter) >= timeout;
-        self.lines().take_out(|line| line.take_from_fronts(is_overdue))
+        self.lines.lock().take_out(|line| line.take_from_fronts(is_overdue))
     }
 
     pub(crate) fn take_from_peers(&self) -> Vec<Queued<I>> {
-        let mut lines = self.lines();
+        let mut lines = self.lines.lock();
         match std::mem::take(&mut lines.has_peers) {
             true => lines.take_out(|line| line.take_all(is_from_peer)),
             false => Vec::new(),
@@ -212,7 +208,7 @@ impl<I: Copy> Queue<I> {
 
     /// Closes the queue for new commands, and returns those that still wait.
     pub(crate) fn close(&self) -> Vec<Queued<I>> {
-        let mut lines = self.lines();
+        let mut lines = self.lines.lock();
         lines.open = false;
         lines.take_out(|line| line.take_all(|_| true))
     }

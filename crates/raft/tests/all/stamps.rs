@@ -2,8 +2,10 @@
 //! closed.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use crate::support::{BOUND, Cluster, Options, acquire, ask};
 use leasehold_clock::{Clock, Reading};
@@ -41,7 +43,7 @@ impl Clock for BusyClock {
             let command = acquire(&format!("r/{turn}"), 60_000);
             let proposal = node.propose(Source::NODE, command).expect("the queue has room");
             let between = turn * STEP_MS + STEP_MS / 2;
-            self.arrived.lock().expect("nobody panics with it").push((between, proposal));
+            self.arrived.lock().push((between, proposal));
             return at(turn * STEP_MS);
         }
         at(self.turns.load(Ordering::Relaxed) * STEP_MS)
@@ -75,7 +77,7 @@ async fn no_stamp_is_older_than_a_command_it_covers() {
     // lease time.
     let last = ask(node, acquire("last", 60_000)).await.at.0;
     let ahead = ARRIVALS * STEP_MS - last;
-    let arrived = std::mem::take(&mut *clock.arrived.lock().expect("nobody panics with it"));
+    let arrived = std::mem::take(&mut *clock.arrived.lock());
     assert_eq!(arrived.len() as u64, ARRIVALS);
     for (at, proposal) in arrived {
         let stamp = proposal.await.expect("committed").at.0 + ahead;

@@ -1,6 +1,6 @@
 //! Reads. Those without a token see what is committed. Those with a token raise the mark first.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
@@ -9,6 +9,7 @@ use leasehold_api::Problem;
 use leasehold_fence::{Floor, Mark};
 use leasehold_net::{Permit, Turnstile};
 use leasehold_types::{CheckedStoreList, ClusterId, Fault, KEY_BYTES_MAX, PAGE_BYTES_MAX, Source};
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio_postgres::Error;
 
@@ -288,7 +289,7 @@ impl Reads {
         let shared = self.0.clone();
         let done = tokio::spawn(async move {
             let _turn = turn;
-            let idle = shared.idle().pop().filter(|link| shared.connector.is_current(link));
+            let idle = shared.idle.lock().pop().filter(|link| shared.connector.is_current(link));
             let link = match idle {
                 Some(link) => link,
                 None => shared.connector.connect(for_writes).await?,
@@ -296,18 +297,12 @@ impl Reads {
             let done = shared.connector.watch(&link, work(&link)).await;
             if !matches!(done, Err(TransactionError::Lost(_))) && shared.connector.is_current(&link)
             {
-                shared.idle().push(link);
+                shared.idle.lock().push(link);
             }
             done
         });
         done.await
             .unwrap_or_else(|_| Err(TransactionError::unknown("the store is stopping".into())))
-    }
-}
-
-impl Shared {
-    fn idle(&self) -> std::sync::MutexGuard<'_, Vec<Link>> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

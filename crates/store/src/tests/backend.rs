@@ -1,8 +1,9 @@
 //! A disk in memory that can lose unsynced data.
 
 use std::io;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard};
+use std::sync::Arc;
 
+use parking_lot::{Condvar, Mutex};
 use redb::StorageBackend;
 
 use super::random::Random;
@@ -57,33 +58,33 @@ impl Backend {
 
     /// Syncs so far.
     pub(super) fn syncs(&self) -> u64 {
-        self.disk().syncs
+        self.0.0.lock().syncs
     }
 
     /// Makes the disk fail from the sync with this number on. The first sync has number 1.
     pub(super) fn fail_at(&self, sync: u64) {
-        self.disk().fails_at = Some(sync);
+        self.0.0.lock().fails_at = Some(sync);
     }
 
     /// Makes every sync wait until [`Self::release`].
     pub(super) fn hold(&self) {
-        self.disk().is_held = true;
+        self.0.0.lock().is_held = true;
     }
 
     /// Ends [`Self::hold`].
     pub(super) fn release(&self) {
-        self.disk().is_held = false;
+        self.0.0.lock().is_held = false;
         self.0.1.notify_all();
     }
 
     /// The bytes that remain when the process dies but the machine runs on.
     pub(super) fn live(&self) -> Vec<u8> {
-        self.disk().live.clone()
+        self.0.0.lock().live.clone()
     }
 
     /// The disk after a power cut. Each unsynced change survives or is lost, at random.
     pub(super) fn after_power_cut(&self, random: &mut Random) -> Self {
-        let disk = self.disk();
+        let disk = self.0.0.lock();
         let mut image = disk.durable.clone();
         for change in &disk.unsynced {
             if random.flip() {
@@ -91,10 +92,6 @@ impl Backend {
             }
         }
         Self::holding(image)
-    }
-
-    fn disk(&self) -> MutexGuard<'_, Disk> {
-        self.0.0.lock().expect("no test panics while it holds the disk")
     }
 }
 
@@ -115,11 +112,11 @@ fn position(number: u64) -> usize {
 
 impl StorageBackend for Backend {
     fn len(&self) -> io::Result<u64> {
-        Ok(self.disk().live.len() as u64)
+        Ok(self.0.0.lock().live.len() as u64)
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        let disk = self.disk();
+        let disk = self.0.0.lock();
         let offset = position(offset);
         let bytes = disk.live.get(offset..offset + out.len());
         out.copy_from_slice(bytes.ok_or(io::ErrorKind::UnexpectedEof)?);
@@ -127,13 +124,13 @@ impl StorageBackend for Backend {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.disk().change(Unsynced::SetLen(position(len)))
+        self.0.0.lock().change(Unsynced::SetLen(position(len)))
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        let mut disk = self.disk();
+        let mut disk = self.0.0.lock();
         while disk.is_held {
-            disk = self.0.1.wait(disk).expect("no test panics while it holds the disk");
+            self.0.1.wait(&mut disk);
         }
         disk.syncs += 1;
         if disk.fails_at.is_some_and(|at| disk.syncs >= at) {
@@ -148,6 +145,6 @@ impl StorageBackend for Backend {
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         let change = Unsynced::Write { offset: position(offset), bytes: data.to_vec() };
-        self.disk().change(change)
+        self.0.0.lock().change(change)
     }
 }

@@ -2,11 +2,12 @@
 
 use std::io::{BufWriter, Write as _};
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
 use leasehold_history::record::Record;
 use leasehold_history::{self as history, History};
+use parking_lot::Mutex;
 
 use crate::Outcome;
 use crate::evidence::Evidence;
@@ -27,10 +28,6 @@ impl Journal {
         Self { began: Instant::now(), records: Arc::default() }
     }
 
-    fn records(&self) -> MutexGuard<'_, Vec<Record>> {
-        self.records.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Nanoseconds since the journal was created.
     pub(super) fn now(&self) -> u64 {
         u64::try_from(self.began.elapsed().as_nanos()).expect("a trial takes less than 584 years")
@@ -38,19 +35,19 @@ impl Journal {
 
     /// Adds a record. A call is added before it is sent, with an unknown outcome.
     pub(super) fn add(&self, record: Record) -> Place {
-        let mut records = self.records();
+        let mut records = self.records.lock();
         records.push(record);
         Place(records.len() - 1)
     }
 
     /// Replaces a call by the same call with its outcome.
     pub(super) fn settle(&self, place: Place, record: Record) {
-        self.records()[place.0] = record;
+        self.records.lock()[place.0] = record;
     }
 
     /// Writes the history to a file, and checks all promises.
     pub(super) fn check(&self, directory: &Path, evidence: &Evidence) -> Outcome<()> {
-        let records = std::mem::take(&mut *self.records());
+        let records = std::mem::take(&mut *self.records.lock());
         let path = directory.join("history.jsonl");
         let mut file = BufWriter::new(std::fs::File::create(&path)?);
         for record in &records {

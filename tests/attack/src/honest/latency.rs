@@ -1,8 +1,10 @@
 //! Latencies of one kind of request, and a percentile that ignores single stalls of the machine.
 
 use std::ops::Range;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 /// Number of requests in one window. The 99th percentile of a window is its third largest latency.
 const WINDOW: usize = 200;
@@ -17,7 +19,7 @@ pub(crate) struct Latencies(Arc<Mutex<Vec<(Instant, Duration)>>>);
 impl Latencies {
     /// Adds a request that was due at this time and is answered now.
     pub(crate) fn answered(&self, due: Instant) {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         all.push((due, due.elapsed()));
     }
 
@@ -25,7 +27,7 @@ impl Latencies {
     /// of the machine affects only one window, but an attack affects most of them. The result is an hour if
     /// too few requests were answered.
     pub(crate) fn p99(&self, time: Range<Instant>) -> Duration {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut all = self.0.lock().clone();
         all.retain(|(due, _)| time.contains(due));
         all.sort();
         let took: Vec<Duration> = all.into_iter().map(|(_, took)| took).collect();
@@ -52,7 +54,7 @@ mod tests {
             let took = if slow(number) { Duration::from_secs(1) } else { Duration::from_millis(1) };
             (began + Duration::from_millis(number as u64), took)
         };
-        latencies.0.lock().unwrap().extend((0..5 * WINDOW).map(request));
+        latencies.0.lock().extend((0..5 * WINDOW).map(request));
         (latencies, began + Duration::from_secs(10))
     }
 

@@ -6,9 +6,9 @@ use std::io::{self, PipeReader};
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::process::Stdio;
-use std::sync::{Mutex, PoisonError};
 
 use leasehold_testkit::{Process, fill};
+use parking_lot::Mutex;
 use rustix::fs::OFlags;
 
 /// Where a daemon writes its log.
@@ -46,7 +46,7 @@ impl Logs {
 
     /// Opens the stderr for a start of this process. A log that was broken is broken again.
     pub(super) fn open(&self, process: &Process) -> io::Result<Stdio> {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         let stderr = match self.stderr {
             Stderr::File | Stderr::FullDisk => {
                 File::options().create(true).append(true).open(&process.log_file)?.into()
@@ -65,7 +65,7 @@ impl Logs {
     }
 
     pub(super) fn break_log(&self, process: &Process) -> io::Result<()> {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         state.broken.insert(process.name.clone());
         match self.stderr {
             Stderr::File => {}

@@ -1,12 +1,13 @@
 //! Polls every node to find the leader. No fault affects these requests.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use leasehold_api::pb::lease::v1::StatusResponse;
 use leasehold_testkit::{Leader, channel, status};
+use parking_lot::Mutex;
 use tonic::transport::Channel;
 
 const EVERY: Duration = Duration::from_millis(150);
@@ -39,24 +40,24 @@ impl Observer {
 
     /// The index of the leader, if a majority followed it at the last poll.
     pub(crate) fn leader(&self) -> Option<usize> {
-        self.seen().leader.map(|leader| leader.node)
+        self.seen.lock().leader.map(|leader| leader.node)
     }
 
     /// The number of leaderships seen. All but the first are leader changes.
     pub(crate) fn leaderships(&self) -> u64 {
-        self.seen().leaderships.len() as u64
+        self.seen.lock().leaderships.len() as u64
     }
 
     /// The largest log index in a snapshot that any node has reported.
     pub(crate) fn snapshot_index(&self) -> u64 {
-        self.seen().snapshot_index
+        self.seen.lock().snapshot_index
     }
 
     /// Waits until a poll that begins after this call finds a leader. Returns false after `timeout`.
     pub(crate) async fn wait_for_leader(&self, timeout: Duration) -> bool {
-        let fresh = self.seen().rounds + 2;
+        let fresh = self.seen.lock().rounds + 2;
         let led = async {
-            while self.seen().rounds < fresh || self.leader().is_none() {
+            while self.seen.lock().rounds < fresh || self.leader().is_none() {
                 tokio::time::sleep(EVERY / 3).await;
             }
         };
@@ -73,15 +74,11 @@ impl Observer {
 
     fn note(&self, statuses: &[Option<StatusResponse>]) {
         let leader = Leader::among(statuses);
-        let mut seen = self.seen();
+        let mut seen = self.seen.lock();
         seen.rounds += 1;
         seen.leader = leader;
         seen.leaderships.extend(leader);
         let snapshots = statuses.iter().flatten().map(|status| status.snapshot_index);
         seen.snapshot_index = snapshots.max().unwrap_or_default().max(seen.snapshot_index);
-    }
-
-    fn seen(&self) -> std::sync::MutexGuard<'_, Seen> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

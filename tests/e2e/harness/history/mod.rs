@@ -31,11 +31,12 @@ mod witness;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use leasehold_history::Recorder;
 use leasehold_history::record::{Outcome, Record, Watched};
+use parking_lot::Mutex;
 use tonic::{Response, Status};
 
 pub use lease::LeaseClient;
@@ -127,10 +128,6 @@ impl History {
         Arc::new(Self { recorder, path, clients: AtomicU64::new(0), state: Mutex::default() })
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn new_client(&self) -> Arc<str> {
         format!("c{}", 1 + self.clients.fetch_add(1, Ordering::Relaxed)).into()
     }
@@ -156,7 +153,7 @@ impl History {
 
     /// Counts a unary call or a stream that is about to be opened.
     fn opened(&self, method: &str) {
-        *self.state().begun.entry(method.to_owned()).or_default() += 1;
+        *self.state.lock().begun.entry(method.to_owned()).or_default() += 1;
     }
 
     /// Records a request that is about to be sent, as a unary call or on a stream.
@@ -164,7 +161,7 @@ impl History {
         let invoked_ns = self.recorder.now_ns();
         let at = At { client, invoked_ns, answered_ns: None };
         let unanswered = request.lines(&at, Outcome::Unknown);
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let number = state.asked;
         state.asked += 1;
         for line in unanswered.iter().flatten() {
@@ -176,7 +173,7 @@ impl History {
     }
 
     fn conclude(&self, number: u64, lines: Option<Vec<Record>>, said: impl FnOnce() -> String) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.open.remove(&number).is_none() {
             return;
         }
@@ -228,7 +225,7 @@ impl<Q: Asks> Call<Q> {
 
 impl<Q: Asks> Drop for Call<Q> {
     fn drop(&mut self) {
-        let mut state = self.history.state();
+        let mut state = self.history.state.lock();
         let open = state.open.get_mut(&self.number);
         let Some(lines) = open.map(Option::take) else { return };
         drop(state);

@@ -1,12 +1,13 @@
 //! Records the streams of clients: the attempts with their answers, and the events.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use leasehold_api::Failure;
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::store::v1 as store;
 use leasehold_history::record::{Outcome, Record, Watched};
+use parking_lot::Mutex;
 use tokio_stream::{Stream, StreamExt};
 use tonic::{Status, Streaming};
 
@@ -57,19 +58,19 @@ impl Watch {
 
 impl History {
     fn new_watch(&self) -> u64 {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.watches_opened += 1;
         state.watches_opened
     }
 
     /// Notes up to which revision a watch has delivered all events.
     fn watched(&self, number: u64, watched: Watched) {
-        self.state().watches.insert(number, watched);
+        self.state.lock().watches.insert(number, watched);
     }
 
     fn saw(&self, client: &str, events: &[pb::Event]) {
         let received_ns = self.recorder.now_ns();
-        let mut state = self.state();
+        let mut state = self.state.lock();
         for event in events {
             let line = Record::Event(of_event(client, event, received_ns));
             state.names.learn(&line);
@@ -85,11 +86,11 @@ impl History {
 type Attempts<T> = Arc<Mutex<HashMap<u64, T>>>;
 
 fn take<T>(attempts: &Attempts<T>, number: u64) -> Option<T> {
-    attempts.lock().unwrap_or_else(PoisonError::into_inner).remove(&number)
+    attempts.lock().remove(&number)
 }
 
 fn put<T>(attempts: &Attempts<T>, number: u64, attempt: T) {
-    attempts.lock().unwrap_or_else(PoisonError::into_inner).insert(number, attempt);
+    attempts.lock().insert(number, attempt);
 }
 
 /// A session that records its attempts and events.

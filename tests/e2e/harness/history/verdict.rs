@@ -30,7 +30,7 @@ impl Interceptor for Counting {
         let method = request.extensions().get::<GrpcMethod<'static>>();
         let method = method.map(|method| format!("{}/{}", method.service(), method.method()));
         let method = method.expect("generated code says what it calls");
-        *self.0.state().sent.entry(method).or_default() += 1;
+        *self.0.state.lock().sent.entry(method).or_default() += 1;
         Ok(request)
     }
 }
@@ -70,7 +70,7 @@ impl History {
 
     /// The number of calls so far.
     pub fn asked(&self) -> u64 {
-        self.state().asked
+        self.state.lock().asked
     }
 
     /// A client that is counted but not recorded. A check must detect this.
@@ -82,7 +82,7 @@ impl History {
     }
 
     fn verdict(&self, told_all: bool) -> Result<Checked, String> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         self.close(&mut state);
         state.must_be_whole()?;
         let file = std::fs::File::open(&self.path).map_err(|error| error.to_string())?;

@@ -69,7 +69,7 @@ impl Drop for Witness {
 
 impl History {
     fn has_unseen_effects(&self) -> bool {
-        self.state().effects.are_unseen()
+        self.state.lock().effects.are_unseen()
     }
 }
 

@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use prost::Message;
 
 const SEEDS_MAX: usize = 40;
@@ -31,7 +32,7 @@ impl Seeds {
 
     /// Adds an input for a target without kinds.
     pub(crate) fn take_whole(&self, target: &'static str, bytes: Vec<u8>) {
-        let mut seeds = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seeds = self.0.lock();
         if bytes.len() <= BYTES_MAX {
             seeds.entry(target).or_default().insert(bytes);
         }
@@ -39,7 +40,7 @@ impl Seeds {
 
     /// Replaces the files of earlier recordings. If there are too many inputs, it writes some of each length.
     pub(crate) fn write(&self) -> io::Result<()> {
-        let seeds = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let seeds = self.0.lock();
         for (target, all) in seeds.iter() {
             let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus").join(target);
             fs::create_dir_all(&folder)?;

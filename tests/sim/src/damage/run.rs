@@ -2,11 +2,11 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
 use leasehold_raft::AsyncRuntime;
 use openraft_rt_sim::SimRuntime;
+use parking_lot::Mutex;
 
 use super::cases::{Case, Sampling, Which, cases, planted};
 use super::history::History;
@@ -91,7 +91,7 @@ pub fn run(options: &Options, tell: &(dyn Fn(&str) + Sync)) -> Result<Report, St
             });
         }
     });
-    Ok(report.into_inner().unwrap_or_else(PoisonError::into_inner))
+    Ok(report.into_inner())
 }
 
 fn histories(seed: u64) -> Result<(History, History), String> {
@@ -171,7 +171,7 @@ impl World<'_> {
             AnyCase::Store(_, case) => Some(self.store.try_one(case)),
         };
         let Some((row, what, verdict)) = tried else { return };
-        let mut report = report.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut report = report.lock();
         report.count(row, &verdict);
         if let Verdict::Wrong(why) = &verdict {
             let again = self.again(number);

@@ -1,11 +1,12 @@
 //! Planted bugs: a node that answers candidates or the leader wrongly.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use futures_util::future::ready;
 use futures_util::{FutureExt, StreamExt};
 use leasehold_raft::pb;
 use leasehold_raft::transport::{Handled, PeerFault, PeerHandler, PeerReply, PeerRequest, rpc};
+use parking_lot::Mutex;
 
 /// What the node does wrong.
 #[derive(Clone, Copy, Debug)]
@@ -33,7 +34,7 @@ impl BadVoter {
     }
 
     fn note(&self, vote: Option<pb::Vote>) {
-        let mut asked = self.asked.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut asked = self.asked.lock();
         if term(vote) > term(*asked) {
             *asked = vote;
         }
@@ -41,7 +42,7 @@ impl BadVoter {
 
     /// The latest requested vote, if its term is later than the leader's. It makes the leader step down.
     fn later_than(&self, leader: Option<pb::Vote>) -> Option<pb::Vote> {
-        let asked = *self.asked.lock().unwrap_or_else(PoisonError::into_inner);
+        let asked = *self.asked.lock();
         asked.filter(|_| term(asked) > term(leader))
     }
 }

@@ -1,8 +1,8 @@
 //! A client's process: the shipped client library, and applications that use it.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -11,6 +11,7 @@ use leasehold_client::{
     Client, ClientConfig, Connector, LeaseGuard, Random, StoreClient, StoreConfig,
 };
 use leasehold_raft::AsyncRuntime;
+use parking_lot::Mutex;
 use tonic::transport::Endpoint;
 
 use super::calls::Dialler;
@@ -168,7 +169,7 @@ impl Notes for SimNotes {
         if self.progress.faults_are_over.load(Ordering::Relaxed) {
             return async { Ok(()) }.boxed();
         }
-        let ms = self.chance.lock().unwrap_or_else(PoisonError::into_inner).u64(100..6_000);
+        let ms = self.chance.lock().u64(100..6_000);
         let pid = self.pid;
         process::spawn_in(WORLD, async move {
             process::sleep(Duration::from_millis(ms)).await;

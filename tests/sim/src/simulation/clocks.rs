@@ -4,10 +4,11 @@
 //! `BOOTTIME` continues. While a virtual machine is frozen from outside, all three stand still. A time
 //! service slews `MONOTONIC` by up to 8 %.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_clock::{Clock, Reading};
+use parking_lot::Mutex;
 
 use super::process::true_time;
 
@@ -81,7 +82,7 @@ impl MachineClocks {
     }
 
     fn change(&self, change: impl FnOnce(&mut State)) -> Reading {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         state.catch_up();
         change(&mut state);
         let monotonic = state.monotonic.reading();

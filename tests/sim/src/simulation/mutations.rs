@@ -2,7 +2,7 @@
 //! between client and server.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use leasehold_api::pb::lease::v1 as lease;
@@ -10,6 +10,7 @@ use leasehold_api::pb::lease::v1::session_request::Command;
 use leasehold_api::pb::lease::v1::session_response::Message;
 use leasehold_api::pb::store::v1 as store;
 use leasehold_types::RequestId;
+use parking_lot::Mutex;
 use prost::Message as _;
 use tonic::Status;
 use tonic::body::Body;
@@ -53,10 +54,6 @@ struct CallNotes {
     claims: BTreeSet<RequestId>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Bug {
     /// The bug for one call to the store, if a bug of the store is planted.
     pub(crate) fn of_store(
@@ -74,16 +71,16 @@ impl Bug {
     }
 
     pub(crate) fn called(&self, path: &str) {
-        lock(&self.call).path = path.rsplit('/').next().unwrap_or_default().to_owned();
+        self.call.lock().path = path.rsplit('/').next().unwrap_or_default().to_owned();
     }
 
     fn path(&self) -> String {
-        lock(&self.call).path.clone()
+        self.call.lock().path.clone()
     }
 
     /// The claims that were acquired or renewed in a Session call.
     pub(crate) fn claims(&self) -> Vec<RequestId> {
-        lock(&self.call).claims.iter().copied().collect()
+        self.call.lock().claims.iter().copied().collect()
     }
 
     /// Changes messages of a request.
@@ -92,13 +89,13 @@ impl Bug {
             "Session" => rewrite(data, |message: &mut lease::SessionRequest| self.note(message)),
             "Write" => rewrite(data, |write: &mut store::WriteRequest| self.write(write)),
             "Get" if is_of_store(self.mutation) => rewrite(data, |get: &mut store::GetRequest| {
-                lock(&self.call).resource.clone_from(&get.resource);
+                self.call.lock().resource.clone_from(&get.resource);
                 if self.mutation == Mutation::StoreReadsRaiseNothing {
                     get.token = None;
                 }
             }),
             "Get" => rewrite(data, |get: &mut lease::GetRequest| {
-                lock(&self.call).resource.clone_from(&get.resource);
+                self.call.lock().resource.clone_from(&get.resource);
             }),
             _ => data,
         }
@@ -110,15 +107,15 @@ impl Bug {
             Some(Command::Renew(renew)) => renew.request_ids.as_slice(),
             _ => return,
         };
-        lock(&self.memory).request_id = ids.last().cloned().unwrap_or_default();
+        self.memory.lock().request_id = ids.last().cloned().unwrap_or_default();
         let ids = ids.iter().filter_map(|id| RequestId::from_slice(id).ok());
-        lock(&self.call).claims.extend(ids);
+        self.call.lock().claims.extend(ids);
     }
 
     /// Makes the store accept a write that it would refuse: as a write just above the mark.
     fn write(&self, write: &mut store::WriteRequest) {
-        lock(&self.call).resource.clone_from(&write.resource);
-        let memory = lock(&self.memory);
+        self.call.lock().resource.clone_from(&write.resource);
+        let memory = self.memory.lock();
         let Some((token, sequence)) = memory.marks.get(&write.resource).copied() else { return };
         let is_old = write.token < token;
         let is_repeated = write.token == token && write.sequence <= sequence;
@@ -152,16 +149,16 @@ impl Bug {
             }),
             "Get" if self.mutation == Mutation::ReadsAskNobody => {
                 rewrite(data, |got: &mut lease::GetResponse| {
-                    let resource = lock(&self.call).resource.clone();
+                    let resource = self.call.lock().resource.clone();
                     let first =
-                        lock(&self.memory).reads.entry(resource).or_insert(got.clone()).clone();
+                        self.memory.lock().reads.entry(resource).or_insert(got.clone()).clone();
                     *got = first;
                 })
             }
             "Watch" if self.mutation == Mutation::WatchesShowARequestId => {
                 rewrite(data, |watched: &mut lease::WatchResponse| {
                     for event in &mut watched.events {
-                        event.request_id = lock(&self.memory).request_id.clone();
+                        event.request_id = self.memory.lock().request_id.clone();
                     }
                 })
             }
@@ -170,10 +167,10 @@ impl Bug {
     }
 
     fn remember(&self, mark: Option<&store::Mark>) {
-        let resource = lock(&self.call).resource.clone();
+        let resource = self.call.lock().resource.clone();
         if let Some(mark) = mark {
             let mark = (mark.token, mark.sequence);
-            let mut memory = lock(&self.memory);
+            let mut memory = self.memory.lock();
             let known = memory.marks.entry(resource).or_default();
             *known = mark.max(*known);
         }
@@ -213,9 +210,9 @@ impl Bug {
         if self.mutation != Mutation::StoreSaysYesToStale || self.path() != "Write" || !is_refused {
             return answer;
         }
-        let resource = lock(&self.call).resource.clone();
+        let resource = self.call.lock().resource.clone();
         let (token, sequence) =
-            lock(&self.memory).marks.get(&resource).copied().unwrap_or_default();
+            self.memory.lock().marks.get(&resource).copied().unwrap_or_default();
         let mark = Some(store::Mark { token, sequence });
         let written = store::WriteResponse { mark, revision: 1 };
         success(written.encode_to_vec())

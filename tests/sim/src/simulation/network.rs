@@ -13,12 +13,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
 use leasehold_raft::transport::PeerHandler;
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
 use super::delays::{Delays, Slowness};
@@ -147,46 +148,42 @@ impl Network {
         Self { state: Arc::new(Mutex::new(state)) }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The counts so far.
     pub(crate) fn did(&self) -> Did {
-        self.state().did
+        self.state.lock().did
     }
 
     /// Gives rules and keys to the servers that start from now on, and checks all calls to them.
     pub(crate) fn set_security(&self, security: Option<Security>) {
-        self.state().security = security;
+        self.state.lock().security = security;
     }
 
     pub(crate) fn security(&self) -> Option<Security> {
-        self.state().security.clone()
+        self.state.lock().security.clone()
     }
 
     pub(crate) fn set_weather(&self, weather: Weather) {
-        self.state().weather = weather;
+        self.state.lock().weather = weather;
     }
 
     pub(crate) fn set_slowness(&self, slowness: Slowness) {
-        self.state().slowness = slowness;
+        self.state.lock().slowness = slowness;
     }
 
     pub(crate) fn delays(&self, place: Place) -> Delays {
-        self.state().delays(place)
+        self.state.lock().delays(place)
     }
 
     /// Starts or stops dropping the calls on these paths.
     pub(crate) fn bar(&self, paths: &[(Place, Place)], bars: bool) {
         match bars {
-            true => self.state().firewalls.extend(paths),
-            false => self.state().firewalls.retain(|path| !paths.contains(path)),
+            true => self.state.lock().firewalls.extend(paths),
+            false => self.state.lock().firewalls.retain(|path| !paths.contains(path)),
         }
     }
 
     fn bars(&self, caller: Place, called: Place) -> bool {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let bars = state.firewalls.contains(&(caller, called));
         state.did.barred += u64::from(bars);
         bars
@@ -200,45 +197,45 @@ impl Network {
     /// Waits for the first look-up of a name. As in the shipped code, it goes on if its caller stops waiting, and later
     /// connections use the known address.
     pub(crate) async fn look_up(&self, from: Place, to: Place) {
-        let began = *self.state().look_ups.entry((from, to)).or_insert(Some(true_time()));
+        let began = *self.state.lock().look_ups.entry((from, to)).or_insert(Some(true_time()));
         let Some(began) = began else { return };
         let waited = wait_from(began, || self.delays(from).look_up).await;
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.did.slow_look_ups += u64::from(waited);
         state.look_ups.insert((from, to), None);
     }
 
     /// A new process at this place knows no addresses.
     pub(crate) fn forget_addresses(&self, place: Place) {
-        self.state().look_ups.retain(|(from, _), _| *from != place);
+        self.state.lock().look_ups.retain(|(from, _), _| *from != place);
     }
 
     /// Waits for the look-up, and for the round trips of TCP and TLS. Returns the process that listens at `to`.
     async fn open(self, from: Place, to: Place) -> Option<Pid> {
         self.look_up(from, to).await;
-        let waited = wait_from(true_time(), || self.state().handshakes(from, to)).await;
-        let mut state = self.state();
+        let waited = wait_from(true_time(), || self.state.lock().handshakes(from, to)).await;
+        let mut state = self.state.lock();
         state.did.slow_openings += u64::from(waited);
         state.doors.get(&to).map(|(pid, _)| *pid)
     }
 
     pub(crate) fn cut(&self, from: Place, to: Place) {
-        self.state().cuts.insert((from, to));
+        self.state.lock().cuts.insert((from, to));
     }
 
     pub(crate) fn mend(&self, from: Place, to: Place) {
-        self.state().cuts.remove(&(from, to));
+        self.state.lock().cuts.remove(&(from, to));
     }
 
     pub(crate) fn mend_all(&self) {
-        self.state().cuts.clear();
-        self.state().firewalls.clear();
-        self.state().unheard.clear();
+        self.state.lock().cuts.clear();
+        self.state.lock().firewalls.clear();
+        self.state.lock().unheard.clear();
     }
 
     /// Starts or stops losing the replies of `from` to single messages.
     pub(crate) fn lose_replies(&self, from: Place, lose: bool) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         match lose {
             true => state.unheard.insert(from),
             false => state.unheard.remove(&from),
@@ -247,36 +244,36 @@ impl Network {
 
     /// Breaks all connections in this direction. Items on their way are lost.
     pub(crate) fn break_pipes(&self, from: Place, to: Place) {
-        *self.state().breaks.entry((from, to)).or_default() += 1;
+        *self.state.lock().breaks.entry((from, to)).or_default() += 1;
     }
 
     fn breaks(&self, from: Place, to: Place) -> u64 {
-        self.state().breaks.get(&(from, to)).copied().unwrap_or(0)
+        self.state.lock().breaks.get(&(from, to)).copied().unwrap_or(0)
     }
 
     fn is_cut(&self, from: Place, to: Place) -> bool {
-        self.state().cuts.contains(&(from, to))
+        self.state.lock().cuts.contains(&(from, to))
     }
 
     /// Registers the process and the handler that answer the peers of a node.
     pub(crate) fn attach(&self, node: u64, pid: Pid, handler: Arc<dyn PeerHandler>) {
-        self.state().peers.insert(node, (pid, handler));
+        self.state.lock().peers.insert(node, (pid, handler));
     }
 
     /// The process and the handler of a node. `None` if no process runs there.
     pub(crate) fn peer(&self, node: u64) -> Option<(Pid, Arc<dyn PeerHandler>)> {
-        self.state().peers.get(&node).filter(|(pid, _)| process::lives(*pid)).cloned()
+        self.state.lock().peers.get(&node).filter(|(pid, _)| process::lives(*pid)).cloned()
     }
 
     pub(crate) fn detach(&self, node: u64) {
-        self.state().peers.remove(&node);
-        self.state().doors.remove(&Place::Node(node));
+        self.state.lock().peers.remove(&node);
+        self.state.lock().doors.remove(&Place::Node(node));
     }
 
     /// Drops all handlers and listeners. They contain this network, so without this call neither would ever
     /// be dropped.
     pub(crate) fn forget_everybody(&self) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let forgotten = (std::mem::take(&mut state.peers), std::mem::take(&mut state.doors));
         drop(state);
         drop(forgotten);
@@ -284,7 +281,7 @@ impl Network {
 
     /// Registers the session of a client with a node, until the result is dropped.
     pub(crate) fn begin_session(&self, client: Place, node: Place) -> Session {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.sessions_begun += 1;
         let number = state.sessions_begun;
         state.sessions.insert(number, (client, node));
@@ -293,20 +290,20 @@ impl Network {
 
     /// The client and the node of each open session.
     pub(crate) fn sessions(&self) -> Vec<(Place, Place)> {
-        self.state().sessions.values().copied().collect()
+        self.state.lock().sessions.values().copied().collect()
     }
 
     /// Registers a process that listens for connections, and returns the queue in which they arrive.
     pub(crate) fn listen(&self, at: Place, pid: Pid) -> mpsc::UnboundedReceiver<Knock> {
         let (door, knocks) = mpsc::unbounded_channel();
-        self.state().doors.insert(at, (pid, door));
+        self.state.lock().doors.insert(at, (pid, door));
         knocks
     }
 
     /// Opens a connection: delivers `knock` to the process that listens at `to`. Returns false if no process
     /// listens there, or if the message is lost. Behind a firewall, the caller gets no refusal and tries again, as TCP does.
     pub(crate) async fn dial(&self, from: Place, to: Place, knock: Knock) -> bool {
-        self.state().did.dials_of_clients += u64::from(matches!(from, Place::Client(_)));
+        self.state.lock().did.dials_of_clients += u64::from(matches!(from, Place::Client(_)));
         let began = true_time();
         while self.bars(from, to) {
             if true_time() - began >= STALL_MAX {
@@ -316,14 +313,14 @@ impl Network {
         }
         let Some(delay) = self.single(from, to).first().copied() else { return false };
         process::sleep(delay).await;
-        let door = self.state().doors.get(&to).cloned();
+        let door = self.state.lock().doors.get(&to).cloned();
         let Some((pid, door)) = door.filter(|_| !self.is_cut(from, to)) else { return false };
         process::lives(pid) && door.send(knock).is_ok()
     }
 
     /// Draws the delay of each copy of a single message. The list is empty if the message is lost.
     fn single(&self, from: Place, to: Place) -> Vec<Duration> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let State { weather, cuts, .. } = &*state;
         let (weather, cut) = (weather.clone(), cuts.contains(&(from, to)));
         let link = state.cross_link(from, to);
@@ -343,7 +340,7 @@ impl Network {
 
     /// Draws the delay of the next item of a connection.
     fn delay(&self, from: Place, to: Place, chance: &mut fastrand::Rng) -> Duration {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let link = state.cross_link(from, to);
         let (weather, mut did) = (state.weather.clone(), state.did);
         let delay = link + weather.draw_delay(chance, &mut did);
@@ -379,7 +376,7 @@ impl Network {
         asker: oneshot::Sender<T>,
         answer: T,
     ) {
-        let unheard = self.state().unheard.contains(&from);
+        let unheard = self.state.lock().unheard.contains(&from);
         let arrives = self.single(from, to).first().copied().filter(|_| !unheard);
         let Some(delay) = arrives else {
             return notice_later(asker);
@@ -410,7 +407,7 @@ type Opening = Shared<BoxFuture<'static, Option<Pid>>>;
 impl Connection {
     /// Waits until the connection is open or refused. The opening goes on if the caller stops waiting.
     pub(crate) fn opened(&self) -> Opening {
-        let mut opening = self.opening.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut opening = self.opening.lock();
         opening
             .take_if(|opening| opening.peek().is_some_and(|pid| !pid.is_some_and(process::lives)));
         let open = || {
@@ -430,7 +427,7 @@ pub(crate) struct Session {
 
 impl Drop for Session {
     fn drop(&mut self) {
-        self.network.state().sessions.remove(&self.number);
+        self.network.state.lock().sessions.remove(&self.number);
     }
 }
 
@@ -531,7 +528,7 @@ pub(crate) fn pipe<T: Send + 'static>(
             }
         }
     });
-    let chance = network.state().path(from, to).fork();
+    let chance = network.state.lock().path(from, to).fork();
     (PipeEnd { network: network.clone(), from, to, inlet, chance, last: Duration::ZERO }, arrived)
 }
 

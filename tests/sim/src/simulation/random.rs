@@ -1,8 +1,7 @@
 //! Random numbers from the seed.
 
-use std::sync::{Mutex, PoisonError};
-
 use leasehold_client::Random;
+use parking_lot::Mutex;
 
 use super::fingerprint::digest;
 
@@ -24,7 +23,7 @@ impl SeededRandom {
 
 impl Random for SeededRandom {
     fn draw(&self) -> [u8; 16] {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).u128(..).to_le_bytes()
+        self.0.lock().u128(..).to_le_bytes()
     }
 }
 
@@ -34,7 +33,7 @@ pub(crate) struct PoorRandom(Mutex<u32>);
 
 impl Random for PoorRandom {
     fn draw(&self) -> [u8; 16] {
-        let mut drawn = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut drawn = self.0.lock();
         *drawn += 1;
         u128::from(*drawn / 8).to_le_bytes()
     }

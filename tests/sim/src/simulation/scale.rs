@@ -5,13 +5,14 @@
 //! a faster processor does not shorten. So the rates are upper limits. Benchmarks measure what processors can
 //! do.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_client::{Client, Random};
 use leasehold_raft::{AsyncRuntime, Change, SnapshotPolicy, Timing};
 use leasehold_server::LimitsSection;
 use openraft_rt_sim::SimRuntime;
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use super::calls::Dialler;
@@ -91,7 +92,7 @@ struct Tally {
 type Shared = Arc<Mutex<Tally>>;
 
 fn tally<T>(shared: &Shared, change: impl FnOnce(&mut Tally) -> T) -> T {
-    change(&mut shared.lock().unwrap_or_else(PoisonError::into_inner))
+    change(&mut shared.lock())
 }
 
 /// Measures one cluster on this thread. The result is the same each time.

@@ -1,12 +1,13 @@
 //! The shipped store, on a file that loses power.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_raft::AsyncRuntime;
 use leasehold_store::{Config, Execution, Store, store_service};
 use leasehold_types::with_causes;
+use parking_lot::{Mutex, MutexGuard};
 use redb::StorageBackend;
 
 use super::calls::{self, Call};
@@ -32,7 +33,7 @@ pub(crate) struct Boot {
 /// Runs the store's process until its disk fails.
 pub(crate) async fn run(boot: Boot) {
     let Boot { pid, file, network, reporter, commit, queue_max, mutation, memory } = boot;
-    memory.lock().unwrap_or_else(PoisonError::into_inner).restarted();
+    memory.lock().restarted();
     let execution = Execution::Tasks { commit, runtime: Arc::new(SimProcesses) };
     let config = Config { queue_max, ..Config::default() };
     let opened = Store::open_on(file.mount(), &config, execution);
@@ -89,33 +90,29 @@ impl StoreFile {
         Self(Arc::new(Mutex::new(Disk { lies, ..Disk::default() })))
     }
 
-    fn disk(&self) -> MutexGuard<'_, Disk> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The memory that the file takes.
     pub(crate) fn memory(&self) -> usize {
-        self.disk().bytes.capacity()
+        self.0.lock().bytes.capacity()
     }
 
     fn mount(&self) -> Mounted {
-        let mut disk = self.disk();
+        let mut disk = self.0.lock();
         disk.mounts += 1;
         Mounted { file: self.clone(), mount: disk.mounts }
     }
 
     /// The power fails at this operation, counted from now.
     pub(crate) fn lose_power_at(&self, operation: u64) {
-        self.disk().operations_left = Some(operation);
+        self.0.lock().operations_left = Some(operation);
     }
 
     pub(crate) fn forget_faults(&self) {
-        self.disk().operations_left = None;
+        self.0.lock().operations_left = None;
     }
 
     /// Ends all handles. Keeps unsynced changes, or undoes them.
     pub(crate) fn crash(&self, keeps: bool) {
-        let mut disk = self.disk();
+        let mut disk = self.0.lock();
         disk.mounts += 1;
         disk.operations_left = None;
         let undo = std::mem::take(&mut disk.undo);
@@ -145,7 +142,7 @@ struct Mounted {
 
 impl Mounted {
     fn disk(&self) -> io::Result<MutexGuard<'_, Disk>> {
-        let disk = self.file.disk();
+        let disk = self.file.0.lock();
         match disk.mounts == self.mount && disk.operations_left != Some(0) {
             true => Ok(disk),
             false => Err(io::Error::other("the power is cut")),

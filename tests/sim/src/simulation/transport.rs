@@ -2,7 +2,7 @@
 //! each call.
 
 use std::fmt;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{FutureExt, StreamExt, stream};
@@ -129,10 +129,10 @@ impl PeerLink for Link {
         let answer = async move {
             link.connection.opened().await;
             let (asker, answer) = oneshot::channel();
-            let to_deliver = std::sync::Mutex::new((Some((asker, first)), again));
+            let to_deliver = parking_lot::Mutex::new((Some((asker, first)), again));
             let (network, far) = (link.network.clone(), link.clone());
             network.send(here, there, move || {
-                let mut to_deliver = to_deliver.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut to_deliver = to_deliver.lock();
                 let (asker, request) = match to_deliver.0.take() {
                     Some((asker, request)) => (Some(asker), request),
                     None => match to_deliver.1.as_ref().and_then(repeated) {

@@ -5,8 +5,8 @@
 //! cluster must recover (see `healing`).
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use leasehold_disk::DiskId;
@@ -14,6 +14,7 @@ use leasehold_disk::fake::FakeDisk;
 use leasehold_raft::{AppliedBatch, AsyncRuntime, Change, Node, Role};
 use leasehold_types::NodeId;
 use openraft_rt_sim::SimRuntime;
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use super::client::Progress;

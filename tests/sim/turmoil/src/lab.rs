@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_api::pb::admin::v1::admin_service_client::AdminServiceClient;
@@ -12,6 +12,7 @@ use leasehold_client::{Client, ClientConfig, Random, StoreClient, StoreConfig};
 use leasehold_disk::fake::FakeDisk;
 use leasehold_net::{Channel, Connector, Tokio};
 use leasehold_types::NodeId;
+use parking_lot::Mutex;
 use tonic::transport::Endpoint;
 use turmoil::{Builder, Sim};
 
@@ -120,7 +121,7 @@ impl World {
     /// Runs the simulation to its end.
     pub(crate) fn run(mut self) -> Ended {
         loop {
-            let seed = self.lab.state().seed;
+            let seed = self.lab.0.lock().seed;
             let finished = self.sim.step().unwrap_or_else(|error| panic!("seed {seed}: {error}"));
             self.obey();
             if finished {
@@ -129,17 +130,17 @@ impl World {
         }
         drop(self.sim);
         assert_eq!(panics::seen(), 0, "no task panics");
-        let state = self.lab.state();
+        let state = self.lab.0.lock();
         Ended { hits: state.links.hits(), crashes: state.crashes }
     }
 
     fn obey(&mut self) {
-        let orders = std::mem::take(&mut self.lab.state().orders);
+        let orders = std::mem::take(&mut self.lab.0.lock().orders);
         for order in orders {
             match order {
                 Order::Crash(host) => {
                     self.sim.crash(host);
-                    if let Some(disk) = self.lab.state().disks.get(host) {
+                    if let Some(disk) = self.lab.0.lock().disks.get(host) {
                         disk.crash();
                     }
                 }
@@ -151,10 +152,6 @@ impl World {
 
 /// Time, and signals between stories.
 impl Lab {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Simulated time, without the errors of the clocks.
     pub(crate) fn now(&self) -> Duration {
         turmoil::sim_elapsed().expect("a story runs on a host")
@@ -162,11 +159,11 @@ impl Lab {
 
     /// Sends a signal that other stories can wait for.
     pub(crate) fn say(&self, word: &'static str) {
-        self.state().said.insert(word);
+        self.0.lock().said.insert(word);
     }
 
     pub(crate) fn has_heard(&self, word: &str) -> bool {
-        self.state().said.contains(word)
+        self.0.lock().said.contains(word)
     }
 
     pub(crate) async fn hear(&self, word: &str) {
@@ -183,13 +180,13 @@ impl Lab {
     }
 
     fn draw(&self) -> u64 {
-        self.state().random.u64(..)
+        self.0.lock().random.u64(..)
     }
 
     /// Sleeps for a random time, but at most `longest`.
     pub(crate) async fn pause(&self, longest: Duration) {
         let longest = u64::try_from(longest.as_millis()).expect("not that long");
-        let pause = self.state().random.u64(0..=longest);
+        let pause = self.0.lock().random.u64(0..=longest);
         tokio::time::sleep(Duration::from_millis(pause)).await;
     }
 }
@@ -199,7 +196,7 @@ impl Lab {
     /// Cuts the link in one direction. Messages on their way are lost.
     pub(crate) fn cut_one_way(&self, from: &str, to: &str) {
         turmoil::partition_oneway(from, to);
-        self.state().links.block(from, to);
+        self.0.lock().links.block(from, to);
     }
 
     pub(crate) fn cut(&self, a: &str, b: &str) {
@@ -225,26 +222,26 @@ impl Lab {
     }
 
     fn block(&self, a: &str, b: &str) {
-        let state = self.state();
+        let state = self.0.lock();
         state.links.block(a, b);
         state.links.block(b, a);
     }
 
     fn open(&self, a: &str, b: &str) {
-        let state = self.state();
+        let state = self.0.lock();
         state.links.open(a, b);
         state.links.open(b, a);
     }
 
     /// Number of writes into cut or held links so far.
     pub(crate) fn hits(&self) -> u64 {
-        self.state().links.hits()
+        self.0.lock().links.hits()
     }
 
     /// Cuts the power of a host. The simulated disk decides which unsynced writes of a node are lost.
     pub(crate) async fn crash(&self, host: &'static str) {
         {
-            let mut state = self.state();
+            let mut state = self.0.lock();
             if state.down.insert(host) {
                 state.orders.push(Order::Crash(host));
                 state.crashes += 1;
@@ -256,7 +253,7 @@ impl Lab {
     /// Starts a crashed host again.
     pub(crate) async fn bounce(&self, host: &'static str) {
         {
-            let mut state = self.state();
+            let mut state = self.0.lock();
             if state.down.remove(host) {
                 state.orders.push(Order::Bounce(host));
             }
@@ -269,7 +266,7 @@ impl Lab {
 impl Lab {
     /// Creates a client that knows these nodes.
     pub(crate) fn client(&self, name: &str, nodes: &[&str]) -> Client {
-        let clock = HostClock::draw(&mut self.state().random);
+        let clock = HostClock::draw(&mut self.0.lock().random);
         let config = ClientConfig {
             cluster_id: String::new(),
             endpoints: nodes.iter().map(|node| client_address(node)).collect(),
@@ -326,7 +323,7 @@ impl Lab {
     }
 
     fn connector(&self) -> Arc<dyn Connector> {
-        Arc::new(SimConnector(self.state().links.clone()))
+        Arc::new(SimConnector(self.0.lock().links.clone()))
     }
 
     /// Waits until a node says that it leads, and returns its name.

@@ -1,10 +1,10 @@
 //! The clock and the random numbers of a simulated host.
 
-use std::sync::Mutex;
 use std::time::Duration;
 
 use leasehold_client::Random;
 use leasehold_clock::{Clock, Reading};
+use parking_lot::Mutex;
 
 /// A clock that runs fast or slow at a fixed rate.
 #[derive(Clone, Copy, Debug)]
@@ -45,6 +45,6 @@ impl Seeded {
 
 impl Random for Seeded {
     fn draw(&self) -> [u8; 16] {
-        self.0.lock().expect("no panic while drawing").u128(..).to_le_bytes()
+        self.0.lock().u128(..).to_le_bytes()
     }
 }

@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 use std::io::{self, IoSlice};
 use std::net::Ipv4Addr;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures_util::{FutureExt, stream};
 use hyper_util::rt::TokioIo;
 use leasehold_net::{Channel, ChannelError, Connecting, Connector, Incoming, channel};
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::transport::server::Connected;
 use tonic::transport::{Endpoint, Uri};
@@ -28,27 +29,23 @@ struct State {
 
 impl Links {
     pub(crate) fn block(&self, from: &str, to: &str) {
-        self.state().blocked.insert((from.to_owned(), to.to_owned()));
+        self.0.lock().blocked.insert((from.to_owned(), to.to_owned()));
     }
 
     pub(crate) fn open(&self, from: &str, to: &str) {
-        self.state().blocked.remove(&(from.to_owned(), to.to_owned()));
+        self.0.lock().blocked.remove(&(from.to_owned(), to.to_owned()));
     }
 
     /// Number of writes into cut or held links.
     pub(crate) fn hits(&self) -> u64 {
-        self.state().hits
+        self.0.lock().hits
     }
 
     fn written(&self, way: &(String, String)) {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         if state.blocked.contains(way) {
             state.hits += 1;
         }
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

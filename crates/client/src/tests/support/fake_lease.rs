@@ -4,7 +4,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use crate::message::{Command, Reply};
 use futures_util::{Stream, StreamExt};
@@ -106,7 +108,7 @@ impl FakeCluster {
         for node in 1..=nodes {
             let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
             let address = listener.local_addr().expect("bound").to_string();
-            cluster.lock().nodes.insert(node, Node { address, ..Node::default() });
+            cluster.shared.lock().nodes.insert(node, Node { address, ..Node::default() });
             let service = FakeNode { node, cluster: cluster.clone() };
             let server = tonic::transport::Server::builder()
                 .add_service(ClusterServiceServer::new(service.clone()))
@@ -118,25 +120,25 @@ impl FakeCluster {
     }
 
     pub fn endpoints(&self) -> Vec<String> {
-        self.lock().nodes.values().map(|node| node.address.clone()).collect()
+        self.shared.lock().nodes.values().map(|node| node.address.clone()).collect()
     }
 
     pub fn endpoint(&self, node: u64) -> String {
-        self.lock().nodes[&node].address.clone()
+        self.shared.lock().nodes[&node].address.clone()
     }
 
     pub fn harm(&self, node: u64, harm: impl FnOnce(&mut Faults)) {
-        harm(&mut self.lock().nodes.get_mut(&node).expect("a node").faults);
+        harm(&mut self.shared.lock().nodes.get_mut(&node).expect("a node").faults);
     }
 
     /// Ends all streams of a node, as a crash does.
     pub fn break_streams(&self, node: u64) {
-        self.lock().nodes.get_mut(&node).expect("a node").streams.clear();
+        self.shared.lock().nodes.get_mut(&node).expect("a node").streams.clear();
     }
 
     /// Changes the leader, and reports the change on all streams. With 0 there is no leader.
     pub fn lead(&self, leader: u64) {
-        let mut shared = self.lock();
+        let mut shared = self.shared.lock();
         shared.leader = leader;
         for node in shared.nodes.keys().copied().collect::<Vec<_>>() {
             let welcome = self.welcome(&shared, node);
@@ -148,42 +150,42 @@ impl FakeCluster {
 
     /// Makes all nodes report this address as the leader's.
     pub fn say_leader_is_at(&self, address: &str) {
-        self.lock().said_address = Some(address.into());
+        self.shared.lock().said_address = Some(address.into());
     }
 
     /// Applies the Acquires that were held back, like a paused node that runs again.
     pub fn wake_held_back(&self) -> Vec<Reply> {
-        let held_back = std::mem::take(&mut self.lock().held_back);
+        let held_back = std::mem::take(&mut self.shared.lock().held_back);
         held_back.iter().map(|command| self.apply(command)).collect()
     }
 
     /// Applies a command directly, without a client and without faults.
     pub fn apply(&self, command: &Command) -> Reply {
-        self.lock().apply(command, self.now())
+        self.shared.lock().apply(command, self.now())
     }
 
     /// Scripts one more watch: the messages that it sends before its stream ends.
     pub fn next_watch(&self, messages: Vec<Result<pb::WatchResponse, Status>>) {
-        self.lock().watches.push_back(messages);
+        self.shared.lock().watches.push_back(messages);
     }
 
     /// The watch requests received so far.
     pub fn watched(&self) -> Vec<pb::WatchRequest> {
-        self.lock().watched.clone()
+        self.shared.lock().watched.clone()
     }
 
     /// The notes received so far, with their sequence numbers.
     pub fn notes(&self) -> Vec<(String, u64)> {
-        self.lock().notes.clone()
+        self.shared.lock().notes.clone()
     }
 
     pub fn log(&self) -> Vec<Logged> {
-        self.lock().log.clone()
+        self.shared.lock().log.clone()
     }
 
     /// The received commands that `pick` selects, in order of arrival.
     pub fn commands<T>(&self, pick: impl Fn(&Command) -> Option<T>) -> Vec<T> {
-        self.lock().log.iter().filter_map(|logged| pick(&logged.command)).collect()
+        self.shared.lock().log.iter().filter_map(|logged| pick(&logged.command)).collect()
     }
 
     pub fn acquires(&self) -> Vec<RequestId> {
@@ -210,7 +212,7 @@ impl FakeCluster {
 
     /// The token of the current lease.
     pub fn holder(&self, resource: &str) -> Option<u64> {
-        let mut shared = self.lock();
+        let mut shared = self.shared.lock();
         let model = shared.resources.get_mut(resource)?;
         model.move_to(self.now());
         model.holder().map(leasehold_types::FencingToken::get)
@@ -221,19 +223,15 @@ impl FakeCluster {
     }
 
     pub fn grants(&self, resource: &str) -> usize {
-        self.lock().resources.get(resource).map_or(0, |model| model.granted.len())
+        self.shared.lock().resources.get(resource).map_or(0, |model| model.granted.len())
     }
 
     pub fn streams(&self, node: u64) -> usize {
-        self.lock().nodes[&node].streams.iter().filter(|stream| !stream.is_closed()).count()
+        self.shared.lock().nodes[&node].streams.iter().filter(|stream| !stream.is_closed()).count()
     }
 
     fn now(&self) -> u64 {
         u64::try_from(self.clock.read().monotonic.as_millis()).expect("a short test")
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Shared> {
-        self.shared.lock().expect("no test panics while it holds this")
     }
 
     fn welcome(&self, shared: &Shared, node: u64) -> pb::SessionResponse {
@@ -256,7 +254,7 @@ impl FakeCluster {
     /// Processes a command on a node. Returns `None` if the node does not answer.
     fn take(&self, node: u64, command: Command) -> Option<Reply> {
         let now = self.now();
-        let mut shared = self.lock();
+        let mut shared = self.shared.lock();
         shared.log.push(Logged { node, command: command.clone() });
         let leader = shared.leader;
         let address = |node: &Node| Address::new("address", &node.address).expect("a good one");
@@ -357,7 +355,7 @@ impl ClusterService for FakeNode {
         &self,
         _: Request<pb::StatusRequest>,
     ) -> Result<Response<pb::StatusResponse>, Status> {
-        if self.cluster.lock().nodes[&self.node].faults.down {
+        if self.cluster.shared.lock().nodes[&self.node].faults.down {
             return Err(Status::unavailable("down"));
         }
         let cluster_id = self.cluster.cluster_id.clone();
@@ -377,7 +375,7 @@ impl LeaseService for FakeNode {
         let (sender, answers) = mpsc::channel(1_024);
         let weak = sender.downgrade();
         {
-            let mut shared = self.cluster.lock();
+            let mut shared = self.cluster.shared.lock();
             if shared.nodes[&self.node].faults.down {
                 return Err(Status::unavailable("down"));
             }
@@ -458,7 +456,7 @@ impl LeaseService for FakeNode {
         request: Request<pb::SetNoteRequest>,
     ) -> Result<Response<pb::SetNoteResponse>, Status> {
         let pb::SetNoteRequest { note, sequence, .. } = request.into_inner();
-        self.cluster.lock().notes.push((note, sequence));
+        self.cluster.shared.lock().notes.push((note, sequence));
         Ok(Response::new(pb::SetNoteResponse { revision: 1 }))
     }
 
@@ -493,7 +491,7 @@ impl LeaseService for FakeNode {
         &self,
         request: Request<pb::WatchRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        let mut shared = self.cluster.lock();
+        let mut shared = self.cluster.shared.lock();
         shared.watched.push(request.into_inner());
         match shared.watches.pop_front() {
             Some(messages) => Ok(Response::new(Box::pin(futures_util::stream::iter(messages)))),
@@ -526,12 +524,12 @@ impl FakeNode {
         };
         let command = command.expect("the client sends what is allowed");
         let Some(answer) = self.cluster.take(self.node, command) else { return Vec::new() };
-        let twice = self.cluster.lock().nodes[&self.node].faults.twice;
+        let twice = self.cluster.shared.lock().nodes[&self.node].faults.twice;
         vec![response(request.attempt, answer); if twice { 2 } else { 1 }]
     }
 
     async fn while_slow(&self) {
-        let is_slow = || self.cluster.lock().nodes[&self.node].faults.slow;
+        let is_slow = || self.cluster.shared.lock().nodes[&self.node].faults.slow;
         super::until("the slowness ends", || (!is_slow()).then_some(())).await;
     }
 

@@ -3,13 +3,14 @@
 
 use std::collections::VecDeque;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
 use futures_util::Stream;
 use leasehold_api::Problem;
 use leasehold_api::pb::store::v1 as pb;
 use leasehold_api::pb::store::v1::store_service_server::{StoreService, StoreServiceServer};
 use leasehold_types::{Fault, StoreRefusal};
+use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Request, Response, Status, Streaming};
@@ -71,35 +72,31 @@ impl FakeStore {
     }
 
     pub fn meets(&self, fates: impl IntoIterator<Item = Fate>) {
-        self.lock().fates.extend(fates);
+        self.shared.lock().fates.extend(fates);
     }
 
     pub fn raise_mark(&self, token: u64) {
-        self.lock().mark = (token, 0);
+        self.shared.lock().mark = (token, 0);
     }
 
     pub fn has_database(&self, id: u64) {
-        self.lock().database_id = id;
+        self.shared.lock().database_id = id;
     }
 
     pub fn value(&self) -> String {
-        String::from_utf8(self.lock().value.clone()).expect("text")
+        String::from_utf8(self.shared.lock().value.clone()).expect("text")
     }
 
     pub fn log(&self) -> Vec<pb::WriteRequest> {
-        self.lock().log.clone()
+        self.shared.lock().log.clone()
     }
 
     pub fn sequences(&self) -> Vec<u64> {
-        self.lock().log.iter().map(|write| write.sequence).collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Shared> {
-        self.shared.lock().expect("no test panics while it holds this")
+        self.shared.lock().log.iter().map(|write| write.sequence).collect()
     }
 
     fn read(&self, token: Option<u64>) -> Result<pb::Mark, Status> {
-        let mut shared = self.lock();
+        let mut shared = self.shared.lock();
         if let Some(token) = token {
             if token < shared.mark.0 {
                 return Err(Problem::from(stale(token, shared.mark)).into());
@@ -165,7 +162,7 @@ impl StoreService for FakeStore {
     ) -> Result<Response<pb::WriteResponse>, Status> {
         let write = request.into_inner();
         let (fate, outcome) = {
-            let mut shared = self.lock();
+            let mut shared = self.shared.lock();
             shared.log.push(write.clone());
             let fate = shared.fates.pop_front();
             let outcome = fate.is_none_or(Fate::applies).then(|| shared.write(&write));
@@ -199,7 +196,7 @@ impl StoreService for FakeStore {
     ) -> Result<Response<pb::GetResponse>, Status> {
         let pb::GetRequest { key, token, .. } = request.into_inner();
         let mark = self.read(token)?;
-        let value = self.lock().value.clone().into();
+        let value = self.shared.lock().value.clone().into();
         let entry = pb::Entry { key, value, version: 1, token: mark.token };
         Ok(Response::new(pb::GetResponse { entry: Some(entry), mark: Some(mark) }))
     }
@@ -227,7 +224,7 @@ impl StoreService for FakeStore {
         &self,
         _: Request<pb::StatusRequest>,
     ) -> Result<Response<pb::StatusResponse>, Status> {
-        let database_id = self.lock().database_id;
+        let database_id = self.shared.lock().database_id;
         Ok(Response::new(pb::StatusResponse { database_id, ..Default::default() }))
     }
 }

@@ -1,8 +1,9 @@
 //! A clock and a source of random numbers for tests. They need no runtime.
 
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use crate::Random;
 use leasehold_clock::{Clock, Reading};
@@ -34,7 +35,7 @@ pub struct ManualClock(Mutex<Reading>);
 
 impl ManualClock {
     pub fn advance(&self, by: Duration) {
-        let mut reading = self.0.lock().expect("no test panics while it moves the clock");
+        let mut reading = self.0.lock();
         reading.monotonic += by;
         reading.raw += by;
         reading.boot += by;
@@ -42,12 +43,12 @@ impl ManualClock {
 
     /// Simulates a suspended machine: only `boot` counts the time.
     pub fn suspend(&self, by: Duration) {
-        self.0.lock().expect("no test panics while it moves the clock").boot += by;
+        self.0.lock().boot += by;
     }
 }
 
 impl Clock for ManualClock {
     fn read(&self) -> Reading {
-        *self.0.lock().expect("no test panics while it moves the clock")
+        *self.0.lock()
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::marker::PhantomData;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{FutureExt, StreamExt};
@@ -12,6 +12,7 @@ use leasehold_raft::transport::{
     Transport,
 };
 use leasehold_raft::{AsyncRuntime, Member, TokioRuntime, pb};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::host_of;
@@ -49,11 +50,11 @@ impl Net {
     }
 
     pub fn attach(&self, node: u64, handler: Arc<dyn PeerHandler>) {
-        self.handlers.lock().expect("no panic").insert(node, handler);
+        self.handlers.lock().insert(node, handler);
     }
 
     pub fn detach(&self, node: u64) {
-        self.handlers.lock().expect("no panic").remove(&node);
+        self.handlers.lock().remove(&node);
     }
 
     pub fn cut(&self, from: u64, to: u64) {
@@ -81,21 +82,21 @@ impl Net {
 
     /// The number of calls that a node has answered.
     pub fn answers(&self, node: u64) -> u64 {
-        self.answers.lock().expect("no panic").get(&node).copied().unwrap_or(0)
+        self.answers.lock().get(&node).copied().unwrap_or(0)
     }
 
     /// Makes the other nodes believe that the program on this host reads no version of the data above `version`.
     pub fn pretend_version(&self, host: u64, version: u32) {
-        self.versions.lock().expect("no panic").insert(host, version);
+        self.versions.lock().insert(host, version);
     }
 
     fn as_pretended(&self, host: u64, facts: pb::Facts) -> pb::Facts {
-        let pretended = self.versions.lock().expect("no panic").get(&host).copied();
+        let pretended = self.versions.lock().get(&host).copied();
         pb::Facts { data_version: pretended.unwrap_or(facts.data_version), ..facts }
     }
 
     fn handler(&self, node: u64) -> Result<Arc<dyn PeerHandler>, PeerFault> {
-        let handler = self.handlers.lock().expect("no panic").get(&node).cloned();
+        let handler = self.handlers.lock().get(&node).cloned();
         handler.ok_or_else(|| PeerFault::NotDelivered { why: format!("node {node} is down") })
     }
 
@@ -173,7 +174,7 @@ impl<RT: AsyncRuntime> Link<RT> {
         let by = net.as_pretended(to, handler.facts());
         self.travel(to, from).await;
         net.handler(to)?;
-        *net.answers.lock().expect("no panic").entry(to).or_default() += 1;
+        *net.answers.lock().entry(to).or_default() += 1;
         reply.map(|reply| Answered { by, reply })
     }
 

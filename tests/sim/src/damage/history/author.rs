@@ -1,12 +1,13 @@
 //! The script: what happens to the nodes, and in which order.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_core::Command;
 use leasehold_disk::fake::FakeDisk;
 use leasehold_types::Source;
+use parking_lot::Mutex;
 
 use super::clients::LONG_MS;
 use super::{History, Photograph};
@@ -34,10 +35,6 @@ struct Darkroom {
     seed: u64,
 }
 
-pub(super) fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
-    shared.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Author {
     pub(super) fn new(seed: u64, nodes: u64) -> Self {
         let disks = (1..=nodes).map(|id| (id, FakeDisk::new(seed ^ id))).collect();
@@ -57,7 +54,7 @@ impl Author {
         let (notes, darkroom) = (self.notes.clone(), self.darkroom.clone());
         let disks = self.cluster.disks.clone();
         let shutter = move |operation: &str| {
-            let mut darkroom = lock(&darkroom);
+            let mut darkroom = darkroom.lock();
             let Darkroom { film, shared, seed } = &mut *darkroom;
             let (mut one, mut all) = (BTreeMap::new(), BTreeMap::new());
             for (id, disk) in &disks {
@@ -67,7 +64,7 @@ impl Author {
                 one.insert(*id, if *id == node { dark.clone() } else { Image::of(disk, shared) });
                 all.insert(*id, dark);
             }
-            let (operation, notes) = (operation.to_owned(), lock(&notes).clone());
+            let (operation, notes) = (operation.to_owned(), notes.lock().clone());
             film.push(Photograph { node, operation, one, all, notes });
         };
         self.cluster.watch(node, Arc::new(shutter));
@@ -131,7 +128,7 @@ impl Author {
 
     /// Images of all disks.
     fn images(&self) -> BTreeMap<u64, Image> {
-        let mut darkroom = lock(&self.darkroom);
+        let mut darkroom = self.darkroom.lock();
         let image = |(id, disk): (&u64, &FakeDisk)| (*id, Image::of(disk, &mut darkroom.shared));
         self.cluster.disks.iter().map(image).collect()
     }
@@ -151,7 +148,7 @@ impl Author {
     /// Kills and restarts a node. Keeps the disk as it was in between, as an old copy.
     async fn restart(&mut self, id: u64, power: bool) -> Result<(), String> {
         self.cluster.kill(id, power);
-        let image = Image::of(&self.cluster.disks[&id], &mut lock(&self.darkroom).shared);
+        let image = Image::of(&self.cluster.disks[&id], &mut self.darkroom.lock().shared);
         self.yesterday.insert(id, image);
         self.cluster.start(id).await
     }
@@ -164,7 +161,7 @@ impl Author {
         let node = self.cluster.node(deposed).ok_or("the leader is gone")?;
         for n in 0..3 {
             let ask = self.claim(&format!("lost/{n}"), LONG_MS, 0);
-            lock(&self.notes).open(&ask.resource);
+            self.notes.lock().open(&ask.resource);
             // The outcome of this request stays unknown.
             drop(
                 node.propose(Source::NODE, Command::Acquire(ask))
@@ -187,7 +184,7 @@ impl Author {
         });
         followed.await.ok_or("the deposed leader does not come back")?;
         self.cluster.converge(&ids).await?;
-        let image = Image::of(&self.cluster.disks[&deposed], &mut lock(&self.darkroom).shared);
+        let image = Image::of(&self.cluster.disks[&deposed], &mut self.darkroom.lock().shared);
         match image.record_kinds(disk_id(deposed))?.contains(&3) {
             true => Ok(()),
             false => Err(format!("the deposed leader {deposed} took nothing back")),
@@ -204,12 +201,12 @@ impl Author {
         self.cluster.kill_all();
         let follower = knowing.into_iter().find(|id| *id != leader).unwrap_or(leader);
         let today = self.images();
-        let mut darkroom = lock(&self.darkroom);
+        let mut darkroom = self.darkroom.lock();
         Ok(History {
             today,
             yesterday: self.yesterday,
             live_copies: self.live_copies,
-            notes: lock(&self.notes).clone(),
+            notes: self.notes.lock().clone(),
             film: std::mem::take(&mut darkroom.film),
             leader,
             follower,

@@ -8,7 +8,7 @@ use leasehold_types::{
 };
 
 use super::LAST_GRANTED;
-use super::author::{Author, lock};
+use super::author::Author;
 use crate::simulation::process;
 
 pub(super) const LONG_MS: u64 = 3_600_000;
@@ -120,7 +120,7 @@ impl Author {
         let resource = kept.resource.clone();
         let outcome = self.ask(through, &resource, Command::Acquire(kept.clone())).await?;
         let (tokens, mut requests) = (vec![token(&outcome)?], vec![kept.request]);
-        requests.extend(lock(&self.notes).live());
+        requests.extend(self.notes.lock().live());
         let renew = Command::Renew(Renew { tokens, requests, caller: Caller::NODE });
         let outcome = self.ask(through, &resource, renew).await?;
         expect(
@@ -148,9 +148,9 @@ impl Author {
         resource: &ResourceName,
         command: Command,
     ) -> Result<Outcome, String> {
-        lock(&self.notes).open(resource);
+        self.notes.lock().open(resource);
         let outcome = self.cluster.ask(through, &command).await?;
-        lock(&self.notes).hear(&command, &outcome);
+        self.notes.lock().hear(&command, &outcome);
         Ok(outcome)
     }
 
@@ -160,7 +160,7 @@ impl Author {
     }
 
     pub(super) async fn settle_all(&mut self, through: u64) -> Result<(), String> {
-        let resources: Vec<_> = lock(&self.notes).resources().into_iter().collect();
+        let resources: Vec<_> = self.notes.lock().resources().into_iter().collect();
         self.settle_these(through, &resources).await
     }
 
@@ -169,10 +169,10 @@ impl Author {
         through: u64,
         resources: &[ResourceName],
     ) -> Result<(), String> {
-        let claims = resources.iter().flat_map(|resource| lock(&self.notes).claims_of(resource));
+        let claims = resources.iter().flat_map(|resource| self.notes.lock().claims_of(resource));
         let commands: Vec<_> = claims.map(Command::Acquire).collect();
         let outcomes = self.cluster.ask_all(through, &commands).await?;
-        let mut notes = lock(&self.notes);
+        let mut notes = self.notes.lock();
         for (command, outcome) in commands.iter().zip(&outcomes) {
             notes.hear(command, outcome);
         }

@@ -1,10 +1,11 @@
 //! Checks of the nodes' states while they are large: the invariants, and that a snapshot has the whole state.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use leasehold_client::LeaseGuard;
 use leasehold_core::{Command, LeaseState};
 use leasehold_raft::{AsyncRuntime, Change, Node, Role};
+use parking_lot::Mutex;
 
 use super::super::network::Place;
 use super::super::process::SimProcesses;
@@ -23,15 +24,11 @@ struct Known {
 }
 
 impl Nodes {
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn see(&self, seen: Seen) {
         match seen {
-            Seen::Booted { node, outcome: Ok(handle) } => self.known().nodes.push((node, handle)),
+            Seen::Booted { node, outcome: Ok(handle) } => self.0.lock().nodes.push((node, handle)),
             Seen::Applied { change, .. } if matches!(*change, Change::SnapshotInstalled { .. }) => {
-                self.known().snapshots_installed += 1;
+                self.0.lock().snapshots_installed += 1;
             }
             _ => {}
         }
@@ -40,7 +37,7 @@ impl Nodes {
     /// Checks that all nodes have the same state, that it has at least `size` claims and remembered ids, and that it
     /// passes [`check_state`].
     pub(super) async fn check(&self, when: &str, size: usize) -> Outcome<()> {
-        let nodes = self.known().nodes.clone();
+        let nodes = self.0.lock().nodes.clone();
         // A follower learns of a commit later than the leader, so the first try can find different revisions.
         for _ in 0..20 {
             let mut states = Vec::new();
@@ -96,7 +93,7 @@ fn check_state(mut state: LeaseState, size: usize) -> Result<(), String> {
 impl Scene {
     /// A follower misses a crowd of all kinds of claims, and must get it as a snapshot. The claims are never ended.
     pub(super) async fn snapshot_is_sent(&self) -> Outcome<()> {
-        let nodes = self.nodes.known().nodes.clone();
+        let nodes = self.nodes.0.lock().nodes.clone();
         let follower = nodes.iter().find(|(_, node)| node.status().role != Role::Leader);
         let follower = Place::Node(follower.ok_or_else(|| Wrong("no follower".to_owned()))?.0);
         for other in (1..=NODES).map(Place::Node) {
@@ -119,10 +116,10 @@ impl Scene {
         let _waiting = start((0..size / 2).map(writer));
         // Time for the leader to purge the entries that the follower lacks.
         SimProcesses::sleep(VERY_LATE).await;
-        let installed = self.nodes.known().snapshots_installed;
+        let installed = self.nodes.0.lock().snapshots_installed;
         self.network.mend_all();
         SimProcesses::sleep(SHORT).await;
-        if self.nodes.known().snapshots_installed == installed {
+        if self.nodes.0.lock().snapshots_installed == installed {
             return Err(Wrong(format!("{follower:?} has installed no snapshot")));
         }
         self.nodes.check("after a snapshot was sent", size + size / 2).await

@@ -64,7 +64,7 @@ pub(super) fn start(security: Security, network: Network, nodes: u64, ending: Ar
             hostile.send();
             process::sleep(Duration::from_millis(hostile.chance.u64(1..PAUSE_MAX_MS))).await;
         }
-        hostile.security.monitor().is_over = true;
+        hostile.security.monitor.lock().is_over = true;
         process::kill(pid);
     });
 }
@@ -91,7 +91,7 @@ impl Hostile {
     /// Sends one random message as a random client.
     fn send(&mut self) {
         let (client, principal) = self.pick(&HOSTILE);
-        let is_calm = self.security.monitor().calm_since.is_some();
+        let is_calm = self.security.monitor.lock().calm_since.is_some();
         let rpcs = if self.chance.bool() && !is_calm { rpcs::ALL } else { &FAVOURITES[..] };
         let path = self.pick(rpcs).method;
         // An allowed backup needs threads.
@@ -198,7 +198,7 @@ impl Hostile {
     /// A recent lease of any client, mostly of a hostile one.
     fn lease(&mut self) -> lease::Lease {
         let (any, age) = (self.chance.u8(..3) == 0, self.chance.usize(..3));
-        let monitor = self.security.monitor();
+        let monitor = self.security.monitor.lock();
         let leases = monitor.leases.values().rev();
         let lease = leases.filter(|lease| any || lease.resource.starts_with(CONTESTED)).nth(age);
         let unknown = || lease::Lease {
@@ -263,7 +263,7 @@ impl Hostile {
     fn fence(&mut self) -> Fence {
         let lease::Lease { resource, fenced_as, token, proof, .. } = self.lease();
         let resource = if fenced_as.is_empty() { resource } else { fenced_as };
-        let cluster_id = self.security.monitor().cluster_id.clone();
+        let cluster_id = self.security.monitor.lock().cluster_id.clone();
         let mut fence = Fence { cluster_id, resource, token, proof, writes: false };
         match self.chance.u8(..12) {
             0 => fence.token = FORGED + self.sent,

@@ -17,7 +17,7 @@ mod messages;
 mod monitor;
 mod rules;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -26,6 +26,7 @@ use leasehold_api::pb::store::v1 as store;
 use leasehold_host::Protection;
 use leasehold_net::Requester;
 use leasehold_raft::Change;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tonic::codegen::http::HeaderMap;
 
@@ -77,20 +78,16 @@ impl Security {
         Self { seed: plan.seed, mutation: plan.mutation, reporter, monitor }
     }
 
-    fn monitor(&self) -> MutexGuard<'_, Monitor> {
-        self.monitor.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Fails if the monitor has found a violation.
     pub(crate) fn verdict(&self) -> Result<(), Violation> {
-        self.monitor().verdict()
+        self.monitor.lock().verdict()
     }
 
     /// The tap for a new call of a client.
     pub(crate) fn tap(&self, from: Place, server: Place, path: &str) -> Option<Arc<Tap>> {
         let Place::Client(client) = from else { return None };
         let method = Method::of(path);
-        let call = self.monitor().open(client, server, method);
+        let call = self.monitor.lock().open(client, server, method);
         Some(Arc::new(Tap { security: self.clone(), call, client, method }))
     }
 
@@ -99,13 +96,13 @@ impl Security {
         let model = Model::new(self.seed, version);
         let rules = Rules::read(model.to_string().as_bytes()).expect("valid rules");
         self.reporter.say(Seen::Fault(format!("{server:?} has version {version} of the rules")));
-        self.monitor().reloaded(server, model);
+        self.monitor.lock().reloaded(server, model);
         Arc::new(rules)
     }
 
     /// The version of the access file at this moment.
     fn version(&self) -> u64 {
-        if self.monitor().calm_since.is_some_and(|since| since + LOCKOUT_AFTER < true_time()) {
+        if self.monitor.lock().calm_since.is_some_and(|since| since + LOCKOUT_AFTER < true_time()) {
             return rules::LOCKOUT;
         }
         let period_ms = random::stream(self.seed, "period of the rules").u128(700..3_000);
@@ -118,7 +115,7 @@ impl Security {
         let mut version = self.version();
         loop {
             process::sleep(Duration::from_millis(chance.u64(200..1_000))).await;
-            if version == self.version() || self.monitor().is_over {
+            if version == self.version() || self.monitor.lock().is_over {
                 continue;
             }
             version = self.version();
@@ -163,7 +160,7 @@ impl Tap {
 
     pub(crate) fn request(&self, data: Bytes) -> Bytes {
         let data = if is_hostile(Place::Client(self.client)) { data } else { self.proven(data) };
-        self.security.monitor().request(self.call, self.method.asks(data.clone()));
+        self.security.monitor.lock().request(self.call, self.method.asks(data.clone()));
         data
     }
 
@@ -171,7 +168,7 @@ impl Tap {
     /// clients of the store before the cluster has an id.
     fn proven(&self, data: Bytes) -> Bytes {
         let prove = |token: Option<u64>, cluster_id: &mut String, proof: &mut Bytes| {
-            let monitor = self.security.monitor();
+            let monitor = self.security.monitor.lock();
             let lease = token.and_then(|token| monitor.leases.get(&token));
             if let Some(lease) = lease.filter(|_| cluster_id.is_empty()) {
                 (*cluster_id, *proof) = (monitor.cluster_id.clone(), lease.proof.clone());
@@ -192,19 +189,19 @@ impl Tap {
     }
 
     pub(crate) fn response(&self, data: &Bytes) {
-        self.security.monitor().response(self.call, self.method.replies(data.clone()), data);
+        self.security.monitor.lock().response(self.call, self.method.replies(data.clone()), data);
     }
 
     /// Checks the head or the trailers of the response.
     pub(crate) fn headers(&self, headers: &HeaderMap) {
         let (reply, bytes) = messages::failure_in(headers);
-        self.security.monitor().response(self.call, reply.into_iter().collect(), &bytes);
+        self.security.monitor.lock().response(self.call, reply.into_iter().collect(), &bytes);
     }
 }
 
 impl Drop for Tap {
     fn drop(&mut self) {
-        self.security.monitor().close(self.call);
+        self.security.monitor.lock().close(self.call);
     }
 }
 
@@ -221,7 +218,7 @@ impl World {
     /// Passes an event on to the monitor.
     pub(super) fn show_security(&self, seen: &Seen) {
         let Some(security) = &self.security else { return };
-        let mut monitor = security.monitor();
+        let mut monitor = security.monitor.lock();
         match seen {
             Seen::Applied { change, .. } => {
                 if let Change::Batch(batch) = &**change {
@@ -244,7 +241,7 @@ impl World {
 
     pub(super) fn count_security(&mut self) {
         let Some(security) = &self.security else { return };
-        for (what, count) in &security.monitor().counts {
+        for (what, count) in &security.monitor.lock().counts {
             self.figures.count_many(what, *count);
         }
     }
