@@ -1,5 +1,5 @@
-//! Records when the program is built, because a clock that shows an earlier time is wrong. `SOURCE_DATE_EPOCH` replaces
-//! this time, for builds that must be repeatable.
+//! Records when the program is built, because a clock that shows an earlier time is wrong.
+//! `SOURCE_DATE_EPOCH` replaces this time, for builds that must be repeatable.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

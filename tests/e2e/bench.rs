@@ -1,7 +1,7 @@
 //! Runs every workload of `leasehold bench` for a short time, over sessions and over unary calls.
 //!
-//! The tests check counts and formats, never times. On a busy machine, a short run may do too little. Then
-//! the test repeats it with four times the duration or the ttl.
+//! The tests check counts and formats, never times. On a busy machine, a short run may do too
+//! little. Then the test repeats it with four times the duration or the ttl.
 
 use std::process::{Command, Output, Stdio};
 

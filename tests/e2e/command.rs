@@ -91,7 +91,8 @@ async fn watch_prints_events_as_they_come() {
             let _ = sender.send(line);
         }
     });
-    // Creates events until the watch prints one, because a watch does not see events before its start.
+    // Creates events until the watch prints one, because a watch does not see events before its
+    // start.
     let mut at = 0;
     let line = loop {
         at += 1;
@@ -151,7 +152,8 @@ async fn status_tells_a_missing_member_from_a_lost_majority() {
     assert!(said.contains("still trying"), "{said}");
 }
 
-/// Starts a balancer that leads each connection to the next of `backends`, after `delay`. Returns its address.
+/// Starts a balancer that leads each connection to the next of `backends`, after `delay`. Returns
+/// its address.
 async fn balancer(backends: Vec<String>, delay: std::time::Duration) -> String {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();

@@ -1,4 +1,5 @@
-//! Tests of both daemons in the places where they run: under a service manager, in a terminal, and on a volume.
+//! Tests of both daemons in the places where they run: under a service manager, in a terminal, and
+//! on a volume.
 #![cfg(target_os = "linux")]
 
 use std::fs;
@@ -36,7 +37,8 @@ struct Process {
 }
 
 impl Process {
-    /// Starts a program with the default actions for all signals, even if the tests run under `nohup`.
+    /// Starts a program with the default actions for all signals, even if the tests run under
+    /// `nohup`.
     fn start(folder: &Path, prepare: impl FnOnce(&mut Command) -> &mut Command) -> Self {
         let log = folder.join("log");
         let mut command = Command::new("env");
@@ -146,7 +148,8 @@ fn a_daemon_reports_its_start_to_the_service_manager_only_if_it_has_started() {
     }
 }
 
-/// Only root can make the volume of another user. For other users, the test shows that no mode is changed.
+/// Only root can make the volume of another user. For other users, the test shows that no mode is
+/// changed.
 #[tokio::test]
 async fn daemons_start_on_a_volume_of_root_also_after_root_has_written_there() {
     let cluster = Cluster::start(1).await;

@@ -2,7 +2,8 @@
 
 use crate::harness::{binary, text};
 
-/// The picture in the documentation is drawn from a run of the demo. Its description quotes the output.
+/// The picture in the documentation is drawn from a run of the demo. Its description quotes the
+/// output.
 #[test]
 fn the_demo_observes_every_step() {
     let arguments = ["--output", "json", "demo"];

@@ -1,4 +1,5 @@
-//! Checks that the files that documents and comments name exist, and the headings that links point to.
+//! Checks that the files that documents and comments name exist, and the headings that links point
+//! to.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -70,8 +71,8 @@ fn every_link_in_a_document_leads_somewhere() {
     assert!(broken.is_empty(), "{broken:#?}");
 }
 
-/// A path is a word with a slash and the ending of a source file. It can start at the root, in `crates`, or
-/// beside the file that names it.
+/// A path is a word with a slash and the ending of a source file. It can start at the root, in
+/// `crates`, or beside the file that names it.
 #[test]
 fn every_file_that_a_document_or_a_comment_names_is_there() {
     const ENDINGS: [&str; 8] = [".rs", ".md", ".toml", ".proto", ".py", ".sh", ".yml", ".svg"];

@@ -1,4 +1,5 @@
-//! Tests with processes that are killed, paused and restarted. Each test checks that its fault happened.
+//! Tests with processes that are killed, paused and restarted. Each test checks that its fault
+//! happened.
 
 use std::time::{Duration, Instant};
 
@@ -139,8 +140,8 @@ async fn a_follower_that_was_stopped_reads_nothing_old_when_it_wakes() {
         let asked = tokio::spawn(async move { asking.get(get()).await });
         assert!(wire::status(cluster.address(follower)).await.is_none(), "it is stopped");
         cluster.resume(follower);
-        // The follower received the read before it learned of the grant. It may answer with an error, but not
-        // with the old state.
+        // The follower received the read before it learned of the grant. It may answer with an
+        // error, but not with the old state.
         if let Ok(answer) = asked.await.unwrap() {
             let held = answer.into_inner().state.unwrap().lease;
             assert_eq!(held.map(|held| held.token), Some(lease.token));
@@ -211,7 +212,8 @@ async fn a_node_on_a_wiped_disk_is_no_member() {
     cluster.acquire(acquire("kept", "ann", TTL)).await.unwrap();
     let wiped = (leader + 1) % 3;
     cluster.start_wiped(wiped);
-    // Only the leader and the wiped node remain. They are no majority, because the wiped node must not vote.
+    // Only the leader and the wiped node remain. They are no majority, because the wiped node must
+    // not vote.
     let other = (leader + 2) % 3;
     cluster.kill(other);
     let mut client = cluster.lease_client(leader);

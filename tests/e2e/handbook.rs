@@ -1,11 +1,14 @@
-//! Runs every command of `docs/operating.md` and then of `docs/security.md`, in their order, as one story.
+//! Runs every command of `docs/operating.md` and then of `docs/security.md`, in their order, as one
+//! story.
 //!
-//! Each machine of the documents is a folder and an address of this machine, so `/etc`, `/var/lib` and `10.0.0.1` are
-//! replaced in the commands. A machine has its own groups and its own working directory. A new one has only the command
-//! and the folder `deploy`. The programs that need root are scripts, which fail where the real ones do.
+//! Each machine of the documents is a folder and an address of this machine, so `/etc`, `/var/lib`
+//! and `10.0.0.1` are replaced in the commands. A machine has its own groups and its own working
+//! directory. A new one has only the command and the folder `deploy`. The programs that need root
+//! are scripts, which fail where the real ones do.
 //!
-//! Comments in the documents stand for what has no command. `lost: NAMES` kills what runs on these machines, and deletes
-//! their disks. `copied: FILES` copies files from the operator's machine to the machines of the next block.
+//! Comments in the documents stand for what has no command. `lost: NAMES` kills what runs on these
+//! machines, and deletes their disks. `copied: FILES` copies files from the operator's machine to
+//! the machines of the next block.
 #![cfg(target_os = "linux")]
 
 use std::collections::BTreeSet;
@@ -23,8 +26,9 @@ use crate::harness::{binary, wait_for};
 /// How long the story keeps a new cluster closed. The document says 2m.
 const GRACE_PERIOD: &str = "11s";
 
-/// `systemctl COMMAND [--now] UNIT` for one machine. The groups of the unit must exist. The unit runs as a user of its
-/// own, so other users must be able to read its config and the files that the config names.
+/// `systemctl COMMAND [--now] UNIT` for one machine. The groups of the unit must exist. The unit
+/// runs as a user of its own, so other users must be able to read its config and the files that the
+/// config names.
 const SYSTEMCTL: &str = r#"#!/bin/bash
 set -eu
 command=$1 unit=${!#}
@@ -55,7 +59,8 @@ const GROUPADD: &str = r#"#!/bin/bash
 mkdir -p "$MACHINE/etc" && echo "${!#}" >> "$MACHINE/etc/group"
 "#;
 
-/// `install -m 640 -g GROUP` needs the group. Only root can give a file to any group, so this script lets all users read it.
+/// `install -m 640 -g GROUP` needs the group. Only root can give a file to any group, so this
+/// script lets all users read it.
 const INSTALL: &str = r#"#!/bin/bash
 set -eu
 if [ "$1 $2 $3" = "-m 640 -g" ]; then
@@ -127,7 +132,8 @@ impl Story {
         home
     }
 
-    /// Runs the steps of a document. Calls `before_loss` before machines are lost. Returns the number of blocks that ran.
+    /// Runs the steps of a document. Calls `before_loss` before machines are lost. Returns the
+    /// number of blocks that ran.
     fn follow(&mut self, document: &str, mut before_loss: impl FnMut(&mut Self)) -> usize {
         let mut blocks = 0;
         for step in steps(document) {
@@ -151,7 +157,8 @@ impl Story {
         blocks
     }
 
-    /// Runs commands on a machine. Each one must succeed. Exported variables last until the next commands there.
+    /// Runs commands on a machine. Each one must succeed. Exported variables last until the next
+    /// commands there.
     fn run(&mut self, machine: &str, commands: &str) -> Output {
         let (disk, home) = (self.disk(machine), self.home(machine));
         let mut commands = commands.replace("10.0.0.", &format!("{}.", self.network));
@@ -279,7 +286,8 @@ fn as_on(machine: &str, first: &str, commands: &str) -> String {
 #[test]
 fn every_command_of_the_handbook_works_in_its_order() {
     let mut story = Story::begin();
-    // What must hold whenever the cluster grants again: tokens grow, and the store refuses the old ones.
+    // What must hold whenever the cluster grants again: tokens grow, and the store refuses the old
+    // ones.
     let mut tokens: Vec<u64> = Vec::new();
     // Each token is that of the last holder before a loss.
     let blocks = story.follow("operating.md", |story| tokens.push(acquired(story)));

@@ -1,4 +1,5 @@
-//! Tests shared leases, slots, notes, lock-delays, elections and the recipes on top of them, with real processes.
+//! Tests shared leases, slots, notes, lock-delays, elections and the recipes on top of them, with
+//! real processes.
 
 use std::fs::{File, read_to_string};
 use std::process::Stdio;
@@ -93,8 +94,8 @@ async fn an_operator_ends_more_readers_than_one_log_entry_can() {
     assert_eq!(client.get("file").await.unwrap().holders, 0);
 }
 
-/// An exclusive lease on `pool` would not stop a late write to `pool#0`. So the two never exist together, and their data is
-/// separate.
+/// An exclusive lease on `pool` would not stop a late write to `pool#0`. So the two never exist
+/// together, and their data is separate.
 #[tokio::test]
 async fn a_late_write_to_a_slot_harms_neither_its_next_holder_nor_an_exclusive_lease() {
     let cluster = Cluster::start(1).await;
@@ -372,7 +373,8 @@ async fn an_observer_warns_when_its_nodes_do_not_answer() {
     observer.wait().unwrap();
 }
 
-/// A service manager sends TERM to all processes. Then `once` finds its signal and the end of the job at the same time.
+/// A service manager sends TERM to all processes. Then `once` finds its signal and the end of the
+/// job at the same time.
 #[tokio::test]
 async fn once_does_not_record_a_job_that_ends_before_once_has_seen_its_own_signal() {
     let cluster = Cluster::start(1).await;

@@ -122,7 +122,8 @@ async fn a_waiting_acquire_is_complete_as_it_is() {
         wait_for_queue(&cluster, "queue", waiters.len() as u64).await;
         assert!(revision(&cluster).await > before);
     }
-    // Waits longer than the waiters' ttl. Their claims survive only because the nodes keep them alive.
+    // Waits longer than the waiters' ttl. Their claims survive only because the nodes keep them
+    // alive.
     wait_for_lease_time(&cluster, ttl + ttl / 5).await;
     holder
         .release(pb::ReleaseRequest {

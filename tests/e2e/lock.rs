@@ -7,8 +7,8 @@ use crate::harness::patient::until_rejoined;
 use crate::harness::{Cluster, binary, runs, text, wait_for};
 use rustix::process::{Pid, Signal, kill_process};
 
-/// A shell that starts a background child in its group, prints both process ids and the token, and never
-/// ends.
+/// A shell that starts a background child in its group, prints both process ids and the token, and
+/// never ends.
 const FAMILY: &str = "sleep 1000 & echo $$ $! $LEASEHOLD_TOKEN; wait";
 
 struct Family {
@@ -119,7 +119,8 @@ async fn what_a_command_leaves_behind_is_stopped_and_what_has_left_its_session_i
     let cluster = Cluster::start(1).await;
     let folder = cluster.directory().join("left");
     std::fs::create_dir(&folder).unwrap();
-    // The first background process cleans up and ends after SIGTERM. The second one has its own session.
+    // The first background process cleans up and ends after SIGTERM. The second one has its own
+    // session.
     let script = format!(
         "cd {}; sh -c 'trap \"echo bye > asked; exit\" TERM; echo > ready; while :; do sleep 0.05; done' &
          setsid sh -c 'echo $$ > daemon; exec sleep 60' > /dev/null 2>&1 &
@@ -186,8 +187,8 @@ async fn a_lock_cut_off_from_the_cluster_stops_its_command_and_exits_76() {
     let status = wait_for("lock to give up", || family.lock.try_wait().unwrap());
     assert_eq!(status.code(), Some(76), "{status:?}");
     assert!(family.all_gone());
-    // Lease time does not advance without a leader. So the cluster cannot have granted the lease to another
-    // client.
+    // Lease time does not advance without a leader. So the cluster cannot have granted the lease to
+    // another client.
     cluster.start_node(0);
     cluster.wait_for_leader().await;
 }

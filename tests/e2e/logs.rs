@@ -1,4 +1,5 @@
-//! Tests that a broken stderr does not disturb a daemon, and that repeated errors do not fill its log.
+//! Tests that a broken stderr does not disturb a daemon, and that repeated errors do not fill its
+//! log.
 
 use std::fs::File;
 use std::io::Write;

@@ -1,4 +1,5 @@
-//! Tests of `leasehold cluster`, which initialises a cluster and changes its members while clients hold leases.
+//! Tests of `leasehold cluster`, which initialises a cluster and changes its members while clients
+//! hold leases.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Output, Stdio};

@@ -1,4 +1,5 @@
-//! Tests of clients that meet another cluster than their own: at an endpoint, at the leader's address, or after a restore.
+//! Tests of clients that meet another cluster than their own: at an endpoint, at the leader's
+//! address, or after a restore.
 
 use std::process::{Output, Stdio};
 use std::time::Duration;
@@ -75,7 +76,8 @@ async fn no_verb_uses_endpoints_of_two_clusters_or_of_another_than_the_named_one
         assert_fails(&run(&cluster, &pinned).await, 1, &[&own, &other]);
     }
 
-    // The job of `lock` has the id in its environment, so it can use its lease in spite of the stray node.
+    // The job of `lock` has the id in its environment, so it can use its lease in spite of the
+    // stray node.
     let job = format!(
         "export LEASEHOLD_ENDPOINTS={other_node},{own_node}; leasehold renew r && leasehold data put r k v && ! leasehold acquire s"
     );
@@ -135,7 +137,8 @@ async fn a_client_stays_with_its_cluster_if_another_one_answers_at_the_address_o
 
     let waited = run(&cluster, &format!("--endpoints {follower} lock job --wait 3s -- true")).await;
     assert_fails(&waited, 75, &[&other]);
-    // The other cluster has the same settings, and must not get the change that was meant for this one.
+    // The other cluster has the same settings, and must not get the change that was meant for this
+    // one.
     run(&cluster, &format!("--endpoints {follower} --timeout 2s cluster set ttl_max 2h")).await;
     let settings =
         run(&cluster, &format!("--endpoints {} cluster set", cluster.address(stray))).await;

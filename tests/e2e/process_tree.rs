@@ -10,8 +10,8 @@ use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 
 use crate::harness::{Cluster, lines, pause, runs, text, wait_for};
 
-/// Starts steps that leave the command's group, its session or its parent. Each step prints its process id and
-/// ignores TERM. The shell exits with 0 after INT.
+/// Starts steps that leave the command's group, its session or its parent. Each step prints its
+/// process id and ignores TERM. The shell exits with 0 after INT.
 const ESCAPES: &str = r#"
     export STEP='trap "" TERM; echo $$; exec sleep 600'
     timeout 600 sh -c "$STEP" &

@@ -28,8 +28,8 @@ fn recipe(file: &str) -> String {
     script.unwrap_or_else(|| panic!("docs/recipes.md has no {file}")).to_owned()
 }
 
-/// Hosts that share a cluster and a store. Each has a folder with a recipe and the script that the recipe
-/// starts.
+/// Hosts that share a cluster and a store. Each has a folder with a recipe and the script that the
+/// recipe starts.
 struct Hosts<'a> {
     cluster: &'a Cluster,
     folder: PathBuf,
@@ -86,8 +86,8 @@ async fn the_nightly_job_is_done_once_a_night_though_a_host_dies_in_the_middle()
     let hosts = Hosts::new(&cluster);
     let tonight = hosts.folder.join("tonight");
     for host in ["a", "b"] {
-        // The backup writes a line when it starts. When the file `go` exists, it writes another line and
-        // ends.
+        // The backup writes a line when it starts. When the file `go` exists, it writes another
+        // line and ends.
         let (log, go) = (hosts.log(), hosts.folder.join("go"));
         let backup = format!(
             "#!/bin/sh\necho {host} starts >> {log}\nuntil [ -e {go} ]; do sleep 0.05; done\n\
@@ -271,8 +271,8 @@ async fn the_commands_for_those_who_come_from_another_system_work() {
         .collect();
     assert!(commands.len() >= 8, "{commands:?}");
     for (number, command) in commands.iter().enumerate() {
-        // Each command uses its own resource. The environment contains the token for commands that need a
-        // lease.
+        // Each command uses its own resource. The environment contains the token for commands that
+        // need a lease.
         let resource = format!("jobs/{number}");
         let command = command.replace("jobs/a", &resource).replace("./run.sh", "true");
         let needs_token = command.contains("$token") || command.contains(" data ");

@@ -1,4 +1,5 @@
-//! Tests that a restored cluster and its store keep everything that they must know of the lost ones.
+//! Tests that a restored cluster and its store keep everything that they must know of the lost
+//! ones.
 
 use std::fs;
 
@@ -93,7 +94,8 @@ async fn settings_tokens_and_floors_carry_over_also_if_the_tokens_are_ahead_of_t
         last = next;
     }
 
-    // A store with marks accepts all tokens of the new cluster, but it must not have seen the next one.
+    // A store with marks accepts all tokens of the new cluster, but it must not have seen the next
+    // one.
     let new = status(&cluster, NODE).await.cluster_id;
     run(&cluster, 0, &format!("data fence forged --token {}", last + 1));
     run(&cluster, 2, &format!("data adopt {new}"));

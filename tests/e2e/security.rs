@@ -1,7 +1,8 @@
-//! Tests of TLS, identities, rights and proofs, with real processes. [`docs/security.md`] names the test of each promise.
+//! Tests of TLS, identities, rights and proofs, with real processes. [`docs/security.md`] names the
+//! test of each promise.
 //!
-//! The harness itself connects without TLS, so the ports here accept both, and the access files let anonymous clients do
-//! everything. The clients of the tests use TLS.
+//! The harness itself connects without TLS, so the ports here accept both, and the access files let
+//! anonymous clients do everything. The clients of the tests use TLS.
 //!
 //! [`docs/security.md`]: ../docs/security.md
 
@@ -300,7 +301,8 @@ async fn a_token_is_public_and_a_request_id_is_the_key() {
         panic!("{renewed:?}")
     };
     assert_eq!(no.reason, "NOT_OWNER");
-    // The owner can. It gets the id and the proof only where it has presented the id, in a call and on a session.
+    // The owner can. It gets the id and the proof only where it has presented the id, in a call and
+    // on a session.
     let both = pb::RenewRequest { request_ids: vec![asked.request_id.clone()], ..by_token };
     let command = Some(pb::session_request::Command::Renew(both.clone()));
     let requests = futures_util::stream::iter([pb::SessionRequest { attempt: 1, command }]);
@@ -322,7 +324,8 @@ async fn a_token_is_public_and_a_request_id_is_the_key() {
         let expected = [Default::default(), (lease.request_id.clone(), lease.proof.clone())];
         assert_eq!(secrets.collect::<Vec<_>>(), expected);
     }
-    // The request id is enough for everybody who knows it, for example after a change of certificates.
+    // The request id is enough for everybody who knows it, for example after a change of
+    // certificates.
     let by_id = pb::RenewRequest { tokens: vec![], request_ids: vec![asked.request_id.clone()] };
     let renewed = bob.renew(by_id).await.unwrap().into_inner();
     assert!(matches!(renewed.results[0].result, Some(pb::renew_result::Result::Claim(_))));
@@ -684,7 +687,8 @@ async fn a_bearer_token_names_its_owner_and_a_list_says_who_may_connect_at_all()
     }
 }
 
-/// Connections that begin a handshake and do not finish it: silent, half, too long, and no handshake at all.
+/// Connections that begin a handshake and do not finish it: silent, half, too long, and no
+/// handshake at all.
 #[tokio::test]
 async fn unfinished_handshakes_end_soon_and_delay_nobody() {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -1,7 +1,9 @@
-//! Sends series of signals to `lock` and `once`, and checks the promises of their help and of `docs/recipes.md`.
+//! Sends series of signals to `lock` and `once`, and checks the promises of their help and of
+//! `docs/recipes.md`.
 //!
-//! The *command* is `leasehold lock` or `leasehold once`, and the *job* is the shell that it runs. Signals race with
-//! each other, so a series can have several correct outcomes. `SEED=7` in the environment selects other series.
+//! The *command* is `leasehold lock` or `leasehold once`, and the *job* is the shell that it runs.
+//! Signals race with each other, so a series can have several correct outcomes. `SEED=7` in the
+//! environment selects other series.
 #![cfg(target_os = "linux")]
 
 use std::cell::RefCell;
@@ -36,7 +38,8 @@ const SUSPENDING: [Signal; 2] = [SIGTSTP, SIGSTOP];
 const KILLED: i32 = -9;
 const LEASE_LOST: i32 = 76;
 
-/// The job logs its processes, the signals that it traps, and its exit. It exits when it reads `exit`.
+/// The job logs its processes, the signals that it traps, and its exit. It exits when it reads
+/// `exit`.
 const JOB: &str = r#"
     finish() { echo exit; exit $STATUS; }
     for signal in $TRAPPED; do trap "echo SIG$signal; trapped=1" $signal; done
@@ -192,7 +195,8 @@ impl Series {
             || self.has(&[SIGKILL], Target::includes_command)
     }
 
-    /// The exit codes that the signals of this series can cause. If there is none, the test lets the job exit.
+    /// The exit codes that the signals of this series can cause. If there is none, the test lets
+    /// the job exit.
     fn forced_codes(&self) -> Vec<i32> {
         let code = |&(signal, target): &(Signal, Target)| match (signal, target) {
             (SIGKILL, Target::Command | Target::Group) => Some(KILLED),
@@ -291,7 +295,8 @@ impl<'a> Trial<'a> {
         };
         let ttl = if series.may_expire() { "--ttl=8s" } else { "--ttl=1h" };
         let mut command = stage.cluster.program("env");
-        // The test program may have inherited ignored signals, and the command would keep ignoring them.
+        // The test program may have inherited ignored signals, and the command would keep ignoring
+        // them.
         command.args(["--default-signal", "leasehold", series.verb, &resource, ttl]);
         command.args(["--wait=1h", "--lock-delay=1h", "--timeout=1m", "--holder=command"]);
         command.args(["--", "sh", "-c", JOB]).current_dir(stage.cluster.directory());
@@ -352,7 +357,8 @@ impl<'a> Trial<'a> {
         let _ = self.command.stdin.as_mut().unwrap().write_all(line.as_bytes());
     }
 
-    /// Polls until `is_reached`. Checks at each poll that the job does not run beside the next holder.
+    /// Polls until `is_reached`. Checks at each poll that the job does not run beside the next
+    /// holder.
     async fn until(&mut self, property: &str, is_reached: impl Fn(&Self) -> bool) {
         let deadline = Instant::now() + TIMEOUT;
         loop {

@@ -1,5 +1,5 @@
-//! One history over every transport. The simulator's applications run against real processes: sessions and unary
-//! calls compete for leases of all kinds, while nodes are killed and replaced.
+//! One history over every transport. The simulator's applications run against real processes:
+//! sessions and unary calls compete for leases of all kinds, while nodes are killed and replaced.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -83,7 +83,8 @@ impl Load {
         self.journals.iter().flat_map(|path| read_journal(path).unwrap()).collect()
     }
 
-    /// Waits until each kind of lease was granted to a waiting claim once more, over each transport.
+    /// Waits until each kind of lease was granted to a waiting claim once more, over each
+    /// transport.
     async fn wait_for_every_case(&mut self) {
         let (before, deadline) = (cases(&self.records()), Instant::now() + 2 * TIMEOUT);
         loop {
@@ -100,7 +101,8 @@ impl Load {
     }
 }
 
-/// Counts the grants after a wait: for unary calls and for sessions, those of exclusive leases, shared ones and slots.
+/// Counts the grants after a wait: for unary calls and for sessions, those of exclusive leases,
+/// shared ones and slots.
 fn cases(records: &[Record]) -> [[u32; 3]; 2] {
     let queued = records.iter().filter_map(|record| match record {
         Record::Event(event) if event.event == EventKind::Queued => Some(&event.request_id),

@@ -1,7 +1,9 @@
-//! Tests of the watchdog of `leasehold lock`, with real processes and no cluster. The test is the supervisor.
+//! Tests of the watchdog of `leasehold lock`, with real processes and no cluster. The test is the
+//! supervisor.
 //!
-//! A supervisor that is killed closes its socket. A supervisor that is stopped sends nothing more. The test
-//! does the same with its end of the socket. The module `signals` tests both processes together.
+//! A supervisor that is killed closes its socket. A supervisor that is stopped sends nothing more.
+//! The test does the same with its end of the socket. The module `signals` tests both processes
+//! together.
 
 #![cfg(target_os = "linux")]
 use std::fs::File;

@@ -1,8 +1,10 @@
-//! Reads TOML files that can contain secrets. The errors of the `toml` crate quote the line and the value, so they are not shown.
+//! Reads TOML files that can contain secrets. The errors of the `toml` crate quote the line and the
+//! value, so they are not shown.
 
 use serde::de::DeserializeOwned;
 
-/// A text is not TOML, or has a wrong key or type. The error names the place and the key, but no value.
+/// A text is not TOML, or has a wrong key or type. The error names the place and the key, but no
+/// value.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct BadToml(String);
@@ -25,7 +27,8 @@ pub fn from_toml<T: DeserializeOwned>(text: &str) -> Result<T, BadToml> {
     })
 }
 
-/// Removes the quoted value from a message of serde, such as `invalid type: string "x", expected a table`. A misspelt name stays.
+/// Removes the quoted value from a message of serde, such as
+/// `invalid type: string "x", expected a table`. A misspelt name stays.
 fn without_value(message: &str) -> String {
     let (got, expected) = message.split_at(message.rfind(", expected ").unwrap_or(message.len()));
     let Some((kind, value)) = got.split_once(['`', '"']) else { return message.to_owned() };

@@ -1,10 +1,11 @@
-//! Access control: the name that a client has proven ([`Principal`]), the rules that say what it may do
-//! ([`Rules`]), and proofs that a grant is real ([`GrantKeys`]).
+//! Access control: the name that a client has proven ([`Principal`]), the rules that say what it
+//! may do ([`Rules`]), and proofs that a grant is real ([`GrantKeys`]).
 //!
-//! The table [`rpcs::ALL`] maps each call to the right that it needs. Servers check the rights with it, and a test
-//! compares it with the proto files.
+//! The table [`rpcs::ALL`] maps each call to the right that it needs. Servers check the rights with
+//! it, and a test compares it with the proto files.
 //!
-//! Deliberately absent: files, clocks and connections. This crate only reads bytes and answers questions.
+//! Deliberately absent: files, clocks and connections. This crate only reads bytes and answers
+//! questions.
 
 mod bad_toml;
 mod principal;

@@ -8,11 +8,12 @@ use ring::digest::{SHA256, digest};
 use rustls_pki_types::CertificateDer;
 use webpki::EndEntityCert;
 
-/// The name that a client has proven, with its source: `uri:spiffe://corp/billing/w7`, `dns:worker-7` or `cn:worker` from
-/// a certificate, `bearer:ci` from a bearer token, or `anonymous`.
+/// The name that a client has proven, with its source: `uri:spiffe://corp/billing/w7`,
+/// `dns:worker-7` or `cn:worker` from a certificate, `bearer:ci` from a bearer token, or
+/// `anonymous`.
 ///
-/// The source is part of the name. So a certificate with the common name `bearer:ci` is `cn:bearer:ci`, and not the owner
-/// of a bearer token.
+/// The source is part of the name. So a certificate with the common name `bearer:ci` is
+/// `cn:bearer:ci`, and not the owner of a bearer token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Principal(Option<Arc<Named>>);
 
@@ -45,8 +46,8 @@ impl Principal {
     /// A client that has proven no name.
     pub const ANONYMOUS: Self = Self(None);
 
-    /// The owner of a certificate: the first URI in it, else the first DNS name, else the common name. The caller must
-    /// have verified the certificate.
+    /// The owner of a certificate: the first URI in it, else the first DNS name, else the common
+    /// name. The caller must have verified the certificate.
     ///
     /// # Errors
     /// [`BadCertificate`].
@@ -55,7 +56,8 @@ impl Principal {
             .map_err(|error| BadCertificate::Unreadable(error.to_string()))?;
         let uri = read.valid_uri_names().next().map(|name| format!("uri:{name}"));
         let dns = || read.valid_dns_names().next().map(|name| format!("dns:{name}"));
-        // The common name does not replace a URI or DNS name that is not valid, because many CAs check only the latter.
+        // The common name does not replace a URI or DNS name that is not valid, because many CAs
+        // check only the latter.
         let common_name = || {
             common_name(read.subject())
                 .filter(|_| !has_other_name(certificate))
@@ -68,7 +70,8 @@ impl Principal {
     /// Reads a name as in the access file.
     ///
     /// # Errors
-    /// [`BadField`] if the name has no known source, is too long, or has characters that cannot be seen.
+    /// [`BadField`] if the name has no known source, is too long, or has characters that cannot be
+    /// seen.
     pub fn new(name: &str) -> Result<Self, BadField> {
         if name == ANONYMOUS {
             return Ok(Self::ANONYMOUS);
@@ -86,7 +89,8 @@ impl Principal {
         self.0.as_ref().map_or(ANONYMOUS, |named| &named.name)
     }
 
-    /// The number of this principal, for limits and for the ownership of leases. `None` for anonymous clients.
+    /// The number of this principal, for limits and for the ownership of leases. `None` for
+    /// anonymous clients.
     pub fn caller(&self) -> Option<Caller> {
         self.0.as_ref().map(|named| named.caller)
     }
@@ -112,8 +116,8 @@ fn check_source(name: &str) -> Result<(), BadField> {
 pub struct Pattern(String);
 
 impl Pattern {
-    /// Reads a pattern: a name with its source, which may end with `*`. `*` alone matches all clients that have proven a name,
-    /// and no anonymous ones.
+    /// Reads a pattern: a name with its source, which may end with `*`. `*` alone matches all
+    /// clients that have proven a name, and no anonymous ones.
     ///
     /// # Errors
     /// [`BadField`] as for a principal.
@@ -162,7 +166,8 @@ fn has_other_name(certificate: &[u8]) -> bool {
     })
 }
 
-/// The fields of an X.509 certificate of any version that rustls does not show. Nothing is verified.
+/// The fields of an X.509 certificate of any version that rustls does not show. Nothing is
+/// verified.
 #[derive(Debug)]
 pub struct CertificateFields<'a> {
     /// The start of its validity, as `YYYYMMDDhhmmssZ`.

@@ -1,5 +1,6 @@
-//! Proofs that a grant is real. Fencing stops late clients, and not lying ones: a client with the right to write could
-//! present the token 2^64-1 and block every later holder. A store that has the keys accepts only tokens with a proof.
+//! Proofs that a grant is real. Fencing stops late clients, and not lying ones: a client with the
+//! right to write could present the token 2^64-1 and block every later holder. A store that has the
+//! keys accepts only tokens with a proof.
 
 use leasehold_types::{BadField, GrantProof, from_hex};
 use ring::digest::{SHA256, digest};
@@ -19,8 +20,8 @@ pub struct Grant<'a> {
     pub is_shared: bool,
 }
 
-/// The secret keys of a file. The first one makes the proofs, and all of them check proofs. So keys can be exchanged
-/// without a moment in which a valid proof is refused.
+/// The secret keys of a file. The first one makes the proofs, and all of them check proofs. So keys
+/// can be exchanged without a moment in which a valid proof is refused.
 #[derive(Debug)]
 pub struct GrantKeys(Vec<(KeyId, hmac::Key)>);
 
@@ -38,7 +39,8 @@ pub enum BadGrantKeys {
 }
 
 impl GrantKeys {
-    /// Reads a file with one key in each line: 64 hexadecimal digits. Empty lines and lines that begin with `#` are skipped.
+    /// Reads a file with one key in each line: 64 hexadecimal digits. Empty lines and lines that
+    /// begin with `#` are skipped.
     ///
     /// # Errors
     /// [`BadGrantKeys`], which never contains a key.
@@ -69,15 +71,16 @@ impl GrantKeys {
     pub fn confirm(&self, grant: &Grant<'_>, presented: &GrantProof) -> bool {
         let (id, _) = presented.as_bytes().split_at(size_of::<KeyId>());
         let known = self.0.iter().filter(|(own, _)| own == id);
-        // The comparison takes the same time for every wrong proof, so that nobody can guess a proof byte by byte.
+        // The comparison takes the same time for every wrong proof, so that nobody can guess a
+        // proof byte by byte.
         known
             .into_iter()
             .any(|(id, key)| proof(*id, key, grant).as_bytes().ct_eq(presented.as_bytes()).into())
     }
 }
 
-/// The key's id, and 16 bytes of the HMAC over the fields. Each text follows its length, so that no two grants have the same
-/// bytes.
+/// The key's id, and 16 bytes of the HMAC over the fields. Each text follows its length, so that no
+/// two grants have the same bytes.
 fn proof(id: KeyId, key: &hmac::Key, grant: &Grant<'_>) -> GrantProof {
     let Grant { cluster_id, resource, token, is_shared } = grant;
     let mut context = hmac::Context::with_key(key);

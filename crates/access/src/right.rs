@@ -69,8 +69,8 @@ impl Scope<'_> {
         }
     }
 
-    /// Whether a rule for `resources` covers this: "" stands for everything, "billing/" for all names that start with it,
-    /// and "billing" for exactly this name and its slots.
+    /// Whether a rule for `resources` covers this: "" stands for everything, "billing/" for all
+    /// names that start with it, and "billing" for exactly this name and its slots.
     pub(crate) fn is_within(&self, resources: &str) -> bool {
         let is_prefix = resources.is_empty() || resources.ends_with('/');
         match self {

@@ -126,8 +126,8 @@ impl Rules {
 
     /// The owner of a bearer token.
     pub fn owner_of(&self, token: &BearerHash) -> Option<&Principal> {
-        // The comparison may take a different time for each hash. That helps nobody, because nobody can choose the hash
-        // of a token.
+        // The comparison may take a different time for each hash. That helps nobody, because nobody
+        // can choose the hash of a token.
         let found = self.bearers.iter().find(|(known, _)| known == token);
         found.map(|(_, principal)| principal)
     }
@@ -138,7 +138,8 @@ impl Rules {
     }
 }
 
-/// Checks the resources of a rule: nothing for all, or the name of one, or the beginning of several up to a `/`.
+/// Checks the resources of a rule: nothing for all, or the name of one, or the beginning of several
+/// up to a `/`.
 fn check_resources(text: &str) -> Result<(), BadField> {
     if text.ends_with('*') {
         let allowed = "\"billing/\" for everything below it, without a `*`";

@@ -24,8 +24,8 @@ fn id_from_wire(bytes: &[u8]) -> Result<RequestId, BadField> {
     }
 }
 
-/// The public number of a claim: the first 8 bytes of the SHA-256 of its request id. Clients recognise their own claims by
-/// it, and nobody can compute the id from it.
+/// The public number of a claim: the first 8 bytes of the SHA-256 of its request id. Clients
+/// recognise their own claims by it, and nobody can compute the id from it.
 pub fn claim_number(request_id: &[u8]) -> u64 {
     let digest = ring::digest::digest(&ring::digest::SHA256, request_id);
     let first = digest.as_ref().first_chunk().expect("SHA-256 has 32 bytes");
@@ -44,7 +44,8 @@ pub fn kind_to_wire(kind: LeaseKind) -> (i32, u32) {
 /// Converts the fields `kind` and `slots`.
 ///
 /// # Errors
-/// [`BadField`] for an unknown kind, for slots without a number, and for a number of slots without slots.
+/// [`BadField`] for an unknown kind, for slots without a number, and for a number of slots without
+/// slots.
 #[inline]
 pub fn kind_from_wire(kind: i32, slots: u32) -> Result<LeaseKind, BadField> {
     let without_slots = match pb::LeaseKind::try_from(kind) {

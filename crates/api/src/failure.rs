@@ -1,8 +1,9 @@
-//! The wire format of a [`Problem`]: a gRPC status with `google.rpc` details, or a `Failure` message inside a
-//! stream.
+//! The wire format of a [`Problem`]: a gRPC status with `google.rpc` details, or a `Failure`
+//! message inside a stream.
 //!
-//! Both have the same five fields, and convert back into the original problem. Any other status, from a proxy
-//! or the gRPC library, becomes an unknown outcome, because it does not tell whether the request was applied.
+//! Both have the same five fields, and convert back into the original problem. Any other status,
+//! from a proxy or the gRPC library, becomes an unknown outcome, because it does not tell whether
+//! the request was applied.
 
 use std::collections::HashMap;
 use std::error::Error;
@@ -26,7 +27,8 @@ pub struct Failure {
     pub reason: String,
     /// The error message for people.
     pub message: String,
-    /// The values that the error message contains, by name, so that programs need not parse the message.
+    /// The values that the error message contains, by name, so that programs need not parse the
+    /// message.
     pub metadata: HashMap<String, String>,
     /// How long to wait before a retry, if waiting can help.
     pub retry_after: Option<Duration>,
@@ -67,8 +69,8 @@ impl Failure {
         })
     }
 
-    /// Converts back into the original problem, or into an unknown outcome if the reason is unknown or a
-    /// value is missing.
+    /// Converts back into the original problem, or into an unknown outcome if the reason is unknown
+    /// or a value is missing.
     pub fn problem(&self) -> Problem {
         let find = |name: &str| self.metadata.get(name).cloned();
         Problem::from_facts(&self.reason, &find).unwrap_or_else(|| {
@@ -90,7 +92,8 @@ pub fn could_not_connect(status: &Status) -> bool {
     false
 }
 
-/// The message of a status, with the innermost cause of a broken connection, which the message itself leaves out.
+/// The message of a status, with the innermost cause of a broken connection, which the message
+/// itself leaves out.
 pub fn status_text(status: &Status) -> String {
     let mut cause = status.source();
     while let Some(deeper) = cause.and_then(Error::source) {

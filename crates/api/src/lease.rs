@@ -9,16 +9,16 @@ use crate::claim::{kind_from_wire, ttl_from_wire};
 use crate::pb::lease::v1 as pb;
 use crate::std_from_duration;
 
-/// Maximum number of items in one renewal. With the longest names the answer has 3 MiB. This fits into the
-/// limit of 4 MiB that gRPC libraries have by default.
+/// Maximum number of items in one renewal. With the longest names the answer has 3 MiB. This fits
+/// into the limit of 4 MiB that gRPC libraries have by default.
 pub const RENEW_ITEMS_MAX: usize = 5_000;
 /// Maximum length of the prefix in a list or watch request, in bytes.
 pub const PREFIX_BYTES_MAX: usize = 256;
 const LIST_PAGE_DEFAULT: u32 = 100;
 const LIST_PAGE_MAX: u32 = 1_000;
 
-/// Checks an Acquire request. The server determines the `caller` itself, because a client could put a false
-/// one into the message.
+/// Checks an Acquire request. The server determines the `caller` itself, because a client could put
+/// a false one into the message.
 ///
 /// # Errors
 /// [`BadField`] naming the first field that is not valid.
@@ -55,8 +55,8 @@ pub fn acquire_from_wire(raw: pb::AcquireRequest, caller: Caller) -> Result<Acqu
     })
 }
 
-/// Checks the name of a resource that a client wants to acquire. The names of slots cannot be acquired themselves, because
-/// stores would take two holders for one.
+/// Checks the name of a resource that a client wants to acquire. The names of slots cannot be
+/// acquired themselves, because stores would take two holders for one.
 fn claimable(name: &str, kind: LeaseKind) -> Result<ResourceName, BadField> {
     let resource = ResourceName::new(name)?;
     if let Some(whole) = resource_of_slot(name) {

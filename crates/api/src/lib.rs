@@ -1,11 +1,11 @@
 //! Generated gRPC code, and the conversions between its messages and checked types.
 //!
-//! `TryFrom` checks every field of a request once and names the first one that is not valid. All later code
-//! works with checked types.
+//! `TryFrom` checks every field of a request once and names the first one that is not valid. All
+//! later code works with checked types.
 //!
-//! A [`Problem`] says why a request failed: a refusal (a definite no), a fault (no definite answer) or a bad
-//! field. [`Problem::code`] is its gRPC status. [`Failure`] is its wire format, in a status or inside a
-//! stream, and converts back into the same `Problem`.
+//! A [`Problem`] says why a request failed: a refusal (a definite no), a fault (no definite answer)
+//! or a bad field. [`Problem::code`] is its gRPC status. [`Failure`] is its wire format, in a
+//! status or inside a stream, and converts back into the same `Problem`.
 //!
 //! Deliberately absent: services, channels, retries.
 
@@ -31,8 +31,8 @@ pub use lease::{
 pub use problem::Problem;
 pub use sealed::{SealedCodec, Sealer, Unsealer, seal, unseal};
 
-/// The generated code, one module for each proto package. `leasehold.peer.v1` is only for calls between nodes; the
-/// others are public.
+/// The generated code, one module for each proto package. `leasehold.peer.v1` is only for calls
+/// between nodes; the others are public.
 #[allow(
     missing_docs,
     unreachable_pub,

@@ -87,8 +87,8 @@ impl Problem {
         facts.into_iter().chain(applied).map(|(name, fact)| (name.to_owned(), fact)).collect()
     }
 
-    /// Builds a problem from its reason and its values. `None` if the reason is unknown or a value is
-    /// missing.
+    /// Builds a problem from its reason and its values. `None` if the reason is unknown or a value
+    /// is missing.
     pub(crate) fn from_facts(reason: &str, find: &FindFact<'_>) -> Option<Self> {
         let bad_field = BadField::from_facts(reason, find).map(Self::from);
         bad_field

@@ -1,9 +1,9 @@
 //! The format of messages between nodes: protobuf, followed by a CRC-32C checksum.
 //!
-//! HTTP/2 and gRPC have no checksum, and the checksum of TCP has only 16 bits. A flipped bit in a batch could
-//! therefore reach a follower. Two nodes would then apply different commands under the same log index, and no
-//! later check would find this. So the receiver verifies the checksum before it decodes the message. If the
-//! checksum is wrong, the call fails and is repeated.
+//! HTTP/2 and gRPC have no checksum, and the checksum of TCP has only 16 bits. A flipped bit in a
+//! batch could therefore reach a follower. Two nodes would then apply different commands under the
+//! same log index, and no later check would find this. So the receiver verifies the checksum before
+//! it decodes the message. If the checksum is wrong, the call fails and is repeated.
 
 use std::marker::PhantomData;
 

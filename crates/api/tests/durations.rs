@@ -1,4 +1,5 @@
-//! Checks that messages carry durations and never absolute times, because the clocks of two machines differ.
+//! Checks that messages carry durations and never absolute times, because the clocks of two
+//! machines differ.
 
 use leasehold_api::DESCRIPTORS;
 use prost::Message;

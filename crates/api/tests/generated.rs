@@ -1,7 +1,7 @@
 //! Checks that the code in `crates/api/src/generated` matches the proto files.
 //!
-//! The code is committed, so that building Leasehold needs no code generator. After a change in `proto/`,
-//! generate it again:
+//! The code is committed, so that building Leasehold needs no code generator. After a change in
+//! `proto/`, generate it again:
 //!
 //!     GENERATE=1 cargo test -p leasehold-api --test generated
 

@@ -1,8 +1,8 @@
 //! Counts operations and their latencies.
 //!
-//! Each operation belongs to a *measure*, such as `acquire`, and has an *outcome*: [`OK`], or the reason of
-//! the failure. Each pair of measure and outcome has its own percentiles, so that fast refusals do not
-//! improve the figures of the successes.
+//! Each operation belongs to a *measure*, such as `acquire`, and has an *outcome*: [`OK`], or the
+//! reason of the failure. Each pair of measure and outcome has its own percentiles, so that fast
+//! refusals do not improve the figures of the successes.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,7 +16,8 @@ use crate::load::Window;
 
 /// The outcome of a successful operation.
 pub const OK: &str = "ok";
-/// The outcome of an operation that an open loop never started, because all clients were busy until the end.
+/// The outcome of an operation that an open loop never started, because all clients were busy until
+/// the end.
 pub const MISSED: &str = "MISSED";
 /// The outcome of an operation that had no answer when the run ended.
 pub const UNFINISHED: &str = "UNFINISHED";
@@ -81,8 +82,8 @@ impl Figures {
         row.latency.get_or_insert_with(histogram).saturating_record_n(nanoseconds, count);
     }
 
-    /// Adds `count` operations without a latency, also outside the measurement window. The row is shown even
-    /// if the count is zero.
+    /// Adds `count` operations without a latency, also outside the measurement window. The row is
+    /// shown even if the count is zero.
     pub fn count(&self, measure: &'static str, outcome: &'static str, count: u64) {
         let mut rows = self.rows.lock();
         rows.entry((measure, outcome)).or_insert_with(|| Row::new(Duration::ZERO)).count += count;

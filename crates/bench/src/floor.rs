@@ -1,10 +1,10 @@
-//! Measures the *floor*: the shortest possible time of a durable commit by a majority on this machine. It is
-//! the sum of one small write with `fdatasync`, a round trip from client to leader, and a round trip from
-//! leader to follower.
+//! Measures the *floor*: the shortest possible time of a durable commit by a majority on this
+//! machine. It is the sum of one small write with `fdatasync`, a round trip from client to leader,
+//! and a round trip from leader to follower.
 //!
-//! A real commit always takes longer, because it writes to at least two disks and wakes more threads. The
-//! measurement avoids other costs too: the file is already allocated, the threads use blocking calls instead
-//! of an async runtime, and the messages have no framing.
+//! A real commit always takes longer, because it writes to at least two disks and wakes more
+//! threads. The measurement avoids other costs too: the file is already allocated, the threads use
+//! blocking calls instead of an async runtime, and the messages have no framing.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -29,7 +29,8 @@ pub struct Floor {
     pub commit_us: f64,
 }
 
-/// Measures for about `length`, at least once. Uses an unnamed temporary file in `folder`. Blocks the thread.
+/// Measures for about `length`, at least once. Uses an unnamed temporary file in `folder`. Blocks
+/// the thread.
 ///
 /// # Errors
 /// An error of the disk or of the loopback connection.
@@ -69,7 +70,8 @@ fn prepared(folder: &Path) -> io::Result<File> {
     Ok(file)
 }
 
-/// Opens a connection to an echo server, which runs on its own thread until the connection is closed.
+/// Opens a connection to an echo server, which runs on its own thread until the connection is
+/// closed.
 fn echo() -> io::Result<TcpStream> {
     let listener = TcpListener::bind(("127.0.0.1", 0))?;
     let address = listener.local_addr()?;

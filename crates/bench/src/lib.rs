@@ -1,11 +1,12 @@
 //! The load generator of `leasehold bench`, for a cluster and a store.
 //!
-//! A run executes one [`Workload`] with its [`Settings`] against a [`Target`], and returns a [`Report`]. The
-//! target can be any cluster. Only `failover` needs a cluster whose nodes it may kill ([`Victim`]).
+//! A run executes one [`Workload`] with its [`Settings`] against a [`Target`], and returns a
+//! [`Report`]. The target can be any cluster. Only `failover` needs a cluster whose nodes it may
+//! kill ([`Victim`]).
 //!
-//! Reading order: [`load`] schedules operations, [`figures`] counts them, [`floor`] measures the limit of the
-//! machine, and [`locks`] has the traits for measuring other systems. Then one file per workload, and
-//! [`mod@report`].
+//! Reading order: [`load`] schedules operations, [`figures`] counts them, [`floor`] measures the
+//! limit of the machine, and [`locks`] has the traits for measuring other systems. Then one file
+//! per workload, and [`mod@report`].
 //!
 //! A run never retries an operation. It counts a failure instead.
 
@@ -89,7 +90,8 @@ impl Workload {
         matches!(self, Self::Pair | Self::Renew | Self::Watch | Self::Store)
     }
 
-    /// Whether the workload schedules its operations itself, and is neither a closed nor an open loop.
+    /// Whether the workload schedules its operations itself, and is neither a closed nor an open
+    /// loop.
     pub const fn has_own_rhythm(self) -> bool {
         matches!(self, Self::Hold | Self::Expire | Self::Failover)
     }
@@ -247,7 +249,8 @@ pub fn run<'a>(
     target: &'a Target,
     victim: Option<&'a mut dyn Victim>,
 ) -> LocalBoxFuture<'a, Result<Report, Error>> {
-    // Boxed, because an `async fn` is compiled again, with all that it calls, in each crate that calls it.
+    // Boxed, because an `async fn` is compiled again, with all that it calls, in each crate that
+    // calls it.
     async move {
         settings.check(workload)?;
         let run = run::Run::new(workload, settings.over.name(), settings, target)?;
@@ -257,9 +260,9 @@ pub fn run<'a>(
     .boxed_local()
 }
 
-/// Runs `pair`, `handover`, `queue` or `renew` on any system that implements [`Locks`]. `links` are the
-/// connections to that system, which the clients share evenly. `way` is their name in the report.
-/// [`Settings::over`] is ignored.
+/// Runs `pair`, `handover`, `queue` or `renew` on any system that implements [`Locks`]. `links` are
+/// the connections to that system, which the clients share evenly. `way` is their name in the
+/// report. [`Settings::over`] is ignored.
 ///
 /// # Errors
 /// [`Error`].
@@ -275,8 +278,8 @@ pub async fn run_over<L: Locks>(
     report(&run, rows)
 }
 
-/// Runs `store` on any system that implements [`Writes`]. Client n writes to the resources in `shares[n]`,
-/// each with its token. See [`run_over`].
+/// Runs `store` on any system that implements [`Writes`]. Client n writes to the resources in
+/// `shares[n]`, each with its token. See [`run_over`].
 ///
 /// # Errors
 /// [`Error`].

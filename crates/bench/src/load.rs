@@ -1,12 +1,12 @@
 //! Schedules the operations of all clients.
 //!
-//! In a **closed** loop, each client starts its next operation when the last one is answered. So a slow
-//! server gets fewer requests, and the figures do not show the requests that were never sent.
+//! In a **closed** loop, each client starts its next operation when the last one is answered. So a
+//! slow server gets fewer requests, and the figures do not show the requests that were never sent.
 //!
-//! In an **open** loop, operations are due at fixed instants, however slow the server is. The next free
-//! client takes the next instant. The latency counts from the instant at which the operation was due, not
-//! from its start. An operation that no client could start before the end of the run is recorded as missed,
-//! with its waiting time.
+//! In an **open** loop, operations are due at fixed instants, however slow the server is. The next
+//! free client takes the next instant. The latency counts from the instant at which the operation
+//! was due, not from its start. An operation that no client could start before the end of the run
+//! is recorded as missed, with its waiting time.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -51,13 +51,13 @@ pub trait Client: Send + 'static {
     /// Executes one operation that was due at `due`, and records its latency.
     fn operate(&mut self, due: Duration) -> impl Future<Output = ()> + Send;
 
-    /// Records an operation that was due at `due` and that no client could start before the end of the run.
-    /// `waited` is the time since `due`.
+    /// Records an operation that was due at `due` and that no client could start before the end of
+    /// the run. `waited` is the time since `due`.
     fn missed(&mut self, due: Duration, waited: Duration);
 }
 
-/// Runs the clients until the end of `window`. Then waits for the last answers, but at most for `timeout`.
-/// Returns the number of operations without an answer.
+/// Runs the clients until the end of `window`. Then waits for the last answers, but at most for
+/// `timeout`. Returns the number of operations without an answer.
 pub async fn drive<C: Clock>(
     clock: &C,
     pace: Pace,
@@ -109,8 +109,8 @@ struct Instants {
 }
 
 impl Instants {
-    /// Returns the instant at which the next operation is due. `None` if that is not before the end of the
-    /// run.
+    /// Returns the instant at which the next operation is due. `None` if that is not before the end
+    /// of the run.
     fn take(&self, now: Duration) -> Option<Duration> {
         let due = match self.pace {
             Pace::Closed => now,

@@ -1,8 +1,8 @@
 //! The traits that a system implements to be measured.
 //!
-//! `leasehold bench` uses them for a lease cluster and a store. Another system that implements [`Locks`] or
-//! [`Writes`] is measured by the same code, so the figures are comparable. See [`crate::run_over`] and
-//! [`crate::write_over`].
+//! `leasehold bench` uses them for a lease cluster and a store. Another system that implements
+//! [`Locks`] or [`Writes`] is measured by the same code, so the figures are comparable. See
+//! [`crate::run_over`] and [`crate::write_over`].
 
 use std::time::Duration;
 
@@ -32,7 +32,8 @@ pub struct Renewed {
     pub ok: u64,
     /// Number of leases whose renewal was refused.
     pub lost: u64,
-    /// The shortest validity among the renewed leases, counted from just before the message was sent.
+    /// The shortest validity among the renewed leases, counted from just before the message was
+    /// sent.
     pub valid_for: Duration,
 }
 

@@ -99,8 +99,8 @@ impl Report {
         Self { setup, rows: floor.rows.clone() }
     }
 
-    /// Also shows every latency as a multiple of the floor. The floor is the median time of a `commit`, see
-    /// [`crate::floor`].
+    /// Also shows every latency as a multiple of the floor. The floor is the median time of a
+    /// `commit`, see [`crate::floor`].
     pub fn over_floor(mut self, floor: &Floor) -> Self {
         for row in &mut self.rows {
             row.floors = row.latency.map(|latency| latency.over(floor.commit_us));

@@ -149,9 +149,9 @@ impl Run {
 
 /// A resource that one client acquires and releases, again and again.
 ///
-/// After a failed request, the client may hold a lease without knowing it: a *ghost* lease. Until the ghost
-/// expires, the cluster refuses every new request for the resource, which would distort the figures. So the
-/// client goes on with a new resource name.
+/// After a failed request, the client may hold a lease without knowing it: a *ghost* lease. Until
+/// the ghost expires, the cluster refuses every new request for the resource, which would distort
+/// the figures. So the client goes on with a new resource name.
 #[derive(Clone, Debug)]
 pub(crate) struct OwnResource {
     base: String,

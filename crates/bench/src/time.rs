@@ -1,8 +1,8 @@
 //! A timer with a precision of some tens of microseconds.
 //!
-//! The timers of the async runtime have a precision of a millisecond, which is longer than a commit takes.
-//! With them, an open loop would measure the timers instead of the server. Therefore one thread sleeps on
-//! behalf of all clients and wakes them.
+//! The timers of the async runtime have a precision of a millisecond, which is longer than a commit
+//! takes. With them, an open loop would measure the timers instead of the server. Therefore one
+//! thread sleeps on behalf of all clients and wakes them.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;

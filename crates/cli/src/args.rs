@@ -1,4 +1,5 @@
-//! The command line: lists the verbs and runs one of them. Each verb's arguments and help are in its file.
+//! The command line: lists the verbs and runs one of them. Each verb's arguments and help are in
+//! its file.
 
 use clap::{CommandFactory, Parser, Subcommand};
 

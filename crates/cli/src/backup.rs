@@ -29,8 +29,8 @@ pub(crate) struct NewFile {
 }
 
 impl NewFile {
-    /// Refuses to replace anything but an empty file or an earlier backup of the same kind. `is_backup` recognises
-    /// such a backup by the start of its file.
+    /// Refuses to replace anything but an empty file or an earlier backup of the same kind.
+    /// `is_backup` recognises such a backup by the start of its file.
     pub(crate) fn create(path: &Path, is_backup: fn(&[u8]) -> bool) -> Result<Self, Failure> {
         let at_path = |error: io::Error| cannot_write(path, &error);
         let replaces = path.try_exists().map_err(at_path)?;
@@ -111,7 +111,8 @@ impl From<BackupResponse> for ClusterBackup {
 }
 
 impl ClusterBackup {
-    /// Writes the file. The checksum is that of the compact JSON of `backup`, with its keys in order.
+    /// Writes the file. The checksum is that of the compact JSON of `backup`, with its keys in
+    /// order.
     pub(crate) fn write(&self, path: &Path) -> Result<(), Failure> {
         let backup = serde_json::to_value(self).map_err(Failure::because)?;
         let checksum = checksum(&backup);

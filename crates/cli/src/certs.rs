@@ -1,4 +1,5 @@
-//! Makes certificates for trying TLS out: two CAs, one for clients and servers and one for the members of a cluster.
+//! Makes certificates for trying TLS out: two CAs, one for clients and servers and one for the
+//! members of a cluster.
 
 use std::fmt::Display;
 use std::fs::{self, File};
@@ -28,11 +29,12 @@ const TOLERANCE: Duration = Duration::hours(1);
 /// The names at which a server on this machine is always reached.
 const LOCAL: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
-/// Makes the missing certificates in `folder`, and returns the new files. Never changes a file that exists, and leaves no
-/// new one if it fails.
+/// Makes the missing certificates in `folder`, and returns the new files. Never changes a file that
+/// exists, and leaves no new one if it fails.
 ///
-/// The certificates are `ca`, `server` and one for each client, and `peer-ca` and `peer` for the members. Each has a
-/// file `.pem` and a private key `.key`. Without `hosts`, the existing certificates of the servers are not even read.
+/// The certificates are `ca`, `server` and one for each client, and `peer-ca` and `peer` for the
+/// members. Each has a file `.pem` and a private key `.key`. Without `hosts`, the existing
+/// certificates of the servers are not even read.
 pub(crate) fn make(
     folder: &Path,
     hosts: &[String],
@@ -65,7 +67,8 @@ struct Leaf<'a> {
     usages: &'a [ExtendedKeyUsagePurpose],
 }
 
-/// The new files with their content. All are made in memory first, so that a refusal leaves none of them.
+/// The new files with their content. All are made in memory first, so that a refusal leaves none of
+/// them.
 struct Plan<'a> {
     folder: &'a Path,
     valid_for: Duration,

@@ -11,7 +11,8 @@ use crate::output::Format;
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Common options")]
 pub(crate) struct Common {
-    /// Whether the verb has got its lease. From then on it runs long because of its job, not because of the cluster.
+    /// Whether the verb has got its lease. From then on it runs long because of its job, not
+    /// because of the cluster.
     #[arg(skip)]
     pub(crate) has_acquired: Arc<AtomicBool>,
 
@@ -26,7 +27,8 @@ pub(crate) struct Common {
     )]
     pub(crate) endpoints: Vec<String>,
 
-    /// Id of the lease cluster, as `status` shows it; nodes and stores of other clusters are refused
+    /// Id of the lease cluster, as `status` shows it; nodes and stores of other clusters are
+    /// refused
     #[arg(
         long,
         global = true,

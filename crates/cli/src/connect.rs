@@ -1,6 +1,7 @@
 //! Creates clients from the common options, and maps the clients' errors to exit codes.
 //!
-//! A process makes all its connections with one identity. So there is one connector, which is set at the start.
+//! A process makes all its connections with one identity. So there is one connector, which is set
+//! at the start.
 
 use std::sync::{Arc, OnceLock};
 
@@ -87,8 +88,8 @@ impl Common {
     }
 }
 
-/// The default holder name, `host/pid/leasehold`. The host part is filtered and shortened to fit the rules
-/// for holder names.
+/// The default holder name, `host/pid/leasehold`. The host part is filtered and shortened to fit
+/// the rules for holder names.
 fn default_holder() -> String {
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let host: String = host.chars().filter(char::is_ascii_graphic).take(60).collect();

@@ -1,4 +1,5 @@
-//! Diagnoses a cluster: asks each member for its status, commits through it, and derives from the answers what is wrong.
+//! Diagnoses a cluster: asks each member for its status, commits through it, and derives from the
+//! answers what is wrong.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,7 +21,8 @@ use crate::supervise::node::{
 
 /// A look-up, an answer or a commit that takes this long is named as slow.
 const SLOW: Duration = Duration::from_millis(200);
-/// How often an endpoint is asked until a node with a leader answers, because a balancer may first choose one that is down or cut off.
+/// How often an endpoint is asked until a node with a leader answers, because a balancer may first
+/// choose one that is down or cut off.
 const ATTEMPTS: usize = 3;
 /// What to do about nodes that call each other at old addresses.
 pub(crate) const MOVED: &str = "nodes have new addresses that the others do not know: run `leasehold cluster readdress` with \
@@ -90,8 +92,9 @@ pub(crate) struct Problem {
 }
 
 impl Members {
-    /// Asks the endpoints and the members that they list, all at the same time. Waits up to `--timeout`. When it is decided
-    /// whether the cluster serves, the nodes that are still silent get only a [`straggler_wait`].
+    /// Asks the endpoints and the members that they list, all at the same time. Waits up to
+    /// `--timeout`. When it is decided whether the cluster serves, the nodes that are still silent
+    /// get only a [`straggler_wait`].
     pub(crate) async fn ask(common: &Common) -> Self {
         let (began, endpoints) = (Instant::now(), &common.endpoints);
         let silent = |address: &String| (address.clone(), Err(NO_ANSWER.to_owned()));
@@ -201,8 +204,8 @@ impl Members {
         }
     }
 
-    /// Drops second answers of a member, and the errors of announced addresses whose members have answered elsewhere. Adds an
-    /// error for a member at whose address another member answers.
+    /// Drops second answers of a member, and the errors of announced addresses whose members have
+    /// answered elsewhere. Adds an error for a member at whose address another member answers.
     fn keep_each_node_once(&mut self, endpoints: &[String]) {
         let unheard: BTreeSet<String> =
             self.unheard().map(|member| member.client_address.clone()).collect();
@@ -231,7 +234,8 @@ impl Members {
         self.answers().any(|node| node.node_id == node_id)
     }
 
-    /// The listed members that have not answered this machine. A member occurs once for each node that lists it.
+    /// The listed members that have not answered this machine. A member occurs once for each node
+    /// that lists it.
     fn unheard(&self) -> impl Iterator<Item = &Member> {
         let listed =
             self.answers().filter(|node| self.is_relevant(node)).flat_map(|node| &node.members);
@@ -271,7 +275,8 @@ impl Members {
         notes.into_iter().chain(self.slow.clone()).collect()
     }
 
-    /// The error if the nodes belong to several clusters, or not to the one with the id `pinned`, unless that is empty.
+    /// The error if the nodes belong to several clusters, or not to the one with the id `pinned`,
+    /// unless that is empty.
     pub(crate) fn other_clusters(&self, pinned: &str) -> Option<Failure> {
         let mut clusters = BTreeMap::<&str, Vec<&str>>::new();
         let counts = |node: &&NodeReport| !node.cluster_id.is_empty() && self.is_relevant(node);
@@ -320,7 +325,8 @@ impl Members {
         answering.filter(counts).collect::<BTreeSet<u64>>().len()
     }
 
-    /// The number of members that the nodes report. If no node answers, the number of addresses asked.
+    /// The number of members that the nodes report. If no node answers, the number of addresses
+    /// asked.
     fn size(&self) -> usize {
         let known = self.reports().map(|node| voters(node).count()).max().unwrap_or(0);
         if known == 0 { self.nodes.len() } else { known }
@@ -344,7 +350,8 @@ impl Members {
         self.nodes.iter().filter_map(|(_, answer)| answer.as_ref().ok())
     }
 
-    /// The answer of a removed node is relevant only if no other node answers, because a removed node grants nothing.
+    /// The answer of a removed node is relevant only if no other node answers, because a removed
+    /// node grants nothing.
     fn is_relevant(&self, node: &NodeReport) -> bool {
         node.role != REMOVED || self.reports().next().is_none()
     }
@@ -356,8 +363,8 @@ impl Members {
         there.max_by_key(|member| (!self.has_answered(member.node_id), member.is_voter))
     }
 
-    /// The addresses of listed members that were not asked yet. Leaves out members that have already answered
-    /// at another address.
+    /// The addresses of listed members that were not asked yet. Leaves out members that have
+    /// already answered at another address.
     fn unasked(&self) -> Vec<String> {
         let asked: BTreeSet<&str> = self.nodes.iter().map(|(address, _)| bare(address)).collect();
         let missing = self.unheard().filter(|member| !asked.contains(bare(&member.client_address)));
@@ -365,8 +372,8 @@ impl Members {
         addresses.into_iter().cloned().collect()
     }
 
-    /// The current leader, as far as the nodes know. If they disagree, the node with the latest term is
-    /// right.
+    /// The current leader, as far as the nodes know. If they disagree, the node with the latest
+    /// term is right.
     pub(crate) fn leader_id(&self) -> Option<u64> {
         let named = self.reports().filter(|node| node.leader_id.is_some());
         named.max_by_key(|node| node.term)?.leader_id

@@ -1,8 +1,9 @@
-//! The `leasehold` command: the daemons, a development cluster, a demonstration, a benchmark, and a command
-//! for each request to the lease cluster and the store.
+//! The `leasehold` command: the daemons, a development cluster, a demonstration, a benchmark, and a
+//! command for each request to the lease cluster and the store.
 //!
-//! Reading order: [`args`], [`common`], [`exit`], [`output`], and one file per verb in [`verbs`]. Then
-//! [`lock`], which runs a command under a lease, [`supervise`], which runs a whole cluster, and [`demo`].
+//! Reading order: [`args`], [`common`], [`exit`], [`output`], and one file per verb in [`verbs`].
+//! Then [`lock`], which runs a command under a lease, [`supervise`], which runs a whole cluster,
+//! and [`demo`].
 
 mod args;
 mod backup;

@@ -10,8 +10,8 @@ pub(crate) fn start(filter: Option<&str>, mut config: LogConfig) -> Result<(), F
         filter.clone_into(&mut config.filter);
     }
     start_log(&config).map_err(|error| match error {
-        // The malformed filter comes from `--log`, because the filter in the config was checked when the
-        // config was read.
+        // The malformed filter comes from `--log`, because the filter in the config was checked
+        // when the config was read.
         StartLogError::Filter(bad) => Failure::usage(format!("--log: {bad}")),
         error => Failure::because(error),
     })

@@ -4,8 +4,8 @@ use std::process::ExitCode;
 
 use mimalloc::MiMalloc;
 
-/// A node frees the memory of a request within milliseconds, often on another thread. mimalloc is fast at
-/// this.
+/// A node frees the memory of a request within milliseconds, often on another thread. mimalloc is
+/// fast at this.
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;
 

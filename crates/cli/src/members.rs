@@ -1,6 +1,6 @@
-//! Initialises a cluster and changes its members, with the calls for operators. Each request is repeated until it is done, so
-//! an interrupted command can simply be run again. A command succeeds only with members that a leader has confirmed as
-//! committed ([`commit`]).
+//! Initialises a cluster and changes its members, with the calls for operators. Each request is
+//! repeated until it is done, so an interrupted command can simply be run again. A command succeeds
+//! only with members that a leader has confirmed as committed ([`commit`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -33,8 +33,8 @@ use crate::supervise::node::{
 /// How often new numbers in a text of progress are reported.
 const REPORT_EVERY: Duration = Duration::from_secs(2);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// How many tokens an earlier cluster may have issued after the operator noted its last one. At 100,000 leases a second, this
-/// is enough for four months.
+/// How many tokens an earlier cluster may have issued after the operator noted its last one. At
+/// 100,000 leases a second, this is enough for four months.
 const TOKENS_SKIPPED: u64 = 1 << 40;
 
 /// A cluster and its members.
@@ -51,7 +51,8 @@ pub(crate) struct ClusterMembers {
 pub(crate) struct Beginning {
     /// Every token is larger than this.
     pub(crate) above: u64,
-    /// The first token is `above` + 1, and the clocks are ignored. Only for clusters whose tokens no store has seen before.
+    /// The first token is `above` + 1, and the clocks are ignored. Only for clusters whose tokens
+    /// no store has seen before.
     pub(crate) ignores_clock: bool,
     /// For how long the cluster grants nothing.
     pub(crate) grace_period: Duration,
@@ -85,7 +86,8 @@ impl Beginning {
         )))
     }
 
-    /// The token of the first grant. It follows from the latest of all clocks, and the clocks must agree.
+    /// The token of the first grant. It follows from the latest of all clocks, and the clocks must
+    /// agree.
     fn first_token(&self, nodes: &[(String, NodeInfoResponse)]) -> Result<u64, Failure> {
         let after = self.above.saturating_add(1);
         if self.ignores_clock {
@@ -113,12 +115,14 @@ impl Beginning {
                 show(late)
             )));
         }
-        // Otherwise the tokens of an earlier cluster were ahead of the time, and it may have issued more of them.
+        // Otherwise the tokens of an earlier cluster were ahead of the time, and it may have issued
+        // more of them.
         Ok(if late.1 > self.above { late.1 } else { after.saturating_add(TOKENS_SKIPPED) })
     }
 }
 
-/// Reports progress to the user. A text of which only the numbers have changed is reported every [`REPORT_EVERY`].
+/// Reports progress to the user. A text of which only the numbers have changed is reported every
+/// [`REPORT_EVERY`].
 #[derive(Debug)]
 pub(crate) struct Progress {
     report: fn(&str),
@@ -150,7 +154,8 @@ impl Progress {
         }
     }
 
-    /// Reports a state that has lasted `since` then, and waits a moment. Fails if the state has lasted for `timeout`.
+    /// Reports a state that has lasted `since` then, and waits a moment. Fails if the state has
+    /// lasted for `timeout`.
     async fn wait(
         &mut self,
         state: String,
@@ -230,8 +235,9 @@ fn silent(
     Some(each.collect::<Vec<_>>().join(", ")).filter(|text| !text.is_empty())
 }
 
-/// Initialises a cluster of the nodes at these addresses, and waits until it has a leader. If they are the members of a
-/// cluster already, this changes nothing. `endpoints` may lead to a cluster that exists.
+/// Initialises a cluster of the nodes at these addresses, and waits until it has a leader. If they
+/// are the members of a cluster already, this changes nothing. `endpoints` may lead to a cluster
+/// that exists.
 pub(crate) async fn init(
     addresses: &[String],
     mut endpoints: &[String],
@@ -259,7 +265,8 @@ pub(crate) async fn init(
             Look::Initialised { address, node } => {
                 beginning.check_initialised(address, node)?;
                 let cluster_id = &node.cluster_id;
-                // The node's own list comes first, because a cluster that has lost its majority confirms nothing.
+                // The node's own list comes first, because a cluster that has lost its majority
+                // confirms nothing.
                 let report = ask(address, timeout).await.ok();
                 let is_cut_off = report.as_ref().is_some_and(|report| is_cut_off(report, &nodes));
                 let listed = report.map(|report| report.members).unwrap_or_default();
@@ -295,7 +302,8 @@ pub(crate) async fn init(
     }
 }
 
-/// A node of a cluster whose majority answers at `endpoints`. Such a cluster is not lost, even if it is electing its leader.
+/// A node of a cluster whose majority answers at `endpoints`. Such a cluster is not lost, even if
+/// it is electing its leader.
 async fn node_with_majority(endpoints: &[String], timeout: Duration) -> Option<NodeReport> {
     let alive: Vec<_> = ask_all(endpoints, timeout).await.into_iter().flatten().collect();
     let answers = |member: &&Member| alive.iter().any(|node| node.node_id == member.node_id);
@@ -347,7 +355,8 @@ fn look<'a>(addresses: &'a [String], nodes: &'a [NodeInfoResult]) -> Result<Look
     Ok(silent(addresses, nodes, |_| true).map_or_else(ready, Look::Missing))
 }
 
-/// Fails if a node answers that is not among `members`. Returns the silent addresses that no member has.
+/// Fails if a node answers that is not among `members`. Returns the silent addresses that no member
+/// has.
 fn unlisted(
     cluster_id: &str,
     members: &[Member],
@@ -372,8 +381,8 @@ fn initialised_without(cluster_id: &str, members: &[Member], address: &str) -> F
     ))
 }
 
-/// Fails if one of these nodes has taken over the address of a member of the cluster at `endpoints`. A new cluster at that
-/// address would serve the same clients.
+/// Fails if one of these nodes has taken over the address of a member of the cluster at
+/// `endpoints`. A new cluster at that address would serve the same clients.
 async fn refuse_emptied_members(
     NodeReport { cluster_id, members, .. }: &NodeReport,
     endpoints: &[String],
@@ -384,7 +393,8 @@ async fn refuse_emptied_members(
     let is_member = |id| members.iter().any(|member| member.node_id == id);
     for (address, node) in answering(addresses, nodes).filter(|(_, node)| !is_member(node.node_id))
     {
-        // A member that answers has not lost its disk. Its address only leads elsewhere from this machine.
+        // A member that answers has not lost its disk. Its address only leads elsewhere from this
+        // machine.
         let alive: Vec<_> = ask_all(endpoints, timeout).await.into_iter().flatten().collect();
         let mut lost =
             members.iter().filter(|member| alive.iter().all(|one| one.node_id != member.node_id));
@@ -396,7 +406,8 @@ async fn refuse_emptied_members(
     Ok(())
 }
 
-/// Asks the nodes to initialise the cluster, in the order of their ids. So two commands at the same time ask the same node.
+/// Asks the nodes to initialise the cluster, in the order of their ids. So two commands at the same
+/// time ask the same node.
 async fn start_init(
     mut nodes: Vec<(String, NodeInfoResponse)>,
     beginning: &Beginning,
@@ -467,8 +478,8 @@ impl Committed {
         self.member(node_id).is_some_and(|member| member.is_voter)
     }
 
-    /// The nodes that have `text` as their name, id or address: first the members, then the removed nodes. Fails if there
-    /// is none.
+    /// The nodes that have `text` as their name, id or address: first the members, then the removed
+    /// nodes. Fails if there is none.
     async fn named(
         &self,
         text: &str,
@@ -525,8 +536,8 @@ fn at_most_one<'a>(text: &str, members: &[&'a Member]) -> Result<Option<&'a Memb
     }
 }
 
-/// A change of members by their ids, so that a retry cannot hit another node with the same name. The default changes
-/// nothing.
+/// A change of members by their ids, so that a retry cannot hit another node with the same name.
+/// The default changes nothing.
 #[derive(Default)]
 struct Request {
     /// The new members, each with the address at which it has described itself.
@@ -594,7 +605,8 @@ async fn commit(
                         }
                     },
                     Err(problem) if may_pass(&problem) => problem.to_string(),
-                    // A new leader has not heard from all members yet. An addition is half done by now, so it is not refused.
+                    // A new leader has not heard from all members yet. An addition is half done by
+                    // now, so it is not refused.
                     Err(problem @ Problem::Members(MembersRefusal::MajorityWouldBeLost { .. }))
                         if refused_before.is_none_or(|since| since.elapsed() < timeout / 2)
                             || !wire.add.is_empty() =>
@@ -687,8 +699,8 @@ pub(crate) async fn change(
     Ok(after.into_members(true))
 }
 
-/// The ids of the members whose place the node `new` takes. Empty if it has taken the place already. `text` has named
-/// `members`, and also a removed node if `was_removed`.
+/// The ids of the members whose place the node `new` takes. Empty if it has taken the place
+/// already. `text` has named `members`, and also a removed node if `was_removed`.
 fn replaced(
     list: &Committed,
     text: &str,
@@ -752,8 +764,8 @@ async fn new_nodes(
     }
 }
 
-/// Tells the nodes at these addresses where the others listen now, and waits until the cluster has committed the addresses.
-/// Leaves out nodes that are silent for `--timeout`.
+/// Tells the nodes at these addresses where the others listen now, and waits until the cluster has
+/// committed the addresses. Leaves out nodes that are silent for `--timeout`.
 pub(crate) async fn readdress(
     common: &Common,
     addresses: &[String],
@@ -828,7 +840,8 @@ pub(crate) async fn readdress(
     Ok(list.into_members(changed))
 }
 
-/// Makes the member `to`, or any other one, the leader. Returns the name of the leader, and whether it is a new one.
+/// Makes the member `to`, or any other one, the leader. Returns the name of the leader, and whether
+/// it is a new one.
 pub(crate) async fn transfer_leader(
     endpoints: &Endpoints<'_>,
     to: Option<&str>,
@@ -851,7 +864,8 @@ pub(crate) async fn transfer_leader(
         return Err(Failure::usage(format!("{wanted}; only a member that votes can lead")));
     }
     let deadline = Instant::now() + timeout;
-    // Another member than the wanted one can win the election, so only the next confirmed leader counts.
+    // Another member than the wanted one can win the election, so only the next confirmed leader
+    // counts.
     while !is_wanted(list.leader.node_id) {
         if Instant::now() > deadline {
             let why =
@@ -948,14 +962,15 @@ impl Endpoints<'_> {
     }
 }
 
-/// The endpoints in the options. Waits until one answers. Fails if they belong to several clusters, or not to --cluster-id.
+/// The endpoints in the options. Waits until one answers. Fails if they belong to several clusters,
+/// or not to --cluster-id.
 pub(crate) async fn endpoints(common: &Common) -> Result<Endpoints<'_>, Failure> {
     Ok(Endpoints { addresses: &common.endpoints, cluster_id: common.client()?.cluster_id().await? })
 }
 
-/// The first node that says that it leads. Asks the endpoints, and then the leader that they name. If they name none,
-/// asks the members that they list, because the endpoints may have been removed. With a `cluster_id`, ignores the nodes of other
-/// clusters.
+/// The first node that says that it leads. Asks the endpoints, and then the leader that they name.
+/// If they name none, asks the members that they list, because the endpoints may have been removed.
+/// With a `cluster_id`, ignores the nodes of other clusters.
 async fn leader(
     endpoints: &[String],
     cluster_id: Option<&ClusterId>,

@@ -1,5 +1,5 @@
-//! Output. Results go to stdout: as plain text without decoration, or as one JSON object per line. Messages
-//! for people go to stderr.
+//! Output. Results go to stdout: as plain text without decoration, or as one JSON object per line.
+//! Messages for people go to stderr.
 
 use std::io::{self, Write};
 
@@ -17,8 +17,8 @@ pub(crate) enum Format {
     Csv,
 }
 
-/// A result that can be printed as text or as JSON. `Serialize` defines the JSON form. Its field names never
-/// change, because scripts use them.
+/// A result that can be printed as text or as JSON. `Serialize` defines the JSON form. Its field
+/// names never change, because scripts use them.
 pub(crate) trait Show: Serialize {
     /// The text form, without a newline at the end. If it is empty, nothing is printed.
     fn text(&self) -> String;
@@ -59,7 +59,8 @@ pub(crate) fn print_bytes(bytes: &[u8]) -> Result<(), Failure> {
     written.map_err(|error| Failure::new(crate::exit::OTHER, "OUTPUT", format!("stdout: {error}")))
 }
 
-/// Prints a line on stderr. Drops the line if the disk is full, the pipe closed or its reader stopped.
+/// Prints a line on stderr. Drops the line if the disk is full, the pipe closed or its reader
+/// stopped.
 pub(crate) use leasehold_host::say;
 
 pub(crate) fn ms(duration: std::time::Duration) -> u64 {

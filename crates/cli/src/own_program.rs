@@ -1,8 +1,8 @@
 //! Starts this program again, for the helper processes of `lock`, `dev`, `demo` and `bench`.
 //!
-//! An upgrade may replace or delete the file of this program while it runs. On Linux, a helper therefore
-//! starts from `/proc/self/exe`, which is always the running program. So both processes have the same
-//! version. Other systems start the file that is now at the program's path.
+//! An upgrade may replace or delete the file of this program while it runs. On Linux, a helper
+//! therefore starts from `/proc/self/exe`, which is always the running program. So both processes
+//! have the same version. Other systems start the file that is now at the program's path.
 
 use std::io;
 use std::os::unix::process::CommandExt;

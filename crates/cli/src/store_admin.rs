@@ -1,4 +1,5 @@
-//! What operators do with a store: back it up, restore it, and make it follow another lease cluster.
+//! What operators do with a store: back it up, restore it, and make it follow another lease
+//! cluster.
 
 use std::io::BufWriter;
 use std::path::Path;
@@ -42,7 +43,8 @@ async fn admin(common: &Common) -> Result<StoreAdminServiceClient<Channel>, Fail
     Ok(StoreAdminServiceClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX))
 }
 
-/// Fails if a cluster id is given, and the store belongs to another cluster. For calls that name no cluster themselves.
+/// Fails if a cluster id is given, and the store belongs to another cluster. For calls that name no
+/// cluster themselves.
 pub(crate) async fn refuse_other_cluster(common: &Common) -> Result<(), Failure> {
     if common.cluster_id.is_empty() {
         return Ok(());
@@ -102,8 +104,8 @@ fn late(timeout: Duration) -> Failure {
     Failure::new(UNAVAILABLE, "NO_ANSWER", why)
 }
 
-/// Makes a store from a backup, while no store runs in its data directory. Returns the number of keys. Without a floor,
-/// asks the lease cluster for its next token.
+/// Makes a store from a backup, while no store runs in its data directory. Returns the number of
+/// keys. Without a floor, asks the lease cluster for its next token.
 pub(crate) async fn restore_from(
     common: &Common,
     config: &Path,
@@ -126,8 +128,8 @@ pub(crate) async fn restore_from(
     restore(&config, file, floor, cluster_id.as_ref()).map_err(Failure::because)
 }
 
-/// Makes the store follow the cluster in `--endpoints`, which must have this id. Returns the smallest token
-/// that the store accepts from now on.
+/// Makes the store follow the cluster in `--endpoints`, which must have this id. Returns the
+/// smallest token that the store accepts from now on.
 pub(crate) async fn adopt(common: &Common, cluster_id: &str) -> Result<FencingToken, Failure> {
     // --cluster-id may still name the lost cluster.
     let common = &Common { cluster_id: String::new(), ..common.clone() };
@@ -185,11 +187,13 @@ impl Show for MarkReset {
 
 /// Sets a mark back that no lease has set, to the token of a lease that is acquired for this.
 pub(crate) async fn reset_mark(common: &Common, resource: &str) -> Result<MarkReset, Failure> {
-    // The store refuses to show the mark if it belongs to another cluster, whose tokens say nothing about it.
+    // The store refuses to show the mark if it belongs to another cluster, whose tokens say nothing
+    // about it.
     let client = common.client()?;
     let store = common.store_client(client.cluster_id().await?.as_str())?;
-    // Both are read before the lease is acquired. If they are still the same when the store gets the call, it has accepted no
-    // token of a later lease. Otherwise it refuses the call. Every key gives the mark.
+    // Both are read before the lease is acquired. If they are still the same when the store gets
+    // the call, it has accepted no token of a later lease. Otherwise it refuses the call. Every key
+    // gives the mark.
     let mark_resets = store.status().await?.mark_resets;
     let from = store.get(resource, "mark", None).await?.mark;
     // No client can choose its slot, but an exclusive lease on the resource keeps all slots empty.

@@ -14,7 +14,8 @@ use crate::exit::{Exit, Failure, OTHER, UNAVAILABLE};
 use crate::output::{Format, human, say};
 use crate::supervise::node::{self, NOT_A_LEASE_NODE};
 
-/// After this time without an answer, this module begins to look for the reason. The verb goes on meanwhile.
+/// After this time without an answer, this module begins to look for the reason. The verb goes on
+/// meanwhile.
 const SOON: Duration = Duration::from_secs(1);
 
 pub(crate) enum Reason {

@@ -51,16 +51,16 @@ impl<T> AcquireBuilder<T> {
         }
     }
 
-    /// How long the lease lasts without a renewal: 1 ms to 24 h. The cluster raises it to its `ttl_min`, and refuses
-    /// more than its `ttl_max` with [`Refusal::TtlTooLong`]. Default: 30 s, or `ttl_max` if that is less. The client
-    /// renews the lease after a third of this time.
+    /// How long the lease lasts without a renewal: 1 ms to 24 h. The cluster raises it to its
+    /// `ttl_min`, and refuses more than its `ttl_max` with [`Refusal::TtlTooLong`]. Default: 30 s,
+    /// or `ttl_max` if that is less. The client renews the lease after a third of this time.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = Some(ttl);
         self
     }
 
-    /// How long to wait in the queue if another client holds the resource: 0 to 24 h. Default: 0, which means
-    /// that the acquire fails at once.
+    /// How long to wait in the queue if another client holds the resource: 0 to 24 h. Default: 0,
+    /// which means that the acquire fails at once.
     pub fn wait(mut self, wait: Duration) -> Self {
         self.wait = wait;
         self
@@ -73,22 +73,24 @@ impl<T> AcquireBuilder<T> {
         self
     }
 
-    /// Asks for a shared lease, for reading. Any number of clients can hold one, but never beside an exclusive lease. Replaces
-    /// [`slots`](Self::slots).
+    /// Asks for a shared lease, for reading. Any number of clients can hold one, but never beside
+    /// an exclusive lease. Replaces [`slots`](Self::slots).
     pub fn shared(mut self) -> Self {
         self.kind = Ok(LeaseKind::Shared);
         self
     }
 
-    /// Asks for one of `count` slots: 1 to 1,000,000. The lease gets the lowest free [number](LeaseGuard::slot). All clients of a
-    /// resource should name the same count. Replaces [`shared`](Self::shared).
+    /// Asks for one of `count` slots: 1 to 1,000,000. The lease gets the lowest free
+    /// [number](LeaseGuard::slot). All clients of a resource should name the same count. Replaces
+    /// [`shared`](Self::shared).
     pub fn slots(mut self, count: u32) -> Self {
         self.kind = SlotCount::new(count.into()).map(|of| LeaseKind::Slot { of });
         self
     }
 
-    /// Keeps the resource or slot closed for this long after the lease has ended: 0 to 24 h. This gives late writes time to
-    /// arrive at data that cannot check tokens. Only [`LeaseGuard::release`] ends a lease without its lock-delay.
+    /// Keeps the resource or slot closed for this long after the lease has ended: 0 to 24 h. This
+    /// gives late writes time to arrive at data that cannot check tokens. Only
+    /// [`LeaseGuard::release`] ends a lease without its lock-delay.
     pub fn lock_delay(mut self, lock_delay: Duration) -> Self {
         self.lock_delay = lock_delay;
         self
@@ -181,8 +183,8 @@ fn client_stopped() -> Fault {
     Fault::OutcomeUnknown { why: "the client's runtime was shut down".into() }
 }
 
-/// Cancels the claim if the caller drops the future before the answer arrives. If the claim was granted in
-/// the meantime, this releases the lease.
+/// Cancels the claim if the caller drops the future before the answer arrives. If the claim was
+/// granted in the meantime, this releases the lease.
 struct PendingClaim {
     key: ClaimKey,
     endings: Option<mpsc::UnboundedSender<Ending>>,
@@ -191,8 +193,8 @@ struct PendingClaim {
 impl Drop for PendingClaim {
     fn drop(&mut self) {
         if let Some(endings) = self.endings.take() {
-            // Fails only if the runtime was shut down. Then nothing renews the claim, and it expires by
-            // itself.
+            // Fails only if the runtime was shut down. Then nothing renews the claim, and it
+            // expires by itself.
             let _ =
                 endings.send(Ending::Release { key: self.key, work_stopped: true, reply: None });
         }

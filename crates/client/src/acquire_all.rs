@@ -1,6 +1,7 @@
 //! Acquires several resources: all or none.
 //!
-//! All clients take their resources in byte order of the names, so two of them never wait for each other.
+//! All clients take their resources in byte order of the names, so two of them never wait for each
+//! other.
 
 use std::collections::BTreeSet;
 use std::future::IntoFuture;
@@ -13,10 +14,11 @@ use tokio::time::Instant;
 use crate::{AcquireBuilder, AcquireError, Client, LeaseGuard, LostReason};
 
 impl Client {
-    /// Requests leases on all `resources`. The wait limit counts for all of them together. If one is not granted, the others are
-    /// released.
+    /// Requests leases on all `resources`. The wait limit counts for all of them together. If one
+    /// is not granted, the others are released.
     ///
-    /// The leases are not granted atomically: the client holds the first ones while it waits for the next.
+    /// The leases are not granted atomically: the client holds the first ones while it waits for
+    /// the next.
     pub fn acquire_all(
         &self,
         resources: impl IntoIterator<Item = impl AsRef<str>>,
@@ -26,7 +28,8 @@ impl Client {
     }
 }
 
-/// The leases of [`Client::acquire_all`], in byte order of their resources. Dropping the set releases them.
+/// The leases of [`Client::acquire_all`], in byte order of their resources. Dropping the set
+/// releases them.
 #[derive(Debug)]
 pub struct LeaseSet(Vec<LeaseGuard>);
 
@@ -102,7 +105,8 @@ impl AcquireBuilder<BTreeSet<String>> {
             // Without an answer, the releases go on in the background.
             let _ = config.runtime.timeout(config.request_timeout, leases.release()).await;
             claimed?;
-            // A lease was lost during the wait for another. The client starts again, because the order must hold.
+            // A lease was lost during the wait for another. The client starts again, because the
+            // order must hold.
             if config.runtime.now() >= deadline {
                 return Err(Refusal::WaitOver.into());
             }

@@ -1,8 +1,8 @@
-//! Matches answers to attempts, and knows when each attempt was sent. An attempt is one message that carries
-//! a request. A request that is sent again is a new attempt.
+//! Matches answers to attempts, and knows when each attempt was sent. An attempt is one message
+//! that carries a request. A request that is sent again is a new attempt.
 //!
-//! An answer is matched by the number of its attempt, and only once. So a duplicate answer, a pushed event,
-//! or an answer to a forgotten attempt matches nothing and cannot extend a lease.
+//! An answer is matched by the number of its attempt, and only once. So a duplicate answer, a
+//! pushed event, or an answer to a forgotten attempt matches nothing and cannot extend a lease.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use leasehold_clock::Reading;
 
-/// The unanswered attempts of all streams. Each one carries data `T` of the caller, which is returned with the
-/// answer.
+/// The unanswered attempts of all streams. Each one carries data `T` of the caller, which is
+/// returned with the answer.
 #[derive(Debug)]
 pub(crate) struct Attempts<T> {
     last: u64,
@@ -45,8 +45,8 @@ impl<T> Default for Attempts<T> {
 }
 
 impl<T> Attempts<T> {
-    /// Registers an attempt and returns its number, which is never used again. `sent` is a clock reading from
-    /// just before the attempt is sent.
+    /// Registers an attempt and returns its number, which is never used again. `sent` is a clock
+    /// reading from just before the attempt is sent.
     pub(crate) fn open(
         &mut self,
         sent: Reading,
@@ -60,15 +60,16 @@ impl<T> Attempts<T> {
         number
     }
 
-    /// Removes and returns the attempt with this number. `None` if it was answered before or does not exist.
+    /// Removes and returns the attempt with this number. `None` if it was answered before or does
+    /// not exist.
     pub(crate) fn answered(&mut self, number: u64) -> Option<Answered<T>> {
         let Open { sent, times_out_at, about } = self.open.remove(&number)?;
         self.timeouts.remove(&(times_out_at, number));
         Some(Answered { sent, about })
     }
 
-    /// Returns the attempts that have timed out since the last call. Their answers are still accepted,
-    /// because a late answer can still extend a lease.
+    /// Returns the attempts that have timed out since the last call. Their answers are still
+    /// accepted, because a late answer can still extend a lease.
     pub(crate) fn take_timed_out(&mut self, at: Duration) -> Vec<u64> {
         let later = self.timeouts.split_off(&(at + Duration::from_nanos(1), 0));
         let due = std::mem::replace(&mut self.timeouts, later);
@@ -95,8 +96,8 @@ impl<T> Attempts<T> {
         self.first_of_stream..self.last + 1
     }
 
-    /// Begins the next stream, and returns the numbers of the previous one. Its attempts no longer time out, but their answers
-    /// are still accepted.
+    /// Begins the next stream, and returns the numbers of the previous one. Its attempts no longer
+    /// time out, but their answers are still accepted.
     pub(crate) fn change_stream(&mut self) -> Range<u64> {
         self.timeouts.clear();
         let numbers = self.of_stream();

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use crate::random::{Random, number_below};
 
-/// Each pause between retries is twice as long as the one before, from `first` up to `longest`. A random part
-/// of up to one half is then taken off, so that clients that failed at the same time do not retry at the same
-/// time.
+/// Each pause between retries is twice as long as the one before, from `first` up to `longest`. A
+/// random part of up to one half is then taken off, so that clients that failed at the same time do
+/// not retry at the same time.
 #[derive(Clone, Debug)]
 pub(crate) struct Backoff {
     first: Duration,

@@ -1,11 +1,12 @@
-//! The client's view of one lease: until when it is valid, or why it is lost. The background task writes it,
-//! the guard reads it.
+//! The client's view of one lease: until when it is valid, or why it is lost. The background task
+//! writes it, the guard reads it.
 //!
-//! Each read compares the validity with the clock. The first read after the validity has run out marks the
-//! lease as lost for good. So nobody sees `Lost` and later `Held`, and no timer has to fire in time.
+//! Each read compares the validity with the clock. The first read after the validity has run out
+//! marks the lease as lost for good. So nobody sees `Lost` and later `Held`, and no timer has to
+//! fire in time.
 //!
-//! One lock protects the view together with the state that was last announced. It is held only for a short
-//! computation.
+//! One lock protects the view together with the state that was last announced. It is held only for
+//! a short computation.
 
 use std::sync::Arc;
 
@@ -52,12 +53,12 @@ impl SharedBelief {
         self.settle(self.belief.lock())
     }
 
-    /// Sets a new validity. Returns false if the lease is already lost, because the old validity ran out
-    /// first.
+    /// Sets a new validity. Returns false if the lease is already lost, because the old validity
+    /// ran out first.
     pub(crate) fn prove(&self, validity: Validity) -> bool {
         let mut belief = self.belief.lock();
-        // Once the validity has run out, a late renewal must not revive the lease, even if nobody has read
-        // its state.
+        // Once the validity has run out, a late renewal must not revive the lease, even if nobody
+        // has read its state.
         if belief.state(&self.clock.read()).may_act() {
             belief.validity = validity;
         }

@@ -1,10 +1,11 @@
-//! Unary calls that follow the leader, with retries until there is a definite answer or the deadline passes.
+//! Unary calls that follow the leader, with retries until there is a definite answer or the
+//! deadline passes.
 //!
-//! Retries are safe, because every request is idempotent: a claim has a request id, a release names its
-//! token, a write has a sequence number, and a read changes nothing.
+//! Retries are safe, because every request is idempotent: a claim has a request id, a release names
+//! its token, a write has a sequence number, and a read changes nothing.
 //!
-//! A timeout starts another attempt and does not end the first, because the node may only be slow. The first definite answer
-//! counts.
+//! A timeout starts another attempt and does not end the first, because the node may only be slow.
+//! The first definite answer counts.
 
 use std::future::{Future, pending};
 use std::pin::Pin;
@@ -31,7 +32,8 @@ use crate::timeouts::Timeouts;
 const PAUSE_FIRST: Duration = Duration::from_millis(20);
 const ANSWER_OF_EACH_MIN: Duration = Duration::from_secs(1);
 const PAUSE_LONGEST: Duration = Duration::from_millis(500);
-/// Limit on the unanswered attempts of one call. The oldest ones stay, because a slow node answers them first.
+/// Limit on the unanswered attempts of one call. The oldest ones stay, because a slow node answers
+/// them first.
 const OPEN_ATTEMPTS_MAX: usize = 4;
 
 #[derive(Debug)]
@@ -78,11 +80,12 @@ impl Caller {
         )
     }
 
-    /// Repeats a call until there is a definite answer, the request timeout passes, or `keep_on` returns
-    /// false after a fault or timeout. In the last case it still waits for the attempts under way.
+    /// Repeats a call until there is a definite answer, the request timeout passes, or `keep_on`
+    /// returns false after a fault or timeout. In the last case it still waits for the attempts
+    /// under way.
     ///
-    /// If there is no definite answer, returns the first fault after which the request may have been applied.
-    /// If there is no such fault, returns the last one.
+    /// If there is no definite answer, returns the first fault after which the request may have
+    /// been applied. If there is no such fault, returns the last one.
     pub(crate) async fn call<T, Fut>(
         &self,
         ask: impl Fn(Channel) -> Fut,
@@ -173,7 +176,8 @@ impl Caller {
                 } else {
                     other_clusters_in_a_row = 0;
                 }
-                // Without the cluster's id, nothing would show that another cluster answers at the leader's address.
+                // Without the cluster's id, nothing would show that another cluster answers at the
+                // leader's address.
                 route.after(&fault, own.is_some());
                 let again = runtime.now() + backoff.pause(&*self.random);
                 is_backing_off = again < deadline && keep_on(&fault);
@@ -197,7 +201,8 @@ impl Caller {
         Fault::OutcomeUnknown { why }
     }
 
-    /// Whether the endpoints stand for more than one address. Waits for the look-up of a single name.
+    /// Whether the endpoints stand for more than one address. Waits for the look-up of a single
+    /// name.
     pub(crate) async fn has_several_addresses(&self) -> Result<bool, Problem> {
         let [only] = &self.endpoints[..] else { return Ok(true) };
         let look_up = self.channels.connector.addresses(only);
@@ -205,8 +210,8 @@ impl Caller {
         Ok(addresses.ok_or_else(|| Fault::Unreachable { why: no_answer(only) })?.len() > 1)
     }
 
-    /// Calls every address once. Returns the answers that come within a second, or within the measured timeout if that is
-    /// longer. The next call begins with an address that has answered.
+    /// Calls every address once. Returns the answers that come within a second, or within the
+    /// measured timeout if that is longer. The next call begins with an address that has answered.
     pub(crate) async fn ask_each<T, Fut>(&self, ask: impl Fn(Channel) -> Fut) -> Vec<T>
     where
         Fut: Future<Output = Result<Response<T>, Status>>,
@@ -243,7 +248,8 @@ async fn first_answer<F: Future>(open: &mut [Attempt<F>]) -> (usize, F::Output) 
     (at, answer)
 }
 
-/// Chooses the node for the next attempt: the leader if a node has named it, otherwise the endpoints in turn.
+/// Chooses the node for the next attempt: the leader if a node has named it, otherwise the
+/// endpoints in turn.
 struct Route {
     at: usize,
     leader: Option<Address>,
@@ -263,7 +269,8 @@ impl Route {
         leader.unwrap_or_else(|| endpoints[self.at % endpoints.len()].clone())
     }
 
-    /// Handles a failed attempt. The next attempt goes to a node that an endpoint has just named, otherwise to the next endpoint.
+    /// Handles a failed attempt. The next attempt goes to a node that an endpoint has just named,
+    /// otherwise to the next endpoint.
     fn after(&mut self, fault: &Fault, may_leave_endpoints: bool) {
         let named = named_nodes(fault);
         if may_leave_endpoints && !self.asked_leader && !named.is_empty() {

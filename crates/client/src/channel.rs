@@ -10,20 +10,22 @@ use leasehold_types::{Address, Fault};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// Interval of keepalive probes, and time limit for their answers. A peer that vanished is noticed within
-/// twice this time.
+/// Interval of keepalive probes, and time limit for their answers. A peer that vanished is noticed
+/// within twice this time.
 pub(crate) const KEEPALIVE: Duration = Duration::from_secs(5);
 
 /// A dial or a survey goes on for at most this many connect timeouts, not counting the look-up.
 pub(crate) const CONNECT_TIMEOUTS_MAX: u32 = 10;
 
-/// The addresses of these endpoints, as far as they are known now. Starts the look-up of each new name.
+/// The addresses of these endpoints, as far as they are known now. Starts the look-up of each new
+/// name.
 pub(crate) fn known_addresses(connector: &dyn Connector, endpoints: &[Address]) -> Vec<Address> {
     let known = |one| connector.addresses(one).now_or_never().unwrap_or_else(|| vec![one.clone()]);
     endpoints.iter().flat_map(known).collect()
 }
 
-/// Whether the first look-up of this address has ended. Before that, a second attempt would only wait for it too.
+/// Whether the first look-up of this address has ended. Before that, a second attempt would only
+/// wait for it too.
 pub(crate) fn is_looked_up(connector: &dyn Connector, address: &Address) -> bool {
     connector.addresses(address).now_or_never().is_some()
 }
@@ -36,8 +38,8 @@ pub(crate) struct Channels {
     open: Mutex<BTreeMap<Address, (Channel, Instant)>>,
 }
 
-/// Maximum number of channels. When the map is full, it is cleared. The number is above the limit of 64
-/// endpoints, because the map also holds the addresses of leaders that nodes have named.
+/// Maximum number of channels. When the map is full, it is cleared. The number is above the limit
+/// of 64 endpoints, because the map also holds the addresses of leaders that nodes have named.
 const CHANNELS_MAX: usize = 128;
 
 impl Channels {
@@ -55,8 +57,9 @@ impl Channels {
         open.entry(address.clone()).or_insert_with(create).0.clone()
     }
 
-    /// Gives the next call a new connection, because a balancer may lead that one to a healthy node. Calls under way keep the
-    /// old connection. `sent` is the start of the failed attempt: attempts that fail together replace the channel only once.
+    /// Gives the next call a new connection, because a balancer may lead that one to a healthy
+    /// node. Calls under way keep the old connection. `sent` is the start of the failed attempt:
+    /// attempts that fail together replace the channel only once.
     pub(crate) fn failed(&self, address: &Address, sent: Instant, fault: &Fault) {
         let is_busy = matches!(fault, Fault::QueueFull { .. } | Fault::TooManyRequests { .. });
         // A channel that could not connect dials again by itself, with a longer timeout.

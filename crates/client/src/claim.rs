@@ -1,8 +1,8 @@
-//! The state machine of one claim. A claim is a request for a resource. It waits in the queue until it is
-//! granted, and is then called a lease.
+//! The state machine of one claim. A claim is a request for a resource. It waits in the queue until
+//! it is granted, and is then called a lease.
 //!
-//! The state machine decides what to send next, what an answer means, and when a lease is lost. It does no
-//! IO: time and randomness are arguments, messages and changes are results.
+//! The state machine decides what to send next, what an answer means, and when a lease is lost. It
+//! does no IO: time and randomness are arguments, messages and changes are results.
 //!
 //! ```text
 //! Asking --accepted--> Accepted --valid lease--> Held --released or expired--> Ending --confirmed--> Over
@@ -11,22 +11,24 @@
 //! ```
 //!
 //! Rules and reasons:
-//! * A timeout means "unknown". So the claim repeats the same request id, because a new id could create a
-//!   second claim (as in ZOOKEEPER-1262).
-//! * The cluster remembers the request id of an ended claim for a limited time. If an Acquire is still
-//!   unanswered after half of that time, the claim cancels its id and takes a new one. Otherwise the cluster
-//!   could forget the id, and a repeated Acquire would count as a new request.
-//! * Renewals begin only after the Acquire was answered. Before that, the answer "unknown id" could also mean
-//!   that the Acquire has not arrived yet.
-//! * A granted claim becomes `Held` only when an answer shows that at least half of the ttl is left. If less
-//!   is left, or if only a pushed event reported the grant, the claim is renewed first.
-//! * The application learns that a lease is lost before the Release is sent. The loss is final, even if the
-//!   cluster still has the lease. The client then releases the lease, so that the next acquire of this
-//!   program need not wait for it to expire.
-//! * Only the application knows whether its work has stopped. So a lease that the client itself gives up keeps its lock-delay,
-//!   and one that the application never got has none.
-//! * A refusal is reported only when no earlier attempt can still be granted. So if attempts are unanswered,
-//!   the claim first cancels its request id.
+//! * A timeout means "unknown". So the claim repeats the same request id, because a new id could
+//!   create a second claim (as in ZOOKEEPER-1262).
+//! * The cluster remembers the request id of an ended claim for a limited time. If an Acquire is
+//!   still unanswered after half of that time, the claim cancels its id and takes a new one.
+//!   Otherwise the cluster could forget the id, and a repeated Acquire would count as a new
+//!   request.
+//! * Renewals begin only after the Acquire was answered. Before that, the answer "unknown id" could
+//!   also mean that the Acquire has not arrived yet.
+//! * A granted claim becomes `Held` only when an answer shows that at least half of the ttl is
+//!   left. If less is left, or if only a pushed event reported the grant, the claim is renewed
+//!   first.
+//! * The application learns that a lease is lost before the Release is sent. The loss is final,
+//!   even if the cluster still has the lease. The client then releases the lease, so that the next
+//!   acquire of this program need not wait for it to expire.
+//! * Only the application knows whether its work has stopped. So a lease that the client itself
+//!   gives up keeps its lock-delay, and one that the application never got has none.
+//! * A refusal is reported only when no earlier attempt can still be granted. So if attempts are
+//!   unanswered, the claim first cancels its request id.
 
 mod answers;
 mod ending;
@@ -41,12 +43,13 @@ use crate::message::Command;
 use crate::random::{Random, number_below};
 use crate::{AcquireError, LostReason, Validity};
 
-/// Minimum time between two messages of one claim. The first Release or Cancel does not wait for it.
+/// Minimum time between two messages of one claim. The first Release or Cancel does not wait for
+/// it.
 pub(crate) const GAP_MIN: Duration = Duration::from_millis(10);
 const PAUSE_FIRST: Duration = Duration::from_millis(20);
 const PAUSE_LONGEST: Duration = Duration::from_secs(1);
-/// If a claim still waits this long after its wait limit, the client renews it to learn its state, because
-/// the event about its end may have been lost.
+/// If a claim still waits this long after its wait limit, the client renews it to learn its state,
+/// because the event about its end may have been lost.
 const WAIT_OVER_MARGIN: Duration = Duration::from_millis(50);
 
 /// Settings shared by all claims of a client.
@@ -58,7 +61,8 @@ pub struct Settings {
     pub request_memory: Duration,
 }
 
-/// The inputs of one step of a claim's state machine, and the list for the changes that the step causes.
+/// The inputs of one step of a claim's state machine, and the list for the changes that the step
+/// causes.
 #[derive(Debug)]
 pub(crate) struct Turn<'a> {
     /// The clock reading, to decide whether a lease is valid.
@@ -97,8 +101,8 @@ pub enum News {
     Proven(Validity),
     /// The lease is lost.
     Lost(LostReason),
-    /// The claim is over and can be removed: `true` if our Release or Cancel ended it, `false` if not, and a
-    /// fault if there was no answer in time.
+    /// The claim is over and can be removed: `true` if our Release or Cancel ended it, `false` if
+    /// not, and a fault if there was no answer in time.
     Over(Result<bool, Fault>),
 }
 
@@ -136,7 +140,8 @@ pub(crate) struct Claim {
     met_grace_period: bool,
     /// The attempt under way. Nothing else is sent until it is answered or times out.
     in_flight: Option<u64>,
-    /// An event was pushed or a stream was opened since the last attempt, so the next answer can be outdated.
+    /// An event was pushed or a stream was opened since the last attempt, so the next answer can be
+    /// outdated.
     must_ask_again: bool,
     send_at: Duration,
     /// Earliest time of the next message, which limits the message rate.
@@ -148,7 +153,8 @@ pub(crate) struct Claim {
 enum Phase {
     /// The Acquire is not answered yet.
     Asking,
-    /// The cluster has the claim: it waits, or it is granted but must be renewed before it counts as held.
+    /// The cluster has the claim: it waits, or it is granted but must be renewed before it counts
+    /// as held.
     Accepted,
     Held {
         token: FencingToken,
@@ -213,8 +219,9 @@ impl Claim {
         }
     }
 
-    /// Records that the next message is now sent, with the number `attempt`. Returns the message, or `None`
-    /// for a renewal, because the caller combines the renewals of many claims into one message.
+    /// Records that the next message is now sent, with the number `attempt`. Returns the message,
+    /// or `None` for a renewal, because the caller combines the renewals of many claims into one
+    /// message.
     pub(crate) fn sending(&mut self, attempt: u64, turn: &Turn<'_>) -> Option<Command> {
         self.in_flight = Some(attempt);
         self.must_ask_again = false;
@@ -234,8 +241,8 @@ impl Claim {
         }
     }
 
-    /// Whether the next renewal may be sent a little early, together with others. False while the claim backs
-    /// off after a failure.
+    /// Whether the next renewal may be sent a little early, together with others. False while the
+    /// claim backs off after a failure.
     pub(crate) const fn may_ride_along(&self) -> bool {
         self.backoff.is_reset()
     }
@@ -259,8 +266,8 @@ impl Claim {
         timeout_at.into_iter().chain(own).min()
     }
 
-    /// Handles deadlines that have passed: reports a lease as lost when it is no longer valid, and gives up a
-    /// request that took too long.
+    /// Handles deadlines that have passed: reports a lease as lost when it is no longer valid, and
+    /// gives up a request that took too long.
     pub(crate) fn tick(&mut self, turn: &mut Turn<'_>) {
         self.lose_past_bound(turn);
         self.doubt_overdue(turn);
@@ -279,7 +286,8 @@ impl Claim {
         }
     }
 
-    /// Handles an attempt that timed out or whose stream broke. With `in_doubt` the lease becomes uncertain.
+    /// Handles an attempt that timed out or whose stream broke. With `in_doubt` the lease becomes
+    /// uncertain.
     pub(crate) fn unanswered_attempt(&mut self, attempt: u64, in_doubt: bool, turn: &mut Turn<'_>) {
         if self.in_flight != Some(attempt) {
             return;
@@ -290,8 +298,8 @@ impl Claim {
         }
     }
 
-    /// Renews the claim as soon as possible, because the node has pushed an event about it or a new stream
-    /// was opened.
+    /// Renews the claim as soon as possible, because the node has pushed an event about it or a new
+    /// stream was opened.
     pub(crate) fn ask_soon(&mut self, turn: &Turn<'_>) {
         let is_accepted = matches!(self.phase, Phase::Accepted | Phase::Held { .. });
         if is_accepted {
@@ -338,8 +346,8 @@ impl Claim {
         }
     }
 
-    /// Schedules the next renewal: a third of the ttl after the last successful one, minus a random part. If
-    /// that time has already passed, schedules the renewal after a backoff.
+    /// Schedules the next renewal: a third of the ttl after the last successful one, minus a random
+    /// part. If that time has already passed, schedules the renewal after a backoff.
     fn plan_renewal(&mut self, turn: &Turn<'_>) {
         let Some(validity) = self.validity else { return };
         let due = validity.renew_at().remaining(&turn.now);

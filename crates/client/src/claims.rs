@@ -1,8 +1,9 @@
-//! All claims of a client, and the messages about them: the logic of the background task, without its IO.
+//! All claims of a client, and the messages about them: the logic of the background task, without
+//! its IO.
 //!
-//! It combines due renewals into one message, matches answers to attempts, measures round trips, and detects
-//! a broken stream. The background task or a simulator reads the clock, transports the messages, and reports
-//! the changes to the application before it sends anything new.
+//! It combines due renewals into one message, matches answers to attempts, measures round trips,
+//! and detects a broken stream. The background task or a simulator reads the clock, transports the
+//! messages, and reports the changes to the application before it sends anything new.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -24,8 +25,8 @@ use crate::timeouts::Timeouts;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClaimKey(pub u64);
 
-/// The client looks for another stream after this many consecutive timeouts, even if the node still sends other
-/// messages.
+/// The client looks for another stream after this many consecutive timeouts, even if the node still
+/// sends other messages.
 const TIMEOUTS_IN_A_ROW_MAX: u32 = 2;
 
 /// All claims of a client. See the [module](self).
@@ -105,14 +106,15 @@ impl Claims {
         self.touch(key, now, |_, _| {});
     }
 
-    /// Releases or cancels a claim that the application no longer needs. Returns false if there is no such
-    /// claim.
+    /// Releases or cancels a claim that the application no longer needs. Returns false if there is
+    /// no such claim.
     pub fn give_up(&mut self, key: ClaimKey, now: Reading) -> bool {
         self.move_to(&now);
         self.touch(key, now, |claim, turn| claim.give_up(turn))
     }
 
-    /// Releases a lease, because the application has said that its work has stopped. Returns false if there is no such claim.
+    /// Releases a lease, because the application has said that its work has stopped. Returns false
+    /// if there is no such claim.
     pub fn finish(&mut self, key: ClaimKey, now: Reading) -> bool {
         self.move_to(&now);
         self.touch(key, now, |claim, turn| claim.finish(turn))
@@ -124,8 +126,9 @@ impl Claims {
         self.touch(key, now, |claim, turn| claim.leave(turn));
     }
 
-    /// Handles a new stream. Renews all claims at once, because a node pushes only events of claims that it
-    /// has seen on the same stream. `request_memory`: how long the cluster remembers ended request ids.
+    /// Handles a new stream. Renews all claims at once, because a node pushes only events of claims
+    /// that it has seen on the same stream. `request_memory`: how long the cluster remembers ended
+    /// request ids.
     pub fn stream_opened(&mut self, request_memory: Duration, now: Reading) {
         self.move_to(&now);
         self.settings.request_memory = request_memory;
@@ -138,8 +141,8 @@ impl Claims {
         }
     }
 
-    /// Handles a failed attempt to connect. If the node does not let this client in, refuses the claims that were never
-    /// sent. The others go on, because another node can have other rules.
+    /// Handles a failed attempt to connect. If the node does not let this client in, refuses the
+    /// claims that were never sent. The others go on, because another node can have other rules.
     pub fn not_connected(&mut self, problem: Problem, now: Reading) {
         self.move_to(&now);
         match problem {
@@ -161,15 +164,15 @@ impl Claims {
         }
     }
 
-    /// Handles the loss of the stream. Unanswered messages are repeated on the next stream. A lease with an
-    /// unanswered renewal becomes uncertain.
+    /// Handles the loss of the stream. Unanswered messages are repeated on the next stream. A lease
+    /// with an unanswered renewal becomes uncertain.
     pub fn stream_lost(&mut self, now: Reading) {
         let numbers = self.end_stream(true, now);
         self.forget(numbers);
     }
 
-    /// Handles the move to another stream. Unanswered messages are repeated there, but late answers on the old stream still
-    /// count. Returns the numbers of the old stream's attempts.
+    /// Handles the move to another stream. Unanswered messages are repeated there, but late answers
+    /// on the old stream still count. Returns the numbers of the old stream's attempts.
     pub fn stream_left(&mut self, now: Reading) -> Range<u64> {
         self.end_stream(false, now)
     }
@@ -194,14 +197,16 @@ impl Claims {
         self.attempts.forget(numbers);
     }
 
-    /// Describes the wait for the oldest of these attempts, which went to `address`. `None` unless it has timed out.
+    /// Describes the wait for the oldest of these attempts, which went to `address`. `None` unless
+    /// it has timed out.
     pub fn slowness(&self, address: &Address, numbers: Range<u64>) -> Option<String> {
         let (_, oldest) = self.attempts.among(numbers).next()?;
         let waited = self.at - oldest.sent_at;
         (waited >= oldest.timeout).then(|| self.timeouts.describe(address, waited))
     }
 
-    /// Whether the client should look for another stream, because messages on this one go unanswered.
+    /// Whether the client should look for another stream, because messages on this one go
+    /// unanswered.
     pub const fn is_stream_suspect(&self) -> bool {
         self.suspect
     }
@@ -259,8 +264,9 @@ impl Claims {
         }
     }
 
-    /// Handles deadlines that have passed: attempts that timed out, leases that are no longer valid, requests
-    /// that took too long. Report the changes to the application before you send anything.
+    /// Handles deadlines that have passed: attempts that timed out, leases that are no longer
+    /// valid, requests that took too long. Report the changes to the application before you send
+    /// anything.
     pub fn tick(&mut self, now: Reading) {
         self.move_to(&now);
         for number in self.attempts.take_timed_out(self.at) {
@@ -273,12 +279,12 @@ impl Claims {
         }
     }
 
-    /// Returns the messages that are due, at most `room`, with their attempt numbers. Call [`Self::tick`]
-    /// first. Read the clock for `now` just before this call, because the validity of leases counts from that
-    /// reading.
+    /// Returns the messages that are due, at most `room`, with their attempt numbers. Call
+    /// [`Self::tick`] first. Read the clock for `now` just before this call, because the validity
+    /// of leases counts from that reading.
     ///
-    /// Renewals come first, in as few messages as possible. Then come releases, so that other clients need
-    /// not wait, and then new claims.
+    /// Renewals come first, in as few messages as possible. Then come releases, so that other
+    /// clients need not wait, and then new claims.
     pub fn take_messages(&mut self, now: Reading, room: usize) -> Vec<(u64, Command)> {
         self.move_to(&now);
         let due = self.due();
@@ -322,8 +328,8 @@ impl Claims {
             .collect()
     }
 
-    /// Adds renewals that are due within a twelfth of their ttl. So claims that began at different times are
-    /// soon renewed together.
+    /// Adds renewals that are due within a twelfth of their ttl. So claims that began at different
+    /// times are soon renewed together.
     fn add_nearly_due(&self, renewals: &mut Vec<ClaimKey>) {
         let ttl = |key: &ClaimKey| self.entries.get(key).map(|entry| entry.claim.ttl());
         let Some(widest) = renewals.iter().filter_map(ttl).max() else { return };
@@ -366,14 +372,15 @@ impl Claims {
         command.map(|command| (number, command))
     }
 
-    /// Registers an attempt. The timeout of a renewal is shorter if the lease is not valid for much longer,
-    /// so that there is time to try another node.
+    /// Registers an attempt. The timeout of a renewal is shorter if the lease is not valid for much
+    /// longer, so that there is time to try another node.
     fn open(&mut self, to_send: ToSend, about: Vec<(ClaimKey, RequestId)>, now: Reading) -> u64 {
         let left = about
             .iter()
             .filter_map(|(key, _)| self.entries.get(key)?.claim.validity())
             .map(|validity| validity.bound().remaining(&now))
-            // A waiting claim can outlive its validity, and haste would then only flood a slow cluster.
+            // A waiting claim can outlive its validity, and haste would then only flood a slow
+            // cluster.
             .filter(|left| to_send == ToSend::Renew && !left.is_zero())
             .min();
         let timeout = self.timeouts.within(left.unwrap_or(Duration::MAX));

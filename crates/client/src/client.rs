@@ -18,12 +18,12 @@ use crate::{ClientConfig, caller::Caller};
 
 /// A client of one lease cluster. Cheap to clone. Use it inside a tokio runtime.
 ///
-/// The first acquire starts a background task, which renews all leases over one stream. When all clones and
-/// guards are dropped, the task waits for the answers to their releases and then ends. If no answers arrive,
-/// it ends after a ttl plus the request timeout.
+/// The first acquire starts a background task, which renews all leases over one stream. When all
+/// clones and guards are dropped, the task waits for the answers to their releases and then ends.
+/// If no answers arrive, it ends after a ttl plus the request timeout.
 ///
-/// Dropping a guard does not wait for its release. To be sure that a lease is released before the program
-/// exits, await [`LeaseGuard::release`](crate::LeaseGuard::release).
+/// Dropping a guard does not wait for its release. To be sure that a lease is released before the
+/// program exits, await [`LeaseGuard::release`](crate::LeaseGuard::release).
 #[derive(Clone, Debug)]
 pub struct Client {
     inner: Arc<Inner>,

@@ -12,26 +12,30 @@ use crate::random::{Random, SystemRandom};
 /// Configuration of a [`Client`](crate::Client).
 #[derive(Clone, Debug)]
 pub struct ClientConfig {
-    /// Addresses of 1 to 64 nodes, as `host:port`, `http://host:port` or, with TLS, `https://host:port`. One node is enough to
-    /// hold leases, because it names the other members. Name all, so that reads, notes and watches also survive the loss of a node.
-    /// A name stands for all its IP addresses, and an address may be that of a TCP balancer.
+    /// Addresses of 1 to 64 nodes, as `host:port`, `http://host:port` or, with TLS,
+    /// `https://host:port`. One node is enough to hold leases, because it names the other members.
+    /// Name all, so that reads, notes and watches also survive the loss of a node. A name stands
+    /// for all its IP addresses, and an address may be that of a TCP balancer.
     pub endpoints: Vec<String>,
-    /// The id of the cluster, as `leasehold status` shows it. The client uses no other cluster, not even a restored one. At most
-    /// 256 bytes. Default: the environment variable `LEASEHOLD_CLUSTER_ID`. Empty: the cluster that answers at the endpoints.
+    /// The id of the cluster, as `leasehold status` shows it. The client uses no other cluster, not
+    /// even a restored one. At most 256 bytes. Default: the environment variable
+    /// `LEASEHOLD_CLUSTER_ID`. Empty: the cluster that answers at the endpoints.
     pub cluster_id: String,
     /// The holder's name, for people to read, such as `host/pid/name`. At most 256 bytes. Default:
     /// `pid/` and the process id.
     pub holder: String,
-    /// Time limit for a request with its retries. The time that an acquire waits in the queue does not count.
-    /// 1 ms to 1 h. Default: 10 s.
+    /// Time limit for a request with its retries. The time that an acquire waits in the queue does
+    /// not count. 1 ms to 1 h. Default: 10 s.
     pub request_timeout: Duration,
-    /// How long to wait for one node before the client also tries the next. A slow connection is still used. 1 ms to 1 min. Default: 1 s.
+    /// How long to wait for one node before the client also tries the next. A slow connection is
+    /// still used. 1 ms to 1 min. Default: 1 s.
     pub connect_timeout: Duration,
     /// Source of clock readings. Default: the machine's clocks.
     pub clock: Arc<dyn Clock>,
     /// Source of request ids and retry jitter. Default: the operating system's random generator.
     pub random: Arc<dyn Random>,
-    /// How connections are made. Default: over TCP without TLS. For TLS, use a [`TlsConnector`](crate::TlsConnector).
+    /// How connections are made. Default: over TCP without TLS. For TLS, use a
+    /// [`TlsConnector`](crate::TlsConnector).
     pub connector: Arc<dyn Connector>,
     /// Where background tasks and timers run. Default: on tokio.
     pub runtime: Arc<dyn Runtime>,
@@ -135,7 +139,8 @@ pub(crate) fn endpoints(
     each.map(|(at, text)| endpoint(&format!("endpoints[{at}]"), text, connector)).collect()
 }
 
-/// Parses `host:port`, perhaps with the scheme that fits the connector: `http://` without TLS, `https://` with it.
+/// Parses `host:port`, perhaps with the scheme that fits the connector: `http://` without TLS,
+/// `https://` with it.
 pub(crate) fn endpoint(
     field: &str,
     text: &str,

@@ -16,7 +16,8 @@ use crate::channel::KEEPALIVE;
 use crate::message::Command;
 use crate::wire::{self, NodeMessage, NodeStatus, unreadable};
 
-/// Capacity of the send queue. If the node or the network is slow, the queue fills up and attempts time out.
+/// Capacity of the send queue. If the node or the network is slow, the queue fills up and attempts
+/// time out.
 const OUTGOING_MAX: usize = 256;
 
 /// An open stream, on which the node has already sent its welcome message.
@@ -82,20 +83,21 @@ impl Connection {
         self.outgoing.capacity()
     }
 
-    /// Like [`next`](Self::next), but returns `None` as soon as the send queue has room. Cancel safe.
+    /// Like [`next`](Self::next), but returns `None` as soon as the send queue has room. Cancel
+    /// safe.
     pub(crate) async fn next_or_room(&mut self) -> Option<Result<NodeMessage, Fault>> {
         let Self { incoming, outgoing, .. } = self;
         tokio::select! {
             biased;
             message = incoming.next() => Some(read(message)),
-            // The permit only shows that there is room, and is dropped at once. The room stays free, because
-            // no other task sends.
+            // The permit only shows that there is room, and is dropped at once. The room stays
+            // free, because no other task sends.
             _ = outgoing.reserve() => None,
         }
     }
 
-    /// Queues a message if there is [`room`](Self::room). On a broken stream the message is lost, and
-    /// [`next`](Self::next) returns the error.
+    /// Queues a message if there is [`room`](Self::room). On a broken stream the message is lost,
+    /// and [`next`](Self::next) returns the error.
     pub(crate) fn send(&self, attempt: u64, command: Command) {
         if let Err(error) = self.outgoing.try_send(wire::request(attempt, command)) {
             tracing::debug!(address = %self.address, %error, "a message was not sent");

@@ -1,4 +1,5 @@
-//! Leader election for applications. The leader holds an exclusive lease, and the other candidates wait in its queue.
+//! Leader election for applications. The leader holds an exclusive lease, and the other candidates
+//! wait in its queue.
 
 use std::future::IntoFuture;
 use std::ops::Deref;
@@ -20,7 +21,8 @@ impl Client {
         Campaign(self.acquire(name))
     }
 
-    /// Follows the leaders of the election `name`, and their notes. Needs the right to inspect this resource.
+    /// Follows the leaders of the election `name`, and their notes. Needs the right to inspect this
+    /// resource.
     pub fn observe(&self, name: &str) -> Observer {
         Observer { client: self.clone(), name: name.to_owned(), watch: None, reported: None }
     }
@@ -28,8 +30,9 @@ impl Client {
 
 /// A candidacy. It waits until this client leads, also while the cluster cannot be reached.
 ///
-/// Candidates lead in the order in which they came. After each 24 h a candidate joins the end of the queue again, because no claim
-/// waits longer. Cancel safe: dropping the future withdraws the candidate.
+/// Candidates lead in the order in which they came. After each 24 h a candidate joins the end of
+/// the queue again, because no claim waits longer. Cancel safe: dropping the future withdraws the
+/// candidate.
 #[derive(Debug)]
 #[must_use = "the campaign sends no request until you `.await` it"]
 pub struct Campaign(AcquireBuilder);
@@ -80,8 +83,8 @@ impl IntoFuture for Campaign {
     }
 }
 
-/// The lease of a leader. It can be [lost](LeaseGuard::lost), so [check](LeaseGuard::check) it before each step. Dropping it lets
-/// the next candidate lead.
+/// The lease of a leader. It can be [lost](LeaseGuard::lost), so [check](LeaseGuard::check) it
+/// before each step. Dropping it lets the next candidate lead.
 #[derive(Debug)]
 pub struct Leadership(LeaseGuard);
 
@@ -114,8 +117,8 @@ pub struct Leader {
     pub note: Note,
 }
 
-/// Follows the leaders of one election. An observer learns of a change only after a delay, so a leader that it reports may have
-/// been replaced already.
+/// Follows the leaders of one election. An observer learns of a change only after a delay, so a
+/// leader that it reports may have been replaced already.
 #[derive(Debug)]
 pub struct Observer {
     client: Client,
@@ -126,15 +129,18 @@ pub struct Observer {
 }
 
 impl Observer {
-    /// The first call returns the current leader, or `None` if there is none. Each later call waits for a change: another leader,
-    /// another note, or no leader. `None` can also come between two leaders. Cancel safe.
+    /// The first call returns the current leader, or `None` if there is none. Each later call waits
+    /// for a change: another leader, another note, or no leader. `None` can also come between two
+    /// leaders. Cancel safe.
     ///
-    /// Leaders come in the order of their tokens. After a long outage, the observer skips to the current one.
+    /// Leaders come in the order of their tokens. After a long outage, the observer skips to the
+    /// current one.
     ///
     /// # Errors
-    /// If the name is not valid, or this client may not inspect it. Only the first result can be a fault: afterwards the observer
-    /// retries without limit. The exception is [`Fault::OtherCluster`]: another cluster answers in place of the own one, and the
-    /// client may not follow it. The last leader is then out of date.
+    /// If the name is not valid, or this client may not inspect it. Only the first result can be a
+    /// fault: afterwards the observer retries without limit. The exception is
+    /// [`Fault::OtherCluster`]: another cluster answers in place of the own one, and the client may
+    /// not follow it. The last leader is then out of date.
     pub async fn next(&mut self) -> Result<Option<Leader>, WatchError> {
         loop {
             match self.next_state().await {

@@ -1,26 +1,27 @@
 //! Chooses the node to connect to. Does no IO: time is an argument.
 //!
-//! The leader is the best choice, because other nodes must forward requests to it. But its address may be
-//! unreachable from here (a firewall, a container network). So a node that failed is avoided for a while, and the
-//! configured nodes are tried in turn, without limit.
+//! The leader is the best choice, because other nodes must forward requests to it. But its address
+//! may be unreachable from here (a firewall, a container network). So a node that failed is avoided
+//! for a while, and the configured nodes are tried in turn, without limit.
 //!
-//! If all configured nodes have failed lately, the client tries the members that the last node has named. So it finds a
-//! cluster of which every configured node was replaced. Every second attempt still goes to a configured one, because behind a
-//! balancer no other address works.
+//! If all configured nodes have failed lately, the client tries the members that the last node has
+//! named. So it finds a cluster of which every configured node was replaced. Every second attempt
+//! still goes to a configured one, because behind a balancer no other address works.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use leasehold_types::{Address, Fault};
 
-/// How long to avoid a leader after the client could not connect to it, or its stream failed. Until then, another node
-/// forwards the requests. A leader behind a firewall is tried again and again, which costs little.
+/// How long to avoid a leader after the client could not connect to it, or its stream failed. Until
+/// then, another node forwards the requests. A leader behind a firewall is tried again and again,
+/// which costs little.
 const AVOIDED_FOR: Duration = Duration::from_secs(3);
-/// Minimum time between two moves to a leader that a node has named. Without this limit, two nodes that name
-/// each other as leader would make the client switch between them all the time.
+/// Minimum time between two moves to a leader that a node has named. Without this limit, two nodes
+/// that name each other as leader would make the client switch between them all the time.
 const MOVE_GAP: Duration = Duration::from_millis(250);
-/// Maximum number of avoided addresses. A full list is cleared. A cluster has at most 9 nodes, so the list
-/// fills up only if their addresses change often.
+/// Maximum number of avoided addresses. A full list is cleared. A cluster has at most 9 nodes, so
+/// the list fills up only if their addresses change often.
 const LEFT_ALONE_MAX: usize = 64;
 
 #[derive(Debug)]
@@ -38,8 +39,8 @@ pub(crate) struct Endpoints {
 }
 
 impl Endpoints {
-    /// `first` is the index of the node to try first. Each client chooses it at random, so that not all
-    /// clients begin with the same node.
+    /// `first` is the index of the node to try first. Each client chooses it at random, so that not
+    /// all clients begin with the same node.
     pub(crate) fn new(configured: Vec<Address>, first: usize) -> Self {
         Self {
             configured,
@@ -63,7 +64,8 @@ impl Endpoints {
         self.others = others.cloned().collect();
     }
 
-    /// Takes the members that a removed node has named, unless others are known. Those are likely to be newer.
+    /// Takes the members that a removed node has named, unless others are known. Those are likely
+    /// to be newer.
     pub(crate) fn learn_from(&mut self, fault: &Fault) {
         if self.others.is_empty() {
             self.learn(&named_nodes(fault));
@@ -102,8 +104,8 @@ impl Endpoints {
         self.leader = leads.then(|| address.clone());
     }
 
-    /// Records that the client could not connect to this address, that the stream to it broke, or that its node kept
-    /// failing.
+    /// Records that the client could not connect to this address, that the stream to it broke, or
+    /// that its node kept failing.
     pub(crate) fn failed(&mut self, address: &Address, at: Duration) {
         if self.leader.as_ref() == Some(address) {
             self.leader = None;
@@ -119,7 +121,8 @@ impl Endpoints {
     }
 }
 
-/// The nodes that a fault names as better ones to ask: the leader, or the members that a removed node has left.
+/// The nodes that a fault names as better ones to ask: the leader, or the members that a removed
+/// node has left.
 pub(crate) fn named_nodes(fault: &Fault) -> Vec<Address> {
     match fault {
         Fault::NoLeader { leader_address } => leader_address.iter().cloned().collect(),

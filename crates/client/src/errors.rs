@@ -1,5 +1,5 @@
-//! Errors that keep three cases apart: a bad field (the request is not valid), a refusal (a definite no), and
-//! a fault (no definite answer).
+//! Errors that keep three cases apart: a bad field (the request is not valid), a refusal (a
+//! definite no), and a fault (no definite answer).
 
 use leasehold_api::Problem;
 use leasehold_types::{AccessRefusal, BadField, Fault, Refusal, StoreRefusal, WatchRefusal};
@@ -18,8 +18,8 @@ pub enum AcquireError {
     /// The server does not let this client make the request.
     #[error(transparent)]
     Denied(#[from] AccessRefusal),
-    /// No definite answer within the time limit. The client cancels the claim in the background. If no node
-    /// can be reached, the claim expires within its ttl.
+    /// No definite answer within the time limit. The client cancels the claim in the background. If
+    /// no node can be reached, the claim expires within its ttl.
     #[error(transparent)]
     Fault(#[from] Fault),
 }
@@ -47,7 +47,8 @@ pub enum RequestError {
     /// The server does not let this client make the request.
     #[error(transparent)]
     Denied(#[from] AccessRefusal),
-    /// No definite answer within the time limit. The request may have been applied. Repeating it is safe.
+    /// No definite answer within the time limit. The request may have been applied. Repeating it is
+    /// safe.
     #[error(transparent)]
     Fault(#[from] Fault),
 }
@@ -72,14 +73,15 @@ pub enum WatchError {
     /// A field has a value that is not allowed.
     #[error(transparent)]
     BadField(#[from] BadField),
-    /// The cluster no longer keeps the events after the requested revision, or has not reached that revision
-    /// yet.
+    /// The cluster no longer keeps the events after the requested revision, or has not reached that
+    /// revision yet.
     #[error(transparent)]
     Refused(#[from] WatchRefusal),
     /// The server does not let this client make the request.
     #[error(transparent)]
     Denied(#[from] AccessRefusal),
-    /// The watch could not be started within the time limit, or a node sent an event that is not valid.
+    /// The watch could not be started within the time limit, or a node sent an event that is not
+    /// valid.
     #[error(transparent)]
     Fault(#[from] Fault),
 }
@@ -104,8 +106,8 @@ pub enum StoreError {
     /// A field has a value that is not allowed. The store was not changed.
     #[error(transparent)]
     BadField(#[from] BadField),
-    /// The store has seen a larger token, so this lease is over. The request was not applied. If an earlier
-    /// attempt went unanswered, the error is [`Self::Fault`] instead.
+    /// The store has seen a larger token, so this lease is over. The request was not applied. If an
+    /// earlier attempt went unanswered, the error is [`Self::Fault`] instead.
     #[error("token {token} is stale: the store has seen token {mark_token}; acquire a new lease")]
     StaleToken {
         /// The token of this request.
@@ -124,15 +126,15 @@ pub enum StoreError {
     /// The client itself considers the lease lost. The request was not applied.
     #[error("the lease is lost ({0}), so the request was not applied; acquire a new lease")]
     Lost(LostReason),
-    /// There was no definite answer within the time limit. The write may have been applied. It may also be
-    /// applied later, unless the store first accepts a newer write for the same resource.
+    /// There was no definite answer within the time limit. The write may have been applied. It may
+    /// also be applied later, unless the store first accepts a newer write for the same resource.
     #[error(transparent)]
     Fault(#[from] Fault),
 }
 
 impl StoreError {
-    /// Whether the store refused the request because its token or sequence is old. An earlier attempt may
-    /// still have been applied, before the store saw the newer token or sequence.
+    /// Whether the store refused the request because its token or sequence is old. An earlier
+    /// attempt may still have been applied, before the store saw the newer token or sequence.
     pub(crate) const fn is_stale(&self) -> bool {
         use StoreRefusal::{BelowFloor, StaleSequence, StaleToken};
         match self {
@@ -170,7 +172,8 @@ impl From<Problem> for StoreError {
     }
 }
 
-/// The fault for an answer that does not fit the request. The outcome of the request is then unknown.
+/// The fault for an answer that does not fit the request. The outcome of the request is then
+/// unknown.
 pub(crate) fn out_of_place(answer: &impl std::fmt::Display) -> Fault {
     Fault::OutcomeUnknown { why: format!("the answer does not fit the request: {answer}") }
 }

@@ -1,17 +1,19 @@
-//! Writes to a store under a lease. The store refuses them once it has seen the token of a newer lease.
+//! Writes to a store under a lease. The store refuses them once it has seen the token of a newer
+//! lease.
 //!
-//! The store accepts a write only if its (token, sequence) is above the resource's mark, which is the highest
-//! pair that the store has seen. This module assigns the sequence numbers. Each lease has one writer task per
-//! store, which sends one write at a time. The task repeats a write under the same number until the outcome
-//! is known, and only then numbers the next write. So a delayed copy is never above the mark, and is not
-//! applied again.
+//! The store accepts a write only if its (token, sequence) is above the resource's mark, which is
+//! the highest pair that the store has seen. This module assigns the sequence numbers. Each lease
+//! has one writer task per store, which sends one write at a time. The task repeats a write under
+//! the same number until the outcome is known, and only then numbers the next write. So a delayed
+//! copy is never above the mark, and is not applied again.
 //!
-//! Writes are not pipelined, because the store remembers only the last answer for each resource. If the
-//! connection broke after two writes were applied, the first answer would be lost for good. So each write
-//! takes a full round trip. To save round trips, put several changes into one [`FencedStore::write`].
+//! Writes are not pipelined, because the store remembers only the last answer for each resource. If
+//! the connection broke after two writes were applied, the first answer would be lost for good. So
+//! each write takes a full round trip. To save round trips, put several changes into one
+//! [`FencedStore::write`].
 //!
-//! The writer also checks the lease before each write, but only to fail early: the process can be paused
-//! right after the check.
+//! The writer also checks the lease before each write, but only to fail early: the process can be
+//! paused right after the check.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -34,7 +36,8 @@ const QUEUE_MAX: usize = 64;
 
 /// Reads and writes a store under one lease. All clones share one queue of writes.
 ///
-/// The keys are those of [`LeaseGuard::fenced_as`], so each slot has its own. A shared lease allows only reads.
+/// The keys are those of [`LeaseGuard::fenced_as`], so each slot has its own. A shared lease allows
+/// only reads.
 #[derive(Clone, Debug)]
 pub struct FencedStore {
     store: StoreClient,
@@ -43,9 +46,9 @@ pub struct FencedStore {
 }
 
 impl StoreClient {
-    /// Returns a handle for reads and writes under a lease. The handle adds the token, the sequence number
-    /// and the cluster id to each request. Writes keep their order, even if the same lease has several
-    /// handles. Call this method inside a tokio runtime.
+    /// Returns a handle for reads and writes under a lease. The handle adds the token, the sequence
+    /// number and the cluster id to each request. Writes keep their order, even if the same lease
+    /// has several handles. Call this method inside a tokio runtime.
     pub fn fenced(&self, guard: &LeaseGuard) -> FencedStore {
         FencedStore::new(self.clone(), Arc::clone(guard.lease()))
     }
@@ -78,8 +81,8 @@ impl FencedStore {
         self.write(vec![Mutation::delete(key)]).await
     }
 
-    /// Adds bytes to the end of a value. If the request is repeated, the bytes are still added only once. See
-    /// [`write`](Self::write).
+    /// Adds bytes to the end of a value. If the request is repeated, the bytes are still added only
+    /// once. See [`write`](Self::write).
     ///
     /// # Errors
     /// [`StoreError`].
@@ -87,19 +90,21 @@ impl FencedStore {
         self.write(vec![Mutation::append(key, value)]).await
     }
 
-    /// Applies mutations atomically, after all earlier writes of this lease to this store. An empty list
-    /// changes no data, but makes the store refuse smaller tokens from now on.
+    /// Applies mutations atomically, after all earlier writes of this lease to this store. An empty
+    /// list changes no data, but makes the store refuse smaller tokens from now on.
     ///
-    /// If the future is dropped, the write may or may not be applied, but never after a later write.
+    /// If the future is dropped, the write may or may not be applied, but never after a later
+    /// write.
     ///
     /// # Errors
     /// * [`StoreError::Lost`] and [`StoreError::BadField`]: the write was not applied.
     /// * [`StoreError::StaleToken`]: the store has seen the token of a newer lease.
-    /// * [`StoreError::Fault`]: the outcome is unknown. After the store has accepted a later write, this one
-    ///   cannot be applied any more.
+    /// * [`StoreError::Fault`]: the outcome is unknown. After the store has accepted a later write,
+    ///   this one cannot be applied any more.
     pub async fn write(&self, mutations: Vec<Mutation>) -> Result<Written, StoreError> {
         let mutations: Vec<_> = mutations.into_iter().map(pb::Mutation::from).collect();
-        // Checked before the write is queued, so that an invalid write does not use up a sequence number.
+        // Checked before the write is queued, so that an invalid write does not use up a sequence
+        // number.
         self.lease.checked_write(mutations.clone(), 1)?;
         let (reply, answer) = oneshot::channel();
         let stopped = || Fault::OutcomeUnknown { why: "the client's runtime was shut down".into() };
@@ -107,11 +112,13 @@ impl FencedStore {
         answer.await.unwrap_or_else(|_| Err(stopped().into()))
     }
 
-    /// Does `work`, unless the store has recorded this `run` as done. Returns `None` in that case. `run` tells the runs of one
-    /// job apart, for example by their date. The record is the key `once/` followed by `run`.
+    /// Does `work`, unless the store has recorded this `run` as done. Returns `None` in that case.
+    /// `run` tells the runs of one job apart, for example by their date. The record is the key
+    /// `once/` followed by `run`.
     ///
-    /// Work that fails is not recorded. If this process dies between the work and the record, the next holder does the work again.
-    /// `work` is not stopped when the lease is lost, so let it [check](LeaseGuard::check) the lease.
+    /// Work that fails is not recorded. If this process dies between the work and the record, the
+    /// next holder does the work again. `work` is not stopped when the lease is lost, so let it
+    /// [check](LeaseGuard::check) the lease.
     ///
     /// # Errors
     /// The error of `work`, or a [`StoreError`].
@@ -121,14 +128,16 @@ impl FencedStore {
         work: impl Future<Output = Result<T, E>>,
     ) -> Result<Option<T>, E> {
         let key = format!("once/{run}");
-        // The record has no sequence, because child processes of the work may have used any. Repeating it does no harm.
+        // The record has no sequence, because child processes of the work may have used any.
+        // Repeating it does no harm.
         let record = self.lease.checked_write(vec![Mutation::put(&key, "done").into()], 0)?;
         if self.get(&key).await?.is_some() {
             return Ok(None);
         }
         self.lease.check().map_err(StoreError::Lost)?;
         let result = work.await?;
-        // Also after a loss of the lease, because the store accepts the record until the next holder has looked for it.
+        // Also after a loss of the lease, because the store accepts the record until the next
+        // holder has looked for it.
         let proof = self.lease.belief.proof().map(proof_to_wire).unwrap_or_default();
         self.store.write_while(pb::WriteRequest { proof, ..record }, |_| true).await?;
         Ok(Some(result))
@@ -138,8 +147,8 @@ impl FencedStore {
         self.store.with_proof(self.lease.belief.proof())
     }
 
-    /// Reads one key. The store first raises the resource's mark to the token of this lease. So no earlier
-    /// holder can change the value after the read, which makes read-modify-write safe.
+    /// Reads one key. The store first raises the resource's mark to the token of this lease. So no
+    /// earlier holder can change the value after the read, which makes read-modify-write safe.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -150,7 +159,8 @@ impl FencedStore {
         Ok(self.proving_store().get_as(resource, key, Some(token), cluster_id).await?.entry)
     }
 
-    /// Reads all keys that start with `prefix`. The store first raises the mark, as in [`get`](Self::get).
+    /// Reads all keys that start with `prefix`. The store first raises the mark, as in
+    /// [`get`](Self::get).
     ///
     /// # Errors
     /// [`StoreError`].
@@ -210,9 +220,9 @@ fn writer(store: &StoreClient, lease: &HeldLease) -> mpsc::Sender<Job> {
     sender
 }
 
-/// Sends the writes of one lease to one store. The task ends when its queue is closed, that is, when the
-/// guard and all [`FencedStore`]s are dropped. So it must not hold a reference to the lease, which owns the
-/// queue.
+/// Sends the writes of one lease to one store. The task ends when its queue is closed, that is,
+/// when the guard and all [`FencedStore`]s are dropped. So it must not hold a reference to the
+/// lease, which owns the queue.
 struct Writer {
     store: StoreClient,
     belief: Arc<SharedBelief>,
@@ -237,8 +247,8 @@ impl Writer {
         if let Some(reason) = self.lost() {
             return Err(StoreError::Lost(reason));
         }
-        // Relaxed ordering is enough, because numbers must increase only within one store, and each store has
-        // one writer task.
+        // Relaxed ordering is enough, because numbers must increase only within one store, and each
+        // store has one writer task.
         let sequence = self.sequences.fetch_add(1, Ordering::Relaxed) + 1;
         let proof = self.belief.proof().map(proof_to_wire).unwrap_or_default();
         let request = pb::WriteRequest { sequence, mutations, proof, ..self.template.clone() };

@@ -15,17 +15,18 @@ use crate::claims::ClaimKey;
 use crate::writers::Writers;
 use crate::{Client, LeaseState, LostReason, Moment, RequestError};
 
-/// How often the client reads the clock while it has claims. Timers are not enough, because they do not count
-/// the time during which the machine is suspended.
+/// How often the client reads the clock while it has claims. Timers are not enough, because they do
+/// not count the time during which the machine is suspended.
 pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(200);
 
 /// A held lease. The client renews it in the background until the guard is dropped.
 ///
-/// Call [`check`](Self::check) before each step that needs the lease. The process can still be paused right
-/// after a check, so also send [`token`](Self::token) with each write, and let the storage refuse old tokens.
+/// Call [`check`](Self::check) before each step that needs the lease. The process can still be
+/// paused right after a check, so also send [`token`](Self::token) with each write, and let the
+/// storage refuse old tokens.
 ///
-/// Dropping the guard releases the lease in the background, without blocking. The lock-delay of the lease then
-/// applies, because a guard is also dropped when the work panics or is cancelled.
+/// Dropping the guard releases the lease in the background, without blocking. The lock-delay of the
+/// lease then applies, because a guard is also dropped when the work panics or is cancelled.
 #[derive(Debug)]
 pub struct LeaseGuard {
     lease: Arc<HeldLease>,
@@ -36,8 +37,8 @@ pub struct LeaseGuard {
 
 /// Tells the background task that the application no longer needs a claim.
 ///
-/// The channel for these messages is unbounded, but its queue stays short: a claim sends at most three of
-/// them, and the number of new claims is limited by a bounded channel.
+/// The channel for these messages is unbounded, but its queue stays short: a claim sends at most
+/// three of them, and the number of new claims is limited by a bounded channel.
 #[derive(Debug)]
 pub(crate) enum Ending {
     /// Cancel or release the claim, then report the result.
@@ -117,18 +118,20 @@ impl LeaseGuard {
         self.lease.slot
     }
 
-    /// The name under which storage must compare tokens: `jobs/pool#3` for slot 3 of `jobs/pool`, and the resource for other
-    /// kinds of leases.
+    /// The name under which storage must compare tokens: `jobs/pool#3` for slot 3 of `jobs/pool`,
+    /// and the resource for other kinds of leases.
     pub fn fenced_as(&self) -> &str {
         self.lease.fenced_as.as_str()
     }
 
-    /// The key to this lease. Keep it secret, because every program that knows it can end the lease.
+    /// The key to this lease. Keep it secret, because every program that knows it can end the
+    /// lease.
     pub fn request_id(&self) -> RequestId {
         self.lease.request
     }
 
-    /// Replaces the note of this lease. An empty text removes it. A delayed request never replaces the note of a later call.
+    /// Replaces the note of this lease. An empty text removes it. A delayed request never replaces
+    /// the note of a later call.
     ///
     /// # Errors
     /// [`RequestError`]. If the lease has ended, the refusal says so.
@@ -142,8 +145,8 @@ impl LeaseGuard {
         self.lease.token
     }
 
-    /// The time to live that the cluster applies. It can differ from the requested one, because the cluster's
-    /// settings limit it.
+    /// The time to live that the cluster applies. It can differ from the requested one, because the
+    /// cluster's settings limit it.
     pub fn ttl(&self) -> Duration {
         self.lease.ttl
     }
@@ -153,8 +156,8 @@ impl LeaseGuard {
         self.lease.cluster_id.as_ref().map_or("", ClusterId::as_str)
     }
 
-    /// The proof of the grant, for stores that check it. `None` if the cluster makes no proofs. Renewals can bring a new
-    /// one.
+    /// The proof of the grant, for stores that check it. `None` if the cluster makes no proofs.
+    /// Renewals can bring a new one.
     pub fn proof(&self) -> Option<GrantProof> {
         self.lease.belief.proof()
     }
@@ -180,38 +183,39 @@ impl LeaseGuard {
         self.lease.belief.bound()
     }
 
-    /// A watch channel that receives the [`state`](Self::state) each time it changes to another variant. The
-    /// time left in it is from the moment of that change.
+    /// A watch channel that receives the [`state`](Self::state) each time it changes to another
+    /// variant. The time left in it is from the moment of that change.
     pub fn changes(&self) -> watch::Receiver<LeaseState> {
         self.lease.belief.changes()
     }
 
-    /// Waits until the lease is lost, because the cluster ended it or no renewal succeeded in time. A loss
-    /// while the machine was suspended is noticed within 200 ms of waking up. Cancel safe.
+    /// Waits until the lease is lost, because the cluster ended it or no renewal succeeded in time.
+    /// A loss while the machine was suspended is noticed within 200 ms of waking up. Cancel safe.
     pub async fn lost(&self) -> LostReason {
         self.lease.lost().await
     }
 
-    /// Releases the lease and waits for the cluster's answer: `true` if the release ended the lease, `false`
-    /// if the lease had already ended.
+    /// Releases the lease and waits for the cluster's answer: `true` if the release ended the
+    /// lease, `false` if the lease had already ended.
     ///
-    /// This call says that the work under the lease has stopped, so there is no lock-delay. If the lease is already lost, its
-    /// lock-delay applies.
+    /// This call says that the work under the lease has stopped, so there is no lock-delay. If the
+    /// lease is already lost, its lock-delay applies.
     ///
-    /// From this call on, this process no longer holds the lease, whatever the answer is. If the validity had
-    /// run out before, the client is already releasing the lease in the background. Then this call returns
-    /// the result of that release, or `false` if that release is already complete. Cancel safe: the release
-    /// continues in the background.
+    /// From this call on, this process no longer holds the lease, whatever the answer is. If the
+    /// validity had run out before, the client is already releasing the lease in the background.
+    /// Then this call returns the result of that release, or `false` if that release is already
+    /// complete. Cancel safe: the release continues in the background.
     ///
     /// # Errors
-    /// The fault, if no definite answer came within the ttl plus the request timeout. The lease has then
-    /// expired, or will expire once the cluster has a leader.
+    /// The fault, if no definite answer came within the ttl plus the request timeout. The lease has
+    /// then expired, or will expire once the cluster has a leader.
     pub async fn release(self) -> Result<bool, Fault> {
         let work_stopped = self.check().is_ok();
         self.end_and_wait(work_stopped).await
     }
 
-    /// Like [`release`](Self::release), but the lock-delay applies. Use it if a request of the work may still be under way.
+    /// Like [`release`](Self::release), but the lock-delay applies. Use it if a request of the work
+    /// may still be under way.
     ///
     /// # Errors
     /// As for `release`.
@@ -227,8 +231,9 @@ impl LeaseGuard {
         })
     }
 
-    /// Stops renewing, but does not release: the lease remains held until its ttl runs out. Returns the
-    /// moment until which it is valid. For programs that pass the token to another process and exit.
+    /// Stops renewing, but does not release: the lease remains held until its ttl runs out. Returns
+    /// the moment until which it is valid. For programs that pass the token to another process and
+    /// exit.
     pub fn leave(self) -> Moment {
         let bound = self.bound();
         self.lease.belief.lose(LostReason::Released);

@@ -1,15 +1,18 @@
-//! Decides which cluster a client belongs to. An address does not say that, because another cluster can answer there.
+//! Decides which cluster a client belongs to. An address does not say that, because another cluster
+//! can answer there.
 //!
-//! * The cluster's id comes from the configuration, or else from the configured endpoints. An address that a node has named never
-//!   changes it.
-//! * A new client does not choose a small cluster while most endpoints are silent, because it may be a node that was made a cluster
-//!   by mistake.
+//! * The cluster's id comes from the configuration, or else from the configured endpoints. An
+//!   address that a node has named never changes it.
+//! * A new client does not choose a small cluster while most endpoints are silent, because it may
+//!   be a node that was made a cluster by mistake.
 //! * Endpoints of two clusters are a conflict. It stops new claims, but never renewals or releases.
-//! * The client follows a new cluster, as after a restore, only if it holds no lease, no id is configured, and every endpoint
-//!   answers for the new cluster. A silent endpoint could still belong to the old one.
+//! * The client follows a new cluster, as after a restore, only if it holds no lease, no id is
+//!   configured, and every endpoint answers for the new cluster. A silent endpoint could still
+//!   belong to the old one.
 //!
-//! To apply these rules, the client asks all endpoints for their cluster: a *survey*. It does so before its first request, and
-//! again while there is a conflict. Each address of a name counts as an endpoint.
+//! To apply these rules, the client asks all endpoints for their cluster: a *survey*. It does so
+//! before its first request, and again while there is a conflict. Each address of a name counts as
+//! an endpoint.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -28,8 +31,8 @@ use crate::channel::{CONNECT_TIMEOUTS_MAX, KEEPALIVE, is_looked_up};
 use crate::config::CheckedConfig;
 use crate::wire::NodeStatus;
 
-/// When most endpoints have answered, the others get this long, plus the time that the last answer took. So a node that
-/// hangs delays a new client only a little.
+/// When most endpoints have answered, the others get this long, plus the time that the last answer
+/// took. So a node that hangs delays a new client only a little.
 const STRAGGLERS: Duration = Duration::from_millis(200);
 /// The shortest time between two surveys during a conflict.
 const SURVEY_GAP: Duration = Duration::from_millis(250);
@@ -94,7 +97,8 @@ impl Identity {
         Self { config, state: state.into(), surveying: Default::default(), leases: Arc::default() }
     }
 
-    /// Counts the leases. The client follows no other cluster while a strong reference to the result exists.
+    /// Counts the leases. The client follows no other cluster while a strong reference to the
+    /// result exists.
     pub(crate) fn leases(&self) -> Weak<()> {
         Arc::downgrade(&self.leases)
     }
@@ -107,7 +111,8 @@ impl Identity {
         self.config.cluster_id.is_some()
     }
 
-    /// Whether the endpoints have ever agreed on the client's cluster. A conflict before that is an error of the configuration.
+    /// Whether the endpoints have ever agreed on the client's cluster. A conflict before that is an
+    /// error of the configuration.
     pub(crate) fn is_confirmed(&self) -> bool {
         self.state.lock().is_confirmed
     }
@@ -137,7 +142,8 @@ impl Identity {
         }
     }
 
-    /// Records that this cluster has answered at this address. Returns false if the address is not an endpoint.
+    /// Records that this cluster has answered at this address. Returns false if the address is not
+    /// an endpoint.
     pub(crate) fn saw(&self, address: &Address, cluster_id: &ClusterId) -> bool {
         let is_endpoint = self.config.endpoints.iter().any(|one| one.has_name_of(address));
         if is_endpoint {
@@ -179,8 +185,8 @@ impl Identity {
     /// The cluster that a unary call must name. `None` if no endpoint has answered yet.
     ///
     /// # Errors
-    /// [`Fault::OtherCluster`], if the endpoints have never agreed, or [`Fault::Unreachable`] if too few answer. A call about a claim fails only if the client cannot even
-    /// choose a cluster.
+    /// [`Fault::OtherCluster`], if the endpoints have never agreed, or [`Fault::Unreachable`] if
+    /// too few answer. A call about a claim fails only if the client cannot even choose a cluster.
     pub(crate) async fn for_call(
         &self,
         purpose: Purpose,
@@ -233,8 +239,9 @@ impl Identity {
         (state.seen, state.surveyed_at) = (seen, Some(runtime.now()));
     }
 
-    /// Asks each address of each endpoint. An address without a cluster is asked again after each connect timeout, because a
-    /// balancer may then choose another node. The first answer shows how long the others may take.
+    /// Asks each address of each endpoint. An address without a cluster is asked again after each
+    /// connect timeout, because a balancer may then choose another node. The first answer shows how
+    /// long the others may take.
     async fn ask_all(&self, known: Known<'_>) -> BTreeMap<Address, Answer> {
         let CheckedConfig { endpoints, connector, runtime, connect_timeout, .. } = &self.config;
         let longest =
@@ -287,7 +294,8 @@ impl Identity {
         answers
     }
 
-    /// The clusters in these answers. Also returns a fault if the answers are too few to choose a cluster.
+    /// The clusters in these answers. Also returns a fault if the answers are too few to choose a
+    /// cluster.
     fn judge(&self, answers: &BTreeMap<Address, Answer>) -> (Seen, Option<Fault>) {
         let (mut seen, mut removed, mut members, mut silent) = (Seen::new(), Seen::new(), 0, 0);
         for (address, answer) in answers {
@@ -298,7 +306,8 @@ impl Identity {
                     .insert(address.clone(), id.clone());
             }
         }
-        // A removed node grants nothing, so it is no rival. Alone, it still shows which cluster the client belongs to.
+        // A removed node grants nothing, so it is no rival. Alone, it still shows which cluster the
+        // client belongs to.
         if seen.is_empty() && !self.is_confirmed() {
             seen = removed;
         }
@@ -339,7 +348,8 @@ impl Identity {
     }
 }
 
-/// The cluster that has answered at more endpoints than any other one, and the number of these endpoints.
+/// The cluster that has answered at more endpoints than any other one, and the number of these
+/// endpoints.
 fn commonest(seen: &Seen) -> Option<(&ClusterId, usize)> {
     let answers = || seen.values();
     let counted = || answers().map(|id| (id, answers().filter(|other| *other == id).count()));

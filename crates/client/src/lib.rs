@@ -1,5 +1,5 @@
-//! Client library for Leasehold: acquires leases, renews them in the background, and checks whether they are
-//! still valid.
+//! Client library for Leasehold: acquires leases, renews them in the background, and checks whether
+//! they are still valid.
 //!
 //! ```no_run
 //! use std::time::Duration;
@@ -26,19 +26,20 @@
 //!
 //! # What is guaranteed
 //!
-//! While [`LeaseGuard::check`] returns `Ok`, the cluster has granted the resource to no other client, except
-//! to other readers of a shared lease, or to the holders of other slots. Two conditions apply:
+//! While [`LeaseGuard::check`] returns `Ok`, the cluster has granted the resource to no other
+//! client, except to other readers of a shared lease, or to the holders of other slots. Two
+//! conditions apply:
 //!
 //! * No other program ends the lease by its token or its request id.
 //! * The *rate* of each machine's clock is wrong by at most 0.1 %. The time of day does not matter.
 //!
-//! The result of a check is valid only at that moment. Right after the check, the process can be paused by
-//! the kernel, a debugger or a page fault, or a whole virtual machine can be frozen together with its clocks.
-//! When the process continues, it may write although its lease has expired. No client library can prevent
-//! that. So the storage must refuse late writes: each write carries the **fencing token** of its lease, and
-//! the storage refuses a token smaller than the largest one it has seen. [`StoreClient::fenced`] does this
-//! with the Leasehold store. For your own storage, send [`LeaseGuard::token`] with every write and compare it
-//! there.
+//! The result of a check is valid only at that moment. Right after the check, the process can be
+//! paused by the kernel, a debugger or a page fault, or a whole virtual machine can be frozen
+//! together with its clocks. When the process continues, it may write although its lease has
+//! expired. No client library can prevent that. So the storage must refuse late writes: each write
+//! carries the **fencing token** of its lease, and the storage refuses a token smaller than the
+//! largest one it has seen. [`StoreClient::fenced`] does this with the Leasehold store. For your
+//! own storage, send [`LeaseGuard::token`] with every write and compare it there.
 //!
 //! # Beyond one exclusive lease
 //!
@@ -52,12 +53,12 @@
 //! # States of a lease
 //!
 //! * [`LeaseState::Held`]: the lease is valid, and the cluster answers renewals.
-//! * [`LeaseState::Uncertain`]: the lease is still valid, but a renewal is unanswered. Finish current work
-//!   and start nothing new.
+//! * [`LeaseState::Uncertain`]: the lease is still valid, but a renewal is unanswered. Finish
+//!   current work and start nothing new.
 //! * [`LeaseState::Lost`]: the lease is over for good. The state contains the reason.
 //!
-//! The client renews each lease when a third of its ttl has passed. So a lease survives if the cluster has no
-//! leader for a little less than two thirds of the ttl.
+//! The client renews each lease when a third of its ttl has passed. So a lease survives if the
+//! cluster has no leader for a little less than two thirds of the ttl.
 //!
 //! ```no_run
 //! # async fn work(lease: &leasehold_client::LeaseGuard) -> Result<(), leasehold_client::LostReason> {
@@ -74,43 +75,46 @@
 //!
 //! # Timeouts and retries
 //!
-//! A timeout means that the outcome is unknown, not that the request failed. So the client repeats a request
-//! until there is a definite answer or the request timeout passes. That is safe, because the server
-//! recognizes a repeated request: an acquire has a request id, a write has a sequence number, and a release
-//! names its token. Timeouts follow the measured round trips. A timeout starts another attempt, and a late answer to the first
-//! one still counts.
+//! A timeout means that the outcome is unknown, not that the request failed. So the client repeats
+//! a request until there is a definite answer or the request timeout passes. That is safe, because
+//! the server recognizes a repeated request: an acquire has a request id, a write has a sequence
+//! number, and a release names its token. Timeouts follow the measured round trips. A timeout
+//! starts another attempt, and a late answer to the first one still counts.
 //!
 //! * A [`Fault`](types::Fault) means that there was no definite answer in time.
-//! * A [`Refusal`](types::Refusal) is a definite no. After it, no earlier attempt of the same request can
-//!   take effect any more.
+//! * A [`Refusal`](types::Refusal) is a definite no. After it, no earlier attempt of the same
+//!   request can take effect any more.
 //!
 //! # Which cluster
 //!
-//! Leases of two clusters do not exclude each other. So a client stays with one: that of [`ClientConfig::cluster_id`], or else
-//! the one that answers at its endpoints. While another cluster answers at one of them, new claims fail with
-//! [`Fault::OtherCluster`](types::Fault::OtherCluster), and leases are still renewed. A client follows a restored cluster only if
-//! it holds no lease, has no configured id, and all its endpoints answer for the new cluster.
+//! Leases of two clusters do not exclude each other. So a client stays with one: that of
+//! [`ClientConfig::cluster_id`], or else the one that answers at its endpoints. While another
+//! cluster answers at one of them, new claims fail with
+//! [`Fault::OtherCluster`](types::Fault::OtherCluster), and leases are still renewed. A client
+//! follows a restored cluster only if it holds no lease, has no configured id, and all its
+//! endpoints answer for the new cluster.
 //!
 //! # Cancellation
 //!
-//! Every future can be dropped at any time. Dropping an acquire cancels its claim, and dropping a guard
-//! releases its lease, both in the background. A dropped write may or may not be applied, but never after a
-//! later write.
+//! Every future can be dropped at any time. Dropping an acquire cancels its claim, and dropping a
+//! guard releases its lease, both in the background. A dropped write may or may not be applied, but
+//! never after a later write.
 //!
 //! # Clocks
 //!
-//! On Linux the client also counts the time during which the machine was suspended. Elsewhere it uses
-//! `std::time::Instant`, which counts suspended time on Windows, but not on macOS. So on a Mac that wakes
-//! from sleep, `check` may accept an expired lease, and only the storage refuses late writes.
+//! On Linux the client also counts the time during which the machine was suspended. Elsewhere it
+//! uses `std::time::Instant`, which counts suspended time on Windows, but not on macOS. So on a Mac
+//! that wakes from sleep, `check` may accept an expired lease, and only the storage refuses late
+//! writes.
 //!
 //! # How it is built
 //!
-//! The protocol logic does no IO and reads no clock, so that tests can drive it. [`proven_until`] and
-//! [`Validity`] compute how long a lease is valid, `claim` is the state machine of one claim, `claims`
-//! manages all claims, and `timeouts` computes timeouts.
+//! The protocol logic does no IO and reads no clock, so that tests can drive it. [`proven_until`]
+//! and [`Validity`] compute how long a lease is valid, `claim` is the state machine of one claim,
+//! `claims` manages all claims, and `timeouts` computes timeouts.
 //!
-//! Deliberately absent: one guard for several processes, re-entrant locks, callbacks on the runtime's
-//! threads, and any way to make a guard from a token.
+//! Deliberately absent: one guard for several processes, re-entrant locks, callbacks on the
+//! runtime's threads, and any way to make a guard from a token.
 
 #![cfg_attr(
     not(feature = "fuzz"),

@@ -1,5 +1,5 @@
-//! Reports the results of claims to the application. Each claim has an *owner*: the channel of the waiting
-//! caller or, after the grant, the state shared with the guard.
+//! Reports the results of claims to the application. Each claim has an *owner*: the channel of the
+//! waiting caller or, after the grant, the state shared with the guard.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -60,8 +60,8 @@ impl Owners {
         self.owners.insert(key, Owner { resource, kind, role, _hold: None, release: None });
     }
 
-    /// Registers a caller that waits for the result of a release. Answers at once if the claim is already
-    /// over.
+    /// Registers a caller that waits for the result of a release. Answers at once if the claim is
+    /// already over.
     pub(crate) fn wants_to_know(
         &mut self,
         key: ClaimKey,
@@ -74,8 +74,8 @@ impl Owners {
         }
     }
 
-    /// Reports a change to the application. Returns false if the guard already considers the lease lost. Then
-    /// the claim must be given up, because the application no longer uses the lease.
+    /// Reports a change to the application. Returns false if the guard already considers the lease
+    /// lost. Then the claim must be given up, because the application no longer uses the lease.
     #[must_use]
     pub(crate) fn tell(&mut self, key: ClaimKey, change: News) -> bool {
         let Some(owner) = self.owners.get_mut(&key) else { return true };
@@ -100,7 +100,8 @@ impl Owners {
                 if let Role::Waiting(reply) =
                     std::mem::replace(&mut owner.role, Role::Holding(belief))
                 {
-                    // Fails only if the caller has stopped waiting. Then it has also given up the claim.
+                    // Fails only if the caller has stopped waiting. Then it has also given up the
+                    // claim.
                     let _ = reply.send(Ok(lease));
                 }
             }
@@ -129,7 +130,8 @@ impl Owners {
 impl Owner {
     fn prove(&self, validity: Validity) -> bool {
         match &self.role {
-            // After a release, the guard's own message says how the claim ends: with or without its lock-delay, or not at all.
+            // After a release, the guard's own message says how the claim ends: with or without its
+            // lock-delay, or not at all.
             Role::Holding(belief) => {
                 belief.prove(validity)
                     || belief.look() == LeaseState::Lost { reason: LostReason::Released }

@@ -4,8 +4,8 @@ use std::fmt::Debug;
 
 /// A source of random bytes. Tests and simulations use seeded ones.
 pub trait Random: Send + Sync + Debug + 'static {
-    /// Returns 16 random bytes. No other call may return the same bytes, not even on another machine, because
-    /// two claims with the same request id would count as one.
+    /// Returns 16 random bytes. No other call may return the same bytes, not even on another
+    /// machine, because two claims with the same request id would count as one.
     fn draw(&self) -> [u8; 16];
 }
 
@@ -23,8 +23,8 @@ impl Random for SystemRandom {
     }
 }
 
-/// A random number from 0 to `below - 1`, or 0 if `below` is 0. Not perfectly uniform, but good enough for
-/// jitter.
+/// A random number from 0 to `below - 1`, or 0 if `below` is 0. Not perfectly uniform, but good
+/// enough for jitter.
 pub(crate) fn number_below(random: &dyn Random, below: u64) -> u64 {
     let bytes = random.draw();
     let low: [u8; 8] = std::array::from_fn(|at| bytes[at]);

@@ -1,13 +1,15 @@
 //! The background task of a client, which owns all its claims and the stream to the cluster.
 //!
-//! [`Session::next_event`] waits, and each of its branches is cancel safe. [`Session::on_event`] decides, and
-//! never waits. The logic of claims is in [`Claims`].
+//! [`Session::next_event`] waits, and each of its branches is cancel safe. [`Session::on_event`]
+//! decides, and never waits. The logic of claims is in [`Claims`].
 //!
-//! Each step first reports leases that are no longer valid to the application, and only then sends messages.
-//! Otherwise a Release could let another client get the resource while the application still uses it.
+//! Each step first reports leases that are no longer valid to the application, and only then sends
+//! messages. Otherwise a Release could let another client get the resource while the application
+//! still uses it.
 //!
-//! A timeout closes no stream, because the node may only be slow. The session dials another node, and uses its stream until the
-//! new one is open. Even then it listens on the old stream for late answers.
+//! A timeout closes no stream, because the node may only be slow. The session dials another node,
+//! and uses its stream until the new one is open. Even then it listens on the old stream for late
+//! answers.
 
 use std::future::{Future, ready};
 use std::ops::Range;
@@ -40,10 +42,12 @@ use crate::wire::{NodeMessage, NodeStatus};
 
 /// Capacity of the queue of new acquires.
 const REQUESTS_MAX: usize = 1_024;
-/// Up to this many events that have arrived are handled before anything is sent. Otherwise, thousands of pushed
-/// events would cause as many renewals, and the node refuses more than 64 at a time.
+/// Up to this many events that have arrived are handled before anything is sent. Otherwise,
+/// thousands of pushed events would cause as many renewals, and the node refuses more than 64 at a
+/// time.
 const EVENTS_TOGETHER: usize = 256;
-/// The assumed time for which the cluster remembers ended request ids, until a node reports the actual time.
+/// The assumed time for which the cluster remembers ended request ids, until a node reports the
+/// actual time.
 const REQUEST_MEMORY_DEFAULT: Duration = Duration::from_secs(60);
 /// How long to sleep without claims, when nothing depends on the time.
 const IDLE: Duration = Duration::from_secs(3_600);
@@ -97,13 +101,15 @@ struct Session {
     started: Reading,
     endpoints: Endpoints,
     connection: Option<Connection>,
-    /// Whether the session looks for another node, because the current one is slow or keeps failing.
+    /// Whether the session looks for another node, because the current one is slow or keeps
+    /// failing.
     is_leaving: bool,
     /// Earlier streams with unanswered attempts, oldest first.
     old_streams: Vec<OldStream>,
     /// Whether the log has named the current slowness.
     is_slowness_logged: bool,
-    /// A connection attempt in progress: for a first stream, or for a stream that replaces the current one.
+    /// A connection attempt in progress: for a first stream, or for a stream that replaces the
+    /// current one.
     dial: Option<Dial>,
     /// Attempts that go on after their timeout, because the node or the look-up may only be slow.
     late_dials: FuturesUnordered<LateDial>,
@@ -206,8 +212,8 @@ impl Session {
         }
     }
 
-    /// How long the task may sleep. While there are claims, at most [`LOOK_EVERY`], because timers do not
-    /// count the time during which the machine is suspended.
+    /// How long the task may sleep. While there are claims, at most [`LOOK_EVERY`], because timers
+    /// do not count the time during which the machine is suspended.
     fn wake_in(&self) -> Duration {
         let can_send = self.connection.as_ref().is_some_and(|connection| connection.room() > 0);
         match self.claims.wake_in(can_send) {
@@ -277,8 +283,8 @@ impl Session {
             self.dial_after(self.redial_pause, address);
         }
         if let Some(connection) = &self.connection {
-            // The clock is read before anything is sent, because the validity of leases counts from this
-            // reading.
+            // The clock is read before anything is sent, because the validity of leases counts from
+            // this reading.
             let before = self.config.clock.read();
             let (conflict, mut is_stopped) = (self.identity.conflict(), false);
             for (attempt, command) in self.claims.take_messages(before, connection.room()) {
@@ -310,7 +316,8 @@ impl Session {
         self.config.runtime.spawn(async move { identity.survey(None).await }.boxed());
     }
 
-    /// Closes all streams if the client has followed a new cluster, which a read or a dial can cause.
+    /// Closes all streams if the client has followed a new cluster, which a read or a dial can
+    /// cause.
     fn close_other_cluster(&mut self, now: Reading) {
         if self.owners.cluster_id.as_ref().is_some_and(|id| !self.identity.is_own(id)) {
             self.stream_failed(&Fault::NoLeader { leader_address: None }, now);
@@ -355,8 +362,8 @@ impl Session {
 
     fn requested(&mut self, request: Request, now: Reading) {
         let Request { key, acquire, reply } = request;
-        // Skips a request whose caller no longer waits. Its `Ending` message may have arrived before the
-        // request, and then nothing would ever end this claim.
+        // Skips a request whose caller no longer waits. Its `Ending` message may have arrived
+        // before the request, and then nothing would ever end this claim.
         if !reply.is_closed() {
             self.owners.add(key, (acquire.resource.clone(), acquire.terms.kind), reply);
             self.claims.acquire(key, acquire, now);
@@ -383,7 +390,8 @@ impl Session {
     /// Moves to the leader if it is known, and leaves a node whose faults continue.
     fn answered_with(&mut self, fault: &Fault, now: Reading) {
         match fault {
-            // The node is only busy, so the client stays with it. Each claim retries after a backoff.
+            // The node is only busy, so the client stays with it. Each claim retries after a
+            // backoff.
             Fault::QueueFull { .. } | Fault::TooManyRequests { .. } => return,
             // All nodes give this answer.
             Fault::OldMember => return,
@@ -470,7 +478,8 @@ impl Session {
         self.follow(now);
     }
 
-    /// Connects to the leader if it is another node. Until that succeeds, the current node forwards requests.
+    /// Connects to the leader if it is another node. Until that succeeds, the current node forwards
+    /// requests.
     fn follow(&mut self, now: Reading) {
         let at = self.at(&now);
         if let (Some(leader), Some(connection), None) =
@@ -503,7 +512,8 @@ impl Session {
     fn dial_after(&mut self, pause: Duration, address: Address) {
         let CheckedConfig { connector, runtime, connect_timeout, endpoints, .. } =
             self.config.clone();
-        // An address that a node has named is often unreachable from here, and must not keep the client from its endpoints.
+        // An address that a node has named is often unreachable from here, and must not keep the
+        // client from its endpoints.
         let is_endpoint = endpoints.iter().any(|endpoint| endpoint.has_name_of(&address));
         let timeout = if is_endpoint { connect_timeout } else { connect_timeout / 5 };
         let (identity, timers, to) = (self.identity.clone(), runtime.clone(), address.clone());

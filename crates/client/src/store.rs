@@ -1,7 +1,8 @@
-//! A client of the fenced store, with the fencing token as an explicit argument, for command lines and tests.
+//! A client of the fenced store, with the fencing token as an explicit argument, for command lines
+//! and tests.
 //!
-//! To write under a lease, use [`StoreClient::fenced`]. It adds the sequence numbers and keeps the writes in
-//! order.
+//! To write under a lease, use [`StoreClient::fenced`]. It adds the sequence numbers and keeps the
+//! writes in order.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -24,27 +25,29 @@ use crate::config::{self, connect_timeout_within, request_timeout_within};
 use crate::random::{Random, SystemRandom};
 
 const PAGE_SIZE: u32 = 1_000;
-/// Maximum size of an answer. The store ends a page after the entry that exceeds [`PAGE_BYTES_MAX`], so an
-/// answer can be larger by one entry, plus overhead.
+/// Maximum size of an answer. The store ends a page after the entry that exceeds
+/// [`PAGE_BYTES_MAX`], so an answer can be larger by one entry, plus overhead.
 const ANSWER_BYTES_MAX: usize = 2 * PAGE_BYTES_MAX;
 
 /// Configuration of a [`StoreClient`].
 #[derive(Clone, Debug)]
 pub struct StoreConfig {
-    /// Addresses of 1 to 64 stores with the same database, as `host:port`, `http://host:port` or, with TLS,
-    /// `https://host:port`. Only stores whose data is in PostgreSQL can share a database.
+    /// Addresses of 1 to 64 stores with the same database, as `host:port`, `http://host:port` or,
+    /// with TLS, `https://host:port`. Only stores whose data is in PostgreSQL can share a database.
     pub endpoints: Vec<String>,
-    /// Id of the lease cluster that issues the tokens. A store refuses the tokens of other clusters. At most
-    /// 256 bytes. Default: the environment variable `LEASEHOLD_CLUSTER_ID`. Empty skips this check. A
-    /// [`FencedStore`](crate::FencedStore) uses the id from its lease instead.
+    /// Id of the lease cluster that issues the tokens. A store refuses the tokens of other
+    /// clusters. At most 256 bytes. Default: the environment variable `LEASEHOLD_CLUSTER_ID`. Empty
+    /// skips this check. A [`FencedStore`](crate::FencedStore) uses the id from its lease instead.
     pub cluster_id: String,
     /// Time limit for a request with its retries. 1 ms to 1 h. Default: 10 s.
     pub request_timeout: Duration,
-    /// Time limit for the first attempt to connect, not counting the look-up. It grows after each timeout. 1 ms to 1 min. Default: 1 s.
+    /// Time limit for the first attempt to connect, not counting the look-up. It grows after each
+    /// timeout. 1 ms to 1 min. Default: 1 s.
     pub connect_timeout: Duration,
     /// Source of retry jitter. Default: the operating system's random generator.
     pub random: Arc<dyn Random>,
-    /// How connections are made. Default: over TCP without TLS. For TLS, use a [`TlsConnector`](crate::TlsConnector).
+    /// How connections are made. Default: over TCP without TLS. For TLS, use a
+    /// [`TlsConnector`](crate::TlsConnector).
     pub connector: Arc<dyn Connector>,
     /// Where background tasks and timers run. Default: on tokio.
     pub runtime: Arc<dyn Runtime>,
@@ -95,7 +98,8 @@ impl Mutation {
         Self::new(key.into(), Operation::Append(value.into()))
     }
 
-    /// Makes the whole write conditional: the key must have this version, or not exist if `version` is 0.
+    /// Makes the whole write conditional: the key must have this version, or not exist if `version`
+    /// is 0.
     #[must_use]
     pub fn expecting(self, version: u64) -> Self {
         Self { expected_version: Some(version), ..self }
@@ -120,7 +124,8 @@ pub struct Mark {
 pub struct Written {
     /// The mark of the resource after the write.
     pub mark: Mark,
-    /// The resource's revision after the write, which is also the new version of every key that it changed.
+    /// The resource's revision after the write, which is also the new version of every key that it
+    /// changed.
     pub revision: u64,
 }
 
@@ -151,8 +156,8 @@ pub struct Got {
 pub struct StoreStatus {
     /// The version of the program.
     pub version: String,
-    /// The lease cluster whose tokens the store accepts. Empty if neither the store's configuration nor a
-    /// request has named one yet.
+    /// The lease cluster whose tokens the store accepts. Empty if neither the store's configuration
+    /// nor a request has named one yet.
     pub cluster_id: String,
     /// The smallest token that the store accepts.
     pub floor: u64,
@@ -176,7 +181,8 @@ pub struct StoreStatus {
     pub database_id: u64,
 }
 
-/// A client of one store, or of several with the same database. Cheap to clone. Connects when first used, inside a tokio runtime.
+/// A client of one store, or of several with the same database. Cheap to clone. Connects when first
+/// used, inside a tokio runtime.
 #[derive(Clone, Debug)]
 pub struct StoreClient {
     inner: Arc<Inner>,
@@ -230,17 +236,20 @@ impl StoreClient {
         Ok(Self { inner: Arc::new(inner), proof: None })
     }
 
-    /// The same client, which presents this proof with each token. Stores that have the cluster's keys need it.
+    /// The same client, which presents this proof with each token. Stores that have the cluster's
+    /// keys need it.
     #[must_use]
     pub fn with_proof(&self, proof: Option<GrantProof>) -> Self {
         Self { inner: Arc::clone(&self.inner), proof }
     }
 
-    /// The database that each request names, if there are several stores, or else 0. Two databases would have two marks, and an old token
-    /// that one refuses could be accepted by the other. So the first request asks all stores that can be reached.
+    /// The database that each request names, if there are several stores, or else 0. Two databases
+    /// would have two marks, and an old token that one refuses could be accepted by the other. So
+    /// the first request asks all stores that can be reached.
     ///
     /// # Errors
-    /// [`StoreRefusal::WrongDatabase`] if the stores have different databases, or another [`StoreError`].
+    /// [`StoreRefusal::WrongDatabase`] if the stores have different databases, or another
+    /// [`StoreError`].
     pub async fn database_id(&self) -> Result<u64, StoreError> {
         let Inner { caller, database_id, .. } = &*self.inner;
         match database_id.get() {
@@ -265,9 +274,9 @@ impl StoreClient {
 
     /// Applies mutations atomically, under an explicit token and sequence number.
     ///
-    /// An unanswered write with a sequence of 1 or more is sent again, because the store recognizes the
-    /// number and does not apply the write twice. With sequence 0 the store cannot recognize a repeated
-    /// write. So the write is sent again only if it was surely not applied.
+    /// An unanswered write with a sequence of 1 or more is sent again, because the store recognizes
+    /// the number and does not apply the write twice. With sequence 0 the store cannot recognize a
+    /// repeated write. So the write is sent again only if it was surely not applied.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -291,11 +300,11 @@ impl StoreClient {
         self.write_while(request, |fault| sequence > 0 || fault.surely_not_applied()).await
     }
 
-    /// Sends one checked write, and repeats it until there is a definite answer, the request timeout passes,
-    /// or `keep_on` returns false.
+    /// Sends one checked write, and repeats it until there is a definite answer, the request
+    /// timeout passes, or `keep_on` returns false.
     ///
-    /// If an attempt got no answer and the next one is refused as stale, the outcome is unknown: the first
-    /// attempt may have been applied before the store saw a newer write.
+    /// If an attempt got no answer and the next one is refused as stale, the outcome is unknown:
+    /// the first attempt may have been applied before the store saw a newer write.
     pub(crate) async fn write_while(
         &self,
         request: pb::WriteRequest,
@@ -324,8 +333,8 @@ impl StoreClient {
         }
     }
 
-    /// Reads one key. If `token` is given, the store first raises the resource's mark to it, or refuses the
-    /// read if the token is stale.
+    /// Reads one key. If `token` is given, the store first raises the resource's mark to it, or
+    /// refuses the read if the token is stale.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -364,7 +373,8 @@ impl StoreClient {
         Ok(Got { entry: answer.entry.map(Entry::from), mark: mark(answer.mark) })
     }
 
-    /// Reads all keys that start with `prefix`. A token has the same effect as in [`get`](Self::get).
+    /// Reads all keys that start with `prefix`. A token has the same effect as in
+    /// [`get`](Self::get).
     ///
     /// # Errors
     /// [`StoreError`].

@@ -1,12 +1,13 @@
 //! Computes the timeout for one answer from measured round trips.
 //!
-//! This is the estimator of RFC 6298: `timeout = smoothed + 4 * variation`, from a smoothed round trip and
-//! its variation. Each unanswered attempt doubles the timeout, until a new round trip is measured (Karn and
-//! Partridge, SIGCOMM 1987). Repeated attempts are measured too, because each one has its own number,
-//! which the answer contains. Faults are not measured, because they come quickly even from a slow cluster.
+//! This is the estimator of RFC 6298: `timeout = smoothed + 4 * variation`, from a smoothed round
+//! trip and its variation. Each unanswered attempt doubles the timeout, until a new round trip is
+//! measured (Karn and Partridge, SIGCOMM 1987). Repeated attempts are measured too, because each
+//! one has its own number, which the answer contains. Faults are not measured, because they come
+//! quickly even from a slow cluster.
 //!
-//! The shortest timeout is 200 ms, enough for a disk sync and a commit. The RFC's minimum of 1 s is for the
-//! coarse timers of TCP.
+//! The shortest timeout is 200 ms, enough for a disk sync and a commit. The RFC's minimum of 1 s is
+//! for the coarse timers of TCP.
 
 use std::time::Duration;
 
@@ -16,8 +17,8 @@ const FIRST: Duration = Duration::from_secs(1);
 const FLOOR: Duration = Duration::from_millis(200);
 const CEILING: Duration = Duration::from_secs(5);
 const GRAIN: Duration = Duration::from_millis(1);
-/// An estimate of this age is replaced by the next round trip. The RFC's averages alone would remember past slowness for
-/// minutes, because a holder measures only three round trips in a ttl.
+/// An estimate of this age is replaced by the next round trip. The RFC's averages alone would
+/// remember past slowness for minutes, because a holder measures only three round trips in a ttl.
 const ESTIMATE_AGE_MAX: Duration = Duration::from_secs(30);
 
 /// Estimates the timeout for the next attempt.
@@ -37,14 +38,16 @@ struct Measured {
 }
 
 impl Timeouts {
-    /// The timeout for the next attempt: 200 ms to 5 s, and 1 s before any round trip was measured. It takes at most a third of
-    /// the time that is `left`, so that the client can still try other nodes.
+    /// The timeout for the next attempt: 200 ms to 5 s, and 1 s before any round trip was measured.
+    /// It takes at most a third of the time that is `left`, so that the client can still try other
+    /// nodes.
     pub fn within(&self, left: Duration) -> Duration {
         let base = self.measured.map_or(FIRST, |it| it.smoothed + GRAIN.max(it.variation * 4));
         base.max(self.doubled).min(left / 3).clamp(FLOOR, CEILING)
     }
 
-    /// Records the round trip of an attempt that got a definite answer. `at` is the time since the client started.
+    /// Records the round trip of an attempt that got a definite answer. `at` is the time since the
+    /// client started.
     pub fn answered(&mut self, round_trip: Duration, at: Duration) {
         let last = round_trip.min(Duration::from_secs(3_600));
         self.measured =
@@ -60,7 +63,8 @@ impl Timeouts {
         self.doubled = Duration::ZERO;
     }
 
-    /// Records that an attempt got no answer within `timeout`. Attempts that time out together double the next timeout only once.
+    /// Records that an attempt got no answer within `timeout`. Attempts that time out together
+    /// double the next timeout only once.
     pub fn timed_out(&mut self, timeout: Duration) {
         self.doubled = self.doubled.max(timeout.saturating_mul(2));
     }

@@ -1,5 +1,5 @@
-//! Single requests to the lease cluster, for command lines and tools. All but `status` are repeated, with the
-//! same ids, until the outcome is known or the request timeout passes.
+//! Single requests to the lease cluster, for command lines and tools. All but `status` are
+//! repeated, with the same ids, until the outcome is known or the request timeout passes.
 
 use std::time::Duration;
 
@@ -45,8 +45,8 @@ pub struct ResourceStatus {
     pub lease: Option<ClaimAnswer>,
     /// The note of `lease`.
     pub note: Note,
-    /// Time since the grant, not counting the time in which the cluster had no leader. `None` if the resource
-    /// is free.
+    /// Time since the grant, not counting the time in which the cluster had no leader. `None` if
+    /// the resource is free.
     pub held_for: Option<Duration>,
     /// Number of claims that wait for the resource.
     pub queue_length: u64,
@@ -78,18 +78,18 @@ pub struct LeaseStatus {
 pub struct Listing {
     /// The resources, in byte order of their names.
     pub resources: Vec<ResourceStatus>,
-    /// The revision of the cluster's state when the first page was read. A watch from this revision misses no
-    /// event.
+    /// The revision of the cluster's state when the first page was read. A watch from this revision
+    /// misses no event.
     pub revision: Revision,
 }
 
 impl Client {
-    /// Renews 1 to 5,000 claims: sets the deadline of each to now plus its ttl. Returns one result for each
-    /// item, first for the tokens, then for the request ids, in order.
+    /// Renews 1 to 5,000 claims: sets the deadline of each to now plus its ttl. Returns one result
+    /// for each item, first for the tokens, then for the request ids, in order.
     ///
     /// # Errors
-    /// [`RequestError`], if the whole request failed. The result of a single claim that has ended is a
-    /// [`Refusal`].
+    /// [`RequestError`], if the whole request failed. The result of a single claim that has ended
+    /// is a [`Refusal`].
     pub async fn renew(
         &self,
         tokens: &[FencingToken],
@@ -112,11 +112,12 @@ impl Client {
         answer.results.into_iter().map(renewed_item).collect()
     }
 
-    /// Releases a lease by its token. This never ends a newer lease on the same resource. The lock-delay of the lease applies.
+    /// Releases a lease by its token. This never ends a newer lease on the same resource. The
+    /// lock-delay of the lease applies.
     ///
     /// # Errors
-    /// [`Refusal::TokenNotFound`] if the token was never issued, [`Refusal::WrongResource`] if it belongs to
-    /// another resource, or another [`RequestError`].
+    /// [`Refusal::TokenNotFound`] if the token was never issued, [`Refusal::WrongResource`] if it
+    /// belongs to another resource, or another [`RequestError`].
     pub async fn release(
         &self,
         resource: &str,
@@ -145,8 +146,8 @@ impl Client {
         Ok(Released { was_held: answer.was_held, revision: Revision(answer.revision) })
     }
 
-    /// Ends a claim, waiting or held, by its request id. If the cluster does not know the id yet, it refuses
-    /// an Acquire that arrives later with this id.
+    /// Ends a claim, waiting or held, by its request id. If the cluster does not know the id yet,
+    /// it refuses an Acquire that arrives later with this id.
     ///
     /// # Errors
     /// [`RequestError`].
@@ -226,8 +227,8 @@ impl Client {
         Ok((resource_status(named).map_err(unreadable)?, Revision(revision)))
     }
 
-    /// Lists the resources that have live claims and whose names start with `prefix`. Reads all pages: each
-    /// is linearizable, but two can be from different moments.
+    /// Lists the resources that have live claims and whose names start with `prefix`. Reads all
+    /// pages: each is linearizable, but two can be from different moments.
     ///
     /// # Errors
     /// [`RequestError`].
@@ -262,8 +263,8 @@ impl Client {
     /// The id of the cluster that this client uses. Waits until one of its nodes answers.
     ///
     /// # Errors
-    /// [`Fault::OtherCluster`] if the endpoints belong to several clusters, or not to the configured one. Or another
-    /// [`RequestError`].
+    /// [`Fault::OtherCluster`] if the endpoints belong to several clusters, or not to the
+    /// configured one. Or another [`RequestError`].
     pub async fn cluster_id(&self) -> Result<ClusterId, RequestError> {
         let call = self.call(Purpose::Read, |channel| async move {
             let answer = ClusterServiceClient::new(channel).status(pb::StatusRequest {}).await?;
@@ -275,11 +276,12 @@ impl Client {
         Ok(call.await?)
     }
 
-    /// Asks one node, given as `host:port`, about itself and the leader. Does not retry or ask other nodes.
+    /// Asks one node, given as `host:port`, about itself and the leader. Does not retry or ask
+    /// other nodes.
     ///
     /// # Errors
-    /// [`RequestError::BadField`] if `endpoint` is not an address, or the fault if the node does not answer
-    /// within the request timeout.
+    /// [`RequestError::BadField`] if `endpoint` is not an address, or the fault if the node does
+    /// not answer within the request timeout.
     pub async fn status(&self, endpoint: &str) -> Result<NodeStatus, RequestError> {
         let address = config::endpoint("endpoint", endpoint, &*self.config().connector)?;
         let CheckedConfig { connector, runtime, request_timeout, .. } = self.config();

@@ -1,19 +1,19 @@
 //! Computes how long a lease is valid, from the answer to an Acquire or a renewal.
 //!
-//! The result may be too short, but never too long. An answer contains `valid_for`: the claim's deadline
-//! minus the time at which the request was applied. Both are in lease time, the cluster's own clock. A
-//! request is applied after it was sent. So with perfect clocks the claim lives for at least `valid_for` from
-//! *just before the request was sent*.
+//! The result may be too short, but never too long. An answer contains `valid_for`: the claim's
+//! deadline minus the time at which the request was applied. Both are in lease time, the cluster's
+//! own clock. A request is applied after it was sent. So with perfect clocks the claim lives for at
+//! least `valid_for` from *just before the request was sent*.
 //!
-//! Real clocks need a margin. The rates of the leader's clock and of the client's clock may each be wrong by
-//! rho = 0.1 %. In the worst case lease time runs at `1 + rho` and the client's clock at `1 - rho`, which
-//! leaves `valid_for * (1 - rho) / (1 + rho)`. Lease time is rounded to 1 ms, both at the deadline and when
-//! the request is applied, which takes another 2 ms. (Gray and Cheriton, SOSP 1989, also count from the
-//! request.)
+//! Real clocks need a margin. The rates of the leader's clock and of the client's clock may each be
+//! wrong by rho = 0.1 %. In the worst case lease time runs at `1 + rho` and the client's clock at
+//! `1 - rho`, which leaves `valid_for * (1 - rho) / (1 + rho)`. Lease time is rounded to 1 ms, both
+//! at the deadline and when the request is applied, which takes another 2 ms. (Gray and Cheriton,
+//! SOSP 1989, also count from the request.)
 //!
-//! This guarantees invariant C1: the client trusts a lease only while the cluster keeps it. It requires that
-//! the clock is read before the request is sent, and that [`Reading::holder_elapsed_since`] never counts too
-//! little time.
+//! This guarantees invariant C1: the client trusts a lease only while the cluster keeps it. It
+//! requires that the clock is read before the request is sent, and that
+//! [`Reading::holder_elapsed_since`] never counts too little time.
 //!
 //! Deliberately absent: IO, timers, and any way to extend the validity from a push.
 
@@ -28,8 +28,8 @@ const RATE_PARTS: u128 = 1_000;
 /// Rounding error of lease time: 1 ms at the deadline and 1 ms when the request is applied.
 const GRAIN: Duration = Duration::from_millis(2);
 
-/// A point in time, stored as a clock reading and a duration after it. All processes of this machine can use
-/// it, until the next reboot.
+/// A point in time, stored as a clock reading and a duration after it. All processes of this
+/// machine can use it, until the next reboot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Moment {
     from: Reading,
@@ -53,9 +53,9 @@ impl Moment {
     }
 }
 
-/// The moment until which a claim is valid. `sent` is the clock reading from just before the request was
-/// sent, and `valid_for` comes from its answer. Includes a margin of 0.2 % for clock rates and 2 ms for
-/// rounding.
+/// The moment until which a claim is valid. `sent` is the clock reading from just before the
+/// request was sent, and `valid_for` comes from its answer. Includes a margin of 0.2 % for clock
+/// rates and 2 ms for rounding.
 pub fn proven_until(sent: Reading, valid_for: Duration) -> Moment {
     let scaled = valid_for.as_nanos() * (RATE_PARTS - RATE_ERROR) / (RATE_PARTS + RATE_ERROR);
     let nanoseconds = u64::try_from(scaled).unwrap_or(u64::MAX);
@@ -70,8 +70,8 @@ pub enum LeaseState {
         /// The time left if no further renewal succeeds.
         remaining: Duration,
     },
-    /// The lease is still valid, but a renewal is overdue or unanswered. Finish current work and start
-    /// nothing new.
+    /// The lease is still valid, but a renewal is overdue or unanswered. Finish current work and
+    /// start nothing new.
     Uncertain {
         /// The time left if no further renewal succeeds.
         remaining: Duration,
@@ -124,12 +124,13 @@ pub struct Validity {
 }
 
 impl Validity {
-    /// Computes the validity from an answer. `sent` is the clock reading from just before the request was
-    /// sent.
+    /// Computes the validity from an answer. `sent` is the clock reading from just before the
+    /// request was sent.
     pub fn proven(sent: Reading, valid_for: Duration, ttl: Duration) -> Self {
         let bound = proven_until(sent, valid_for);
-        // Renew when two thirds of the ttl are left. After a successful renewal, that is a third of the ttl
-        // from now. It is sooner if the answer contains an older deadline, which an earlier request has set.
+        // Renew when two thirds of the ttl are left. After a successful renewal, that is a third of
+        // the ttl from now. It is sooner if the answer contains an older deadline, which an earlier
+        // request has set.
         let renew_after = bound.after.saturating_sub(ttl * 2 / 3);
         Self {
             bound,
@@ -151,8 +152,9 @@ impl Validity {
         self.proof
     }
 
-    /// Replaces this validity with `newer` if `newer` ends later. Returns whether it was replaced. The proof of the
-    /// grant stays in both cases, because an answer from before the grant has none and can still promise the later end.
+    /// Replaces this validity with `newer` if `newer` ends later. Returns whether it was replaced.
+    /// The proof of the grant stays in both cases, because an answer from before the grant has none
+    /// and can still promise the later end.
     pub fn improve(&mut self, newer: Self, now: &Reading) -> bool {
         let better = newer.bound.remaining(now) > self.bound.remaining(now);
         let proof = self.proof.or(newer.proof);
@@ -163,7 +165,8 @@ impl Validity {
         better
     }
 
-    /// Records that a renewal went unanswered. The next answer that extends the validity clears this.
+    /// Records that a renewal went unanswered. The next answer that extends the validity clears
+    /// this.
     pub fn doubt(&mut self) {
         self.doubted = true;
     }

@@ -1,9 +1,9 @@
 //! A stream of events that survives broken connections.
 //!
-//! The client remembers the revision of the last event that it delivered. If the connection breaks, the
-//! client asks any node for the events after that revision. A message can contain several events, and has a
-//! revision of its own. The client remembers the message's revision only after it has delivered all these
-//! events, so that none is lost.
+//! The client remembers the revision of the last event that it delivered. If the connection breaks,
+//! the client asks any node for the events after that revision. A message can contain several
+//! events, and has a revision of its own. The client remembers the message's revision only after it
+//! has delivered all these events, so that none is lost.
 
 use std::pin::Pin;
 use std::time::Duration;
@@ -76,12 +76,12 @@ pub enum WatchEventKind {
     },
 }
 
-/// The events of all claims on resources whose names start with a prefix, in order of revision, each exactly
-/// once.
+/// The events of all claims on resources whose names start with a prefix, in order of revision,
+/// each exactly once.
 ///
-/// If the connection breaks, the watch continues on any node after the last delivered event. It retries
-/// without limit. It ends with an error if the cluster no longer keeps the next events, or if another cluster answers in its place,
-/// as after a restore.
+/// If the connection breaks, the watch continues on any node after the last delivered event. It
+/// retries without limit. It ends with an error if the cluster no longer keeps the next events, or
+/// if another cluster answers in its place, as after a restore.
 pub struct Watch {
     events: Pin<Box<dyn Stream<Item = Result<WatchEvent, WatchError>> + Send>>,
     started_after: Revision,
@@ -117,8 +117,8 @@ impl Stream for Watch {
 }
 
 impl Client {
-    /// Watches the claims on resources whose names start with `prefix`. Delivers the events after revision
-    /// `after`, or from now on if it is `None`. Returns when a node has started the watch.
+    /// Watches the claims on resources whose names start with `prefix`. Delivers the events after
+    /// revision `after`, or from now on if it is `None`. Returns when a node has started the watch.
     ///
     /// # Errors
     /// [`WatchError`].
@@ -221,7 +221,8 @@ impl Watching {
             exact: self.exact,
             after_revision: self.after.map(|revision| revision.0),
         };
-        // Waits for the first message too, because a node can accept the stream and then refuse the watch.
+        // Waits for the first message too, because a node can accept the stream and then refuse the
+        // watch.
         let call = self.client.ask(Purpose::Read, |mut client| {
             let request = request.clone();
             async move {

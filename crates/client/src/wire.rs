@@ -88,7 +88,8 @@ pub(crate) fn node_message(response: pb::SessionResponse) -> Result<NodeMessage,
     let answer = match response.message.ok_or_else(nothing)? {
         Message::Welcome(raw) => return Ok(NodeMessage::Welcome(welcome(raw)?)),
         Message::Pushed(event) => {
-            // An event without an id is about a claim that this stream has not presented, or no longer follows.
+            // An event without an id is about a claim that this stream has not presented, or no
+            // longer follows.
             let request = match event.request_id.is_empty() {
                 true => RequestId::HIDDEN,
                 false => RequestId::from_slice(&event.request_id)?,

@@ -15,8 +15,8 @@ use crate::store::Written;
 #[derive(Debug, Default)]
 pub(crate) struct Writers {
     pub(crate) sequences: Arc<AtomicU64>,
-    /// The queue of each writer. The lock is never held across an await. The writers end when this list is
-    /// dropped.
+    /// The queue of each writer. The lock is never held across an await. The writers end when this
+    /// list is dropped.
     pub(crate) open: Mutex<Vec<(Vec<Address>, mpsc::Sender<Job>)>>,
 }
 

@@ -1,9 +1,10 @@
 //! The first token of a new cluster, from the time of day.
 //!
-//! Stores remember the tokens of earlier clusters, even if all disks of those were lost. So a new cluster must start
-//! above them. Its first token is the unix time in seconds times 2^20, plus the microseconds. A cluster issues fewer than
-//! a million tokens a second, so the tokens of every cluster that was initialised earlier are smaller. The result fits into
-//! 53 bits until the year 2242, so that every JSON reader keeps it exact.
+//! Stores remember the tokens of earlier clusters, even if all disks of those were lost. So a new
+//! cluster must start above them. Its first token is the unix time in seconds times 2^20, plus the
+//! microseconds. A cluster issues fewer than a million tokens a second, so the tokens of every
+//! cluster that was initialised earlier are smaller. The result fits into 53 bits until the year
+//! 2242, so that every JSON reader keeps it exact.
 //!
 //! No decision depends on the time of day after the initialisation.
 
@@ -25,8 +26,8 @@ pub fn time_of_day() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
-/// The first token of a cluster that is initialised now. `None` if this machine's clock shows a time before this program
-/// was built.
+/// The first token of a cluster that is initialised now. `None` if this machine's clock shows a
+/// time before this program was built.
 pub fn first_token_now() -> Option<u64> {
     first_token(time_of_day(), BUILT)
 }

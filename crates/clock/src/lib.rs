@@ -1,7 +1,8 @@
 //! Readings of the machine's clocks, and the two ways to measure elapsed time safely.
 //!
-//! A leader must not count too much time, because it would end leases early. A lease holder must not count
-//! too little, because it would trust an expired lease. Linux has three clocks, which disagree:
+//! A leader must not count too much time, because it would end leases early. A lease holder must
+//! not count too little, because it would trust an expired lease. Linux has three clocks, which
+//! disagree:
 //!
 //! * `MONOTONIC` is slewed: time services such as NTP make it run up to 8 % faster or slower.
 //! * `MONOTONIC_RAW` is not slewed, but has the oscillator's own error.
@@ -13,12 +14,12 @@
 //! * [`Reading::leader_elapsed_since`] takes the smaller of the first two.
 //! * [`Reading::holder_elapsed_since`] takes the larger of the first two, plus the suspended time.
 //!
-//! On other systems all three are `std::time::Instant`, the best clock available without `unsafe`. It counts
-//! suspended time on Windows, but not on macOS. So after a Mac has slept, only the fenced store protects
-//! against a client that trusts an expired lease.
+//! On other systems all three are `std::time::Instant`, the best clock available without `unsafe`.
+//! It counts suspended time on Windows, but not on macOS. So after a Mac has slept, only the fenced
+//! store protects against a client that trusts an expired lease.
 //!
-//! The time of day is read only for the initialisation of clusters ([`first_token_now`]) and for the dates in new certificates. Only this crate and the benchmark read
-//! clocks.
+//! The time of day is read only for the initialisation of clusters ([`first_token_now`]) and for
+//! the dates in new certificates. Only this crate and the benchmark read clocks.
 
 mod first_token;
 
@@ -27,8 +28,8 @@ use std::time::Duration;
 
 pub use first_token::{clocks_differ, first_token_now, time_of_day, time_of_first_token};
 
-/// The values of all clocks at one moment. Only the difference between two readings has a meaning, and only
-/// if the machine was not restarted between them.
+/// The values of all clocks at one moment. Only the difference between two readings has a meaning,
+/// and only if the machine was not restarted between them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Reading {
     /// `CLOCK_MONOTONIC`.
@@ -40,16 +41,16 @@ pub struct Reading {
 }
 
 impl Reading {
-    /// Elapsed time by the slower clock, without suspended time. For a leader: if it counted too much time,
-    /// it would end leases early.
+    /// Elapsed time by the slower clock, without suspended time. For a leader: if it counted too
+    /// much time, it would end leases early.
     pub fn leader_elapsed_since(&self, earlier: &Self) -> Duration {
         let monotonic = self.monotonic.saturating_sub(earlier.monotonic);
         let raw = self.raw.saturating_sub(earlier.raw);
         monotonic.min(raw)
     }
 
-    /// Elapsed time by the faster clock, plus suspended time. For a lease holder: if it counted too little
-    /// time, it would trust an expired lease.
+    /// Elapsed time by the faster clock, plus suspended time. For a lease holder: if it counted too
+    /// little time, it would trust an expired lease.
     pub fn holder_elapsed_since(&self, earlier: &Self) -> Duration {
         let monotonic = self.monotonic.saturating_sub(earlier.monotonic);
         let raw = self.raw.saturating_sub(earlier.raw);

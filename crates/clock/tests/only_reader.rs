@@ -1,5 +1,5 @@
-//! Checks that only this crate reads the machine's clocks. Only two places read the time of day: the initialisation of a
-//! cluster, for its first token, and `leasehold watch`, to print it.
+//! Checks that only this crate reads the machine's clocks. Only two places read the time of day:
+//! the initialisation of a cluster, for its first token, and `leasehold watch`, to print it.
 
 use std::fs;
 use std::path::{Path, PathBuf};

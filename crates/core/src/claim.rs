@@ -7,16 +7,18 @@ use leasehold_types::{
     ResourceName, Revision, Terms,
 };
 
-/// One client's request for a resource, from the moment it is accepted until it ends, or until its lock-delay ends.
+/// One client's request for a resource, from the moment it is accepted until it ends, or until its
+/// lock-delay ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Claim {
     pub(crate) resource: ResourceName,
     pub(crate) holder: Holder,
     pub(crate) request: RequestId,
-    /// The owner. The claim counts against the owner's limits, and only the owner may use the token.
+    /// The owner. The claim counts against the owner's limits, and only the owner may use the
+    /// token.
     pub(crate) caller: Caller,
-    /// The revision at which its `Acquire` was applied. No two claims have the same, and waiting claims are
-    /// served in this order.
+    /// The revision at which its `Acquire` was applied. No two claims have the same, and waiting
+    /// claims are served in this order.
     pub(crate) age: Revision,
     /// The requested ttl. If an `Acquire` repeats the request id with another ttl, it is refused.
     pub(crate) ttl_asked: LeaseTtl,
@@ -61,7 +63,8 @@ pub(crate) enum Phase {
         /// Lease time of the grant.
         since: LeaseTime,
     },
-    /// The lease has ended, and its client cannot use it any more. The resource or slot stays closed.
+    /// The lease has ended, and its client cannot use it any more. The resource or slot stays
+    /// closed.
     InLockDelay {
         /// The token of the lease, by which an operator names the lock-delay.
         token: FencingToken,
@@ -78,8 +81,8 @@ impl Claim {
         }
     }
 
-    /// Lease time at which the claim ends by itself: its deadline, or the end of its wait if that comes
-    /// first.
+    /// Lease time at which the claim ends by itself: its deadline, or the end of its wait if that
+    /// comes first.
     pub(crate) fn due(&self) -> LeaseTime {
         match self.phase {
             Phase::Waiting { until, .. } => until.min(self.deadline),
@@ -88,8 +91,8 @@ impl Claim {
         }
     }
 
-    /// The reason why the claim ends at its due time. If its wait ends exactly at its deadline, the reason is
-    /// the wait.
+    /// The reason why the claim ends at its due time. If its wait ends exactly at its deadline, the
+    /// reason is the wait.
     pub(crate) fn reason_when_due(&self) -> EndReason {
         match self.phase {
             Phase::Waiting { until, .. } if until <= self.deadline => EndReason::WaitOver,

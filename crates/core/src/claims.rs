@@ -1,9 +1,10 @@
-//! The live claims, with indexes by request id, token, resource and deadline. One type owns claims and
-//! indexes, so that they always agree (I3).
+//! The live claims, with indexes by request id, token, resource and deadline. One type owns claims
+//! and indexes, so that they always agree (I3).
 //!
-//! Look-ups use hash tables, because with a million claims a tree costs six more cache misses for each of the
-//! ten look-ups in the life of a lease. Clients choose ids and names, and could choose many with the same
-//! hash. So each process has its own hash seed, and no result may depend on the order of a table.
+//! Look-ups use hash tables, because with a million claims a tree costs six more cache misses for
+//! each of the ten look-ups in the life of a lease. Clients choose ids and names, and could choose
+//! many with the same hash. So each process has its own hash seed, and no result may depend on the
+//! order of a table.
 
 use core::ops::Bound;
 
@@ -33,7 +34,8 @@ pub(crate) struct Claims {
 
 pub(crate) struct Removed {
     pub(crate) claim: Claim,
-    /// Whether a waiter may now be granted. Then the code that removed the claim must hand the resource over.
+    /// Whether a waiter may now be granted. Then the code that removed the claim must hand the
+    /// resource over.
     pub(crate) may_let_in: bool,
 }
 
@@ -44,7 +46,8 @@ pub(crate) struct Grant {
     pub(crate) slot: Option<u32>,
 }
 
-/// Whether the token of this lease leads to it. Of all shared leases with the same token, it leads to the oldest.
+/// Whether the token of this lease leads to it. Of all shared leases with the same token, it leads
+/// to the oldest.
 fn is_found_by_token(resource: &Resource, claim: &Claim, handle: Handle) -> bool {
     claim.kind() != LeaseKind::Shared || resource.lease == Some(handle)
 }
@@ -250,8 +253,8 @@ impl Claims {
         self.change(handle, |claim| claim.deadline = claim.deadline.max(deadline));
     }
 
-    /// Extends the wait of a claim, counted from when it joined the queue; never shortens it. Does nothing
-    /// for a lease.
+    /// Extends the wait of a claim, counted from when it joined the queue; never shortens it. Does
+    /// nothing for a lease.
     pub(crate) fn lengthen_wait(&mut self, handle: Handle, wait_ms: u64) {
         self.change(handle, |claim| {
             if let Phase::Waiting { since, until } = &mut claim.phase {

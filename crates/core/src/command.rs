@@ -13,9 +13,11 @@ use crate::{DataVersion, SettingsChange};
 /// A command to the state machine, from a client or from the leader itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// Claims a resource. Repeated with the same request id, it returns the current state of the claim.
+    /// Claims a resource. Repeated with the same request id, it returns the current state of the
+    /// claim.
     Acquire(Acquire),
-    /// Extends the deadlines of claims. A batch applies its renewals before it ends any overdue claim.
+    /// Extends the deadlines of claims. A batch applies its renewals before it ends any overdue
+    /// claim.
     Renew(Renew),
     /// Ends a lease by its token.
     Release {
@@ -23,11 +25,12 @@ pub enum Command {
         resource: ResourceName,
         /// The lease's token.
         token: FencingToken,
-        /// The caller that releases. It must be the lease's owner, because tokens are public. `None`: an operator ends the
-        /// lease of any owner, or the shared leases with this token. A large group needs `ReleaseRest`, too.
+        /// The caller that releases. It must be the lease's owner, because tokens are public.
+        /// `None`: an operator ends the lease of any owner, or the shared leases with this token. A
+        /// large group needs `ReleaseRest`, too.
         caller: Option<Caller>,
-        /// Whether the caller says that its work under the lease has stopped. Then there is no lock-delay. If an operator says
-        /// so, lock-delays with this token end, too.
+        /// Whether the caller says that its work under the lease has stopped. Then there is no
+        /// lock-delay. If an operator says so, lock-delays with this token end, too.
         work_stopped: bool,
     },
     /// Continues an operator's `Release` after [`Answer::ReleasedPart`].
@@ -38,16 +41,17 @@ pub enum Command {
         token: FencingToken,
         /// As in the `Release`.
         work_stopped: bool,
-        /// From the answer. Younger claims stay, because new readers get the same token while the group exists.
+        /// From the answer. Younger claims stay, because new readers get the same token while the
+        /// group exists.
         up_to: Revision,
     },
-    /// Ends a claim, waiting or held, by its request id. An unknown id is remembered as ended, so that a late
-    /// `Acquire` with this id is refused.
+    /// Ends a claim, waiting or held, by its request id. An unknown id is remembered as ended, so
+    /// that a late `Acquire` with this id is refused.
     Cancel {
         /// The claim's request id.
         request: RequestId,
-        /// The caller that cancels. If the id is unknown, it counts against this caller's share of the
-        /// remembered ids.
+        /// The caller that cancels. If the id is unknown, it counts against this caller's share of
+        /// the remembered ids.
         caller: Caller,
         /// As for `Release`.
         work_stopped: bool,
@@ -58,13 +62,14 @@ pub enum Command {
         request: RequestId,
         /// The new note. An empty one removes the old one.
         note: Note,
-        /// The number of this note. The command is ignored if the claim had this number or a larger one. 0: no number.
+        /// The number of this note. The command is ignored if the claim had this number or a larger
+        /// one. 0: no number.
         sequence: u64,
     },
     /// Changes the settings, if they are still those that the change starts from.
     Configure(Box<SettingsChange>),
-    /// Does nothing itself. The leader proposes it to commit a new lease time, the stamp of its batch, so
-    /// that overdue claims end.
+    /// Does nothing itself. The leader proposes it to commit a new lease time, the stamp of its
+    /// batch, so that overdue claims end.
     Pulse,
 }
 
@@ -116,20 +121,22 @@ pub enum Answer {
         /// False when the lease had ended before.
         was_held: bool,
     },
-    /// To an operator's `Release` and to `ReleaseRest`: the group is too large for one command. Continue with `ReleaseRest`.
+    /// To an operator's `Release` and to `ReleaseRest`: the group is too large for one command.
+    /// Continue with `ReleaseRest`.
     ReleasedPart {
         /// The revision at which the release began.
         up_to: Revision,
     },
     /// To `Cancel`.
     Cancelled {
-        /// The live claim that the command ended: `Some(Some(token))` for a lease, `Some(None)` for a waiting
-        /// claim, `None` if there was none.
+        /// The live claim that the command ended: `Some(Some(token))` for a lease, `Some(None)` for
+        /// a waiting claim, `None` if there was none.
         ended: Option<Option<FencingToken>>,
     },
     /// To `Configure`.
     Configured {
-        /// False if the settings were not those that the change starts from, or may not change like this.
+        /// False if the settings were not those that the change starts from, or may not change like
+        /// this.
         done: bool,
     },
     /// To `Pulse`.

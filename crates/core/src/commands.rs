@@ -17,12 +17,13 @@ use crate::{
 
 /// Most bytes that the notes of all claims may have together. One caller may have half of them.
 pub(crate) const NOTE_BYTES_MAX: u64 = 64 << 20;
-/// Most leases, and most lock-delays, that one forced release ends. A million at once would stall the leader.
+/// Most leases, and most lock-delays, that one forced release ends. A million at once would stall
+/// the leader.
 const FORCED_ENDS_MAX: usize = 4_096;
 
 impl LeaseState {
-    /// Claims a resource. The request id is looked up before any limit is checked, so that a retry is
-    /// answered even when a new claim would be refused.
+    /// Claims a resource. The request id is looked up before any limit is checked, so that a retry
+    /// is answered even when a new claim would be refused.
     pub(crate) fn acquire(
         &mut self,
         acquire: &Acquire,
@@ -54,7 +55,8 @@ impl LeaseState {
         Ok(Answer::Claim(self.answer(handle)))
     }
 
-    /// Slots have names of their own for the fence, so claims for slots and other claims do not mix.
+    /// Slots have names of their own for the fence, so claims for slots and other claims do not
+    /// mix.
     fn refuse_other_sort(&self, acquire: &Acquire, resource: &Resource) -> Result<(), Refusal> {
         let has_slots = self.claims.has_slots(resource);
         if acquire.terms.kind.is_slot() == has_slots {
@@ -79,7 +81,8 @@ impl LeaseState {
                 Refusal::Held { resource: name, by }
             }
             Phase::InLockDelay { .. } | Phase::Waiting { .. } => {
-                // A slot opens with the first lock-delay that ends, but a writer waits for those of all readers.
+                // A slot opens with the first lock-delay that ends, but a writer waits for those of
+                // all readers.
                 let last = resource.in_lock_delay().next_back().filter(|_| !claim.kind().is_slot());
                 let remaining_ms =
                     self.claims.get(last.unwrap_or(oldest)).due().since_ms(self.counters.now);
@@ -88,9 +91,9 @@ impl LeaseState {
         }
     }
 
-    /// Answers a repeated `Acquire` with the current state of the claim. It does not extend the deadline,
-    /// because the message may be a delayed copy from a client that is dead by now. It can only extend the
-    /// wait, which is counted from the time when the claim joined the queue.
+    /// Answers a repeated `Acquire` with the current state of the claim. It does not extend the
+    /// deadline, because the message may be a delayed copy from a client that is dead by now. It
+    /// can only extend the wait, which is counted from the time when the claim joined the queue.
     fn acquire_again(&mut self, handle: Handle, acquire: &Acquire) -> Result<Answer, Refusal> {
         let claim = self.claims.get(handle);
         let differs = [
@@ -130,8 +133,8 @@ impl LeaseState {
         let until = since.plus_ms(acquire.wait.as_ms());
         let handle = self.add_claim(acquire, Phase::Waiting { since, until }, None);
         let claim = self.claims.get(handle);
-        // This event needs no revision of its own. It has the revision of the command, because joining the
-        // queue is the command's direct effect.
+        // This event needs no revision of its own. It has the revision of the command, because
+        // joining the queue is the command's direct effect.
         let kind = EventKind::Queued { place: queue_length + 1, ttl: claim.ttl_now() };
         events.push(self.event(claim.age, claim, kind));
         handle
@@ -155,7 +158,8 @@ impl LeaseState {
         self.claims.insert(claim)
     }
 
-    /// A shorter lease is no substitute, because a client that does not renew would act after its end.
+    /// A shorter lease is no substitute, because a client that does not renew would act after its
+    /// end.
     fn refuse_beyond_ttl_max(&self, acquire: &Acquire) -> Result<(), Refusal> {
         let (ttl_ms, ttl_max_ms) = (acquire.ttl.as_ms(), self.settings.ttl_max.as_ms());
         if ttl_ms > ttl_max_ms && self.version >= DataVersion::TTL_LIMIT {
@@ -225,8 +229,8 @@ impl LeaseState {
         }
     }
 
-    /// Sets the deadlines of live claims to one ttl from now. Answers with the current state of each claim,
-    /// because the client may have missed an earlier answer or event.
+    /// Sets the deadlines of live claims to one ttl from now. Answers with the current state of
+    /// each claim, because the client may have missed an earlier answer or event.
     pub(crate) fn renew(&mut self, renew: &Renew) -> Answer {
         let Renew { tokens, requests, caller } = renew;
         let mut answers = Vec::with_capacity(tokens.len() + requests.len());
@@ -267,14 +271,15 @@ impl LeaseState {
         self.answer(handle)
     }
 
-    /// The refusal if a client renews a request id that has no live claim. If the id is not remembered
-    /// either, the reason must be expiry, because clients only renew claims that were accepted and that they
-    /// did not end.
+    /// The refusal if a client renews a request id that has no live claim. If the id is not
+    /// remembered either, the reason must be expiry, because clients only renew claims that were
+    /// accepted and that they did not end.
     fn ended(&self, request: &RequestId) -> Refusal {
         Refusal::Ended { why: self.memory.why(request).unwrap_or(EndReason::Expired) }
     }
 
-    /// Ends the lease with exactly this token, never a newer one. An operator ends up to [`FORCED_ENDS_MAX`] shared leases.
+    /// Ends the lease with exactly this token, never a newer one. An operator ends up to
+    /// [`FORCED_ENDS_MAX`] shared leases.
     #[inline(always)]
     pub(crate) fn release(
         &mut self,
@@ -306,7 +311,8 @@ impl LeaseState {
         Ok(Answer::Released { was_held: true })
     }
 
-    /// Ends leases and lock-delays with this token, because an operator knows that their work has stopped.
+    /// Ends leases and lock-delays with this token, because an operator knows that their work has
+    /// stopped.
     #[cold]
     pub(crate) fn force_open(
         &mut self,
@@ -366,7 +372,8 @@ impl LeaseState {
         Answer::Released { was_held: ends > 0 }
     }
 
-    /// Ends lock-delays with this token, but none that began after `up_to`. `was_held`: this command has ended a lease.
+    /// Ends lock-delays with this token, but none that began after `up_to`. `was_held`: this
+    /// command has ended a lease.
     fn end_lock_delays(
         &mut self,
         resource: &ResourceName,
@@ -392,8 +399,8 @@ impl LeaseState {
         }
     }
 
-    /// Ends a claim by its request id. An unknown id is remembered, so that an `Acquire` that arrives after
-    /// its own `Cancel` is refused.
+    /// Ends a claim by its request id. An unknown id is remembered, so that an `Acquire` that
+    /// arrives after its own `Cancel` is refused.
     pub(crate) fn cancel(
         &mut self,
         request: &RequestId,
@@ -462,8 +469,9 @@ impl LeaseState {
     }
 }
 
-/// The limit that one more claim would exceed, and whether it is the limit for one caller. `None` if there is
-/// room. One caller may use half of `limit` at most, so that there is always room for others.
+/// The limit that one more claim would exceed, and whether it is the limit for one caller. `None`
+/// if there is room. One caller may use half of `limit` at most, so that there is always room for
+/// others.
 fn limit_reached((limit, per_caller): (u64, u64), all: u64, own: u64) -> Option<(u64, bool)> {
     let own_limit = limit.div_ceil(2).min(per_caller);
     match (all >= limit, own >= own_limit) {

@@ -1,10 +1,12 @@
-//! The invariants, which hold between two batches. The simulator's oracles and reports use the same names.
+//! The invariants, which hold between two batches. The simulator's oracles and reports use the same
+//! names.
 //!
-//! This module checks as much of each invariant as a single state can show. [`LeaseState::restore`] refuses a
-//! snapshot that breaks one, and the tests check them after every batch. Four invariants also speak of
-//! history: `next_token` only grows (I2), an id is granted once (I4), equal log prefixes have equal snapshots
-//! (I5), and grants come in order of arrival (I7). `History` in this crate's tests checks those on outcomes
-//! and events, and the cluster simulator checks them across nodes.
+//! This module checks as much of each invariant as a single state can show. [`LeaseState::restore`]
+//! refuses a snapshot that breaks one, and the tests check them after every batch. Four invariants
+//! also speak of history: `next_token` only grows (I2), an id is granted once (I4), equal log
+//! prefixes have equal snapshots (I5), and grants come in order of arrival (I7). `History` in this
+//! crate's tests checks those on outcomes and events, and the cluster simulator checks them across
+//! nodes.
 
 use alloc::vec::Vec;
 use core::iter;
@@ -27,8 +29,8 @@ pub(crate) const I6: &str = "I6 no two leases exclude each other";
 pub(crate) const I7: &str = "I7 FIFO among live waiters";
 
 impl LeaseState {
-    /// The names of the invariants that do not hold. Empty for every state that `apply` or `restore` made.
-    /// Visits every claim, so it is for tests and for restored snapshots.
+    /// The names of the invariants that do not hold. Empty for every state that `apply` or
+    /// `restore` made. Visits every claim, so it is for tests and for restored snapshots.
     pub fn broken_invariants(&self) -> Vec<&'static str> {
         let named = [
             (I1, self.every_claim_lasts()),
@@ -46,9 +48,9 @@ impl LeaseState {
         self.claims.iter().map(|(_, claim)| claim).filter(|claim| !claim.is_in_lock_delay())
     }
 
-    /// Checks that no claim is overdue, except those that the per-entry limit left to the next entry. Also
-    /// checks that no deadline is further away than the claim's ttl, because such a claim could live for
-    /// ever.
+    /// Checks that no claim is overdue, except those that the per-entry limit left to the next
+    /// entry. Also checks that no deadline is further away than the claim's ttl, because such a
+    /// claim could live for ever.
     fn every_claim_lasts(&self) -> bool {
         let Counters { now, ends_left, .. } = self.counters;
         let lasts = |claim: &Claim| {
@@ -73,8 +75,9 @@ impl LeaseState {
         self.live().filter_map(Claim::token).all(|token| token < self.counters.next_token)
     }
 
-    /// Every claim is found by its keys, and each index has as many entries as there are claims. So each
-    /// claim is in each index exactly once. Of shared leases with the same token, only the oldest is found by it.
+    /// Every claim is found by its keys, and each index has as many entries as there are claims. So
+    /// each claim is in each index exactly once. Of shared leases with the same token, only the
+    /// oldest is found by it.
     fn indexes_mirror_the_claims(&self) -> bool {
         let claims = &self.claims;
         let resources = || claims.by_resource.values();
@@ -135,8 +138,8 @@ impl LeaseState {
         self.live().all(|claim| self.memory.why(&claim.request).is_none())
     }
 
-    /// Checks the orders in which a snapshot is written: claims by age, which is unique, and remembered ids
-    /// by time. Also checks that ids are forgotten in time.
+    /// Checks the orders in which a snapshot is written: claims by age, which is unique, and
+    /// remembered ids by time. Also checks that ids are forgotten in time.
     fn order_is_part_of_the_state(&self) -> bool {
         let mut ages: Vec<Revision> = self.claims.iter().map(|(_, claim)| claim.age).collect();
         ages.sort_unstable();
@@ -151,8 +154,8 @@ impl LeaseState {
             && self.memory.is_consistent()
     }
 
-    /// An exclusive lease is alone, shared ones have the same token, and slots have different numbers below their limit.
-    /// A claim in its lock-delay excludes as much as its lease did.
+    /// An exclusive lease is alone, shared ones have the same token, and slots have different
+    /// numbers below their limit. A claim in its lock-delay excludes as much as its lease did.
     fn nothing_is_held_twice(&self) -> bool {
         self.claims.by_resource.values().all(|resource| {
             let taken = || {
@@ -175,8 +178,8 @@ impl LeaseState {
         })
     }
 
-    /// In every queue the holders are older than the waiters, and the waiters are in order of age. No waiter is first in
-    /// line for what it could have.
+    /// In every queue the holders are older than the waiters, and the waiters are in order of age.
+    /// No waiter is first in line for what it could have.
     fn queues_are_in_order_of_age(&self) -> bool {
         let now = self.counters.now;
         self.claims.by_resource.iter().all(|(name, resource)| {
@@ -229,9 +232,9 @@ mod tests {
         })
     }
 
-    /// A state in which claim 1 holds `left`, and claims 2 and 3 wait for it. Claim 4 holds `right`. Claims 5
-    /// and 6 have ended. Claims 7 and 8 share `file`. Claims 9 and 10 have the two slots of `pool`, and claim 11 waits
-    /// for one.
+    /// A state in which claim 1 holds `left`, and claims 2 and 3 wait for it. Claim 4 holds
+    /// `right`. Claims 5 and 6 have ended. Claims 7 and 8 share `file`. Claims 9 and 10 have the
+    /// two slots of `pool`, and claim 11 waits for one.
     fn sound() -> LeaseState {
         let mut state = LeaseState::new(Settings::default());
         let first =
@@ -455,7 +458,8 @@ mod tests {
             }),
         ];
         for (invariant, what, break_it) in breaks {
-            // If two exchanged ids have the same short hash, a table still finds both. Each state has another seed.
+            // If two exchanged ids have the same short hash, a table still finds both. Each state
+            // has another seed.
             let is_named = (0..4).any(|_| {
                 let mut state = sound();
                 break_it(&mut state);

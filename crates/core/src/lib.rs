@@ -1,27 +1,29 @@
-//! The lease state machine: applies log entries to the replicated state, and returns outcomes and events.
+//! The lease state machine: applies log entries to the replicated state, and returns outcomes and
+//! events.
 //!
-//! [`LeaseState::apply`] takes one log entry, a [`Batch`]: many [`Command`]s with one stamp, the lease time
-//! that the leader gave them. There is no clock, no IO, no randomness, no logging and no local setting, and
-//! no result depends on the order of a hash table. `no_std` makes most of that a compile error. So the same
-//! log prefix gives the same state, and the same snapshot bytes, on every node.
+//! [`LeaseState::apply`] takes one log entry, a [`Batch`]: many [`Command`]s with one stamp, the
+//! lease time that the leader gave them. There is no clock, no IO, no randomness, no logging and no
+//! local setting, and no result depends on the order of a hash table. `no_std` makes most of that a
+//! compile error. So the same log prefix gives the same state, and the same snapshot bytes, on
+//! every node.
 //!
 //! Time comes from the stamps, so a claim expires only when a log entry is applied.
-//! [`LeaseState::next_deadline`] tells the leader when such an entry is needed. `docs/protocol.md` explains
-//! why this is safe.
+//! [`LeaseState::next_deadline`] tells the leader when such an entry is needed. `docs/protocol.md`
+//! explains why this is safe.
 //!
-//! Reading order: `command` (all commands, outcomes and events), `state` (how an entry is applied, and in
-//! which order), `commands` (what each command does), `claims` (the live claims), `resource` (who holds a
-//! resource and who waits for it), `memory` (request ids that
-//! must not be granted again), `invariants` (what must hold, by name). `index` has the data structures that
-//! find claims, `bytes` the encoding of log entries and snapshots.
+//! Reading order: `command` (all commands, outcomes and events), `state` (how an entry is applied,
+//! and in which order), `commands` (what each command does), `claims` (the live claims), `resource`
+//! (who holds a resource and who waits for it), `memory` (request ids that must not be granted
+//! again), `invariants` (what must hold, by name). `index` has the data structures that find
+//! claims, `bytes` the encoding of log entries and snapshots.
 //!
-//! Cost: each claim is stored once, in a slab, and found through indexes of small integers. Acquire and
-//! release together take about a microsecond among a thousand claims and several among a million, mostly
-//! cache misses. [`LeaseState::freeze`] captures a million claims in a few milliseconds, without copying
-//! them.
+//! Cost: each claim is stored once, in a slab, and found through indexes of small integers. Acquire
+//! and release together take about a microsecond among a thousand claims and several among a
+//! million, mostly cache misses. [`LeaseState::freeze`] captures a million claims in a few
+//! milliseconds, without copying them.
 //!
-//! Deliberately absent: anything that waits, retries or decides when to propose; state for idle resources;
-//! and serde, because data that stays on disks for years is encoded field by field.
+//! Deliberately absent: anything that waits, retries or decides when to propose; state for idle
+//! resources; and serde, because data that stays on disks for years is encoded field by field.
 #![no_std]
 
 extern crate alloc;

@@ -1,18 +1,18 @@
 //! The memory of request ids that must not be granted again.
 //!
-//! A delayed copy of an `Acquire` may arrive long after its claim has ended, or after its own `Cancel`. So
-//! ids are remembered, for a limited lease time and up to a limited number. An id that is already remembered
-//! keeps its place, so repeating a `Cancel` displaces no other id.
+//! A delayed copy of an `Acquire` may arrive long after its claim has ended, or after its own
+//! `Cancel`. So ids are remembered, for a limited lease time and up to a limited number. An id that
+//! is already remembered keeps its place, so repeating a `Cancel` displaces no other id.
 //!
-//! When the memory is full, the largest [`Share`] loses its oldest id. So a caller that ends a million claims
-//! a minute displaces its own ids, and never those of a caller with fewer. Ids that were cancelled before
-//! their `Acquire` arrived get at most a quarter of a full memory, because a client can invent any number of
-//! them.
+//! When the memory is full, the largest [`Share`] loses its oldest id. So a caller that ends a
+//! million claims a minute displaces its own ids, and never those of a caller with fewer. Ids that
+//! were cancelled before their `Acquire` arrived get at most a quarter of a full memory, because a
+//! client can invent any number of them.
 //!
-//! The id of a refused `Acquire` is **not** remembered, because a crowd that polls a taken resource would
-//! displace the ids that matter. So after a refusal, another copy of the same `Acquire` may still succeed. If
-//! a client has sent such copies, it must cancel the id before it reports the refusal to the application. The
-//! id of a `Cancel` is remembered.
+//! The id of a refused `Acquire` is **not** remembered, because a crowd that polls a taken resource
+//! would displace the ids that matter. So after a refusal, another copy of the same `Acquire` may
+//! still succeed. If a client has sent such copies, it must cancel the id before it reports the
+//! refusal to the application. The id of a `Cancel` is remembered.
 
 use alloc::collections::BTreeSet;
 
@@ -35,9 +35,9 @@ pub(crate) struct EndedId {
     pub(crate) was_claim: bool,
 }
 
-/// The unit that competes for room in the memory: the ids of one caller. Ids that were cancelled before their
-/// `Acquire` arrived are a share of their own. Otherwise an attacker with the same address as its victim
-/// could displace the victim's ids with invented ones.
+/// The unit that competes for room in the memory: the ids of one caller. Ids that were cancelled
+/// before their `Acquire` arrived are a share of their own. Otherwise an attacker with the same
+/// address as its victim could displace the victim's ids with invented ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct Share {
     caller: Caller,
@@ -50,7 +50,8 @@ impl EndedId {
     }
 }
 
-/// An id as part of two linked lists: that of all ids, and that of its share. Both are in order of time.
+/// An id as part of two linked lists: that of all ids, and that of its share. Both are in order of
+/// time.
 #[derive(Clone, Debug)]
 struct Remembered {
     id: EndedId,
@@ -86,8 +87,8 @@ pub(crate) struct Memory {
     cancelled_len: usize,
 }
 
-/// Of a full memory, at most 1 / `CANCELLED_PART` is for ids that were cancelled before their `Acquire`
-/// arrived.
+/// Of a full memory, at most 1 / `CANCELLED_PART` is for ids that were cancelled before their
+/// `Acquire` arrived.
 const CANCELLED_PART: usize = 4;
 
 impl Memory {
@@ -118,8 +119,8 @@ impl Memory {
         if share.was_claim { &mut self.claims } else { &mut self.cancelled }
     }
 
-    /// Adds an id, unless it is remembered already. If there are `max` ids, the largest share first loses its
-    /// oldest id.
+    /// Adds an id, unless it is remembered already. If there are `max` ids, the largest share first
+    /// loses its oldest id.
     pub(crate) fn remember(&mut self, id: EndedId, max: u64) {
         // The id of a live claim is not remembered (I4).
         if !id.was_claim && self.why(&id.request).is_some() {

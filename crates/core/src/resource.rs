@@ -11,8 +11,8 @@ use crate::index::{Handle, Queue, Slots, Tally};
 /// A resource with live claims. An idle resource has no entry and costs nothing.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Resource {
-    /// The oldest lease. `None` if the resource is only in lock-delay, and, within one `apply`, between the end of a lease
-    /// and the next grant.
+    /// The oldest lease. `None` if the resource is only in lock-delay, and, within one `apply`,
+    /// between the end of a lease and the next grant.
     pub(crate) lease: Option<Handle>,
     /// Boxed, because most resources have one exclusive lease and no waiters.
     more: Option<Box<More>>,
@@ -105,8 +105,8 @@ impl Resource {
         self.lease.is_none() && self.more.is_none()
     }
 
-    /// Whether the stored number of waiting claims is right for each caller. `callers` has one item for each
-    /// waiting claim.
+    /// Whether the stored number of waiting claims is right for each caller. `callers` has one item
+    /// for each waiting claim.
     pub(crate) fn tallies(&self, callers: impl Iterator<Item = Caller>) -> bool {
         let tally = self.more.as_ref().map(|more| &more.waiting_by_caller);
         tally.is_none_or(|tally| *tally == callers.collect())
@@ -119,7 +119,8 @@ impl Resource {
         self.company().map_or_else(Slots::default, |company| company.slots.clone()) == slots
     }
 
-    /// Adds a claim that is not here yet, in the place that its phase says. It must be younger than all others there.
+    /// Adds a claim that is not here yet, in the place that its phase says. It must be younger than
+    /// all others there.
     #[inline(always)]
     pub(crate) fn add(&mut self, claim: &Claim, handle: Handle) {
         let age = claim.age;

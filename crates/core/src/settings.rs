@@ -4,17 +4,19 @@ use alloc::format;
 
 use leasehold_types::{BadField, LeaseTtl};
 
-/// The limits of a cluster. They are replicated with the state and kept in every snapshot, because `apply`
-/// depends on them: if two nodes clamped a ttl differently, their states would differ.
+/// The limits of a cluster. They are replicated with the state and kept in every snapshot, because
+/// `apply` depends on them: if two nodes clamped a ttl differently, their states would differ.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
     /// Claims in total, waiting and held: 1 to 100,000,000. One caller may have half of them.
     pub claims_max: u64,
-    /// Waiting claims on one resource: 0 (no waiting) to 100,000,000. One caller may have half of them.
+    /// Waiting claims on one resource: 0 (no waiting) to 100,000,000. One caller may have half of
+    /// them.
     pub waiters_per_resource_max: u64,
     /// Claims of one caller. It never gets more than half of `claims_max`.
     pub claims_per_client_max: u64,
-    /// Claims of one caller that wait for one resource. It never gets more than half of `waiters_per_resource_max`.
+    /// Claims of one caller that wait for one resource. It never gets more than half of
+    /// `waiters_per_resource_max`.
     pub waiters_per_client_max: u64,
     /// Shortest ttl granted. A shorter request is raised to it.
     pub ttl_min: LeaseTtl,
@@ -22,21 +24,22 @@ pub struct Settings {
     pub ttl_max: LeaseTtl,
     /// How long the request id of an ended claim is remembered, in ms of lease time: 1 s to 24 h.
     pub ended_memory_ms: u64,
-    /// How many ended request ids are remembered: 1 to 100,000,000. When the memory is full, the caller with
-    /// the most ids loses its oldest.
+    /// How many ended request ids are remembered: 1 to 100,000,000. When the memory is full, the
+    /// caller with the most ids loses its oldest.
     pub ended_memory_max: u64,
-    /// How often the leader commits lease time while claims are live or ids are remembered, in ms: 1 to a
-    /// quarter of `ttl_min`. A new leader continues from the last committed value, so it can end leases later
-    /// by up to this interval.
+    /// How often the leader commits lease time while claims are live or ids are remembered, in ms:
+    /// 1 to a quarter of `ttl_min`. A new leader continues from the last committed value, so it can
+    /// end leases later by up to this interval.
     pub stamp_interval_ms: u64,
-    /// Maximum number of overdue claims that one log entry ends: 1 to 100,000,000. The next entries end the
-    /// others, so that other commands are not delayed for long. Until then these claims still count against
-    /// the limits, and a renewal can still extend them. No other answer depends on this setting.
+    /// Maximum number of overdue claims that one log entry ends: 1 to 100,000,000. The next entries
+    /// end the others, so that other commands are not delayed for long. Until then these claims
+    /// still count against the limits, and a renewal can still extend them. No other answer depends
+    /// on this setting.
     pub ends_per_entry: u64,
 }
 
-/// A change of the settings of a running cluster. It names the old ones too, so that of two changes at the same time one
-/// does not undo the other.
+/// A change of the settings of a running cluster. It names the old ones too, so that of two changes
+/// at the same time one does not undo the other.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SettingsChange {
     /// The settings that the change starts from.
@@ -45,8 +48,8 @@ pub struct SettingsChange {
     pub to: Settings,
 }
 
-/// Largest value of the settings that count something, so that the index of a claim in the slab fits into 32
-/// bits.
+/// Largest value of the settings that count something, so that the index of a claim in the slab
+/// fits into 32 bits.
 const COUNT_MAX: u64 = 100_000_000;
 
 const SECOND_MS: u64 = 1_000;
@@ -91,8 +94,9 @@ impl Settings {
     /// Checks that a running cluster may change to these settings.
     ///
     /// # Errors
-    /// Those of [`Self::check`]. [`BadField`] also if the cluster would forget ended request ids sooner, because clients
-    /// repeat a request for as long as the nodes have promised to remember its id.
+    /// Those of [`Self::check`]. [`BadField`] also if the cluster would forget ended request ids
+    /// sooner, because clients repeat a request for as long as the nodes have promised to remember
+    /// its id.
     pub fn check_change_to(&self, next: &Self) -> Result<(), BadField> {
         next.check()?;
         for (field, old, new) in [

@@ -16,14 +16,14 @@ use crate::{
     SettingsChange,
 };
 
-/// The largest lease time at which a batch is applied. Any ttl, wait or memory can be added to it without
-/// overflow.
+/// The largest lease time at which a batch is applied. Any ttl, wait or memory can be added to it
+/// without overflow.
 pub(crate) const NOW_MAX: LeaseTime = LeaseTime(u64::MAX - 2 * LeaseTtl::MAX.as_ms());
 
 /// The replicated state of a cluster: every live claim, the ids of ended claims, and the counters.
 ///
-/// Only [`LeaseState::apply`] changes it, and `apply` depends on nothing but this state and the batch. So two
-/// nodes that applied the same log entries have the same snapshot, byte for byte.
+/// Only [`LeaseState::apply`] changes it, and `apply` depends on nothing but this state and the
+/// batch. So two nodes that applied the same log entries have the same snapshot, byte for byte.
 #[derive(Clone, Debug)]
 pub struct LeaseState {
     /// The newest version of the entries applied so far.
@@ -37,13 +37,15 @@ pub struct LeaseState {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Counters {
     pub(crate) now: LeaseTime,
-    /// Set if the last entry left overdue claims behind (see [`Settings::ends_per_entry`]): the due time and
-    /// age of the last claim that it ended. The claims left behind have a later (due time, age).
+    /// Set if the last entry left overdue claims behind (see [`Settings::ends_per_entry`]): the due
+    /// time and age of the last claim that it ended. The claims left behind have a later (due time,
+    /// age).
     pub(crate) ends_left: Option<(LeaseTime, Revision)>,
     pub(crate) revision: Revision,
     /// The token of the next grant. It stops at `u64::MAX`, so that every token issued is below it.
     pub(crate) next_token: FencingToken,
-    /// Nothing is granted before this lease time, because clients may still hold leases of an earlier cluster.
+    /// Nothing is granted before this lease time, because clients may still hold leases of an
+    /// earlier cluster.
     pub(crate) grace_period_end: LeaseTime,
 }
 
@@ -51,7 +53,8 @@ impl LeaseState {
     /// The state of a new cluster.
     ///
     /// # Panics
-    /// If the settings do not pass [`Settings::check`]. Callers must check them where they read them.
+    /// If the settings do not pass [`Settings::check`]. Callers must check them where they read
+    /// them.
     pub fn new(settings: Settings) -> Self {
         settings.check().expect("settings are checked where they are read");
         let counters = Counters {
@@ -65,13 +68,14 @@ impl LeaseState {
         Self { version: DataVersion::OLDEST, settings, counters, claims, memory }
     }
 
-    /// The state of a new cluster that follows an earlier one, whose disks are lost. Clients may still hold leases of
-    /// the earlier cluster, and stores remember its tokens. Therefore:
+    /// The state of a new cluster that follows an earlier one, whose disks are lost. Clients may
+    /// still hold leases of the earlier cluster, and stores remember its tokens. Therefore:
     ///
     /// * `first_token` must be larger than every token that was issued before.
     /// * For `grace_period_ms`, every new claim is refused with [`Refusal::GracePeriod`].
-    /// * Revisions start above those of the earlier cluster, so that no watch resumes in its history. A cluster uses
-    ///   fewer than a million revisions a second, and the first token grows by more than that.
+    /// * Revisions start above those of the earlier cluster, so that no watch resumes in its
+    ///   history. A cluster uses fewer than a million revisions a second, and the first token grows
+    ///   by more than that.
     ///
     /// # Panics
     /// As [`Self::new`].
@@ -98,17 +102,18 @@ impl LeaseState {
     /// Applies the commands of one log entry, in this order:
     ///
     /// 1. Lease time advances to `at`. It never goes back.
-    /// 2. The renewals of the batch are applied, even for claims past their deadline. That is safe, because
-    ///    as long as the holder's claim has not ended, its resource was granted to nobody else. So a batch
-    ///    that took long to commit does not end the claims that it renews.
-    /// 3. Overdue claims end, in order of (due time, age). Only then does each freed resource go to its first
-    ///    waiters, because an overdue waiter must not get it. If more than [`Settings::ends_per_entry`] claims
-    ///    are overdue, the rest is left to the next entry.
-    /// 4. The other commands are applied in order. A resource that a command frees goes to its next waiter at
-    ///    once. An overdue claim that step 3 left behind ends before a command that concerns it.
+    /// 2. The renewals of the batch are applied, even for claims past their deadline. That is safe,
+    ///    because as long as the holder's claim has not ended, its resource was granted to nobody
+    ///    else. So a batch that took long to commit does not end the claims that it renews.
+    /// 3. Overdue claims end, in order of (due time, age). Only then does each freed resource go to
+    ///    its first waiters, because an overdue waiter must not get it. If more than
+    ///    [`Settings::ends_per_entry`] claims are overdue, the rest is left to the next entry.
+    /// 4. The other commands are applied in order. A resource that a command frees goes to its next
+    ///    waiter at once. An overdue claim that step 3 left behind ends before a command that
+    ///    concerns it.
     ///
-    /// Outcomes are in the order of the commands. Renewals are applied first, so the revision in a renewal's
-    /// outcome may be smaller than that of a command before it.
+    /// Outcomes are in the order of the commands. Renewals are applied first, so the revision in a
+    /// renewal's outcome may be smaller than that of a command before it.
     ///
     /// If the batch could overflow a counter, nothing is applied and every command is refused with
     /// [`Refusal::Exhausted`].
@@ -138,9 +143,9 @@ impl LeaseState {
         Applied { outcomes, events }
     }
 
-    /// Whether a counter could overflow if this many commands are applied at `at`. Every command takes a
-    /// revision. Every claim, live or new, takes at most one token and three revisions: for its grant, for
-    /// its end and for the end of its lock-delay. One batch has at most two of them.
+    /// Whether a counter could overflow if this many commands are applied at `at`. Every command
+    /// takes a revision. Every claim, live or new, takes at most one token and three revisions: for
+    /// its grant, for its end and for the end of its lock-delay. One batch has at most two of them.
     fn is_exhausted_by(&self, at: LeaseTime, commands: usize) -> bool {
         let (commands, claims) = (commands as u64, (self.claims.len() + commands) as u64);
         let Counters { revision, next_token, .. } = self.counters;
@@ -266,7 +271,8 @@ impl LeaseState {
         self.end(handle, why, false, events)
     }
 
-    /// Ends a claim. If it was a lease, its lock-delay begins, unless its holder says that its work has stopped.
+    /// Ends a claim. If it was a lease, its lock-delay begins, unless its holder says that its work
+    /// has stopped.
     pub(crate) fn end(
         &mut self,
         handle: Handle,
@@ -303,8 +309,8 @@ impl LeaseState {
         self.memory.remember(ended, self.settings.ended_memory_max);
     }
 
-    /// Grants a resource to its first waiters, in order of age, as long as there is room for the next one. Ends those that
-    /// are overdue.
+    /// Grants a resource to its first waiters, in order of age, as long as there is room for the
+    /// next one. Ends those that are overdue.
     pub(crate) fn hand_over(&mut self, resource: &ResourceName, events: &mut Vec<Event>) {
         while let Some(handle) = self.claims.next_in_line(resource, self.counters.now) {
             let claim = self.claims.get(handle);
@@ -322,9 +328,10 @@ impl LeaseState {
         }
     }
 
-    /// The token and the slot of the next lease of this kind. Leases that exclude each other never have the same token, and
-    /// the later one has the larger token. Shared leases do not exclude each other. They have one token in common, because a
-    /// store that has seen a larger one would refuse the older readers.
+    /// The token and the slot of the next lease of this kind. Leases that exclude each other never
+    /// have the same token, and the later one has the larger token. Shared leases do not exclude
+    /// each other. They have one token in common, because a store that has seen a larger one would
+    /// refuse the older readers.
     #[inline(always)]
     pub(crate) fn next_grant(&mut self, resource: &ResourceName, kind: LeaseKind) -> Grant {
         let (shared, slot) = match kind {

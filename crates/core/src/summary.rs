@@ -8,8 +8,8 @@ use leasehold_types::{FencingToken, Holder, ResourceName};
 
 use crate::{FrozenState, Settings};
 
-/// What a new cluster must know of an earlier one. The leases are not part of it, because after the backup they may have
-/// ended, and other clients may hold their resources now.
+/// What a new cluster must know of an earlier one. The leases are not part of it, because after the
+/// backup they may have ended, and other clients may hold their resources now.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Summary {
     /// The cluster's settings.

@@ -70,7 +70,8 @@ impl LeaseState {
         self.counters.next_token
     }
 
-    /// The lease time until which the cluster grants nothing, because clients may still hold leases of an earlier one.
+    /// The lease time until which the cluster grants nothing, because clients may still hold leases
+    /// of an earlier one.
     pub fn closed_until(&self) -> LeaseTime {
         self.counters.grace_period_end
     }
@@ -91,10 +92,10 @@ impl LeaseState {
     }
 
     /// How long ended request ids are remembered at present, in ms of lease time:
-    /// [`Settings::ended_memory_ms`], or less while the memory is full. In that case, the result is the time
-    /// for the caller with the most ids, and the ids of other callers are remembered longer. If the time is
-    /// shorter than the time for which clients retry, a delayed copy of an `Acquire` can claim the resource
-    /// again.
+    /// [`Settings::ended_memory_ms`], or less while the memory is full. In that case, the result is
+    /// the time for the caller with the most ids, and the ids of other callers are remembered
+    /// longer. If the time is shorter than the time for which clients retry, a delayed copy of an
+    /// `Acquire` can claim the resource again.
     pub fn ended_memory_reach_ms(&self) -> u64 {
         match self.memory.next_to_go() {
             Some(oldest) if self.memory.len() as u64 >= self.settings.ended_memory_max => {
@@ -104,9 +105,9 @@ impl LeaseState {
         }
     }
 
-    /// The lease time at which the next claim is due, by its deadline or by the end of its wait. The leader
-    /// proposes a `Pulse` when its lease clock reaches this time. If the last entry left overdue claims
-    /// behind, this time has already passed.
+    /// The lease time at which the next claim is due, by its deadline or by the end of its wait.
+    /// The leader proposes a `Pulse` when its lease clock reaches this time. If the last entry left
+    /// overdue claims behind, this time has already passed.
     pub fn next_deadline(&self) -> Option<LeaseTime> {
         self.claims.first_due().map(|(due, _)| due)
     }
@@ -116,8 +117,8 @@ impl LeaseState {
         self.next_deadline().is_some_and(|due| due <= self.counters.now)
     }
 
-    /// Whether the leader must commit lease time every [`Settings::stamp_interval_ms`], because a live claim,
-    /// a remembered id or a grace period depends on it.
+    /// Whether the leader must commit lease time every [`Settings::stamp_interval_ms`], because a
+    /// live claim, a remembered id or a grace period depends on it.
     pub fn has_live_claims_or_memory(&self) -> bool {
         self.claims.len() > 0
             || self.memory.len() > 0
@@ -156,8 +157,9 @@ impl LeaseState {
         }
     }
 
-    /// Lists resources with live claims whose names start with `prefix`, in byte order. The list starts after
-    /// the name `after` and has at most `limit` items. The cost depends only on the number of items.
+    /// Lists resources with live claims whose names start with `prefix`, in byte order. The list
+    /// starts after the name `after` and has at most `limit` items. The cost depends only on the
+    /// number of items.
     pub fn list(&self, prefix: &str, after: Option<&str>, limit: usize) -> Vec<ResourceView> {
         let start = match after {
             Some(after) if after >= prefix => Bound::Excluded(after),

@@ -1,8 +1,9 @@
 //! Files that are always replaced as a whole, and checked when they are read.
 //!
-//! A file is written under a temporary name, synced, and renamed over the old one; then the directory is
-//! synced. So after a crash the file has the old payload or the new one, never a mixture. The checksum
-//! includes the file's name, so a file that was copied over another is detected.
+//! A file is written under a temporary name, synced, and renamed over the old one; then the
+//! directory is synced. So after a crash the file has the old payload or the new one, never a
+//! mixture. The checksum includes the file's name, so a file that was copied over another is
+//! detected.
 //!
 //! ```text
 //!  0  magic "lhwhole\0"   8  version u32   12  CRC-32C of these 12 bytes
@@ -48,8 +49,8 @@ pub enum ReadError {
     Fault(#[from] DiskFault),
 }
 
-/// Replaces the contents of the file `name` by `payload`, durably. After a crash at any moment, the file has
-/// the old payload or the new one.
+/// Replaces the contents of the file `name` by `payload`, durably. After a crash at any moment, the
+/// file has the old payload or the new one.
 ///
 /// # Errors
 /// [`DiskFault`]. It is then unknown whether the file has the old payload or the new one.
@@ -101,8 +102,8 @@ fn header_checksum(name: &str, header: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(name.as_bytes()), &header[..28])
 }
 
-/// Removes the temporary files of interrupted replacements, and returns their number. Call it at the start,
-/// before anything is written.
+/// Removes the temporary files of interrupted replacements, and returns their number. Call it at
+/// the start, before anything is written.
 ///
 /// # Errors
 /// [`DiskFault`].
@@ -120,8 +121,8 @@ pub fn remove_temporaries(disk: &dyn Disk) -> Result<u64, DiskFault> {
     Ok(removed)
 }
 
-/// Does the same as [`replace_atomically`] piece by piece, for payloads too large for memory. If the writer
-/// is dropped without [`AtomicWriter::commit`], the old file stays.
+/// Does the same as [`replace_atomically`] piece by piece, for payloads too large for memory. If
+/// the writer is dropped without [`AtomicWriter::commit`], the old file stays.
 #[derive(Debug)]
 pub struct AtomicWriter<'a> {
     disk: &'a dyn Disk,

@@ -25,8 +25,8 @@ pub(crate) fn put(bytes: &mut [u8], at: usize, field: &[u8]) {
     bytes[at..at + field.len()].copy_from_slice(field);
 }
 
-/// Length of the preamble: magic, version, and a checksum of these two. It is the same in all versions of a
-/// format, so that a file of another version is not reported as damaged.
+/// Length of the preamble: magic, version, and a checksum of these two. It is the same in all
+/// versions of a format, so that a file of another version is not reported as damaged.
 pub(crate) const PREAMBLE_BYTES: usize = 16;
 
 pub(crate) enum Preamble {

@@ -3,8 +3,8 @@
 use crate::ids::DiskId;
 use crate::{DiskFault, ReadError};
 
-/// What the operator should do about damage. It is always the same, because a majority of the nodes still has the
-/// lost data.
+/// What the operator should do about damage. It is always the same, because a majority of the nodes
+/// still has the lost data.
 pub const ADVICE: &str = "a node that lost data must not vote, so replace it: move the files out of its \
      data directory, start it again, and run `leasehold cluster replace NAME`";
 

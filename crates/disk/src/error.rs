@@ -21,8 +21,8 @@ pub enum DiskFault {
         #[source]
         source: Arc<io::Error>,
     },
-    /// An earlier write or sync failed, so nothing is written any more. After a failed sync it is unknown
-    /// what is durable. The process must restart and read everything back.
+    /// An earlier write or sync failed, so nothing is written any more. After a failed sync it is
+    /// unknown what is durable. The process must restart and read everything back.
     #[error(
         "an earlier write or sync failed (could not {operation} {file}); restart the process to write again"
     )]

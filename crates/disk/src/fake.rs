@@ -1,15 +1,15 @@
 //! A disk in memory that crashes on command.
 //!
-//! [`FakeDisk`] stands for the hardware; a process uses it through [`FakeDisk::mount`]. Writes and name
-//! changes are visible at once, but durable only after a sync of the file or of the directory.
+//! [`FakeDisk`] stands for the hardware; a process uses it through [`FakeDisk::mount`]. Writes and
+//! name changes are visible at once, but durable only after a sync of the file or of the directory.
 //!
-//! After a [`FakeDisk::crash`], an unsynced write is there completely, partly (in pieces of 512 bytes or 4
-//! KiB) or not at all. An unsynced name change is there or not. This is decided for each of them
-//! independently. No real file system is as harsh, so the tests fail if the code relies on anything that
-//! POSIX does not promise.
+//! After a [`FakeDisk::crash`], an unsynced write is there completely, partly (in pieces of 512
+//! bytes or 4 KiB) or not at all. An unsynced name change is there or not. This is decided for each
+//! of them independently. No real file system is as harsh, so the tests fail if the code relies on
+//! anything that POSIX does not promise.
 //!
-//! After a failed sync, the written bytes stay readable but are not durable, and later syncs do not write
-//! them. Linux does the same.
+//! After a failed sync, the written bytes stay readable but are not durable, and later syncs do not
+//! write them. Linux does the same.
 //!
 //! The same seed and the same order of calls always give the same result.
 
@@ -82,8 +82,8 @@ impl FakeDisk {
         Self { shared: Arc::new(Mutex::new(state)) }
     }
 
-    /// The disk as a new process sees it. After a [`FakeDisk::crash`] or [`FakeDisk::kill_process`], older
-    /// mounts and the files opened through them fail every call.
+    /// The disk as a new process sees it. After a [`FakeDisk::crash`] or
+    /// [`FakeDisk::kill_process`], older mounts and the files opened through them fail every call.
     pub fn mount(&self) -> Arc<dyn Disk> {
         let generation = self.shared.lock().generation;
         Arc::new(Mount { shared: self.shared.clone(), generation })
@@ -131,8 +131,8 @@ impl FakeDisk {
 
 /// Crashes of the whole disk.
 impl FakeDisk {
-    /// Simulates a power failure. The seed decides which unsynced changes survive, and which unsynced writes
-    /// survive only partly. Planned faults are cancelled.
+    /// Simulates a power failure. The seed decides which unsynced changes survive, and which
+    /// unsynced writes survive only partly. Planned faults are cancelled.
     pub fn crash(&self) {
         let mut random = self.shared.lock().random;
         let mut fates = Fates { random: &mut random, write: 0, fate: 0, block: None, kept: false };
@@ -147,16 +147,16 @@ impl FakeDisk {
         self.shared.lock().random = random;
     }
 
-    /// Simulates a power failure after which exactly those unsynced changes survive for which `keep` returns
-    /// true.
+    /// Simulates a power failure after which exactly those unsynced changes survive for which
+    /// `keep` returns true.
     pub fn crash_keeping(&self, mut keep: impl FnMut(Unsynced<'_>) -> bool) {
         let mut state = self.shared.lock();
         state.medium.crash(&mut keep);
         state.restart();
     }
 
-    /// Simulates a killed process on a machine that goes on running: everything written stays, synced or not.
-    /// Planned faults are cancelled.
+    /// Simulates a killed process on a machine that goes on running: everything written stays,
+    /// synced or not. Planned faults are cancelled.
     pub fn kill_process(&self) {
         self.shared.lock().restart();
     }
@@ -176,15 +176,15 @@ impl FakeDisk {
         state.failing_sync = Some(state.syncs + n);
     }
 
-    /// The power fails during the `n`-th write or sync from now. Such a write becomes one more unsynced
-    /// change; such a sync does nothing. Then every call fails until [`FakeDisk::crash`].
+    /// The power fails during the `n`-th write or sync from now. Such a write becomes one more
+    /// unsynced change; such a sync does nothing. Then every call fails until [`FakeDisk::crash`].
     pub fn lose_power_at(&self, n: u64) {
         let mut state = self.shared.lock();
         state.last_operation = Some(state.writes + state.syncs + n);
     }
 
-    /// The power fails during the next write of at least this many bytes into allocated space. Zeros at the
-    /// end of the write do not count.
+    /// The power fails during the next write of at least this many bytes into allocated space.
+    /// Zeros at the end of the write do not count.
     pub fn lose_power_in_write_of(&self, bytes: u64) {
         self.shared.lock().last_write = Some(bytes);
     }
@@ -200,7 +200,8 @@ impl FakeDisk {
     }
 }
 
-/// Damage to stored bytes. Each call fails with [`io::ErrorKind::NotFound`] if there is no such file.
+/// Damage to stored bytes. Each call fails with [`io::ErrorKind::NotFound`] if there is no such
+/// file.
 impl FakeDisk {
     /// Flips one bit of a file. Does nothing if the file is shorter.
     pub fn flip_bit(&self, name: &str, bit: u64) -> io::Result<()> {

@@ -1,8 +1,8 @@
 //! The identity file: the id of the data directory, and its starts.
 //!
-//! Raft is safe only while a node remembers its votes. So a node's id is derived from the id of its disk: an emptied
-//! disk makes another node. The file also lists the starts of the disk. With this list, the peers notice an old copy
-//! (see [`PeerMemory`](crate::PeerMemory)).
+//! Raft is safe only while a node remembers its votes. So a node's id is derived from the id of its
+//! disk: an emptied disk makes another node. The file also lists the starts of the disk. With this
+//! list, the peers notice an old copy (see [`PeerMemory`](crate::PeerMemory)).
 //!
 //! The payload of the file:
 //!
@@ -26,8 +26,8 @@ use crate::start::{Past, Start};
 const FILE: &str = "identity";
 /// The first bytes of the payload. Version 0.1 had a node id there.
 const FORMAT: [u8; 8] = *b"disk 2.1";
-/// Length of the part with a fixed layout: format, disk id, incarnation, boot id and recovered. The list of earlier
-/// starts follows.
+/// Length of the part with a fixed layout: format, disk id, incarnation, boot id and recovered. The
+/// list of earlier starts follows.
 const FIXED_BYTES: usize = 56;
 
 /// The id of a disk, and its starts.
@@ -35,7 +35,8 @@ const FIXED_BYTES: usize = 56;
 pub struct Identity {
     /// Chosen at the first start. It never changes.
     pub disk_id: DiskId,
-    /// The current start. The incarnation counts the starts, from 1. [`Identity::opened`] sets `recovered`.
+    /// The current start. The incarnation counts the starts, from 1. [`Identity::opened`] sets
+    /// `recovered`.
     pub start: Start,
 }
 
@@ -67,10 +68,10 @@ pub enum IdentityError {
 }
 
 impl Identity {
-    /// Registers a new start of the disk. Call this before anything else is read from the disk or written to
-    /// it. In an empty directory, this creates the identity, with `fresh_disk_id` and incarnation 1. Otherwise
-    /// it adds 1 to the incarnation. The new start is durable on return. So the disk itself knows every start
-    /// that its peers hear of.
+    /// Registers a new start of the disk. Call this before anything else is read from the disk or
+    /// written to it. In an empty directory, this creates the identity, with `fresh_disk_id` and
+    /// incarnation 1. Otherwise it adds 1 to the incarnation. The new start is durable on return.
+    /// So the disk itself knows every start that its peers hear of.
     ///
     /// # Errors
     /// [`IdentityError`].
@@ -104,8 +105,9 @@ impl Identity {
         Ok(decoded.transpose()?.map(|identity| identity.disk_id))
     }
 
-    /// Durably records the newest group that this run found in the stream. Call this before anything is
-    /// appended, and before any peer hears of this start, so that every later start can report the number.
+    /// Durably records the newest group that this run found in the stream. Call this before
+    /// anything is appended, and before any peer hears of this start, so that every later start can
+    /// report the number.
     ///
     /// # Errors
     /// [`DiskFault`].
@@ -148,7 +150,8 @@ impl Identity {
     }
 }
 
-/// Checks that no node has ever started in this directory. Files of an interrupted first start are allowed.
+/// Checks that no node has ever started in this directory. Files of an interrupted first start are
+/// allowed.
 fn require_empty(disk: &dyn Disk) -> Result<(), IdentityError> {
     let names = disk.list().map_err(|e| DiskFault::new(Operation::List, "the directory", e))?;
     for name in names {

@@ -8,9 +8,9 @@ use crate::bytes_le::u64_at;
 
 /// 128 random bits that identify one data directory for ever. The caller supplies them.
 ///
-/// 53 of the bits are the id of the node that has the disk. So an emptied disk makes another node, and node ids
-/// fit into the numbers of every JSON library. The other bits are a key: a caller that knows them can take
-/// the node into a cluster, until the node belongs to one.
+/// 53 of the bits are the id of the node that has the disk. So an emptied disk makes another node,
+/// and node ids fit into the numbers of every JSON library. The other bits are a key: a caller that
+/// knows them can take the node into a cluster, until the node belongs to one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct DiskId(pub [u8; 16]);
 

@@ -1,22 +1,23 @@
 //! Durable files: a write-ahead log, files that are replaced atomically, and the identity of a data
 //! directory.
 //!
-//! All durable state of a node goes through one small trait, [`Disk`]. So the same code runs on a real
-//! directory ([`MachineDisk`]) and on a simulated disk that crashes on command ([`fake::FakeDisk`]).
+//! All durable state of a node goes through one small trait, [`Disk`]. So the same code runs on a
+//! real directory ([`MachineDisk`]) and on a simulated disk that crashes on command
+//! ([`fake::FakeDisk`]).
 //!
 //! Reading order: [`Disk`] is the interface of a disk. [`RecordStream`] is the write-ahead log.
-//! [`replace_atomically`] is for files that are always written as a whole. [`Identity`] and [`PeerMemory`]
-//! are two such files. They keep a node that lost its data from voting.
+//! [`replace_atomically`] is for files that are always written as a whole. [`Identity`] and
+//! [`PeerMemory`] are two such files. They keep a node that lost its data from voting.
 //!
-//! This crate makes three assumptions about a disk. Data is durable after a successful sync. A write changes
-//! nothing outside the 4 KiB blocks that it covers. Only one thing breaks at a time.
+//! This crate makes three assumptions about a disk. Data is durable after a successful sync. A
+//! write changes nothing outside the 4 KiB blocks that it covers. Only one thing breaks at a time.
 //!
-//! The crate does not assume that unsynced writes reach the disk in order, completely, or at all. It also
-//! does not assume that data is durable because it can be read, or that a failed sync can be repeated
-//! (Rebello et al., "Can Applications Recover from fsync Failures?", ATC 2020).
+//! The crate does not assume that unsynced writes reach the disk in order, completely, or at all.
+//! It also does not assume that data is durable because it can be read, or that a failed sync can
+//! be repeated (Rebello et al., "Can Applications Recover from fsync Failures?", ATC 2020).
 //!
-//! This crate deliberately uses no threads, async code, caches, retries, clocks or random numbers. Each call
-//! blocks until the disk is done.
+//! This crate deliberately uses no threads, async code, caches, retries, clocks or random numbers.
+//! Each call blocks until the disk is done.
 
 mod atomic;
 mod bytes_le;

@@ -9,7 +9,8 @@ use std::path::{Path, PathBuf};
 
 use crate::disk::{Disk, DiskFile, check_name};
 
-/// The lock file. It stays open and locked as long as the directory is in use. [`Disk::list`] leaves it out.
+/// The lock file. It stays open and locked as long as the directory is in use. [`Disk::list`]
+/// leaves it out.
 const LOCK_FILE: &str = ".lock";
 static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 
@@ -75,9 +76,10 @@ impl MachineDisk {
     }
 }
 
-/// Creates a directory and its missing parents, and makes the names durable by syncing the parents. The
-/// parent of an existing directory is synced too, because an earlier start may have been killed before this
-/// sync. An existing directory keeps its mode, because it may be a volume that belongs to root.
+/// Creates a directory and its missing parents, and makes the names durable by syncing the parents.
+/// The parent of an existing directory is synced too, because an earlier start may have been killed
+/// before this sync. An existing directory keeps its mode, because it may be a volume that belongs
+/// to root.
 ///
 /// # Errors
 /// Those of the file system.
@@ -94,15 +96,16 @@ pub fn make_directory(path: &Path) -> io::Result<()> {
             Err(error) if error.kind() == ErrorKind::AlreadyExists && path.is_dir() => {}
             made => made?,
         }
-        // As in `open_private`. Only root may do this, and it keeps the directory where the file system forbids it.
+        // As in `open_private`. Only root may do this, and it keeps the directory where the file
+        // system forbids it.
         let owner = fs::metadata(parent)?;
         if owner.uid() != 0 {
             let _forbidden = lchown(path, Some(owner.uid()), Some(owner.gid()));
         }
     }
     match File::open(parent).and_then(|parent| parent.sync_all()) {
-        // Ignore the error if the directory existed before. Some parents cannot be synced, because this
-        // process lacks the permission or the file system does not support it.
+        // Ignore the error if the directory existed before. Some parents cannot be synced, because
+        // this process lacks the permission or the file system does not support it.
         Err(error) if was_there && is_not_to_be_synced(&error) => Ok(()),
         synced => synced,
     }
@@ -114,9 +117,9 @@ fn is_not_to_be_synced(error: &io::Error) -> bool {
 
 /// Opens a file of a data directory to read and write. Creates it with mode 0600 if it is missing.
 ///
-/// Root gives a new file to the user of the directory, because the daemon runs as this user after root has restored a
-/// backup or tried the daemon by hand. If the directory belongs to root, the file is shared with a group that may write
-/// there.
+/// Root gives a new file to the user of the directory, because the daemon runs as this user after
+/// root has restored a backup or tried the daemon by hand. If the directory belongs to root, the
+/// file is shared with a group that may write there.
 ///
 /// # Errors
 /// Those of the file system.
@@ -140,7 +143,8 @@ pub fn open_private(path: &Path) -> io::Result<File> {
     Ok(file)
 }
 
-/// Refuses a link to another user's file, because the daemon's user could otherwise make root overwrite any file.
+/// Refuses a link to another user's file, because the daemon's user could otherwise make root
+/// overwrite any file.
 fn open_existing(path: &Path) -> io::Result<File> {
     let file = private(&mut OpenOptions::new()).open(path)?;
     let (entry, opened) = (fs::symlink_metadata(path)?, file.metadata()?);
@@ -215,8 +219,9 @@ impl DiskFile for MachineFile {
     }
 
     fn allocate(&mut self, len: u64) -> io::Result<()> {
-        // Write zeros instead of only reserving space, because this makes later syncs faster. A write into
-        // reserved space changes the file's extents, and fdatasync must then write these too.
+        // Write zeros instead of only reserving space, because this makes later syncs faster. A
+        // write into reserved space changes the file's extents, and fdatasync must then write these
+        // too.
         let mut end = self.len()?;
         while end < len {
             let piece =

@@ -1,8 +1,9 @@
 //! The manifest: lists the segments that must exist.
 //!
-//! The segments alone do not show whether a missing old segment was purged or lost. They also do not show
-//! whether the newest segment is missing, or is an old copy. So this small file lists the oldest and the
-//! newest segment. It is replaced when a segment is created or removed, and at every start.
+//! The segments alone do not show whether a missing old segment was purged or lost. They also do
+//! not show whether the newest segment is missing, or is an old copy. So this small file lists the
+//! oldest and the newest segment. It is replaced when a segment is created or removed, and at every
+//! start.
 
 use crate::atomic::{ReadError, read_checked, replace_atomically};
 use crate::bytes_le::{disk_id_at, u64_at};
@@ -13,8 +14,9 @@ use crate::ids::DiskId;
 pub(crate) const FILE: &str = "stream-manifest";
 const BYTES: usize = 48;
 
-/// The contents of the manifest. A new segment is made durable first. Then it becomes `newest` here, and only
-/// then it gets its first group. Older segments are removed only after `oldest` was raised here.
+/// The contents of the manifest. A new segment is made durable first. Then it becomes `newest`
+/// here, and only then it gets its first group. Older segments are removed only after `oldest` was
+/// raised here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Manifest {
     pub(crate) disk_id: DiskId,
@@ -22,8 +24,8 @@ pub(crate) struct Manifest {
     pub(crate) newest: u64,
     /// The last group that was known to be synced when the manifest was written.
     pub(crate) synced: u64,
-    /// How many times the stream has been opened. Each opening writes its number here before it appends a
-    /// group.
+    /// How many times the stream has been opened. Each opening writes its number here before it
+    /// appends a group.
     pub(crate) life: u64,
 }
 

@@ -1,29 +1,30 @@
 //! Remembers the starts of the other nodes, so that a node on an old copy of its disk is refused.
 //!
-//! A node cannot notice that its disk is an old copy. Its peers can, if they durably remember how many times the
-//! disk was started. Each peer decides on its own. It counts neither votes nor acknowledgements of a node that it
-//! refuses.
+//! A node cannot notice that its disk is an old copy. Its peers can, if they durably remember how
+//! many times the disk was started. Each peer decides on its own. It counts neither votes nor
+//! acknowledgements of a node that it refuses.
 //!
-//! A peer cannot know of a start that it never heard of. Say node 3 is down while node 2 restarts and
-//! acknowledges entries with node 1. Then node 1 is lost, and node 2 comes back on a copy of its disk from
-//! before that restart. Node 3 accepts the copy, because it never heard of the restart. To prevent this, a
-//! node would have to wait at each start until all other nodes have heard of it. Then one node that is down
-//! would keep the others from starting. So a disk that is restored from an old copy must be treated as lost.
+//! A peer cannot know of a start that it never heard of. Say node 3 is down while node 2 restarts
+//! and acknowledges entries with node 1. Then node 1 is lost, and node 2 comes back on a copy of
+//! its disk from before that restart. Node 3 accepts the copy, because it never heard of the
+//! restart. To prevent this, a node would have to wait at each start until all other nodes have
+//! heard of it. Then one node that is down would keep the others from starting. So a disk that is
+//! restored from an old copy must be treated as lost.
 //!
-//! A copy of a disk that was made while the node ran lists the latest start, but has fewer records. Records
-//! are written in numbered groups, with one sync for each group. Each acknowledgement of a node carries the
-//! number of its newest synced group. Its peers remember this number ([`Reached`]). At every later start, the
-//! disk must have at least as many groups.
+//! A copy of a disk that was made while the node ran lists the latest start, but has fewer records.
+//! Records are written in numbered groups, with one sync for each group. Each acknowledgement of a
+//! node carries the number of its newest synced group. Its peers remember this number
+//! ([`Reached`]). At every later start, the disk must have at least as many groups.
 //!
-//! A peer keeps the number in memory, so that no message waits for a sync. It writes the number to disk
-//! whenever it writes this file. The caller decides how much of the number a crash may lose
-//! ([`PeerMemory::is_due`]). If a peer refuses a node because of the number, it writes the number first, so
-//! that it still refuses the node after a crash.
+//! A peer keeps the number in memory, so that no message waits for a sync. It writes the number to
+//! disk whenever it writes this file. The caller decides how much of the number a crash may lose
+//! ([`PeerMemory::is_due`]). If a peer refuses a node because of the number, it writes the number
+//! first, so that it still refuses the node after a crash.
 //!
-//! A disk lists only its last [`STARTS_KEPT`](crate::STARTS_KEPT) starts. If a peer remembers only an older
-//! start, it accepts the disk. Otherwise a node that restarted many times while it was cut off from this peer
-//! would be refused for ever. The disadvantage is that the peer also accepts an old copy that was started as
-//! often, if the copy had enough groups at each start that it lists.
+//! A disk lists only its last [`STARTS_KEPT`](crate::STARTS_KEPT) starts. If a peer remembers only
+//! an older start, it accepts the disk. Otherwise a node that restarted many times while it was cut
+//! off from this peer would be refused for ever. The disadvantage is that the peer also accepts an
+//! old copy that was started as often, if the copy had enough groups at each start that it lists.
 
 use leasehold_types::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,12 +39,12 @@ use crate::reached::Reached;
 use crate::start::{Past, Start};
 
 pub(crate) const FILE: &str = "peers";
-/// Length of the part of an entry with a fixed layout: node id, incarnation, boot id, recovered and reached. The
-/// list of earlier starts ([`Past`]) follows; the incarnation determines its length.
+/// Length of the part of an entry with a fixed layout: node id, incarnation, boot id, recovered and
+/// reached. The list of earlier starts ([`Past`]) follows; the incarnation determines its length.
 const FIXED_BYTES: usize = 48;
 
-/// The durable memory of each peer's disk: its latest start and its newest synced group. It keeps an entry for each
-/// node that was admitted, until [`PeerMemory::forget_all_but`] is called.
+/// The durable memory of each peer's disk: its latest start and its newest synced group. It keeps
+/// an entry for each node that was admitted, until [`PeerMemory::forget_all_but`] is called.
 #[derive(Debug)]
 pub struct PeerMemory {
     disk: Arc<dyn Disk>,
@@ -83,8 +84,8 @@ pub enum PeerRefused {
         /// The largest incarnation that it ever reported.
         remembered: u64,
     },
-    /// A larger incarnation, but its list of earlier starts lacks a run that this node remembers: an old copy
-    /// of the disk, started often.
+    /// A larger incarnation, but its list of earlier starts lacks a run that this node remembers:
+    /// an old copy of the disk, started often.
     #[error(
         "the disk of node {node_id} was started {presented} times, but it does not know its start number {remembered}, with boot id {run}: this is an old copy; start node {node_id} on its original disk"
     )]
@@ -98,8 +99,8 @@ pub enum PeerRefused {
         /// The run that had the remembered incarnation.
         run: BootId,
     },
-    /// A later start that found fewer groups than the node had synced: an old copy of the disk, made while
-    /// the node ran.
+    /// A later start that found fewer groups than the node had synced: an old copy of the disk,
+    /// made while the node ran.
     #[error(
         "node {node_id} had synced its log up to group {remembered}, but restarted with a log up to group {presented}: this is an old copy of its disk, or the end of its log was damaged; start node {node_id} on its original disk"
     )]
@@ -138,8 +139,8 @@ pub enum AdmitError {
     Fault(#[from] DiskFault),
 }
 
-/// Creates an empty memory. Call this before the identity file is created, so that a directory with an
-/// identity always has a memory too.
+/// Creates an empty memory. Call this before the identity file is created, so that a directory with
+/// an identity always has a memory too.
 pub(crate) fn make_empty(disk: &dyn Disk) -> Result<(), DiskFault> {
     replace_atomically(disk, FILE, &[])
 }
@@ -153,7 +154,8 @@ impl PeerMemory {
     /// Reads the memory. [`Identity::claim`](crate::Identity::claim) created it at the first start.
     ///
     /// # Errors
-    /// [`ReadError`], also if the file is missing, because the node then does not know which peers to refuse.
+    /// [`ReadError`], also if the file is missing, because the node then does not know which peers
+    /// to refuse.
     pub fn open(disk: Arc<dyn Disk>) -> Result<Self, ReadError> {
         let bytes = read_checked(&*disk, FILE)?.ok_or_else(|| ReadError::Damaged {
             file: FILE.to_owned(),
@@ -166,8 +168,8 @@ impl PeerMemory {
         Ok(Self { disk, seen, fault: None })
     }
 
-    /// Admits or refuses a peer. A new start is durable on return. After a refusal, its reason is durable
-    /// too, so that the peer is still refused after a crash.
+    /// Admits or refuses a peer. A new start is durable on return. After a refusal, its reason is
+    /// durable too, so that the peer is still refused after a crash.
     ///
     /// # Errors
     /// [`AdmitError`].
@@ -191,8 +193,9 @@ impl PeerMemory {
         Ok(Admitted::Remembered)
     }
 
-    /// Records what an admitted peer reports about another node: a node never seen, or a later start. Ignores a report that contradicts this memory. Returns whether the report was new. A new
-    /// report is durable on return.
+    /// Records what an admitted peer reports about another node: a node never seen, or a later
+    /// start. Ignores a report that contradicts this memory. Returns whether the report was new. A
+    /// new report is durable on return.
     ///
     /// # Errors
     /// [`DiskFault`].
@@ -215,14 +218,14 @@ impl PeerMemory {
         self.seen.iter().map(|(node_id, seen)| (*node_id, &seen.start))
     }
 
-    /// The newest group that a node has synced, as far as known. The caller raises the number when the node
-    /// reports more. `None` for a node never seen.
+    /// The newest group that a node has synced, as far as known. The caller raises the number when
+    /// the node reports more. `None` for a node never seen.
     pub fn reached(&self, node_id: NodeId) -> Option<&Reached> {
         self.seen.get(&node_id).map(|seen| &seen.reached)
     }
 
-    /// Whether a node has synced at least `groups` groups since the memory was last written. The caller then
-    /// writes it with [`PeerMemory::note`].
+    /// Whether a node has synced at least `groups` groups since the memory was last written. The
+    /// caller then writes it with [`PeerMemory::note`].
     pub fn is_due(&self, node_id: NodeId, groups: u64) -> bool {
         self.seen.get(&node_id).is_some_and(|seen| seen.reached.get() - seen.noted >= groups)
     }
@@ -243,7 +246,8 @@ impl PeerMemory {
         self.write()
     }
 
-    /// Forgets all nodes that are not members. The change becomes durable when the memory is next written.
+    /// Forgets all nodes that are not members. The change becomes durable when the memory is next
+    /// written.
     pub fn forget_all_but(&mut self, members: &BTreeSet<NodeId>) {
         self.seen.retain(|node_id, _| members.contains(node_id));
     }
@@ -288,8 +292,8 @@ fn decode(mut bytes: &[u8]) -> Option<BTreeMap<NodeId, Seen>> {
     Some(seen)
 }
 
-/// Refuses every start of a node but the remembered one and later ones. `reached` is the newest group that the node
-/// had synced, as far as known.
+/// Refuses every start of a node but the remembered one and later ones. `reached` is the newest
+/// group that the node had synced, as far as known.
 ///
 /// # Errors
 /// [`PeerRefused`].

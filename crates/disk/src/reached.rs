@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The number of the newest group that is known to be synced. It only grows. All clones share one atomic
-/// number.
+/// The number of the newest group that is known to be synced. It only grows. All clones share one
+/// atomic number.
 #[derive(Clone, Debug, Default)]
 pub struct Reached(Arc<AtomicU64>);
 

@@ -1,8 +1,8 @@
 //! The encoding of records and groups.
 //!
-//! A group is the records of one append. It starts at a block boundary and is padded with zeros to the next
-//! one, so that no write touches a block with acknowledged bytes. Within a group, records start at multiples
-//! of eight bytes:
+//! A group is the records of one append. It starts at a block boundary and is padded with zeros to
+//! the next one, so that no write touches a block with acknowledged bytes. Within a group, records
+//! start at multiples of eight bytes:
 //!
 //! ```text
 //!  0 magic u32   4 kind u8, three zeros   8 payload length u32   12 CRC-32C of the payload
@@ -15,8 +15,8 @@
 //! 56 payload, padded with zeros to a multiple of eight
 //! ```
 //!
-//! The header's checksum includes the disk id and the record's place. So a record that was copied elsewhere
-//! is invalid, and no payload can imitate a record without knowing the disk id.
+//! The header's checksum includes the disk id and the record's place. So a record that was copied
+//! elsewhere is invalid, and no payload can imitate a record without knowing the disk id.
 
 use bytes::Bytes;
 
@@ -35,16 +35,19 @@ pub(crate) const SEAL: u8 = 255;
 pub struct RecordRef<'a> {
     /// Chosen by the caller, `0..=RecordStream::KIND_MAX`.
     pub kind: u8,
-    /// Up to [`RecordStream::PAYLOAD_BYTES_MAX`](crate::RecordStream::PAYLOAD_BYTES_MAX) bytes; may be empty.
+    /// Up to [`RecordStream::PAYLOAD_BYTES_MAX`](crate::RecordStream::PAYLOAD_BYTES_MAX) bytes; may
+    /// be empty.
     pub payload: &'a [u8],
 }
 
-/// One record of the caller's summary, see [`RecordStream::append_group`](crate::RecordStream::append_group).
+/// One record of the caller's summary, see
+/// [`RecordStream::append_group`](crate::RecordStream::append_group).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OwnedRecord {
     /// Chosen by the caller, `0..=RecordStream::KIND_MAX`.
     pub kind: u8,
-    /// Up to [`RecordStream::PAYLOAD_BYTES_MAX`](crate::RecordStream::PAYLOAD_BYTES_MAX) bytes; may be empty.
+    /// Up to [`RecordStream::PAYLOAD_BYTES_MAX`](crate::RecordStream::PAYLOAD_BYTES_MAX) bytes; may
+    /// be empty.
     pub payload: Bytes,
 }
 
@@ -106,7 +109,8 @@ impl Salt {
     }
 }
 
-/// Checksum of all headers of the stream up to this one. It differs if the histories of two streams differ.
+/// Checksum of all headers of the stream up to this one. It differs if the histories of two streams
+/// differ.
 pub(crate) fn chain(before: u32, header_checksum: u32) -> u32 {
     crc32c::crc32c_append(before, &header_checksum.to_le_bytes())
 }
@@ -134,7 +138,8 @@ pub(crate) struct GroupPlace {
     pub(crate) life: u64,
 }
 
-/// Encodes a group into `buffer`, padded to whole blocks. Returns the new chained checksum (see [`chain`]).
+/// Encodes a group into `buffer`, padded to whole blocks. Returns the new chained checksum (see
+/// [`chain`]).
 pub(crate) fn encode_group<'a>(
     buffer: &mut Vec<u8>,
     place: GroupPlace,
@@ -170,8 +175,8 @@ fn encode_header(
     put(&mut header, 12, &crc32c::crc32c(record.payload).to_le_bytes());
     put(&mut header, 16, &(place.first_sequence + index as u64).to_le_bytes());
     put(&mut header, 24, &place.group.to_le_bytes());
-    // All groups before this one are durable, because a group is written only after the previous one was
-    // synced.
+    // All groups before this one are durable, because a group is written only after the previous
+    // one was synced.
     put(&mut header, 32, &(place.group - 1).to_le_bytes());
     put(&mut header, 40, &place.life.to_le_bytes());
     put(&mut header, 48, &remaining.to_le_bytes());

@@ -1,33 +1,34 @@
 //! Reads a stream back, and distinguishes interrupted writes from damage. Modifies nothing.
 //!
-//! An unreadable record has one of two causes. If the power failed while it was written, it was never
-//! acknowledged and can be dropped. If it was durable and was damaged later, it must not be dropped silently,
-//! because other nodes rely on it (Alagappan et al., "Protocol-Aware Recovery for Consensus-Based Storage",
-//! FAST 2018). The record looks the same in both cases. These rules tell them apart:
+//! An unreadable record has one of two causes. If the power failed while it was written, it was
+//! never acknowledged and can be dropped. If it was durable and was damaged later, it must not be
+//! dropped silently, because other nodes rely on it (Alagappan et al., "Protocol-Aware Recovery for
+//! Consensus-Based Storage", FAST 2018). The record looks the same in both cases. These rules tell
+//! them apart:
 //!
-//! * A group is written only after all groups before it are durable, and each record contains the number of
-//!   the last durable group (`synced`). So the unreadable record is damaged if an intact later record, or a
-//!   later segment, names its group as synced.
-//! * The unreadable record is also damaged if the mark at the start of the segment, or the manifest, names
-//!   its group as synced.
-//! * Otherwise the record belongs to the last group, whose write was interrupted before it was acknowledged:
-//!   a torn tail. The whole group is removed, even if its first records are intact, because a group is valid
-//!   only as a whole.
+//! * A group is written only after all groups before it are durable, and each record contains the
+//!   number of the last durable group (`synced`). So the unreadable record is damaged if an intact
+//!   later record, or a later segment, names its group as synced.
+//! * The unreadable record is also damaged if the mark at the start of the segment, or the
+//!   manifest, names its group as synced.
+//! * Otherwise the record belongs to the last group, whose write was interrupted before it was
+//!   acknowledged: a torn tail. The whole group is removed, even if its first records are intact,
+//!   because a group is valid only as a whole.
 //!
-//! One gap remains: damage to the very last group looks like an interrupted write until a mark that covers
-//! the group is on the disk. The mark gets there with the next group, at the next start, or when the
-//! operating system writes it back a few seconds later. For votes that is too late. So each vote is followed
-//! by a seal, an empty record that proves that the vote was synced.
+//! One gap remains: damage to the very last group looks like an interrupted write until a mark that
+//! covers the group is on the disk. The mark gets there with the next group, at the next start, or
+//! when the operating system writes it back a few seconds later. For votes that is too late. So
+//! each vote is followed by a seal, an empty record that proves that the vote was synced.
 //!
-//! The next group gets the number and the place of the removed one. A leftover record of the removed group
-//! must never be read as a part of the new one. Two measures prevent this:
+//! The next group gets the number and the place of the removed one. A leftover record of the
+//! removed group must never be read as a part of the new one. Two measures prevent this:
 //!
-//! * Everything after the last intact group is durably overwritten with zeros before a new group is written.
-//!   If a crash interrupts this, the next start removes the rest of the same group. It does not report
-//!   damage, because the leftover records do not name their own group as synced.
-//! * Each record says how many times the stream had been opened when it was written (`life`), and all records
-//!   of a group must agree. This helps if the overwriting fails: old records may then remain on the disk,
-//!   although reads return zeros.
+//! * Everything after the last intact group is durably overwritten with zeros before a new group is
+//!   written. If a crash interrupts this, the next start removes the rest of the same group. It
+//!   does not report damage, because the leftover records do not name their own group as synced.
+//! * Each record says how many times the stream had been opened when it was written (`life`), and
+//!   all records of a group must agree. This helps if the overwriting fails: old records may then
+//!   remain on the disk, although reads return zeros.
 
 use bytes::Bytes;
 
@@ -75,7 +76,8 @@ pub(crate) struct Tail {
     pub(crate) chain: u32,
     pub(crate) next_mark: MarkBlock,
     pub(crate) repair_offset: u64,
-    /// The bytes to write at `repair_offset`: the last group unchanged, then zeros over everything after it.
+    /// The bytes to write at `repair_offset`: the last group unchanged, then zeros over everything
+    /// after it.
     pub(crate) repair: Vec<u8>,
 }
 
@@ -107,8 +109,8 @@ pub(crate) fn inspect(disk: &dyn Disk, disk_id: DiskId) -> Result<Inspection, Op
     Ok(found)
 }
 
-/// Splits the segments on disk into those whose removal was interrupted and those in use. Fails if one of
-/// those in use is missing.
+/// Splits the segments on disk into those whose removal was interrupted and those in use. Fails if
+/// one of those in use is missing.
 fn segments_to_read(
     disk: &dyn Disk,
     manifest: Option<Manifest>,
@@ -117,7 +119,8 @@ fn segments_to_read(
     let mut numbers: Vec<u64> = names.iter().filter_map(|name| segment::number_of(name)).collect();
     numbers.sort_unstable();
     let Some(manifest) = manifest else {
-        // Without a manifest, only the first segment may exist, because it is created before the manifest.
+        // Without a manifest, only the first segment may exist, because it is created before the
+        // manifest.
         return match numbers[..] {
             [] | [1] => Ok((Vec::new(), numbers)),
             _ => Err(Damage::new(manifest::FILE, 0, Harm::Missing).into()),
@@ -157,8 +160,8 @@ fn check_head(bytes: &[u8], disk_id: DiskId, number: u64) -> Result<Head, OpenEr
     }
 }
 
-/// Checks that `head` belongs to the segment after `previous`. The head says where the previous segment ended
-/// when all of it was durable.
+/// Checks that `head` belongs to the segment after `previous`. The head says where the previous
+/// segment ended when all of it was durable.
 fn check_continues(previous: &Walk, head: &Head) -> Result<(), Damage> {
     if previous.group + 1 < head.first_group {
         return Err(previous.lost(Proof::NextSegment));
@@ -194,8 +197,8 @@ fn check_tail(bytes: &[u8], walk: &Walk, manifest: Option<Manifest>) -> Result<(
     }
 }
 
-/// Searches after the last intact group for a record that names the missing group as synced. Returns the
-/// offset of that record.
+/// Searches after the last intact group for a record that names the missing group as synced.
+/// Returns the offset of that record.
 fn later_record(bytes: &[u8], walk: &Walk) -> Option<u64> {
     let names_it = |header: Header| header.synced > walk.group;
     (walk.end..bytes.len() as u64)
@@ -318,8 +321,9 @@ impl Walk {
     }
 
     fn tail(&self, bytes: &[u8], manifest: Option<Manifest>) -> Tail {
-        // Write the last group again, because its sync may have failed. Linux then treats the group as
-        // written although it is not on the disk. Only a new write makes the next sync include the group.
+        // Write the last group again, because its sync may have failed. Linux then treats the group
+        // as written although it is not on the disk. Only a new write makes the next sync include
+        // the group.
         let last_group = &bytes[self.group_start as usize..];
         let mut repair =
             last_group[..last_group.len().min((self.end - self.group_start) as usize)].to_vec();

@@ -9,12 +9,12 @@
 //! block 3.. groups, then zeros
 //! ```
 //!
-//! The chained checksum covers the headers of all earlier records of the stream. It shows that the segment
-//! continues the previous one.
+//! The chained checksum covers the headers of all earlier records of the stream. It shows that the
+//! segment continues the previous one.
 //!
-//! Block 0 is durable before the file gets its name, and is never written again. A mark says that every group
-//! up to `synced` is durable. It is written after each sync, and is not synced itself. The two marks are
-//! written alternately, so that a torn write leaves the other one intact.
+//! Block 0 is durable before the file gets its name, and is never written again. A mark says that
+//! every group up to `synced` is durable. It is written after each sync, and is not synced itself.
+//! The two marks are written alternately, so that a torn write leaves the other one intact.
 
 use crate::bytes_le::{Preamble, check_preamble, disk_id_at, put, put_preamble, u32_at, u64_at};
 use crate::ids::DiskId;
@@ -116,8 +116,8 @@ pub(crate) fn encode_mark(salt: Salt, block: MarkBlock, synced: u64) -> [u8; MAR
     bytes
 }
 
-/// The newest intact mark: its block, and the last group that it names as synced. Panics if the segment is too
-/// short for marks, so the caller must check the head first.
+/// The newest intact mark: its block, and the last group that it names as synced. Panics if the
+/// segment is too short for marks, so the caller must check the head first.
 pub(crate) fn newest_mark(segment: &[u8], salt: Salt) -> Option<(MarkBlock, u64)> {
     let read = |block: MarkBlock| {
         let at = block.offset() as usize;

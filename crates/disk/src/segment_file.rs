@@ -74,8 +74,8 @@ impl SegmentFile {
         Ok(())
     }
 
-    /// Allocates space for a group before it is written, so that a full disk is noticed before any byte of
-    /// the group is written. The sync of the group also makes the allocation durable.
+    /// Allocates space for a group before it is written, so that a full disk is noticed before any
+    /// byte of the group is written. The sync of the group also makes the allocation durable.
     fn reserve(&mut self, end: u64, step_bytes: u64) -> Result<(), DiskFault> {
         if end <= self.allocated {
             return Ok(());
@@ -88,8 +88,8 @@ impl SegmentFile {
         Ok(())
     }
 
-    /// Like [`Self::reserve`], but syncs the new size at once. The sync of a later group is then faster,
-    /// because the file size stays the same.
+    /// Like [`Self::reserve`], but syncs the new size at once. The sync of a later group is then
+    /// faster, because the file size stays the same.
     pub(crate) fn extend(&mut self, end: u64, step_bytes: u64) -> Result<(), DiskFault> {
         if end > self.allocated {
             self.reserve(end, step_bytes)?;
@@ -98,8 +98,8 @@ impl SegmentFile {
         Ok(())
     }
 
-    /// Writes a mark, which says that all groups up to `synced` are durable. Does not sync the mark. The next
-    /// sync includes it, and the operating system writes it back within seconds.
+    /// Writes a mark, which says that all groups up to `synced` are durable. Does not sync the
+    /// mark. The next sync includes it, and the operating system writes it back within seconds.
     pub(crate) fn write_mark(&mut self, synced: u64) -> Result<(), DiskFault> {
         let block = self.next_mark;
         self.write(block.offset(), &encode_mark(self.salt, block, synced))?;

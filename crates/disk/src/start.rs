@@ -1,26 +1,29 @@
 //! Lists the latest starts of a disk. With this list, peers recognise an old copy of the disk.
 //!
-//! A counter of starts is not enough: if an old copy is started often, its counter passes every number that
-//! peers have seen. So a start also lists the runs before it. A peer that remembers a run of the real disk
-//! looks for it in this list. On a copy made before that run, the list has another run in its place.
+//! A counter of starts is not enough: if an old copy is started often, its counter passes every
+//! number that peers have seen. So a start also lists the runs before it. A peer that remembers a
+//! run of the real disk looks for it in this list. On a copy made before that run, the list has
+//! another run in its place.
 //!
-//! A copy that was made while the node ran lacks no start, but its record stream is shorter. So each start
-//! also says how many groups the stream had when the run opened it. Groups are numbered through the whole
-//! life of a disk, and a synced group is never removed from the end. So every later start of the disk finds
-//! at least as many groups as were synced before, and a copy finds fewer. A number is used twice only if the
-//! write of the group was interrupted, and such a group was never acknowledged.
+//! A copy that was made while the node ran lacks no start, but its record stream is shorter. So
+//! each start also says how many groups the stream had when the run opened it. Groups are numbered
+//! through the whole life of a disk, and a synced group is never removed from the end. So every
+//! later start of the disk finds at least as many groups as were synced before, and a copy finds
+//! fewer. A number is used twice only if the write of the group was interrupted, and such a group
+//! was never acknowledged.
 //!
-//! Each run is listed by four bytes, a checksum of its boot id. That is enough against mistakes, but not
-//! against forgery.
+//! Each run is listed by four bytes, a checksum of its boot id. That is enough against mistakes,
+//! but not against forgery.
 
 use crate::bytes_le::u64_at;
 use crate::ids::BootId;
 
-/// How many earlier starts a disk lists. The list has 1.5 KiB, and every call between peers carries it. If a
-/// peer remembers only an older start, it can compare only the length of the stream.
+/// How many earlier starts a disk lists. The list has 1.5 KiB, and every call between peers carries
+/// it. If a peer remembers only an older start, it can compare only the length of the stream.
 pub const STARTS_KEPT: u64 = 128;
 const TAG_BYTES: usize = 4;
-/// Size of one listed run: a checksum of its boot id, and the newest group that it found in the stream.
+/// Size of one listed run: a checksum of its boot id, and the newest group that it found in the
+/// stream.
 const RUN_BYTES: usize = TAG_BYTES + 8;
 
 /// One start of a disk, as a node reports it to its peers and they remember it.
@@ -30,8 +33,8 @@ pub struct Start {
     pub incarnation: u64,
     /// The id of this run of the process.
     pub boot_id: BootId,
-    /// The number of the stream's newest group when this run opened the stream. [`Start::UNOPENED`] before
-    /// that.
+    /// The number of the stream's newest group when this run opened the stream. [`Start::UNOPENED`]
+    /// before that.
     pub recovered: u64,
     /// The starts before this one.
     pub past: Past,
@@ -52,8 +55,8 @@ impl Past {
         incarnation.saturating_sub(1).min(STARTS_KEPT) as usize * RUN_BYTES
     }
 
-    /// Reads what [`Past::bytes`] returned. `None` if the length is not the one for this incarnation, or if
-    /// the incarnation is 0.
+    /// Reads what [`Past::bytes`] returned. `None` if the length is not the one for this
+    /// incarnation, or if the incarnation is 0.
     #[must_use]
     pub fn read(incarnation: u64, bytes: &[u8]) -> Option<Self> {
         let (runs, _) = bytes.as_chunks();
@@ -82,20 +85,20 @@ impl Past {
 }
 
 impl Start {
-    /// The value of `recovered` until the run has opened the stream. Before that, the run writes no records
-    /// and contacts no peer.
+    /// The value of `recovered` until the run has opened the stream. Before that, the run writes no
+    /// records and contacts no peer.
     pub const UNOPENED: u64 = u64::MAX;
 
-    /// Whether this start lists `earlier` among the starts before it. `None` if `earlier` is too far back, or
-    /// not earlier.
+    /// Whether this start lists `earlier` among the starts before it. `None` if `earlier` is too
+    /// far back, or not earlier.
     #[must_use]
     pub fn comes_after(&self, earlier: &Self) -> Option<bool> {
         let back = usize::try_from(self.starts_between(earlier)?).ok()?;
         self.past.runs.iter().rev().nth(back).map(|run| run.starts_with(&tag(earlier.boot_id)))
     }
 
-    /// The smallest `recovered` of this start and of all listed starts after `earlier`. An old copy had too
-    /// few groups at one of these starts, even if its stream has grown since.
+    /// The smallest `recovered` of this start and of all listed starts after `earlier`. An old copy
+    /// had too few groups at one of these starts, even if its stream has grown since.
     #[must_use]
     pub fn least_recovered_after(&self, earlier: &Self) -> u64 {
         let between = self.starts_between(earlier).unwrap_or(0).min(STARTS_KEPT);
@@ -120,7 +123,8 @@ mod tests {
         BootId(u128::from(number).to_le_bytes())
     }
 
-    /// Start number `incarnation` of a copy of a disk. All copies have the first `shared` starts in common.
+    /// Start number `incarnation` of a copy of a disk. All copies have the first `shared` starts in
+    /// common.
     fn start(incarnation: u64, shared: u64, copy: u64) -> Start {
         let run = |n| boot(if n <= shared { n } else { n | copy << 32 });
         let past = (1..incarnation).fold(Past::default(), |past, n| past.and_then(run(n), n));

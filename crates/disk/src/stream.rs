@@ -1,12 +1,12 @@
 //! The record stream: a write-ahead log in segment files.
 //!
-//! Raft's votes, entries, truncations and purges share one stream, because Raft breaks if a vote and an entry
-//! become durable in the wrong order. Records are appended in groups. A group is one write and one sync, and
-//! it is written only after everything before it is synced. Recovery relies on this (see the module
-//! `recovery`).
+//! Raft's votes, entries, truncations and purges share one stream, because Raft breaks if a vote
+//! and an entry become durable in the wrong order. Records are appended in groups. A group is one
+//! write and one sync, and it is written only after everything before it is synced. Recovery relies
+//! on this (see the module `recovery`).
 //!
-//! After a failed write or sync, nothing more is written, and every later call returns the same fault. Only a
-//! new process, which reads everything back, may continue.
+//! After a failed write or sync, nothing more is written, and every later call returns the same
+//! fault. Only a new process, which reads everything back, may continue.
 
 use std::fmt;
 use std::sync::Arc;
@@ -29,12 +29,13 @@ const BUFFER_BYTES_KEPT: usize = 4 << 20;
 /// The layout of a stream. Sizes may differ from one start to the next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StreamOptions {
-    /// The disk that the stream belongs to. The id is part of every checksum, so that a segment or record of
-    /// another disk is never accepted, and no payload can imitate a record.
+    /// The disk that the stream belongs to. The id is part of every checksum, so that a segment or
+    /// record of another disk is never accepted, and no payload can imitate a record.
     pub disk_id: DiskId,
     /// Largest size of a segment. Default 64 MiB. A group that is larger gets a segment of its own.
     pub segment_bytes: u64,
-    /// Segments grow by this much at a time, filled with zeros. Default 8 MiB; at least one block of 4 KiB.
+    /// Segments grow by this much at a time, filled with zeros. Default 8 MiB; at least one block
+    /// of 4 KiB.
     pub step_bytes: u64,
 }
 
@@ -107,8 +108,8 @@ impl RecordStream {
     /// Most records of one group, including those of `carry`.
     pub const GROUP_RECORDS_MAX: usize = 1 << 24;
 
-    /// Reads all records back in order, removes a torn tail, and makes everything that it returns durable. On
-    /// an empty disk it creates the first segment.
+    /// Reads all records back in order, removes a torn tail, and makes everything that it returns
+    /// durable. On an empty disk it creates the first segment.
     ///
     /// # Errors
     /// [`OpenError`]. Nothing was modified, except perhaps after [`OpenError::Fault`].
@@ -124,7 +125,8 @@ impl RecordStream {
             None => Self::begin(disk, options)?,
         };
         stream.remove_segments(&leftovers)?;
-        // The caller relies on the records from here on, so the manifest must say that they are durable.
+        // The caller relies on the records from here on, so the manifest must say that they are
+        // durable.
         stream.replace_manifest()?;
         let report = OpenReport {
             segments: segments.len().max(1) as u64,
@@ -142,22 +144,25 @@ impl RecordStream {
         Ok(inspect(disk, disk_id)?.records)
     }
 
-    /// The number of the newest group. This group and all groups before it are synced. The numbering
-    /// continues through all segments and restarts, and a restart never loses a synced group.
+    /// The number of the newest group. This group and all groups before it are synced. The
+    /// numbering continues through all segments and restarts, and a restart never loses a synced
+    /// group.
     pub const fn synced_group(&self) -> u64 {
         self.last_group
     }
 
-    /// Appends `records` as one group. All of them are durable when this returns `Ok`. After a crash before
-    /// that, the stream has either all of them or none.
+    /// Appends `records` as one group. All of them are durable when this returns `Ok`. After a
+    /// crash before that, the stream has either all of them or none.
     ///
-    /// If the group is the first of a segment, the records of `carry` come before it. They are the caller's
-    /// summary of everything appended before (vote, purge point, commit index), so that older segments can be
-    /// removed. [`RecordStream::open`] returns them like any others, so replaying one twice must do no harm.
+    /// If the group is the first of a segment, the records of `carry` come before it. They are the
+    /// caller's summary of everything appended before (vote, purge point, commit index), so that
+    /// older segments can be removed. [`RecordStream::open`] returns them like any others, so
+    /// replaying one twice must do no harm.
     ///
-    /// With `seal`, an empty record follows in a group of its own, with its own sync. It proves that the
-    /// records before it were synced. So recovery never treats damage to them as an interrupted write. A seal
-    /// can also be written without `records`, but not into an empty stream.
+    /// With `seal`, an empty record follows in a group of its own, with its own sync. It proves
+    /// that the records before it were synced. So recovery never treats damage to them as an
+    /// interrupted write. A seal can also be written without `records`, but not into an empty
+    /// stream.
     ///
     /// Returns where the group starts.
     ///
@@ -194,8 +199,8 @@ impl RecordStream {
         Ok(position)
     }
 
-    /// Durably removes every segment before the one that contains `position`. The newest segment that holds a
-    /// group always stays. Returns how many were removed.
+    /// Durably removes every segment before the one that contains `position`. The newest segment
+    /// that holds a group always stays. Returns how many were removed.
     ///
     /// # Errors
     /// [`DiskFault`]. Every later call then fails as well.
@@ -215,8 +220,8 @@ impl RecordStream {
         Ok(removed.len() as u64)
     }
 
-    /// Allocates space if little is left, so that a later append does not have to do it. Call this when the
-    /// stream is idle.
+    /// Allocates space if little is left, so that a later append does not have to do it. Call this
+    /// when the stream is idle.
     ///
     /// # Errors
     /// [`DiskFault`]. Every later call then fails as well.
@@ -228,8 +233,8 @@ impl RecordStream {
         })
     }
 
-    /// Runs `write`. Once a write has failed, every later call returns the same fault without running
-    /// `write`.
+    /// Runs `write`. Once a write has failed, every later call returns the same fault without
+    /// running `write`.
     fn latching<T>(
         &mut self,
         write: impl FnOnce(&mut Self) -> Result<T, DiskFault>,
@@ -272,8 +277,8 @@ impl RecordStream {
     ) -> Result<Self, DiskFault> {
         let Tail { next_sequence, last_group, life, chain, .. } = tail;
         let segment = SegmentFile::reopen(&*disk, tail)?;
-        // An earlier process may have renamed this segment and died before it synced the directory. The name
-        // must be durable before the manifest mentions it.
+        // An earlier process may have renamed this segment and died before it synced the directory.
+        // The name must be durable before the manifest mentions it.
         disk.sync_directory()
             .map_err(|e| DiskFault::new(Operation::SyncDirectory, &segment.name, e))?;
         Ok(Self {

@@ -1,4 +1,5 @@
-//! The floor: the smallest accepted token. It protects the resources whose marks were lost in a restore.
+//! The floor: the smallest accepted token. It protects the resources whose marks were lost in a
+//! restore.
 
 use core::fmt;
 
@@ -6,12 +7,13 @@ use leasehold_types::FencingToken;
 
 use crate::Stale;
 
-/// The smallest token that the storage accepts, for any resource. [`Floor::NONE`] accepts every token.
+/// The smallest token that the storage accepts, for any resource. [`Floor::NONE`] accepts every
+/// token.
 ///
-/// The mark of a resource is the highest token seen for it. A restored backup lacks the marks that were set
-/// after it was made, so it would accept stale tokens. Therefore set the floor above every token issued
-/// before the restore, and check it before the mark. A mark below the floor can be deleted, because every
-/// token that passes the floor is above it.
+/// The mark of a resource is the highest token seen for it. A restored backup lacks the marks that
+/// were set after it was made, so it would accept stale tokens. Therefore set the floor above every
+/// token issued before the restore, and check it before the mark. A mark below the floor can be
+/// deleted, because every token that passes the floor is above it.
 ///
 /// Like a mark, the floor never decreases, and it must be durable before any answer depends on it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

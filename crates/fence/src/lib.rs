@@ -1,13 +1,13 @@
 //! The high-water rule: storage refuses a fencing token smaller than one it has already seen.
 //!
-//! A lock service cannot stop a paused holder from writing late. Only the storage that it writes to can
-//! (Kleppmann, "How to do distributed locking", 2016; the idea is Chubby's sequencer, Burrows, OSDI 2006,
-//! section 2.4). This crate is that rule and nothing else, so that it can be put into any storage: a SQL
-//! table, a file format, a queue consumer.
+//! A lock service cannot stop a paused holder from writing late. Only the storage that it writes to
+//! can (Kleppmann, "How to do distributed locking", 2016; the idea is Chubby's sequencer, Burrows,
+//! OSDI 2006, section 2.4). This crate is that rule and nothing else, so that it can be put into
+//! any storage: a SQL table, a file format, a queue consumer.
 //!
-//! For each resource the storage keeps one [`Mark`]: the highest (token, sequence) it has seen. A write
-//! brings its fencing token and a sequence number, which counts the writes under that token: 1, 2, 3. The
-//! sequence number lets the storage recognise a retry. [`Mark::admit`] decides:
+//! For each resource the storage keeps one [`Mark`]: the highest (token, sequence) it has seen. A
+//! write brings its fencing token and a sequence number, which counts the writes under that token:
+//! 1, 2, 3. The sequence number lets the storage recognise a retry. [`Mark::admit`] decides:
 //!
 //! | the write's (token, sequence) | verdict | the storage |
 //! |---|---|---|
@@ -16,15 +16,15 @@
 //! | same token, smaller sequence | [`Stale::Sequence`] | refuses: a late duplicate |
 //! | smaller token | [`Stale::Token`] | refuses: the lease was lost |
 //!
-//! A writer that never retries sends sequence 0. Then only the token is checked: it must not be smaller than
-//! the mark's token. If a client reads data in order to change it and write it back, the storage calls
-//! [`Mark::raise`] before the read. After a restore from a backup, a [`Floor`] replaces the marks that the
-//! backup lacks.
+//! A writer that never retries sends sequence 0. Then only the token is checked: it must not be
+//! smaller than the mark's token. If a client reads data in order to change it and write it back,
+//! the storage calls [`Mark::raise`] before the read. After a restore from a backup, a [`Floor`]
+//! replaces the marks that the backup lacks.
 //!
 //! # Putting it into your own storage
 //!
-//! Mark, answer and data change in **one** transaction, which is durable **before** the reply. Here `Disk`
-//! stands for any such transaction: a SQL transaction, a write batch, an atomic rename.
+//! Mark, answer and data change in **one** transaction, which is durable **before** the reply. Here
+//! `Disk` stands for any such transaction: a SQL transaction, a write batch, an atomic rename.
 //!
 //! ```
 //! use leasehold_fence::{Admitted, Mark, Stale};
@@ -68,21 +68,22 @@
 //!
 //! # Mistakes that break the rule
 //!
-//! * Comparing for equality ("the token must be the current one"). Then the storage must learn of every new
-//!   holder before it can refuse the old one. Accept an equal token (the same holder writes again) and a
-//!   larger one (a newer holder).
+//! * Comparing for equality ("the token must be the current one"). Then the storage must learn of
+//!   every new holder before it can refuse the old one. Accept an equal token (the same holder
+//!   writes again) and a larger one (a newer holder).
 //! * Keeping the mark in memory. After a restart, a late write of a paused holder is accepted.
 //! * Replying before the mark is durable, or making data and mark durable one after the other.
 //! * Checking the token on put, but not on delete, append, truncate or rename.
-//! * Deriving the mark from the data (the largest token stored beside a value). Deleting the data then
-//!   deletes the mark, but the mark must outlive all data that it protects.
-//! * Checking first and changing later without a lock in between. Then two writers can both pass the check.
+//! * Deriving the mark from the data (the largest token stored beside a value). Deleting the data
+//!   then deletes the mark, but the mark must outlive all data that it protects.
+//! * Checking first and changing later without a lock in between. Then two writers can both pass
+//!   the check.
 //!
 //! # What is deliberately absent
 //!
-//! Clocks, leases and storage: the rule works even when the lease service is wrong, slow or down. Also absent
-//! is a proof that a token was ever issued. Any client with write access can present a huge token and lock
-//! out all others, so restrict write access first.
+//! Clocks, leases and storage: the rule works even when the lease service is wrong, slow or down.
+//! Also absent is a proof that a token was ever issued. Any client with write access can present a
+//! huge token and lock out all others, so restrict write access first.
 #![no_std]
 
 mod floor;

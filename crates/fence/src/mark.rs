@@ -9,8 +9,8 @@ use crate::Stale;
 
 /// The highest (token, sequence) seen for one resource, or [`Mark::NONE`].
 ///
-/// Marks are ordered by token, then by sequence. [`Mark::NONE`] is the smallest. Invariant F1: a mark never
-/// decreases.
+/// Marks are ordered by token, then by sequence. [`Mark::NONE`] is the smallest. Invariant F1: a
+/// mark never decreases.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Mark {
     token: Option<FencingToken>,
@@ -53,8 +53,8 @@ impl Mark {
         }
     }
 
-    /// The mark that was stored as these two integers. `None` means that the record is damaged, because no
-    /// mark has a sequence without a token.
+    /// The mark that was stored as these two integers. `None` means that the record is damaged,
+    /// because no mark has a sequence without a token.
     pub const fn from_parts(token: u64, sequence: u64) -> Option<Self> {
         match FencingToken::new(token) {
             Some(token) => Some(Self::new(token, sequence)),
@@ -65,12 +65,12 @@ impl Mark {
 
     /// Decides whether a write with this `token` and `sequence` is new, a retry or stale.
     ///
-    /// Sequence 0 means that the writer never retries. Such a write is accepted unless its token is smaller
-    /// than the mark's token. If the two are equal, the mark stays unchanged.
+    /// Sequence 0 means that the writer never retries. Such a write is accepted unless its token is
+    /// smaller than the mark's token. If the two are equal, the mark stays unchanged.
     ///
     /// # Errors
-    /// [`Stale::Token`] if the token is smaller than the mark's. [`Stale::Sequence`] if the tokens are equal,
-    /// but the sequence is smaller. In both cases the caller must not change any data.
+    /// [`Stale::Token`] if the token is smaller than the mark's. [`Stale::Sequence`] if the tokens
+    /// are equal, but the sequence is smaller. In both cases the caller must not change any data.
     pub fn admit(self, token: FencingToken, sequence: u64) -> Result<Admitted, Stale> {
         match Some(token).cmp(&self.token) {
             Ordering::Less => Err(Stale::Token { presented: token, mark: self }),
@@ -92,9 +92,9 @@ impl Mark {
 
     /// Decides whether a read with this `token` is stale, and returns the mark to store.
     ///
-    /// If the holder will change the data and write it back, the caller must store the returned mark durably
-    /// before it reads. Otherwise an older holder could write between this read and the new holder's write,
-    /// and that write would be lost.
+    /// If the holder will change the data and write it back, the caller must store the returned
+    /// mark durably before it reads. Otherwise an older holder could write between this read and
+    /// the new holder's write, and that write would be lost.
     ///
     /// # Errors
     /// [`Stale::Token`] if the token is smaller than the mark's. The mark stays unchanged.

@@ -6,8 +6,8 @@ use crate::{Floor, Mark};
 
 /// Why a read or write was refused as stale. The refused message changed nothing.
 ///
-/// An earlier copy of the same message may have been applied. So a client that has retried a write does not
-/// learn from this error whether the write took effect.
+/// An earlier copy of the same message may have been applied. So a client that has retried a write
+/// does not learn from this error whether the write took effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Stale {
     /// A larger token was seen: the sender has lost its lease.
@@ -30,7 +30,8 @@ pub enum Stale {
         /// The resource's mark, which stays unchanged.
         mark: Mark,
     },
-    /// The token is below the floor. It was set when the storage was restored, or when its lease cluster was lost.
+    /// The token is below the floor. It was set when the storage was restored, or when its lease
+    /// cluster was lost.
     #[error(
         "token {presented} is below {floor}, the smallest accepted since a restore; acquire a new lease"
     )]

@@ -6,7 +6,8 @@ use tonic_health::ServingStatus;
 use tonic_health::server::{HealthReporter, health_reporter};
 use tonic_reflection::server::Builder;
 
-/// Returns the reporter that sets the health of each service, and the routes of health checks and reflection.
+/// Returns the reporter that sets the health of each service, and the routes of health checks and
+/// reflection.
 pub fn common_services() -> (HealthReporter, Routes) {
     let (health, health_service) = health_reporter();
     let compiled_in = "the descriptors were compiled into this program";
@@ -16,16 +17,16 @@ pub fn common_services() -> (HealthReporter, Routes) {
     (health, routes)
 }
 
-/// Prepares the reflection service. The daemon serves two versions of the reflection protocol, because some
-/// clients know only the older one.
+/// Prepares the reflection service. The daemon serves two versions of the reflection protocol,
+/// because some clients know only the older one.
 fn reflection() -> Builder<'static> {
     Builder::configure()
         .register_encoded_file_descriptor_set(DESCRIPTORS)
         .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
 }
 
-/// Reports `service` as not serving, then ends the streams that watch its health, because they would delay
-/// the shutdown.
+/// Reports `service` as not serving, then ends the streams that watch its health, because they
+/// would delay the shutdown.
 pub async fn end_health_checks(mut health: HealthReporter, service: &str) {
     for service in ["", service] {
         health.set_service_status(service, ServingStatus::NotServing).await;

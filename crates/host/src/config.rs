@@ -1,7 +1,9 @@
-//! Loads the config file of a daemon, and checks all of it before the daemon opens a port or a file.
+//! Loads the config file of a daemon, and checks all of it before the daemon opens a port or a
+//! file.
 //!
 //! First the text is parsed into a struct with the same keys, which refuses unknown keys and wrong
-//! types. Then that struct is converted into the daemon's config, which refuses values that are not allowed.
+//! types. Then that struct is converted into the daemon's config, which refuses values that are not
+//! allowed.
 
 use std::fmt::Display;
 use std::net::SocketAddr;
@@ -36,7 +38,8 @@ pub enum BadConfig {
     BadField(#[from] BadField),
 }
 
-/// Loads and checks a config file. `Raw` is the struct with the file's keys, `C` the checked config.
+/// Loads and checks a config file. `Raw` is the struct with the file's keys, `C` the checked
+/// config.
 ///
 /// # Errors
 /// [`ConfigError`].
@@ -85,8 +88,8 @@ pub fn listen_address(field: &'static str, text: &str) -> Result<SocketAddr, Bad
     text.parse().map_err(|_| BadField::new(field, format!("{text:?}"), allowed))
 }
 
-/// The address at which others reach a port: the one that is configured, or else the port's own. A port that listens on
-/// all addresses is reached by the name of this machine.
+/// The address at which others reach a port: the one that is configured, or else the port's own. A
+/// port that listens on all addresses is reached by the name of this machine.
 ///
 /// # Errors
 /// [`BadField`], also if this machine has no name that can be used.

@@ -2,8 +2,8 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Raises the soft limit of open files to the hard limit, because the usual soft limit of 1,024 is too low
-/// for a daemon's connections. Returns the new soft limit, or `u64::MAX` if there is none.
+/// Raises the soft limit of open files to the hard limit, because the usual soft limit of 1,024 is
+/// too low for a daemon's connections. Returns the new soft limit, or `u64::MAX` if there is none.
 pub fn raise_open_files() -> u64 {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit { current: limit.maximum, ..limit };

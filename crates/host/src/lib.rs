@@ -14,8 +14,8 @@
 //! * `files`: the limit of open files
 //!
 //! Invariants:
-//! * **Logging never blocks and never panics.** If stderr fails or its reader has stopped, log lines are
-//!   lost.
+//! * **Logging never blocks and never panics.** If stderr fails or its reader has stopped, log
+//!   lines are lost.
 //! * **Clients cannot fill a disk with log lines.**
 
 mod common_services;

@@ -67,8 +67,8 @@ fn parse(filter: &str) -> Result<Targets, BadField> {
     })
 }
 
-/// Adds `LEVEL` or `MODULE=LEVEL`. `None` if the directive is neither. The parser of [`Targets`] would take a
-/// misspelt level for the name of a module.
+/// Adds `LEVEL` or `MODULE=LEVEL`. `None` if the directive is neither. The parser of [`Targets`]
+/// would take a misspelt level for the name of a module.
 fn add(targets: Targets, directive: &str) -> Option<Targets> {
     let level = |text: &str| if text.is_empty() { None } else { text.parse::<LevelFilter>().ok() };
     let Some((module, text)) = directive.split_once('=') else {
@@ -93,8 +93,8 @@ pub enum StartLogError {
     Twice(#[from] TryInitError),
 }
 
-/// Starts the log of this process, on stderr. From then on, log lines, [`say`](crate::say) and panics never
-/// wait for stderr.
+/// Starts the log of this process, on stderr. From then on, log lines, [`say`](crate::say) and
+/// panics never wait for stderr.
 ///
 /// # Errors
 /// [`StartLogError`].
@@ -109,7 +109,8 @@ pub fn start_log(log: &LogConfig) -> Result<(), StartLogError> {
         .with_max_level(most)
         .with_ansi(io::stderr().is_terminal())
         .with_writer(move || queue.clone())
-        // Otherwise the formatter writes its own errors directly to stderr, and panics if that fails.
+        // Otherwise the formatter writes its own errors directly to stderr, and panics if that
+        // fails.
         .log_internal_errors(false);
     match log.format {
         LogFormat::Text => lines.finish().with(repeats).with(filter).try_init()?,

@@ -13,8 +13,9 @@ use tonic::transport::server::TcpIncoming;
 
 use crate::stopping::{Stopper, stopping};
 
-/// The listen backlog. The kernel reduces it to its own limit, on Linux `net.core.somaxconn`. The default of 128 is
-/// too small, because all clients of a failed node connect at once, and a dropped attempt costs a second.
+/// The listen backlog. The kernel reduces it to its own limit, on Linux `net.core.somaxconn`. The
+/// default of 128 is too small, because all clients of a failed node connect at once, and a dropped
+/// attempt costs a second.
 const BACKLOG: u32 = 65_535;
 
 /// The daemon cannot listen on an address.
@@ -27,8 +28,8 @@ pub struct CannotListen {
     source: io::Error,
 }
 
-/// Listens on `address`, with TLS if there is a `tls`. An error names `key`, the config key of the address. Returns the
-/// actual address and the incoming connections.
+/// Listens on `address`, with TLS if there is a `tls`. An error names `key`, the config key of the
+/// address. Returns the actual address and the incoming connections.
 ///
 /// # Errors
 /// [`CannotListen`].
@@ -101,7 +102,8 @@ impl Port {
         PortEnded { port: self.name, source }
     }
 
-    /// Stops accepting connections and waits for the calls under way. Returns false if that takes too long.
+    /// Stops accepting connections and waits for the calls under way. Returns false if that takes
+    /// too long.
     pub async fn leave(mut self, within: Duration) -> bool {
         self.leave.begin();
         tokio::time::timeout(within, self.task.join_next()).await.is_ok()

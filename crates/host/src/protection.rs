@@ -14,8 +14,8 @@ use tonic::Request;
 
 use crate::repeats::ACT;
 
-/// Who may use a lease node or a store, and the keys that prove grants. Cheap to clone. The default lets everybody do
-/// everything, and proves nothing.
+/// Who may use a lease node or a store, and the keys that prove grants. Cheap to clone. The default
+/// lets everybody do everything, and proves nothing.
 #[derive(Clone, Debug, Default)]
 pub struct Protection {
     /// The rules of the access file.
@@ -44,7 +44,8 @@ impl Protection {
         Self { access: Access(rules), grants: Grants(keys), accepts_plain_text: false }
     }
 
-    /// Adds the proof to a lease that a node grants. A client that has not presented the request id gets none.
+    /// Adds the proof to a lease that a node grants. A client that has not presented the request id
+    /// gets none.
     pub fn prove(&self, cluster_id: Option<&ClusterId>, claim: &mut ClaimAnswer) {
         if let (Standing::Held { token }, Some(cluster_id)) = (claim.standing, cluster_id)
             && claim.request != RequestId::HIDDEN
@@ -64,7 +65,8 @@ impl Protection {
         self.grants.check(client, &[grant], &write.proof)
     }
 
-    /// Checks a read from a store. One with a token raises the mark, so it needs the right to write.
+    /// Checks a read from a store. One with a token raises the mark, so it needs the right to
+    /// write.
     ///
     /// # Errors
     /// [`AccessRefusal`].
@@ -140,7 +142,8 @@ pub struct Client {
 }
 
 impl Client {
-    /// Checks the right that a call needs. `name` is the resource or the prefix in the request, or empty.
+    /// Checks the right that a call needs. `name` is the resource or the prefix in the request, or
+    /// empty.
     ///
     /// # Errors
     /// [`AccessRefusal::NotAllowed`].
@@ -178,7 +181,8 @@ impl Client {
         Err(refusal)
     }
 
-    /// Writes a line for the audit: an operator has done this or tried it, and why. Such lines are never left out.
+    /// Writes a line for the audit: an operator has done this or tried it, and why. Such lines are
+    /// never left out.
     pub fn acts<T>(
         &self,
         what: &str,
@@ -192,14 +196,16 @@ impl Client {
         tracing::info!(name: ACT, target: "audit", %principal, address, resource, reason, outcome, "{what}");
     }
 
-    /// Writes a line for the audit: an operator has begun something that takes long. If there are many, they are counted.
+    /// Writes a line for the audit: an operator has begun something that takes long. If there are
+    /// many, they are counted.
     pub fn goes_on(&self, what: &str, reason: &str) {
         let Requester { principal, address, .. } = &self.requester;
         let address = address.map(tracing::field::display);
         tracing::info!(target: "audit", %principal, address, reason, outcome = "under way", "{what}");
     }
 
-    /// Writes a line for the audit: a request of this client was refused. If there are many, they are counted.
+    /// Writes a line for the audit: a request of this client was refused. If there are many, they
+    /// are counted.
     pub fn refused(&self, reason: &impl std::fmt::Display) {
         let Requester { principal, address, .. } = &self.requester;
         let address = address.map(tracing::field::display);
@@ -220,7 +226,8 @@ impl Client {
 struct Grants(Option<Reloaded<GrantKeys>>);
 
 impl Grants {
-    /// Reads the file with the keys. Later versions of it take effect by themselves, if they are valid.
+    /// Reads the file with the keys. Later versions of it take effect by themselves, if they are
+    /// valid.
     fn load(file: Option<&Path>) -> Result<Self, LoadError> {
         let load = |file: &Path| {
             let read = |contents: &[Vec<u8>]| GrantKeys::read(&contents[0]);
@@ -245,8 +252,8 @@ impl Grants {
         }))
     }
 
-    /// Checks that a client presents the proof of one of these grants, which differ only in the kind of the lease. Does nothing
-    /// without keys.
+    /// Checks that a client presents the proof of one of these grants, which differ only in the
+    /// kind of the lease. Does nothing without keys.
     fn check(
         &self,
         client: &Client,

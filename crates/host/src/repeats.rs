@@ -1,12 +1,14 @@
 //! A filter that counts repeated log lines instead of writing them all.
 //!
-//! Two lines count as repeated if they come from the same place in the source code and name the same peer or principal. In
-//! each time window, the first few are written. At the end of the window, one line says how many others were
-//! left out. Each window in which lines are left out is followed by one of twice the length.
+//! Two lines count as repeated if they come from the same place in the source code and name the
+//! same peer or principal. In each time window, the first few are written. At the end of the
+//! window, one line says how many others were left out. Each window in which lines are left out is
+//! followed by one of twice the length.
 //!
 //! The acts of operators ([`ACT`]) are never left out, because an audit needs each of them.
 //!
-//! Lines below the level `info` are never left out, because an operator turns them on to see every line.
+//! Lines below the level `info` are never left out, because an operator turns them on to see every
+//! line.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -27,8 +29,8 @@ pub(crate) const ACT: &str = "act";
 const LINES_MAX: u32 = 5;
 const WINDOW_MIN: Duration = Duration::from_secs(10);
 const WINDOW_MAX: Duration = Duration::from_secs(600);
-/// Peers that are counted separately, for each place in the source. All others share one count, because an
-/// attacker can name any number of peers.
+/// Peers that are counted separately, for each place in the source. All others share one count,
+/// because an attacker can name any number of peers.
 const PEERS_MAX: usize = 16;
 
 /// The filter. Cheap to clone; all clones share one table.
@@ -36,8 +38,8 @@ const PEERS_MAX: usize = 16;
 pub(crate) struct Repeats(Arc<Mutex<Table>>);
 
 impl Repeats {
-    /// Logs how many lines were left out in the windows that have ended. Returns the time until the next open
-    /// window ends.
+    /// Logs how many lines were left out in the windows that have ended. Returns the time until the
+    /// next open window ends.
     pub(crate) fn report(&self) -> Option<Duration> {
         let now = MachineClock.read().monotonic;
         let (sums, next) = self.0.lock().end_windows(now);
@@ -151,9 +153,9 @@ impl Table {
         has_room
     }
 
-    /// Ends the windows whose time is over. Returns how many lines each of them left out, and the time until
-    /// the next window ends. Starts a new, longer window for each kind of line that was left out, and forgets
-    /// the other kinds.
+    /// Ends the windows whose time is over. Returns how many lines each of them left out, and the
+    /// time until the next window ends. Starts a new, longer window for each kind of line that was
+    /// left out, and forgets the other kinds.
     fn end_windows(&mut self, now: Duration) -> (Vec<Sum>, Option<Duration>) {
         let mut sums = Vec::new();
         self.0.retain(|_, window| {

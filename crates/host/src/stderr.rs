@@ -1,8 +1,8 @@
 //! A bounded queue of lines for stderr, and the thread that writes them.
 //!
-//! A write to stderr can fail (full disk, closed pipe) or block for ever (a pipe whose reader has stopped).
-//! Only the writer thread is affected. It counts the lines that are lost, and logs the count when writing
-//! works again.
+//! A write to stderr can fail (full disk, closed pipe) or block for ever (a pipe whose reader has
+//! stopped). Only the writer thread is affected. It counts the lines that are lost, and logs the
+//! count when writing works again.
 
 use std::io::{self, ErrorKind, Write};
 use std::sync::{Arc, OnceLock};
@@ -30,8 +30,8 @@ pub fn say(line: &str) {
     }
 }
 
-/// A guard for `main`: when dropped, it waits up to 1 s for the queued lines to be written. Without it they
-/// are lost at the exit.
+/// A guard for `main`: when dropped, it waits up to 1 s for the queued lines to be written. Without
+/// it they are lost at the exit.
 #[derive(Debug)]
 pub struct LastWords;
 
@@ -43,8 +43,8 @@ impl Drop for LastWords {
     }
 }
 
-/// Starts the writer thread, once for each process. The thread calls `idle` before it waits for lines. `idle`
-/// returns how long the thread may wait until the next call.
+/// Starts the writer thread, once for each process. The thread calls `idle` before it waits for
+/// lines. `idle` returns how long the thread may wait until the next call.
 pub(crate) fn start(idle: impl FnMut() -> Option<Duration> + Send + 'static) -> io::Result<Queue> {
     if let Some(queue) = QUEUE.get() {
         return Ok(queue.clone());
@@ -194,8 +194,8 @@ fn count(lines: &[u8]) -> u64 {
     lines.iter().filter(|byte| **byte == b'\n').count() as u64
 }
 
-/// Writes to the file descriptor, because the standard library's handle has a lock, which a blocked write
-/// would hold.
+/// Writes to the file descriptor, because the standard library's handle has a lock, which a blocked
+/// write would hold.
 struct Stderr;
 
 impl Write for Stderr {

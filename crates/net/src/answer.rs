@@ -1,5 +1,5 @@
-//! The response body of a call. Its bytes count towards the connection's memory limit until HTTP/2 has
-//! written them.
+//! The response body of a call. Its bytes count towards the connection's memory limit until HTTP/2
+//! has written them.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
@@ -13,8 +13,8 @@ use tonic::codegen::http::HeaderMap;
 use crate::call::{OpenCall, counted, not_read};
 use crate::place::{Full, Holding as _};
 
-/// Larger chunks are passed to HTTP/2 in pieces, because HTTP/2 keeps a chunk in memory until all of it is
-/// sent. When the call is ended, the remaining pieces can be dropped.
+/// Larger chunks are passed to HTTP/2 in pieces, because HTTP/2 keeps a chunk in memory until all
+/// of it is sent. When the call is ended, the remaining pieces can be dropped.
 const CHUNK_BYTES_MAX: usize = 64 << 10;
 /// The size of the pieces of a large chunk: one DATA frame.
 const PIECE_BYTES: usize = 16 << 10;
@@ -39,8 +39,8 @@ impl AnswerBody {
             if let Some(piece) = self.next_piece()? {
                 return Poll::Ready(Ok(Some(Ok(Frame::data(piece)))));
             }
-            // Polled without holding the lock, because polling runs code of the service. That code can end
-            // any call, even this one, which needs the lock.
+            // Polled without holding the lock, because polling runs code of the service. That code
+            // can end any call, even this one, which needs the lock.
             let mut body = self.call.answer.lock().body.take().ok_or(Full)?;
             let next = Pin::new(&mut body).poll_frame(context);
             self.put_back(body, next.is_pending().then(|| context.waker()))?;
@@ -70,7 +70,8 @@ impl AnswerBody {
             return Ok(None);
         }
         let length = answer.rest.len().min(PIECE_BYTES);
-        // Copied, because a slice that the client does not read would keep the whole chunk in memory.
+        // Copied, because a slice that the client does not read would keep the whole chunk in
+        // memory.
         let piece = Bytes::copy_from_slice(&answer.rest.split_to(length));
         drop(answer);
         let held = self.call.hold_answer(length)?;

@@ -1,7 +1,7 @@
 //! An accepted TCP connection, which may still be in its TLS handshake.
 //!
-//! The task that serves the connection also performs the handshake, with its first read. So a slow handshake delays nobody
-//! else, and ends after the same time as any other slow beginning.
+//! The task that serves the connection also performs the handshake, with its first read. So a slow
+//! handshake delays nobody else, and ends after the same time as any other slow beginning.
 
 use std::io::{self, IoSlice};
 use std::net::IpAddr;
@@ -20,8 +20,8 @@ use crate::tls::TlsServer;
 /// The first byte of a TLS connection. One without TLS begins with `P`, the preface of HTTP/2.
 const HANDSHAKE: u8 = 0x16;
 
-/// How many bytes a client may send in its handshake. Certificates have a few thousand. Without this limit, many connections
-/// with unfinished handshakes would take much memory.
+/// How many bytes a client may send in its handshake. Certificates have a few thousand. Without
+/// this limit, many connections with unfinished handshakes would take much memory.
 const HANDSHAKE_BYTES_MAX: usize = 16 << 10;
 
 pub(crate) struct Arriving {

@@ -49,7 +49,8 @@ pub(crate) struct Call {
 }
 
 impl Call {
-    /// Whether the service has begun to answer. A unary call has received its whole request by then.
+    /// Whether the service has begun to answer. A unary call has received its whole request by
+    /// then.
     pub(crate) fn is_answered(&self) -> bool {
         self.is_answered.load(Ordering::Relaxed)
     }
@@ -58,8 +59,8 @@ impl Call {
         self.is_answered.store(true, Ordering::Relaxed);
     }
 
-    /// Sets how many bytes are counted for the unfinished request. Only the task that reads the request may
-    /// raise the number.
+    /// Sets how many bytes are counted for the unfinished request. Only the task that reads the
+    /// request may raise the number.
     pub(crate) fn hold_request(&self, bytes: usize) -> Result<(), Full> {
         let before = self.request.load(Ordering::Relaxed);
         if bytes > before {
@@ -148,7 +149,8 @@ impl Deref for OpenCall {
 impl Drop for OpenCall {
     fn drop(&mut self) {
         self.call.place.end(self.number);
-        // Frees the rest of the answer now, because the service may still hold a reference to the call.
+        // Frees the rest of the answer now, because the service may still hold a reference to the
+        // call.
         drop(self.call.answer.lock().end());
     }
 }
@@ -186,13 +188,14 @@ pub(crate) fn counted(data: Bytes, held: HeldBytes) -> Bytes {
 pub struct CallInfo(pub(crate) Option<Arc<Call>>);
 
 impl CallInfo {
-    /// The call of this request. A request that did not come through [`mod@crate::serve`] has no limits.
+    /// The call of this request. A request that did not come through [`mod@crate::serve`] has no
+    /// limits.
     pub fn of<T>(request: &Request<T>) -> Self {
         request.extensions().get().cloned().unwrap_or(Self(None))
     }
 
-    /// Marks the client's connection as useful, for example because the client holds a lease. When the port
-    /// is full, it closes connections without this mark first.
+    /// Marks the client's connection as useful, for example because the client holds a lease. When
+    /// the port is full, it closes connections without this mark first.
     pub fn earn_place(&self) {
         if let Some(call) = &self.0 {
             call.place.earn();
@@ -211,8 +214,8 @@ impl CallInfo {
     }
 }
 
-/// The error for a client that does not read its answers. The outcome is unknown, because the request may
-/// have been applied.
+/// The error for a client that does not read its answers. The outcome is unknown, because the
+/// request may have been applied.
 pub(crate) fn not_read() -> Problem {
     let why =
         "the client did not read its answers, so the call that used the most memory was ended";

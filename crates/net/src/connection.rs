@@ -1,5 +1,5 @@
-//! An accepted connection. It is closed if its client is silent at the beginning, if its client does not
-//! read, or if the port gives its place to another one.
+//! An accepted connection. It is closed if its client is silent at the beginning, if its client
+//! does not read, or if the port gives its place to another one.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -14,12 +14,12 @@ use crate::place::{Place, SILENCE_MAX};
 use crate::serve::ByteStream;
 use crate::source::ConnectionInfo;
 
-/// Length of the HTTP/2 preface, which every client sends first (RFC 9113, section 3.4). After it, pings show
-/// whether the client is alive.
+/// Length of the HTTP/2 preface, which every client sends first (RFC 9113, section 3.4). After it,
+/// pings show whether the client is alive.
 const PREFACE_BYTES: usize = 24;
 
-/// After reading this many bytes, the connection checks whether its client is starting calls. Until this
-/// check, it lets other tasks run after each read.
+/// After reading this many bytes, the connection checks whether its client is starting calls. Until
+/// this check, it lets other tasks run after each read.
 const PROBE_BYTES: usize = 16 << 10;
 /// From a client that is not starting calls, this many bytes are read without yielding.
 const FREE_BYTES: usize = 128 << 10;
@@ -38,9 +38,9 @@ pub(crate) struct Connection {
 
 /// Decides when a connection must stop reading for a moment and let other tasks run.
 ///
-/// The HTTP/2 library reads all available input before it starts any call. A kilobyte may contain 50 new
-/// calls, and each costs as much time as a kilobyte of data within a call. So a connection that starts calls
-/// reads only a little at a time, and one that does not reads freely.
+/// The HTTP/2 library reads all available input before it starts any call. A kilobyte may contain
+/// 50 new calls, and each costs as much time as a kilobyte of data within a call. So a connection
+/// that starts calls reads only a little at a time, and one that does not reads freely.
 #[derive(Debug, Default)]
 struct ReadTurns {
     /// Bytes that may still be read without yielding.
@@ -70,8 +70,8 @@ impl ReadTurns {
     }
 }
 
-/// The conditions that a new client must meet before the timer ends: send the HTTP/2 preface and, on a port for
-/// members, make a call that is accepted.
+/// The conditions that a new client must meet before the timer ends: send the HTTP/2 preface and,
+/// on a port for members, make a call that is accepted.
 #[derive(Debug)]
 struct Beginning {
     preface_missing: usize,
@@ -94,8 +94,8 @@ impl Connection {
         }
     }
 
-    /// Fails if a new client is too slow. Called only when nothing is left to read, because otherwise this
-    /// node may be the slow one.
+    /// Fails if a new client is too slow. Called only when nothing is left to read, because
+    /// otherwise this node may be the slow one.
     fn check_beginning(&mut self, context: &mut Context<'_>) -> io::Result<()> {
         while let Some(beginning) = &mut self.beginning
             && beginning.timer.as_mut().poll(context).is_ready()
@@ -106,8 +106,8 @@ impl Connection {
             } else if is_late {
                 return Err(io::ErrorKind::TimedOut.into());
             } else {
-                // The client gets more time, because a member's first call may be a long one, such as a
-                // snapshot.
+                // The client gets more time, because a member's first call may be a long one, such
+                // as a snapshot.
                 beginning.timer.as_mut().reset(Instant::now() + SILENCE_MAX);
             }
         }

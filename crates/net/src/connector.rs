@@ -24,9 +24,10 @@ use crate::reloaded::{LoadError, Reloaded};
 use crate::serve::ByteStream;
 use crate::tls::{TlsClient, TlsFiles};
 
-/// The endpoint for an address. An attempt to open a TCP connection fails after `connect`, which grows after each such failure.
-/// The look-up of a name does not count. The connection is pinged at intervals of `keepalive`, idle or not, and closed if a
-/// ping is not answered within the same time.
+/// The endpoint for an address. An attempt to open a TCP connection fails after `connect`, which
+/// grows after each such failure. The look-up of a name does not count. The connection is pinged at
+/// intervals of `keepalive`, idle or not, and closed if a ping is not answered within the same
+/// time.
 pub fn endpoint(address: &Address, connect: Duration, keepalive: Duration) -> Endpoint {
     Endpoint::from_shared(format!("http://{address}"))
         .expect("a checked address makes a URI")
@@ -37,8 +38,8 @@ pub fn endpoint(address: &Address, connect: Duration, keepalive: Duration) -> En
         .keep_alive_while_idle(true)
 }
 
-/// A connection for gRPC calls. Clones share it. It has one type on every network, so that clients are compiled
-/// only once.
+/// A connection for gRPC calls. Clones share it. It has one type on every network, so that clients
+/// are compiled only once.
 pub type Channel = BoxCloneSyncService<http::Request<Body>, http::Response<Body>, ChannelError>;
 
 /// The connection could not be made, or it broke.
@@ -69,8 +70,9 @@ where
 /// The header in which a call names the lease cluster that it is for.
 pub const CLUSTER_ID_HEADER: &str = "leasehold-cluster-id";
 
-/// Names a cluster in each call on this channel, so that the nodes of other clusters refuse the call. The check is in each
-/// call, because a channel connects again by itself, and another node may answer then.
+/// Names a cluster in each call on this channel, so that the nodes of other clusters refuse the
+/// call. The check is in each call, because a channel connects again by itself, and another node
+/// may answer then.
 pub fn for_cluster(inner: Channel, cluster_id: Option<&ClusterId>) -> Channel {
     let Some(cluster_id) = cluster_id else { return inner };
     let id = HeaderValue::from_bytes(cluster_id.as_str().as_bytes())
@@ -92,12 +94,14 @@ pub trait Connector: Debug + Send + Sync + 'static {
     /// Connects when first used, and again when the connection was lost.
     fn connect_lazily(&self, endpoint: Endpoint) -> Channel;
 
-    /// The addresses that an endpoint stands for. A name with several IP addresses gives one for each, written `name@ip:port`.
-    /// Pass each to [`endpoint`] and connect with this connector, which checks the certificate against the name. Any other
-    /// endpoint gives itself, also if its look-up fails: connecting then gives the error.
+    /// The addresses that an endpoint stands for. A name with several IP addresses gives one for
+    /// each, written `name@ip:port`. Pass each to [`endpoint`] and connect with this connector,
+    /// which checks the certificate against the name. Any other endpoint gives itself, also if its
+    /// look-up fails: connecting then gives the error.
     ///
-    /// Waits without a time limit for the first look-up of a name, and is ready at once afterwards. The look-up goes on if the
-    /// future is dropped. [`no_answer`](crate::no_answer) has the error text for that case.
+    /// Waits without a time limit for the first look-up of a name, and is ready at once afterwards.
+    /// The look-up goes on if the future is dropped. [`no_answer`](crate::no_answer) has the error
+    /// text for that case.
     fn addresses(&self, endpoint: &Address) -> BoxFuture<'static, Vec<Address>> {
         ready(vec![endpoint.clone()]).boxed()
     }
@@ -140,7 +144,8 @@ fn with_dial(endpoint: Endpoint, tls: Option<&TlsConnector>) -> (Endpoint, DialS
     // tonic's own timeout would include the look-up.
     let endpoint = endpoint.origin(dial.origin()).connect_timeout(Duration::MAX);
     let service = tower::service_fn(move |_| {
-        // A task, because tonic polls this future only while a call waits. Dropping the set ends the task.
+        // A task, because tonic polls this future only while a call waits. Dropping the set ends
+        // the task.
         let (dial, mut task) = (Arc::clone(&dial), JoinSet::new());
         task.spawn(async move { dial.open().await.map(TokioIo::new) });
         async move { task.join_next().await.expect("the set has a task")? }
@@ -148,8 +153,8 @@ fn with_dial(endpoint: Endpoint, tls: Option<&TlsConnector>) -> (Endpoint, DialS
     (endpoint, BoxService::new(service))
 }
 
-/// Connects over TLS. Certificates and bearer tokens are read again when their files change, for new connections and new
-/// requests.
+/// Connects over TLS. Certificates and bearer tokens are read again when their files change, for
+/// new connections and new requests.
 #[derive(Clone, Debug)]
 pub struct TlsConnector {
     tls: TlsClient,
@@ -174,8 +179,9 @@ impl TlsConnector {
         Ok(Self { tls: TlsClient::load(files)?, bearer, plain_text: false })
     }
 
-    /// Connects without TLS if the other side does not speak it. Only for members of a cluster while TLS is switched on,
-    /// because somebody between them could pretend that the other side does not speak it.
+    /// Connects without TLS if the other side does not speak it. Only for members of a cluster
+    /// while TLS is switched on, because somebody between them could pretend that the other side
+    /// does not speak it.
     #[must_use]
     pub fn or_plain_text(self, plain_text: bool) -> Self {
         Self { plain_text, ..self }

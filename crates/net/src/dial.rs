@@ -1,6 +1,7 @@
 //! Opens the byte stream of a connection: the look-up, TCP, and perhaps TLS.
 //!
-//! The addresses of a name are tried as in RFC 8305 ("happy eyeballs"): a slow attempt starts the next one, and goes on.
+//! The addresses of a name are tried as in RFC 8305 ("happy eyeballs"): a slow attempt starts the
+//! next one, and goes on.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -170,7 +171,8 @@ pub(crate) mod tests {
         found.collect::<Result<_, _>>().map_err(|_| io::Error::other("no such name"))
     }
 
-    /// A name with the port of a new listener on 127.0.0.1, and the sender of the name server's answers.
+    /// A name with the port of a new listener on 127.0.0.1, and the sender of the name server's
+    /// answers.
     async fn name(host: &str) -> (Address, TcpListener, mpsc::Sender<&'static str>) {
         let (answer, answers) = mpsc::channel();
         ANSWERS.lock().insert(host.to_owned(), answers);

@@ -2,8 +2,8 @@
 
 use rustix::process::{Resource, getrlimit};
 
-/// Open files reserved for other uses. An idle node has 16, and needs more for snapshots and connections to
-/// its peers.
+/// Open files reserved for other uses. An idle node has 16, and needs more for snapshots and
+/// connections to its peers.
 const FILES_RESERVED: usize = 128;
 /// A daemon needs at least this many connections, for the other members and a few clients.
 const CONNECTIONS_MIN: usize = 128;

@@ -1,12 +1,13 @@
 //! gRPC connections: making them, accepting them, and limiting what each may cost.
 //!
-//! Clients and peers make connections with a [`Connector`]. A server passes its incoming connections to
-//! [`mod@serve`]. Both use TCP in production, and a [`Runtime`] for tasks and timers, which is tokio. A simulator
-//! replaces network and runtime, and all other code stays the same.
+//! Clients and peers make connections with a [`Connector`]. A server passes its incoming
+//! connections to [`mod@serve`]. Both use TCP in production, and a [`Runtime`] for tasks and
+//! timers, which is tokio. A simulator replaces network and runtime, and all other code stays the
+//! same.
 //!
-//! [`mod@serve`] runs every port of both daemons. It keeps room for new connections, closes those that make
-//! no progress, and limits the bytes held for each. So one client cannot use up a port's connections or its
-//! memory.
+//! [`mod@serve`] runs every port of both daemons. It keeps room for new connections, closes those
+//! that make no progress, and limits the bytes held for each. So one client cannot use up a port's
+//! connections or its memory.
 //!
 //! Not in this crate: the choice of the node, and retries.
 

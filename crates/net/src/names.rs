@@ -1,7 +1,8 @@
 //! The look-ups of host names, with a cache that the whole process shares.
 //!
-//! A name has at most one running look-up, and no timeout ends it. The last known addresses stay in use while a new look-up is
-//! slow or fails. Each look-up has a thread of its own, because a tokio runtime waits for its blocking pool when it shuts down.
+//! A name has at most one running look-up, and no timeout ends it. The last known addresses stay in
+//! use while a new look-up is slow or fails. Each look-up has a thread of its own, because a tokio
+//! runtime waits for its blocking pool when it shuts down.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -77,7 +78,8 @@ impl Name {
             state.last = Some((Instant::now(), took));
             state.error =
                 found.as_ref().err().map(|error| format!("the look-up of {host} failed: {error}"));
-            // The old order stays, because name servers rotate their answers, and clients remember an address by its position.
+            // The old order stays, because name servers rotate their answers, and clients remember
+            // an address by its position.
             if let Ok(found) = found {
                 state.known.retain(|old| found.contains(old));
                 for new in found {
@@ -104,8 +106,8 @@ impl Name {
         let _ = self.0.subscribe().wait_for(|state| state.running_since.is_none()).await;
     }
 
-    /// Prepares a new connection. Returns the position of the address to begin with. The addresses take turns, because one of
-    /// them may accept connections and then hang.
+    /// Prepares a new connection. Returns the position of the address to begin with. The addresses
+    /// take turns, because one of them may accept connections and then hang.
     pub(crate) async fn begin_dial(&self, host: &str) -> io::Result<usize> {
         self.refresh(host);
         if timeout(QUICK, self.finished()).await.is_err() && self.known().is_empty() {

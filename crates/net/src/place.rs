@@ -1,14 +1,14 @@
 //! The limits of a port: how many connections it keeps open, and how much memory they use.
 //!
-//! Each open connection has a place. When all are taken, the least valuable connection is closed for a new
-//! one. Otherwise, a thousand idle connections could keep everybody else out. A connection that has *earned*
-//! its place ([`crate::CallInfo::earn_place`]) is closed only for a client address that has less than half as
-//! many connections.
+//! Each open connection has a place. When all are taken, the least valuable connection is closed
+//! for a new one. Otherwise, a thousand idle connections could keep everybody else out. A
+//! connection that has *earned* its place ([`crate::CallInfo::earn_place`]) is closed only for a
+//! client address that has less than half as many connections.
 //!
-//! A connection uses memory for its unfinished requests and unread answers: the bytes *held* for it. Above
-//! the limit of one connection, the call that uses the most memory is ended, so that a slow watch does not
-//! cost the client its renewals. Above the limit of a client address or the port, the connection with the
-//! most bytes is closed.
+//! A connection uses memory for its unfinished requests and unread answers: the bytes *held* for
+//! it. Above the limit of one connection, the call that uses the most memory is ended, so that a
+//! slow watch does not cost the client its renewals. Above the limit of a client address or the
+//! port, the connection with the most bytes is closed.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -33,12 +33,12 @@ pub(crate) const CONNECTION_BYTES_MAX: usize = 32 << 20;
 /// Limit of the bytes held for all connections of a port. One client address may have half of them.
 pub(crate) const PORT_BYTES_MAX: usize = 256 << 20;
 
-/// While the unread answers of a connection take more bytes than this, the server creates no further large
-/// answer for it.
+/// While the unread answers of a connection take more bytes than this, the server creates no
+/// further large answer for it.
 const UNREAD_BYTES_MAX: usize = 4 << 20;
 
-/// After this many refused calls, a port for members closes a connection, unless an earlier call was
-/// accepted.
+/// After this many refused calls, a port for members closes a connection, unless an earlier call
+/// was accepted.
 const REFUSALS_MAX: usize = 8;
 
 /// How many calls a client address may start before other tasks run.
@@ -78,7 +78,8 @@ struct Taken {
 struct Usage {
     connections: AtomicUsize,
     bytes: AtomicUsize,
-    /// Held by the one connection that waits for the calls it started, while others queue for this lock.
+    /// Held by the one connection that waits for the calls it started, while others queue for this
+    /// lock.
     pays_for_calls: tokio::sync::Mutex<()>,
 }
 
@@ -92,7 +93,8 @@ pub(crate) struct Place {
     bytes: Counted,
     /// The part of `bytes` that belongs to unread answers.
     unread: AtomicUsize,
-    /// Notified when the client has read something while more than [`UNREAD_BYTES_MAX`] were unread.
+    /// Notified when the client has read something while more than [`UNREAD_BYTES_MAX`] were
+    /// unread.
     has_been_read: Notify,
     /// Held by the one call that waits for `has_been_read`, while others queue for this lock.
     first_to_answer: tokio::sync::Mutex<()>,
@@ -102,7 +104,8 @@ pub(crate) struct Place {
     task: AtomicWaker,
     calls: Mutex<Slab<Arc<dyn Holding>>>,
     calls_open: AtomicUsize,
-    /// True after the connection's turn to read, until all tasks that were ready at that moment have run.
+    /// True after the connection's turn to read, until all tasks that were ready at that moment
+    /// have run.
     has_read: AtomicBool,
     /// All calls since the connection was accepted, including those that have ended.
     calls_begun: AtomicUsize,
@@ -118,8 +121,8 @@ impl Places {
         Arc::new(Self { max, bytes, taken })
     }
 
-    /// Takes a place for a new connection. If necessary, closes the least valuable connection. Returns `None`
-    /// if no connection may be closed for this client address.
+    /// Takes a place for a new connection. If necessary, closes the least valuable connection.
+    /// Returns `None` if no connection may be closed for this client address.
     pub(crate) fn take(self: &Arc<Self>, source: Source) -> Option<Arc<Place>> {
         let mut taken = self.taken.lock();
         let own = taken.callers.get(&source.caller).map_or(0, |usage| usage.connections());
@@ -155,8 +158,8 @@ impl Places {
         Some(place)
     }
 
-    /// Closes the largest connections until the client address of `asking` and the port are within their
-    /// limits. `Full` if `asking` itself is the largest connection.
+    /// Closes the largest connections until the client address of `asking` and the port are within
+    /// their limits. `Full` if `asking` itself is the largest connection.
     fn close_largest(&self, asking: &Place) -> Result<(), Full> {
         loop {
             let only_of = match asking.caller.bytes.load(Ordering::Relaxed) > PORT_BYTES_MAX / 2 {
@@ -174,16 +177,17 @@ impl Places {
             taken.remove(&largest);
             drop(taken);
             largest.close();
-            // The bytes of a closed connection no longer count, because its tasks free them as soon as they
-            // run.
+            // The bytes of a closed connection no longer count, because its tasks free them as soon
+            // as they run.
             largest.release_shared(largest.bytes.close());
         }
     }
 }
 
 impl Taken {
-    /// The least valuable connection: one that has not earned its place, of the client address with the most
-    /// connections. Idle connections are closed before busy ones, and old ones before new ones.
+    /// The least valuable connection: one that has not earned its place, of the client address with
+    /// the most connections. Idle connections are closed before busy ones, and old ones before new
+    /// ones.
     fn worth_least(&self, only_of: Option<Caller>) -> Option<Arc<Place>> {
         let now = Instant::now();
         let places = self.places.values();
@@ -194,10 +198,10 @@ impl Taken {
         least.cloned()
     }
 
-    /// The connection to close when all have earned their places: the newest one of the client address with
-    /// the most connections. Returns `None` unless that address has more than twice as many as the newcomer's
-    /// address would have. So two addresses cannot keep all others out. `own` is the number of connections
-    /// that the newcomer's address has already.
+    /// The connection to close when all have earned their places: the newest one of the client
+    /// address with the most connections. Returns `None` unless that address has more than twice as
+    /// many as the newcomer's address would have. So two addresses cannot keep all others out.
+    /// `own` is the number of connections that the newcomer's address has already.
     fn newest_of_largest(&self, own: usize) -> Option<Arc<Place>> {
         let newest = |place: &&Arc<Place>| (place.caller.connections(), place.source.connection);
         let place = self.places.values().max_by_key(newest)?;
@@ -234,9 +238,9 @@ impl Place {
 
     /// Ends the connection's turn to read. The next turn begins after other tasks have run.
     ///
-    /// They run once more for each [`CALLS_PER_ROUND`] calls that connections of this client address started.
-    /// Otherwise a flood of small calls would fill the queue of ready tasks, and new clients would wait for
-    /// seconds.
+    /// They run once more for each [`CALLS_PER_ROUND`] calls that connections of this client
+    /// address started. Otherwise a flood of small calls would fill the queue of ready tasks, and
+    /// new clients would wait for seconds.
     pub(crate) fn end_turn(self: &Arc<Self>) {
         self.has_read.store(true, Ordering::Relaxed);
         let place = self.clone();
@@ -357,8 +361,8 @@ impl Place {
         self.unread.load(Ordering::Relaxed) > UNREAD_BYTES_MAX
     }
 
-    /// Waits until the client has read enough. After each [`SILENCE_MAX`] without reading, ends the call with
-    /// the most unread bytes.
+    /// Waits until the client has read enough. After each [`SILENCE_MAX`] without reading, ends the
+    /// call with the most unread bytes.
     pub(crate) async fn until_read(&self) {
         let _first = self.first_to_answer.lock().await;
         loop {
@@ -380,8 +384,8 @@ impl Place {
         open.max_by_key(|call| size(&***call)).cloned()
     }
 
-    /// Ends the largest calls until the connection is within its limit. `Full` if no call holds more than
-    /// `asking` bytes.
+    /// Ends the largest calls until the connection is within its limit. `Full` if no call holds
+    /// more than `asking` bytes.
     fn end_largest(&self, asking: usize) -> Result<(), Full> {
         while self.bytes() > CONNECTION_BYTES_MAX {
             match self.largest_call(|call| call.bytes()).filter(|largest| largest.bytes() > asking)
@@ -414,7 +418,8 @@ impl Counted {
         Some(before + bytes)
     }
 
-    /// Subtracts bytes. Returns false if the connection was closed, because its bytes no longer count.
+    /// Subtracts bytes. Returns false if the connection was closed, because its bytes no longer
+    /// count.
     fn remove(&self, bytes: usize) -> bool {
         self.change(|now| now - bytes).is_some()
     }

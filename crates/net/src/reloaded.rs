@@ -13,8 +13,9 @@ use tokio::sync::watch;
 /// How often the files are read.
 const READ_EVERY: Duration = Duration::from_secs(1);
 
-/// A value made of files. While this exists, a thread reads the files every second. If they changed, it replaces the
-/// value. If the new files are not valid, it logs an error and keeps the old value.
+/// A value made of files. While this exists, a thread reads the files every second. If they
+/// changed, it replaces the value. If the new files are not valid, it logs an error and keeps the
+/// old value.
 ///
 /// It is a thread of its own, because a disk that hangs must not delay any task.
 pub struct Reloaded<T> {
@@ -109,7 +110,8 @@ fn contents_of(files: &[PathBuf]) -> Result<Vec<Vec<u8>>, LoadError> {
     files.iter().map(read).collect()
 }
 
-/// The path for an error. It is hidden if it looks like a key or a token that was given in place of its file.
+/// The path for an error. It is hidden if it looks like a key or a token that was given in place of
+/// its file.
 fn without_secret(path: &Path) -> PathBuf {
     let text = path.to_string_lossy();
     let is_random = text.len() >= 32 && !text.contains(['/', '.']);
@@ -130,7 +132,8 @@ fn follow<T>(
     while !newest.is_closed() {
         thread::sleep(READ_EVERY);
         let now = contents_of(files).map_err(|error| with_causes(&error));
-        // A change counts only when it was seen twice, because files are often replaced one after another.
+        // A change counts only when it was seen twice, because files are often replaced one after
+        // another.
         if now != seen {
             seen = now;
             continue;
@@ -158,8 +161,8 @@ fn follow<T>(
 mod tests {
     use super::*;
 
-    /// Each story has two files that begin with 1. A step gives one of them a new text, or deletes it. The stories run side by
-    /// side, because each step takes two seconds.
+    /// Each story has two files that begin with 1. A step gives one of them a new text, or deletes
+    /// it. The stories run side by side, because each step takes two seconds.
     #[tokio::test]
     async fn the_value_is_that_of_the_newest_valid_files() {
         let stories = [

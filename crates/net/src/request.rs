@@ -1,5 +1,5 @@
-//! The request body of a call. An unfinished message has a deadline, and counts towards the connection's
-//! memory limit.
+//! The request body of a call. An unfinished message has a deadline, and counts towards the
+//! connection's memory limit.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -17,13 +17,14 @@ use tonic::body::Body;
 use crate::call::Call;
 use crate::place::{CONNECTION_BYTES_MAX, Full, Holding as _, SILENCE_MAX};
 
-/// The lowest rate at which a message may arrive. Without this limit, a client could keep a call open with
-/// one byte every four seconds.
+/// The lowest rate at which a message may arrive. Without this limit, a client could keep a call
+/// open with one byte every four seconds.
 const BYTES_PER_SECOND_MIN: usize = 16 << 10;
-/// The least that is counted for an unfinished call, because its headers and its task need memory too.
+/// The least that is counted for an unfinished call, because its headers and its task need memory
+/// too.
 const CALL_BYTES: usize = 4 << 10;
-/// The most that is counted for one unfinished message. With default limits, a longer message is refused when
-/// its header arrives.
+/// The most that is counted for one unfinished message. With default limits, a longer message is
+/// refused when its header arrives.
 const MESSAGE_BYTES_MAX: usize = 16 << 20;
 
 #[derive(Debug)]
@@ -39,8 +40,8 @@ impl RequestBody {
         Self { call, body, framing: Framing::default(), idle_timeout: IdleTimeout::new() }
     }
 
-    /// Whether the client must send more now. It may be silent between two messages of a stream, but only
-    /// after the service has begun to answer.
+    /// Whether the client must send more now. It may be silent between two messages of a stream,
+    /// but only after the service has begun to answer.
     fn is_owed(&self) -> bool {
         !self.framing.is_between_messages() || !self.call.is_answered()
     }
@@ -49,7 +50,8 @@ impl RequestBody {
         self.idle_timeout.reward(data.len());
         let unfinished = self.framing.follow(data).min(MESSAGE_BYTES_MAX);
         match self.call.is_answered() {
-            // The message is complete. It stays counted until the service waits for the next message.
+            // The message is complete. It stays counted until the service waits for the next
+            // message.
             true if unfinished == 0 => Ok(()),
             true => self.call.hold_request(unfinished),
             false => self.call.hold_request(unfinished.max(data.len()).max(CALL_BYTES)),
@@ -120,8 +122,8 @@ fn too_slow() -> Status {
     ))
 }
 
-/// Finds where each gRPC message of a body ends. A message is a flag of one byte, its length in four bytes,
-/// and its data.
+/// Finds where each gRPC message of a body ends. A message is a flag of one byte, its length in
+/// four bytes, and its data.
 #[derive(Debug, Default)]
 struct Framing {
     header: [u8; 5],
@@ -132,8 +134,8 @@ struct Framing {
 }
 
 impl Framing {
-    /// Reads further data. Returns the length of the message that is still unfinished, or 0 between two
-    /// messages.
+    /// Reads further data. Returns the length of the message that is still unfinished, or 0 between
+    /// two messages.
     fn follow(&mut self, mut data: &[u8]) -> usize {
         loop {
             let part = self.missing.min(data.len());

@@ -38,15 +38,15 @@ use crate::window::{CONNECTION_WINDOW_BYTES, MEMBER_WINDOW_BYTES, STREAM_WINDOW_
 
 /// The largest headers of a request. Normal ones have a few hundred bytes.
 const HEADER_BYTES_MAX: u32 = 16 << 10;
-/// Bytes that are counted for an open health check or reflection call. The gRPC library has no limit for
-/// these calls, and their streams may stay open.
+/// Bytes that are counted for an open health check or reflection call. The gRPC library has no
+/// limit for these calls, and their streams may stay open.
 const LIBRARY_CALL_BYTES: usize = 16 << 10;
-/// The pause after a failed accept. The usual cause is a lack of free file descriptors, so an immediate retry
-/// would fail too.
+/// The pause after a failed accept. The usual cause is a lack of free file descriptors, so an
+/// immediate retry would fail too.
 const AFTER_ERROR: Duration = Duration::from_millis(50);
 
-/// The incoming connections of a port. They have one type on every network, so that the HTTP/2 server is
-/// compiled only once.
+/// The incoming connections of a port. They have one type on every network, so that the HTTP/2
+/// server is compiled only once.
 pub struct Incoming(BoxStream<'static, io::Result<Accepted>>);
 
 struct Accepted {
@@ -100,15 +100,15 @@ impl fmt::Debug for Incoming {
 pub struct Terms {
     /// Connections at one time. One client address has at most half of them.
     pub connections_max: usize,
-    /// Calls on one connection at one time. The client learns this limit through HTTP/2 and delays further
-    /// calls.
+    /// Calls on one connection at one time. The client learns this limit through HTTP/2 and delays
+    /// further calls.
     pub streams_per_connection_max: u32,
     /// A connection that is silent for this long is pinged.
     pub keepalive: Duration,
     /// A connection that does not answer a ping within this time is closed.
     pub keepalive_timeout: Duration,
-    /// Whether this port is only for cluster members. Then a connection is closed after five seconds unless
-    /// one of its calls was accepted or is still open.
+    /// Whether this port is only for cluster members. Then a connection is closed after five
+    /// seconds unless one of its calls was accepted or is still open.
     pub members_only: bool,
     /// The access file, which knows the bearer tokens. Without it, they are ignored.
     pub access: Option<Reloaded<Rules>>,
@@ -145,8 +145,9 @@ fn placed(connections: Incoming, terms: Terms) -> impl Stream<Item = io::Result<
     stream::unfold((connections, places), move |(mut connections, places)| async move {
         loop {
             let Accepted { stream, address, principal } = next(&mut connections).await?;
-            // Other tasks run before the next connection, because a burst of connections must not delay
-            // renewals and heartbeats. Connections that just lost their places can then close their files.
+            // Other tasks run before the next connection, because a burst of connections must not
+            // delay renewals and heartbeats. Connections that just lost their places can then close
+            // their files.
             tokio::task::yield_now().await;
             if let Some(place) = places.take(source_of_new(address)) {
                 let info = ConnectionInfo { place, address, principal };
@@ -177,7 +178,8 @@ struct Counting {
     access: Option<Reloaded<Rules>>,
 }
 
-/// Finds out who sent a request: the owner of its bearer token, or of the certificate of its connection.
+/// Finds out who sent a request: the owner of its bearer token, or of the certificate of its
+/// connection.
 fn requester_of(
     request: &http::Request<Body>,
     connection: &ConnectionInfo,

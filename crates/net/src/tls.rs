@@ -1,6 +1,8 @@
-//! TLS for both sides of a connection. Certificates, keys and CAs are read again when their files change.
+//! TLS for both sides of a connection. Certificates, keys and CAs are read again when their files
+//! change.
 //!
-//! Only TLS 1.3 is used. Sessions are not resumed, because a resumed one would not be checked against a new CA.
+//! Only TLS 1.3 is used. Sessions are not resumed, because a resumed one would not be checked
+//! against a new CA.
 
 use std::io;
 use std::path::PathBuf;
@@ -21,12 +23,13 @@ use crate::reloaded::{LoadError, Reloaded};
 /// The files for one side of a TLS connection, all in PEM format.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsFiles {
-    /// The certificate that this side presents, followed by those between it and the CA. A server needs one.
+    /// The certificate that this side presents, followed by those between it and the CA. A server
+    /// needs one.
     pub certificate: Option<PathBuf>,
     /// The private key of the certificate.
     pub key: Option<PathBuf>,
-    /// The certificates of the CAs that the other side's certificate must come from. A client needs them. A server
-    /// without them asks for no certificate.
+    /// The certificates of the CAs that the other side's certificate must come from. A client needs
+    /// them. A server without them asks for no certificate.
     pub ca: Option<PathBuf>,
 }
 
@@ -135,8 +138,8 @@ impl TlsClient {
 
 const HTTP2: &[u8] = b"h2";
 
-/// The cryptography of TLS. It is named everywhere, because a program with two providers must choose one for the whole process
-/// otherwise.
+/// The cryptography of TLS. It is named everywhere, because a program with two providers must
+/// choose one for the whole process otherwise.
 pub fn provider() -> Arc<CryptoProvider> {
     #[expect(
         deprecated,

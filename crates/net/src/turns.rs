@@ -1,12 +1,12 @@
 //! A bounded queue with round-robin order: client addresses ([`Caller`]) take turns, and so do the
 //! connections of each address.
 //!
-//! One turn serves [`TURN_BYTES`] of one connection. So the wait of a request depends on the number of other
-//! connections and addresses, not on how much they have sent.
+//! One turn serves [`TURN_BYTES`] of one connection. So the wait of a request depends on the number
+//! of other connections and addresses, not on how much they have sent.
 //!
-//! One address can fill at most half of the queue. If a new job does not fit, the connection with the most
-//! queued bytes loses its newest job, but only if it has more queued bytes than the new job's connection
-//! would have. So a flood costs the flooding connection its own requests.
+//! One address can fill at most half of the queue. If a new job does not fit, the connection with
+//! the most queued bytes loses its newest job, but only if it has more queued bytes than the new
+//! job's connection would have. So a flood costs the flooding connection its own requests.
 //!
 //! Deliberately absent: priorities (use several queues) and timeouts.
 
@@ -19,8 +19,8 @@ use slab::Slab;
 /// Bytes of one connection that are served before the next one has its turn.
 pub const TURN_BYTES: usize = 4 << 10;
 
-/// While there are at most this many callers, a caller without jobs keeps its map entry. So a client that
-/// sends one job after another does not cost an allocation for each.
+/// While there are at most this many callers, a caller without jobs keeps its map entry. So a
+/// client that sends one job after another does not cost an allocation for each.
 const IDLE_CALLERS_MAX: usize = 64;
 
 /// The capacity of a queue, or the used part of it.
@@ -79,7 +79,8 @@ struct Connections {
     used: Room,
 }
 
-/// A bounded queue that serves client addresses round-robin, and also the connections of each address.
+/// A bounded queue that serves client addresses round-robin, and also the connections of each
+/// address.
 #[derive(Debug)]
 pub struct Turns<T> {
     places: Slab<Place<T>>,
@@ -122,8 +123,8 @@ impl<T> Turns<T> {
         self.max.half().jobs
     }
 
-    /// The limit that a refused job has reached: the number of jobs or their total bytes, of its client address or of
-    /// all.
+    /// The limit that a refused job has reached: the number of jobs or their total bytes, of its
+    /// client address or of all.
     pub fn limit_of(&self, caller: Caller, bytes: usize) -> usize {
         let (own, half) = (self.used_by(caller), self.max.half());
         match (own.jobs >= half.jobs, self.used.jobs >= self.max.jobs) {
@@ -143,7 +144,8 @@ impl<T> Turns<T> {
         self.lines.len() == 1
     }
 
-    /// Adds a job behind the others of its connection. Jobs that are removed to make room go to `displaced`.
+    /// Adds a job behind the others of its connection. Jobs that are removed to make room go to
+    /// `displaced`.
     ///
     /// # Errors
     /// The job itself, if there is no room for it.
@@ -205,8 +207,9 @@ impl<T> Turns<T> {
         Some(job)
     }
 
-    /// Counts further bytes as served, for a job that cost more than its size. `source` is the connection of
-    /// the job that was taken out last. Does nothing if the connection's turn is over.
+    /// Counts further bytes as served, for a job that cost more than its size. `source` is the
+    /// connection of the job that was taken out last. Does nothing if the connection's turn is
+    /// over.
     pub fn charge(&mut self, source: Source, bytes: usize) {
         if self.next_line().is_some_and(|(next, _)| next == source) {
             self.serve(source, bytes);
@@ -223,7 +226,8 @@ impl<T> Turns<T> {
         self.serve(source, bytes);
     }
 
-    /// Takes jobs from the front of each connection's queue for as long as `is_wanted` returns true.
+    /// Takes jobs from the front of each connection's queue for as long as `is_wanted` returns
+    /// true.
     pub fn take_from_fronts(&mut self, is_wanted: impl Fn(&T) -> bool) -> Vec<T> {
         let mut taken = Vec::new();
         for source in self.sources() {
@@ -547,7 +551,8 @@ mod tests {
         assert!(turns.is_empty() && turns.places.is_empty() && turns.lines.is_empty());
     }
 
-    /// After each of many random operations, compares the counts with the jobs that are in the queue.
+    /// After each of many random operations, compares the counts with the jobs that are in the
+    /// queue.
     #[test]
     fn whatever_is_done_the_counts_are_those_of_the_jobs_in_the_queue() {
         let mut random = 7_u64;

@@ -1,5 +1,5 @@
-//! A semaphore with a fair queue: client addresses take turns, and so do the connections of each address. See
-//! [`Turns`].
+//! A semaphore with a fair queue: client addresses take turns, and so do the connections of each
+//! address. See [`Turns`].
 
 use std::sync::Arc;
 
@@ -34,8 +34,8 @@ struct State {
 pub struct Permit(Arc<Gate>);
 
 impl Permit {
-    /// A response that keeps the permit until HTTP/2 begins to send it. For large answers, because they take
-    /// much memory.
+    /// A response that keeps the permit until HTTP/2 begins to send it. For large answers, because
+    /// they take much memory.
     pub fn respond<T>(self, message: T) -> Response<T> {
         let mut response = Response::new(message);
         // In an `Arc`, because extensions must be cloneable.
@@ -58,8 +58,8 @@ impl Turnstile {
     /// [`Fault::QueueFull`] if the queue is full, or the half that one client address can fill.
     /// [`Fault::ShuttingDown`] after [`Self::close`].
     pub async fn enter(&self, source: Source) -> Result<Permit, Fault> {
-        // Waiters that were removed from the full queue to make room for this one. Dropping their senders
-        // makes them fail with `QUEUE_FULL`, and must happen after the lock is released.
+        // Waiters that were removed from the full queue to make room for this one. Dropping their
+        // senders makes them fail with `QUEUE_FULL`, and must happen after the lock is released.
         let mut displaced = Vec::new();
         let (permit, full) = {
             let mut state = self.0.state.lock();
@@ -80,8 +80,8 @@ impl Turnstile {
         permit.await.map_err(|_| full)
     }
 
-    /// Like [`Self::enter`], for a call with a large answer. Also waits until the client has read earlier
-    /// answers of its connection, because answers that nobody reads are wasted work.
+    /// Like [`Self::enter`], for a call with a large answer. Also waits until the client has read
+    /// earlier answers of its connection, because answers that nobody reads are wasted work.
     ///
     /// # Errors
     /// As [`Self::enter`].
@@ -97,8 +97,8 @@ impl Turnstile {
         }
     }
 
-    /// Refuses new calls. Waits until the calls that are already in the queue have had their permits, and all
-    /// permits were given back.
+    /// Refuses new calls. Waits until the calls that are already in the queue have had their
+    /// permits, and all permits were given back.
     pub async fn close(&self) {
         self.0.state.lock().is_closed = true;
         while self.0.state.lock().free < self.0.places {
@@ -119,7 +119,8 @@ impl Drop for Permit {
             next
         };
         match next {
-            // If this waiter has just gone, its permit is dropped at once and goes to the next waiter.
+            // If this waiter has just gone, its permit is dropped at once and goes to the next
+            // waiter.
             Some(next) => drop(next.send(Self(self.0.clone()))),
             None => self.0.is_empty.notify_one(),
         }

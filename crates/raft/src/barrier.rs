@@ -1,10 +1,12 @@
 //! Linearizable reads, by Raft's ReadIndex (Ongaro, PhD thesis, 6.4).
 //!
-//! Each read needs a read point: a log position that covers everything answered before the read. A leader may
-//! return a read point only after a majority has confirmed its leadership. A node can answer the read when it
-//! has applied the log up to the read point. Reads that wait at the same time share one read point.
+//! Each read needs a read point: a log position that covers everything answered before the read. A
+//! leader may return a read point only after a majority has confirmed its leadership. A node can
+//! answer the read when it has applied the log up to the read point. Reads that wait at the same
+//! time share one read point.
 //!
-//! Deliberately absent: leader leases for reads, because they rely on the election timers of other machines.
+//! Deliberately absent: leader leases for reads, because they rely on the election timers of other
+//! machines.
 
 use std::fmt;
 use std::sync::Arc;
@@ -82,14 +84,14 @@ impl<RT: AsyncRuntime> ReadPoints<RT> {
         }
     }
 
-    /// Gets a read point by committing a pulse, an entry without client commands. Needed with slow links or disks,
-    /// where the library cannot confirm the leadership: it ignores answers to heartbeats that take longer
-    /// than one heartbeat interval.
+    /// Gets a read point by committing a pulse, an entry without client commands. Needed with slow
+    /// links or disks, where the library cannot confirm the leadership: it ignores answers to
+    /// heartbeats that take longer than one heartbeat interval.
     pub(crate) async fn through_the_log(&self) -> Result<LogId, Fault> {
         let (reply, proposal) = Proposal::promised();
         self.intake.take_in(Command::Pulse, Source::NODE, Origin::Peer, Duration::ZERO, reply)?;
-        // After `NoLeader` the caller retries. That is safe even if the outcome is unknown, because a second
-        // pulse does no harm.
+        // After `NoLeader` the caller retries. That is safe even if the outcome is unknown, because
+        // a second pulse does no harm.
         proposal.await.map_err(|_| self.no_leader())?;
         self.progress.borrow().applied.ok_or_else(|| self.no_leader())
     }
@@ -109,7 +111,8 @@ impl<RT: AsyncRuntime> ReadPoints<RT> {
                 wire::log_id_from_wire(at).map_err(|_| self.no_leader())
             }
             Some(Outcome::Fault(fault)) => Err(fault_from_wire(&fault)),
-            // No answer. After `NoLeader` the caller retries, which is safe because reading changes nothing.
+            // No answer. After `NoLeader` the caller retries, which is safe because reading changes
+            // nothing.
             None => Err(self.no_leader()),
         }
     }
@@ -133,8 +136,8 @@ pub(crate) type BarrierWaiter = oneshot::Sender<Result<(), Fault>>;
 /// The largest number of barriers that can wait at the same time.
 pub(crate) const WAITERS_MAX: usize = 65_536;
 
-/// Serves barriers in rounds. All barriers that wait when a round starts share one read point. Ends when
-/// every sender is dropped.
+/// Serves barriers in rounds. All barriers that wait when a round starts share one read point. Ends
+/// when every sender is dropped.
 pub(crate) async fn serve<RT: AsyncRuntime>(
     points: ReadPoints<RT>,
     mut progress: Watched<RT, Progress>,
@@ -150,7 +153,8 @@ pub(crate) async fn serve<RT: AsyncRuntime>(
     }
 }
 
-/// Gets a read point, with retries until the deadline. Waits until the log is applied up to that point.
+/// Gets a read point, with retries until the deadline. Waits until the log is applied up to that
+/// point.
 async fn pass_one<RT: AsyncRuntime>(
     points: &ReadPoints<RT>,
     progress: &mut Watched<RT, Progress>,

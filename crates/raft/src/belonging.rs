@@ -1,8 +1,8 @@
 //! Says which cluster this node belongs to.
 //!
-//! The cluster's id and secret are in every log entry that lists the members. The first of these entries is the first
-//! entry of the log. So a node belongs to a cluster from the moment when it stores this entry, committed or not, until
-//! an operator empties its disk.
+//! The cluster's id and secret are in every log entry that lists the members. The first of these
+//! entries is the first entry of the log. So a node belongs to a cluster from the moment when it
+//! stores this entry, committed or not, until an operator empties its disk.
 
 use std::sync::Arc;
 
@@ -29,8 +29,8 @@ impl ClusterKey {
     }
 }
 
-/// This node belongs to another cluster than a list of members. That can only happen if two clusters took it in at the
-/// same moment.
+/// This node belongs to another cluster than a list of members. That can only happen if two
+/// clusters took it in at the same moment.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error(
     "this node belongs to cluster {own:?}, but was made a member of {listed:?}; empty its data directory"
@@ -40,8 +40,8 @@ pub(crate) struct OtherCluster {
     listed: ClusterId,
 }
 
-/// The cluster of this node, shared by all clones. The log and the state machine set it before they confirm an entry
-/// or a snapshot.
+/// The cluster of this node, shared by all clones. The log and the state machine set it before they
+/// confirm an entry or a snapshot.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Belonging {
     cluster: watch::Sender<Option<Arc<ClusterKey>>>,

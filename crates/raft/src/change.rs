@@ -3,8 +3,8 @@
 use leasehold_core::Event;
 use leasehold_types::{LeaseTime, Revision};
 
-/// A change of this node's state, in log order. All nodes report the same changes, but a node that lags far
-/// behind gets a snapshot in place of some batches.
+/// A change of this node's state, in log order. All nodes report the same changes, but a node that
+/// lags far behind gets a snapshot in place of some batches.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
     /// A batch was applied.
@@ -29,7 +29,7 @@ pub struct AppliedBatch {
     pub revision: Revision,
     /// The lease time of the state after the batch.
     pub at: LeaseTime,
-    /// The events of claims, ordered by revision. Empty if the batch only advanced lease time or extended
-    /// leases.
+    /// The events of claims, ordered by revision. Empty if the batch only advanced lease time or
+    /// extended leases.
     pub events: Vec<Event>,
 }

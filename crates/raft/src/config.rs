@@ -41,13 +41,14 @@ impl Member {
     }
 }
 
-/// The first members of a new cluster, and the state with which it begins. A list of members becomes a `ClusterInit` without
-/// a state.
+/// The first members of a new cluster, and the state with which it begins. A list of members
+/// becomes a `ClusterInit` without a state.
 #[derive(Clone, Debug)]
 pub struct ClusterInit {
     /// The first members. The node that initialises the cluster must be one of them.
     pub members: Vec<Member>,
-    /// `None` for a state without claims, with the settings of the node's config and tokens from 1 on.
+    /// `None` for a state without claims, with the settings of the node's config and tokens from 1
+    /// on.
     pub state: Option<LeaseState>,
 }
 
@@ -57,15 +58,16 @@ impl From<Vec<Member>> for ClusterInit {
     }
 }
 
-/// Limits on queues, batches, messages and files. When a queue is full, a request fails immediately.
+/// Limits on queues, batches, messages and files. When a queue is full, a request fails
+/// immediately.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// Commands in one batch. One batch becomes one log entry.
     pub batch_commands_max: usize,
     /// Bytes of one batch.
     pub batch_bytes_max: usize,
-    /// Batches that are proposed and not yet applied. The default of four keeps disk and network busy at the
-    /// same time.
+    /// Batches that are proposed and not yet applied. The default of four keeps disk and network
+    /// busy at the same time.
     pub batches_in_flight_max: usize,
     /// Commands waiting in each of the two queues: one for renewals, one for all other commands.
     pub queue_commands_max: usize,
@@ -77,22 +79,24 @@ pub struct Limits {
     pub append_bytes_max: usize,
     /// Bytes of one snapshot chunk.
     pub snapshot_chunk_bytes: usize,
-    /// Bytes of the largest message that a peer may send. At least `append_bytes_max` plus one batch. The
-    /// answers to a batch of renewals must fit too, and they are larger than the batch.
+    /// Bytes of the largest message that a peer may send. At least `append_bytes_max` plus one
+    /// batch. The answers to a batch of renewals must fit too, and they are larger than the batch.
     pub message_bytes_max: usize,
-    /// Bytes of the largest snapshot that a peer may send. It is collected in memory before it is installed.
+    /// Bytes of the largest snapshot that a peer may send. It is collected in memory before it is
+    /// installed.
     pub snapshot_bytes_max: u64,
-    /// Changes buffered for a slow receiver of [`crate::Node::applied`]. A receiver that lags further gets an
-    /// error.
+    /// Changes buffered for a slow receiver of [`crate::Node::applied`]. A receiver that lags
+    /// further gets an error.
     pub feed_lag_max: usize,
     /// Bytes of one segment file of the log. An append that does not fit starts a new file.
     pub segment_bytes: u64,
     /// A segment file grows by this many bytes at a time, which are filled with zeros in advance.
     pub segment_step_bytes: u64,
-    /// This node saves how far each peer's log was synced, to recognise a peer that runs on an old copy of
-    /// its disk. It saves a peer's position again after this many groups; a group is what one disk sync
-    /// writes. After a restart of this node, a copy that is fewer groups old can go unnoticed. At a thousand
-    /// groups a second, the default saves one small file every four seconds.
+    /// This node saves how far each peer's log was synced, to recognise a peer that runs on an old
+    /// copy of its disk. It saves a peer's position again after this many groups; a group is what
+    /// one disk sync writes. After a restart of this node, a copy that is fewer groups old can go
+    /// unnoticed. At a thousand groups a second, the default saves one small file every four
+    /// seconds.
     pub groups_unnoted_max: u64,
 }
 
@@ -159,7 +163,8 @@ pub struct NodeConfig {
     pub snapshots: SnapshotPolicy,
     /// Where syncs and snapshot encoding run.
     pub execution: Execution,
-    /// The settings of a cluster that this node initialises, unless the [`ClusterInit`](crate::ClusterInit) has others.
+    /// The settings of a cluster that this node initialises, unless the
+    /// [`ClusterInit`](crate::ClusterInit) has others.
     pub settings: Settings,
 }
 

@@ -1,5 +1,5 @@
-//! The names and addresses of the members, as they last introduced themselves. The log has those with which each member
-//! was added.
+//! The names and addresses of the members, as they last introduced themselves. The log has those
+//! with which each member was added.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +17,8 @@ pub(crate) struct Directory {
 }
 
 impl Directory {
-    /// Records how a node introduces itself, and the newest version of the data that it shares with this node.
+    /// Records how a node introduces itself, and the newest version of the data that it shares with
+    /// this node.
     pub(crate) fn hear(&self, node_id: NodeId, member: Member, version: DataVersion) {
         let mut heard = self.heard.write();
         heard.insert(node_id, (member, version));
@@ -31,7 +32,8 @@ impl Directory {
         }
     }
 
-    /// The newest version of the data that a node reads. A node that this one has not talked to counts as old.
+    /// The newest version of the data that a node reads. A node that this one has not talked to
+    /// counts as old.
     pub(crate) fn version(&self, node_id: NodeId) -> DataVersion {
         let heard = self.heard.read();
         heard.get(&node_id).map_or(DataVersion::OLDEST, |(_, version)| *version)

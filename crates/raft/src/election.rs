@@ -1,13 +1,15 @@
 //! Starts elections, and decides whether this node takes part in those of others.
 //!
-//! The consensus library counts the votes, but its timers are off, because they cannot follow the [`Latencies`]. An
-//! election begins with a pre-vote (Ongaro, PhD thesis, 9.6), so that a node that cannot win does not depose a leader. Three
-//! rules make it succeed however slow disks and links are:
+//! The consensus library counts the votes, but its timers are off, because they cannot follow the
+//! [`Latencies`]. An election begins with a pre-vote (Ongaro, PhD thesis, 9.6), so that a node that
+//! cannot win does not depose a leader. Three rules make it succeed however slow disks and links
+//! are:
 //!
 //! * A round of pre-votes does not end the rounds before it. A late majority still counts.
-//! * A node that is voting refuses pre-votes and asks for none, for as long as an election takes at the measured latency.
-//! * Of two nodes that ask at the same time, the one with the shorter log or the smaller id yields. It does so only once,
-//!   because the other may be unable to win.
+//! * A node that is voting refuses pre-votes and asks for none, for as long as an election takes at
+//!   the measured latency.
+//! * Of two nodes that ask at the same time, the one with the shorter log or the smaller id yields.
+//!   It does so only once, because the other may be unable to win.
 //!
 //! None of this matters for safety.
 
@@ -36,10 +38,12 @@ use crate::type_config::{Membership, Types, Vote};
 use crate::watched::Watched;
 use crate::{Timing, wire};
 
-/// An election takes this many latencies: the candidate and the voters each write a vote, and three messages travel.
+/// An election takes this many latencies: the candidate and the voters each write a vote, and three
+/// messages travel.
 const LATENCIES_PER_ELECTION: u32 = 4;
 
-/// Whether the voters that fulfil `agrees` are a majority. While the members change, they must be one in both sets.
+/// Whether the voters that fulfil `agrees` are a majority. While the members change, they must be
+/// one in both sets.
 pub(crate) fn is_majority(members: &Membership, agrees: impl Fn(NodeId) -> bool) -> bool {
     let sets = members.get_joint_config();
     sets.iter().all(|set| set.iter().filter(|id| agrees(**id)).count() > set.len() / 2)
@@ -138,12 +142,14 @@ impl<RT: AsyncRuntime> Elections<RT> {
         self.candidacy.lock().since.tick(RT::Instant::now(), self.timing.heartbeat);
     }
 
-    /// Enters the next phase and returns it, if it is time. `won` says that a round of pre-votes has just succeeded.
+    /// Enters the next phase and returns it, if it is time. `won` says that a round of pre-votes
+    /// has just succeeded.
     fn advance(&self, won: bool, delay: Duration) -> Option<Phase> {
         let (may_stand, is_alone) = self.may_stand();
         let latency = self.latencies.majority().max(self.latencies.own_sync());
         let election = self.timing.election_min + latency * LATENCIES_PER_ELECTION;
-        // A node that the majority cannot call would have to hand over again, so the others go first.
+        // A node that the majority cannot call would have to hand over again, so the others go
+        // first.
         let delay = if self.can_be_called() { delay } else { (delay + election) * 2 };
         let mut candidacy = self.candidacy.lock();
         let lasted = candidacy.since.lasted(RT::Instant::now(), self.timing.heartbeat);
@@ -165,8 +171,9 @@ impl<RT: AsyncRuntime> Elections<RT> {
         is_majority(members.membership(), |voter| !self.latencies.misses_this_node(voter))
     }
 
-    /// Whether this node may stand for election, and whether it is the only voter. A removed voter may stand until its
-    /// removal is committed, because it may have the only log that can complete the change.
+    /// Whether this node may stand for election, and whether it is the only voter. A removed voter
+    /// may stand until its removal is committed, because it may have the only log that can complete
+    /// the change.
     fn may_stand(&self) -> (bool, bool) {
         let leads = matches!(self.leader_view.now(), LeaderView::Leading { .. });
         let metrics = self.raft.server_metrics();
@@ -199,7 +206,8 @@ impl<RT: AsyncRuntime> Elections<RT> {
         true
     }
 
-    /// Answers a pre-vote. Terms do not matter here, because a candidate learns a higher one from the real votes.
+    /// Answers a pre-vote. Terms do not matter here, because a candidate learns a higher one from
+    /// the real votes.
     pub(crate) fn answer_pre_vote(
         &self,
         request: &VoteRequest<Types<RT>>,
@@ -216,8 +224,9 @@ impl<RT: AsyncRuntime> Elections<RT> {
         VoteResponse::new(now.vote, last, grants)
     }
 
-    /// Prepares a request for a vote for the consensus library. The library refuses it while its own, endless trust in the
-    /// leader lasts, unless the request is marked as a transfer. So this function marks it if this node has no leader.
+    /// Prepares a request for a vote for the consensus library. The library refuses it while its
+    /// own, endless trust in the leader lasts, unless the request is marked as a transfer. So this
+    /// function marks it if this node has no leader.
     pub(crate) fn admit_vote(&self, request: &mut VoteRequest<Types<RT>>) {
         request.leadership_transfer |= !self.has_leader();
         if request.leadership_transfer {

@@ -11,8 +11,8 @@ pub enum Execution {
     /// On separate threads, for production.
     #[default]
     Threads,
-    /// On the runtime's tasks, for a deterministic simulator without threads. Each piece of work takes the
-    /// simulated time `sync`.
+    /// On the runtime's tasks, for a deterministic simulator without threads. Each piece of work
+    /// takes the simulated time `sync`.
     Tasks {
         /// Simulated duration of a sync.
         sync: Duration,

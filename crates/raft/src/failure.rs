@@ -19,7 +19,8 @@ impl<RT: AsyncRuntime> Failure<RT> {
         Self { changing: Arc::new(changing), watched }
     }
 
-    /// Records a failure. Only the first one is kept, because later ones are often its consequences.
+    /// Records a failure. Only the first one is kept, because later ones are often its
+    /// consequences.
     pub(crate) fn note(&self, failure: NodeFailure) {
         self.changing.send_if_modified(|first| {
             let changes = first.is_none();

@@ -1,8 +1,8 @@
 //! Failure detectors that count only the time in which this node ran.
 //!
-//! A paused node receives nothing, although its peers may be healthy. So each tick adds at most one heartbeat
-//! interval to the silence, even if more time has passed. After a pause of a second, a follower hears its
-//! leader again before it would start an election.
+//! A paused node receives nothing, although its peers may be healthy. So each tick adds at most one
+//! heartbeat interval to the silence, even if more time has passed. After a pause of a second, a
+//! follower hears its leader again before it would start an election.
 
 use std::time::Duration;
 
@@ -32,8 +32,8 @@ impl<I: Instant> Silence<I> {
     }
 }
 
-/// A follower's failure detector for its leader. Needed because the consensus library keeps reporting a
-/// leader that has been silent for long.
+/// A follower's failure detector for its leader. Needed because the consensus library keeps
+/// reporting a leader that has been silent for long.
 #[derive(Debug)]
 pub(crate) struct LeaderDetector<RT: AsyncRuntime> {
     silence: Mutex<Option<Silence<RT::Instant>>>,

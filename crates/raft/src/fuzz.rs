@@ -1,8 +1,8 @@
-//! Entry points for the fuzz tests in `tests/fuzz/`: they parse bytes from peers and from the disk without a
-//! running node. Compiled only with the feature `fuzz`.
+//! Entry points for the fuzz tests in `tests/fuzz/`: they parse bytes from peers and from the disk
+//! without a running node. Compiled only with the feature `fuzz`.
 //!
-//! Each function converts its input into this crate's private types and back. So a fuzz test can compare
-//! input and output without access to these types.
+//! Each function converts its input into this crate's private types and back. So a fuzz test can
+//! compare input and output without access to these types.
 #![allow(missing_docs, reason = "only `tests/fuzz/` uses these items, and explains them there")]
 
 use std::sync::Arc;
@@ -52,8 +52,8 @@ pub fn transfer_reply(message: pb::TransferLeaderReply) -> Result<pb::TransferLe
     Ok(wire::transfer_reply_to_wire::<RT>(read))
 }
 
-/// Converts a leader's fault message into the fault that a follower returns to its client, and that fault
-/// back into a message.
+/// Converts a leader's fault message into the fault that a follower returns to its client, and that
+/// fault back into a message.
 pub fn forward_fault(message: pb::ForwardFault) -> (Fault, pb::ForwardFault) {
     let fault = fault_from_wire(&message);
     (fault.clone(), fault_to_wire(&fault))

@@ -1,7 +1,8 @@
 //! The measured latencies of disks and links, which the timeouts of a node follow.
 //!
-//! The log writer times its syncs, and the prober times its calls to the other members. The latency of a peer is the round
-//! trip to it plus the sync of its disk: the time in which it acknowledges an entry. Only liveness depends on these values.
+//! The log writer times its syncs, and the prober times its calls to the other members. The latency
+//! of a peer is the round trip to it plus the sync of its disk: the time in which it acknowledges
+//! an entry. Only liveness depends on these values.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,7 +18,8 @@ use crate::{Member, Timing};
 /// No larger latency counts, so that a disk that hangs does not make timeouts endless.
 const LATENCY_MAX: Duration = Duration::from_secs(5);
 
-/// A disk that was idle for this long counts as quick again, because nothing else would end its slowness.
+/// A disk that was idle for this long counts as quick again, because nothing else would end its
+/// slowness.
 const SYNCS_KEPT: Duration = Duration::from_secs(20);
 
 /// A disk or a link is reported as slow from this latency on.
@@ -26,19 +28,23 @@ const SLOW: Duration = Duration::from_millis(50);
 /// A single sync of this length is reported, even if the others are quick.
 const STALL: Duration = Duration::from_secs(1);
 
-/// The end of a slowness is logged at the earliest after this time, so that a value near [`SLOW`] does not fill the log.
+/// The end of a slowness is logged at the earliest after this time, so that a value near [`SLOW`]
+/// does not fill the log.
 const LOGGED_FOR: Duration = Duration::from_secs(30);
 
-/// A request may take this many latencies. A read on a follower needs the most: it waits for the read before it, and each
-/// of them for a call to the leader, a commit, and the news of that commit.
+/// A request may take this many latencies. A read on a follower needs the most: it waits for the
+/// read before it, and each of them for a call to the leader, a commit, and the news of that
+/// commit.
 const LATENCIES_PER_REQUEST: u32 = 8;
 
 /// What a node has measured.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LatencyReport {
-    /// How long its recent writes to the log took, with their syncs. Zero if it wrote nothing for 20 s.
+    /// How long its recent writes to the log took, with their syncs. Zero if it wrote nothing for
+    /// 20 s.
     pub sync: Duration,
-    /// The round trip to each other member. `None` if that member does not answer this node's calls.
+    /// The round trip to each other member. `None` if that member does not answer this node's
+    /// calls.
     pub round_trips: BTreeMap<NodeId, Option<Duration>>,
 }
 
@@ -86,7 +92,8 @@ impl<I: Instant> SyncTimer<I> {
         (syncs.since, syncs.under_way) = (I::now(), false);
     }
 
-    /// The median and the maximum of the last writes. The maximum includes the write that is under way.
+    /// The median and the maximum of the last writes. The maximum includes the write that is under
+    /// way.
     fn median_and_max(&self) -> (Duration, Duration) {
         let syncs = self.syncs();
         let (median, max) = syncs.samples.median_and_max();
@@ -102,7 +109,8 @@ impl<I: Instant> SyncTimer<I> {
     }
 }
 
-/// Logs when a disk or link becomes slow, each time its latency has doubled, and when it is quick again.
+/// Logs when a disk or link becomes slow, each time its latency has doubled, and when it is quick
+/// again.
 #[derive(Debug)]
 struct SlownessLog<I>(Option<(Duration, I)>);
 
@@ -122,7 +130,8 @@ impl<I: Instant> SlownessLog<I> {
 #[derive(Debug)]
 struct Peer<I> {
     name: Name,
-    /// Only their median counts, because a call that waited for the end of an outage says nothing about the link.
+    /// Only their median counts, because a call that waited for the end of an outage says nothing
+    /// about the link.
     round_trips: Samples,
     sync: Duration,
     /// The members that do not answer this peer. `None` before its first answer.
@@ -182,7 +191,8 @@ impl<RT: AsyncRuntime> Latencies<RT> {
         }
     }
 
-    /// Records the answer to a probe: the peer's sync time, and the members that do not answer that peer.
+    /// Records the answer to a probe: the peer's sync time, and the members that do not answer that
+    /// peer.
     pub(crate) fn answered(
         &self,
         id: NodeId,
@@ -245,19 +255,20 @@ impl<RT: AsyncRuntime> Latencies<RT> {
         if max >= STALL { max } else { median }
     }
 
-    /// The latency within which a majority of the voters acknowledges an entry. A slow minority does not change it, so
-    /// one slow node cannot delay a failover.
+    /// The latency within which a majority of the voters acknowledges an entry. A slow minority
+    /// does not change it, so one slow node cannot delay a failover.
     pub(crate) fn majority(&self) -> Duration {
         self.state.lock().majority
     }
 
-    /// How much longer than on a quick cluster a request may take. It follows the slowest member that answers, because
-    /// this member may be the leader.
+    /// How much longer than on a quick cluster a request may take. It follows the slowest member
+    /// that answers, because this member may be the leader.
     pub(crate) fn allowance(&self) -> Duration {
         self.state.lock().slowest * LATENCIES_PER_REQUEST
     }
 
-    /// Waits for `work` until `deadline` plus the [allowance](Self::allowance), which may grow meanwhile.
+    /// Waits for `work` until `deadline` plus the [allowance](Self::allowance), which may grow
+    /// meanwhile.
     pub(crate) async fn timeout_at<F>(&self, deadline: RT::Instant, work: F) -> Option<F::Output>
     where
         F: Future + Send,

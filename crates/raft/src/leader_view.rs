@@ -1,7 +1,7 @@
 //! This node's view of the leadership: the node leads, follows another leader, or knows no leader.
 //!
-//! The view may be outdated. That is safe, because proposals are bound to the term in this view, and the
-//! consensus library refuses them once that term is over.
+//! The view may be outdated. That is safe, because proposals are bound to the term in this view,
+//! and the consensus library refuses them once that term is over.
 
 use std::fmt;
 use std::sync::Arc;
@@ -68,7 +68,8 @@ impl<RT: AsyncRuntime> LeaderWatch<RT> {
         Self { metrics, leader, directory }
     }
 
-    /// Records that an append from the leader named in `vote` has arrived. Ignores leaders of earlier terms.
+    /// Records that an append from the leader named in `vote` has arrived. Ignores leaders of
+    /// earlier terms.
     pub(crate) fn heard_leader_of(&self, vote: &Vote) {
         if vote.leader_id.term >= self.metrics.borrow_watched().vote.leader_id.term {
             self.leader.heard();
@@ -98,7 +99,8 @@ impl<RT: AsyncRuntime> LeaderWatch<RT> {
         &self.directory
     }
 
-    /// Waits until this node knows a new leader in place of `leader`. The new leader may be this node itself.
+    /// Waits until this node knows a new leader in place of `leader`. The new leader may be this
+    /// node itself.
     pub(crate) async fn superseded(&mut self, leader: &Member) {
         loop {
             match self.now() {

@@ -1,13 +1,14 @@
 //! Computes lease time on the leader, from clock readings that the caller passes in.
 //!
-//! Lease time is a replicated counter of milliseconds that advances only while a leader runs. When a node
-//! applies the first entry of a new leadership, it takes a [`Note`] of the lease time and of its own clock.
-//! The new leader continues from this note. It never adds more time than has really passed, apart from the
-//! drift of its clock. So lease time never advances faster than real time, and never goes back.
+//! Lease time is a replicated counter of milliseconds that advances only while a leader runs. When
+//! a node applies the first entry of a new leadership, it takes a [`Note`] of the lease time and of
+//! its own clock. The new leader continues from this note. It never adds more time than has really
+//! passed, apart from the drift of its clock. So lease time never advances faster than real time,
+//! and never goes back.
 //!
-//! One iteration (turn) of the proposer's loop adds at most [`TURN_ADDS_AT_MOST`]. After a longer pause the
-//! rest is dropped, because a leader that was frozen must not expire leases whose renewals still wait in its
-//! sockets.
+//! One iteration (turn) of the proposer's loop adds at most [`TURN_ADDS_AT_MOST`]. After a longer
+//! pause the rest is dropped, because a leader that was frozen must not expire leases whose
+//! renewals still wait in its sockets.
 
 use std::time::Duration;
 
@@ -22,7 +23,8 @@ pub(crate) struct Note {
     /// The term of the leadership.
     pub(crate) term: u64,
     pub(crate) at: LeaseTime,
-    /// Read after the entry was applied. An earlier reading could count time twice and end leases too early.
+    /// Read after the entry was applied. An earlier reading could count time twice and end leases
+    /// too early.
     pub(crate) clock: Reading,
 }
 
@@ -30,7 +32,8 @@ pub(crate) struct Note {
 #[derive(Clone, Debug)]
 pub(crate) struct LeaseClock {
     term: u64,
-    /// Lease time in nanoseconds. Only stamps are rounded down to milliseconds, so that no fraction is lost.
+    /// Lease time in nanoseconds. Only stamps are rounded down to milliseconds, so that no fraction
+    /// is lost.
     now: u128,
     turned: Reading,
 }
@@ -47,12 +50,13 @@ impl LeaseClock {
         self.term
     }
 
-    /// Adds the time since the last call, but at most one second. If the result is below `applied`, the lease
-    /// time of the state machine, the clock is set to `applied`.
+    /// Adds the time since the last call, but at most one second. If the result is below `applied`,
+    /// the lease time of the state machine, the clock is set to `applied`.
     pub(crate) fn turn(&mut self, clock: Reading, applied: LeaseTime) {
         let passed = clock.leader_elapsed_since(&self.turned).min(TURN_ADDS_AT_MOST);
         self.now = (self.now + passed.as_nanos()).max(nanos(applied));
-        // If the machine's clock goes back, no time is added until it has passed its old value again.
+        // If the machine's clock goes back, no time is added until it has passed its old value
+        // again.
         self.turned.monotonic = self.turned.monotonic.max(clock.monotonic);
         self.turned.raw = self.turned.raw.max(clock.raw);
     }

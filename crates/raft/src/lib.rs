@@ -1,4 +1,5 @@
-//! Replicates the lease state machine with Raft. Only this crate uses the consensus library, openraft.
+//! Replicates the lease state machine with Raft. Only this crate uses the consensus library,
+//! openraft.
 //!
 //! A [`Node`] is one member of a cluster:
 //! * [`Node::propose`] sends a command through the log and returns its outcome.
@@ -11,19 +12,20 @@
 //! ```
 //!
 //! Reading order: `lease_clock` (what a stamp is), `proposer` (from a command to a log entry),
-//! `state_machine`, `log`, `belonging`, `peers`, `latency`, `election`, `barrier`, then `start` (how they are
-//! put together) and `members`.
+//! `state_machine`, `log`, `belonging`, `peers`, `latency`, `election`, `barrier`, then `start`
+//! (how they are put together) and `members`.
 //!
 //! Invariants:
-//! * **Only the leader stamps entries with lease time.** The log accepts an entry only in the term in which
-//!   it was stamped.
-//! * **Durable before acknowledged.** A vote, an append or a snapshot is acknowledged only when it is on
-//!   disk. A failed sync stops the node.
-//! * **A node that lost its data must not vote.** In every call between nodes, each side checks the identity
-//!   of the other side's disk.
-//! * **Linearizable reads do not depend on clocks.** A majority confirms the leader before each read.
-//! * **Everything runs on any [`AsyncRuntime`]**, so that a simulator can control time, threads and network.
-//!   Only [`grpc`] needs the tokio runtime.
+//! * **Only the leader stamps entries with lease time.** The log accepts an entry only in the term
+//!   in which it was stamped.
+//! * **Durable before acknowledged.** A vote, an append or a snapshot is acknowledged only when it
+//!   is on disk. A failed sync stops the node.
+//! * **A node that lost its data must not vote.** In every call between nodes, each side checks the
+//!   identity of the other side's disk.
+//! * **Linearizable reads do not depend on clocks.** A majority confirms the leader before each
+//!   read.
+//! * **Everything runs on any [`AsyncRuntime`]**, so that a simulator can control time, threads and
+//!   network. Only [`grpc`] needs the tokio runtime.
 //!
 //! Deliberately absent: leader leases for reads, and decisions about leases, which
 //! `leasehold-core` makes. Clients, not nodes, retry commands whose outcome is unknown.

@@ -1,17 +1,19 @@
 //! Initialises a cluster, and changes its members.
 //!
-//! An operator asks for a change, and repeats the request until it is done ([`Members::change`]). Each request takes the
-//! next step that is possible, and the log alone says which steps are behind. So a change can be interrupted anywhere,
-//! and any leader can complete it:
+//! An operator asks for a change, and repeats the request until it is done ([`Members::change`]).
+//! Each request takes the next step that is possible, and the log alone says which steps are
+//! behind. So a change can be interrupted anywhere, and any leader can complete it:
 //!
 //! 1. The new members get the log, but do not vote (learners).
-//! 2. When they have caught up, they become voters, and the removed members leave. Both is one joint change (Ongaro and
-//!    Ousterhout, 2014, section 6): first, decisions need a majority of the old members and one of the new.
+//! 2. When they have caught up, they become voters, and the removed members leave. Both is one
+//!    joint change (Ongaro and Ousterhout, 2014, section 6): first, decisions need a majority of
+//!    the old members and one of the new.
 //!
 //! If the leader dies within the joint change, the next leader completes it ([`Members::run`]).
 //!
-//! The entry that begins a removal also adds the node to the leavers. By this list, a node knows for certain that it was
-//! removed, and a repeated command tells a removed member from a misspelt name.
+//! The entry that begins a removal also adds the node to the leavers. By this list, a node knows
+//! for certain that it was removed, and a repeated command tells a removed member from a misspelt
+//! name.
 
 mod emptied;
 
@@ -50,8 +52,8 @@ use crate::{ClusterInit, Member, Timing};
 /// The largest number of voters. More would make every write slower, and no cluster safer.
 const VOTERS_MAX: u64 = 9;
 
-/// A new member may vote when it lacks at most this many log entries. One message brings it up to date then, so it delays
-/// nobody.
+/// A new member may vote when it lacks at most this many log entries. One message brings it up to
+/// date then, so it delays nobody.
 const ENTRIES_BEHIND_MAX: u64 = 16;
 
 /// How many leavers the list of members remembers.
@@ -60,7 +62,8 @@ const LEAVERS_MAX: usize = 32;
 /// The state of a change of members after a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MembersChange {
-    /// All members are as requested. The list is committed, and a majority has confirmed that it is the newest.
+    /// All members are as requested. The list is committed, and a majority has confirmed that it is
+    /// the newest.
     Done,
     /// Repeat the request. The listed members do not have the whole log yet.
     UnderWay(Vec<CatchingUp>),
@@ -116,7 +119,8 @@ pub(crate) struct Members<RT: AsyncRuntime> {
 type Metrics<RT> = RaftMetrics<Types<RT>>;
 
 impl<RT: AsyncRuntime> Members<RT> {
-    /// Initialises a cluster. This node must be one of its members, and all must be up and belong to no cluster.
+    /// Initialises a cluster. This node must be one of its members, and all must be up and belong
+    /// to no cluster.
     pub(crate) async fn init(&self, cluster_init: ClusterInit) -> Result<ClusterId, Problem> {
         let ClusterInit { members, state } = cluster_init;
         let _turn = self.turn.lock().await;
@@ -137,7 +141,8 @@ impl<RT: AsyncRuntime> Members<RT> {
         self.gatekeeper.adopt(secret);
         self.introduce_to_all(members.iter().filter(|member| *member != own)).await?;
         let state = state.unwrap_or_else(|| LeaseState::new(self.settings.clone()));
-        // All members are up now. Later, a member that is down would keep the log at the oldest version.
+        // All members are up now. Later, a member that is down would keep the log at the oldest
+        // version.
         let directory = self.leader_view.directory();
         let version = members.iter().map(|member| directory.version(member.node_id())).min();
         let initial_state =
@@ -178,8 +183,9 @@ impl<RT: AsyncRuntime> Members<RT> {
         Ok(())
     }
 
-    /// Calls members at new addresses. Both sides of such a call verify each other, and then put the other's addresses
-    /// into their directories. So they can elect a leader, which writes the addresses to the log ([`Self::tidy`]).
+    /// Calls members at new addresses. Both sides of such a call verify each other, and then put
+    /// the other's addresses into their directories. So they can elect a leader, which writes the
+    /// addresses to the log ([`Self::tidy`]).
     pub(crate) async fn readdress(&self, nodes: &[Member]) -> Result<bool, Problem> {
         let listed = self.raft.metrics().borrow_watched().membership_config.clone();
         let logged = |node: &Member| Some(&listed.membership().get_node(&node.node_id())?.member);
@@ -188,7 +194,8 @@ impl<RT: AsyncRuntime> Members<RT> {
         if let Some(removed) = nodes.iter().find(|node| logged(node).is_none() && has_left(node)) {
             return Err(MembersRefusal::WasRemoved { name: removed.name.to_string() }.into());
         }
-        // A node that knows only a member's id gets no call, because the call carries the cluster's secret.
+        // A node that knows only a member's id gets no call, because the call carries the cluster's
+        // secret.
         let is_member =
             |node: &&Member| logged(node).is_some_and(|old| old.disk_id == node.disk_id);
         let (members, own) = (nodes.iter().filter(is_member), self.gatekeeper.own());
@@ -200,7 +207,8 @@ impl<RT: AsyncRuntime> Members<RT> {
         reached.map(|()| false)
     }
 
-    /// Takes the next steps of a change. Members in `add` and other nodes in `remove` change nothing.
+    /// Takes the next steps of a change. Members in `add` and other nodes in `remove` change
+    /// nothing.
     pub(crate) async fn change(
         &self,
         add: Vec<Member>,
@@ -285,8 +293,9 @@ impl<RT: AsyncRuntime> Members<RT> {
         self.confirm(&metrics).await
     }
 
-    /// Checks that the members in `metrics` are committed and the newest. A leader uses a list as soon as it has appended
-    /// it, but the next leader may drop that entry, or may have changed the members already.
+    /// Checks that the members in `metrics` are committed and the newest. A leader uses a list as
+    /// soon as it has appended it, but the next leader may drop that entry, or may have changed the
+    /// members already.
     async fn confirm(&self, metrics: &Metrics<RT>) -> Result<MembersChange, Problem> {
         let caught_up = async {
             let point = self.read_points.as_leader().await?;
@@ -356,8 +365,8 @@ impl<RT: AsyncRuntime> Members<RT> {
         lacking.collect()
     }
 
-    /// Refuses a change after which no majority would store entries. It tests that with a new entry, because a member may have
-    /// died just now, or may answer calls while its disk hangs.
+    /// Refuses a change after which no majority would store entries. It tests that with a new
+    /// entry, because a member may have died just now, or may answer calls while its disk hangs.
     async fn check_majority(&self, after: &BTreeSet<NodeId>) -> Result<(), Problem> {
         let pulse = Some(self.read_points.through_the_log().await?);
         let deadline = RT::Instant::now() + self.timing.quorum_timeout;
@@ -403,8 +412,9 @@ impl<RT: AsyncRuntime> Members<RT> {
         logs.max_by_key(|(log, id)| (*log, Reverse(self.quorum.silence(*id)))).map(|(_, id)| id)
     }
 
-    /// Called on a leader that is to be removed. One of the members that stay completes the change, so that the cluster
-    /// is not without a leader afterwards. So no node ever stores a list that removes it.
+    /// Called on a leader that is to be removed. One of the members that stay completes the change,
+    /// so that the cluster is not without a leader afterwards. So no node ever stores a list that
+    /// removes it.
     async fn hand_over_to_one_of(&self, metrics: &Metrics<RT>, stay: &BTreeSet<NodeId>) {
         if let Some(heir) = self.successor(metrics, |id| stay.contains(&id)) {
             // Fails only if this node is stopping.
@@ -412,9 +422,10 @@ impl<RT: AsyncRuntime> Members<RT> {
         }
     }
 
-    /// Takes the second step of a joint change. No other change may begin before, because the library lets a leader take
-    /// the first step back. If an earlier leader has already taken the second step, and only some nodes know it, then two
-    /// groups of nodes without a common member can decide.
+    /// Takes the second step of a joint change. No other change may begin before, because the
+    /// library lets a leader take the first step back. If an earlier leader has already taken the
+    /// second step, and only some nodes know it, then two groups of nodes without a common member
+    /// can decide.
     async fn complete(
         &self,
         metrics: &Metrics<RT>,
@@ -427,7 +438,8 @@ impl<RT: AsyncRuntime> Members<RT> {
         self.propose(metrics, ChangeMembers::ReplaceAllVoters(goal.clone())).await
     }
 
-    /// Proposes a change of the members that are known from `metrics`, and waits until it is committed.
+    /// Proposes a change of the members that are known from `metrics`, and waits until it is
+    /// committed.
     async fn propose(
         &self,
         metrics: &Metrics<RT>,
@@ -474,8 +486,8 @@ impl<RT: AsyncRuntime> Members<RT> {
         Fault::NoLeader { leader_address: self.leader_view.now().leader_address() }.into()
     }
 
-    /// As leader, completes a joint change that an earlier leader began, and keeps names and addresses in the log up to
-    /// date. Runs until the node stops.
+    /// As leader, completes a joint change that an earlier leader began, and keeps names and
+    /// addresses in the log up to date. Runs until the node stops.
     pub(crate) async fn run(self: Arc<Self>, mut stop: Watched<RT, bool>) {
         loop {
             let stopped = async { drop(stop.wait_for(|stop| *stop).await) };
@@ -559,8 +571,9 @@ fn check_size(voters: usize) -> Result<(), MembersRefusal> {
     }
 }
 
-/// Refuses a node in `add` whose name occurs twice in `all`, because operators could not tell the two apart. Other names
-/// may occur twice, because a member and its successor are both listed until a replacement is complete.
+/// Refuses a node in `add` whose name occurs twice in `all`, because operators could not tell the
+/// two apart. Other names may occur twice, because a member and its successor are both listed until
+/// a replacement is complete.
 fn check_names(add: &[Member], all: &[Member]) -> Result<(), MembersRefusal> {
     let mut seen = BTreeSet::new();
     let twice: BTreeSet<&Name> =

@@ -37,8 +37,8 @@ pub type TokioNode = Node<TokioRuntime>;
 /// Resolves when a background task or thread has ended.
 pub(crate) type Ended = Shared<BoxFuture<'static, ()>>;
 
-/// A handle to one member of a cluster. Clones share the node. Call [`Node::shutdown`] before you drop the
-/// last clone.
+/// A handle to one member of a cluster. Clones share the node. Call [`Node::shutdown`] before you
+/// drop the last clone.
 pub struct Node<RT: AsyncRuntime> {
     pub(crate) inner: Arc<Inner<RT>>,
 }
@@ -72,8 +72,9 @@ impl<RT: AsyncRuntime> fmt::Debug for Node<RT> {
 }
 
 impl<RT: AsyncRuntime> Node<RT> {
-    /// Queues a command, or fails at once if the queue is full. A follower forwards its queued commands to
-    /// the leader. The queue serves callers round-robin, and each caller's connections round-robin.
+    /// Queues a command, or fails at once if the queue is full. A follower forwards its queued
+    /// commands to the leader. The queue serves callers round-robin, and each caller's connections
+    /// round-robin.
     ///
     /// # Errors
     /// [`Fault::QueueFull`], or [`Fault::ShuttingDown`] if the node is stopping or has failed. The
@@ -84,8 +85,9 @@ impl<RT: AsyncRuntime> Node<RT> {
         Ok(proposal)
     }
 
-    /// Like [`Node::propose`], but sends the outcome to `outcomes`, labelled with `number`. Commands that are
-    /// in flight at the same time must have different numbers. After an error, `number` may be used again.
+    /// Like [`Node::propose`], but sends the outcome to `outcomes`, labelled with `number`.
+    /// Commands that are in flight at the same time must have different numbers. After an error,
+    /// `number` may be used again.
     ///
     /// # Errors
     /// Those of [`Node::propose`].
@@ -107,9 +109,9 @@ impl<RT: AsyncRuntime> Node<RT> {
         self.inner.intake.take_in(command, source, Origin::Client, Duration::ZERO, reply)
     }
 
-    /// Waits until this node's state includes every outcome that any node had returned before the call. A
-    /// [`Node::query`] after it is a linearizable read (ReadIndex; Ongaro, PhD thesis, 6.4). Calls that
-    /// wait at the same time share one request to the leader.
+    /// Waits until this node's state includes every outcome that any node had returned before the
+    /// call. A [`Node::query`] after it is a linearizable read (ReadIndex; Ongaro, PhD thesis,
+    /// 6.4). Calls that wait at the same time share one request to the leader.
     ///
     /// # Errors
     /// [`Fault::NoLeader`] if no leader confirmed its majority in time, [`Fault::QueueFull`],
@@ -125,8 +127,9 @@ impl<RT: AsyncRuntime> Node<RT> {
         passed.ok_or_else(|| self.no_leader())?.map_err(|_| Fault::ShuttingDown)?
     }
 
-    /// Runs `read` on this node's state, which may lag behind the leader's. After a [`Node::barrier`] the
-    /// read is linearizable. Keep `read` short, because no batch is applied while it runs.
+    /// Runs `read` on this node's state, which may lag behind the leader's. After a
+    /// [`Node::barrier`] the read is linearizable. Keep `read` short, because no batch is applied
+    /// while it runs.
     ///
     /// # Errors
     /// [`Fault::NoLeader`] before the cluster is initialised, [`Fault::ShuttingDown`].
@@ -170,8 +173,9 @@ impl<RT: AsyncRuntime> Node<RT> {
         self.inner.status.clone()
     }
 
-    /// Waits until the node has failed permanently. The process should then exit with a non-zero status, unless the
-    /// node was removed. Never returns if [`Node::shutdown`] stops a node that has not failed.
+    /// Waits until the node has failed permanently. The process should then exit with a non-zero
+    /// status, unless the node was removed. Never returns if [`Node::shutdown`] stops a node that
+    /// has not failed.
     pub async fn failed(&self) -> NodeFailure {
         self.inner.failure.noted().await
     }
@@ -186,7 +190,8 @@ impl<RT: AsyncRuntime> Node<RT> {
         self.inner.gatekeeper.own()
     }
 
-    /// The cluster that this node belongs to. `None` before it is initialised, or before it has taken this node in.
+    /// The cluster that this node belongs to. `None` before it is initialised, or before it has
+    /// taken this node in.
     pub fn cluster_id(&self) -> Option<ClusterId> {
         self.inner.gatekeeper.cluster().map(|cluster| cluster.id.clone())
     }
@@ -198,7 +203,8 @@ impl<RT: AsyncRuntime> Node<RT> {
         Some(state.expect("it was checked when the list of members was read"))
     }
 
-    /// Initialises a cluster. This node must be one of its members, and all must be up and belong to no cluster.
+    /// Initialises a cluster. This node must be one of its members, and all must be up and belong
+    /// to no cluster.
     ///
     /// # Errors
     /// [`Problem::Members`], [`Problem::BadField`], or [`Fault::ShuttingDown`].
@@ -206,8 +212,9 @@ impl<RT: AsyncRuntime> Node<RT> {
         self.inner.members.init(cluster_init.into()).await
     }
 
-    /// Takes the next step of a change of members, if this node leads. Repeat the call until it returns
-    /// [`MembersChange::Done`]. Members in `add` change nothing, and neither do other nodes in `remove`.
+    /// Takes the next step of a change of members, if this node leads. Repeat the call until it
+    /// returns [`MembersChange::Done`]. Members in `add` change nothing, and neither do other nodes
+    /// in `remove`.
     ///
     /// # Errors
     /// [`Problem::Members`], or a [`Fault`].
@@ -234,13 +241,15 @@ impl<RT: AsyncRuntime> Node<RT> {
         self.inner.members.introduce_to(&member).await.is_ok()
     }
 
-    /// The members as this node knows them. `None` while its newest list is not known to be committed.
+    /// The members as this node knows them. `None` while its newest list is not known to be
+    /// committed.
     pub fn committed_members(&self) -> Option<CommittedMembers> {
         self.inner.members.committed()
     }
 
-    /// If this node leads, hands leadership to the follower with the longest log. Waits until another node
-    /// leads, but at most [`crate::Timing::hand_over`]. Returns true if this node no longer leads.
+    /// If this node leads, hands leadership to the follower with the longest log. Waits until
+    /// another node leads, but at most [`crate::Timing::hand_over`]. Returns true if this node no
+    /// longer leads.
     pub async fn hand_over_leadership(&self) -> bool {
         self.hand_over_to(|_| true).await
     }
@@ -278,7 +287,8 @@ impl<RT: AsyncRuntime> Node<RT> {
     }
 
     /// Stops the node. Queued commands fail with [`Fault::ShuttingDown`], commands in flight with
-    /// [`Fault::OutcomeUnknown`]. Returns when all tasks have ended and everything written is on disk.
+    /// [`Fault::OutcomeUnknown`]. Returns when all tasks have ended and everything written is on
+    /// disk.
     pub async fn shutdown(&self) {
         self.inner.stop.send_replace(true);
         self.inner.proposer.clone().await;
@@ -291,7 +301,8 @@ impl<RT: AsyncRuntime> Node<RT> {
         self.inner.log_ended.clone().await;
     }
 
-    /// The handler for calls from peers. Pass it to [`crate::grpc::peer_service`] or to another transport.
+    /// The handler for calls from peers. Pass it to [`crate::grpc::peer_service`] or to another
+    /// transport.
     pub fn peer_handler(&self) -> Arc<dyn PeerHandler> {
         self.inner.handler.clone()
     }

@@ -1,5 +1,5 @@
-//! The observer task: updates the node's status, requests snapshots when the log grows large, and detects
-//! that the node has failed.
+//! The observer task: updates the node's status, requests snapshots when the log grows large, and
+//! detects that the node has failed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -132,9 +132,9 @@ impl<RT: AsyncRuntime> Observer<RT> {
         true
     }
 
-    /// Called when the consensus task or the state machine has ended although the node was not stopped. The
-    /// metrics may report the cause a little later. If they report none within `election_max`, records that
-    /// the consensus task failed.
+    /// Called when the consensus task or the state machine has ended although the node was not
+    /// stopped. The metrics may report the cause a little later. If they report none within
+    /// `election_max`, records that the consensus task failed.
     fn notice_a_death(&mut self) {
         let now = RT::Instant::now();
         let since = *self.orphaned.get_or_insert(now);
@@ -199,8 +199,9 @@ impl<RT: AsyncRuntime> Observer<RT> {
         };
     }
 
-    /// Requests a snapshot when the log in memory is too large. Every snapshot leaves the last `keep` entries
-    /// in the log. So another snapshot makes the log smaller only after more than `keep` new entries.
+    /// Requests a snapshot when the log in memory is too large. Every snapshot leaves the last
+    /// `keep` entries in the log. So another snapshot makes the log smaller only after more than
+    /// `keep` new entries.
     async fn keep_log_small(&mut self) {
         let applied = self.progress.borrow().applied.map_or(0, |at| at.index);
         let news = applied.saturating_sub(self.snapshot_asked);

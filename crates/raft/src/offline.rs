@@ -22,8 +22,9 @@ struct EntriesMissing {
     purged: u64,
 }
 
-/// The cluster and the state of a stopped node. All entries of its log are applied, also those that were never committed,
-/// because a majority without this node may have committed them. Changes nothing on the disk.
+/// The cluster and the state of a stopped node. All entries of its log are applied, also those that
+/// were never committed, because a majority without this node may have committed them. Changes
+/// nothing on the disk.
 ///
 /// Returns `None` if the node belongs to no cluster.
 ///

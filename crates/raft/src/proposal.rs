@@ -1,4 +1,5 @@
-//! Futures for the outcomes of proposed commands: [`Proposal`] for one command, [`Outcomes`] for many.
+//! Futures for the outcomes of proposed commands: [`Proposal`] for one command, [`Outcomes`] for
+//! many.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -12,12 +13,13 @@ use tokio::sync::{mpsc, oneshot};
 
 /// A future that resolves to the outcome of a proposed command.
 ///
-/// It always resolves, normally within [`crate::Timing::proposal_deadline`]. Without an outcome it resolves
-/// to a [`Fault`]; [`Fault::surely_not_applied`] tells whether the command may have had an effect.
+/// It always resolves, normally within [`crate::Timing::proposal_deadline`]. Without an outcome it
+/// resolves to a [`Fault`]; [`Fault::surely_not_applied`] tells whether the command may have had an
+/// effect.
 ///
 /// # Cancel safety
-/// Dropping this future does not cancel the command, which may still be applied. To learn the outcome, repeat
-/// the command with the same request id.
+/// Dropping this future does not cancel the command, which may still be applied. To learn the
+/// outcome, repeat the command with the same request id.
 #[derive(Debug)]
 #[must_use = "await the proposal to learn the outcome of the command"]
 pub struct Proposal {
@@ -42,8 +44,8 @@ impl Future for Proposal {
     }
 }
 
-/// Receives the outcomes of many commands, each with the number that the caller gave to the command. Cheaper
-/// than one [`Proposal`] per command.
+/// Receives the outcomes of many commands, each with the number that the caller gave to the
+/// command. Cheaper than one [`Proposal`] per command.
 #[derive(Debug)]
 pub struct Outcomes {
     /// Unbounded, but it never holds more than one message per command in flight.
@@ -63,7 +65,8 @@ impl Outcomes {
         Reply(Some(To::Number(number, self.replies.clone())))
     }
 
-    /// Waits for the next outcome and returns it with its number. Waits forever if no command is in flight.
+    /// Waits for the next outcome and returns it with its number. Waits forever if no command is in
+    /// flight.
     ///
     /// # Cancel safety
     /// Dropping this future loses no outcome.
@@ -78,8 +81,8 @@ impl Default for Outcomes {
     }
 }
 
-/// Sends the outcome of one command to its caller. If the `Reply` is dropped unused, the node has stopped,
-/// and the caller gets [`Fault::OutcomeUnknown`].
+/// Sends the outcome of one command to its caller. If the `Reply` is dropped unused, the node has
+/// stopped, and the caller gets [`Fault::OutcomeUnknown`].
 #[derive(Debug)]
 pub(crate) struct Reply(Option<To>);
 
@@ -112,9 +115,9 @@ impl Parts {
     }
 }
 
-/// Joins the answers to the parts of a renewal. The result has the smallest revision, so that a watch that
-/// starts there misses no event. It has the smallest lease time, so that a deadline counted from there is
-/// never too late.
+/// Joins the answers to the parts of a renewal. The result has the smallest revision, so that a
+/// watch that starts there misses no event. It has the smallest lease time, so that a deadline
+/// counted from there is never too late.
 fn join(parts: impl Iterator<Item = CommandResult>) -> CommandResult {
     let mut whole: Option<Outcome> = None;
     let mut fault: Option<Fault> = None;
@@ -163,7 +166,8 @@ impl Reply {
         self.0 = None;
     }
 
-    /// Splits the reply to a renewal. The returned part answers the first `items`, `self` the others.
+    /// Splits the reply to a renewal. The returned part answers the first `items`, `self` the
+    /// others.
     pub(crate) fn split_off(&mut self, items: usize) -> Self {
         let (first, parts) = match self.0.take() {
             Some(To::Part(first, parts)) => (first, parts),

@@ -1,10 +1,11 @@
 //! A shared secret that authenticates the members of a cluster to each other.
 //!
-//! Strangers can reach the peer port, and there is no TLS yet. So 16 random bytes are generated at the initialisation, and
-//! written into every log entry that lists the members. Every call between nodes must present them.
+//! Strangers can reach the peer port, and there is no TLS yet. So 16 random bytes are generated at
+//! the initialisation, and written into every log entry that lists the members. Every call between
+//! nodes must present them.
 //!
-//! Refusals, answers to clients and log lines never show the secret. Without TLS, it can still be read from
-//! the traffic between two members.
+//! Refusals, answers to clients and log lines never show the secret. Without TLS, it can still be
+//! read from the traffic between two members.
 
 use std::fmt;
 

@@ -1,7 +1,7 @@
 //! Snapshots of the whole state: their format, and the file on disk.
 //!
-//! The same bytes are stored on disk and sent to peers. They contain a checksum, because the checksum of the
-//! file does not protect them on the way to a peer:
+//! The same bytes are stored on disk and sent to peers. They contain a checksum, because the
+//! checksum of the file does not protect them on the way to a peer:
 //!
 //! ```text
 //! 0   CRC-32C of all bytes after it       u32
@@ -12,8 +12,8 @@
 //! ..  the encoded state, to the end
 //! ```
 //!
-//! There is one snapshot file, which is replaced atomically. A restored state is checked against the
-//! invariants before it is used, also in release builds.
+//! There is one snapshot file, which is replaced atomically. A restored state is checked against
+//! the invariants before it is used, also in release builds.
 
 use std::sync::Arc;
 
@@ -148,7 +148,8 @@ pub(crate) struct SnapshotFile {
     received: Arc<Mutex<Option<(Bytes, Restored)>>>,
 }
 
-/// A snapshot from a peer that can be restored. The decoded state is forgotten when this is dropped.
+/// A snapshot from a peer that can be restored. The decoded state is forgotten when this is
+/// dropped.
 #[derive(Debug)]
 pub(crate) struct Received {
     pub(crate) meta: SnapshotMeta,
@@ -179,7 +180,8 @@ impl SnapshotFile {
         self.received.lock().take()
     }
 
-    /// Returns the content of a snapshot. Decodes it only if it is not the one that was received last.
+    /// Returns the content of a snapshot. Decodes it only if it is not the one that was received
+    /// last.
     pub(crate) fn restore(&self, bytes: &Bytes) -> Result<Restored, BadSnapshot> {
         let place = |bytes: &Bytes| (bytes.as_ptr(), bytes.len());
         match self.take_received() {

@@ -1,4 +1,5 @@
-//! Starts a node: recovers its log and snapshot from disk, connects its components and starts their tasks.
+//! Starts a node: recovers its log and snapshot from disk, connects its components and starts their
+//! tasks.
 
 use std::sync::Arc;
 
@@ -53,8 +54,8 @@ pub(crate) fn storage(error: impl std::error::Error) -> StartError {
     StartError::Storage { why: leasehold_types::with_causes(&error) }
 }
 
-/// The error for a log and a snapshot that are undamaged but do not belong together: one of them is from
-/// another time or another node.
+/// The error for a log and a snapshot that are undamaged but do not belong together: one of them is
+/// from another time or another node.
 pub(crate) fn misfit(error: &dyn std::error::Error) -> StartError {
     // No `with_causes` here, because the library's errors already include their causes.
     StartError::Storage {
@@ -65,11 +66,11 @@ pub(crate) fn misfit(error: &dyn std::error::Error) -> StartError {
 }
 
 impl<RT: AsyncRuntime> Node<RT> {
-    /// Starts a node from the log and snapshot on `disk`. `identity` must come from [`Identity::claim`] on
-    /// the same disk.
+    /// Starts a node from the log and snapshot on `disk`. `identity` must come from
+    /// [`Identity::claim`] on the same disk.
     ///
-    /// On an empty disk, the node waits until [`Node::init`] makes it a member, or [`Node::change_members`] of another
-    /// node does.
+    /// On an empty disk, the node waits until [`Node::init`] makes it a member, or
+    /// [`Node::change_members`] of another node does.
     ///
     /// # Errors
     /// [`StartError`].
@@ -84,9 +85,10 @@ impl<RT: AsyncRuntime> Node<RT> {
         Self::start_telling(feed, config, identity, disk, clock, transport).await
     }
 
-    /// Like [`Node::start`], but sends changes to an existing channel. A receiver that subscribes to `feed`
-    /// before the start also gets the changes that the recovery replays: the snapshot, if there is one, and
-    /// every batch after it. If there are more changes than the channel holds, the oldest are lost.
+    /// Like [`Node::start`], but sends changes to an existing channel. A receiver that subscribes
+    /// to `feed` before the start also gets the changes that the recovery replays: the snapshot, if
+    /// there is one, and every batch after it. If there are more changes than the channel holds,
+    /// the oldest are lost.
     ///
     /// # Errors
     /// [`StartError`].
@@ -336,8 +338,8 @@ impl<RT: AsyncRuntime> Parts<RT> {
     }
 }
 
-/// Creates the supervisor. It records the end of an essential task as the failure of the node, unless the
-/// node is stopping.
+/// Creates the supervisor. It records the end of an essential task as the failure of the node,
+/// unless the node is stopping.
 fn supervisor<RT: AsyncRuntime>(failure: &Failure<RT>, stopped: &Watched<RT, bool>) -> Supervisor {
     let (failure, stopped) = (failure.clone(), stopped.clone());
     Supervisor::new(move |task| {
@@ -347,8 +349,9 @@ fn supervisor<RT: AsyncRuntime>(failure: &Failure<RT>, stopped: &Watched<RT, boo
     })
 }
 
-/// The library refuses writes if no heartbeat was answered within this time, and it ignores answers that take longer than
-/// one heartbeat interval. So the time is endless: ten years. [`QuorumGate`] and [`Elections`] decide in its place.
+/// The library refuses writes if no heartbeat was answered within this time, and it ignores answers
+/// that take longer than one heartbeat interval. So the time is endless: ten years. [`QuorumGate`]
+/// and [`Elections`] decide in its place.
 const LIBRARY_TRUST_MS: u64 = 10 * 365 * 24 * 3600 * 1000;
 
 /// The consensus library's configuration. All other values keep the library's defaults.
@@ -362,15 +365,18 @@ fn library_config(config: &NodeConfig) -> Result<Config, openraft::ConfigError> 
         cluster_name: config.cluster_name.to_string(),
         heartbeat_interval: ms(*heartbeat),
         enable_elect: false,
-        // Without its own elections, the library uses this value only as the timeout of votes and transfers.
+        // Without its own elections, the library uses this value only as the timeout of votes and
+        // transfers.
         election_timeout_min: ms(*answer_max),
         election_timeout_max: LIBRARY_TRUST_MS,
         install_snapshot_timeout: ms(timing.snapshot_whole),
         snapshot_policy: openraft::SnapshotPolicy::LogsSinceLast(*entries),
         max_in_snapshot_log_to_keep: *keep,
-        // The library uses the value only for a learner that it waits for itself, which never happens here.
+        // The library uses the value only for a learner that it waits for itself, which never
+        // happens here.
         replication_lag_threshold: entries.saturating_mul(2).saturating_add(*keep),
-        // A restarted leader must win a new election, because its lease clock was lost with the process.
+        // A restarted leader must win a new election, because its lease clock was lost with the
+        // process.
         enable_leader_restore: Some(false),
         // The first retry waits one heartbeat interval, later ones up to `election_max`.
         backoff: format!("{}ms ...{}ms", ms(*heartbeat), ms(*election_max)),

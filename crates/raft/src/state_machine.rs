@@ -139,9 +139,9 @@ impl<RT: AsyncRuntime> StateMachine<RT> {
         Ok((Outcomes(applied.outcomes), change))
     }
 
-    /// At the first entry of a leadership, notes the lease time and this node's clock. The clock is read
-    /// after the entry was applied, because a late reading can only make leases longer, but an early one
-    /// could end them too early.
+    /// At the first entry of a leadership, notes the lease time and this node's clock. The clock is
+    /// read after the entry was applied, because a late reading can only make leases longer, but an
+    /// early one could end them too early.
     fn take_note(&mut self, term: u64) {
         if self.note.is_none_or(|note| note.term < term) {
             let at = self.state.as_ref().map(LeaseState::now).unwrap_or_default();
@@ -162,7 +162,8 @@ impl<RT: AsyncRuntime> StateMachine<RT> {
         let _ = self.outlets.feed.send(Arc::new(change));
     }
 
-    /// Publishes that a snapshot has replaced the state. Receivers never get the changes that it covers.
+    /// Publishes that a snapshot has replaced the state. Receivers never get the changes that it
+    /// covers.
     fn tell_snapshot(&self) {
         if let (Some(log_id), Some(state)) = (self.applied, &self.state) {
             self.tell(Change::SnapshotInstalled {
@@ -210,8 +211,8 @@ impl<RT: AsyncRuntime> RaftStateMachine<Types<RT>> for StateMachine<RT> {
         }
     }
 
-    /// Checks the snapshot, stores it durably and replaces the state. The document contains the metadata, so
-    /// the first argument is not needed.
+    /// Checks the snapshot, stores it durably and replaces the state. The document contains the
+    /// metadata, so the first argument is not needed.
     async fn install_snapshot(
         &mut self,
         _: &SnapshotMeta,
@@ -240,7 +241,8 @@ impl<RT: AsyncRuntime> RaftStateMachine<Types<RT>> for StateMachine<RT> {
     }
 }
 
-/// Writes a snapshot of the state as it was when the builder was created. `apply` may go on meanwhile.
+/// Writes a snapshot of the state as it was when the builder was created. `apply` may go on
+/// meanwhile.
 #[derive(Debug)]
 pub(crate) struct SnapshotBuilder<RT> {
     frozen: Option<FrozenState>,
@@ -263,7 +265,8 @@ impl<RT: AsyncRuntime> RaftSnapshotBuilder<Types<RT>> for SnapshotBuilder<RT> {
     }
 }
 
-/// The state with which a cluster began. Every list of its members contains it. `None` for an empty list.
+/// The state with which a cluster began. Every list of its members contains it. `None` for an empty
+/// list.
 pub(crate) fn initial_state(members: &Membership) -> Result<Option<LeaseState>, DecodeError> {
     ClusterKey::of(members).map(|cluster| LeaseState::restore(&cluster.initial_state)).transpose()
 }

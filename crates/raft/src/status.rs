@@ -35,8 +35,8 @@ pub struct NodeStatus {
     /// On the leader: whether a majority answered lately. On a follower:
     /// whether it knows a leader.
     pub has_quorum: bool,
-    /// Whether this node accepts requests now. A leader must have applied an entry of its term, and a
-    /// majority must answer it. A follower must know the leader.
+    /// Whether this node accepts requests now. A leader must have applied an entry of its term, and
+    /// a majority must answer it. A follower must know the leader.
     pub serving: bool,
     /// The members as this node knows them, ascending by id.
     pub members: Vec<Member>,
@@ -62,7 +62,8 @@ pub enum Role {
     Stopped,
 }
 
-/// Why a node stopped permanently. Its process should exit and be restarted, unless the node was removed.
+/// Why a node stopped permanently. Its process should exit and be restarted, unless the node was
+/// removed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NodeFailure {
     /// The disk failed, or its contents are damaged. The node no longer writes or answers.

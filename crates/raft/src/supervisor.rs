@@ -1,9 +1,10 @@
 //! Supervises core tasks: if one of them panics or ends early, the whole node fails.
 //!
-//! Without this, a node whose proposer has died could still win elections, but would grant no leases. The
-//! consensus library has core tasks too, for example those that replicate to a peer, and drops most of their
-//! join handles. So the library runs on [`Supervised`], a wrapper of the runtime. It gives each task the
-//! supervisor of the task that spawned it, and reports panics to that supervisor.
+//! Without this, a node whose proposer has died could still win elections, but would grant no
+//! leases. The consensus library has core tasks too, for example those that replicate to a peer,
+//! and drops most of their join handles. So the library runs on [`Supervised`], a wrapper of the
+//! runtime. It gives each task the supervisor of the task that spawned it, and reports panics to
+//! that supervisor.
 
 use std::fmt;
 use std::future::Future;
@@ -40,8 +41,8 @@ impl Supervisor {
         Self { task: "node", report: Arc::new(report) }
     }
 
-    /// Runs `start`, and supervises the tasks that `start` spawns on [`Supervised`], directly or through
-    /// other tasks. Their failures are reported under the name `task`.
+    /// Runs `start`, and supervises the tasks that `start` spawns on [`Supervised`], directly or
+    /// through other tasks. Their failures are reported under the name `task`.
     pub(crate) fn start<T>(&self, task: &'static str, start: impl FnOnce() -> T) -> T {
         SUPERVISOR.sync_scope(Self { task, report: self.report.clone() }, start)
     }
@@ -79,7 +80,8 @@ impl Supervisor {
     }
 }
 
-/// The runtime `RT`, with tasks that report panics to the [`Supervisor`] of the task that spawned them.
+/// The runtime `RT`, with tasks that report panics to the [`Supervisor`] of the task that spawned
+/// them.
 #[derive(Debug)]
 pub(crate) struct Supervised<RT>(PhantomData<fn() -> RT>);
 

@@ -1,66 +1,71 @@
 //! All timeouts and intervals of a node.
 //!
-//! [`Timing::new`] derives most of them from three: the heartbeat interval and the two election bounds. They
-//! are the values for quick machines. The node adds a multiple of the latency that it measures, so slow disks
-//! and links need no other settings. No timeout decides whether a lease has ended, because leases end by lease
-//! time.
+//! [`Timing::new`] derives most of them from three: the heartbeat interval and the two election
+//! bounds. They are the values for quick machines. The node adds a multiple of the latency that it
+//! measures, so slow disks and links need no other settings. No timeout decides whether a lease has
+//! ended, because leases end by lease time.
 //!
-//! The interval between stamps is not here. It is a replicated setting, so that every leader uses the same.
+//! The interval between stamps is not here. It is a replicated setting, so that every leader uses
+//! the same.
 
 use std::time::Duration;
 
 use leasehold_types::BadField;
 
-/// The node's timeouts and intervals. Create them with [`Timing::new`]. After changing single fields, check
-/// them with [`Timing::check`].
+/// The node's timeouts and intervals. Create them with [`Timing::new`]. After changing single
+/// fields, check them with [`Timing::check`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Timing {
-    /// Interval between the leader's heartbeats. At most a third of `election_min`, so that one lost packet
-    /// does not cause an election.
+    /// Interval between the leader's heartbeats. At most a third of `election_min`, so that one
+    /// lost packet does not cause an election.
     pub heartbeat: Duration,
     /// Shortest random delay before a follower that no longer trusts its leader starts an election.
     pub election_min: Duration,
-    /// Longest random delay before an election, and also how long a follower trusts a silent leader. So a
-    /// failover takes `election_max`, plus the random delay, plus two round trips.
+    /// Longest random delay before an election, and also how long a follower trusts a silent
+    /// leader. So a failover takes `election_max`, plus the random delay, plus two round trips.
     pub election_max: Duration,
     /// Interval between two probes, with which a node measures the link to another member.
     pub probe: Duration,
     /// Timeout for connecting to a peer.
     pub connect: Duration,
-    /// Interval between pings on a connection to a peer, and the timeout for their answers. So a connection
-    /// that broke silently is replaced within twice this time. Failovers do not wait for it.
+    /// Interval between pings on a connection to a peer, and the timeout for their answers. So a
+    /// connection that broke silently is replaced within twice this time. Failovers do not wait for
+    /// it.
     pub keepalive: Duration,
-    /// The longest wait for the answer to a vote, a probe or a heartbeat. The next attempt does not wait for it.
+    /// The longest wait for the answer to a vote, a probe or a heartbeat. The next attempt does not
+    /// wait for it.
     pub answer_max: Duration,
     /// First timeout for sending a snapshot to a peer and installing it there.
     pub snapshot_whole: Duration,
-    /// How long a leader continues although no majority answers. Four times `election_max`, because a disk
-    /// that stalls for half a second is no reason to elect another leader.
+    /// How long a leader continues although no majority answers. Four times `election_max`, because
+    /// a disk that stalls for half a second is no reason to elect another leader.
     pub quorum_timeout: Duration,
-    /// How long a request may wait for a leader before it fails with `NO_LEADER`. Three times `election_max`:
-    /// long enough to hide an ordinary failover from clients, and short enough that a node that is cut off
-    /// refuses them soon.
+    /// How long a request may wait for a leader before it fails with `NO_LEADER`. Three times
+    /// `election_max`: long enough to hide an ordinary failover from clients, and short enough that
+    /// a node that is cut off refuses them soon.
     pub leaderless_timeout: Duration,
-    /// How long a request may take in total before its outcome is reported as unknown. Enough for two
-    /// failovers, and at least 2 s.
+    /// How long a request may take in total before its outcome is reported as unknown. Enough for
+    /// two failovers, and at least 2 s.
     pub proposal_deadline: Duration,
-    /// How long a linearizable read may wait until the leader is confirmed and this node has caught up.
+    /// How long a linearizable read may wait until the leader is confirmed and this node has caught
+    /// up.
     pub barrier_deadline: Duration,
     /// Longest pause between two iterations (turns) of the proposer's loop. At most [`TURN_MAX`].
     pub turn: Duration,
     /// How long a node that gives up leadership waits for another leader.
     pub hand_over: Duration,
-    /// How long a member must be silent before the leader replaces it by a node on an empty disk that has the same
-    /// name and address. Zero: never.
+    /// How long a member must be silent before the leader replaces it by a node on an empty disk
+    /// that has the same name and address. Zero: never.
     pub replace_emptied: Duration,
 }
 
-/// The most that one iteration (turn) of the proposer's loop adds to lease time. The rest of a longer pause
-/// is dropped: a leader that was frozen must not expire leases whose renewals still wait in its sockets.
+/// The most that one iteration (turn) of the proposer's loop adds to lease time. The rest of a
+/// longer pause is dropped: a leader that was frozen must not expire leases whose renewals still
+/// wait in its sockets.
 pub const TURN_ADDS_AT_MOST: Duration = Duration::from_secs(1);
 
-/// The longest allowed [`Timing::turn`]. A quarter of [`TURN_ADDS_AT_MOST`], so that no time is dropped while
-/// the loop runs normally.
+/// The longest allowed [`Timing::turn`]. A quarter of [`TURN_ADDS_AT_MOST`], so that no time is
+/// dropped while the loop runs normally.
 pub const TURN_MAX: Duration = Duration::from_millis(250);
 const _: () = assert!(TURN_MAX.as_millis() * 4 <= TURN_ADDS_AT_MOST.as_millis());
 
@@ -86,26 +91,27 @@ impl Timing {
         }
     }
 
-    /// The default: `heartbeat` is 50 ms, `election_min` 150 ms, and `election_max` 300 ms. A failover takes
-    /// about half a second. Ten minutes with saturated processors caused no election (docs/performance.md).
-    /// An unnecessary election would cost half a second, but no lease.
+    /// The default: `heartbeat` is 50 ms, `election_min` 150 ms, and `election_max` 300 ms. A
+    /// failover takes about half a second. Ten minutes with saturated processors caused no election
+    /// (docs/performance.md). An unnecessary election would cost half a second, but no lease.
     pub fn quick() -> Self {
         Self::new(Duration::from_millis(50), Duration::from_millis(150), Duration::from_millis(300))
     }
 
-    /// Timing for networks or machines that sometimes stall: `heartbeat` is 100 ms, `election_min` 500 ms,
-    /// and `election_max` 1000 ms.
+    /// Timing for networks or machines that sometimes stall: `heartbeat` is 100 ms, `election_min`
+    /// 500 ms, and `election_max` 1000 ms.
     pub fn steady() -> Self {
         Self::new(Duration::from_millis(100), Duration::from_millis(500), Duration::from_secs(1))
     }
 
-    /// How long a silent leader, or a leader's silent majority, is trusted at this latency of the majority.
+    /// How long a silent leader, or a leader's silent majority, is trusted at this latency of the
+    /// majority.
     pub(crate) fn trust(&self, latency: Duration) -> Duration {
         self.election_max + latency * 2
     }
 
-    /// [`Timing::quorum_timeout`] at this latency of the majority. The leader then stays quiet for the same time,
-    /// which is long enough for its followers to begin an election.
+    /// [`Timing::quorum_timeout`] at this latency of the majority. The leader then stays quiet for
+    /// the same time, which is long enough for its followers to begin an election.
     pub(crate) fn quorum_timeout_at(&self, latency: Duration) -> Duration {
         self.quorum_timeout + latency * 4
     }

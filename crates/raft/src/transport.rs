@@ -1,11 +1,11 @@
 //! The interface for calls between nodes, without sockets. The messages are those of `peer.proto`.
 //!
-//! A [`Transport`] makes a [`PeerLink`] to a member. The [`PeerHandler`] of that member answers the calls.
-//! [`crate::grpc`] connects links and handlers over the network; tests and the simulator connect them in
-//! memory.
+//! A [`Transport`] makes a [`PeerLink`] to a member. The [`PeerHandler`] of that member answers the
+//! calls. [`crate::grpc`] connects links and handlers over the network; tests and the simulator
+//! connect them in memory.
 //!
-//! Every call and every answer carries the identity of its sender ([`pb::Facts`]). The receiver verifies this
-//! identity first.
+//! Every call and every answer carries the identity of its sender ([`pb::Facts`]). The receiver
+//! verifies this identity first.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -19,11 +19,13 @@ use crate::Member;
 
 /// Makes links to peers.
 pub trait Transport: Send + Sync + Debug + 'static {
-    /// Makes a link to `member`. The link connects at its first use, and reconnects after a failure.
+    /// Makes a link to `member`. The link connects at its first use, and reconnects after a
+    /// failure.
     fn link(&self, member: &Member, lane: Lane) -> Arc<dyn PeerLink>;
 }
 
-/// A class of messages between nodes. Each lane has its own connection, so that no lane delays another.
+/// A class of messages between nodes. Each lane has its own connection, so that no lane delays
+/// another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Lane {
     /// Log replication.
@@ -117,20 +119,22 @@ rpcs! {
     Vote(pb::VoteRequest) -> pb::VoteReply;
     /// Asks whether a vote would be granted.
     PreVote(pb::VoteRequest) -> pb::VoteReply;
-    /// Sends a snapshot in chunks. An `Err` among the chunks means that the transfer was interrupted.
+    /// Sends a snapshot in chunks. An `Err` among the chunks means that the transfer was
+    /// interrupted.
     InstallSnapshot(Replies<pb::SnapshotChunk>) -> pb::SnapshotReply;
     /// Announces that the leader hands leadership over, and to which node.
     TransferLeader(pb::TransferLeaderRequest) -> pb::TransferLeaderReply;
     /// Passes client commands to the leader, which answers each when its outcome is known.
     Forward(pb::ForwardRequest) -> Replies<pb::ForwardReply>;
-    /// Asks the leader for a read point: the log position that a node must apply before a linearizable
-    /// read.
+    /// Asks the leader for a read point: the log position that a node must apply before a
+    /// linearizable read.
     ReadIndex(pb::ReadIndexRequest) -> pb::ReadIndexReply;
 }
 
 /// Sends calls to one peer.
 pub trait PeerLink: Send + Sync + Debug + 'static {
-    /// Sends a request. `within` limits the time until the reply arrives, or until a reply stream opens.
+    /// Sends a request. `within` limits the time until the reply arrives, or until a reply stream
+    /// opens.
     fn send(&self, call: pb::Call, request: PeerRequest, within: Duration) -> Answering<PeerReply>;
 }
 
@@ -149,14 +153,15 @@ impl dyn PeerLink {
 
 /// Answers calls from peers; see [`crate::Node::peer_handler`].
 ///
-/// The receiving end of a transport passes each call to this handler, and sends [`PeerHandler::facts`] with
-/// each answer. It must read the facts when the answer is ready, because they say how far the log is synced.
+/// The receiving end of a transport passes each call to this handler, and sends
+/// [`PeerHandler::facts`] with each answer. It must read the facts when the answer is ready,
+/// because they say how far the log is synced.
 pub trait PeerHandler: Send + Sync + 'static {
     /// This node's identity, and how far its log is synced.
     fn facts(&self) -> pb::Facts;
 
-    /// Refuses a caller without the cluster's secret before its message is read. `None` does not mean that
-    /// the caller is accepted: [`PeerHandler::handle`] still checks it.
+    /// Refuses a caller without the cluster's secret before its message is read. `None` does not
+    /// mean that the caller is accepted: [`PeerHandler::handle`] still checks it.
     fn refuses(&self, _: &pb::Call) -> Option<PeerFault> {
         None
     }
@@ -195,15 +200,15 @@ pub enum PeerFault {
         /// What went wrong.
         why: String,
     },
-    /// The peer refused the call, for example because of a wrong secret, or a wiped or copied disk on one
-    /// side. The request had no effect.
+    /// The peer refused the call, for example because of a wrong secret, or a wiped or copied disk
+    /// on one side. The request had no effect.
     #[error("{why}")]
     NotBelieved {
         /// The reason.
         why: String,
     },
-    /// The answering node failed the identity check, so its answer is ignored. The request may have taken
-    /// effect.
+    /// The answering node failed the identity check, so its answer is ignored. The request may have
+    /// taken effect.
     #[error("the answer is ignored: {why}")]
     AnswerNotBelieved {
         /// Why the check failed.

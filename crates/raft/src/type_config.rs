@@ -1,5 +1,5 @@
-//! The types that the consensus library works with. There is one leader per term, as in Raft (Ongaro and
-//! Ousterhout, 2014), so the term alone identifies a leadership.
+//! The types that the consensus library works with. There is one leader per term, as in Raft
+//! (Ongaro and Ousterhout, 2014), so the term alone identifies a leadership.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -60,8 +60,8 @@ impl<RT: AsyncRuntime> RaftTypeConfig for Types<RT> {
     type ErrorSource = openraft::AnyError;
 }
 
-/// A member in the replicated list. Every record also contains the cluster's key and the leavers, because the library's list
-/// has no other place for them.
+/// A member in the replicated list. Every record also contains the cluster's key and the leavers,
+/// because the library's list has no other place for them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct MemberRecord {
     pub(crate) member: Member,
@@ -69,7 +69,8 @@ pub(crate) struct MemberRecord {
     pub(crate) leavers: Arc<[Member]>,
 }
 
-/// The last nodes whose removal was begun, the oldest first. A leaver that is no member has been removed.
+/// The last nodes whose removal was begun, the oldest first. A leaver that is no member has been
+/// removed.
 pub(crate) fn leavers(members: &Membership) -> Arc<[Member]> {
     members.nodes().next().map(|(_, record)| record.leavers.clone()).unwrap_or_default()
 }
@@ -85,8 +86,8 @@ impl MemberRecord {
     }
 }
 
-/// The data of a log entry: an encoded [`leasehold_core::Batch`]. The leader encodes it once, and the same bytes go to
-/// the disk, to the peers and into `apply`.
+/// The data of a log entry: an encoded [`leasehold_core::Batch`]. The leader encodes it once, and
+/// the same bytes go to the disk, to the peers and into `apply`.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct LogData(pub(crate) Bytes);
 

@@ -1,7 +1,7 @@
 //! A watch channel: holds one value and notifies its receivers of changes.
 //!
-//! It wraps the channel that the [`AsyncRuntime`] provides. With tokio's own channel, a simulated run could
-//! not be repeated, because tokio wakes the receivers in random order.
+//! It wraps the channel that the [`AsyncRuntime`] provides. With tokio's own channel, a simulated
+//! run could not be repeated, because tokio wakes the receivers in random order.
 
 use std::fmt;
 
@@ -63,8 +63,8 @@ impl<RT: AsyncRuntime, T: Send + Sync> Watched<RT, T> {
         self.0.borrow_watched()
     }
 
-    /// Like [`Watched::borrow`], but marks the value as seen, so that [`Watched::changed`] waits for a newer
-    /// one.
+    /// Like [`Watched::borrow`], but marks the value as seen, so that [`Watched::changed`] waits
+    /// for a newer one.
     pub fn borrow_and_update(&mut self) -> Ref<'_, RT, T> {
         self.0.borrow_and_update()
     }

@@ -145,8 +145,8 @@ pub(crate) fn entry_to_wire(entry: Entry) -> pb::Entry {
     pb::Entry { log_id: Some(log_id_to_wire(entry.log_id)), payload }
 }
 
-/// Converts an entry, and refuses one that cannot be applied. Once stored, such an entry would stop this
-/// node now and at every restart.
+/// Converts an entry, and refuses one that cannot be applied. Once stored, such an entry would stop
+/// this node now and at every restart.
 pub(crate) fn entry_from_wire(entry: pb::Entry) -> Result<Entry, BadMessage> {
     use pb::entry::Payload;
     let log_id = log_id_from_wire(present(entry.log_id, "entry.log_id")?)?;
@@ -331,8 +331,8 @@ pub(crate) fn fault_to_wire(fault: &Fault) -> pb::ForwardFault {
     pb::ForwardFault { reason: fault.reason().to_owned(), facts: facts.collect() }
 }
 
-/// Converts a fault from the leader into the fault that this node returns to its client. A reason that this
-/// version does not know becomes [`Fault::OutcomeUnknown`].
+/// Converts a fault from the leader into the fault that this node returns to its client. A reason
+/// that this version does not know becomes [`Fault::OutcomeUnknown`].
 pub(crate) fn fault_from_wire(fault: &pb::ForwardFault) -> Fault {
     match Fault::from_facts(&fault.reason, &|name| fault.facts.get(name).cloned()) {
         // The leader is stopping, not this node. Another node will lead.

@@ -10,8 +10,8 @@ use leasehold_raft::read_stopped;
 use crate::error::ServeError;
 use crate::services::backup_to_wire;
 
-/// What the admin service's call `Backup` would answer if the node ran and had a majority. Changes nothing in the
-/// directory. `None` if the node belongs to no cluster.
+/// What the admin service's call `Backup` would answer if the node ran and had a majority. Changes
+/// nothing in the directory. `None` if the node belongs to no cluster.
 ///
 /// # Errors
 /// [`ServeError::OpenDisk`] if the node runs, [`ServeError::Read`] if its data is damaged.

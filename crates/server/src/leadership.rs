@@ -1,7 +1,7 @@
 //! Publishes the leader and the members to sessions, and the node's readiness to health checks.
 //!
-//! A node's status changes with every batch, but its leader and the members rarely do. One task follows the status, so
-//! that sessions wake up only for them.
+//! A node's status changes with every batch, but its leader and the members rarely do. One task
+//! follows the status, so that sessions wake up only for them.
 
 use leasehold_api::pb::lease::v1::lease_service_server::LeaseServiceServer;
 use leasehold_host::{Stopping, end_health_checks};

@@ -1,7 +1,7 @@
 //! The lease daemon, as a library: [`Config::load`], then [`serve()`].
 //!
-//! This crate connects clients to the replicated node (`leasehold-raft`), which turns commands into outcomes.
-//! Modules, in reading order:
+//! This crate connects clients to the replicated node (`leasehold-raft`), which turns commands into
+//! outcomes. Modules, in reading order:
 //!
 //! - [`config`](Config): the checked configuration of a node
 //! - `serve`: start and orderly shutdown
@@ -9,12 +9,14 @@
 //! - `hub`: delivers applied events to watches, waiting calls and sessions
 //! - `waiting`: renews the claims of waiting unary calls
 //!
-//! Each piece of state has one owner: the node owns the replicated state, the hub the recent events and the
-//! subscriptions, the waiting room the schedule of renewals, and each session its stream. The services hold
-//! only handles. Everything is bounded, and a request above a limit fails immediately.
+//! Each piece of state has one owner: the node owns the replicated state, the hub the recent events
+//! and the subscriptions, the waiting room the schedule of renewals, and each session its stream.
+//! The services hold only handles. Everything is bounded, and a request above a limit fails
+//! immediately.
 //!
-//! Not in this crate: decisions about leases (`leasehold-core`), batches and lease time (`leasehold-raft`),
-//! gRPC statuses (`leasehold-api`), and signals, logging set-up and the node's own runtime (the caller).
+//! Not in this crate: decisions about leases (`leasehold-core`), batches and lease time
+//! (`leasehold-raft`), gRPC statuses (`leasehold-api`), and signals, logging set-up and the node's
+//! own runtime (the caller).
 
 mod backup;
 mod client_threads;

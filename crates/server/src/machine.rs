@@ -10,8 +10,8 @@ use leasehold_raft::Execution;
 use crate::config::Config;
 use crate::error::ServeError;
 
-/// What a node uses of its machine, except incoming connections ([`Listeners`](crate::Listeners)) and the
-/// tokio runtime. A simulator passes its own.
+/// What a node uses of its machine, except incoming connections ([`Listeners`](crate::Listeners))
+/// and the tokio runtime. A simulator passes its own.
 #[derive(Clone, Debug)]
 pub struct Machine {
     /// The storage for durable files.
@@ -29,7 +29,8 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Uses the real machine: the data directory of the config, the system's clocks, TCP and threads.
+    /// Uses the real machine: the data directory of the config, the system's clocks, TCP and
+    /// threads.
     ///
     /// # Errors
     /// [`ServeError::OpenDisk`], [`ServeError::Random`], [`ServeError::Load`].

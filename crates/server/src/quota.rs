@@ -8,7 +8,8 @@ use leasehold_raft::Instant;
 use leasehold_types::{Caller, Fault};
 use parking_lot::Mutex;
 
-/// A counting limit: at most `limit` permits at one time, and at most half of them for one client ([`Caller`]). Above the limit, [`Self::take`] fails immediately.
+/// A counting limit: at most `limit` permits at one time, and at most half of them for one client
+/// ([`Caller`]). Above the limit, [`Self::take`] fails immediately.
 #[derive(Clone, Debug)]
 pub(crate) struct Quota {
     limit: usize,

@@ -17,7 +17,8 @@ use crate::start::{client_connections_max, serve_clients, serve_peers, start_nod
 
 /// How long a stopped node waits for its peers' open calls to end.
 const PEERS_LEAVE: Duration = Duration::from_secs(1);
-/// How long to wait for the shutdown of a failed node, which may never complete because of the failure.
+/// How long to wait for the shutdown of a failed node, which may never complete because of the
+/// failure.
 const FAILED_STOPS: Duration = Duration::from_secs(2);
 
 /// The two listening sockets of a node.
@@ -47,11 +48,12 @@ impl Listeners {
     }
 }
 
-/// Runs a node until `shutdown` resolves. Then the node hands over its leadership, refuses new requests, and
-/// waits up to `timing.drain` for the calls under way. Open streams end with an error status.
+/// Runs a node until `shutdown` resolves. Then the node hands over its leadership, refuses new
+/// requests, and waits up to `timing.drain` for the calls under way. Open streams end with an error
+/// status.
 ///
-/// A node that was removed from its cluster refuses all requests until `shutdown`. It does not end by itself, because a service
-/// manager would restart it again and again.
+/// A node that was removed from its cluster refuses all requests until `shutdown`. It does not end
+/// by itself, because a service manager would restart it again and again.
 ///
 /// # Errors
 /// [`ServeError`] if the node does not start, or stops because of a failure.
@@ -78,9 +80,9 @@ pub async fn serve_on(
     run_on_tokio(config, machine, listeners, threads, shutdown.boxed()).await
 }
 
-/// Like [`serve_on()`], but the caller provides the [`Machine`] and the runtime. `RT` must be tokio or a
-/// wrapper around it, because the gRPC library needs tokio. Data goes to `machine.disk`, not to
-/// `config.data_dir`.
+/// Like [`serve_on()`], but the caller provides the [`Machine`] and the runtime. `RT` must be tokio
+/// or a wrapper around it, because the gRPC library needs tokio. Data goes to `machine.disk`, not
+/// to `config.data_dir`.
 ///
 /// # Errors
 /// As [`serve()`].
@@ -93,8 +95,8 @@ pub async fn serve_with<RT: AsyncRuntime>(
     run::<RT>(config, machine, listeners, ClientThreads::none(), shutdown.boxed()).await
 }
 
-/// Runs a node on the real runtime. It is not an `async fn`, because such a function would be compiled again in
-/// each crate that calls it, together with all of the node.
+/// Runs a node on the real runtime. It is not an `async fn`, because such a function would be
+/// compiled again in each crate that calls it, together with all of the node.
 fn run_on_tokio(
     config: Config,
     machine: Machine,

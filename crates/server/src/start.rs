@@ -27,22 +27,23 @@ use crate::quota::{Quota, Rate};
 use crate::services::{ClusterCheck, Services};
 use crate::waiting::{self, WaitingRoom};
 
-/// Maximum number of connections from other members. Each of up to 9 members needs three. One address gets at
-/// most half of the maximum, which is enough even if all members share an address.
+/// Maximum number of connections from other members. Each of up to 9 members needs three. One
+/// address gets at most half of the maximum, which is enough even if all members share an address.
 const PEER_CONNECTIONS_MAX: usize = 96;
-/// Maximum number of calls on one connection from a member, which needs one stream and a few unary calls.
+/// Maximum number of calls on one connection from a member, which needs one stream and a few unary
+/// calls.
 const PEER_STREAMS_MAX: u32 = 256;
 
-/// Unary calls that are processed at one time. With more, each call would take longer. A call that waits for a slow
-/// commit does not count: see [`in_turn`](crate::timer::in_turn).
+/// Unary calls that are processed at one time. With more, each call would take longer. A call that
+/// waits for a slow commit does not count: see [`in_turn`](crate::timer::in_turn).
 const CALLS_AT_WORK: usize = 64;
 /// List pages that are built at one time. A page can take a megabyte of memory.
 const LISTS_AT_ONCE: usize = 2;
 /// Unary calls that may wait to be processed. The queue serves client addresses round-robin.
 const CALLS_WAITING_MAX: usize = 65_536;
 
-/// Maximum number of batches that the feed keeps when a starting node replays its log. After a longer replay,
-/// watches can read only the events of the last batches.
+/// Maximum number of batches that the feed keeps when a starting node replays its log. After a
+/// longer replay, watches can read only the events of the last batches.
 const REPLAY_MAX: u64 = 1 << 16;
 
 pub(crate) struct Started<RT: AsyncRuntime> {
@@ -82,8 +83,8 @@ pub(crate) async fn start_node<RT: AsyncRuntime>(
     Ok(Started { node, incarnation, feed: Feed::new(heard) })
 }
 
-/// The capacity of the feed. The hub starts to read only after the log was replayed, so the whole replay must
-/// fit. A replay has about as many entries as there are between two snapshots.
+/// The capacity of the feed. The hub starts to read only after the log was replayed, so the whole
+/// replay must fit. A replay has about as many entries as there are between two snapshots.
 fn feed_room(config: &Config) -> usize {
     let replayed = config.snapshots.entries.min(REPLAY_MAX) as usize;
     config.limits.of_raft().feed_lag_max + replayed
@@ -124,8 +125,8 @@ pub(crate) fn client_connections_max(config: &Config) -> Result<usize, ServeErro
     Ok(possible.min(configured))
 }
 
-/// Serves clients and operators: the public services, health checks and reflection. Also returns the background tasks
-/// of these services.
+/// Serves clients and operators: the public services, health checks and reflection. Also returns
+/// the background tasks of these services.
 pub(crate) fn serve_clients<RT: AsyncRuntime>(
     started: Started<RT>,
     config: &Config,
@@ -212,8 +213,8 @@ fn services<RT: AsyncRuntime>(
     (services, background)
 }
 
-/// The services of a running node for clients, for a simulator that carries the calls itself. `changes` must be
-/// subscribed before the node starts. The caller runs the background tasks.
+/// The services of a running node for clients, for a simulator that carries the calls itself.
+/// `changes` must be subscribed before the node starts. The caller runs the background tasks.
 pub fn lease_service<RT: AsyncRuntime>(
     node: Node<RT>,
     changes: broadcast::Receiver<Arc<Change>>,
@@ -227,8 +228,8 @@ pub fn lease_service<RT: AsyncRuntime>(
     (with_services(Routes::default(), services).prepare(), background.map(|(_, task)| task))
 }
 
-/// Creates the task that renews the claims of waiting calls, and its handle. If renewals fail for longer than
-/// a proposal may take, the call fails, so that the client tries another node.
+/// Creates the task that renews the claims of waiting calls, and its handle. If renewals fail for
+/// longer than a proposal may take, the call fails, so that the client tries another node.
 fn waiting_room<RT: AsyncRuntime>(
     node: &Node<RT>,
     config: &Config,

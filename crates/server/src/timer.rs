@@ -8,8 +8,9 @@ use leasehold_raft::AsyncRuntime;
 /// The longest time for which a call keeps its permit while it waits for the cluster.
 const TURN_MAX: Duration = Duration::from_millis(10);
 
-/// Waits for a commit or a barrier. Gives the permit back early if that is slow, because permits share the processor, and a call
-/// that waits does not use it. The queues of the proposer and of barriers then limit the calls.
+/// Waits for a commit or a barrier. Gives the permit back early if that is slow, because permits
+/// share the processor, and a call that waits does not use it. The queues of the proposer and of
+/// barriers then limit the calls.
 pub(crate) async fn in_turn<RT: AsyncRuntime, F: Future>(permit: Permit, wait: F) -> F::Output {
     let mut wait = std::pin::pin!(wait);
     tokio::select! {
@@ -20,7 +21,8 @@ pub(crate) async fn in_turn<RT: AsyncRuntime, F: Future>(permit: Permit, wait: F
     wait.await
 }
 
-/// Waits until `time`. Without a time it waits for ever, so that `select!` does not take its branch.
+/// Waits until `time`. Without a time it waits for ever, so that `select!` does not take its
+/// branch.
 pub(crate) async fn sleep_until<RT: AsyncRuntime>(time: Option<RT::Instant>) {
     match time {
         Some(time) => RT::sleep_until(time).await,

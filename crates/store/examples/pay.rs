@@ -1,4 +1,5 @@
-//! Pays while it holds the lease of the account. The database refuses the payment if another holder has paid since.
+//! Pays while it holds the lease of the account. The database refuses the payment if another holder
+//! has paid since.
 
 use std::env;
 use std::error::Error;

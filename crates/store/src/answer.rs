@@ -1,11 +1,12 @@
-//! The stored answer to the last write of each resource, so that a retry of this write gets the same answer.
+//! The stored answer to the last write of each resource, so that a retry of this write gets the
+//! same answer.
 //!
-//! A refusal that depends on the data (a version mismatch, a value that would grow too long) is stored too.
-//! Otherwise a retry could succeed after the data has changed, although the client has already received the
-//! refusal.
+//! A refusal that depends on the data (a version mismatch, a value that would grow too long) is
+//! stored too. Otherwise a retry could succeed after the data has changed, although the client has
+//! already received the refusal.
 //!
-//! Encoding: one byte for the kind of answer, then numbers in little-endian order, then a text. The number of
-//! a kind never changes, because it is stored on disks.
+//! Encoding: one byte for the kind of answer, then numbers in little-endian order, then a text. The
+//! number of a kind never changes, because it is stored on disks.
 
 use leasehold_types::StoreRefusal;
 
@@ -22,7 +23,8 @@ pub(crate) enum Remembered {
     Refused(Remark),
 }
 
-/// A refusal that depends on the stored data. The write still raises the mark, because its token is valid.
+/// A refusal that depends on the stored data. The write still raises the mark, because its token is
+/// valid.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Remark {
     VersionMismatch { mutation: u64, key: String, expected_version: u64, actual_version: u64 },

@@ -1,10 +1,12 @@
 //! Backups of a running store, and the file that keeps them.
 //!
-//! A backup has all values as they were at one moment, but no marks. Marks that are set after the backup would be lost
-//! anyway, so a restored store has a floor instead, which refuses every token issued before the restore.
+//! A backup has all values as they were at one moment, but no marks. Marks that are set after the
+//! backup would be lost anyway, so a restored store has a floor instead, which refuses every token
+//! issued before the restore.
 //!
-//! A file begins with the line [`HEAD`]. Then come the parts, in the order in which the store sent them: the length of
-//! the message (u32, little-endian), the message, and its CRC-32C. The last part says how many entries there are.
+//! A file begins with the line [`HEAD`]. Then come the parts, in the order in which the store sent
+//! them: the length of the message (u32, little-endian), the message, and its CRC-32C. The last
+//! part says how many entries there are.
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -57,7 +59,8 @@ fn embedded(store: &Store) -> &Embedded {
 /// How long a client may leave a part unread. Until then, the store keeps the data of the backup.
 const UNREAD_MAX: Duration = Duration::from_secs(30);
 
-/// Sends a backup to a client. Ends too early if the client does not read it, or if the store stops.
+/// Sends a backup to a client. Ends too early if the client does not read it, or if the store
+/// stops.
 pub(crate) fn send(
     store: Store,
     stopping: Stopping,

@@ -1,7 +1,7 @@
 //! A buffer for the values that a transaction changes.
 //!
-//! The database copies a whole value on every write. Without this buffer, a thousand appends of one byte to a
-//! value of half a megabyte would copy half a gigabyte. With it they copy the value once.
+//! The database copies a whole value on every write. Without this buffer, a thousand appends of one
+//! byte to a value of half a megabyte would copy half a gigabyte. With it they copy the value once.
 
 use std::collections::BTreeMap;
 
@@ -22,8 +22,8 @@ struct Value {
     bytes: Vec<u8>,
 }
 
-/// A write-back cache in front of the table of values. It stays small, because the size of each write and of
-/// each transaction is limited.
+/// A write-back cache in front of the table of values. It stays small, because the size of each
+/// write and of each transaction is limited.
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
     /// The changed values, by resource and key. `None` is a deleted key.
@@ -37,8 +37,8 @@ impl Changes {
         self.bytes
     }
 
-    /// An upper limit for [`Self::bytes`] after one more write. `stats` has the new lengths of the values
-    /// that this write changes.
+    /// An upper limit for [`Self::bytes`] after one more write. `stats` has the new lengths of the
+    /// values that this write changes.
     pub(crate) fn bytes_with(&self, resource: &str, stats: &ValueStats<'_>) -> u64 {
         let growth = stats.iter().map(|(key, stat)| {
             let kept = self.get(resource, key).map_or(0, length);

@@ -1,15 +1,17 @@
 //! Checks all mutations of a write before any of them is applied.
 //!
-//! Many requests share one transaction, so a refused request must leave no partial change in it. The check
-//! tracks only versions and lengths, not bytes. So a thousand appends to long values cost no memory.
+//! Many requests share one transaction, so a refused request must leave no partial change in it.
+//! The check tracks only versions and lengths, not bytes. So a thousand appends to long values cost
+//! no memory.
 
 use std::collections::HashMap;
 
 use crate::answer::Remark;
 use leasehold_types::{CheckedMutation, MutationKind, VALUE_BYTES_MAX};
 
-/// Limit on the total size of all values that one write changes, measured after the write. It is needed
-/// because an append of one byte copies the whole value, and all other requests wait meanwhile.
+/// Limit on the total size of all values that one write changes, measured after the write. It is
+/// needed because an append of one byte copies the whole value, and all other requests wait
+/// meanwhile.
 const WRITTEN_BYTES_MAX: u64 = 16 << 20;
 
 /// The version and length of a stored value.
@@ -23,10 +25,11 @@ pub(crate) struct ValueStat {
 /// The keys that a write changes, with their state after the write. `None` is a deleted key.
 pub(crate) type ValueStats<'a> = HashMap<&'a str, Option<ValueStat>>;
 
-/// Computes the state of the changed keys after all mutations, without applying them. `find` looks up a
-/// stored value. Changed keys get `revision` as their version.
+/// Computes the state of the changed keys after all mutations, without applying them. `find` looks
+/// up a stored value. Changed keys get `revision` as their version.
 ///
-/// The outer result is an error if `find` fails. The inner result is an error if the write must be refused.
+/// The outer result is an error if `find` fails. The inner result is an error if the write must be
+/// refused.
 pub(crate) fn check<E>(
     mutations: &[CheckedMutation],
     revision: u64,
@@ -97,7 +100,8 @@ mod tests {
 
     const REVISION: u64 = 50;
 
-    /// The store has `a` at version 10 with 4 bytes, and `full` at version 20 with the longest value allowed.
+    /// The store has `a` at version 10 with 4 bytes, and `full` at version 20 with the longest
+    /// value allowed.
     fn stored(key: &str) -> Result<Option<ValueStat>, Infallible> {
         Ok(match key {
             "a" => Some(ValueStat { version: 10, bytes: 4 }),

@@ -1,5 +1,5 @@
-//! The configuration of a store. `config/store.toml` shows every key with its default, and a test compares
-//! the two.
+//! The configuration of a store. `config/store.toml` shows every key with its default, and a test
+//! compares the two.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -40,29 +40,29 @@ pub struct PostgresConfig {
 pub struct Config {
     /// Where the data is.
     pub engine: Engine,
-    /// The directory of the database. If it is missing, the store creates it. Other users have no access to
-    /// it.
+    /// The directory of the database. If it is missing, the store creates it. Other users have no
+    /// access to it.
     pub data_dir: PathBuf,
     /// The address that clients connect to. Port 0 takes a free port, which is logged.
     pub listen: SocketAddr,
-    /// The smallest token that the store accepts. If an earlier start has set a higher floor, this setting
-    /// has no effect.
+    /// The smallest token that the store accepts. If an earlier start has set a higher floor, this
+    /// setting has no effect.
     pub floor: Floor,
-    /// The lease cluster that the store belongs to. `None` means the stored id. If there is none, the store
-    /// takes the id from the first request that has one.
+    /// The lease cluster that the store belongs to. `None` means the stored id. If there is none,
+    /// the store takes the id from the first request that has one.
     pub cluster_id: Option<ClusterId>,
-    /// Limit on the number of resources. It is needed because the store remembers the highest token of each
-    /// one.
+    /// Limit on the number of resources. It is needed because the store remembers the highest token
+    /// of each one.
     pub resources_max: u64,
     /// Limit on the bytes of keys and values that one client may own. `None`: no limit.
     pub bytes_per_client_max: Option<u64>,
-    /// Maximum number of requests in each of the three queues: for small calls, for large calls, and for
-    /// writes of streams. If its queue is full, a call fails with `QUEUE_FULL`.
+    /// Maximum number of requests in each of the three queues: for small calls, for large calls,
+    /// and for writes of streams. If its queue is full, a call fails with `QUEUE_FULL`.
     pub queue_max: usize,
     /// Whether the store checks the whole database before it accepts requests.
     pub verify_on_open: bool,
-    /// Threads of the async runtime that serves requests. This crate does not use the setting, because the
-    /// program's main function creates the runtime.
+    /// Threads of the async runtime that serves requests. This crate does not use the setting,
+    /// because the program's main function creates the runtime.
     pub runtime_threads: usize,
     /// The file that says who may do what. `None`: everybody may do everything.
     pub access: Option<PathBuf>,
@@ -191,7 +191,8 @@ impl TryFrom<RawConfig> for Config {
         check_files(access.as_deref(), grant_keys.as_deref())?;
         let engine = match (engine.unwrap_or(EngineName::Embedded), postgres) {
             (EngineName::Postgres, section) => {
-                // This engine does not use these settings, so values that should have an effect are refused.
+                // This engine does not use these settings, so values that should have an effect are
+                // refused.
                 let told = cluster_id.clone().unwrap_or_default();
                 let bytes = bytes_per_client_max.unwrap_or(0);
                 let unused = [

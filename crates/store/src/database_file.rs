@@ -19,8 +19,8 @@ pub(crate) struct DatabaseFile {
 }
 
 impl DatabaseFile {
-    /// Opens an existing database. Refuses an empty file, because redb would silently create a new database
-    /// in it.
+    /// Opens an existing database. Refuses an empty file, because redb would silently create a new
+    /// database in it.
     pub(crate) fn open(path: &Path, space: Arc<Space>) -> Result<Self, DatabaseError> {
         let file = OpenOptions::new().read(true).write(true).open(path)?;
         if file.metadata()?.len() == 0 {

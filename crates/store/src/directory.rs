@@ -21,8 +21,8 @@ pub(crate) fn witness(dir: &Path) -> PathBuf {
     dir.join(WITNESS)
 }
 
-/// The reserve: a file that only occupies disk space. If a commit finds the disk full, the store frees this
-/// space for it.
+/// The reserve: a file that only occupies disk space. If a commit finds the disk full, the store
+/// frees this space for it.
 pub(crate) fn reserve(dir: &Path) -> PathBuf {
     dir.join("store.reserve")
 }

@@ -1,5 +1,5 @@
-//! Reads of the embedded engine. They run in parallel on blocking threads, a bounded number at a time, each on its own
-//! snapshot of the last durable commit.
+//! Reads of the embedded engine. They run in parallel on blocking threads, a bounded number at a
+//! time, each on its own snapshot of the last durable commit.
 
 use std::sync::{Arc, Weak};
 
@@ -18,10 +18,11 @@ use crate::space::Space;
 use crate::storage::Storage;
 use crate::store::Read;
 
-/// Limit on concurrent reads of the database. A small number is enough, because most reads find their data in
-/// memory.
+/// Limit on concurrent reads of the database. A small number is enough, because most reads find
+/// their data in memory.
 const READS_MAX: usize = 16;
-/// Limit on the reads that wait while [`READS_MAX`] others run. Further ones fail with `QUEUE_FULL`.
+/// Limit on the reads that wait while [`READS_MAX`] others run. Further ones fail with
+/// `QUEUE_FULL`.
 const READS_QUEUED_MAX: usize = 4_096;
 
 #[derive(Debug)]
@@ -89,8 +90,8 @@ impl Embedded {
                 Some(database) => read(&database),
                 None => return Err(latch.fault().unwrap_or(Fault::ShuttingDown)),
             };
-            // Drop the permit last. `Keeper::stop` waits for all permits, because the database can be closed
-            // only when no read uses it.
+            // Drop the permit last. `Keeper::stop` waits for all permits, because the database can
+            // be closed only when no read uses it.
             drop(turn);
             result.map_err(|fault| {
                 let why = with_causes(&fault);

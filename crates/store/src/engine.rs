@@ -5,15 +5,15 @@ use leasehold_types::Caller;
 use crate::fault::StorageFault;
 use crate::rules::{Outcome, Request};
 
-/// A storage engine. It applies requests in groups, and each request completely or not at all. Only the
-/// writer uses an engine.
+/// A storage engine. It applies requests in groups, and each request completely or not at all. Only
+/// the writer uses an engine.
 pub(crate) trait Engine: Send + 'static {
-    /// Runs one durable transaction with the requests that `fill` applies. Clients get the outcomes only
-    /// after this function returns.
+    /// Runs one durable transaction with the requests that `fill` applies. Clients get the outcomes
+    /// only after this function returns.
     ///
     /// # Errors
-    /// After an error it is unknown whether the transaction was committed. The caller must not write anything
-    /// more.
+    /// After an error it is unknown whether the transaction was committed. The caller must not
+    /// write anything more.
     fn transact<T>(
         &mut self,
         fill: impl FnOnce(&mut dyn Transaction) -> Result<T, StorageFault>,
@@ -22,7 +22,8 @@ pub(crate) trait Engine: Send + 'static {
     /// Closes the engine cleanly.
     fn close(self) -> Result<(), StorageFault>;
 
-    /// Applies the requests of one client in order, in one transaction. Returns one outcome for each request.
+    /// Applies the requests of one client in order, in one transaction. Returns one outcome for
+    /// each request.
     ///
     /// # Errors
     /// As [`Self::transact`].

@@ -13,8 +13,8 @@ pub enum Execution {
     /// On threads of their own. For production.
     #[default]
     Threads,
-    /// On async tasks, with simulated commits. For a deterministic simulator, which has no threads and no
-    /// real disk.
+    /// On async tasks, with simulated commits. For a deterministic simulator, which has no threads
+    /// and no real disk.
     Tasks {
         /// Simulated duration of a commit.
         commit: Duration,

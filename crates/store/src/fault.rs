@@ -6,8 +6,9 @@ use leasehold_types::{Fault, with_causes};
 
 use crate::space::is_about_space;
 
-/// The database failed, or is damaged. The store then stops instead of retrying, because after a failed sync,
-/// the next sync may report success although data was lost (PostgreSQL's "fsyncgate", 2018).
+/// The database failed, or is damaged. The store then stops instead of retrying, because after a
+/// failed sync, the next sync may report success although data was lost (PostgreSQL's "fsyncgate",
+/// 2018).
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StorageFault {

@@ -1,5 +1,5 @@
-//! Access for `tests/fuzz/` to the store's rules, on any redb backend, without threads or a network. Not part
-//! of the public API.
+//! Access for `tests/fuzz/` to the store's rules, on any redb backend, without threads or a
+//! network. Not part of the public API.
 #![allow(missing_docs, reason = "used only by tests/fuzz")]
 
 use leasehold_fence::{Floor, Mark};

@@ -16,8 +16,8 @@ use crate::usage::{Owners, Usage};
 pub(crate) struct Group<'txn> {
     rules: Rules,
     space: &'txn Space,
-    /// The smallest size for which the disk had no room, in bytes of values. Requests that need as much or
-    /// more are refused without another attempt.
+    /// The smallest size for which the disk had no room, in bytes of values. Requests that need as
+    /// much or more are refused without another attempt.
     no_room_for: Option<u64>,
     numbers: Table<'txn, &'static str, u64>,
     names: Table<'txn, &'static str, &'static str>,
@@ -57,8 +57,8 @@ impl<'txn> Group<'txn> {
         })
     }
 
-    /// Writes the collected values and counters to the tables. Returns the number of the new commit, or
-    /// `None` if nothing changed.
+    /// Writes the collected values and counters to the tables. Returns the number of the new
+    /// commit, or `None` if nothing changed.
     pub(crate) fn finish(mut self) -> Result<Option<u64>, StorageFault> {
         if !self.changed {
             return Ok(None);
@@ -119,8 +119,8 @@ impl<'txn> Group<'txn> {
             self.lower_tokens(resource, token.get())?;
             self.ledger.resets += 1;
             self.numbers.insert(number::MARK_RESETS, self.ledger.resets)?;
-            // Reads all marks, which takes long in a large store. But this is rare, and the old value would refuse each
-            // later restore.
+            // Reads all marks, which takes long in a large store. But this is rare, and the old
+            // value would refuse each later restore.
             self.highest_token = 0;
             for row in self.marks.iter()? {
                 self.highest_token = self.highest_token.max(row?.1.value().0);
@@ -129,8 +129,8 @@ impl<'txn> Group<'txn> {
         Ok(outcome)
     }
 
-    /// Values that were written under a forged token stay. From now on they count as written under `token`, because no value
-    /// has a larger token than the mark of its resource.
+    /// Values that were written under a forged token stay. From now on they count as written under
+    /// `token`, because no value has a larger token than the mark of its resource.
     fn lower_tokens(&mut self, resource: &str, token: u64) -> Result<(), StorageFault> {
         self.changes.lower_tokens(resource, token);
         let mut forged = Vec::new();
@@ -156,8 +156,9 @@ impl<'txn> Group<'txn> {
         Ok(())
     }
 
-    /// Reserves disk space for `bytes` of values. Returns false if the disk is full. The caller must do this
-    /// before a request changes the transaction, because a refused request must leave no change in it.
+    /// Reserves disk space for `bytes` of values. Returns false if the disk is full. The caller
+    /// must do this before a request changes the transaction, because a refused request must leave
+    /// no change in it.
     fn has_space(&mut self, bytes: u64) -> bool {
         if self.no_room_for.is_some_and(|refused| bytes >= refused) {
             return false;

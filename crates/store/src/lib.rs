@@ -1,30 +1,33 @@
 //! The fenced store: storage that refuses stale fencing tokens.
 //!
-//! For each resource the store durably keeps the mark: the highest (token, sequence) it has seen. It refuses
-//! older writes by the rule of [`leasehold_fence`]. It never asks the lease cluster, so it refuses old tokens
-//! even when the cluster is wrong, slow or down.
+//! For each resource the store durably keeps the mark: the highest (token, sequence) it has seen.
+//! It refuses older writes by the rule of [`leasehold_fence`]. It never asks the lease cluster, so
+//! it refuses old tokens even when the cluster is wrong, slow or down.
 //!
 //! The modules, from the outside in:
 //!
-//! * [`serve()`] runs the daemon with a [`Config`]. [`verify()`] checks the database of a stopped store.
+//! * [`serve()`] runs the daemon with a [`Config`]. [`verify()`] checks the database of a stopped
+//!   store.
 //! * `service` and `write_stream` are the gRPC side. They convert and check messages.
-//! * [`Store`] is the store without a network. Writes pass through a bounded `queue` to the writer, and reads
-//!   run in parallel. Writes and reads of different clients are served round-robin.
-//! * `writer` is the one thread that owns the storage engine. It commits all queued requests together.
-//! * `rules` decides about a request, and `check` decides whether its mutations may be applied. Both are pure
-//!   functions of the request and the stored state.
-//! * `engine` is the interface of an engine in the data directory. `storage` implements it with redb, `group` is one of its
-//!   transactions, and `changes` buffers the values of a transaction until it is complete. `embedded` reads.
+//! * [`Store`] is the store without a network. Writes pass through a bounded `queue` to the writer,
+//!   and reads run in parallel. Writes and reads of different clients are served round-robin.
+//! * `writer` is the one thread that owns the storage engine. It commits all queued requests
+//!   together.
+//! * `rules` decides about a request, and `check` decides whether its mutations may be applied.
+//!   Both are pure functions of the request and the stored state.
+//! * `engine` is the interface of an engine in the data directory. `storage` implements it with
+//!   redb, `group` is one of its transactions, and `changes` buffers the values of a transaction
+//!   until it is complete. `embedded` reads.
 //! * `postgres` is the other engine, for data in a PostgreSQL database.
 //! * `backup` sends all values of a running store, and `restore` makes a new store from them.
-//! * `space` keeps a reserve of disk space, so that a full disk makes writes fail but does not stop the
-//!   store.
-//! * `tables`, `answer` and `witness` define the files on the disk. `open`, `setup` and `contents` check
-//!   them.
+//! * `space` keeps a reserve of disk space, so that a full disk makes writes fail but does not stop
+//!   the store.
+//! * `tables`, `answer` and `witness` define the files on the disk. `open`, `setup` and `contents`
+//!   check them.
 //!
-//! Invariants kept here: F1, a mark never decreases; F2, stored bytes carry the token they were written
-//! under. Deliberately absent: replication (a store is one disk, and its durable marks make a restart
-//! harmless), expiry of data, and any clock.
+//! Invariants kept here: F1, a mark never decreases; F2, stored bytes carry the token they were
+//! written under. Deliberately absent: replication (a store is one disk, and its durable marks make
+//! a restart harmless), expiry of data, and any clock.
 
 mod answer;
 mod backup;

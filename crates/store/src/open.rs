@@ -39,8 +39,8 @@ pub(crate) fn open_directory(dir: &Path, options: &Options) -> Result<Storage, O
         .and_then(|file| builder(options.verify).create_with_backend(file))
         .map_err(|error| from_database_error(error, &path))?;
     let mut storage = prepare(database, &path, options, testimony, space.clone())?;
-    // Reserves disk space now, so that the first write need not wait for it. On a full disk the store still
-    // opens, and refuses writes.
+    // Reserves disk space now, so that the first write need not wait for it. On a full disk the
+    // store still opens, and refuses writes.
     let _full = space.hold(0);
     witness.tells_of(storage.store_id());
     space.write(|| witness.note_durably(storage.commits())).map_err(at_directory)?;
@@ -62,8 +62,8 @@ fn make_database(dir: &Path) -> Result<(), OpenError> {
     finish_database(dir, begin_database(dir)?)
 }
 
-/// Creates an empty database under a temporary name, in place of an earlier unfinished one. A power cut would otherwise leave
-/// a partial file, which redb cannot open.
+/// Creates an empty database under a temporary name, in place of an earlier unfinished one. A power
+/// cut would otherwise leave a partial file, which redb cannot open.
 pub(crate) fn begin_database(dir: &Path) -> Result<Database, OpenError> {
     let unfinished = directory::unfinished(dir);
     let file = discard_unfinished(dir).and_then(|()| open_private(&unfinished));

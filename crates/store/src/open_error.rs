@@ -91,8 +91,8 @@ pub enum OpenError {
         /// The last commit recorded in the witness file.
         answered: u64,
     },
-    /// The database and its witness file, which records the last commit, belong to different stores. So one
-    /// of them was replaced.
+    /// The database and its witness file, which records the last commit, belong to different
+    /// stores. So one of them was replaced.
     #[error(
         "{} and {} belong to different stores, so one of them was replaced; {ADVICE}",
         .path.display(), .witness.display()

@@ -1,13 +1,13 @@
-//! The bounded queues in front of the writer. Callers (client addresses) are served round-robin, and so are
-//! the connections of each caller: see [`Turns`].
+//! The bounded queues in front of the writer. Callers (client addresses) are served round-robin,
+//! and so are the connections of each caller: see [`Turns`].
 //!
-//! Single calls and the writes of streams have separate queues. If there is no room, a call is refused at
-//! once, but a write of a stream waits. If it were refused and the next write accepted, the client could not
-//! retry it, because its sequence would be stale. Each stream may queue one write even if the queue is full,
-//! so that a flood of other writes cannot block it.
+//! Single calls and the writes of streams have separate queues. If there is no room, a call is
+//! refused at once, but a write of a stream waits. If it were refused and the next write accepted,
+//! the client could not retry it, because its sequence would be stale. Each stream may queue one
+//! write even if the queue is full, so that a flood of other writes cannot block it.
 //!
-//! Large calls have a third queue. One transaction takes only a few large calls, but up to a thousand small
-//! ones. So large calls hardly delay small ones.
+//! Large calls have a third queue. One transaction takes only a few large calls, but up to a
+//! thousand small ones. So large calls hardly delay small ones.
 
 use std::sync::Arc;
 #[cfg(feature = "postgres")]
@@ -98,7 +98,8 @@ impl Pipeline {
     }
 }
 
-/// Counts as one queued write of a stream until it is dropped. The writer drops it when it takes the write.
+/// Counts as one queued write of a stream until it is dropped. The writer drops it when it takes
+/// the write.
 #[derive(Debug)]
 struct Place(Arc<Flow>);
 
@@ -132,8 +133,8 @@ pub(crate) fn queue(jobs_max: usize) -> (Queue, Orders) {
 }
 
 impl Queue {
-    /// Queues a call. If there is no room, either this call fails with `QUEUE_FULL`, or the newest calls of a
-    /// connection that has more bytes in the queue.
+    /// Queues a call. If there is no room, either this call fails with `QUEUE_FULL`, or the newest
+    /// calls of a connection that has more bytes in the queue.
     pub(crate) fn call(&self, job: Job) -> Result<(), Closed> {
         let mut displaced = Vec::new();
         let mut lines = self.lines.lock();
@@ -260,8 +261,9 @@ impl Orders {
         }
     }
 
-    /// Counts the bytes that the database wrote for a connection's last job, so that the next connection is
-    /// served sooner. The size of the request is not enough, because a small append can rewrite a long value.
+    /// Counts the bytes that the database wrote for a connection's last job, so that the next
+    /// connection is served sooner. The size of the request is not enough, because a small append
+    /// can rewrite a long value.
     pub(crate) fn charge(&self, source: Source, bytes: u64) {
         let bytes = usize::try_from(bytes).unwrap_or(usize::MAX >> 1);
         let mut lines = self.lines.lock();

@@ -19,14 +19,16 @@ use crate::open_error::OpenError;
 use crate::storage::commit;
 use crate::tables::{FORMAT, MARKS, NAMES, NUMBERS, VALUES, name, number};
 
-/// A restore advances the revision by this much, so that no version of a key comes back that a client has read after the
-/// backup. At a million writes a second, this is enough for twelve days.
+/// A restore advances the revision by this much, so that no version of a key comes back that a
+/// client has read after the backup. At a million writes a second, this is enough for twelve days.
 const REVISIONS_SKIPPED: u64 = 1 << 40;
-/// A restore also skips a random number of revisions below this one, because two restores of one backup must not give the same
-/// versions to different values. `raise_floor` in PostgreSQL does the same.
+/// A restore also skips a random number of revisions below this one, because two restores of one
+/// backup must not give the same versions to different values. `raise_floor` in PostgreSQL does the
+/// same.
 const REVISIONS_SKIPPED_AT_RANDOM: u64 = 1 << 44;
 
-/// Why a backup was not restored. The data directory holds no store then, unless it held one before.
+/// Why a backup was not restored. The data directory holds no store then, unless it held one
+/// before.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RestoreError {
@@ -60,9 +62,9 @@ pub enum RestoreError {
     Open(#[from] OpenError),
 }
 
-/// Makes a store in the configured data directory, with all values of the backup. The store refuses all tokens below
-/// `floor`, which must be above every token issued so far. It belongs to `cluster_id`, or to the first cluster that a
-/// request names. Returns the number of keys.
+/// Makes a store in the configured data directory, with all values of the backup. The store refuses
+/// all tokens below `floor`, which must be above every token issued so far. It belongs to
+/// `cluster_id`, or to the first cluster that a request names. Returns the number of keys.
 ///
 /// # Errors
 /// [`RestoreError`].
@@ -93,7 +95,8 @@ pub fn restore(
     }
     let unfinished = directory::unfinished(dir);
     let at_path = |source: StorageFault| OpenError::storage(source, &unfinished);
-    // Until the database is there, this keeps the store from starting with nothing, and without a floor.
+    // Until the database is there, this keeps the store from starting with nothing, and without a
+    // floor.
     let store_id = getrandom::u64().map_err(|error| at_path(StorageFault::Random(error)))?;
     witness.tells_of(store_id);
     witness.note_durably(1).map_err(at_directory)?;
@@ -151,7 +154,8 @@ fn bad_backup(
     RestoreError::Backup { path: path.to_owned(), source: source.into() }
 }
 
-/// Stores values, and for each resource the mark of its newest one. The last transaction makes them durable.
+/// Stores values, and for each resource the mark of its newest one. The last transaction makes them
+/// durable.
 fn store_entries(database: &Database, entries: Vec<pb::BackupEntry>) -> Result<(), StorageFault> {
     let mut txn = database.begin_write()?;
     txn.set_durability(Durability::None)

@@ -1,10 +1,10 @@
-//! The rules of the store, as a pure function. It takes the stored state and a request, and returns the
-//! answer and the changes to store. Every storage engine uses this function, so all engines give the same
-//! answers.
+//! The rules of the store, as a pure function. It takes the stored state and a request, and returns
+//! the answer and the changes to store. Every storage engine uses this function, so all engines
+//! give the same answers.
 //!
-//! Every read and write passes three checks: the cluster it names, the store's [`Floor`], and the resource's
-//! [`Mark`]. Then all its mutations are checked before the first is applied. So a refused request leaves no
-//! change in the transaction that it shares with others.
+//! Every read and write passes three checks: the cluster it names, the store's [`Floor`], and the
+//! resource's [`Mark`]. Then all its mutations are checked before the first is applied. So a
+//! refused request leaves no change in the transaction that it shares with others.
 
 use leasehold_fence::{Admitted, Floor, Mark, Stale};
 use leasehold_types::{
@@ -29,8 +29,9 @@ pub(crate) enum Request {
 
 /// A mark that is set back.
 ///
-/// The operator has first read `resets` and `from`, and then acquired the resource with the token `to`. If neither has changed
-/// since then, the resource was locked all the time. So every token that the store has accepted is smaller than `to`.
+/// The operator has first read `resets` and `from`, and then acquired the resource with the token
+/// `to`. If neither has changed since then, the resource was locked all the time. So every token
+/// that the store has accepted is smaller than `to`.
 #[derive(Clone, Debug)]
 pub(crate) struct Reset {
     pub(crate) resource: String,
@@ -42,8 +43,8 @@ pub(crate) struct Reset {
     pub(crate) resets: u64,
 }
 
-/// Bytes that are added to the size of each request and of each mutation, for their cost beyond keys and
-/// values.
+/// Bytes that are added to the size of each request and of each mutation, for their cost beyond
+/// keys and values.
 const OVERHEAD_BYTES: usize = 256;
 
 impl Request {
@@ -114,7 +115,8 @@ pub(crate) struct Rules {
 pub(crate) struct Ledger {
     /// The lease cluster that the store belongs to; `None` until one is known.
     pub(crate) cluster_id: Option<ClusterId>,
-    /// Every write gets a larger revision than this, even if its resource's record has a smaller one.
+    /// Every write gets a larger revision than this, even if its resource's record has a smaller
+    /// one.
     pub(crate) first_revision: u64,
     /// Number of resources that have a [`Mark`].
     pub(crate) resources: u64,
@@ -154,7 +156,8 @@ pub(crate) struct Effect<'a> {
     pub(crate) outcome: Outcome,
     /// The new record of the resource; `None` if it stays as it is.
     pub(crate) record: Option<Record>,
-    /// The write whose mutations are applied, and the versions and lengths of its values afterwards.
+    /// The write whose mutations are applied, and the versions and lengths of its values
+    /// afterwards.
     pub(crate) values: Option<(&'a CheckedWrite, ValueStats<'a>)>,
     /// The cluster that the store belongs to from now on; `None` if that does not change.
     pub(crate) cluster_id: Option<&'a ClusterId>,
@@ -164,8 +167,8 @@ pub(crate) struct Effect<'a> {
     pub(crate) reset_to: Option<FencingToken>,
 }
 
-/// Decides whether a request is accepted, and what it changes. `find` looks up a key of the request's
-/// resource.
+/// Decides whether a request is accepted, and what it changes. `find` looks up a key of the
+/// request's resource.
 ///
 /// # Errors
 /// A fault of the storage, or a damaged record.
@@ -291,7 +294,8 @@ fn repeat(resource: &str, record: &Record) -> Result<Outcome, StorageFault> {
     }
 }
 
-/// Refuses a request that names another cluster than the store's. A request without a cluster id is accepted.
+/// Refuses a request that names another cluster than the store's. A request without a cluster id is
+/// accepted.
 pub(crate) fn pass_cluster(
     pinned: Option<&ClusterId>,
     presented: Option<&ClusterId>,

@@ -31,8 +31,8 @@ const CONNECTIONS_MAX: usize = 10_000;
 const MESSAGE_BYTES_MAX: usize = 4 << 20;
 /// Concurrent calls on one connection. Further calls wait in the client.
 const STREAMS_PER_CONNECTION_MAX: u32 = 256;
-/// The store pings a connection that was silent for this long, and closes it if no reply comes within the
-/// same time.
+/// The store pings a connection that was silent for this long, and closes it if no reply comes
+/// within the same time.
 const KEEPALIVE: Duration = Duration::from_secs(5);
 /// How long a stopping store waits for open calls. Writes take only milliseconds.
 const DRAIN_MAX: Duration = Duration::from_secs(5);
@@ -96,8 +96,8 @@ impl From<OpenError> for ServeError {
     }
 }
 
-/// Runs a store until `shutdown` completes or its disk fails. Logs `listening` with the address once clients
-/// can connect.
+/// Runs a store until `shutdown` completes or its disk fails. Logs `listening` with the address
+/// once clients can connect.
 ///
 /// On shutdown it accepts no new calls, answers the open ones, and closes the database.
 pub async fn serve(
@@ -107,7 +107,8 @@ pub async fn serve(
     Server::bind(config).await?.run(shutdown).await
 }
 
-/// As [`serve()`], but on connections that the caller provides. The configured address is not bound.
+/// As [`serve()`], but on connections that the caller provides. The configured address is not
+/// bound.
 pub async fn serve_on(
     config: Config,
     execution: Execution,
@@ -125,8 +126,8 @@ fn protection_of(config: &Config) -> Result<Protection, LoadError> {
     Protection::load(config.access.as_deref(), config.grant_keys.as_deref(), accepts_plain_text)
 }
 
-/// An open store with a bound port. Clients can connect, but get answers only after [`Server::run`] is
-/// called.
+/// An open store with a bound port. Clients can connect, but get answers only after [`Server::run`]
+/// is called.
 #[derive(Debug)]
 pub struct Server {
     store: Store,
@@ -151,7 +152,8 @@ impl Server {
         }
     }
 
-    /// The address that clients connect to. It has the real port number even if port 0 was configured.
+    /// The address that clients connect to. It has the real port number even if port 0 was
+    /// configured.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
@@ -177,8 +179,8 @@ async fn open(config: Config, execution: Execution) -> Result<(Store, Keeper), S
     Ok(opened.map_err(|_| ServeError::Panicked)??)
 }
 
-/// Serves the port. It is not an `async fn`, because such a function would be compiled again in each crate that
-/// calls it, together with the whole service.
+/// Serves the port. It is not an `async fn`, because such a function would be compiled again in
+/// each crate that calls it, together with the whole service.
 fn serve_store<'a>(
     store: &'a Store,
     protection: Protection,

@@ -25,11 +25,14 @@ use crate::write_stream::{mark_to_wire, write_stream, written_to_wire};
 
 /// Limit on concurrent read calls. Each one needs up to 3 MiB of memory until its answer is sent.
 const READS_AT_ONCE: usize = 4;
-/// The same for reads with a token. They have places of their own, because in PostgreSQL they wait until the mark is durable.
+/// The same for reads with a token. They have places of their own, because in PostgreSQL they wait
+/// until the mark is durable.
 const FENCED_READS_AT_ONCE: usize = 8;
-/// Limit on the read calls that wait while [`READS_AT_ONCE`] others run. Further ones fail with `QUEUE_FULL`.
+/// Limit on the read calls that wait while [`READS_AT_ONCE`] others run. Further ones fail with
+/// `QUEUE_FULL`.
 const READS_WAITING_MAX: usize = 4_096;
-/// Limit on concurrent backups. Each one keeps the data of its moment on the disk, and a few megabytes in memory.
+/// Limit on concurrent backups. Each one keeps the data of its moment on the disk, and a few
+/// megabytes in memory.
 const BACKUPS_AT_ONCE: usize = 4;
 
 #[derive(Clone, Debug)]

@@ -1,4 +1,5 @@
-//! The first transaction of every start. It checks the format and the cluster id, and raises the floor.
+//! The first transaction of every start. It checks the format and the cluster id, and raises the
+//! floor.
 
 use std::path::Path;
 
@@ -39,8 +40,8 @@ impl From<&Config> for Options {
     }
 }
 
-/// Creates the tables, checks the format, stores the cluster id and raises the floor, all before the first
-/// request. Returns who owns how much.
+/// Creates the tables, checks the format, stores the cluster id and raises the floor, all before
+/// the first request. Returns who owns how much.
 pub(crate) fn first_transaction(
     database: &Database,
     path: &Path,
@@ -106,7 +107,8 @@ fn other_format(found: u64, path: &Path) -> OpenError {
     }
 }
 
-/// Stores the configured cluster id if the store has none yet. Returns the id that is stored afterwards.
+/// Stores the configured cluster id if the store has none yet. Returns the id that is stored
+/// afterwards.
 fn pin_configured_cluster(
     names: &mut Table<'_, &'static str, &'static str>,
     configured: Option<&ClusterId>,
@@ -134,10 +136,11 @@ fn refuse_other_cluster(
     }
 }
 
-/// Raises the stored floor, the smallest token that the store accepts. A smaller setting does not lower it.
+/// Raises the stored floor, the smallest token that the store accepts. A smaller setting does not
+/// lower it.
 ///
-/// Marks below the floor are deleted, because the floor refuses every token that they would refuse. A
-/// resource with keys keeps its mark, because the store counts resources by their marks.
+/// Marks below the floor are deleted, because the floor refuses every token that they would refuse.
+/// A resource with keys keeps its mark, because the store counts resources by their marks.
 fn raise_floor(
     numbers: &mut Table<'_, &'static str, u64>,
     marks: &mut Table<'_, &'static str, MarkRow>,
@@ -184,8 +187,9 @@ fn has_keys(
     }
 }
 
-/// Refuses a database that has fewer commits than its witness file records, or that belongs to another store
-/// than this file. `store_id` is `None` for a new database, because there is no id to compare.
+/// Refuses a database that has fewer commits than its witness file records, or that belongs to
+/// another store than this file. `store_id` is `None` for a new database, because there is no id to
+/// compare.
 pub(crate) fn refuse_if_behind(
     path: &Path,
     store_id: Option<u64>,

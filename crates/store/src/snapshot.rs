@@ -65,8 +65,8 @@ pub struct Counters {
     pub(crate) commits: u64,
 }
 
-/// A read transaction. It sees only durable data, because the database shows a commit to readers only after
-/// its sync.
+/// A read transaction. It sees only durable data, because the database shows a commit to readers
+/// only after its sync.
 pub(crate) struct Snapshot {
     numbers: ReadOnlyTable<&'static str, u64>,
     names: ReadOnlyTable<&'static str, &'static str>,
@@ -126,7 +126,8 @@ impl Snapshot {
         Ok(page)
     }
 
-    /// The next entries of the whole store after this one, about a megabyte of them. Empty at the end.
+    /// The next entries of the whole store after this one, about a megabyte of them. Empty at the
+    /// end.
     pub(crate) fn part(&self, after: Option<&Place>) -> Result<Vec<(String, Entry)>, StorageFault> {
         let after = after.map(|(resource, key)| (resource.as_str(), key.as_str()));
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);

@@ -1,12 +1,13 @@
-//! A reserve of disk space. It is needed because the database cannot go on after a write that failed on a
-//! full disk.
+//! A reserve of disk space. It is needed because the database cannot go on after a write that
+//! failed on a full disk.
 //!
-//! The reserve is a file of zeros beside the database. Before a request changes anything, the reserve is made
-//! as large as the commit may need. If that fails, the request is refused. A commit that still finds the disk
-//! full empties the reserve and uses its space.
+//! The reserve is a file of zeros beside the database. Before a request changes anything, the
+//! reserve is made as large as the commit may need. If that fails, the request is refused. A commit
+//! that still finds the disk full empties the reserve and uses its space.
 //!
-//! If another process takes that space first, the commit waits and retries. That is safe, because its data is
-//! still in memory. After a failed sync, by contrast, written data may be lost, so the store stops.
+//! If another process takes that space first, the commit waits and retries. That is safe, because
+//! its data is still in memory. After a failed sync, by contrast, written data may be lost, so the
+//! store stops.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Seek, SeekFrom, Write};
@@ -20,8 +21,8 @@ use tracing::{error, info, warn};
 
 use crate::directory;
 
-/// Allowance for what a transaction writes besides its values: tree pages, and other values on the same
-/// pages.
+/// Allowance for what a transaction writes besides its values: tree pages, and other values on the
+/// same pages.
 const OVERHEAD_BYTES: u64 = 3 << 20;
 /// The reserve grows in steps of this size, so that it seldom has to grow.
 const STEP_BYTES: u64 = 1 << 20;
@@ -38,15 +39,15 @@ pub(crate) struct Space {
     reserved: AtomicU64,
     /// Whether the last attempt to fill the reserve failed.
     is_full: AtomicBool,
-    /// Whether a write waits when the disk is full. While the store is opened or closed, such a write fails
-    /// instead.
+    /// Whether a write waits when the disk is full. While the store is opened or closed, such a
+    /// write fails instead.
     may_wait: AtomicBool,
     is_waiting: AtomicBool,
 }
 
 impl Space {
-    /// Opens or creates the reserve file in a data directory. An existing file keeps its length, because its
-    /// space helps if the disk is already full.
+    /// Opens or creates the reserve file in a data directory. An existing file keeps its length,
+    /// because its space helps if the disk is already full.
     pub(crate) fn open(directory: &Path) -> io::Result<Self> {
         let reserve = Some(leasehold_disk::open_private(&directory::reserve(directory))?);
         Ok(Self { directory: directory.to_owned(), reserve, ..Self::unbounded() })
@@ -85,8 +86,8 @@ impl Space {
                 }
                 return Err(self.refusal(bytes));
             }
-            // A warning is enough: if the disk is broken, the database's own writes will fail too, and stop
-            // the store.
+            // A warning is enough: if the disk is broken, the database's own writes will fail too,
+            // and stop the store.
             Err(error) => warn!(%error, "the file that reserves disk space cannot be written"),
         }
         if self.is_full.swap(false, Ordering::Relaxed) {
@@ -95,8 +96,8 @@ impl Space {
         Ok(())
     }
 
-    /// Runs a write to a file of the store, and repeats it while the disk is full. The first repetition uses
-    /// the space of the reserve, and later ones wait for free space.
+    /// Runs a write to a file of the store, and repeats it while the disk is full. The first
+    /// repetition uses the space of the reserve, and later ones wait for free space.
     pub(crate) fn write<T>(&self, mut write: impl FnMut() -> io::Result<T>) -> io::Result<T> {
         loop {
             match write() {
@@ -158,8 +159,8 @@ impl Space {
     }
 }
 
-/// Disk space for a transaction that writes `bytes` of values. The values count twice, because the database
-/// rounds the page of a long value up to a power of two.
+/// Disk space for a transaction that writes `bytes` of values. The values count twice, because the
+/// database rounds the page of a long value up to a power of two.
 fn needed(bytes: u64) -> u64 {
     (OVERHEAD_BYTES + 2 * bytes + 1).next_multiple_of(STEP_BYTES)
 }
@@ -169,8 +170,8 @@ pub(crate) fn is_about_space(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
 }
 
-/// Writes zeros to a part of the reserve file. It is not enough to set a larger length, because some file
-/// systems then reserve no space.
+/// Writes zeros to a part of the reserve file. It is not enough to set a larger length, because
+/// some file systems then reserve no space.
 fn fill(mut file: &File, from: u64, to: u64) -> io::Result<()> {
     file.seek(SeekFrom::Start(from))?;
     let mut left = to - from;

@@ -1,9 +1,9 @@
 //! The embedded storage engine: redb, in one file.
 //!
-//! Every commit has two phases and two syncs. After a crash, redb decides only by checksums whether a
-//! one-phase commit is complete. So one flipped bit would silently undo the last commit, and a mark could
-//! decrease. The second sync makes a single write a third slower, but costs a busy store almost nothing,
-//! because a whole group of requests shares it.
+//! Every commit has two phases and two syncs. After a crash, redb decides only by checksums whether
+//! a one-phase commit is complete. So one flipped bit would silently undo the last commit, and a
+//! mark could decrease. The second sync makes a single write a third slower, but costs a busy store
+//! almost nothing, because a whole group of requests shares it.
 //!
 //! A full disk does not stop the store: see [`Space`].
 
@@ -83,8 +83,8 @@ impl Storage {
 }
 
 impl Engine for Storage {
-    /// A group that changes nothing needs no commit, because the data that its answers depend on is already
-    /// durable.
+    /// A group that changes nothing needs no commit, because the data that its answers depend on is
+    /// already durable.
     fn transact<T>(
         &mut self,
         fill: impl FnOnce(&mut dyn Transaction) -> Result<T, StorageFault>,
@@ -105,8 +105,8 @@ impl Engine for Storage {
         Ok(filled)
     }
 
-    /// Closes the database, so that the next start need not repair it. If the disk is full, the next start
-    /// must repair it. That is not an error, because the repair loses no data.
+    /// Closes the database, so that the next start need not repair it. If the disk is full, the
+    /// next start must repair it. That is not an error, because the repair loses no data.
     fn close(self) -> Result<(), StorageFault> {
         match self.close_in_order() {
             Err(fault) if fault.is_about_space() => {

@@ -1,4 +1,5 @@
-//! The store without a network. Writes go through a bounded queue to the writer, and reads to the engine.
+//! The store without a network. Writes go through a bounded queue to the writer, and reads to the
+//! engine.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -59,8 +60,8 @@ enum Reads {
     Postgres(postgres::Reads),
 }
 
-/// The owner's handle: stops the store and reports how it ended. The store also closes when this and every
-/// [`Store`] are dropped, but then errors on closing are lost.
+/// The owner's handle: stops the store and reports how it ended. The store also closes when this
+/// and every [`Store`] are dropped, but then errors on closing are lost.
 #[derive(Debug)]
 pub struct Keeper {
     store: Store,
@@ -77,15 +78,16 @@ pub struct Read<T> {
 }
 
 impl Store {
-    /// Opens the configured store and starts its writer. Blocks the thread, and may read the whole database
-    /// to check it.
+    /// Opens the configured store and starts its writer. Blocks the thread, and may read the whole
+    /// database to check it.
     pub fn open(config: &Config, execution: Execution) -> Result<(Self, Keeper), OpenError> {
         let storage = open_directory(&config.data_dir, &Options::from(config))?;
         Self::start(storage, config.queue_max, execution)
             .map_err(|source| OpenError::Directory { path: config.data_dir.clone(), source })
     }
 
-    /// Like [`Self::open`], but keeps the data in `file` instead of the configured directory. For a simulator.
+    /// Like [`Self::open`], but keeps the data in `file` instead of the configured directory. For a
+    /// simulator.
     pub fn open_on(
         file: impl redb::StorageBackend,
         config: &Config,
@@ -115,7 +117,8 @@ impl Store {
         Ok(Self::with(shared, queue, writer.start(execution)?))
     }
 
-    /// Opens a store whose data is in PostgreSQL. Connects, to see whether the database is fit for it.
+    /// Opens a store whose data is in PostgreSQL. Connects, to see whether the database is fit for
+    /// it.
     #[cfg(feature = "postgres")]
     pub(crate) async fn connect(
         config: &Config,
@@ -153,7 +156,8 @@ impl Store {
     /// Applies a write, and returns when it is durable.
     ///
     /// # Errors
-    /// A refusal by the store, or a fault. `QUEUE_FULL` comes at once when too many writes are waiting.
+    /// A refusal by the store, or a fault. `QUEUE_FULL` comes at once when too many writes are
+    /// waiting.
     ///
     /// # Cancel safety
     /// Dropping the future does not cancel the write: it may still be applied.
@@ -161,8 +165,8 @@ impl Store {
         self.submit(Request::Write(write)).await
     }
 
-    /// Queues a request of a stream, and waits for room instead of failing with `QUEUE_FULL`. The writes of one
-    /// stream are applied in the order in which they were queued.
+    /// Queues a request of a stream, and waits for room instead of failing with `QUEUE_FULL`. The
+    /// writes of one stream are applied in the order in which they were queued.
     ///
     /// # Errors
     /// A fault, if the store is stopping or has failed. Then no later write is queued either.
@@ -271,7 +275,8 @@ impl Store {
         Ok(self.get_with(ask, || ready(Ok(()))).await?.0)
     }
 
-    /// Like [`Self::get`], but each look at the data first gets a permit from `enter`. Returns the last permit.
+    /// Like [`Self::get`], but each look at the data first gets a permit from `enter`. Returns the
+    /// last permit.
     pub(crate) async fn get_with<P, F: Future<Output = Result<P, Problem>>>(
         &self,
         ask: CheckedStoreGet,
@@ -375,13 +380,15 @@ impl Store {
         self.shared.latch.fault()
     }
 
-    /// Waits until the disk fails, and returns the reason. From then on the store fails every request.
+    /// Waits until the disk fails, and returns the reason. From then on the store fails every
+    /// request.
     pub async fn failed(&self) -> String {
         self.shared.latch.closed().await
     }
 
-    /// Checks the token and the cluster id of the request, then reads. If the token is larger than the stored
-    /// one, the writer first stores it durably, and the read starts again. It has no permit meanwhile, because a sync can be slow.
+    /// Checks the token and the cluster id of the request, then reads. If the token is larger than
+    /// the stored one, the writer first stores it durably, and the read starts again. It has no
+    /// permit meanwhile, because a sync can be slow.
     async fn read_guarded<T: Send + 'static, P, F: Future<Output = Result<P, Problem>>>(
         &self,
         guard: Guard,

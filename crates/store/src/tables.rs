@@ -8,8 +8,8 @@
 //! | `values` | resource, key | version, token, bytes |
 //! | `owners` | resource | the client that owns its data, and its bytes (only with a limit, see [`crate::usage`]) |
 //!
-//! `values` is sorted by resource, then by the bytes of the key, so that a list reads one range. Every
-//! resource with a key also has a mark, so `marks` has one row for each resource.
+//! `values` is sorted by resource, then by the bytes of the key, so that a list reads one range.
+//! Every resource with a key also has a mark, so `marks` has one row for each resource.
 
 use redb::TableDefinition;
 
@@ -34,10 +34,11 @@ pub(crate) const OWNERS: TableDefinition<&str, OwnerRow> = TableDefinition::new(
 /// Keys of the table `numbers`. A missing key counts as 0.
 pub(crate) mod number {
     pub(crate) const FORMAT: &str = "format";
-    /// A random id. The witness file contains it too, so that the store notices a replaced database.
+    /// A random id. The witness file contains it too, so that the store notices a replaced
+    /// database.
     pub(crate) const STORE_ID: &str = "store_id";
-    /// Commits since the store was created. The witness file contains this number too, so that the store
-    /// notices an old copy of the database.
+    /// Commits since the store was created. The witness file contains this number too, so that the
+    /// store notices an old copy of the database.
     pub(crate) const COMMITS: &str = "commits";
     /// Accepted writes since the store was created.
     pub(crate) const REVISION: &str = "revision";

@@ -1,8 +1,8 @@
 //! The limit `bytes_per_client_max`: how much data one client may own.
 //!
-//! A resource's keys and values belong to the client that wrote the first of them, as a file belongs to the user who created
-//! it. Nothing is counted while there is no limit. So when a limit is set for a store with data, each resource belongs to the
-//! client that writes to it next.
+//! A resource's keys and values belong to the client that wrote the first of them, as a file
+//! belongs to the user who created it. Nothing is counted while there is no limit. So when a limit
+//! is set for a store with data, each resource belongs to the client that writes to it next.
 
 use std::collections::HashMap;
 
@@ -97,7 +97,8 @@ impl<'txn> Owners<'txn> {
     }
 }
 
-/// The bytes of a resource without an owner. It has no keys that this transaction has added, because these would have one.
+/// The bytes of a resource without an owner. It has no keys that this transaction has added,
+/// because these would have one.
 fn stored(values: &Values<'_>, changes: &Changes, resource: &str) -> Result<u64, StorageFault> {
     let mut bytes = 0;
     for row in values.range((resource, "")..)? {

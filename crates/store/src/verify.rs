@@ -19,13 +19,13 @@ pub struct VerifyReport {
     pub counters: Counters,
 }
 
-/// Reads and checks the whole database of a stopped store: the checksum of every page, every row, and the
-/// invariants between rows. Changes no data. After a crash it also completes the repair that the next start
-/// would do.
+/// Reads and checks the whole database of a stopped store: the checksum of every page, every row,
+/// and the invariants between rows. Changes no data. After a crash it also completes the repair
+/// that the next start would do.
 ///
 /// # Errors
-/// [`OpenError::InUse`] if the store is running, [`OpenError::Missing`] if there is none, and other errors
-/// for damage.
+/// [`OpenError::InUse`] if the store is running, [`OpenError::Missing`] if there is none, and other
+/// errors for damage.
 pub fn verify(config: &Config) -> Result<VerifyReport, OpenError> {
     OpenError::unless_embedded(config)?;
     let path = directory::database(&config.data_dir);

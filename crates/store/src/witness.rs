@@ -1,16 +1,17 @@
-//! The witness: a second file that records the last commit, to detect a database that has lost commits.
+//! The witness: a second file that records the last commit, to detect a database that has lost
+//! commits.
 //!
-//! One bit in redb's file says which of its last two commits is the current one. If that bit flips, the store
-//! goes back by one commit. All checksums are still right, but a mark may have decreased. An old copy of the
-//! file has the same effect.
+//! One bit in redb's file says which of its last two commits is the current one. If that bit flips,
+//! the store goes back by one commit. All checksums are still right, but a mark may have decreased.
+//! An old copy of the file has the same effect.
 //!
-//! So the store also writes the number of each commit to the witness, after the commit is durable and before
-//! its requests are answered. A database that is behind its witness is refused (F1). The witness holds the
-//! store's id too, because the database of another store could be ahead.
+//! So the store also writes the number of each commit to the witness, after the commit is durable
+//! and before its requests are answered. A database that is behind its witness is refused (F1). The
+//! witness holds the store's id too, because the database of another store could be ahead.
 //!
-//! The witness is not synced after each commit, because that would cost as much as the commit. It still
-//! survives a crash of the process. After a power cut it may be behind the database, which is harmless. A
-//! damaged witness is ignored and written anew.
+//! The witness is not synced after each commit, because that would cost as much as the commit. It
+//! still survives a crash of the process. After a power cut it may be behind the database, which is
+//! harmless. A damaged witness is ignored and written anew.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -37,8 +38,8 @@ pub(crate) enum Testimony {
 }
 
 impl Witness {
-    /// Opens the file, locks it against other processes, and returns its content. Creates an empty file if
-    /// there is none. The caller must call [`Self::tells_of`] before it writes to the file.
+    /// Opens the file, locks it against other processes, and returns its content. Creates an empty
+    /// file if there is none. The caller must call [`Self::tells_of`] before it writes to the file.
     ///
     /// # Errors
     /// `WouldBlock` if another process has locked the file.

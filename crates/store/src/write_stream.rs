@@ -1,13 +1,13 @@
 //! The pipelined write stream. Writes are applied and answered in the order in which they arrive.
 //!
-//! Two tasks serve a stream, with a bounded channel between them. The first reads writes from the network and
-//! queues them for the writer. The second waits for their outcomes, in the same order, and answers. If the
-//! client does not read its answers, the channel fills up and the first task stops reading. Then flow control
-//! stops the client: see [`leasehold_net::STREAM_WINDOW_BYTES`].
+//! Two tasks serve a stream, with a bounded channel between them. The first reads writes from the
+//! network and queues them for the writer. The second waits for their outcomes, in the same order,
+//! and answers. If the client does not read its answers, the channel fills up and the first task
+//! stops reading. Then flow control stops the client: see [`leasehold_net::STREAM_WINDOW_BYTES`].
 //!
-//! A full queue makes a stream wait, while a unary write fails with `QUEUE_FULL`. If a stream's write were
-//! refused and the next one accepted, the first could never be sent again, because its sequence would be
-//! stale.
+//! A full queue makes a stream wait, while a unary write fails with `QUEUE_FULL`. If a stream's
+//! write were refused and the next one accepted, the first could never be sent again, because its
+//! sequence would be stale.
 
 use leasehold_api::pb::store::v1 as pb;
 use leasehold_api::pb::store::v1::write_stream_response::Result as Answer;
@@ -41,8 +41,8 @@ struct Taken {
     write: Result<Pending, Problem>,
 }
 
-/// Serves one stream until the client ends it or disconnects. When the store stops, the stream ends after all
-/// writes read so far are answered.
+/// Serves one stream until the client ends it or disconnects. When the store stops, the stream ends
+/// after all writes read so far are answered.
 pub(crate) fn write_stream(
     store: Store,
     requests: Streaming<pb::WriteStreamRequest>,

@@ -1,8 +1,9 @@
 //! The writer: one thread that owns the open database and commits requests in groups.
 //!
-//! The writer applies all queued requests in one transaction, and answers them when its commit is durable.
-//! Meanwhile the next group gathers in the queue, so a busier store shares each sync among more requests. The
-//! writer never waits for a group to fill. In a simulator the writer is an async task instead of a thread.
+//! The writer applies all queued requests in one transaction, and answers them when its commit is
+//! durable. Meanwhile the next group gathers in the queue, so a busier store shares each sync among
+//! more requests. The writer never waits for a group to fill. In a simulator the writer is an async
+//! task instead of a thread.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,11 +25,11 @@ use crate::rules::Outcome;
 
 /// Limit on the requests in one transaction.
 pub(crate) const REQUESTS_MAX: usize = 1_024;
-/// A transaction that has reached this size takes only small calls, because all its callers wait for the
-/// commit. The size includes the requests and the values that they write.
+/// A transaction that has reached this size takes only small calls, because all its callers wait
+/// for the commit. The size includes the requests and the values that they write.
 pub(crate) const BYTES_MAX: u64 = 1 << 20;
-/// A transaction that has reached this size takes no more requests, because even a small call can rewrite
-/// long values.
+/// A transaction that has reached this size takes no more requests, because even a small call can
+/// rewrite long values.
 const BYTES_MAX_OF_ALL: u64 = 4 << 20;
 
 /// A transaction that takes this long is logged, but only one in [`SLOW_LOG_GAP`].
@@ -58,8 +59,8 @@ pub(crate) struct Writer<E> {
 }
 
 impl<E: Engine> Writer<E> {
-    /// Starts the writer. The receiver gets the writer's result when the writer ends, or an error if the
-    /// writer panicked.
+    /// Starts the writer. The receiver gets the writer's result when the writer ends, or an error
+    /// if the writer panicked.
     pub(crate) fn start(
         self,
         execution: Execution,
@@ -111,8 +112,8 @@ impl<E: Engine> Writer<E> {
         self.engine.close().inspect_err(|fault| self.latch.close(with_causes(fault)))
     }
 
-    /// Applies one group of queued requests in one transaction, and answers them. If the storage fails, all
-    /// queued requests get the fault, and the store stops.
+    /// Applies one group of queued requests in one transaction, and answers them. If the storage
+    /// fails, all queued requests get the fault, and the store stops.
     fn serve_group(&mut self) -> Result<(), StorageFault> {
         let mut jobs = Vec::new();
         let orders = &self.orders;

@@ -8,8 +8,8 @@ use crate::{Codes, Facts, FindFact, GrpcStatus, exit_code};
 
 /// A value that its field does not allow.
 ///
-/// For example:
-/// `resource: got 300 bytes, expected 1 to 256 bytes of UTF-8 without control or invisible characters`.
+/// For example: `resource: got 300 bytes, expected 1 to 256 bytes of UTF-8 without control or
+/// invisible characters`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{field}: got {got}, expected {allowed}")]
 pub struct BadField {
@@ -58,8 +58,8 @@ impl BadField {
         facts
     }
 
-    /// Rebuilds the error from [`Self::facts`]. `None` if `reason` belongs to another error, or if a fact is
-    /// missing.
+    /// Rebuilds the error from [`Self::facts`]. `None` if `reason` belongs to another error, or if
+    /// a fact is missing.
     pub fn from_facts(reason: &str, find: &FindFact<'_>) -> Option<Self> {
         (reason == Self::REASON).then_some(())?;
         Some(Self::new(find("field")?, find("got")?, find("allowed")?))

@@ -5,9 +5,9 @@ use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// One client, for limits and fair queues. No caller can take more than half of a limit.
 ///
-/// A caller is a principal: a name that the client has proven, for example with a certificate. A client that has
-/// proven none counts as its source address: an IPv4 address, or the first 64 bits of an IPv6 address, because
-/// one host can use all addresses that share them.
+/// A caller is a principal: a name that the client has proven, for example with a certificate. A
+/// client that has proven none counts as its source address: an IPv4 address, or the first 64 bits
+/// of an IPv6 address, because one host can use all addresses that share them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Caller(u64);
 
@@ -15,8 +15,8 @@ impl Caller {
     /// The node itself, for commands that no client sent.
     pub const NODE: Self = Self(0);
 
-    /// A principal, from the digest of its name. The digest must be hard to find for somebody who chooses names, because
-    /// two principals with the same number would own each other's leases.
+    /// A principal, from the digest of its name. The digest must be hard to find for somebody who
+    /// chooses names, because two principals with the same number would own each other's leases.
     #[must_use]
     pub const fn principal(digest: u64) -> Self {
         Self(digest & !Self::KIND | Self::PRINCIPAL)
@@ -31,9 +31,10 @@ impl Caller {
         self.0 & Self::KIND == Self::PRINCIPAL
     }
 
-    /// Whether a lease of `self` may be ended or renewed by this caller, if it presents only the token, which is
-    /// public. A lease without a principal belongs to everybody, because addresses prove nothing. So clients can also end their
-    /// older leases when they begin to use certificates.
+    /// Whether a lease of `self` may be ended or renewed by this caller, if it presents only the
+    /// token, which is public. A lease without a principal belongs to everybody, because addresses
+    /// prove nothing. So clients can also end their older leases when they begin to use
+    /// certificates.
     #[must_use]
     pub fn lets(self, other: Self) -> bool {
         self == other || !self.is_principal()
@@ -76,8 +77,8 @@ impl fmt::Display for Caller {
     }
 }
 
-/// The origin of a command: one connection of a caller. Queues serve callers round-robin, and also the
-/// connections of each caller.
+/// The origin of a command: one connection of a caller. Queues serve callers round-robin, and also
+/// the connections of each caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Source {
     /// The caller that opened the connection.

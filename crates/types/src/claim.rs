@@ -1,7 +1,7 @@
 //! Requests about claims, the state of a claim, and the events of a claim.
 //!
-//! A claim is a client's request for a resource. It waits in the resource's queue, or it is held. A claim
-//! that is held is a lease.
+//! A claim is a client's request for a resource. It waits in the resource's queue, or it is held. A
+//! claim that is held is a lease.
 
 use alloc::vec::Vec;
 
@@ -19,18 +19,20 @@ pub struct Acquire {
     pub holder: Holder,
     /// The client's own id for the claim, repeated with every retry.
     pub request: RequestId,
-    /// The requested time to live. The cluster raises it to its `ttl_min`, and refuses one above its `ttl_max`.
+    /// The requested time to live. The cluster raises it to its `ttl_min`, and refuses one above
+    /// its `ttl_max`.
     pub ttl: LeaseTtl,
     /// How long to wait in the queue if the resource is taken.
     pub wait: WaitLimit,
     /// The kind of the lease, its lock-delay and its note.
     pub terms: Terms,
-    /// The owner of the claim, whose limits it counts against. The receiving server sets it; clients leave it at
-    /// [`Caller::NODE`].
+    /// The owner of the claim, whose limits it counts against. The receiving server sets it;
+    /// clients leave it at [`Caller::NODE`].
     pub caller: Caller,
 }
 
-/// A request to extend deadlines. The answer has one item per token, then one per request id, in order.
+/// A request to extend deadlines. The answer has one item per token, then one per request id, in
+/// order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Renew {
     /// Leases, by token.
@@ -58,8 +60,8 @@ pub struct ClaimAnswer {
     pub slot: Option<u32>,
     /// Waiting or held.
     pub standing: Standing,
-    /// Deadline minus the lease time at which this request was applied, in ms. The claim lasts at least this
-    /// long, counted from just before the client sent the request.
+    /// Deadline minus the lease time at which this request was applied, in ms. The claim lasts at
+    /// least this long, counted from just before the client sent the request.
     pub valid_for_ms: u64,
     /// The proof of the grant. The server adds it, because the state machine knows no keys.
     pub proof: Option<GrantProof>,

@@ -6,13 +6,15 @@ use crate::Address;
 use crate::table::{NEVER, SOON, table};
 
 table! {
-    /// The reason why a request got no definite answer. The cluster has neither accepted nor refused it.
+    /// The reason why a request got no definite answer. The cluster has neither accepted nor
+    /// refused it.
     ///
-    /// [`Fault::surely_not_applied`] says whether the request can have had an effect. The gRPC status cannot
-    /// say this, because gRPC libraries also create `UNAVAILABLE` themselves. [`Fault::reason`] is the name
-    /// of the fault in messages, and never changes.
+    /// [`Fault::surely_not_applied`] says whether the request can have had an effect. The gRPC
+    /// status cannot say this, because gRPC libraries also create `UNAVAILABLE` themselves.
+    /// [`Fault::reason`] is the name of the fault in messages, and never changes.
     pub enum Fault {
-        /// No leader is known, or the node that was asked does not lead. The request was surely not applied.
+        /// No leader is known, or the node that was asked does not lead. The request was surely not
+        /// applied.
         #[error("no leader accepted the request; try again shortly{}", match .leader_address { Some(a) => alloc::format!(" (the leader may be {a})"), None => String::new() })]
         NoLeader {
             /// The probable leader's address for clients.
@@ -24,7 +26,8 @@ table! {
             /// Why.
             why: String,
         } => "UNREACHABLE", Unavailable, UNAVAILABLE, NOT_APPLIED, SOON;
-        /// This client has made too many requests within a second. The request was surely not applied.
+        /// This client has made too many requests within a second. The request was surely not
+        /// applied.
         #[error("this client may make {limit} requests a second; try again shortly")]
         TooManyRequests {
             /// The limit, which is the setting `requests_per_client_max` of the node.
@@ -36,13 +39,15 @@ table! {
             /// The limit that was reached.
             limit: u64,
         } => "QUEUE_FULL", ResourceExhausted, UNAVAILABLE, NOT_APPLIED, SOON;
-        /// The database behind the store refuses requests at present. The request was surely not applied.
+        /// The database behind the store refuses requests at present. The request was surely not
+        /// applied.
         #[error("the database of the store cannot be used now: {why}")]
         Database {
             /// Why.
             why: String,
         } => "DATABASE", Unavailable, UNAVAILABLE, NOT_APPLIED, SOON;
-        /// A member of the cluster runs a version that does not know this request yet. The request was surely not applied.
+        /// A member of the cluster runs a version that does not know this request yet. The request
+        /// was surely not applied.
         #[error("a member of the cluster is too old for shared leases, slots, lock-delays and notes; upgrade and start all members")]
         OldMember
             => "OLD_MEMBER", Unavailable, UNAVAILABLE, NOT_APPLIED, SOON;
@@ -66,7 +71,8 @@ table! {
             /// The addresses of the other members that the node knew last, separated by commas.
             others: String,
         } => "NODE_REMOVED", Unavailable, UNAVAILABLE, NOT_APPLIED, SOON;
-        /// The request may have been applied, or may still be applied. Retry it with the same request id.
+        /// The request may have been applied, or may still be applied. Retry it with the same
+        /// request id.
         #[error("the outcome is unknown: {why}")]
         OutcomeUnknown {
             /// Why the outcome is unknown.

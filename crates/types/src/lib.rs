@@ -1,13 +1,13 @@
 //! Types that client and server share: names, tokens, durations, requests, refusals and faults.
 //!
-//! The constructor of a type checks its bounds, so a value is always valid. If it refuses a value, the
-//! [`BadField`] names the field, the value and what is allowed.
+//! The constructor of a type checks its bounds, so a value is always valid. If it refuses a value,
+//! the [`BadField`] names the field, the value and what is allowed.
 //!
-//! Reading order: [`BadField`], the names, the numbers, then [`Refusal`] and [`Fault`]. A refusal is a
-//! definite no. A fault means that no definite answer arrived.
+//! Reading order: [`BadField`], the names, the numbers, then [`Refusal`] and [`Fault`]. A refusal
+//! is a definite no. A fault means that no definite answer arrived.
 //!
-//! Deliberately absent: clocks, wire formats, serde. The crate is `no_std`, so that the state machine can use
-//! it.
+//! Deliberately absent: clocks, wire formats, serde. The crate is `no_std`, so that the state
+//! machine can use it.
 #![no_std]
 
 extern crate alloc;

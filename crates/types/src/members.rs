@@ -10,7 +10,8 @@ use core::net::{IpAddr, Ipv6Addr};
 use crate::BadField;
 use crate::table::{Fact, Facts, FindFact};
 
-/// The id of a lease node, 1 or more. It is drawn with the node's disk, so an emptied disk makes another node.
+/// The id of a lease node, 1 or more. It is drawn with the node's disk, so an emptied disk makes
+/// another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(pub u64);
 
@@ -26,8 +27,8 @@ impl fmt::Display for NodeId {
     }
 }
 
-/// The address of a node or store: `host:port`, without a scheme. The host is a name, an IPv4 address, or an
-/// IPv6 address in brackets.
+/// The address of a node or store: `host:port`, without a scheme. The host is a name, an IPv4
+/// address, or an IPv6 address in brackets.
 ///
 /// Cheap to clone: the text is shared.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -57,7 +58,8 @@ impl Address {
         host.unwrap_or_default().0.trim_matches(['[', ']'])
     }
 
-    /// One of the IP addresses of this name, written `name@ip:port`. It is only for connecting: [`Self::new`] refuses this form.
+    /// One of the IP addresses of this name, written `name@ip:port`. It is only for connecting:
+    /// [`Self::new`] refuses this form.
     #[must_use]
     pub fn pinned_to(&self, ip: IpAddr) -> Self {
         let ip = if ip.is_ipv6() { format!("[{ip}]") } else { ip.to_string() };

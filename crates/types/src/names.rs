@@ -23,8 +23,8 @@ pub const SEMAPHORE_NAME_BYTES_MAX: usize = 200;
 /// Longest cluster id, in bytes of UTF-8.
 pub const CLUSTER_ID_BYTES_MAX: usize = 256;
 
-/// The id of a lease cluster: 1 to 256 bytes of UTF-8 without control or invisible characters. Tokens of
-/// different clusters cannot be compared.
+/// The id of a lease cluster: 1 to 256 bytes of UTF-8 without control or invisible characters.
+/// Tokens of different clusters cannot be compared.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterId(Arc<str>);
 
@@ -61,8 +61,8 @@ impl ClusterId {
     }
 }
 
-/// The name that people give to a node or a cluster: 1 to 64 letters, digits, dots, hyphens and underscores. No
-/// decision depends on it.
+/// The name that people give to a node or a cluster: 1 to 64 letters, digits, dots, hyphens and
+/// underscores. No decision depends on it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Name(Arc<str>);
 
@@ -86,8 +86,9 @@ impl Name {
     }
 }
 
-/// The name of a protected resource: 1 to 256 bytes of UTF-8 without control or invisible characters. `/`
-/// separates segments by convention only, because prefixes are matched byte by byte.
+/// The name of a protected resource: 1 to 256 bytes of UTF-8 without control or invisible
+/// characters. `/` separates segments by convention only, because prefixes are matched byte by
+/// byte.
 ///
 /// Cheap to clone: the text is shared.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -109,14 +110,16 @@ impl ResourceName {
         &self.0
     }
 
-    /// The name under which stores fence a lease on this resource: `jobs/pool#3` for slot 3, and else the name itself.
+    /// The name under which stores fence a lease on this resource: `jobs/pool#3` for slot 3, and
+    /// else the name itself.
     #[must_use]
     pub fn fenced_as(&self, slot: Option<u32>) -> Self {
         slot.map_or_else(|| self.clone(), |slot| Self(format!("{self}#{slot}").into()))
     }
 }
 
-/// The resource that a slot belongs to: `jobs/pool` for `jobs/pool#3`. `None` if this is not the name of a slot.
+/// The resource that a slot belongs to: `jobs/pool` for `jobs/pool#3`. `None` if this is not the
+/// name of a slot.
 pub fn resource_of_slot(name: &str) -> Option<&str> {
     // Fast path: many names end in digits, but few have this character.
     crate::text::has_byte(name, b'#').then_some(())?;
@@ -124,8 +127,8 @@ pub fn resource_of_slot(name: &str) -> Option<&str> {
     name[..name.len() - digits].strip_suffix('#').filter(|_| digits > 0)
 }
 
-/// The name of a claim's owner, for people to read: `host/pid/name`. At most 256 bytes of UTF-8 without
-/// control or invisible characters; may be empty. It does not identify the owner.
+/// The name of a claim's owner, for people to read: `host/pid/name`. At most 256 bytes of UTF-8
+/// without control or invisible characters; may be empty. It does not identify the owner.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Holder(Arc<str>);
 
@@ -146,8 +149,8 @@ impl Holder {
     }
 }
 
-/// A holder's text for other clients, for example its address or its progress. At most 1,024 bytes of UTF-8 without control or
-/// invisible characters. Empty if there is none.
+/// A holder's text for other clients, for example its address or its progress. At most 1,024 bytes
+/// of UTF-8 without control or invisible characters. Empty if there is none.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Note(Option<Arc<str>>);
 
@@ -180,8 +183,8 @@ impl Note {
 
 /// A client's own name for one claim: 128 random bits.
 ///
-/// The client chooses it before the first attempt and repeats it with every retry, so that a lost answer
-/// never leads to a second claim (as it did in ZOOKEEPER-1262).
+/// The client chooses it before the first attempt and repeats it with every retry, so that a lost
+/// answer never leads to a second claim (as it did in ZOOKEEPER-1262).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId([u8; 16]);
 
@@ -231,7 +234,8 @@ impl fmt::Debug for RequestId {
     }
 }
 
-/// A proof that a cluster has granted a lease with its token. Stores check it if they have the cluster's keys.
+/// A proof that a cluster has granted a lease with its token. Stores check it if they have the
+/// cluster's keys.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct GrantProof([u8; Self::BYTES]);
 

@@ -7,11 +7,11 @@ use core::time::Duration;
 
 use crate::BadField;
 
-/// The number of a grant. Every later grant in the cluster has a larger number, even if it is for another
-/// resource. A number is never reused.
+/// The number of a grant. Every later grant in the cluster has a larger number, even if it is for
+/// another resource. A number is never reused.
 ///
-/// Only the lease state machine issues tokens, one for each grant. The idea is Chubby's sequencer (Burrows,
-/// OSDI 2006, section 2.4); the name is Kleppmann's (2016).
+/// Only the lease state machine issues tokens, one for each grant. The idea is Chubby's sequencer
+/// (Burrows, OSDI 2006, section 2.4); the name is Kleppmann's (2016).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FencingToken(NonZeroU64);
 
@@ -45,9 +45,9 @@ impl fmt::Display for FencingToken {
     }
 }
 
-/// A counter in the replicated state. It grows by one for each applied command, and for each grant or end of
-/// a claim that the command causes. Events are ordered by revision, and a watch can start after a given
-/// revision.
+/// A counter in the replicated state. It grows by one for each applied command, and for each grant
+/// or end of a claim that the command causes. Events are ordered by revision, and a watch can start
+/// after a given revision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Revision(pub u64);
 
@@ -57,8 +57,8 @@ impl fmt::Display for Revision {
     }
 }
 
-/// A point in lease time: the number of milliseconds during which a leader ran, counted since the cluster was
-/// created.
+/// A point in lease time: the number of milliseconds during which a leader ran, counted since the
+/// cluster was created.
 ///
 /// It is a replicated counter, not a clock reading. See `docs/protocol.md`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -85,8 +85,8 @@ impl fmt::Display for LeaseTime {
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
-/// How long a claim lives without renewal: 1 ms to 24 h of lease time. The cluster's settings narrow this
-/// range further, and each answer carries the ttl in effect.
+/// How long a claim lives without renewal: 1 ms to 24 h of lease time. The cluster's settings
+/// narrow this range further, and each answer carries the ttl in effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LeaseTtl(u32);
 
@@ -96,9 +96,9 @@ impl LeaseTtl {
     /// Longest ttl that a client can request: 24 hours.
     pub const MAX: Self = Self(DAY_MS as u32);
 
-    /// Longest ttl of a claim while it waits: 30 s. It is short so that the claims of dead clients soon leave
-    /// the queue. Otherwise the resource could be granted to several dead clients in a row, and each would
-    /// block it for hours.
+    /// Longest ttl of a claim while it waits: 30 s. It is short so that the claims of dead clients
+    /// soon leave the queue. Otherwise the resource could be granted to several dead clients in a
+    /// row, and each would block it for hours.
     pub const WAITING_MAX: Self = Self(30_000);
 
     /// Checks the bounds.
@@ -164,7 +164,8 @@ macro_rules! up_to_a_day {
                 }
             }
 
-            /// Converts a duration, rounded up to whole milliseconds, so that a microsecond is not nothing.
+            /// Converts a duration, rounded up to whole milliseconds, so that a microsecond is not
+            /// nothing.
             ///
             /// # Errors
             /// As [`Self::from_ms`].
@@ -194,10 +195,11 @@ up_to_a_day! {
 }
 
 up_to_a_day! {
-    /// How long a resource or slot stays closed after its lease: 0 to 24 h of lease time. It does not if the holder
-    /// releases the lease and says that its work has stopped.
+    /// How long a resource or slot stays closed after its lease: 0 to 24 h of lease time. It does
+    /// not if the holder releases the lease and says that its work has stopped.
     ///
-    /// It protects data that cannot check tokens. The name is from Chubby (Burrows, OSDI 2006, section 2.4).
+    /// It protects data that cannot check tokens. The name is from Chubby (Burrows, OSDI 2006,
+    /// section 2.4).
     LockDelay, "lock_delay", "0 (no lock-delay) to 24 h", none:
     /// The resource is free as soon as its lease has ended.
 }

@@ -1,13 +1,13 @@
-//! Definite answers of "no" outside the lease state machine: from the fenced store, from a watch, from changes of the
-//! members, and from access control.
+//! Definite answers of "no" outside the lease state machine: from the fenced store, from a watch,
+//! from changes of the members, and from access control.
 
 use alloc::string::String;
 
 use crate::table::{NEVER, SOON, table};
 
 table! {
-    /// Refusals of the fenced store. No data was changed. The mark, the highest (token, sequence) seen for
-    /// the resource, was raised only where a variant says so.
+    /// Refusals of the fenced store. No data was changed. The mark, the highest (token, sequence)
+    /// seen for the resource, was raised only where a variant says so.
     pub enum StoreRefusal {
         /// The store has seen a larger token for this resource, so the writer has lost its lease.
         #[error("token {token} is stale: the store has seen token {mark_token} for this resource; acquire a new lease")]
@@ -19,7 +19,8 @@ table! {
             /// The largest sequence seen under that token.
             mark_sequence: u64,
         } => "STALE_TOKEN", FailedPrecondition, STALE, NOT_APPLIED, NEVER;
-        /// The store has already seen a later write under the same token. This one arrived too late.
+        /// The store has already seen a later write under the same token. This one arrived too
+        /// late.
         #[error("sequence {sequence} is stale: the store has seen sequence {mark_sequence} under token {mark_token}; use a larger sequence")]
         StaleSequence {
             /// The sequence presented.
@@ -29,8 +30,8 @@ table! {
             /// The largest sequence seen under that token.
             mark_sequence: u64,
         } => "STALE_SEQUENCE", FailedPrecondition, STALE, NOT_APPLIED, NEVER;
-        /// The token is below the floor: the smallest token that the store accepts since it was restored, or follows
-        /// another cluster.
+        /// The token is below the floor: the smallest token that the store accepts since it was
+        /// restored, or follows another cluster.
         #[error("token {token} is too small: this store accepts tokens from {floor} on; acquire a new lease")]
         BelowFloor {
             /// The token presented.
@@ -62,8 +63,8 @@ table! {
             /// The version found; 0 when the key is not there.
             actual_version: u64,
         } => "VERSION_MISMATCH", Aborted, OTHER, MAYBE_APPLIED, NEVER;
-        /// An append would make one value, or all values of its write together, longer than allowed. The mark
-        /// was raised, no data changed.
+        /// An append would make one value, or all values of its write together, longer than
+        /// allowed. The mark was raised, no data changed.
         #[error("appending to {key:?} would give {bytes} bytes of values; at most {limit} are allowed")]
         ValueTooLarge {
             /// The key.
@@ -73,7 +74,8 @@ table! {
             /// The largest length allowed.
             limit: u64,
         } => "VALUE_TOO_LARGE", ResourceExhausted, OTHER, MAYBE_APPLIED, NEVER;
-        /// The mark is not the one that was to be set back. Somebody else has set marks back, or written.
+        /// The mark is not the one that was to be set back. Somebody else has set marks back, or
+        /// written.
         #[error("the mark of {resource:?} has changed to ({mark_token}, {mark_sequence}), or marks were reset meanwhile; start again")]
         MarkChanged {
             /// The resource.
@@ -114,8 +116,8 @@ table! {
     /// Why a watch cannot start, or cannot continue, at the requested revision.
     #[derive(Copy)]
     pub enum WatchRefusal {
-        /// The events after that revision are no longer kept. List the resources, then watch from the list's
-        /// revision.
+        /// The events after that revision are no longer kept. List the resources, then watch from
+        /// the list's revision.
         #[error(
             "events after revision {asked} are no longer kept (oldest: {oldest}); list the resources, then watch from the list's revision"
         )]
@@ -125,7 +127,8 @@ table! {
             /// The smallest `after_revision` that can still be served.
             oldest: u64,
         } => "REVISION_NOT_RETAINED", OutOfRange, OTHER, NOT_APPLIED, NEVER;
-        /// The cluster has not reached that revision yet. The revision is probably from another cluster.
+        /// The cluster has not reached that revision yet. The revision is probably from another
+        /// cluster.
         #[error("revision {asked} is in the future: the cluster is at revision {current}; list the resources, then watch from the list's revision")]
         InFuture {
             /// The revision asked for.
@@ -145,7 +148,8 @@ table! {
             /// The id of that cluster.
             cluster_id: String,
         } => "ALREADY_INITIALISED", FailedPrecondition, OTHER, NOT_APPLIED, NEVER;
-        /// The node took part in an initialisation that was not completed. Another member can initialise the cluster.
+        /// The node took part in an initialisation that was not completed. Another member can
+        /// initialise the cluster.
         #[error("this node has voted in an initialisation that was not completed; let another member initialise the cluster")]
         HasVoted
             => "HAS_VOTED", FailedPrecondition, OTHER, NOT_APPLIED, NEVER;
@@ -165,7 +169,8 @@ table! {
             /// The name.
             name: String,
         } => "NAME_TAKEN", AlreadyExists, OTHER, NOT_APPLIED, NEVER;
-        /// A node that was removed cannot become a member again, because the members have forgotten its earlier starts.
+        /// A node that was removed cannot become a member again, because the members have forgotten
+        /// its earlier starts.
         #[error("{name} was removed from this cluster; to add it again, stop it, empty its data directory and start it")]
         WasRemoved {
             /// The name of the node.

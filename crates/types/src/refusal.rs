@@ -24,11 +24,11 @@ pub struct HeldBy {
 }
 
 table! {
-    /// A definite no from the state machine. Every node computes the same refusal, and the command had no
-    /// other effect.
+    /// A definite no from the state machine. Every node computes the same refusal, and the command
+    /// had no other effect.
     ///
-    /// If the outcome is unknown, the error is a [`Fault`](crate::Fault) instead. [`Refusal::reason`] is the
-    /// name of the refusal in messages, and never changes.
+    /// If the outcome is unknown, the error is a [`Fault`](crate::Fault) instead.
+    /// [`Refusal::reason`] is the name of the refusal in messages, and never changes.
     pub enum Refusal {
         /// Another claim holds the resource, and the request did not ask to wait.
         #[error("{resource} is held by {:?}; the lease ends in {} s unless it is renewed; {} waiting", .by.holder, .by.ends_in_ms.div_ceil(1_000), .by.queue_length)]
@@ -38,8 +38,8 @@ table! {
             /// The current holder.
             by: HeldBy,
         } => "HELD", Aborted, NOT_ACQUIRED, NOT_APPLIED, NEVER;
-        /// The resource has claims of another kind. Slots have names of their own for the fence, so they do not mix with
-        /// other leases.
+        /// The resource has claims of another kind. Slots have names of their own for the fence, so
+        /// they do not mix with other leases.
         #[error("{resource} {}; use another name, or wait until these claims have ended", if *.has_slots { "has slots, and this claim is not for a slot" } else { "has claims that are not for slots, and this one is" })]
         KindMismatch {
             /// The resource asked for.
@@ -47,7 +47,8 @@ table! {
             /// Whether the existing claims are for slots.
             has_slots: bool,
         } => "KIND_MISMATCH", FailedPrecondition, OTHER, NOT_APPLIED, NEVER;
-        /// The lease has ended, but its holder may still work, so the resource stays closed for its lock-delay.
+        /// The lease has ended, but its holder may still work, so the resource stays closed for its
+        /// lock-delay.
         #[error("{resource} is in lock-delay for another {} s, because the work of its last holder may go on; wait for it", .remaining_ms.div_ceil(1_000))]
         InLockDelay {
             /// The resource asked for.
@@ -73,7 +74,8 @@ table! {
             /// Why it ended.
             why: EndReason,
         } => "ENDED", FailedPrecondition, LEASE_LOST, NOT_APPLIED, NEVER;
-        /// The request id belongs to a claim with another resource, holder, ttl, kind or lock-delay.
+        /// The request id belongs to a claim with another resource, holder, ttl, kind or
+        /// lock-delay.
         #[error("this request id belongs to a claim with another {field}; use a new request id")]
         RequestReused {
             /// The first field that differs.
@@ -121,7 +123,8 @@ table! {
             /// Whether only this caller is at its limit, and other callers can still claim.
             per_caller: bool,
         } => "TOO_MANY_CLAIMS", ResourceExhausted, FULL, NOT_APPLIED, NEVER;
-        /// The limit on claims that wait for one resource is reached, for the queue or for this caller.
+        /// The limit on claims that wait for one resource is reached, for the queue or for this
+        /// caller.
         #[error("{} has reached its limit of {limit} claims waiting for {resource}; try again later", whose(*per_caller))]
         TooManyWaiters {
             /// The resource asked for.
@@ -139,15 +142,15 @@ table! {
             /// Whether only this caller is at its limit, and other callers can still write notes.
             per_caller: bool,
         } => "TOO_MANY_NOTES", ResourceExhausted, FULL, NOT_APPLIED, NEVER;
-        /// The cluster is new and follows a lost one. It grants nothing until all leases of the lost one have
-        /// expired.
+        /// The cluster is new and follows a lost one. It grants nothing until all leases of the
+        /// lost one have expired.
         #[error("this new cluster grants nothing for another {} s, because leases of the lost one may still be held; try again then", .remaining_ms.div_ceil(1_000))]
         GracePeriod {
             /// Milliseconds of lease time left.
             remaining_ms: u64,
         } => "GRACE_PERIOD", FailedPrecondition, UNAVAILABLE, NOT_APPLIED, Some(*remaining_ms);
-        /// A 64-bit counter of the cluster would overflow. All commands are refused, because a token must
-        /// never be issued twice.
+        /// A 64-bit counter of the cluster would overflow. All commands are refused, because a
+        /// token must never be issued twice.
         #[error("a 64-bit counter of the cluster has reached its end; the cluster accepts no more commands")]
         Exhausted
             => "EXHAUSTED", ResourceExhausted, OTHER, NOT_APPLIED, NEVER;

@@ -1,5 +1,5 @@
-//! The table of errors: it maps each variant of a refusal or fault to its reason, gRPC status, exit code and
-//! retry delay. The fields of a variant travel as named texts, called facts.
+//! The table of errors: it maps each variant of a refusal or fault to its reason, gRPC status, exit
+//! code and retry delay. The fields of a variant travel as named texts, called facts.
 
 use alloc::borrow::Cow;
 use alloc::string::{String, ToString};
@@ -127,9 +127,8 @@ impl Fact for HeldBy {
     }
 }
 
-/// Defines an enum whose variants are rows:
-/// `Variant { fields } => REASON, gRPC status, exit code, was it applied, retry`. The retry column may use
-/// the variant's fields.
+/// Defines an enum whose variants are rows: `Variant { fields } => REASON, gRPC status, exit code,
+/// was it applied, retry`. The retry column may use the variant's fields.
 macro_rules! table {
     (
         $(#[$about:meta])*
@@ -180,8 +179,8 @@ macro_rules! table {
                 facts
             }
 
-            /// Rebuilds the value from [`Self::reason`] and [`Self::facts`]. `None` if the reason is unknown,
-            /// or if a fact is missing or invalid.
+            /// Rebuilds the value from [`Self::reason`] and [`Self::facts`]. `None` if the reason
+            /// is unknown, or if a fact is missing or invalid.
             pub fn from_facts(reason: &str, find: &$crate::FindFact<'_>) -> Option<Self> {
                 Some(match reason {
                     $($reason => Self::$variant $({

@@ -14,7 +14,8 @@ pub enum LeaseKind {
     Exclusive,
     /// Any number of other shared holders, but no exclusive one: readers beside one writer.
     Shared,
-    /// A limited number of holders. Each holds another slot: the lowest free number below the limit.
+    /// A limited number of holders. Each holds another slot: the lowest free number below the
+    /// limit.
     Slot {
         /// The limit.
         of: SlotCount,
@@ -31,8 +32,8 @@ impl LeaseKind {
         }
     }
 
-    /// Whether this is a slot. Slots have names of their own for the fence, so claims for slots and other claims exclude
-    /// each other.
+    /// Whether this is a slot. Slots have names of their own for the fence, so claims for slots and
+    /// other claims exclude each other.
     pub const fn is_slot(self) -> bool {
         matches!(self, Self::Slot { .. })
     }
@@ -77,7 +78,8 @@ impl fmt::Display for SlotCount {
     }
 }
 
-/// What a claim asks for beside its resource. The default is an exclusive lease without lock-delay and note.
+/// What a claim asks for beside its resource. The default is an exclusive lease without lock-delay
+/// and note.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Terms {
     /// Who else may hold the resource.

@@ -7,8 +7,8 @@ use crate::BadField;
 
 /// Checks that a text has an allowed length, and that it has no control or invisible characters.
 ///
-/// Because of this check, two names that look the same are the same name, and a name cannot change how a
-/// terminal shows the text around it. `allowed` describes the allowed text in the error.
+/// Because of this check, two names that look the same are the same name, and a name cannot change
+/// how a terminal shows the text around it. `allowed` describes the allowed text in the error.
 ///
 /// # Errors
 /// [`BadField`] naming `field`.
@@ -34,7 +34,8 @@ pub fn check_text(
 
 const ONES: u64 = 0x0101_0101_0101_0101;
 
-/// Whether `test` sets the high bit of any byte. It gets eight bytes at a time, some of them twice, and letters as padding.
+/// Whether `test` sets the high bit of any byte. It gets eight bytes at a time, some of them twice,
+/// and letters as padding.
 fn any_byte(text: &str, test: impl Fn(u64) -> u64) -> bool {
     let bytes = text.as_bytes();
     let last = match bytes.last_chunk() {
@@ -66,8 +67,8 @@ fn hidden_kind(c: char) -> Option<&'static str> {
         _ if c.is_control() => Some("control"),
         // Other space characters look like an ordinary space.
         _ if c.is_whitespace() && c != ' ' => Some("invisible"),
-        // Line and paragraph separators, and Unicode's Default_Ignorable_Code_Point: characters of zero
-        // width, changes of direction, variation selectors, fillers.
+        // Line and paragraph separators, and Unicode's Default_Ignorable_Code_Point: characters of
+        // zero width, changes of direction, variation selectors, fillers.
         '\u{AD}'
         | '\u{34F}'
         | '\u{61C}'

@@ -23,24 +23,26 @@ pub(crate) struct Attack {
     pub(crate) judged: Judged,
     /// The minimum of each count after 10 s. With less, the attack proves nothing.
     pub(crate) least: &'static [(&'static str, u64)],
-    /// Whether the attack harms a build without the defences. The other attacks only guard future builds.
+    /// Whether the attack harms a build without the defences. The other attacks only guard future
+    /// builds.
     pub(crate) did_harm: bool,
-    /// Whether another attack or a quick test meets the same defences, so that only the long profile runs this one.
+    /// Whether another attack or a quick test meets the same defences, so that only the long
+    /// profile runs this one.
     pub(crate) is_variant: bool,
     pub(crate) strike: fn(Target) -> Strike,
 }
 
-/// What counts as harm. In every attack, it is harm if a process ends, takes too much memory, or grants
-/// nothing after the attack.
+/// What counts as harm. In every attack, it is harm if a process ends, takes too much memory, or
+/// grants nothing after the attack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Judged {
     /// Nothing else, because the attack itself stops nodes.
     Processes,
-    /// Also lost leases with a ttl of 10 s or more. The attack itself stops the leader, fills the store's disk or
-    /// starts more nodes on the same machine.
+    /// Also lost leases with a ttl of 10 s or more. The attack itself stops the leader, fills the
+    /// store's disk or starts more nodes on the same machine.
     Leases,
-    /// Also a change of leader. If the attacker has its own address, also high latencies and refused
-    /// requests.
+    /// Also a change of leader. If the attacker has its own address, also high latencies and
+    /// refused requests.
     Everything,
 }
 
@@ -63,7 +65,8 @@ const USUAL: Attack = Attack {
     strike: |_| Box::pin(async { Ok(()) }),
 };
 
-/// A low limit of open files. The attacker opens more connections than that to the two ports of a node.
+/// A low limit of open files. The attacker opens more connections than that to the two ports of a
+/// node.
 const FEW_FILES: Setup = Setup { open_files: Some(OpenFiles::Hard(1_500)), ..Setup::USUAL };
 
 /// All attacks, in the order in which they run.

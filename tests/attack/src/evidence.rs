@@ -66,8 +66,8 @@ impl Evidence {
         *highest = (*highest).max(value);
     }
 
-    /// Records a failed attempt of the attacker. The first error is printed, because it shows how the server
-    /// defends itself, or what is wrong with the attack.
+    /// Records a failed attempt of the attacker. The first error is printed, because it shows how
+    /// the server defends itself, or what is wrong with the attack.
     pub(crate) fn cut_short(&self, error: &dyn Error) {
         const WHAT: &str = "attempts cut short";
         if self.get(WHAT) == 0 {

@@ -1,15 +1,16 @@
 //! Attacks on a running cluster, beside an honest load.
 //!
-//! A trial starts a cluster of real processes on loopback, and an honest load: holders that renew in time,
-//! `leasehold lock` commands, and short jobs whose latencies are measured. Then one attacker starts. The
-//! attack is harmless if no holder lost its lease, the leader stayed, no process ended or took too much
-//! memory, the latencies stayed near those without the attack, and the history of the load breaks no promise.
+//! A trial starts a cluster of real processes on loopback, and an honest load: holders that renew
+//! in time, `leasehold lock` commands, and short jobs whose latencies are measured. Then one
+//! attacker starts. The attack is harmless if no holder lost its lease, the leader stayed, no
+//! process ended or took too much memory, the latencies stayed near those without the attack, and
+//! the history of the load breaks no promise.
 //!
-//! An attack proves nothing if it can do no harm. So most attacks must harm a build without the defences
-//! (`--expect-harm`).
+//! An attack proves nothing if it can do no harm. So most attacks must harm a build without the
+//! defences (`--expect-harm`).
 //!
-//! Reading order: [`catalogue`] (the attacks), [`trial`] (one run of one attack), [`rig`] (the processes),
-//! [`honest`] (the load), [`wire`] (gRPC for attackers), [`attacks`].
+//! Reading order: [`catalogue`] (the attacks), [`trial`] (one run of one attack), [`rig`] (the
+//! processes), [`honest`] (the load), [`wire`] (gRPC for attackers), [`attacks`].
 
 mod attacks;
 mod catalogue;

@@ -86,8 +86,8 @@ impl Target {
         Ok(stream)
     }
 
-    /// Binds a socket to the next port of the attacker's own address. The system itself finds a free port too
-    /// slowly when thousands of ports are in use.
+    /// Binds a socket to the next port of the attacker's own address. The system itself finds a
+    /// free port too slowly when thousands of ports are in use.
     fn bind(&self, socket: &TcpSocket) -> Outcome<()> {
         const FIRST: u16 = 2_000;
         static NEXT: AtomicU16 = AtomicU16::new(0);
@@ -111,8 +111,8 @@ impl Target {
         endpoint.local_address(Some(self.from.address().into())).connect_lazy()
     }
 
-    /// Runs `count` attackers in parallel until the time is over. Each attacker gets its number. An attacker
-    /// that fails starts again, because a server that defends itself closes connections.
+    /// Runs `count` attackers in parallel until the time is over. Each attacker gets its number. An
+    /// attacker that fails starts again, because a server that defends itself closes connections.
     pub(crate) async fn swarm<F, A>(&self, count: usize, attacker: F) -> Outcome<()>
     where
         F: Fn(Self, usize) -> A + Clone + Send + 'static,

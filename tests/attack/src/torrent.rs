@@ -1,4 +1,5 @@
-//! HTTP/2 requests written as raw bytes, so that one processor can send more than a server can answer.
+//! HTTP/2 requests written as raw bytes, so that one processor can send more than a server can
+//! answer.
 
 use std::net::SocketAddr;
 
@@ -35,7 +36,8 @@ pub(crate) struct Request {
     pub(crate) unanswered_max: usize,
 }
 
-/// Sends requests on a new connection until the server closes it or the window for answers is used up.
+/// Sends requests on a new connection until the server closes it or the window for answers is used
+/// up.
 pub(crate) async fn pour(target: &Target, to: SocketAddr, request: Request) -> Outcome<()> {
     let mut stream = target.connect(to).await?;
     let (mut reader, mut writer) = stream.split();

@@ -1,4 +1,5 @@
-//! Runs one attack on one cluster: first the load alone, then the load under attack. Then checks for harm.
+//! Runs one attack on one cluster: first the load alone, then the load under attack. Then checks
+//! for harm.
 
 use std::future::IntoFuture as _;
 use std::ops::Range;
@@ -40,8 +41,9 @@ const SLOW: &str = "slow";
 /// How many times an attack runs if slow answers are the only harm.
 const RUNS_MAX: usize = 5;
 
-/// Runs one attack for `duration`. If slow answers are the only harm, the attack runs again, because the
-/// machine itself is slow now and then. A harmful attack slows the cluster down every time.
+/// Runs one attack for `duration`. If slow answers are the only harm, the attack runs again,
+/// because the machine itself is slow now and then. A harmful attack slows the cluster down every
+/// time.
 pub(crate) async fn run_until_sure(
     attack: &Attack,
     duration: Duration,
@@ -121,8 +123,8 @@ async fn run(
     Ok(evidence)
 }
 
-/// Runs the attacker on one processor, in its own thread and runtime, so that it does not delay the honest
-/// load.
+/// Runs the attacker on one processor, in its own thread and runtime, so that it does not delay the
+/// honest load.
 fn attack_in_thread(attack: &Attack, target: Target) -> JoinHandle<Outcome<()>> {
     let strike = attack.strike;
     std::thread::spawn(move || {

@@ -1,5 +1,5 @@
-//! gRPC over raw HTTP/2. The attacker itself controls what it sends, what it reads, and what it leaves
-//! unfinished.
+//! gRPC over raw HTTP/2. The attacker itself controls what it sends, what it reads, and what it
+//! leaves unfinished.
 
 use std::future::poll_fn;
 use std::net::SocketAddr;

@@ -1,5 +1,5 @@
-//! The clients of a run: [applications](leasehold_testkit::clients) in processes of their own, so that they can be
-//! stopped and killed.
+//! The clients of a run: [applications](leasehold_testkit::clients) in processes of their own, so
+//! that they can be stopped and killed.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -16,8 +16,8 @@ use tonic::transport::Endpoint;
 
 use crate::Outcome;
 
-/// How long an acquire waits. It is longer than a ttl, so that a waiting client gets the lease of a client that
-/// died.
+/// How long an acquire waits. It is longer than a ttl, so that a waiting client gets the lease of a
+/// client that died.
 const WAIT: Duration = Duration::from_secs(4);
 /// Pause between two requests of a prober.
 const PROBER_PAUSE: Duration = Duration::from_millis(10);
@@ -130,7 +130,8 @@ fn habits(args: &ClientArgs) -> Habits {
     Habits {
         counters: args.counters,
         suffix: String::new(),
-        // There are only two counters without protection, so a run with many increments sends few there.
+        // There are only two counters without protection, so a run with many increments sends few
+        // there.
         unprotected_one_in: if args.increments_only { 50 } else { 5 },
         ttl: (ttl, ttl),
         waits: vec![WAIT],

@@ -1,7 +1,7 @@
 //! Compares the final counters with the acknowledged increments.
 //!
-//! A counter is stored in two ways: as a number that clients read, raise and write back, and as a log of the
-//! names of its increments. This shows three kinds of errors:
+//! A counter is stored in two ways: as a number that clients read, raise and write back, and as a
+//! log of the names of its increments. This shows three kinds of errors:
 //! - After a lost update, the log is longer than the number.
 //! - After a lost write, a name is missing in the log.
 //! - If a refused write was applied, the log has one name too many.

@@ -1,14 +1,15 @@
-//! Tests release builds of nodes, stores and clients under faults: kills, pauses, partitions, full disks.
+//! Tests release builds of nodes, stores and clients under faults: kills, pauses, partitions, full
+//! disks.
 //!
-//! Each process has its own network namespace. Clients take leases and increment counters in a store that
-//! compares fencing tokens. A run passes if:
+//! Each process has its own network namespace. Clients take leases and increment counters in a
+//! store that compares fencing tokens. A run passes if:
 //! - no acknowledged increment is missing;
 //! - the recorded answers are consistent (see [`leasehold_history`]);
-//! - the control has lost increments. The control writes without fencing. If it loses nothing, the faults
-//!   were too weak to show anything.
+//! - the control has lost increments. The control writes without fencing. If it loses nothing, the
+//!   faults were too weak to show anything.
 //!
-//! Reading order: [`profile`] (duration and load), [`mod@run`], [`nemesis`] (the faults), [`rig`] (processes
-//! and network), [`client`] (the application), [`judge`] with [`counters`].
+//! Reading order: [`profile`] (duration and load), [`mod@run`], [`nemesis`] (the faults), [`rig`]
+//! (processes and network), [`client`] (the application), [`judge`] with [`counters`].
 
 mod client;
 mod counters;
@@ -52,7 +53,8 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Verb {
-    /// Runs clusters under faults and checks what clients saw (needs root, iproute2, nftables, a C compiler)
+    /// Runs clusters under faults and checks what clients saw (needs root, iproute2, nftables, a C
+    /// compiler)
     Run(run::RunArgs),
     /// Fails every sync of a node and of a store once (also needs strace)
     Eio(eio::EioArgs),

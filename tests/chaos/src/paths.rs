@@ -14,7 +14,8 @@ pub(crate) struct Paths {
     /// Append the results to this file, as a line of JSON
     #[arg(long)]
     pub(crate) json: Option<PathBuf>,
-    /// Directory for data, logs and histories; by default a temporary one, kept only after a failure
+    /// Directory for data, logs and histories; by default a temporary one, kept only after a
+    /// failure
     #[arg(long)]
     directory: Option<PathBuf>,
 }

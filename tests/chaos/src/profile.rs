@@ -39,7 +39,8 @@ impl Profile {
         }
     }
 
-    /// The clusters to test, one after the other. One client of each is a watcher, and two are probers.
+    /// The clusters to test, one after the other. One client of each is a watcher, and two are
+    /// probers.
     pub(crate) fn sizes(self) -> Vec<Size> {
         let three = Size { nodes: 3, stores: 1, clients: 11, snapshot_entries: 400 };
         let five = Size { nodes: 5, stores: 2, clients: 11, snapshot_entries: 400 };

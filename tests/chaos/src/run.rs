@@ -1,4 +1,5 @@
-//! Runs a profile: clusters under faults one after the other, a quiet end for each, and the verdict.
+//! Runs a profile: clusters under faults one after the other, a quiet end for each, and the
+//! verdict.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -97,8 +98,8 @@ async fn campaign(
     Ok(rig)
 }
 
-/// Ends all faults. Then a leader must be elected, all clients must end, and every counter must accept one
-/// more increment. Finally judges the campaign.
+/// Ends all faults. Then a leader must be elected, all clients must end, and every counter must
+/// accept one more increment. Finally judges the campaign.
 async fn quiet(rig: &mut Rig) -> Outcome<()> {
     rig.calm()?;
     if !rig.observer.wait_for_leader(TIMEOUT).await {

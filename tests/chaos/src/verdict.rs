@@ -11,7 +11,8 @@ use crate::tally::Tally;
 /// How many complaints are printed. Later ones are mostly consequences of the first.
 const COMPLAINTS_TOLD: usize = 12;
 
-/// A complaint for each count below its minimum. `share` is the length of the run relative to its profile.
+/// A complaint for each count below its minimum. `share` is the length of the run relative to its
+/// profile.
 pub(crate) fn too_little(tally: &Tally, least: &[(&str, u64)], share: f64) -> Vec<String> {
     let short = |&(name, least): &(&str, u64)| {
         // Even a short run needs each event at least once.

@@ -1,13 +1,14 @@
 //! etcd, used in the two ways in which programs lock with it.
 //!
-//! `lock` is the Lock service: the server puts a key into a queue, and answers when the key is the first one.
-//! `txn` is the minimum that excludes a second holder: one transaction creates the key if it does not exist,
-//! and another deletes it if it has not changed. A second client is refused. Each client has its own lease,
-//! to which its keys are bound. The lease is granted once and lasts longer than any run, so that no renewals
-//! disturb the measurement. A real program would renew it, or grant one for each lock.
+//! `lock` is the Lock service: the server puts a key into a queue, and answers when the key is the
+//! first one. `txn` is the minimum that excludes a second holder: one transaction creates the key
+//! if it does not exist, and another deletes it if it has not changed. A second client is refused.
+//! Each client has its own lease, to which its keys are bound. The lease is granted once and lasts
+//! longer than any run, so that no renewals disturb the measurement. A real program would renew it,
+//! or grant one for each lock.
 //!
-//! A renewal is a LeaseKeepAlive on the client's own stream. The leader answers it from its memory, without
-//! replication.
+//! A renewal is a LeaseKeepAlive on the client's own stream. The leader answers it from its memory,
+//! without replication.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,7 +42,8 @@ pub(crate) enum Way {
     Txn,
 }
 
-/// A key, and the revision at which it was created. A program would use this revision as its fencing token.
+/// A key, and the revision at which it was created. A program would use this revision as its
+/// fencing token.
 #[derive(Clone, Debug)]
 pub(crate) struct Held {
     key: Vec<u8>,
@@ -60,7 +62,8 @@ const HELD: Failed = Failed("HELD");
 const NOT_HOLDER: Failed = Failed("NOT_HOLDER");
 
 impl Cluster {
-    /// Opens a link for each client. The clients share the connections, which are spread over the endpoints.
+    /// Opens a link for each client. The clients share the connections, which are spread over the
+    /// endpoints.
     pub(crate) async fn open(
         endpoints: &[String],
         way: Way,
@@ -88,7 +91,8 @@ impl Cluster {
         Ok((Self { leases, keys, granted }, links))
     }
 
-    /// The current revision, confirmed by a majority. Every put and every delete of a key increases it.
+    /// The current revision, confirmed by a majority. Every put and every delete of a key increases
+    /// it.
     pub(crate) async fn revision(&mut self) -> Result<i64, etcd_client::Error> {
         let answer = self.keys.get(ROOT, None).await?;
         Ok(answer.header().map_or(0, |header| header.revision()))

@@ -1,5 +1,6 @@
-//! Plain writes in PostgreSQL, without a fence. The clients share connections, and each connection commits what has gathered
-//! in one transaction. This is what the store with the engine "postgres" is compared with.
+//! Plain writes in PostgreSQL, without a fence. The clients share connections, and each connection
+//! commits what has gathered in one transaction. This is what the store with the engine "postgres"
+//! is compared with.
 
 use std::sync::Arc;
 
@@ -29,7 +30,8 @@ struct Job {
 pub(crate) struct Grouped(mpsc::Sender<Job>);
 
 impl Grouped {
-    /// With `at_once`, all writes of a transaction are one statement. Otherwise, each is a statement of its own.
+    /// With `at_once`, all writes of a transaction are one statement. Otherwise, each is a
+    /// statement of its own.
     pub(crate) async fn open(
         endpoint: &str,
         clients: usize,

@@ -1,8 +1,8 @@
 //! Runs the workloads of `leasehold bench` on etcd, ZooKeeper, Redlock and PostgreSQL.
 //!
-//! `load` prints the same lines as `leasehold --output json bench`, because it uses the same code. `page`
-//! makes a table and plots from the lines of many rounds. `tests/comparison/run` starts the clusters and runs
-//! the rounds. `docs/performance.md` explains how the systems are compared.
+//! `load` prints the same lines as `leasehold --output json bench`, because it uses the same code.
+//! `page` makes a table and plots from the lines of many rounds. `tests/comparison/run` starts the
+//! clusters and runs the rounds. `docs/performance.md` explains how the systems are compared.
 
 mod etcd;
 mod grouped;

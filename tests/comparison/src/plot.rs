@@ -1,14 +1,15 @@
-//! Draws the results as one SVG image, with a panel for each workload and quantity. The horizontal axis is
-//! the number of clients.
+//! Draws the results as one SVG image, with a panel for each workload and quantity. The horizontal
+//! axis is the number of clients.
 //!
-//! Both axes are logarithmic, so that equal ratios have equal distances. A point is the median of the rounds.
-//! The vertical line through it goes from the smallest to the largest value.
+//! Both axes are logarithmic, so that equal ratios have equal distances. A point is the median of
+//! the rounds. The vertical line through it goes from the smallest to the largest value.
 
 use std::fmt::Write as _;
 
 use crate::table::{Quantity, Summary, Table};
 
-/// Colours that colour-blind readers can tell apart. The points of the systems also differ in shape.
+/// Colours that colour-blind readers can tell apart. The points of the systems also differ in
+/// shape.
 const COLOURS: [&str; 8] =
     ["#0072b2", "#56b4e9", "#d55e00", "#e69f00", "#009e73", "#cc79a7", "#444444", "#999933"];
 

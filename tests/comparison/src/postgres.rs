@@ -1,6 +1,6 @@
-//! Fenced writes in PostgreSQL, as a program would do them: one conditional UPDATE in its own transaction,
-//! which is durable before it is answered. Each client has its own connection, as is usual there. The commits
-//! of the clients share syncs of the log.
+//! Fenced writes in PostgreSQL, as a program would do them: one conditional UPDATE in its own
+//! transaction, which is durable before it is answered. Each client has its own connection, as is
+//! usual there. The commits of the clients share syncs of the log.
 
 use std::sync::Arc;
 
@@ -56,7 +56,8 @@ impl Postgres {
         Ok(true)
     }
 
-    /// Writes with a smaller token than `TOKEN`, and returns the number of changed rows. It must be 0.
+    /// Writes with a smaller token than `TOKEN`, and returns the number of changed rows. It must be
+    /// 0.
     pub(crate) async fn stale_writes(&self, resource: &str) -> Result<u64, tokio_postgres::Error> {
         let (token, value): (i64, &[u8]) = (0, b"stale");
         self.client.execute(&self.write, &[&resource, &token, &value]).await

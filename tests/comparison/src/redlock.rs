@@ -1,9 +1,9 @@
-//! Redlock on independent Redis nodes, as its authors describe it. SET NX PX is sent to all nodes at once.
-//! The client holds the lock if a majority accepts it before the ttl is over. Scripts release and renew the
-//! lock only if it still has the client's value.
+//! Redlock on independent Redis nodes, as its authors describe it. SET NX PX is sent to all nodes
+//! at once. The client holds the lock if a majority accepts it before the ttl is over. Scripts
+//! release and renew the lock only if it still has the client's value.
 //!
-//! Every operation is sent to all nodes, and is done when a majority has answered. The slower nodes execute
-//! it a little later, in the same order.
+//! Every operation is sent to all nodes, and is done when a majority has answered. The slower nodes
+//! execute it a little later, in the same order.
 
 use std::time::{Duration, Instant};
 
@@ -20,11 +20,11 @@ const RELEASE: &str = "if redis.call('get', KEYS[1]) == ARGV[1] then return redi
 /// Renews the key if it still has the client's value.
 const RENEW: &str = "if redis.call('get', KEYS[1]) == ARGV[1] then \
                      return redis.call('pexpire', KEYS[1], ARGV[2]) else return 0 end";
-/// Maximum number of commands that wait to be written. It is so large that no client waits for room. So a
-/// client's commands to several nodes leave at the same time.
+/// Maximum number of commands that wait to be written. It is so large that no client waits for
+/// room. So a client's commands to several nodes leave at the same time.
 const QUEUE: usize = 100_000;
-/// How much the clocks may differ: this share of the ttl, plus the constant below. Both are from the
-/// description.
+/// How much the clocks may differ: this share of the ttl, plus the constant below. Both are from
+/// the description.
 const DRIFT: f64 = 0.01;
 const DRIFT_AT_LEAST: Duration = Duration::from_millis(2);
 
@@ -69,8 +69,8 @@ impl Redlock {
         Ok(Self { nodes, release, renew })
     }
 
-    /// Sends a command to all nodes, and returns whether a majority executed it. An error counts as not
-    /// executed.
+    /// Sends a command to all nodes, and returns whether a majority executed it. An error counts as
+    /// not executed.
     async fn majority(&self, command: &Cmd, done: impl Fn(&Value) -> bool) -> bool {
         let majority = self.nodes.len() / 2 + 1;
         let mut asked: FuturesUnordered<_> = self

@@ -1,15 +1,16 @@
 //! Summarises many rounds: medians, ranges and ratios.
 //!
-//! A ratio compares the two figures of one round, because these were measured within minutes on the same
-//! machine. The table has the median of all these ratios. A ratio says how many times better the first system
-//! is, also for quantities of which less is better.
+//! A ratio compares the two figures of one round, because these were measured within minutes on the
+//! same machine. The table has the median of all these ratios. A ratio says how many times better
+//! the first system is, also for quantities of which less is better.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use serde::Deserialize;
 
-/// One row of one round, as `leasehold bench` and `load` print it, with what `tests/comparison/run` adds.
+/// One row of one round, as `leasehold bench` and `load` print it, with what `tests/comparison/run`
+/// adds.
 #[derive(Clone, Debug, Deserialize)]
 pub(crate) struct Row {
     pub(crate) round: u32,
@@ -208,7 +209,8 @@ fn summary(
         .collect();
     let ratio = (!ratios.is_empty()).then(|| median(&mut ratios));
     let median = median(&mut values);
-    // `median` has sorted the values. There is at least one, because a key is created with its first value.
+    // `median` has sorted the values. There is at least one, because a key is created with its
+    // first value.
     Summary { median, least: values[0], most: values[values.len() - 1], ratio }
 }
 

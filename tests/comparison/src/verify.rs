@@ -1,5 +1,5 @@
-//! Checks before a measurement that a system locks correctly: a resource has one holder at a time, and the
-//! next client gets it after a release.
+//! Checks before a measurement that a system locks correctly: a resource has one holder at a time,
+//! and the next client gets it after a release.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

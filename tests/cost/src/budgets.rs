@@ -10,11 +10,11 @@ use crate::memory::Bytes;
 /// Instructions per command, for each part.
 pub(crate) type Counts = BTreeMap<String, u64>;
 
-/// How much a count may be above its budget, in percent. The C library copies memory differently on other
-/// processors.
+/// How much a count may be above its budget, in percent. The C library copies memory differently on
+/// other processors.
 const ABOVE_PERCENT: u64 = 10;
-/// How much a count may be below its budget, in percent. If a budget is too high, the loss of an earlier gain
-/// goes unnoticed.
+/// How much a count may be below its budget, in percent. If a budget is too high, the loss of an
+/// earlier gain goes unnoticed.
 const BELOW_PERCENT: u64 = 20;
 
 /// The content of `budgets.toml`.

@@ -1,7 +1,7 @@
 //! Counts instructions with callgrind, but only after a part has prepared its data.
 //!
-//! Preparing a million leases costs far more than the commands that are counted, and callgrind is slow. So
-//! the process starts without counting, and switches it on itself.
+//! Preparing a million leases costs far more than the commands that are counted, and callgrind is
+//! slow. So the process starts without counting, and switches it on itself.
 
 use std::path::Path;
 use std::process::{Command, Output};
@@ -30,8 +30,9 @@ pub(crate) fn instructions_per_command(part: &Part) -> Outcome<u64> {
     Ok(more / u64::from(many - few))
 }
 
-/// Counts the instructions of one run. The directory and the environment are always the same, because the
-/// lengths of paths and variables influence the allocator. This changes some counts by a tenth.
+/// Counts the instructions of one run. The directory and the environment are always the same,
+/// because the lengths of paths and variables influence the allocator. This changes some counts by
+/// a tenth.
 fn instructions(part: &Part, times: u32) -> Outcome<u64> {
     let program = std::env::current_exe()?;
     let (Some(directory), Some(name)) = (program.parent(), program.file_name()) else {

@@ -1,13 +1,14 @@
-//! `leasehold-cost`: counts the instructions of one command in each part of a node, and compares them with
-//! the committed budgets.
+//! `leasehold-cost`: counts the instructions of one command in each part of a node, and compares
+//! them with the committed budgets.
 //!
-//! Times on a shared machine vary too much for a useful limit. The number of instructions, counted by
-//! valgrind's callgrind, is the same in every run of a build. It does not measure time, because a cache miss
-//! costs no instructions. So this program guards earlier gains, and `leasehold bench` measures speed.
+//! Times on a shared machine vary too much for a useful limit. The number of instructions, counted
+//! by valgrind's callgrind, is the same in every run of a build. It does not measure time, because
+//! a cache miss costs no instructions. So this program guards earlier gains, and `leasehold bench`
+//! measures speed.
 //!
-//! Each part runs twice, in separate processes: with few commands and with many. The cost of one command is
-//! the difference between the two counts, divided by the difference between the numbers of commands. So the
-//! start of the process and the preparation are not included.
+//! Each part runs twice, in separate processes: with few commands and with many. The cost of one
+//! command is the difference between the two counts, divided by the difference between the numbers
+//! of commands. So the start of the process and the preparation are not included.
 
 mod budgets;
 mod callgrind;
@@ -32,7 +33,8 @@ struct Options {
 
 #[derive(Debug, Subcommand)]
 enum What {
-    /// Compares the instructions of all parts and the memory of a lease with their budgets. Needs valgrind.
+    /// Compares the instructions of all parts and the memory of a lease with their budgets. Needs
+    /// valgrind.
     Check,
     /// Measures the memory of a live lease, without comparing it with the budget.
     Memory,

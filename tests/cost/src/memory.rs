@@ -1,5 +1,5 @@
-//! Measures the memory that a live lease takes in a node. Memory is counted in pages and differs slightly
-//! between allocators, so the budget is only an upper limit.
+//! Measures the memory that a live lease takes in a node. Memory is counted in pages and differs
+//! slightly between allocators, so the budget is only an upper limit.
 
 use std::hint::black_box;
 

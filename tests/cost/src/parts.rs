@@ -122,8 +122,8 @@ impl Part {
 
 fn acquire(number: u64) -> Acquire {
     let mut id = [0; 16];
-    // A multiplicative hash (Knuth, TAOCP 6.4). The ids are spread like random ones, but are the same in
-    // every run.
+    // A multiplicative hash (Knuth, TAOCP 6.4). The ids are spread like random ones, but are the
+    // same in every run.
     id[..8].copy_from_slice(&number.wrapping_mul(0x9E37_79B9_7F4A_7C15).to_le_bytes());
     Acquire {
         resource: ResourceName::new(&format!("jobs/{number:016x}")).expect("a name"),
@@ -172,8 +172,8 @@ fn batches(commands: impl Iterator<Item = Command>) -> Vec<Vec<Command>> {
     commands.chunks(BATCH as usize).map(<[Command]>::to_vec).collect()
 }
 
-/// Applies all batches. The callers then leak the state, because the cost of freeing a million claims must
-/// not be counted.
+/// Applies all batches. The callers then leak the state, because the cost of freeing a million
+/// claims must not be counted.
 fn apply_all(state: &mut LeaseState, batches: &[Vec<Command>]) {
     for batch in batches {
         black_box(state.apply(LeaseTime(0), batch));

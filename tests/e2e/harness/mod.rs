@@ -1,7 +1,8 @@
 //! A cluster of real processes on loopback, for black-box tests.
 //!
-//! Tests reach the cluster as users do, by gRPC or with the command. Dropping a cluster ends its processes,
-//! and no others. When a cluster is dropped, the requests and answers of all its clients are checked: see [`history`].
+//! Tests reach the cluster as users do, by gRPC or with the command. Dropping a cluster ends its
+//! processes, and no others. When a cluster is dropped, the requests and answers of all its clients
+//! are checked: see [`history`].
 #![allow(unreachable_pub, reason = "one test program of several files")]
 
 pub mod history;
@@ -98,8 +99,8 @@ impl Cluster {
         StoreClient::new(wire::channel(&self.store_address), &self.history)
     }
 
-    /// Sends an acquire to one node after another until an answer is definite. Each retry has the same
-    /// request id.
+    /// Sends an acquire to one node after another until an answer is definite. Each retry has the
+    /// same request id.
     pub async fn acquire(&self, request: AcquireRequest) -> Result<Lease, Status> {
         let all: Vec<usize> = (0..self.nodes.len()).collect();
         self.acquire_through(&all, request).await
@@ -235,8 +236,8 @@ impl Cluster {
         command
     }
 
-    /// Prepares a program that may run `leasehold`, but does not start it. Its PATH begins with the folder
-    /// `bin` of [`Self::directory`], where a test can put its own programs.
+    /// Prepares a program that may run `leasehold`, but does not start it. Its PATH begins with the
+    /// folder `bin` of [`Self::directory`], where a test can put its own programs.
     pub fn program(&self, program: impl AsRef<OsStr>) -> Command {
         self.runs_commands.store(true, Ordering::Relaxed);
         let (own, built) = (self.directory().join("bin"), binary().parent().unwrap());
@@ -265,7 +266,8 @@ impl Cluster {
 }
 
 impl Drop for Cluster {
-    /// Checks the history. If the test has already failed, prints the result and the logs instead of panicking.
+    /// Checks the history. If the test has already failed, prints the result and the logs instead
+    /// of panicking.
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!("{}", self.logs());

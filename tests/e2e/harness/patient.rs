@@ -1,7 +1,7 @@
 //! Helpers that keep tests true on a busy machine, where any process can stall for seconds.
 //!
-//! A test whose client library renews leases also needs `flavor = "multi_thread"`, because `wait_for` and
-//! `Cluster::terminate` block the thread of the test.
+//! A test whose client library renews leases also needs `flavor = "multi_thread"`, because
+//! `wait_for` and `Cluster::terminate` block the thread of the test.
 
 use std::path::Path;
 use std::process::Command;
@@ -54,7 +54,8 @@ pub async fn status(cluster: &Cluster, node: usize) -> StatusResponse {
     until(cluster, node, |_| true).await
 }
 
-/// Waits until a restarted node answers a read. Then the cluster keeps its majority without another node.
+/// Waits until a restarted node answers a read. Then the cluster keeps its majority without another
+/// node.
 pub async fn until_rejoined(cluster: &Cluster, node: usize) {
     let get = leasehold_api::pb::lease::v1::GetRequest { resource: "any".into() };
     let read = async || cluster.lease_client(node).get(get.clone()).await.ok();
@@ -70,8 +71,8 @@ pub async fn assert_held(client: &Client, leases: &[LeaseGuard]) {
     }
 }
 
-/// Writes an executable file in a child process. A fork in another test could inherit the open file from this process,
-/// and the script would then fail with "Text file busy".
+/// Writes an executable file in a child process. A fork in another test could inherit the open file
+/// from this process, and the script would then fail with "Text file busy".
 pub fn write_script(path: &Path, text: &str) {
     let mut shell = Command::new("sh");
     shell.args(["-ec", r#"printf %s "$1" > "$0"; chmod 755 "$0""#]).arg(path).arg(text);

@@ -1,4 +1,5 @@
-//! Builds messages of the public protocol and reads answers, as a generated client in another language does.
+//! Builds messages of the public protocol and reads answers, as a generated client in another
+//! language does.
 
 use std::time::Duration;
 
@@ -52,8 +53,8 @@ pub fn acquire_waiting(
     AcquireRequest { wait: Some(duration_from_std(wait)), ..acquire(resource, holder, ttl) }
 }
 
-/// Sends an acquire to one node after another until an answer is definite. Each retry has the same request
-/// id.
+/// Sends an acquire to one node after another until an answer is definite. Each retry has the same
+/// request id.
 pub async fn acquire_anywhere(
     mut clients: Vec<LeaseClient>,
     request: AcquireRequest,
@@ -79,7 +80,8 @@ fn is_definite(status: &Status) -> bool {
         && reason(status) != "QUEUE_FULL"
 }
 
-/// The reason of a Leasehold error (`ErrorInfo.reason`). Empty if the status does not come from Leasehold.
+/// The reason of a Leasehold error (`ErrorInfo.reason`). Empty if the status does not come from
+/// Leasehold.
 pub fn reason(status: &Status) -> String {
     Failure::from_status(status).map(|failure| failure.reason).unwrap_or_default()
 }

@@ -1,5 +1,5 @@
-//! A table of all messages that a client can send, and the rights that they need. It follows `docs/security.md`, and not the
-//! table that the servers use.
+//! A table of all messages that a client can send, and the rights that they need. It follows
+//! `docs/security.md`, and not the table that the servers use.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -32,7 +32,8 @@ const SESSION: &str = "leasehold.lease.v1.LeaseService/Session";
 const WATCH: &str = "leasehold.lease.v1.LeaseService/Watch";
 const STORE: &str = "leasehold.store.v1.StoreService";
 const STREAMS: [&str; 2] = [SESSION, "leasehold.store.v1.StoreService/WriteStream"];
-/// The number of every request on a stream. It can be the same, because only one request is under way at a time.
+/// The number of every request on a stream. It can be the same, because only one request is under
+/// way at a time.
 const ATTEMPT: u64 = 1;
 /// A note that only clients with the right `inspect` under the new rules may see.
 const LATE_NOTE: &str = "written after the change of the rules";
@@ -275,8 +276,8 @@ impl Visitor {
         }
     }
 
-    /// Reads the open watches until they show [`LATE_NOTE`] or end. Returns for each of them what it needs, and whether it
-    /// showed the note.
+    /// Reads the open watches until they show [`LATE_NOTE`] or end. Returns for each of them what
+    /// it needs, and whether it showed the note.
     async fn watches_go_on(&mut self) -> Vec<(Needs, bool)> {
         let mut results = Vec::new();
         for (needs, mut watch) in self.watches.drain(..) {
@@ -320,7 +321,8 @@ async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
     tokio::time::timeout(TIMEOUT, future).await.expect(what)
 }
 
-/// Each client sends each message. Then the clients exchange their rights, and go on with the same streams.
+/// Each client sends each message. Then the clients exchange their rights, and go on with the same
+/// streams.
 #[tokio::test]
 async fn each_message_needs_its_right_and_no_answer_has_a_secret() {
     let files = Files::new();

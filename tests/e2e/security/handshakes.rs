@@ -1,4 +1,5 @@
-//! A table of all kinds of ports and all kinds of clients. The ports are in this process, and answer with the client's name.
+//! A table of all kinds of ports and all kinds of clients. The ports are in this process, and
+//! answer with the client's name.
 
 use std::net::SocketAddr;
 
@@ -25,7 +26,8 @@ impl ClusterService for Mirror {
     }
 }
 
-/// Writes a key, and a certificate with those of its issuers. The certificate can also sign, if its name ends with `ca`.
+/// Writes a key, and a certificate with those of its issuers. The certificate can also sign, if its
+/// name ends with `ca`.
 fn certify(files: &Files, name: &str, hosts: &[&str], issuer: Option<&str>) {
     let params = |name: &str, hosts: Vec<String>| {
         let mut params = CertificateParams::new(hosts).unwrap();

@@ -1,6 +1,6 @@
-//! Compares the state machine with the naive model of its own tests. Outcomes and events must be equal, and
-//! every invariant must hold after every batch. A state that is restored from a snapshot after every batch
-//! must behave in the same way.
+//! Compares the state machine with the naive model of its own tests. Outcomes and events must be
+//! equal, and every invariant must hold after every batch. A state that is restored from a snapshot
+//! after every batch must behave in the same way.
 
 use arbitrary::{Arbitrary, Unstructured};
 use leasehold_core::{Acquire, Batch, Command, DataVersion, LeaseState, Renew, Settings};
@@ -55,8 +55,8 @@ fn run(batches: impl Iterator<Item = Batch>) {
     batches.take(BATCHES_MAX).for_each(|batch| world.apply(batch.at, &batch.commands));
 }
 
-/// One run: the state, the state that is restored after every batch, the model, and the checks of the
-/// history.
+/// One run: the state, the state that is restored after every batch, the model, and the checks of
+/// the history.
 struct World {
     state: LeaseState,
     restored: LeaseState,

@@ -1,5 +1,6 @@
-//! Command lines. Each one is understood, or answered with a text and the right exit code. A flag and its
-//! value mean the same as one word and as two words. Durations and tokens follow their rules.
+//! Command lines. Each one is understood, or answered with a text and the right exit code. A flag
+//! and its value mean the same as one word and as two words. Durations and tokens follow their
+//! rules.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -29,8 +30,8 @@ pub fn check(bytes: &[u8]) {
     words.iter().filter_map(|word| word.to_str()).for_each(value);
 }
 
-/// Checks that `--wait 5s` means the same as `--wait=5s`. The flags of a command that `leasehold` runs are
-/// left out.
+/// Checks that `--wait 5s` means the same as `--wait=5s`. The flags of a command that `leasehold`
+/// runs are left out.
 fn joined(words: &[OsString], understood: &Understood) {
     const FLAGS: [&str; 5] = ["--timeout", "--ttl", "--wait", "--token", "--endpoints"];
     // The value of these verbs can look like a flag.

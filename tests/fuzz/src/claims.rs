@@ -1,9 +1,9 @@
-//! A client's claims, with any answers from a node: correct ones, late ones, nonsense, and answers to other
-//! requests or about other claims.
+//! A client's claims, with any answers from a node: correct ones, late ones, nonsense, and answers
+//! to other requests or about other claims.
 //!
-//! A lease must be held only with a token from an answer, and only for as long as an answer to the claim's
-//! own request has proved. A lost lease stays lost. Each claim is either granted or fails, and it ends once.
-//! A lease is released only after its loss was reported.
+//! A lease must be held only with a token from an answer, and only for as long as an answer to the
+//! claim's own request has proved. A lost lease stays lost. Each claim is either granted or fails,
+//! and it ends once. A lease is released only after its loss was reported.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -139,8 +139,8 @@ struct World {
     open: Vec<Question>,
     /// The resource of each request id. Each claim has its own resource.
     about: BTreeMap<RequestId, ResourceName>,
-    /// What answers have proved about each resource: the time of the request, and how long the claim is
-    /// valid.
+    /// What answers have proved about each resource: the time of the request, and how long the
+    /// claim is valid.
     proofs: BTreeMap<ResourceName, Vec<(Reading, Duration)>>,
     tokens: BTreeSet<(ResourceName, FencingToken)>,
     told: BTreeMap<ClaimKey, Told>,

@@ -1,5 +1,6 @@
-//! Config files of the lease server and of the store. An accepted file has all values within their bounds,
-//! and gives the same config when all keys are written out and read again. A refused file gives a reason.
+//! Config files of the lease server and of the store. An accepted file has all values within their
+//! bounds, and gives the same config when all keys are written out and read again. A refused file
+//! gives a reason.
 
 use std::time::Duration;
 

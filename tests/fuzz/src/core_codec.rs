@@ -1,5 +1,5 @@
-//! Log entries, commands on their way to the leader, and outcomes on their way back. Writing must give
-//! exactly the bytes that were read.
+//! Log entries, commands on their way to the leader, and outcomes on their way back. Writing must
+//! give exactly the bytes that were read.
 
 use leasehold_core::{
     Batch, DataVersion, decode_commands, decode_outcomes, encode_commands, encode_outcomes,

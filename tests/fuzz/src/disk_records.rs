@@ -1,6 +1,7 @@
-//! Segments from an independent writer, which follows the format in the documentation of the disk crate. Any
-//! field of a header can be wrong although its checksum is right, or the other way round. Reading must give
-//! all groups before the first wrong one, or report damage if something proves that more was durable.
+//! Segments from an independent writer, which follows the format in the documentation of the disk
+//! crate. Any field of a header can be wrong although its checksum is right, or the other way
+//! round. Reading must give all groups before the first wrong one, or report damage if something
+//! proves that more was durable.
 
 use std::collections::BTreeMap;
 
@@ -158,8 +159,8 @@ fn head() -> Vec<u8> {
     let mut head = [&b"lhsegmnt"[..], &1_u32.to_le_bytes()].concat();
     head.extend(crc32c::crc32c(&head).to_le_bytes());
     head.extend(DISK);
-    // Segment, first sequence and first group. Then the end of the previous segment, and the chained
-    // checksum.
+    // Segment, first sequence and first group. Then the end of the previous segment, and the
+    // chained checksum.
     head.extend([1_u64, 1, 1, 0].map(u64::to_le_bytes).concat());
     head.extend(0_u32.to_le_bytes());
     head.extend(crc32c::crc32c(&head).to_le_bytes());
@@ -227,7 +228,8 @@ fn forge(
         Some(Wrong::Magic) => (magic, header.intact) = (*b"LhRd", false),
         Some(Wrong::Length(other)) if *other as usize != payload.len() => {
             header.len = *other as usize;
-            // A shorter or longer payload has this checksum only by chance, and zeros never have it.
+            // A shorter or longer payload has this checksum only by chance, and zeros never have
+            // it.
             header.payload = None;
         }
         Some(Wrong::PayloadBit(bit)) if !payload.is_empty() => {

@@ -1,5 +1,5 @@
-//! Time and tokens: durations in messages, ttl and wait, clocks, and what an answer proves. The time for
-//! which a client relies on its lease is compared with exact arithmetic.
+//! Time and tokens: durations in messages, ttl and wait, clocks, and what an answer proves. The
+//! time for which a client relies on its lease is compared with exact arithmetic.
 
 use std::time::Duration;
 
@@ -28,8 +28,8 @@ struct Numbers {
     fence: Vec<(u64, u64)>,
 }
 
-/// An answer that arrived some time after its request was sent. The machine can have been suspended in
-/// between.
+/// An answer that arrived some time after its request was sent. The machine can have been suspended
+/// in between.
 #[derive(Arbitrary, Clone, Copy, Debug)]
 struct Proof {
     valid_for_ms: u64,

@@ -1,5 +1,5 @@
-//! Recorded histories. A line is the same after writing and reading. No history stops the checker. The order
-//! of the lines has no meaning.
+//! Recorded histories. A line is the same after writing and reading. No history stops the checker.
+//! The order of the lines has no meaning.
 
 use std::collections::BTreeSet;
 
@@ -32,8 +32,8 @@ fn json(record: &leasehold_history::record::Record) -> String {
     serde_json::to_string(record).expect("a record can be written")
 }
 
-/// Whether the history breaks no property. A wrong history can break several, and the order of its lines may
-/// change which of them are reported. The order must not change whether any is reported.
+/// Whether the history breaks no property. A wrong history can break several, and the order of its
+/// lines may change which of them are reported. The order must not change whether any is reported.
 fn is_clean(history: &History) -> bool {
     let report = check_history(history);
     let broken = Property::ALL.iter().any(|property| report.breaks(*property));

@@ -11,8 +11,8 @@ pub(crate) fn value<'a, T: Arbitrary<'a>>(bytes: &'a [u8]) -> Option<T> {
     T::arbitrary_take_rest(Unstructured::new(bytes)).ok()
 }
 
-/// Splits bytes into pieces. Each piece has its length in front, as two bytes in little endian. The last
-/// piece can be cut short.
+/// Splits bytes into pieces. Each piece has its length in front, as two bytes in little endian. The
+/// last piece can be cut short.
 pub(crate) fn pieces(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     iter::from_fn(move || {
         let (len, rest) = bytes.split_first_chunk::<2>()?;
@@ -23,7 +23,8 @@ pub(crate) fn pieces(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-/// Whether a text follows the rule for names, holders and keys, with this minimum and maximum length.
+/// Whether a text follows the rule for names, holders and keys, with this minimum and maximum
+/// length.
 pub(crate) fn is_text(text: &str, least: usize, most: usize) -> bool {
     /// The Unicode properties of control and invisible characters. A visible space is allowed.
     static HIDDEN: LazyLock<Regex> = LazyLock::new(|| {

@@ -1,6 +1,6 @@
-//! All requests to the lease server. A request is accepted exactly if a naive reading of the rules accepts
-//! it. A refusal names a wrong field. An accepted request is the same after it was checked, sent and read
-//! again.
+//! All requests to the lease server. A request is accepted exactly if a naive reading of the rules
+//! accepts it. A refusal names a wrong field. An accepted request is the same after it was checked,
+//! sent and read again.
 
 use std::fmt::Debug;
 
@@ -42,7 +42,8 @@ pub(crate) fn read<M: Message + Default + PartialEq + Debug>(body: &[u8], then: 
     then(message);
 }
 
-/// Checks that a request is accepted exactly if no field is wrong, and that a refusal names a wrong field.
+/// Checks that a request is accepted exactly if no field is wrong, and that a refusal names a wrong
+/// field.
 pub(crate) fn judge<T>(checked: Result<T, BadField>, wrong: &[String]) -> Option<T> {
     match checked {
         Ok(checked) => {

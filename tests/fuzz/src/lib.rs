@@ -1,13 +1,13 @@
 //! Fuzz targets: what must be true of any bytes that a client, a node, a disk or a user could send.
 //!
-//! Each module is one target. Its function `check` takes any bytes, and panics if something is wrong. The
-//! fuzzer calls it with new inputs, and a test with all stored inputs. A target checks
-//! more than the absence of panics: it compares the result with a naive model, writes back what it has read,
-//! or reads twice.
+//! Each module is one target. Its function `check` takes any bytes, and panics if something is
+//! wrong. The fuzzer calls it with new inputs, and a test with all stored inputs. A target checks
+//! more than the absence of panics: it compares the result with a naive model, writes back what it
+//! has read, or reads twice.
 //!
-//! Most targets take two kinds of input, and the first byte selects the kind. Bytes that were recorded in a
-//! real run let the fuzzer start from realistic input. Values that `arbitrary` makes get past checksums and
-//! lengths.
+//! Most targets take two kinds of input, and the first byte selects the kind. Bytes that were
+//! recorded in a real run let the fuzzer start from realistic input. Values that `arbitrary` makes
+//! get past checksums and lengths.
 //!
 //! Deliberately absent: sockets, threads, clocks, and the machine's disk.
 

@@ -1,6 +1,6 @@
-//! Records of the log. Writing a single record gives exactly the bytes that were read. A node recovers a
-//! whole log as a naive replay does, or refuses it if the replay finds a gap. The next start gives the same
-//! result.
+//! Records of the log. Writing a single record gives exactly the bytes that were read. A node
+//! recovers a whole log as a naive replay does, or refuses it if the replay finds a gap. The next
+//! start gives the same result.
 
 use leasehold_disk::fake::FakeDisk;
 use leasehold_disk::{DiskId, RecordRef, RecordStream, StreamOptions};
@@ -16,8 +16,8 @@ const OPTIONS: StreamOptions = StreamOptions {
 };
 const RECORDS_MAX: usize = 64;
 
-/// The first byte selects the kind of input: one record, or many records with their lengths in front. Each
-/// record begins with its kind.
+/// The first byte selects the kind of input: one record, or many records with their lengths in
+/// front. Each record begins with its kind.
 pub fn check(bytes: &[u8]) {
     match bytes.split_first() {
         Some((mode, body)) if mode % 2 == 0 => one(body),

@@ -1,5 +1,5 @@
-//! Names, holders, prefixes and page tokens. A name is accepted exactly if its rule allows it. The pages of a
-//! list are those of a naive filter of the sorted names, for any prefix and page token.
+//! Names, holders, prefixes and page tokens. A name is accepted exactly if its rule allows it. The
+//! pages of a list are those of a naive filter of the sorted names, for any prefix and page token.
 
 use std::collections::BTreeSet;
 
@@ -19,8 +19,8 @@ struct Names<'a> {
     names: Vec<&'a str>,
 }
 
-/// The first byte selects the kind of input: a text with the prefix and then one name in each line, or
-/// generated names.
+/// The first byte selects the kind of input: a text with the prefix and then one name in each line,
+/// or generated names.
 pub fn check(bytes: &[u8]) {
     match bytes.split_first() {
         Some((mode, body)) if mode % 2 == 0 => {

@@ -1,6 +1,7 @@
-//! Messages between nodes. A message is the same after conversion to the consensus library's types and back,
-//! and a membership always gets the same encoding. The chunks of a snapshot give the same result as naive
-//! concatenation, or are refused. The checksum of a sealed message detects every flipped bit.
+//! Messages between nodes. A message is the same after conversion to the consensus library's types
+//! and back, and a membership always gets the same encoding. The chunks of a snapshot give the same
+//! result as naive concatenation, or are refused. The checksum of a sealed message detects every
+//! flipped bit.
 
 use std::fmt::Debug;
 
@@ -36,7 +37,8 @@ pub fn check(bytes: &[u8]) {
     }
 }
 
-/// Reads the bytes as a sealed message. Then reads them as a message without a checksum, and seals it.
+/// Reads the bytes as a sealed message. Then reads them as a message without a checksum, and seals
+/// it.
 fn sealed(raw: &[u8]) {
     let naive = raw.split_last_chunk::<4>().and_then(|(message, checksum)| {
         let fits = crc32c::crc32c(message).to_le_bytes() == *checksum;
@@ -123,7 +125,8 @@ fn every_voter_is_a_member(members: &pb::Membership) {
     voters.for_each(|id| assert!(ids.contains(id), "{id} votes and is no member"));
 }
 
-/// Removes memberships, which have several encodings, and the fields that only the gatekeeper reads.
+/// Removes memberships, which have several encodings, and the fields that only the gatekeeper
+/// reads.
 fn without_spelling(mut request: pb::AppendRequest) -> pb::AppendRequest {
     request.known.clear();
     request.others.clear();
@@ -134,8 +137,8 @@ fn without_spelling(mut request: pb::AppendRequest) -> pb::AppendRequest {
     request
 }
 
-/// Checks how a node reads a fault from the leader. The facts stay the same, and an unknown reason means an
-/// unknown outcome.
+/// Checks how a node reads a fault from the leader. The facts stay the same, and an unknown reason
+/// means an unknown outcome.
 fn fault(raw: pb::ForwardFault) {
     let (fault, again) = fuzz::forward_fault(raw.clone());
     let fact = |name: &str| raw.facts.get(name).cloned();

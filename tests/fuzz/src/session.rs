@@ -1,6 +1,6 @@
-//! Both directions of the Session stream. A node reads a command like the same unary call. What a client has
-//! read is the same after writing and reading. A problem is the same in a stream and in a gRPC status. An
-//! answer keeps the number of its request.
+//! Both directions of the Session stream. A node reads a command like the same unary call. What a
+//! client has read is the same after writing and reading. A problem is the same in a stream and in
+//! a gRPC status. An answer keeps the number of its request.
 
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::session_request::Command as Wire;
@@ -112,8 +112,8 @@ pub(crate) fn to_wire(answer: &Reply) -> Message {
     }
 }
 
-/// Checks that the problem has the facts of the failure, and no others. `applied` is left out, because it
-/// follows from the reason.
+/// Checks that the problem has the facts of the failure, and no others. `applied` is left out,
+/// because it follows from the reason.
 fn failed(raw: &Failure) {
     let problem = raw.problem();
     same_problem(&problem);

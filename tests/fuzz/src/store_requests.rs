@@ -1,5 +1,5 @@
-//! All requests to the store. A request is accepted exactly if a naive reading of the rules accepts it. A
-//! refusal names a wrong field. An accepted request keeps all its values.
+//! All requests to the store. A request is accepted exactly if a naive reading of the rules accepts
+//! it. A refusal names a wrong field. An accepted request keeps all its values.
 
 use crate::input::is_text;
 use crate::lease_requests::{judge, read, wrong};
@@ -59,7 +59,8 @@ fn write(raw: pb::WriteRequest) {
     ]);
     bad.extend(wrong_in_mutations(&raw.mutations));
     let Some(checked) = judge(CheckedWrite::try_from(raw.clone()), &bad) else { return };
-    // The service checks the proof and the id of the database, so they are no part of the checked request.
+    // The service checks the proof and the id of the database, so they are no part of the checked
+    // request.
     assert_eq!(
         to_wire(checked),
         pb::WriteRequest { proof: Default::default(), database_id: 0, ..raw }

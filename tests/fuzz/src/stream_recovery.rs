@@ -1,6 +1,6 @@
-//! A record stream with appends, crashes and restarts, and then one damage to its files at rest. All
-//! acknowledged data is there, or the stream is refused and its files are unchanged. This must hold because
-//! the last process was only killed, so the marks of its last group are on the disk.
+//! A record stream with appends, crashes and restarts, and then one damage to its files at rest.
+//! All acknowledged data is there, or the stream is refused and its files are unchanged. This must
+//! hold because the last process was only killed, so the marks of its last group are on the disk.
 //!
 //! Also segment files with any bytes: opening them twice gives the same result.
 
@@ -60,8 +60,8 @@ pub fn check(bytes: &[u8]) {
     }
 }
 
-/// Opens a segment with these bytes. A run of zeros is encoded as a zero and its length, because segments are
-/// mostly zeros. A length of 128 or more means (length - 127) * 64 zeros.
+/// Opens a segment with these bytes. A run of zeros is encoded as a zero and its length, because
+/// segments are mostly zeros. A length of 128 or more means (length - 127) * 64 zeros.
 fn raw(body: &[u8]) {
     let mut file = Vec::new();
     let mut bytes = body.iter();
@@ -135,8 +135,8 @@ impl Story {
         }
     }
 
-    /// Appends a group. If the disk fails, returns the payloads. Then either the whole group is in the
-    /// stream, or nothing of it.
+    /// Appends a group. If the disk fails, returns the payloads. Then either the whole group is in
+    /// the stream, or nothing of it.
     fn append(
         &mut self,
         stream: &mut RecordStream,

@@ -1,6 +1,6 @@
-//! Files that are replaced as a whole: the frame with the checksum, and in it the identity, the peers or the
-//! manifest. Wrong content with a right checksum must not give a wrong answer. A refused file stays
-//! unchanged.
+//! Files that are replaced as a whole: the frame with the checksum, and in it the identity, the
+//! peers or the manifest. Wrong content with a right checksum must not give a wrong answer. A
+//! refused file stays unchanged.
 
 use std::collections::BTreeMap;
 
@@ -91,8 +91,8 @@ fn past_bytes(incarnation: u64) -> usize {
 /// The last known start of each node, and how far its stream had come.
 type Entries = BTreeMap<NodeId, (Start, u64)>;
 
-/// Reads the entries by their documented format. Returns `None` if bytes are left over, if a start is
-/// impossible, or if a node recovered more than it had reached.
+/// Reads the entries by their documented format. Returns `None` if bytes are left over, if a start
+/// is impossible, or if a node recovered more than it had reached.
 fn entries(mut payload: &[u8]) -> Option<Entries> {
     let mut read = BTreeMap::new();
     while !payload.is_empty() {
@@ -121,8 +121,9 @@ fn peers(payload: &[u8]) {
     };
     let expected = expected.expect("read by the program");
     assert_eq!(all(&memory), expected);
-    // The memory refuses an older start, a second start with the same number, a start that recovered less
-    // than was reached, and a start with another history. It accepts the correct next start.
+    // The memory refuses an older start, a second start with the same number, a start that
+    // recovered less than was reached, and a start with another history. It accepts the correct
+    // next start.
     for (id, (seen, reached)) in &expected {
         let other = BootId([0xAB; 16]);
         let again = Start { boot_id: other, ..seen.clone() };
@@ -152,8 +153,8 @@ fn all(memory: &PeerMemory) -> Entries {
     memory.seen().map(|(id, start)| (id, (start.clone(), reached(id)))).collect()
 }
 
-/// Opens a stream with any manifest. Either all records are there, or the stream is refused and its files are
-/// unchanged.
+/// Opens a stream with any manifest. Either all records are there, or the stream is refused and its
+/// files are unchanged.
 fn manifest(payload: &[u8]) {
     let disk = FakeDisk::new(1);
     let (mut stream, _, _) = RecordStream::open(disk.mount(), OPTIONS).expect("an empty disk");

@@ -131,8 +131,8 @@ impl Counts {
     }
 }
 
-/// The identity of a write: store, resource, token and sequence. If the sequence is 0, the last number makes
-/// it unique.
+/// The identity of a write: store, resource, token and sequence. If the sequence is 0, the last
+/// number makes it unique.
 type WriteName<'a> = (&'a str, &'a str, Token, u64, usize);
 
 #[derive(PartialEq, Eq, Hash)]

@@ -1,12 +1,12 @@
 //! Checks whether a known order of operations agrees with their times.
 //!
-//! Each operation took effect at one moment between its invocation and its answer. In the given order, the
-//! earliest possible moment of operation i is p(i) = max(p(i-1), invoked(i)). The order is possible if and
-//! only if p(i) <= answered(i) for all i. This finds all errors in a known total order, and only errors. It
-//! takes O(n log n).
+//! Each operation took effect at one moment between its invocation and its answer. In the given
+//! order, the earliest possible moment of operation i is p(i) = max(p(i-1), invoked(i)). The order
+//! is possible if and only if p(i) <= answered(i) for all i. This finds all errors in a known total
+//! order, and only errors. It takes O(n log n).
 //!
-//! Operations with the same position took effect at the same moment. A read of a position comes after the
-//! operation that produced it. Several reads of one position can have any order.
+//! Operations with the same position took effect at the same moment. A read of a position comes
+//! after the operation that produced it. Several reads of one position can have any order.
 
 use super::record::Span;
 
@@ -23,8 +23,8 @@ pub(crate) struct Step {
     pub(crate) line: usize,
 }
 
-/// Two operations that contradict real time. The first has an earlier position than the second, or the same.
-/// But it was invoked only after the second was answered.
+/// Two operations that contradict real time. The first has an earlier position than the second, or
+/// the same. But it was invoked only after the second was answered.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TurnedBack {
     pub(crate) first: Step,

@@ -1,7 +1,8 @@
 //! S2, S3 and S4 for resources with shared leases, slots or lock-delays.
 //!
-//! The files `s03`, `s04` and `s09` assume that each lease ends before the next one begins. So they get only the other resources.
-//! The checks here compare each lease with those beside it, which takes O(n k) for n lines and k leases at a time.
+//! The files `s03`, `s04` and `s09` assume that each lease ends before the next one begins. So they
+//! get only the other resources. The checks here compare each lease with those beside it, which
+//! takes O(n k) for n lines and k leases at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -105,7 +106,8 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Violation> {
     violations
 }
 
-/// A claim is granted with the kind that it asked for, and its answer names the slot that its event names.
+/// A claim is granted with the kind that it asked for, and its answer names the slot that its event
+/// names.
 fn answers_that_differ_from_events(history: &History) -> Vec<Violation> {
     let grants = history.lines.iter().filter_map(|line| match &line.record {
         Record::Event(event) if event.event == EventKind::Granted => {

@@ -1,19 +1,19 @@
 //! Checks histories: recorded requests of clients, with times and answers.
 //!
-//! A history is a list of [`record::Record`]s with times from one clock. A [`Recorder`] writes it, or any
-//! program that follows `tests/history/README.md`. [`check`] finds broken promises.
+//! A history is a list of [`record::Record`]s with times from one clock. A [`Recorder`] writes it,
+//! or any program that follows `tests/history/README.md`. [`check`] finds broken promises.
 //!
-//! Each of the files `s01` to `s10` and `revision_order` checks one property, in O(n log n) for n lines. This
-//! is possible because every token and every revision is a position in a total order. Without such positions,
-//! deciding linearizability is NP-complete (Gibbons and Korach, 1997). [`search`] decides it for small
-//! histories, without revisions. It tests the fast checks.
+//! Each of the files `s01` to `s10` and `revision_order` checks one property, in O(n log n) for n
+//! lines. This is possible because every token and every revision is a position in a total order.
+//! Without such positions, deciding linearizability is NP-complete (Gibbons and Korach, 1997).
+//! [`search`] decides it for small histories, without revisions. It tests the fast checks.
 //!
-//! A call with an unknown outcome may have taken effect at any time after it was sent, or never. The checks
-//! report only contradictions. So every violation is a proof, but a clean report is not.
+//! A call with an unknown outcome may have taken effect at any time after it was sent, or never.
+//! The checks report only contradictions. So every violation is a proof, but a clean report is not.
 //!
-//! Reading order: [`record`] (the format), [`parse`](HistoryError), `evidence` with `grants`, `lives`,
-//! `tenures` and `watches` (shared by the checks), `s01` to `s10`, `kinds`, `revision_order` with `greedy`,
-//! [`search`].
+//! Reading order: [`record`] (the format), [`parse`](HistoryError), `evidence` with `grants`,
+//! `lives`, `tenures` and `watches` (shared by the checks), `s01` to `s10`, `kinds`,
+//! `revision_order` with `greedy`, [`search`].
 
 mod counts;
 mod evidence;

@@ -8,7 +8,8 @@ use super::record::{EventKind, Record, Token};
 /// A revision, and the line that names it.
 pub(crate) type At = (u64, usize);
 
-/// The known revisions of one lease. Reads are not included, because they are checked against these.
+/// The known revisions of one lease. Reads are not included, because they are checked against
+/// these.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Life {
     /// The first and the last revision at which the lease was live.
@@ -71,8 +72,8 @@ enum Sign {
     Granted,
     Live,
     Ended,
-    /// This call ended the lease. It used at most two revisions: one for the end and one for the next grant.
-    /// So the lease was live two revisions before the answer.
+    /// This call ended the lease. It used at most two revisions: one for the end and one for the
+    /// next grant. So the lease was live two revisions before the answer.
     EndedByThis,
 }
 

@@ -5,7 +5,8 @@ use std::io::{self, BufRead};
 use super::record::{Outcome, Record, Standing};
 use super::{History, Line};
 
-/// The text is not a valid history. Then nothing is checked, because part of a history proves nothing.
+/// The text is not a valid history. Then nothing is checked, because part of a history proves
+/// nothing.
 #[derive(Debug, thiserror::Error)]
 pub enum HistoryError {
     /// The file cannot be opened.
@@ -62,8 +63,8 @@ impl History {
     }
 }
 
-/// Finds lines that no correct recorder writes. An answer before its call is not an error here. It is a
-/// finding of the checks, because it shows that the times come from different clocks.
+/// Finds lines that no correct recorder writes. An answer before its call is not an error here. It
+/// is a finding of the checks, because it shows that the times come from different clocks.
 fn contradiction(record: &Record) -> Option<&'static str> {
     match record {
         Record::Acquire(call) => standing(&call.outcome),

@@ -11,10 +11,10 @@ use super::record::Record;
 
 /// Appends records to a file, as one JSON object per line.
 ///
-/// Each line is a single append, which the system does not mix with other appends. So clones, threads and
-/// other processes can write to the same file without a lock. Times come from `CLOCK_MONOTONIC`, which all
-/// processes of a machine share. [`Recorder::record`] returns when the line is in the file, so the line
-/// survives if the process is killed.
+/// Each line is a single append, which the system does not mix with other appends. So clones,
+/// threads and other processes can write to the same file without a lock. Times come from
+/// `CLOCK_MONOTONIC`, which all processes of a machine share. [`Recorder::record`] returns when the
+/// line is in the file, so the line survives if the process is killed.
 ///
 /// ```
 /// use leasehold_history::{History, Recorder};
@@ -61,8 +61,8 @@ impl Recorder {
         Ok(Self { file: Arc::new(file) })
     }
 
-    /// The machine's monotonic clock in nanoseconds. Read it just before a call is sent, and just after its
-    /// answer arrived.
+    /// The machine's monotonic clock in nanoseconds. Read it just before a call is sent, and just
+    /// after its answer arrived.
     pub fn now_ns(&self) -> u64 {
         let now = MachineClock.read().monotonic.as_nanos();
         u64::try_from(now).expect("a machine that runs for less than 584 years")

@@ -115,7 +115,8 @@ impl Report {
     }
 }
 
-/// How many violations of one property are printed. Later ones are mostly consequences of the first.
+/// How many violations of one property are printed. Later ones are mostly consequences of the
+/// first.
 const TOLD: usize = 10;
 
 impl fmt::Display for Report {

@@ -1,13 +1,13 @@
-//! Checks that the order of revisions agrees with real time. Together with the other checks, which prove that
-//! this order is correct, this is linearizability.
+//! Checks that the order of revisions agrees with real time. Together with the other checks, which
+//! prove that this order is correct, this is linearizability.
 
 use super::evidence::Evidence;
 use super::greedy::{self, Step, TurnedBack};
 use super::record::{Record, Span};
 use super::report::{Property, Violation};
 
-/// Checks all answers and events of the lease cluster. Also checks that every call was answered after it was
-/// sent.
+/// Checks all answers and events of the lease cluster. Also checks that every call was answered
+/// after it was sent.
 pub(crate) fn check(evidence: &Evidence<'_>) -> Vec<Violation> {
     let lines = &evidence.history.lines;
     let mut violations = Vec::new();

@@ -1,8 +1,8 @@
-//! S2: if a grant was answered before another was requested, its token is smaller. No token is known before
-//! its request.
+//! S2: if a grant was answered before another was requested, its token is smaller. No token is
+//! known before its request.
 //!
-//! Together with S1 this proves that the order of tokens agrees with real time. It is checked across all
-//! resources, because a cluster has only one sequence of tokens.
+//! Together with S1 this proves that the order of tokens agrees with real time. It is checked
+//! across all resources, because a cluster has only one sequence of tokens.
 
 use super::evidence::Evidence;
 use super::highest::Highest;

@@ -1,8 +1,8 @@
 //! S3: at each revision, a resource has at most one holder.
 //!
 //! There are three checks:
-//! - Answers with revisions: a lease is live after all earlier leases of the resource, and not after its own
-//!   end.
+//! - Answers with revisions: a lease is live after all earlier leases of the resource, and not
+//!   after its own end.
 //! - Answers without revisions: the same for the end of a lease, by time.
 //! - Events: if a watch delivered every event, grants and ends alternate.
 
@@ -59,8 +59,8 @@ fn by_answers(evidence: &Evidence<'_>, violations: &mut Vec<Violation>) {
     }
 }
 
-/// Compares times instead of revisions: a call sent after the end of a lease was answered must not find it
-/// live.
+/// Compares times instead of revisions: a call sent after the end of a lease was answered must not
+/// find it live.
 fn by_times(evidence: &Evidence<'_>, violations: &mut Vec<Violation>) {
     for (token, tenure) in &evidence.tenures {
         if let (Some(alive), Some(ended)) = (tenure.alive, tenure.ended)

@@ -1,11 +1,11 @@
 //! S4: no resource is granted while another client may rely on its lease.
 //!
-//! The check uses recorded beliefs, and the validity that every answer promises. This validity counts from
-//! before the call was sent, minus the possible difference between two clocks. Beliefs and validity must both
-//! end before the first proof that the lease has ended.
+//! The check uses recorded beliefs, and the validity that every answer promises. This validity
+//! counts from before the call was sent, minus the possible difference between two clocks. Beliefs
+//! and validity must both end before the first proof that the lease has ended.
 //!
-//! An exception is a lease that its client gave up. The cluster may grant the resource again at once, and the
-//! client must have stopped relying on the lease before.
+//! An exception is a lease that its client gave up. The cluster may grant the resource again at
+//! once, and the client must have stopped relying on the lease before.
 
 use std::collections::BTreeMap;
 
@@ -51,8 +51,8 @@ fn check_promise(token: Token, tenure: &Tenure<'_>, violations: &mut Vec<Violati
     }
 }
 
-/// A read shows how long the cluster reserves a lease. No earlier answer may have promised more. This finds a wrong
-/// promise even if the lease is released or renewed before it matters.
+/// A read shows how long the cluster reserves a lease. No earlier answer may have promised more.
+/// This finds a wrong promise even if the lease is released or renewed before it matters.
 fn promises_beyond_reads(evidence: &Evidence<'_>) -> Vec<Violation> {
     let lines = &evidence.history.lines;
     let mut promises: BTreeMap<Token, Vec<(u64, u64, usize)>> = BTreeMap::new();
@@ -121,16 +121,16 @@ fn check_belief(
     }
 }
 
-/// The end of a belief, or the time when another client gave the lease up. Any client can do that with the
-/// token, and the holder cannot know it in time.
+/// The end of a belief, or the time when another client gave the lease up. Any client can do that
+/// with the token, and the holder cannot know it in time.
 fn until_given_up_by_others(tenures: &BTreeMap<Token, Tenure<'_>>, belief: &Belief) -> u64 {
     let given_up = tenures.get(&belief.token).into_iter().flat_map(|tenure| &tenure.given_up);
     let by_others = given_up.filter(|(by, _)| *by != belief.client).map(|(_, at)| at.0);
     by_others.min().unwrap_or(u64::MAX).min(belief.until_ns)
 }
 
-/// Beliefs in different tokens of a resource must not overlap. Two beliefs in the same token may, because a
-/// holder can pass its lease to a child process.
+/// Beliefs in different tokens of a resource must not overlap. Two beliefs in the same token may,
+/// because a holder can pass its lease to a child process.
 fn check_disjoint(
     resource: &str,
     mut beliefs: Vec<(u64, u64, Token, usize)>,

@@ -1,5 +1,5 @@
-//! S6: a counter has every acknowledged increment once, and each increment with an unknown outcome at most
-//! once.
+//! S6: a counter has every acknowledged increment once, and each increment with an unknown outcome
+//! at most once.
 
 use std::collections::BTreeMap;
 

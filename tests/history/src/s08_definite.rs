@@ -8,7 +8,8 @@ use super::report::{Property, Violation};
 use super::revision_order;
 use super::tenures::surely_valid_ns;
 
-/// How long a cluster remembers the request id of an ended claim, by default. Later the id counts as new.
+/// How long a cluster remembers the request id of an ended claim, by default. Later the id counts
+/// as new.
 const REQUEST_MEMORY_NS: u64 = 60_000_000_000;
 
 /// Checks refused, cancelled and successful requests, and the length of waits.
@@ -35,10 +36,11 @@ struct Refusals {
     last_sent_ns: u64,
 }
 
-/// A request id was never granted if all its attempts were refused, or if one was answered with `WAIT_OVER`.
+/// A request id was never granted if all its attempts were refused, or if one was answered with
+/// `WAIT_OVER`.
 ///
-/// There are two exceptions. `ENDED` does not say whether the claim was granted before. A client library that
-/// sent several messages may have cancelled a lease that one of them received.
+/// There are two exceptions. `ENDED` does not say whether the claim was granted before. A client
+/// library that sent several messages may have cancelled a lease that one of them received.
 fn refused_claims(evidence: &Evidence<'_>) -> Vec<Violation> {
     let mut by_request: HashMap<&str, Refusals> = HashMap::new();
     for line in &evidence.history.lines {
@@ -157,8 +159,8 @@ fn revisions_by_time(evidence: &Evidence<'_>) -> Vec<(u64, u64)> {
 
 /// If a watch delivered every event, it delivered every answered grant and release.
 ///
-/// A grant can be older than the revision of its answer, because a node may learn of it only by a renewal. But it is
-/// newer than every revision that was known before its claim was asked for.
+/// A grant can be older than the revision of its answer, because a node may learn of it only by a
+/// renewal. But it is newer than every revision that was known before its claim was asked for.
 fn unseen_effects(evidence: &Evidence<'_>) -> Vec<Violation> {
     let reached = revisions_by_time(evidence);
     let mut seen: HashMap<(Token, bool), u64> = HashMap::new();

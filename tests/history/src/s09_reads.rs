@@ -1,5 +1,5 @@
-//! S9: a read shows the holder at its revision. The check of the revision order proves that this revision was
-//! current during the read.
+//! S9: a read shows the holder at its revision. The check of the revision order proves that this
+//! revision was current during the read.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -82,8 +82,8 @@ fn listed_free<'a>(evidence: &Evidence<'a>, call: &List, page: &Listed) -> Vec<&
     asked.filter(|name| *name > call.after.as_str() && !held.contains(name)).collect()
 }
 
-/// Compares each read with the last lease that was live at or before its revision. One comparison is enough,
-/// because the leases of a resource follow each other in the order of their tokens.
+/// Compares each read with the last lease that was live at or before its revision. One comparison
+/// is enough, because the leases of a resource follow each other in the order of their tokens.
 fn against_leases(resource: &str, lives: &Lives, views: &[View], violations: &mut Vec<Violation>) {
     let leases: Vec<_> =
         lives.iter().filter_map(|(t, n)| Some((t, *n.life, n.life.live?))).collect();
@@ -146,8 +146,8 @@ fn against_events(
     violations: &mut Vec<Violation>,
 ) {
     let mut events = evidence.watches.events_in(resource, stretch).peekable();
-    // The holder, or that there is none. Unknown until the first event, if the watch did not begin with the
-    // first revision.
+    // The holder, or that there is none. Unknown until the first event, if the watch did not begin
+    // with the first revision.
     let mut holder = (stretch.after == 0).then_some((None, None));
     for view in views.iter().filter(|view| stretch.has(view.revision)) {
         while let Some(SeenEvent { line, event }) =

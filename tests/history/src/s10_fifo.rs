@@ -1,8 +1,8 @@
 //! S10: waiting claims are granted in the order in which they came.
 //!
 //! There are two checks:
-//! - Answers: if a claim was known to wait before another was requested, and both were granted, its token is
-//!   smaller.
+//! - Answers: if a claim was known to wait before another was requested, and both were granted, its
+//!   token is smaller.
 //! - Events: if a watch delivered every event, each grant goes to the first claim in the queue.
 
 use std::collections::{BTreeMap, VecDeque};

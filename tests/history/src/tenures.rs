@@ -1,4 +1,5 @@
-//! For each lease, the times until which it was promised, and at which it was live, given up or ended.
+//! For each lease, the times until which it was promised, and at which it was live, given up or
+//! ended.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -10,8 +11,8 @@ use super::record::{Fate, Outcome, Record, Standing, Token};
 /// A time, with the line that proves it.
 pub(crate) type At = (u64, usize);
 
-/// The part of a `valid_for` that is certain on every clock. The clocks of the leader and of the holder may
-/// each be wrong by 0.1 % in rate, and lease time has a resolution of 1 ms.
+/// The part of a `valid_for` that is certain on every clock. The clocks of the leader and of the
+/// holder may each be wrong by 0.1 % in rate, and lease time has a resolution of 1 ms.
 pub fn surely_valid_ns(valid_for_ms: u64) -> u64 {
     const GRAIN_NS: u64 = 2_000_000;
     valid_for_ms.saturating_mul(998_000).saturating_sub(GRAIN_NS)
@@ -41,7 +42,8 @@ impl<'a> Tenure<'a> {
         self.alive = self.alive.max(Some(at));
     }
 
-    /// Notes a release or a cancel. `found` says whether the lease was still live, if that is known.
+    /// Notes a release or a cancel. `found` says whether the lease was still live, if that is
+    /// known.
     fn give_up(
         &mut self,
         client: &'a str,

@@ -58,7 +58,8 @@ impl<'a> Watches<'a> {
         watches
     }
 
-    /// The ranges in which every event of a resource was delivered. They are sorted and do not touch.
+    /// The ranges in which every event of a resource was delivered. They are sorted and do not
+    /// touch.
     pub(crate) fn stretches(&self, resource: &str) -> Vec<Stretch> {
         let mut stretches: Vec<Stretch> = Vec::new();
         for watched in self.watched.iter().filter(|watched| resource.starts_with(&watched.prefix)) {

@@ -4,7 +4,8 @@ use crate::config::{Config, Wait};
 use crate::mutant::Mutant;
 use crate::world::{Body, Entry, Intent, Told, World};
 
-/// One step. Messages, clients and writes are identified by their index in the state before the step.
+/// One step. Messages, clients and writes are identified by their index in the state before the
+/// step.
 #[allow(missing_docs, reason = "the fields are told with their steps")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
@@ -12,8 +13,8 @@ pub(crate) enum Action {
     Tick { awake: bool },
     /// The leader loses its leadership and does not notice.
     Depose,
-    /// A new leader is elected. The old leader's proposal survives or is lost. With `again`, the old leader
-    /// itself is elected.
+    /// A new leader is elected. The old leader's proposal survives or is lost. With `again`, the
+    /// old leader itself is elected.
     Elect { again: bool, keeps_entry: bool },
     /// The new leader applies its first entry and notes lease time.
     Note,

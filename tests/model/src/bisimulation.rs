@@ -12,8 +12,8 @@ use crate::world::World;
 
 type Key = Box<[u8]>;
 
-/// What must be the same for states with equal keys: which properties hold, and the keys of the successors. A
-/// step that changes nothing, such as a refused proposal, does not count.
+/// What must be the same for states with equal keys: which properties hold, and the keys of the
+/// successors. A step that changes nothing, such as a refused proposal, does not count.
 #[derive(Debug, PartialEq, Eq)]
 struct Seen {
     verdicts: Vec<bool>,
@@ -29,8 +29,9 @@ fn see<W: Searchable>(model: &ProtocolModel<W>, state: &Keyed<W>) -> (Seen, Vec<
     (Seen { verdicts, next: others.collect() }, next)
 }
 
-/// Visits up to `states_max` states, breadth first. A second path can reach a known key with other tokens,
-/// revisions, clients or lease times in the state. Then both states must have the same successors.
+/// Visits up to `states_max` states, breadth first. A second path can reach a known key with other
+/// tokens, revisions, clients or lease times in the state. Then both states must have the same
+/// successors.
 fn compare<W: Searchable>(model: &ProtocolModel<W>, states_max: usize) -> usize {
     let mut known: BTreeMap<Key, Seen> = BTreeMap::new();
     let mut pending: VecDeque<Keyed<W>> = model.init_states().into();

@@ -22,15 +22,16 @@ impl Claim {
         }
     }
 
-    /// Whether the client may repeat its `Acquire`: it has no answer yet, and the id is recent enough.
+    /// Whether the client may repeat its `Acquire`: it has no answer yet, and the id is recent
+    /// enough.
     pub(crate) fn may_retry(&self, config: &Config) -> bool {
         let young = self.since_first <= config.retry_life;
         let is_open = self.told == Told::Nothing && self.intent == Intent::Keep;
         is_open && (young || config.mutant == Mutant::RetriesForEver)
     }
 
-    /// Whether the client may give up before it knows of a grant. It always may if the id is too old to be
-    /// repeated.
+    /// Whether the client may give up before it knows of a grant. It always may if the id is too
+    /// old to be repeated.
     pub(crate) fn may_give_up(&self, config: &Config) -> bool {
         let is_open = !matches!(self.told, Told::Held { .. }) && self.intent == Intent::Keep;
         is_open && (config.cancels || self.since_first > config.retry_life)
@@ -41,7 +42,8 @@ impl Claim {
         self.told != Told::Nothing && self.intent == Intent::Keep
     }
 
-    /// Stores what an answer says, and resets the counters that matter only until there is an answer.
+    /// Stores what an answer says, and resets the counters that matter only until there is an
+    /// answer.
     fn learn(&mut self, told: Told) {
         (self.told, self.attempts, self.since_first) = (told, 1, 0);
     }
@@ -106,7 +108,8 @@ impl World {
         self.forget(client);
     }
 
-    /// Removes the claim from its client, and drops the replies that are still under way to this client.
+    /// Removes the claim from its client, and drops the replies that are still under way to this
+    /// client.
     fn forget(&mut self, client: usize) {
         self.clients[client].claim = None;
         self.wire.retain(|message| message.client != client || message.body.is_request());
@@ -149,8 +152,8 @@ impl World {
         }
     }
 
-    /// Handles an answer that says that the client holds the lease. A client that has given up the lease does
-    /// not rely on it again.
+    /// Handles an answer that says that the client holds the lease. A client that has given up the
+    /// lease does not rely on it again.
     fn hold(&mut self, client: usize, token: u64, proven_ns: u64) {
         self.ghost.told(token);
         let claim = self.claim(client);

@@ -10,8 +10,8 @@ pub(crate) const TICK_MS: u64 = 1_000;
 pub enum Log {
     /// Proposing, committing and applying are one step.
     Atomic,
-    /// A batch is stamped when it is closed. It is committed later, or lost in a change of leader. A new
-    /// leader notes lease time in a separate step.
+    /// A batch is stamped when it is closed. It is committed later, or lost in a change of leader.
+    /// A new leader notes lease time in a separate step.
     Split {
         /// Maximum number of commands in a batch.
         batch: usize,
@@ -43,12 +43,13 @@ pub enum GrantAnswer {
 pub struct StoreConfig {
     /// Maximum number of writes under one lease.
     pub writes: u8,
-    /// Maximum number of power failures. If this is not 0, a write is admitted in one step and durable in
-    /// another.
+    /// Maximum number of power failures. If this is not 0, a write is admitted in one step and
+    /// durable in another.
     pub crashes: u8,
 }
 
-/// One combination of clock rates. Each rate is the number of milliseconds that the clock shows per tick.
+/// One combination of clock rates. Each rate is the number of milliseconds that the clock shows per
+/// tick.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rates {
     /// The clock of every leader.
@@ -144,9 +145,9 @@ impl Config {
         }
     }
 
-    /// Uses the extreme clock rates that the client's validity rule allows for. After three ticks, the
-    /// fastest leader's clock shows 3003 ms, and the slowest client's clock 2997 ms. The ttl is 3003 ms, so
-    /// that the rule's margin decides. Each combination of rates is an initial state.
+    /// Uses the extreme clock rates that the client's validity rule allows for. After three ticks,
+    /// the fastest leader's clock shows 3003 ms, and the slowest client's clock 2997 ms. The ttl is
+    /// 3003 ms, so that the rule's margin decides. Each combination of rates is an initial state.
     #[must_use]
     pub fn with_drift(mut self) -> Self {
         let (fast, slow) = (TICK_MS + 1, TICK_MS - 1);
@@ -172,8 +173,8 @@ impl Config {
         u8::try_from(longest_ms.div_ceil(slowest)).unwrap_or(u8::MAX)
     }
 
-    /// The largest lead of the leader's clock over lease time that matters. Beyond this lead, every claim has
-    /// ended and every request id is forgotten.
+    /// The largest lead of the leader's clock over lease time that matters. Beyond this lead, every
+    /// claim has ended and every request id is forgotten.
     pub(crate) fn horizon_ms(&self) -> u64 {
         self.ttl_ms + self.memory_ms.max(self.wait_ms)
     }

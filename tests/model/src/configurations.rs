@@ -195,13 +195,15 @@ fn brief(config: &mut Config) {
     config.wait_ms = 3 * TICK_MS;
 }
 
-/// Clients repeat an id only within one tick. Ids are remembered for longer than their messages can last.
+/// Clients repeat an id only within one tick. Ids are remembered for longer than their messages can
+/// last.
 fn one_moment(config: &mut Config) {
     config.retry_life = 0;
     config.memory_ms = 3 * TICK_MS;
 }
 
-/// Like [`one_moment`], with a shorter memory. This is enough because an `Acquire` is dropped after one tick.
+/// Like [`one_moment`], with a shorter memory. This is enough because an `Acquire` is dropped after
+/// one tick.
 fn short_memory(config: &mut Config) {
     config.retry_life = 0;
     config.memory_ms = 2 * TICK_MS;

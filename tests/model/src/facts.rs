@@ -1,8 +1,8 @@
 //! Reads the parts of a snapshot that matter.
 //!
-//! A snapshot is the whole state: a restored state continues exactly like the original one (I5, and the
-//! core's own tests). So a key made of *everything* in a snapshot forgets nothing by accident. These parts
-//! are left out on purpose:
+//! A snapshot is the whole state: a restored state continues exactly like the original one (I5, and
+//! the core's own tests). So a key made of *everything* in a snapshot forgets nothing by accident.
+//! These parts are left out on purpose:
 //!
 //! * settings, resource, holder, caller and ttls, because they are constant in a run;
 //! * revisions, because only their order matters, and the claims are stored in that order;
@@ -10,10 +10,11 @@
 //! * when a lease was granted, because this is only reported to people;
 //! * whether a remembered id had a claim, because this matters only when there are too many ids;
 //! * the grace period, which is always zero because no backup is restored here;
-//! * whether expired claims were left to a later entry. This never happens here, because there are fewer
-//!   claims than one entry can end. The core's own tests and the simulator cover it.
+//! * whether expired claims were left to a later entry. This never happens here, because there are
+//!   fewer claims than one entry can end. The core's own tests and the simulator cover it.
 //!
-//! The reader panics if it does not know the format of a snapshot, because a wrong key would hide states.
+//! The reader panics if it does not know the format of a snapshot, because a wrong key would hide
+//! states.
 
 use std::ops::Range;
 
@@ -66,8 +67,8 @@ pub(crate) struct Facts {
     pub(crate) claims: Vec<ClaimFact>,
     /// In the order in which they ended.
     pub(crate) ended: Vec<EndedFact>,
-    /// The positions of the token counter and of the remembered ids in the snapshot. Two mutants rewrite
-    /// them.
+    /// The positions of the token counter and of the remembered ids in the snapshot. Two mutants
+    /// rewrite them.
     pub(crate) next_token_bytes: Range<usize>,
     pub(crate) ended_bytes: Range<usize>,
 }

@@ -1,4 +1,5 @@
-//! Ghost state: records that no part of the protocol can read. They are used only to check properties.
+//! Ghost state: records that no part of the protocol can read. They are used only to check
+//! properties.
 //!
 //! A flaw is recorded in the step that causes it, and is never removed.
 
@@ -50,7 +51,8 @@ pub(crate) struct Fate {
     pub(crate) asked_after: u64,
     /// The granted token, or 0.
     pub(crate) token: u64,
-    /// Whether the client knows that the claim has ended. The request must not be granted after that.
+    /// Whether the client knows that the claim has ended. The request must not be granted after
+    /// that.
     pub(crate) said_no: bool,
     /// Ticks with a leader since the client's last request that moved the claim's deadline.
     pub(crate) idle: u8,

@@ -1,8 +1,8 @@
 //! L1: without further faults, every claim ends and the resource becomes free.
 //!
-//! This module plays one fair schedule from a given state. Messages arrive, proposals are committed, holders
-//! release, and waiting clients renew. Time passes only when nothing else can happen. This is not a search,
-//! so it finds states that are stuck forever, but not every delay.
+//! This module plays one fair schedule from a given state. Messages arrive, proposals are
+//! committed, holders release, and waiting clients renew. Time passes only when nothing else can
+//! happen. This is not a search, so it finds states that are stuck forever, but not every delay.
 
 use crate::action::Action;
 use crate::config::Config;

@@ -49,8 +49,8 @@ pub(crate) fn judge(
     }
 }
 
-/// Checks that the ghost records agree with the state. The key omits these records because they follow from
-/// the state.
+/// Checks that the ghost records agree with the state. The key omits these records because they
+/// follow from the state.
 fn compare_notes(world: &mut World, entered: &Entered) {
     let facts = entered.lease.facts();
     let ghost = &mut world.ghost;
@@ -121,7 +121,8 @@ fn note_end(world: &mut World, held: bool, why: EndReason) {
     world.happened.note(what);
 }
 
-/// Checks an answer that says that the client holds the lease. The request must have been granted this token.
+/// Checks an answer that says that the client holds the lease. The request must have been granted
+/// this token.
 fn judge_answer(world: &mut World, request: u8, answer: &Answer) {
     let claim = match answer {
         Answer::Claim(claim) => Some(claim),
@@ -160,8 +161,8 @@ fn note_answer(
     world.happened.note(what);
 }
 
-/// Restarts the L2 count of a claim when a request of its own client has moved its deadline. These requests
-/// are the first `Acquire` and every renewal.
+/// Restarts the L2 count of a claim when a request of its own client has moved its deadline. These
+/// requests are the first `Acquire` and every renewal.
 fn note_refreshes(world: &mut World, entry: &Entry, before: &Lease, entered: &Entered) {
     for (message, outcome) in entry.requests.iter().zip(&entered.applied.outcomes) {
         let request = number(message.client, message.ordinal);

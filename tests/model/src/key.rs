@@ -1,30 +1,31 @@
 //! Decides which states count as equal.
 //!
-//! A state's key is a string of bytes. It has everything that can influence later steps, and nothing else.
-//! States with equal keys have the same successors and break the same properties, because this is true of all
-//! rules of the model and of the real `apply`:
+//! A state's key is a string of bytes. It has everything that can influence later steps, and
+//! nothing else. States with equal keys have the same successors and break the same properties,
+//! because this is true of all rules of the model and of the real `apply`:
 //!
-//! * They compare lease times only with lease times, and add durations to them. So the key has lease times
-//!   relative to the current one.
-//! * They compare tokens only with tokens, and a new token is always the largest. So the key has ranks of
-//!   tokens.
-//! * They depend on the order of claims, not on revisions. [`crate::facts`] lists what else of a snapshot is
-//!   left out, and why.
+//! * They compare lease times only with lease times, and add durations to them. So the key has
+//!   lease times relative to the current one.
+//! * They compare tokens only with tokens, and a new token is always the largest. So the key has
+//!   ranks of tokens.
+//! * They depend on the order of claims, not on revisions. [`crate::facts`] lists what else of a
+//!   snapshot is left out, and why.
 //! * They treat the messages under way as a set.
-//! * They treat clients with equal clock rates alike. So the key is the smallest one of all permutations of
-//!   these clients.
+//! * They treat clients with equal clock rates alike. So the key is the smallest one of all
+//!   permutations of these clients.
 //!
 //! Three more things are left out:
 //!
-//! * how much further the leader's clock is ahead after every claim has ended and every id is forgotten;
+//! * how much further the leader's clock is ahead after every claim has ended and every id is
+//!   forgotten;
 //! * the memory of a replaced leader, because the protocol never reads it;
-//! * ghost records that follow from the state. For example, the issued tokens are all tokens below the next
-//!   one. Each step checks that these records agree with the state.
+//! * ghost records that follow from the state. For example, the issued tokens are all tokens below
+//!   the next one. Each step checks that these records agree with the state.
 //!
 //! Some mutants read more than the protocol. Their keys have everything, with absolute tokens.
 //!
-//! Flaws are always part of the key. Otherwise a step that breaks a property could lead to a known state, and
-//! the search would miss it.
+//! Flaws are always part of the key. Otherwise a step that breaks a property could lead to a known
+//! state, and the search would miss it.
 
 use crate::config::Config;
 use crate::facts::PhaseFact;
@@ -42,8 +43,8 @@ pub(crate) fn key(config: &Config, world: &World) -> Box<[u8]> {
     keys.min().expect("there is at least the identity").into_boxed_slice()
 }
 
-/// The permutations of clients that the key may use. Clients are exchanged only if all their clocks have the
-/// same rate.
+/// The permutations of clients that the key may use. Clients are exchanged only if all their clocks
+/// have the same rate.
 fn permutations(config: &Config, world: &World) -> &'static [&'static [usize]] {
     let clocks = &world.rates.clients[..config.clients];
     let alike = clocks.iter().all(|clock| *clock == clocks[0]);
@@ -172,8 +173,8 @@ impl KeyWriter<'_> {
                 }
             }
         }
-        // A remembered id matters only while a client or a message can use it. If L2 is checked, every id
-        // matters, because the leader writes pulses until all ids are forgotten.
+        // A remembered id matters only while a client or a message can use it. If L2 is checked,
+        // every id matters, because the leader writes pulses until all ids are forgotten.
         let matters =
             |request| config.bound || config.mutant.reads_more() || world.is_mentioned(request);
         for ended in facts.ended.iter().filter(|ended| matters(ended.request)) {

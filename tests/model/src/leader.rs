@@ -13,8 +13,8 @@ use crate::protocol;
 use crate::world::{Body, Deposed, Entry, Leader, Message, Reply, World, number};
 
 impl Leader {
-    /// The stamp that the leader would give now. For the time in which it was frozen, it counts at most
-    /// `cap_ms`.
+    /// The stamp that the leader would give now. For the time in which it was frozen, it counts at
+    /// most `cap_ms`.
     fn stamp_ms(&self, config: &Config) -> u64 {
         let owed = match config.mutant {
             Mutant::NoStepCap => self.owed_ms,
@@ -58,8 +58,8 @@ impl World {
         self.leader.as_ref().map_or(0, |leader| leader.stamp_ms(config))
     }
 
-    /// Whether the leader must write a pulse: a claim is due, or a whole tick has passed since the last
-    /// stamp.
+    /// Whether the leader must write a pulse: a claim is due, or a whole tick has passed since the
+    /// last stamp.
     pub(crate) fn owes_pulse(&self, config: &Config) -> bool {
         let lead = self.stamp_lead_ms(config);
         let facts = self.lease.facts();
@@ -124,9 +124,9 @@ impl World {
         self.calls.retain(|call| facts.claim(number(call.client, call.ordinal)).is_some());
     }
 
-    /// Limits how far the leader's clock is ahead of lease time. Beyond the limit nothing changes, because
-    /// every claim has ended and every id is forgotten. While a proposal is under way, its distance to the
-    /// clock still matters.
+    /// Limits how far the leader's clock is ahead of lease time. Beyond the limit nothing changes,
+    /// because every claim has ended and every id is forgotten. While a proposal is under way, its
+    /// distance to the clock still matters.
     pub(crate) fn cut_lead(&mut self, config: &Config) {
         if self.entry.is_some() || config.bound || !config.mutant.drops_above_cap() {
             return;
@@ -184,8 +184,8 @@ impl World {
         }
     }
 
-    /// For the mutant `ReplyByIndex`: answers a lost proposal with the outcome of the entry that took its
-    /// index.
+    /// For the mutant `ReplyByIndex`: answers a lost proposal with the outcome of the entry that
+    /// took its index.
     fn answer_replaced(&mut self, entry: &Entry, outcomes: &[leasehold_core::Outcome]) {
         let Some(waiting) = self.deposed.as_mut().and_then(|deposed| deposed.replaced.take())
         else {

@@ -1,8 +1,8 @@
 //! The replicated state of the cluster: a real [`LeaseState`], stored as its snapshot.
 //!
-//! Each log entry is applied to a state that is restored from the snapshot, and the result is stored as a
-//! snapshot again. Snapshots are small enough to keep millions of them. Each step also tests that a restored
-//! state continues like the original one.
+//! Each log entry is applied to a state that is restored from the snapshot, and the result is
+//! stored as a snapshot again. Snapshots are small enough to keep millions of them. Each step also
+//! tests that a restored state continues like the original one.
 
 use std::sync::{Arc, LazyLock};
 

@@ -20,8 +20,8 @@ struct Options {
 
 #[derive(Debug, Subcommand)]
 enum What {
-    /// Searches all configurations, or the named ones. Fails if a property breaks, if a search does not reach
-    /// its end, or if an expected event never happens.
+    /// Searches all configurations, or the named ones. Fails if a property breaks, if a search does
+    /// not reach its end, or if an expected event never happens.
     Check {
         /// Names of the configurations to search. Without names, all are searched.
         names: Vec<String>,
@@ -133,8 +133,8 @@ fn print_sum(found: &[Found]) {
     checked.iter().for_each(|property| println!("  {property}"));
 }
 
-/// Prints in how many steps each expected event happened, and the configuration that saw it most often.
-/// Returns whether all events happened.
+/// Prints in how many steps each expected event happened, and the configuration that saw it most
+/// often. Returns whether all events happened.
 fn print_seen(found: &[Found]) -> bool {
     println!("\nwhat happened, at how many of the steps:");
     let mut all_seen = true;

@@ -1,4 +1,5 @@
-//! Mutants: small changes to the protocol. Most of them must break a property, and a few must break none.
+//! Mutants: small changes to the protocol. Most of them must break a property, and a few must break
+//! none.
 
 /// One change to the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,7 +30,8 @@ pub enum Mutant {
     DeposedPulseAccepted,
     /// A timer of a replaced leader ends a lease.
     RevokeByTimer,
-    /// A node that leads again continues from the lease time that it noted in its earlier leadership.
+    /// A node that leads again continues from the lease time that it noted in its earlier
+    /// leadership.
     OldNoteKept,
     /// A new leader gives every claim a whole ttl again.
     NewLeaderRestartsTtls,
@@ -79,7 +81,8 @@ pub enum Mutant {
     AnswerBeforeSync,
     /// The voters change in one step, without a joint membership.
     OneStep,
-    /// One voter changes in one step, in a leadership that has not committed an entry yet (Ongaro's bug of 2015).
+    /// One voter changes in one step, in a leadership that has not committed an entry yet (Ongaro's
+    /// bug of 2015).
     OneMemberAtOnce,
     /// Within a joint change, only a majority of the new voters is needed.
     NewMajorityOnly,
@@ -89,8 +92,8 @@ pub enum Mutant {
     MajorityOfUnion,
     /// A change of members begins before the earlier one is committed.
     ChangeTooEarly,
-    /// A leader takes a joint change back, or gives it another goal, before it is complete. The consensus library allows
-    /// this.
+    /// A leader takes a joint change back, or gives it another goal, before it is complete. The
+    /// consensus library allows this.
     JointTakenBack,
     /// Votes and acknowledgements of nodes that are not voters count.
     RemovedCount,
@@ -100,8 +103,8 @@ pub enum Mutant {
     GroupsIgnored,
     /// Nodes do not compare the list of earlier starts of a disk.
     PastIgnored,
-    /// An old copy of a disk can meet a node that never heard of what the copy lacks. The product cannot prevent this, so
-    /// this is no bug but a missing assumption.
+    /// An old copy of a disk can meet a node that never heard of what the copy lacks. The product
+    /// cannot prevent this, so this is no bug but a missing assumption.
     CopyBeforeNews,
     /// A node with an emptied disk keeps its id.
     EmptiedKeepsId,
@@ -134,8 +137,8 @@ impl Mutant {
         !matches!(self, Self::NoStepCap | Self::CapCaughtUpLater)
     }
 
-    /// Whether the mutant reads something that the protocol does not read. The key of a state must then
-    /// include it.
+    /// Whether the mutant reads something that the protocol does not read. The key of a state must
+    /// then include it.
     pub(crate) fn reads_more(self) -> bool {
         self.leads_again()
             || matches!(

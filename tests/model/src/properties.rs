@@ -1,6 +1,7 @@
 //! The properties, one short function each, with the names that all tests use.
 //!
-//! Some properties are checked in a state. The others are checked during a step, which records a flaw.
+//! Some properties are checked in a state. The others are checked during a step, which records a
+//! flaw.
 
 use stateright::Property;
 
@@ -56,8 +57,8 @@ fn s4(_: &ProtocolModel, world: &Keyed) -> bool {
     believed(world).all(|token| current == Some(token))
 }
 
-/// Writes are accepted in token order. A write is refused only if a larger token was presented before. An
-/// acknowledged write survives a crash.
+/// Writes are accepted in token order. A write is refused only if a larger token was presented
+/// before. An acknowledged write survives a crash.
 fn s5(_: &ProtocolModel, world: &Keyed) -> bool {
     none(world, &[Flaw::StoreOrder, Flaw::StoreFalseRefusal, Flaw::AcknowledgedLost])
 }
@@ -72,14 +73,14 @@ fn s7(_: &ProtocolModel, world: &Keyed) -> bool {
     none(world, &[Flaw::GrantedTwice, Flaw::TokenDiffers])
 }
 
-/// A claim that has definitely ended is not granted later. An answer never reports a lease that was not
-/// granted.
+/// A claim that has definitely ended is not granted later. An answer never reports a lease that was
+/// not granted.
 fn s8(_: &ProtocolModel, world: &Keyed) -> bool {
     none(world, &[Flaw::GrantedAfterNo, Flaw::AnsweredWithoutEffect])
 }
 
-/// While a client relies on a token, the current lease has no other token, and no second client relies on
-/// one.
+/// While a client relies on a token, the current lease has no other token, and no second client
+/// relies on one.
 fn c1(_: &ProtocolModel, world: &Keyed) -> bool {
     let current = world.lease.facts().lease().and_then(|lease| lease.token());
     believed(world).all(|token| current.is_none_or(|current| current == token))
@@ -120,8 +121,9 @@ fn l1(model: &ProtocolModel, world: &Keyed) -> bool {
     !model.config.heals || heals(&model.config, world)
 }
 
-/// A claim lives for at most its ttl, one tick until a pulse, and one more for each change of leader. The
-/// count starts at its client's last request that moved the deadline, and includes only ticks with a leader.
+/// A claim lives for at most its ttl, one tick until a pulse, and one more for each change of
+/// leader. The count starts at its client's last request that moved the deadline, and includes only
+/// ticks with a leader.
 fn l2(model: &ProtocolModel, world: &Keyed) -> bool {
     let ttl = model.config.ttl_ms.div_ceil(TICK_MS);
     !model.config.bound

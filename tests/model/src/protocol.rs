@@ -44,7 +44,8 @@ pub(crate) fn enter(config: &Config, lease: &Lease, at: u64, commands: Vec<Comma
     }
 }
 
-/// Applies a second entry. The result has the events of both entries, and the outcomes of the second.
+/// Applies a second entry. The result has the events of both entries, and the outcomes of the
+/// second.
 fn after(first: Entered, at: u64, commands: &[Command]) -> Entered {
     let mut second = first.lease.apply(at, commands);
     second.applied.events.splice(0..0, first.applied.events);

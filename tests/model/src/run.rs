@@ -60,8 +60,8 @@ impl Configuration {
 pub struct Limits {
     /// Number of threads. With one thread, each search of a configuration finds the same.
     pub threads: usize,
-    /// Approximate maximum number of distinct states. The search stops after eight times as many steps, and
-    /// is then not complete.
+    /// Approximate maximum number of distinct states. The search stops after eight times as many
+    /// steps, and is then not complete.
     pub states: usize,
 }
 

@@ -86,7 +86,8 @@ impl World {
         }
     }
 
-    /// The log refuses the proposal, because a proposal is valid only in the leadership in which it was made.
+    /// The log refuses the proposal, because a proposal is valid only in the leadership in which it
+    /// was made.
     fn deposed_pulse(&mut self, config: &Config) {
         if config.mutant != Mutant::DeposedPulseAccepted {
             self.happened.note(Happening::DeposedRefused);

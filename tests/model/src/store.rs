@@ -1,8 +1,9 @@
 //! The fenced store, with the real fence rule.
 //!
-//! A holder checks its lease, reads a value with its token, and later writes the value plus one. In between,
-//! its process can pause for any time. The store first admits a write in memory. Then it makes the write and
-//! the mark durable in one transaction, and answers. A crash before that loses the write.
+//! A holder checks its lease, reads a value with its token, and later writes the value plus one. In
+//! between, its process can pause for any time. The store first admits a write in memory. Then it
+//! makes the write and the mark durable in one transaction, and answers. A crash before that loses
+//! the write.
 
 use leasehold_fence::{Admitted, Mark, Stale};
 
@@ -14,15 +15,16 @@ use crate::mutant::Mutant;
 use crate::world::{Told, World, Write};
 
 impl World {
-    /// Whether a client that relies on its lease may begin another write. It sends one write at a time.
+    /// Whether a client that relies on its lease may begin another write. It sends one write at a
+    /// time.
     pub(crate) fn may_check(&self, config: &Config, client: usize) -> bool {
         let (Some(store), Some(_)) = (config.store, self.believes(client)) else { return false };
         let Some(claim) = &self.clients[client].claim else { return false };
         claim.writes < store.writes && !claim.is_writing && self.store.unsynced.is_none()
     }
 
-    /// The client checks its lease and reads from the store. The store raises its mark durably before it
-    /// answers.
+    /// The client checks its lease and reads from the store. The store raises its mark durably
+    /// before it answers.
     pub(crate) fn check_and_read(&mut self, config: &Config, client: usize) {
         let held = self.believes(client).expect("only who believes reads");
         if config.mutant != Mutant::ReadDoesNotRaise {
@@ -67,8 +69,8 @@ impl World {
         }
     }
 
-    /// Records a token that was presented to the store. A refusal is wrong if no larger token was presented
-    /// before.
+    /// Records a token that was presented to the store. A refusal is wrong if no larger token was
+    /// presented before.
     fn present<T>(&mut self, presented: u64, verdict: &Result<T, Stale>) {
         if let Err(Stale::Token { .. }) = verdict {
             self.happened.note(Happening::StaleWrite);
@@ -96,8 +98,8 @@ impl World {
         self.ghost.accepted = self.ghost.accepted.max(write.token);
         self.happened.note(Happening::Written);
         self.acknowledge(write);
-        // All writes under way are now based on an old value. This includes copies of this write, which would
-        // count twice.
+        // All writes under way are now based on an old value. This includes copies of this write,
+        // which would count twice.
         for other in self.clients.iter_mut().flat_map(|client| &mut client.writes) {
             other.fresh = false;
         }
@@ -113,7 +115,8 @@ impl World {
         }
     }
 
-    /// The store loses power, and with it the write that is not durable yet. That write was not answered.
+    /// The store loses power, and with it the write that is not durable yet. That write was not
+    /// answered.
     pub(crate) fn crash_store(&mut self, config: &Config) {
         self.left.store_crashes -= 1;
         if let Some((_, write)) = self.store.unsynced.take() {

@@ -119,8 +119,8 @@ impl fmt::Display for Words<'_> {
     }
 }
 
-/// The most important facts of a state: lease time, claims, which clients rely on a lease, and the store's
-/// mark.
+/// The most important facts of a state: lease time, claims, which clients rely on a lease, and the
+/// store's mark.
 pub(crate) struct Situation<'a>(pub(crate) &'a World);
 
 impl fmt::Display for Situation<'_> {

@@ -6,8 +6,8 @@ use crate::trust::left_ns;
 use crate::world::{Body, Intent, Message, Reply, Told, World, number};
 
 impl Message {
-    /// Makes the message one tick older. Only the age of a message that can prove a lease matters, and only
-    /// while the proof can still be valid. All other messages can take any time.
+    /// Makes the message one tick older. Only the age of a message that can prove a lease matters,
+    /// and only while the proof can still be valid. All other messages can take any time.
     fn grow_older(&mut self, config: &Config) {
         let matters = match self.body {
             Body::Acquire { .. } | Body::RenewRequest | Body::RenewToken { .. } => true,
@@ -21,8 +21,8 @@ impl Message {
 }
 
 impl World {
-    /// Whether a tick may pass. A running leader must close its batch first, but a frozen leader leaves it
-    /// open. If L2 is checked, pulses that are due must be written first.
+    /// Whether a tick may pass. A running leader must close its batch first, but a frozen leader
+    /// leaves it open. If L2 is checked, pulses that are due must be written first.
     pub(crate) fn may_tick(&self, config: &Config, awake: bool) -> bool {
         let has_open_batch = self.entry.as_ref().is_some_and(|entry| !entry.closed);
         let waits_for_pulse = config.bound && self.may_propose() && self.owes_pulse(config);

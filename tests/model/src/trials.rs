@@ -37,7 +37,8 @@ impl Trial {
         found.broken.iter().find(is_wanted).map(|(_, story)| story)
     }
 
-    /// Whether the result is as expected: the property is broken, or a complete search has broken none.
+    /// Whether the result is as expected: the property is broken, or a complete search has broken
+    /// none.
     pub fn is_good(&self, found: &Found) -> bool {
         match self.breaks {
             Some(_) => self.counter_example(found).is_some(),

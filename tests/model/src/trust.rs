@@ -1,4 +1,5 @@
-//! How long a client relies on its lease: the rule of the client library, applied to the model's clocks.
+//! How long a client relies on its lease: the rule of the client library, applied to the model's
+//! clocks.
 
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
 //! A state of the model.
 //!
-//! Times are relative to the current lease time, or to the tick in which a message was sent. Tokens and the
-//! lease state are absolute, because the real state machine produces them. [`crate::key`] explains which
-//! states count as equal.
+//! Times are relative to the current lease time, or to the tick in which a message was sent. Tokens
+//! and the lease state are absolute, because the real state machine produces them. [`crate::key`]
+//! explains which states count as equal.
 
 use crate::config::{Config, GrantAnswer, Rates};
 use crate::ghost::Ghost;
@@ -22,8 +22,8 @@ pub(crate) fn number(client: usize, ordinal: u8) -> u8 {
 pub(crate) struct World {
     pub(crate) lease: Lease,
     pub(crate) leader: Option<Leader>,
-    /// The previous leader, which does not know that it was replaced. Its messages and proposals can still
-    /// arrive.
+    /// The previous leader, which does not know that it was replaced. Its messages and proposals
+    /// can still arrive.
     pub(crate) deposed: Option<Deposed>,
     /// The uncommitted log entry. There is at most one.
     pub(crate) entry: Option<Entry>,
@@ -55,7 +55,8 @@ pub(crate) struct Leader {
 pub(crate) struct Deposed {
     pub(crate) ahead_ms: u64,
     pub(crate) owed_ms: u64,
-    /// The leader's replica when it was replaced, and how far its lease clock is now ahead of that replica.
+    /// The leader's replica when it was replaced, and how far its lease clock is now ahead of that
+    /// replica.
     pub(crate) replica: Lease,
     pub(crate) replica_age_ms: u64,
     /// The leader's proposal, if another leader's entry took its place in the log.
@@ -75,8 +76,8 @@ pub(crate) struct Entry {
 pub(crate) struct Client {
     pub(crate) begun: u8,
     pub(crate) claim: Option<Claim>,
-    /// Writes on their way to the store. They can arrive at any time, because the client's process or the
-    /// network can pause after the client checked its lease.
+    /// Writes on their way to the store. They can arrive at any time, because the client's process
+    /// or the network can pause after the client checked its lease.
     pub(crate) writes: Vec<Write>,
 }
 
@@ -173,7 +174,8 @@ pub(crate) struct Call {
 pub(crate) struct Write {
     pub(crate) token: u64,
     pub(crate) sequence: u64,
-    /// Whether no other write was accepted since the client read the value that this write is based on.
+    /// Whether no other write was accepted since the client read the value that this write is based
+    /// on.
     pub(crate) fresh: bool,
     /// Whether this is a copy of a write that has already reached the store.
     pub(crate) copy: bool,
@@ -223,8 +225,8 @@ impl World {
         self.clients[client].claim.as_mut().filter(|claim| claim.ordinal == ordinal)
     }
 
-    /// Puts a message on the network. Drops a reply that its client would ignore, because the reply changes
-    /// nothing.
+    /// Puts a message on the network. Drops a reply that its client would ignore, because the reply
+    /// changes nothing.
     pub(crate) fn send(&mut self, mut message: Message) {
         if matches!(message.body, Body::Reply(reply) if !matches!(reply, Reply::Held { .. })) {
             message.age = 0;
@@ -260,7 +262,8 @@ impl World {
         (claim.trusted_ns > 0).then_some(token)
     }
 
-    /// Remembers the open call of a waiting client, if the configuration answers grants through open calls.
+    /// Remembers the open call of a waiting client, if the configuration answers grants through
+    /// open calls.
     pub(crate) fn keep_open(&mut self, config: &Config, attempt: &Message) {
         if config.grants == GrantAnswer::OpenCall {
             let Message { client, ordinal, age, .. } = *attempt;

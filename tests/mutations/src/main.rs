@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 use clap::{Args, Parser, Subcommand};
 use leasehold_mutations::{KilledBy, Mutation, Report, Scratch, Verdict, baseline, verdict};
 
-/// Plants bugs in a copy of the sources, one at a time, and checks that the named test fails for each.
+/// Plants bugs in a copy of the sources, one at a time, and checks that the named test fails for
+/// each.
 #[derive(Debug, Parser)]
 #[command(name = "leasehold-mutations", version)]
 struct Options {
@@ -22,8 +23,8 @@ struct Options {
 enum What {
     /// Lists all mutations, each with the rule that it breaks and the test that must fail.
     List,
-    /// Runs mutations. Fails if a mutation does not compile, or if its test does not run, passes with the mutation, or
-    /// fails without it. Needs git, and cargo with the workspace's toolchain.
+    /// Runs mutations. Fails if a mutation does not compile, or if its test does not run, passes
+    /// with the mutation, or fails without it. Needs git, and cargo with the workspace's toolchain.
     Run(Run),
 }
 
@@ -135,8 +136,8 @@ fn mutation_all(root: &Path, run: &Run) -> Result<bool, Box<dyn Error>> {
     for (number, mutation) in (1..).zip(mutations) {
         let began = Instant::now();
         let test = &mutation.killed_by;
-        // The test runs without a mutation just before its first mutation, so that its package is built once, not
-        // twice.
+        // The test runs without a mutation just before its first mutation, so that its package is
+        // built once, not twice.
         if !green.contains_key(test) {
             green.insert(test.clone(), baseline(scratch.run(test, most)?));
         }

@@ -84,8 +84,8 @@ impl fmt::Display for Unusable {
 impl std::error::Error for Unusable {}
 
 impl Mutation {
-    /// All mutations of the workspace at `root`. They are sorted by the package that they change, and then by
-    /// their test, so that each build can reuse most of the previous one.
+    /// All mutations of the workspace at `root`. They are sorted by the package that they change,
+    /// and then by their test, so that each build can reuse most of the previous one.
     pub fn all(root: &Path) -> Result<Vec<Self>, Unusable> {
         let folder = root.join(FOLDER);
         let entries = fs::read_dir(&folder).map_err(|why| Unusable::Io(folder.clone(), why))?;

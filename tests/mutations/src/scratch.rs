@@ -24,16 +24,17 @@ pub struct Planted {
 }
 
 impl Planted {
-    /// Removes the bug. Writes the file again, because cargo rebuilds only files that have changed since the
-    /// last build.
+    /// Removes the bug. Writes the file again, because cargo rebuilds only files that have changed
+    /// since the last build.
     pub fn take_out(self) -> io::Result<()> {
         fs::write(self.path, self.source)
     }
 }
 
 impl Scratch {
-    /// Copies the sources from `source` to a directory below `folder`. Files that are already equal are not
-    /// written, so that cargo does not build them again. Bugs that a killed run has left are removed.
+    /// Copies the sources from `source` to a directory below `folder`. Files that are already equal
+    /// are not written, so that cargo does not build them again. Bugs that a killed run has left
+    /// are removed.
     pub fn new(source: &Path, folder: &Path) -> io::Result<Self> {
         let scratch = Self {
             source: source.to_owned(),

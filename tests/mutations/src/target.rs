@@ -1,5 +1,5 @@
-//! Finds the source files of a test target, and the tests in them. This only reads the sources, which is
-//! fast. Whether a test really runs is known only after a run.
+//! Finds the source files of a test target, and the tests in them. This only reads the sources,
+//! which is fast. Whether a test really runs is known only after a run.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -35,8 +35,8 @@ impl Target {
         Self { files }
     }
 
-    /// Whether one of the files has a test function with this name. If the test's path has modules, the file
-    /// or its directory must have the name of one of them.
+    /// Whether one of the files has a test function with this name. If the test's path has modules,
+    /// the file or its directory must have the name of one of them.
     pub fn has(&self, test: &KilledBy) -> bool {
         let mut modules: Vec<_> = test.test.split("::").collect();
         let name = modules.pop().unwrap_or_default();

@@ -121,7 +121,8 @@ fn judge(succeeded: bool, said: &str) -> Outcome {
     }
 }
 
-/// Waits for the process. After the time limit, kills its whole group: cargo, the test, and their children.
+/// Waits for the process. After the time limit, kills its whole group: cargo, the test, and their
+/// children.
 fn wait(mut child: Child, most: Duration) -> io::Result<Option<ExitStatus>> {
     let began = Instant::now();
     loop {

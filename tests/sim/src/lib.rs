@@ -1,4 +1,5 @@
-//! Whole clusters in virtual time: [`simulation`] injects faults from a seed, and [`damage`] harms files.
+//! Whole clusters in virtual time: [`simulation`] injects faults from a seed, and [`damage`] harms
+//! files.
 
 pub mod damage;
 pub mod simulation;

@@ -40,7 +40,8 @@ pub struct Setup {
     pub node_config: String,
     /// The end of each store's config.
     pub store_config: String,
-    /// Makes the command that runs the program for the daemon with this name, for example in a namespace.
+    /// Makes the command that runs the program for the daemon with this name, for example in a
+    /// namespace.
     pub command: MakeCommand,
     /// Opens the stderr for each start of a daemon. Without it, stderr goes to the log.
     pub stderr: Option<OpenStderr>,

@@ -26,7 +26,8 @@ impl Directory {
         &self.path
     }
 
-    /// Removes a temporary directory if the run has passed. After a failure, keeps it and prints its path.
+    /// Removes a temporary directory if the run has passed. After a failure, keeps it and prints
+    /// its path.
     pub fn close(self, has_passed: bool) -> io::Result<()> {
         match self.temporary {
             Some(temporary) if has_passed => temporary.close()?,

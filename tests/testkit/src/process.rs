@@ -13,7 +13,8 @@ use rustix::process::{Pid, Signal, kill_process};
 const PAUSE_TIMEOUT: Duration = Duration::from_secs(30);
 const TAIL_LINES: usize = 15;
 
-/// A named process with a log. It can be started repeatedly, and is killed when this value is dropped.
+/// A named process with a log. It can be started repeatedly, and is killed when this value is
+/// dropped.
 #[derive(Debug)]
 pub struct Process {
     /// The name in messages, and of the log.

@@ -1,10 +1,11 @@
-//! Connections to the cluster and the store. They use the generated gRPC code, not the client library.
+//! Connections to the cluster and the store. They use the generated gRPC code, not the client
+//! library.
 //!
-//! The client library does more work for each claim, such as renewals and deadline checks. A benchmark
-//! through it would measure the library instead of the cluster.
+//! The client library does more work for each claim, such as renewals and deadline checks. A
+//! benchmark through it would measure the library instead of the cluster.
 //!
-//! Many clients share a connection. Each connection carries one Session stream ([`session`]) or unary calls
-//! ([`unary`]). Like the client library, the benchmark connects to the leader.
+//! Many clients share a connection. Each connection carries one Session stream ([`session`]) or
+//! unary calls ([`unary`]). Like the client library, the benchmark connects to the leader.
 
 pub(crate) mod session;
 pub(crate) mod store;
@@ -147,8 +148,8 @@ pub(crate) struct Dialled {
     pub(crate) incoming: Streaming<SessionResponse>,
 }
 
-/// Connects to the leader that the first reachable endpoint names. If the leader is unknown or unreachable,
-/// stays with that endpoint.
+/// Connects to the leader that the first reachable endpoint names. If the leader is unknown or
+/// unreachable, stays with that endpoint.
 ///
 /// # Errors
 /// The error of the last endpoint, if none is reachable.

@@ -50,8 +50,8 @@ struct State {
 #[derive(Debug)]
 struct Waiting {
     granted: oneshot::Sender<Result<u64, Failed>>,
-    /// Whether the cluster has confirmed that the claim waits in the queue. Only confirmed claims are
-    /// renewed.
+    /// Whether the cluster has confirmed that the claim waits in the queue. Only confirmed claims
+    /// are renewed.
     answered: bool,
 }
 
@@ -78,8 +78,8 @@ impl Session {
         let (wait, timeout) = (ask.wait, self.timeout);
         let (granted, grant) = oneshot::channel();
         if !wait.is_zero() {
-            // Register the claim before sending it, because the event with its grant may arrive right after
-            // the answer.
+            // Register the claim before sending it, because the event with its grant may arrive
+            // right after the answer.
             let waiting = Waiting { granted, answered: false };
             self.shared.state.lock().waiting.insert(request.clone(), waiting);
         }
@@ -129,8 +129,8 @@ impl Session {
             outgoing.inspect(|_| drop(state.answers.insert(attempt, answered)))
         };
         let Some(outgoing) = outgoing else {
-            // Pause, because a closed loop starts its next operation at once. Without the pause, it would
-            // count thousands of failures until the stream is open again.
+            // Pause, because a closed loop starts its next operation at once. Without the pause, it
+            // would count thousands of failures until the stream is open again.
             tokio::time::sleep(REDIAL_PAUSE).await;
             return Err(BROKEN);
         };
@@ -185,7 +185,8 @@ impl State {
         self.decided(&event.request_id, outcome);
     }
 
-    /// Handles the answer to a renewal of waiting claims. This answer also shows grants whose event was lost.
+    /// Handles the answer to a renewal of waiting claims. This answer also shows grants whose event
+    /// was lost.
     fn kept_alive(&mut self, answer: RenewResponse) {
         for item in answer.results {
             if let Some(Item::Claim(Claim { standing: Some(Standing::Lease(lease)) })) = item.result
@@ -205,8 +206,8 @@ impl State {
 /// Reads messages, and reopens a broken stream, until the last [`Session`] is dropped.
 async fn read(shared: Weak<Shared>, mut incoming: Streaming<SessionResponse>, target: Target) {
     loop {
-        // When the last [`Session`] is dropped, the sender of this stream is dropped too, and the stream
-        // ends.
+        // When the last [`Session`] is dropped, the sender of this stream is dropped too, and the
+        // stream ends.
         while let Ok(Some(response)) = incoming.message().await {
             let Some(shared) = shared.upgrade() else { return };
             shared.hear(response);

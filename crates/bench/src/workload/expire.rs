@@ -1,11 +1,12 @@
 //! `expire`: many leases expire at the same time.
 //!
-//! The clients acquire the leases, renew all of them once more, and then stop renewing. The row `late` shows
-//! the time from a lease's deadline until a watch reports its expiry. The deadline is the time when the last
-//! renewal was sent, plus the validity in its answer. An expiry that is not reported in time is `UNFINISHED`.
+//! The clients acquire the leases, renew all of them once more, and then stop renewing. The row
+//! `late` shows the time from a lease's deadline until a watch reports its expiry. The deadline is
+//! the time when the last renewal was sent, plus the validity in its answer. An expiry that is not
+//! reported in time is `UNFINISHED`.
 //!
-//! Another client acquires and releases resources meanwhile. Its latency is recorded as `acquire_before`
-//! until the first deadline, and then as `acquire_meanwhile`.
+//! Another client acquires and releases resources meanwhile. Its latency is recorded as
+//! `acquire_before` until the first deadline, and then as `acquire_meanwhile`.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -91,7 +92,8 @@ async fn renew_once_more(holders: &[Holding], figures: &Figures) -> Deadlines {
     renewing.buffer_unordered(RENEWALS_AT_ONCE).concat().await
 }
 
-/// Waits until the watch has reported every expiry, or has failed. Returns the number of missing reports.
+/// Waits until the watch has reported every expiry, or has failed. Returns the number of missing
+/// reports.
 async fn see_all_end(
     mut watch: Watch,
     mut deadlines: Deadlines,

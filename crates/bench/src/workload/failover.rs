@@ -1,10 +1,11 @@
 //! `failover`: the leader is killed and restarted several times.
 //!
-//! The row `grant` shows the time from just before SIGKILL until a client has a new lease. Other leases are
-//! held during the whole run, and the row `lease` shows how many of them are `lost`.
+//! The row `grant` shows the time from just before SIGKILL until a client has a new lease. Other
+//! leases are held during the whole run, and the row `lease` shows how many of them are `lost`.
 //!
-//! Over `session`, the client is the client library, which finds the new leader by itself. Over `unary`, the
-//! client calls one node after the other with the same request id, a few milliseconds apart.
+//! Over `session`, the client is the client library, which finds the new leader by itself. Over
+//! `unary`, the client calls one node after the other with the same request id, a few milliseconds
+//! apart.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +21,8 @@ use crate::{Error, Over, Victim, workload};
 
 /// Pause between two calls.
 const PAUSE: Duration = Duration::from_millis(5);
-/// How long the first call may take. It grows by this much with each call that gets no answer in time.
+/// How long the first call may take. It grows by this much with each call that gets no answer in
+/// time.
 const CALL_TIMEOUT: Duration = Duration::from_millis(200);
 /// The run ends if there is no grant for this long after a kill.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -73,8 +75,8 @@ fn count_lost(held: &[LeaseGuard], figures: &Figures) {
     figures.count("lease", "lost", lost as u64);
 }
 
-/// Acquires a lease with the client library. The lease is released in the background when its guard is
-/// dropped.
+/// Acquires a lease with the client library. The lease is released in the background when its guard
+/// is dropped.
 async fn next_grant(run: &Run, client: &Client, resource: &str, figures: &Figures) {
     while let Err(error) = client.acquire(resource).ttl(run.settings.ttl).await {
         let reason = match error {
@@ -88,8 +90,8 @@ async fn next_grant(run: &Run, client: &Client, resource: &str, figures: &Figure
     }
 }
 
-/// Acquires a lease with unary calls to one node after the other. Failed calls have their own row `call`,
-/// because they are part of the search for the new leader.
+/// Acquires a lease with unary calls to one node after the other. Failed calls have their own row
+/// `call`, because they are part of the search for the new leader.
 async fn next_answer(run: &Run, resource: &str, figures: &Figures) {
     let request = run.requests.next();
     let mut timeout = CALL_TIMEOUT;

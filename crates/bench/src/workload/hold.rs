@@ -1,8 +1,9 @@
-//! `hold`: the clients hold many leases, and renew them every third of the ttl, as normal holders do.
+//! `hold`: the clients hold many leases, and renew them every third of the ttl, as normal holders
+//! do.
 //!
-//! The row `acquire` shows the latency of acquiring the leases. The row `renew` counts each renewed lease
-//! once, and its latency starts when the renewal was due. The row `lease` shows how many leases are still
-//! held at the end and how many are `lost`.
+//! The row `acquire` shows the latency of acquiring the leases. The row `renew` counts each renewed
+//! lease once, and its latency starts when the renewal was due. The row `lease` shows how many
+//! leases are still held at the end and how many are `lost`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +28,8 @@ pub(crate) async fn run(run: &Run) -> Result<Vec<Measured>, Error> {
     let holders = {
         let _shown = run.show(": renewing the leases", Some(window), &keeping);
         let kept = holders.into_iter().enumerate().map(|(at, holding)| {
-            // Spread the renewals evenly over time, as if the clients had started at different times.
+            // Spread the renewals evenly over time, as if the clients had started at different
+            // times.
             let phase = run.settings.ttl / 3 * at as u32 / run.settings.clients as u32;
             let keeping = Arc::clone(&keeping);
             tokio::spawn(async move { keep(holding, phase, window, &keeping).await })

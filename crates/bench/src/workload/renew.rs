@@ -1,8 +1,9 @@
-//! `renew`: each client holds a share of the leases, and renews all of them in one message, again and again.
+//! `renew`: each client holds a share of the leases, and renews all of them in one message, again
+//! and again.
 //!
-//! The row `renew` counts each *lease* once, with the latency of the message that renewed it. A lease whose
-//! renewal was refused is counted as `NOT_HOLDER`. Acquiring the leases before and releasing them afterwards
-//! is not measured.
+//! The row `renew` counts each *lease* once, with the latency of the message that renewed it. A
+//! lease whose renewal was refused is counted as `NOT_HOLDER`. Acquiring the leases before and
+//! releasing them afterwards is not measured.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,8 +51,8 @@ pub(crate) async fn run<L: Locks>(run: &Run, links: &[L]) -> Result<Vec<Measured
     Ok(figures.read())
 }
 
-/// Lets every client acquire its share of the leases one by one. Meanwhile, the clients renew the leases that
-/// they already have. Records the latency as `acquire`.
+/// Lets every client acquire its share of the leases one by one. Meanwhile, the clients renew the
+/// leases that they already have. Records the latency as `acquire`.
 ///
 /// # Errors
 /// [`Error::Unavailable`] if a client could not acquire any lease.
@@ -130,7 +131,8 @@ async fn renew<L: Locks>(
     }
 }
 
-/// Releases all leases. Nothing is measured. If a release fails, the remaining leases of that client expire.
+/// Releases all leases. Nothing is measured. If a release fails, the remaining leases of that
+/// client expire.
 pub(crate) async fn release_all<L: Locks>(holders: Vec<Holding<L>>) {
     let releasing = holders.into_iter().map(|Holding { asker, leases }| {
         tokio::spawn(async move {

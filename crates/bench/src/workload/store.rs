@@ -1,9 +1,9 @@
-//! `store`: each client sends fenced writes to resources that only it uses. Each write is durable before its
-//! answer.
+//! `store`: each client sends fenced writes to resources that only it uses. Each write is durable
+//! before its answer.
 //!
-//! Over `session`, the writes are pipelined on WriteStreams. Over `unary`, each is a call. The tokens are
-//! real, because each resource is acquired and released once before. The row `write` shows the latency of the
-//! writes.
+//! Over `session`, the writes are pipelined on WriteStreams. Over `unary`, each is a call. The
+//! tokens are real, because each resource is acquired and released once before. The row `write`
+//! shows the latency of the writes.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -71,7 +71,8 @@ fn settings() -> Settings {
     }
 }
 
-/// Runs a workload until `measure` has succeeded. Repeats it, because a busy machine can stall for a whole run.
+/// Runs a workload until `measure` has succeeded. Repeats it, because a busy machine can stall for
+/// a whole run.
 async fn run(workload: Workload, measure: &str) -> Report {
     for _ in 0..100 {
         let links = [InMemory::default()];

@@ -1,8 +1,8 @@
-//! A client process of the demonstration. It reads one JSON order per line from standard input, executes it
-//! with the client library, and prints a report.
+//! A client process of the demonstration. It reads one JSON order per line from standard input,
+//! executes it with the client library, and prints a report.
 //!
-//! The client does not check its lease before a write. So it behaves like a program that was paused just
-//! after the check.
+//! The client does not check its lease before a write. So it behaves like a program that was paused
+//! just after the check.
 
 use std::time::Duration;
 
@@ -146,8 +146,8 @@ impl Actor<'_> {
         Ok(report)
     }
 
-    /// Writes through the plain store client. The fenced store of the client library would not even send a
-    /// write after the lease is lost.
+    /// Writes through the plain store client. The fenced store of the client library would not even
+    /// send a write after the lease is lost.
     async fn write_store(&self, key: String, text: String) -> Result<Report, Failure> {
         let lease = self.lease()?;
         let store: StoreClient = self.common.store_client(lease.cluster_id())?;

@@ -1,4 +1,5 @@
-//! Controls a client process of the demonstration: sends orders, and waits for reports with a time limit.
+//! Controls a client process of the demonstration: sends orders, and waits for reports with a time
+//! limit.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -52,14 +53,16 @@ impl Player {
         self.pid.as_raw_nonzero().get()
     }
 
-    /// Sends an order and does not wait for the report. A paused process reads the order after it wakes.
+    /// Sends an order and does not wait for the report. A paused process reads the order after it
+    /// wakes.
     pub(super) async fn tell(&mut self, order: &Order) -> Result<(), Failure> {
         let mut line = serde_json::to_string(order).map_err(Failure::because)?;
         line.push('\n');
         self.orders.write_all(line.as_bytes()).await.map_err(Failure::because)
     }
 
-    /// Waits for the next report. The client executes its orders one after the other, and reports after each.
+    /// Waits for the next report. The client executes its orders one after the other, and reports
+    /// after each.
     pub(super) async fn hear(&mut self) -> Result<Report, Failure> {
         let heard = tokio::time::timeout(TIMEOUT, self.reports.next_line()).await;
         let line = heard.map_err(|_| Failure::other(format!("client {} timed out", self.name)))?;

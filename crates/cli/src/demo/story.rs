@@ -1,5 +1,5 @@
-//! Runs the demonstration step by step. A line is printed only after its event was observed. If an expected
-//! event is not observed, the demonstration ends with a failure.
+//! Runs the demonstration step by step. A line is printed only after its event was observed. If an
+//! expected event is not observed, the demonstration ends with a failure.
 
 use std::time::{Duration, Instant};
 
@@ -17,8 +17,8 @@ use crate::supervise::signals;
 const RESOURCE: &str = "account/42";
 const KEY: &str = "balance";
 const TTL: Duration = Duration::from_secs(2);
-/// How long B waits for the lease at most. A's lease must expire first, and the cluster may have to elect a
-/// new leader.
+/// How long B waits for the lease at most. A's lease must expire first, and the cluster may have to
+/// elect a new leader.
 const WAIT: Duration = Duration::from_secs(15);
 /// Time limit for an event that is observed by polling.
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -108,7 +108,8 @@ impl Story {
         self.b_releases().await
     }
 
-    /// Repeats the steps with the fenced store, and also kills the leader. The store refuses A's late write.
+    /// Repeats the steps with the fenced store, and also kills the leader. The store refuses A's
+    /// late write.
     async fn with_the_fence(&mut self) -> Result<(), Failure> {
         self.timeline
             .chapter("2. The same, with the fenced store; and this time the leader dies as well")?;
@@ -145,7 +146,8 @@ impl Story {
         self.timeline.tell(Who::A, &format!("holds the lease, token {token}, for {ttl} at a time"))
     }
 
-    /// Pauses A after its check and before its write. No client library can detect a pause at this point.
+    /// Pauses A after its check and before its write. No client library can detect a pause at this
+    /// point.
     async fn a_checks_and_is_paused(&mut self) -> Result<(), Failure> {
         match self.a.ask(&Order::Check).await? {
             Report::Held { remaining_ms } => {
@@ -164,8 +166,8 @@ impl Story {
     async fn b_is_granted(&mut self, a_asked: Instant) -> Result<(), Failure> {
         let report = self.b.hear().await?;
         let token = self.granted("B", &report)?;
-        // A's lease lasts at least one ttl, counted from A's request. Allow for the clock rates of client and
-        // server, which may each be off by 0.1 %.
+        // A's lease lasts at least one ttl, counted from A's request. Allow for the clock rates of
+        // client and server, which may each be off by 0.1 %.
         let waited = a_asked.elapsed();
         if waited < TTL * 998 / 1_000 {
             return Err(Failure::other(format!(
@@ -280,7 +282,8 @@ impl Story {
         ])
     }
 
-    /// Returns the token of a report. Fails if the token is not larger than that of the previous grant.
+    /// Returns the token of a report. Fails if the token is not larger than that of the previous
+    /// grant.
     fn granted(&mut self, who: &str, report: &Report) -> Result<u64, Failure> {
         let Report::Acquired { token, .. } = report else {
             return Err(unexpected(&format!("{who}'s lease"), report, &"acquired"));

@@ -1,5 +1,5 @@
-//! The output of the demonstration. Each line has the seconds since the start, the participant, and the
-//! event. Colours are used only on a terminal, and not if NO_COLOR is set (no-color.org).
+//! The output of the demonstration. Each line has the seconds since the start, the participant, and
+//! the event. Colours are used only on a terminal, and not if NO_COLOR is set (no-color.org).
 
 use std::io::{IsTerminal, stdout};
 use std::time::Instant;

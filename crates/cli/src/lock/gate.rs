@@ -1,10 +1,10 @@
-//! The process that becomes the command. It suspends itself with SIGSTOP, and calls exec when it is resumed.
-//! So the command's process id is known before the command runs.
+//! The process that becomes the command. It suspends itself with SIGSTOP, and calls exec when it is
+//! resumed. So the command's process id is known before the command runs.
 //!
-//! If the watchdog dies, the kernel ends this process. On Linux, this process asks for SIGKILL at the death
-//! of its parent, and the request stays in force after the exec. On other systems, the kernel ends only a
-//! process that is still suspended: POSIX requires a SIGHUP for a stopped process group that has lost its
-//! parent.
+//! If the watchdog dies, the kernel ends this process. On Linux, this process asks for SIGKILL at
+//! the death of its parent, and the request stays in force after the exec. On other systems, the
+//! kernel ends only a process that is still suspended: POSIX requires a SIGHUP for a stopped
+//! process group that has lost its parent.
 
 use std::ffi::OsString;
 use std::io;
@@ -26,8 +26,8 @@ pub(crate) struct GateArgs {
     command: Vec<OsString>,
 }
 
-/// Starts the gate in its own process group, and waits until it has suspended itself. The command will read
-/// from `stdin`, and write to the stdout and stderr of this process.
+/// Starts the gate in its own process group, and waits until it has suspended itself. The command
+/// will read from `stdin`, and write to the stdout and stderr of this process.
 pub(crate) fn spawn(command: &[OsString], stdin: Stdio) -> io::Result<Pid> {
     let child = own_program::command()?
         .arg("gate")

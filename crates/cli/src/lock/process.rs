@@ -1,7 +1,7 @@
 //! Finds the descendants of this process in `/proc`, and sends signals to them.
 //!
-//! The ids in this module are those of `/proc`. They differ from the ids of system calls if `/proc` belongs to
-//! an outer pid namespace.
+//! The ids in this module are those of `/proc`. They differ from the ids of system calls if `/proc`
+//! belongs to an outer pid namespace.
 
 use std::collections::HashSet;
 use std::fs;
@@ -17,7 +17,8 @@ pub(super) struct Process {
     parent: i32,
     group: i32,
     session: i32,
-    /// The start time, which distinguishes processes with the same id. `None` if `/proc` hides the process.
+    /// The start time, which distinguishes processes with the same id. `None` if `/proc` hides the
+    /// process.
     started: Option<u64>,
     /// All threads have ended, but the parent has not reaped the process.
     pub(super) is_zombie: bool,
@@ -29,11 +30,11 @@ pub(super) struct Process {
     pub(super) is_nested: bool,
 }
 
-/// Lists the descendants of this process, except `strangers` and their descendants. `None` without the `/proc`
-/// of Linux.
+/// Lists the descendants of this process, except `strangers` and their descendants. `None` without
+/// the `/proc` of Linux.
 ///
-/// The list can miss a process that starts or changes its parent meanwhile. But the list is not empty while a
-/// descendant runs, because it has all children of this process, even the zombies.
+/// The list can miss a process that starts or changes its parent meanwhile. But the list is not
+/// empty while a descendant runs, because it has all children of this process, even the zombies.
 pub(super) fn descendants(strangers: &[Process]) -> Option<Vec<Process>> {
     let own = Process::read("self")?;
     let has_own_ids = own.id == getpid().as_raw_nonzero().get();
@@ -91,7 +92,8 @@ impl Process {
         Self::parse(&fs::read(format!("/proc/{id}/stat")).ok()?)
     }
 
-    /// Parses `/proc/PID/stat`: `id (name) state parent group session ...`. The name may contain any byte.
+    /// Parses `/proc/PID/stat`: `id (name) state parent group session ...`. The name may contain
+    /// any byte.
     fn parse(stat: &[u8]) -> Option<Self> {
         let stat = String::from_utf8_lossy(stat);
         let (id, rest) = stat.split_once(" (")?;
@@ -144,7 +146,8 @@ impl Process {
             if !Self::read(self.id).is_some_and(|now| now.is_same(self)) {
                 return Err(Errno::SRCH);
             }
-            // After other errors the signal goes by the id, because kernels before 5.1 and some sandboxes lack this call.
+            // After other errors the signal goes by the id, because kernels before 5.1 and some
+            // sandboxes lack this call.
             let sent = directory.map(|it| rustix::process::pidfd_send_signal(it, signal));
             if let Ok(sent @ (Ok(()) | Err(Errno::SRCH))) = sent {
                 return sent;

@@ -1,8 +1,8 @@
 //! The protocol between supervisor and watchdog: one JSON object per line, over a socket pair.
 //!
-//! The socket takes the place of the watchdog's standard input. The command needs the standard input of `lock`,
-//! so the supervisor sends it in the first message, as a file descriptor.
-//! The end of the stream means that the other process has ended.
+//! The socket takes the place of the watchdog's standard input. The command needs the standard
+//! input of `lock`, so the supervisor sends it in the first message, as a file descriptor. The end
+//! of the stream means that the other process has ended.
 
 use std::io;
 use std::mem::MaybeUninit;
@@ -45,10 +45,11 @@ pub(crate) enum ToSupervisor {
     },
     /// The terminal has suspended the command, for instance by Ctrl-Z.
     Suspended,
-    /// A signal cannot stop some processes. The supervisor prints this report, because a write to stderr could
-    /// block the watchdog.
+    /// A signal cannot stop some processes. The supervisor prints this report, because a write to
+    /// stderr could block the watchdog.
     Survivors(String),
-    /// All processes of the command have ended, except the daemons of a command that has exited normally.
+    /// All processes of the command have ended, except the daemons of a command that has exited
+    /// normally.
     Finished {
         status: Ended,
         /// Why the watchdog stopped the command. `None` if all its processes ended by themselves.
@@ -72,8 +73,8 @@ impl Ended {
         }
     }
 
-    /// Whether no signal has ended the command. A shell reports a child that a signal has ended by a status
-    /// above 128.
+    /// Whether no signal has ended the command. A shell reports a child that a signal has ended by
+    /// a status above 128.
     pub(crate) fn is_normal(self) -> bool {
         matches!(self, Self::Exited(..=128))
     }
@@ -87,8 +88,9 @@ impl Ended {
     }
 }
 
-/// A [`Moment`] in a message: nanoseconds after a clock reading of the sender. The time does not count from
-/// the arrival of the message, because the message may wait in the socket while a process is suspended.
+/// A [`Moment`] in a message: nanoseconds after a clock reading of the sender. The time does not
+/// count from the arrival of the message, because the message may wait in the socket while a
+/// process is suspended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct WireMoment {
     monotonic: u64,

@@ -1,16 +1,17 @@
 //! Decides when a command is asked to stop (TERM) and when it is killed (KILL).
 //!
-//! The *bound* of a lease is the instant until which the lease is guaranteed to be held. After the bound, the
-//! cluster may grant the resource to another client, so all processes of the command must be dead by then.
-//! TERM is sent a quarter of the ttl before the bound (at most 10 s), and KILL a tenth of the ttl before it
-//! (at most 2 s). A killed process needs only milliseconds to end; the rest is a reserve for a busy machine.
+//! The *bound* of a lease is the instant until which the lease is guaranteed to be held. After the
+//! bound, the cluster may grant the resource to another client, so all processes of the command
+//! must be dead by then. TERM is sent a quarter of the ttl before the bound (at most 10 s), and
+//! KILL a tenth of the ttl before it (at most 2 s). A killed process needs only milliseconds to
+//! end; the rest is a reserve for a busy machine.
 //!
-//! The client library renews every third of the ttl. If a renewal fails, the client still has more than a
-//! third of the ttl to find a new leader before TERM is sent.
+//! The client library renews every third of the ttl. If a renewal fails, the client still has more
+//! than a third of the ttl to find a new leader before TERM is sent.
 //!
-//! A stop that has begun is not cancelled. If a renewal succeeds after TERM, the command still has to end,
-//! but it gets its full time to clean up. If the lease is already lost, KILL is sent at once, because another
-//! client may hold the resource.
+//! A stop that has begun is not cancelled. If a renewal succeeds after TERM, the command still has
+//! to end, but it gets its full time to clean up. If the lease is already lost, KILL is sent at
+//! once, because another client may hold the resource.
 
 use std::time::Duration;
 
@@ -25,9 +26,9 @@ const KILL_LEAD_MAX: Duration = Duration::from_secs(2);
 const KILL_DELAY_SUPERVISOR_GONE: Duration = Duration::from_millis(500);
 /// Time between TERM and KILL for processes that still run after the command has exited.
 const KILL_DELAY_LEFTOVERS: Duration = Duration::from_secs(1);
-/// Longest sleep between two checks of the schedule. It is short, because timers stand still while the
-/// machine is suspended. The clocks go on, so the first check after a resume sends the signals that are
-/// overdue.
+/// Longest sleep between two checks of the schedule. It is short, because timers stand still while
+/// the machine is suspended. The clocks go on, so the first check after a resume sends the signals
+/// that are overdue.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// Why the watchdog stops the command, or the processes that the command left running.

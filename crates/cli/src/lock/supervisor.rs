@@ -1,8 +1,9 @@
 //! The part of `leasehold lock` that holds the lease, while its watchdog process runs the command.
 //!
-//! After each renewal, the supervisor sends the watchdog the new *bound*: the instant until which the lease
-//! is guaranteed to be held. It also forwards signals, and orders a stop when the lease is lost. The watchdog
-//! controls the command's processes. The supervisor kills them only if the watchdog has died or is late.
+//! After each renewal, the supervisor sends the watchdog the new *bound*: the instant until which
+//! the lease is guaranteed to be held. It also forwards signals, and orders a stop when the lease
+//! is lost. The watchdog controls the command's processes. The supervisor kills them only if the
+//! watchdog has died or is late.
 
 use std::ffi::OsString;
 use std::io;
@@ -44,7 +45,8 @@ pub(crate) enum Outcome {
     /// The command ended by itself, or by a forwarded signal.
     Ended {
         exit: Exit,
-        /// A signal has ended the command or one of its children. Their requests may still be under way.
+        /// A signal has ended the command or one of its children. Their requests may still be under
+        /// way.
         was_killed: bool,
         /// This process has forwarded a signal that asks the command to stop.
         was_interrupted: bool,
@@ -55,8 +57,8 @@ pub(crate) enum Outcome {
     WatchdogDied,
 }
 
-/// Makes this process adopt and reap orphans. Call it before the claim, because the first process of a
-/// container also gets orphans while it waits.
+/// Makes this process adopt and reap orphans. Call it before the claim, because the first process
+/// of a container also gets orphans while it waits.
 pub(crate) fn prepare() -> io::Result<()> {
     if cfg!(target_os = "linux") && descendants(&[]).is_none() {
         return Err(io::Error::other(
@@ -74,8 +76,8 @@ pub(crate) fn prepare() -> io::Result<()> {
     Ok(())
 }
 
-/// Runs `command` while `lease` is held. When this function returns, all processes of the command have ended,
-/// except the daemons of a command that has exited normally.
+/// Runs `command` while `lease` is held. When this function returns, all processes of the command
+/// have ended, except the daemons of a command that has exited normally.
 ///
 /// # Errors
 /// The command was not started.
@@ -175,8 +177,8 @@ impl Supervisor {
         signals: &mut Signals,
         terminal: Option<&Terminal>,
     ) -> Outcome {
-        // Renewals extend the bound every third of the ttl. Check often, so that the watchdog soon gets the
-        // new bound.
+        // Renewals extend the bound every third of the ttl. Check often, so that the watchdog soon
+        // gets the new bound.
         let look_every = (lease.ttl() / 20).clamp(LOOK_EVERY_MIN, LOOK_EVERY_MAX);
         let mut changes = lease.changes();
         // The lease can have ended while the watchdog started.
@@ -232,17 +234,19 @@ impl Supervisor {
         }
     }
 
-    /// Sends a message without blocking, so that a hung watchdog cannot block its supervisor. Returns whether
-    /// the message was sent.
+    /// Sends a message without blocking, so that a hung watchdog cannot block its supervisor.
+    /// Returns whether the message was sent.
     fn say(&self, message: &ToWatchdog) -> bool {
         let line = line(message);
-        // A line is much smaller than the socket's buffer, so it is written completely or not at all.
+        // A line is much smaller than the socket's buffer, so it is written completely or not at
+        // all.
         let taken = self.writer.try_write(line.as_bytes());
         matches!(taken, Ok(bytes) if bytes == line.len())
     }
 
-    /// Finds out how the command ended, at a time when the watchdog should have killed it. The watchdog may
-    /// have done so while this process was suspended. If no report comes, this process kills the command.
+    /// Finds out how the command ended, at a time when the watchdog should have killed it. The
+    /// watchdog may have done so while this process was suspended. If no report comes, this process
+    /// kills the command.
     async fn last_word(&mut self, lease: &LeaseGuard) -> Outcome {
         let heard = tokio::time::timeout(LAST_WORD, async {
             loop {
@@ -259,8 +263,8 @@ impl Supervisor {
         Outcome::LeaseLost
     }
 
-    /// Kills the watchdog and all processes of the command, and waits until they have ended. The client
-    /// library renews the lease meanwhile.
+    /// Kills the watchdog and all processes of the command, and waits until they have ended. The
+    /// client library renews the lease meanwhile.
     async fn kill_tree(&mut self, lease: &LeaseGuard) {
         self.watchdog.signal(Signal::KILL);
         let mut reported_while_held = None;
@@ -284,7 +288,8 @@ impl Supervisor {
     }
 }
 
-/// The next message of the watchdog. `None` if the watchdog has died, even in the middle of a line. Cancel safe.
+/// The next message of the watchdog. `None` if the watchdog has died, even in the middle of a line.
+/// Cancel safe.
 async fn next_message(reader: &mut Lines<BufReader<OwnedReadHalf>>) -> Option<ToSupervisor> {
     parse(&reader.next_line().await.ok()??).ok()
 }
@@ -299,15 +304,15 @@ fn outcome(status: Ended, stopped: Option<Cause>, was_interrupted: bool) -> Outc
     }
 }
 
-/// The time until the watchdog is overdue with KILL: then half of the time between KILL and the bound has
-/// passed.
+/// The time until the watchdog is overdue with KILL: then half of the time between KILL and the
+/// bound has passed.
 fn until_overdue(ttl: Duration, bound: &Moment, now: &Reading) -> Duration {
     bound.remaining(now).saturating_sub(Schedule::new(ttl, *bound).kill_lead() / 2)
 }
 
-/// Suspends this process after the terminal has suspended the command, so that the shell sees a stopped job.
-/// Nothing renews the lease meanwhile. Unless the job is resumed in time, the watchdog kills the command
-/// before the lease ends.
+/// Suspends this process after the terminal has suspended the command, so that the shell sees a
+/// stopped job. Nothing renews the lease meanwhile. Unless the job is resumed in time, the watchdog
+/// kills the command before the lease ends.
 fn suspend_this_job(terminal: Option<&Terminal>) {
     if let Some(terminal) = terminal {
         terminal.take_back();

@@ -1,9 +1,10 @@
-//! Makes the command's process group the foreground group of the terminal while it runs, as a shell does with
-//! a job. Otherwise the kernel would suspend the command at its first read from the terminal.
+//! Makes the command's process group the foreground group of the terminal while it runs, as a shell
+//! does with a job. Otherwise the kernel would suspend the command at its first read from the
+//! terminal.
 //!
-//! This happens only if standard input and output are both the terminal, and if the group of `leasehold` is
-//! in the foreground. In `leasehold lock x -- report | less`, for example, the pager `less` is in the same
-//! group as `leasehold`, and needs the keyboard.
+//! This happens only if standard input and output are both the terminal, and if the group of
+//! `leasehold` is in the foreground. In `leasehold lock x -- report | less`, for example, the pager
+//! `less` is in the same group as `leasehold`, and needs the keyboard.
 
 use std::io::{self, IsTerminal};
 
@@ -20,8 +21,8 @@ pub(crate) struct Terminal {
 }
 
 impl Terminal {
-    /// The terminal that this process reads and writes. `None` if the group of this process is not in the
-    /// foreground there.
+    /// The terminal that this process reads and writes. `None` if the group of this process is not
+    /// in the foreground there.
     pub(crate) fn in_foreground() -> Option<Self> {
         if !io::stdin().is_terminal() || !io::stdout().is_terminal() {
             return None;
@@ -43,15 +44,16 @@ impl Terminal {
     }
 }
 
-/// Sets the foreground group. An error is only logged, because it means that the terminal was closed.
+/// Sets the foreground group. An error is only logged, because it means that the terminal was
+/// closed.
 fn set_foreground(group: Pid) {
     if let Err(error) = try_set_foreground(group) {
         tracing::debug!(%error, "the terminal's foreground cannot be set");
     }
 }
 
-/// Sets the foreground group. Blocks SIGTTOU meanwhile, because the kernel sends this signal to a background
-/// process that sets the foreground group, and the process would be suspended.
+/// Sets the foreground group. Blocks SIGTTOU meanwhile, because the kernel sends this signal to a
+/// background process that sets the foreground group, and the process would be suspended.
 fn try_set_foreground(group: Pid) -> io::Result<()> {
     let mut blocked = SigSet::empty();
     blocked.add(Signal::SIGTTOU);

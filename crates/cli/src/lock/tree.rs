@@ -1,8 +1,9 @@
 //! The tree of processes of a command: the command and all its descendants.
 //!
-//! Supervisor and watchdog are child subreapers: a process that loses its parent becomes a child of the
-//! watchdog, or of the supervisor if the watchdog has died. So no process can leave the tree, and the tree has
-//! ended when no child is left. On other systems than Linux, the tree is only the command's process group.
+//! Supervisor and watchdog are child subreapers: a process that loses its parent becomes a child of
+//! the watchdog, or of the supervisor if the watchdog has died. So no process can leave the tree,
+//! and the tree has ended when no child is left. On other systems than Linux, the tree is only the
+//! command's process group.
 
 use std::io;
 use std::time::Duration;
@@ -19,8 +20,8 @@ use crate::supervise::signals;
 
 /// A process that still runs this long after KILL is reported.
 const KILL_TAKES_MAX: Duration = Duration::from_secs(1);
-/// Polling interval for a tree that is ending. Polling is necessary, because the kernel reports only the end
-/// of children, not of grandchildren.
+/// Polling interval for a tree that is ending. Polling is necessary, because the kernel reports
+/// only the end of children, not of grandchildren.
 const POLL: Duration = Duration::from_millis(10);
 /// Polling interval after KILL has failed, because the wait can then take hours.
 const POLL_SURVIVORS: Duration = Duration::from_millis(100);
@@ -66,14 +67,15 @@ impl Tree {
         !has_children || spares_some && self.list(scope).is_some_and(|left| left.is_empty())
     }
 
-    /// Sends a signal that ends processes. The caller must repeat KILL until the tree has ended, because a
-    /// process can fork meanwhile.
+    /// Sends a signal that ends processes. The caller must repeat KILL until the tree has ended,
+    /// because a process can fork meanwhile.
     ///
-    /// Returns a report about the processes that the signal cannot stop, once for each kind of signal.
+    /// Returns a report about the processes that the signal cannot stop, once for each kind of
+    /// signal.
     pub(super) fn stop(&mut self, signal: Signal, scope: Scope) -> Option<String> {
         let listed = self.list(scope);
-        // A signal to the group also reaches a child that is just being forked. An empty group gets no signal,
-        // because its id may have been reused.
+        // A signal to the group also reaches a child that is just being forked. An empty group gets
+        // no signal, because its id may have been reused.
         let has_group = listed.as_ref().is_none_or(|all| all.iter().any(|it| it.is_in(self.group)));
         let processes = listed.unwrap_or_default();
         let is_kill = signal == Signal::KILL;
@@ -127,7 +129,8 @@ pub(super) fn adopt_orphans() -> io::Result<()> {
     Ok(())
 }
 
-/// Reaps all children that have ended. Returns them, and the children that were suspended since the last call.
+/// Reaps all children that have ended. Returns them, and the children that were suspended since the
+/// last call.
 pub(super) fn reap() -> Vec<(Pid, WaitStatus)> {
     // A wait that does not block fails only if there is no child.
     std::iter::from_fn(|| wait(WaitOptions::NOHANG | WaitOptions::UNTRACED).ok()?).collect()

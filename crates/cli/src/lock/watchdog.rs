@@ -1,17 +1,18 @@
-//! The process between `leasehold lock` and its command. It starts the command, sends signals to its tree of
-//! processes, and reaps them.
+//! The process between `leasehold lock` and its command. It starts the command, sends signals to
+//! its tree of processes, and reaps them.
 //!
-//! The watchdog exists because `lock` cannot stop the command while `lock` itself is suspended or after it
-//! was killed. After each renewal, `lock` sends it the new *bound*: the instant until which the lease is
-//! guaranteed to be held. The watchdog stops the command when the bound is near, when `lock` orders it, or
-//! when the socket to `lock` closes. The kernel closes the socket even if `lock` is killed.
+//! The watchdog exists because `lock` cannot stop the command while `lock` itself is suspended or
+//! after it was killed. After each renewal, `lock` sends it the new *bound*: the instant until
+//! which the lease is guaranteed to be held. The watchdog stops the command when the bound is near,
+//! when `lock` orders it, or when the socket to `lock` closes. The kernel closes the socket even if
+//! `lock` is killed.
 //!
-//! The watchdog ignores signals such as SIGINT and SIGTERM, which an operator may send to all processes named
-//! `leasehold`. `lock` forwards them to the command.
+//! The watchdog ignores signals such as SIGINT and SIGTERM, which an operator may send to all
+//! processes named `leasehold`. `lock` forwards them to the command.
 //!
-//! If `lock` and the watchdog are both killed, the kernel on Linux also kills the command, but not the
-//! children of the command. If both are suspended, the command runs on. Then only the fenced store prevents
-//! late writes.
+//! If `lock` and the watchdog are both killed, the kernel on Linux also kills the command, but not
+//! the children of the command. If both are suspended, the command runs on. Then only the fenced
+//! store prevents late writes.
 
 use std::ffi::OsString;
 use std::io;
@@ -36,8 +37,9 @@ use super::tree::{Scope, Tree, adopt_orphans, reap};
 use crate::exit::{Exit, Failure};
 use crate::supervise::signals;
 
-/// Time between the end of the command and TERM for the processes that it has left. In this time a daemon that
-/// was just started can call `setsid`, and a process that got the same signal as the command can end.
+/// Time between the end of the command and TERM for the processes that it has left. In this time a
+/// daemon that was just started can call `setsid`, and a process that got the same signal as the
+/// command can end.
 const LEFTOVERS_SETTLE: Duration = Duration::from_millis(100);
 
 #[derive(Debug, clap::Args)]
@@ -136,8 +138,8 @@ impl Watchdog {
         }
     }
 
-    /// Starts the command, unless the bound is already near. That can happen if `lock` or this process was
-    /// suspended before the message was read.
+    /// Starts the command, unless the bound is already near. That can happen if `lock` or this
+    /// process was suspended before the message was read.
     async fn go(&mut self) {
         self.act_as_scheduled().await;
         if self.state == State::AtGate && self.schedule.cause().is_none() {
@@ -146,9 +148,9 @@ impl Watchdog {
         }
     }
 
-    /// INT and TERM also go to other process groups, because a shell waits for its current step before it
-    /// handles a signal. The other signals go only to the command's group, because programs give them meanings
-    /// of their own, such as "reload".
+    /// INT and TERM also go to other process groups, because a shell waits for its current step
+    /// before it handles a signal. The other signals go only to the command's group, because
+    /// programs give them meanings of their own, such as "reload".
     async fn forward(&mut self, signal: Signal) {
         self.was_interrupted |= signals::is_ending(signal);
         match (self.state, signal) {
@@ -203,8 +205,8 @@ impl Watchdog {
         }
     }
 
-    /// Sends the signal that is due, and reports changes of the command's state. Returns true when all
-    /// processes that must end have ended.
+    /// Sends the signal that is due, and reports changes of the command's state. Returns true when
+    /// all processes that must end have ended.
     async fn look(&mut self) -> bool {
         self.reap().await;
         self.act_as_scheduled().await;
@@ -244,8 +246,8 @@ impl Watchdog {
         if is_ending { scheduled.min(self.tree.poll_interval()) } else { scheduled }
     }
 
-    /// Sends a message to the supervisor. An error is only logged, because the main loop notices the
-    /// supervisor's death by itself.
+    /// Sends a message to the supervisor. An error is only logged, because the main loop notices
+    /// the supervisor's death by itself.
     async fn tell(&mut self, message: &ToSupervisor) {
         if let Err(error) = self.writer.write_all(line(message).as_bytes()).await {
             tracing::debug!(%error, "the supervisor is gone");

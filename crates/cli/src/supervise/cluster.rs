@@ -22,8 +22,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(30);
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// For a status, which a node on this machine answers from its memory. The callers ask again.
 const NODE_TIMEOUT: Duration = Duration::from_secs(1);
-/// A resource that is never claimed. Reading it changes nothing, and succeeds only if there is a leader with
-/// a majority.
+/// A resource that is never claimed. Reading it changes nothing, and succeeds only if there is a
+/// leader with a majority.
 const PROBE: &str = "leasehold/dev";
 
 /// A running cluster. Dropping it kills all its processes.
@@ -37,7 +37,8 @@ pub(crate) struct Cluster {
     store: Daemon,
     /// A locked file, so that no second cluster runs in this folder.
     _lock: File,
-    /// Deletes the folder when dropped. It is the last field, so that the processes are killed first.
+    /// Deletes the folder when dropped. It is the last field, so that the processes are killed
+    /// first.
     temporary: Option<tempfile::TempDir>,
 }
 
@@ -51,7 +52,8 @@ pub(crate) struct Death {
 
 impl Cluster {
     /// Starts the cluster in `folder`, or a new one in a temporary folder, and waits until a leader
-    /// serves and the store answers. With `tls`, all connections are encrypted, also those of this process.
+    /// serves and the store answers. With `tls`, all connections are encrypted, also those of this
+    /// process.
     ///
     /// # Errors
     /// [`Failure`], with the last log lines of the daemon that did not start.
@@ -112,8 +114,8 @@ impl Cluster {
         self.nodes.iter_mut().chain([&mut self.store])
     }
 
-    /// The status of the leader. If several nodes say that they lead, the one with the latest term is the
-    /// leader.
+    /// The status of the leader. If several nodes say that they lead, the one with the latest term
+    /// is the leader.
     pub(crate) async fn leader(&self) -> Option<NodeReport> {
         let reports = ask_all(&self.endpoints(), NODE_TIMEOUT).await;
         let leads = |node: &NodeReport| node.leader_id == Some(node.node_id);
@@ -165,8 +167,8 @@ impl Cluster {
         }
     }
 
-    /// Stops all daemons at the same time: with SIGTERM if the data is kept, and with SIGKILL if it is
-    /// deleted anyway.
+    /// Stops all daemons at the same time: with SIGTERM if the data is kept, and with SIGKILL if it
+    /// is deleted anyway.
     pub(crate) async fn stop(mut self) {
         let in_order = self.temporary.is_none();
         let stopping = self.daemons().map(|daemon| async move {
@@ -181,7 +183,8 @@ impl Cluster {
         }
     }
 
-    /// Writes the file `pids`, with a line such as `node-1 PID` per daemon, so that scripts can kill one.
+    /// Writes the file `pids`, with a line such as `node-1 PID` per daemon, so that scripts can
+    /// kill one.
     fn write_pids(&mut self) -> Result<(), Failure> {
         let folder = self.folder.clone();
         let line =
@@ -190,7 +193,8 @@ impl Cluster {
         fs::write(folder.join("pids"), text).map_err(Failure::because)
     }
 
-    /// Initialises the cluster, unless an earlier run did. Then waits until it and the store answer.
+    /// Initialises the cluster, unless an earlier run did. Then waits until it and the store
+    /// answer.
     async fn wait_until_ready(&mut self) -> Result<(), Failure> {
         let endpoints = self.endpoints();
         let client = Client::new(ClientConfig {

@@ -1,6 +1,6 @@
-//! Runs a daemon as a child process that cannot outlive this one. The daemon's standard input is a pipe from
-//! this process, and the daemon stops when the pipe is closed. The kernel closes the pipe even if this
-//! process is killed.
+//! Runs a daemon as a child process that cannot outlive this one. The daemon's standard input is a
+//! pipe from this process, and the daemon stops when the pipe is closed. The kernel closes the pipe
+//! even if this process is killed.
 
 use std::fs::OpenOptions;
 use std::io;
@@ -28,7 +28,8 @@ pub(crate) struct Daemon {
 }
 
 impl Daemon {
-    /// Starts `leasehold VERB` with the config `NAME.toml` in `folder`. Its output goes to `NAME.log` there.
+    /// Starts `leasehold VERB` with the config `NAME.toml` in `folder`. Its output goes to
+    /// `NAME.log` there.
     pub(crate) fn start(folder: &Path, verb: &str, name: &str) -> io::Result<Self> {
         let log = OpenOptions::new().create(true).append(true).open(log_file(folder, name))?;
         let mut child = Command::from(own_program::command()?)
@@ -39,8 +40,8 @@ impl Daemon {
             .stdin(Stdio::piped())
             .stdout(log.try_clone()?)
             .stderr(log)
-            // The daemon gets its own process group, so that Ctrl-C does not reach it. This process stops it
-            // instead.
+            // The daemon gets its own process group, so that Ctrl-C does not reach it. This process
+            // stops it instead.
             .process_group(0)
             .kill_on_drop(true)
             .spawn()?;
@@ -79,8 +80,8 @@ impl Daemon {
         if self.child.try_wait()?.is_some() {
             return Ok(());
         }
-        // The child is not reaped yet, so no other process has its id. A suspended process acts on TERM only
-        // after CONT.
+        // The child is not reaped yet, so no other process has its id. A suspended process acts on
+        // TERM only after CONT.
         kill_process(self.pid, Signal::TERM)?;
         kill_process(self.pid, Signal::CONT)?;
         match tokio::time::timeout(STOP_TIMEOUT, self.child.wait()).await {

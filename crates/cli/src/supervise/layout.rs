@@ -1,5 +1,6 @@
-//! The folder of a development cluster. It has a config file and a data folder for each daemon, and the file
-//! `cluster.toml` with names and ports, so that a second run starts the same cluster again.
+//! The folder of a development cluster. It has a config file and a data folder for each daemon, and
+//! the file `cluster.toml` with names and ports, so that a second run starts the same cluster
+//! again.
 
 use std::fs;
 use std::io;
@@ -11,11 +12,12 @@ use serde::{Deserialize, Serialize};
 use crate::certs;
 use crate::exit::Failure;
 
-/// The range in which free ports are searched. It is below the range of ephemeral ports, so that no outgoing
-/// connection takes a port that was found free.
+/// The range in which free ports are searched. It is below the range of ephemeral ports, so that no
+/// outgoing connection takes a port that was found free.
 const PORTS: std::ops::Range<u16> = 18_000..32_000;
 
-/// Names and addresses of a cluster, as in `cluster.toml`. They are chosen once, when the folder is new.
+/// Names and addresses of a cluster, as in `cluster.toml`. They are chosen once, when the folder is
+/// new.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Layout {
@@ -62,7 +64,8 @@ struct StoreFile<'a> {
 }
 
 impl Layout {
-    /// Reads the cluster in `folder`, or creates one with `nodes` nodes (default 3). With `tls`, makes certificates for it.
+    /// Reads the cluster in `folder`, or creates one with `nodes` nodes (default 3). With `tls`,
+    /// makes certificates for it.
     ///
     /// # Errors
     /// If the existing cluster has another number of nodes, or if a file cannot be read or written.
@@ -117,8 +120,9 @@ impl Layout {
         Ok(Self { members: members.collect(), store_address })
     }
 
-    /// Writes the config file of every daemon, at every start, because the folder may have been moved. Writes
-    /// `cluster.toml` last, because its existence means that the other files are complete.
+    /// Writes the config file of every daemon, at every start, because the folder may have been
+    /// moved. Writes `cluster.toml` last, because its existence means that the other files are
+    /// complete.
     fn write(&self, folder: &Path, tls: bool) -> Result<(), Failure> {
         fs::create_dir_all(folder).map_err(at(folder))?;
         let folder = &fs::canonicalize(folder).map_err(at(folder))?;
@@ -190,7 +194,8 @@ fn at(path: &Path) -> impl FnOnce(io::Error) -> Failure {
     move |error| Failure::other(format!("{}: {error}", path.display()))
 }
 
-/// Finds ports on which nothing listens. All are held open until the last one is found, so that they differ.
+/// Finds ports on which nothing listens. All are held open until the last one is found, so that
+/// they differ.
 fn free_ports(count: usize) -> Result<Vec<u16>, Failure> {
     let width = u32::from(PORTS.end - PORTS.start);
     let mut listeners: Vec<(u16, TcpListener)> = Vec::new();

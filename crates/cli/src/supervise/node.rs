@@ -1,4 +1,5 @@
-//! Asks one lease node for its status. The answer is only a hint, because the node may be out of date.
+//! Asks one lease node for its status. The answer is only a hint, because the node may be out of
+//! date.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -161,8 +162,8 @@ impl NodeReport {
     }
 }
 
-/// A node's status, and the connection on which it came. Further calls use this connection, because a new one needs
-/// another look-up, and a balancer may lead it to another node.
+/// A node's status, and the connection on which it came. Further calls use this connection, because
+/// a new one needs another look-up, and a balancer may lead it to another node.
 #[derive(Clone, Debug)]
 pub(crate) struct Contact {
     pub(crate) report: NodeReport,
@@ -175,8 +176,8 @@ impl Contact {
         Self::on(dial(address).await?).await
     }
 
-    /// Commits an entry through this node, and checks that the node stores and applies entries itself. Returns how long the
-    /// commit took, and updates the report.
+    /// Commits an entry through this node, and checks that the node stores and applies entries
+    /// itself. Returns how long the commit took, and updates the report.
     pub(crate) async fn test(&mut self) -> Result<Duration, String> {
         let (before, committed) =
             (self.report.applied_index, test_commit(self.channel.clone()).await);
@@ -230,8 +231,8 @@ pub(crate) async fn addresses_of(endpoint: &str) -> Vec<String> {
     }
 }
 
-/// Commits a log entry through the node on `channel`, and returns how long that took. The entry renews a request id that
-/// no claim has, because that changes nothing and needs no right.
+/// Commits a log entry through the node on `channel`, and returns how long that took. The entry
+/// renews a request id that no claim has, because that changes nothing and needs no right.
 pub(crate) async fn test_commit(channel: Channel) -> Result<Duration, String> {
     let mut id = vec![0; 16];
     getrandom::fill(&mut id).map_err(|error| error.to_string())?;
@@ -241,7 +242,8 @@ pub(crate) async fn test_commit(channel: Channel) -> Result<Duration, String> {
     renewed.map(|_| began.elapsed()).map_err(|status| status_text(&status))
 }
 
-/// A hedged request: starts further attempts at growing intervals, and returns the first result. A slow attempt goes on.
+/// A hedged request: starts further attempts at growing intervals, and returns the first result. A
+/// slow attempt goes on.
 pub(crate) async fn hedged<F: Future>(attempt: impl Fn() -> F) -> F::Output {
     let (mut attempts, mut interval) = (FuturesUnordered::new(), HEDGE_AFTER);
     loop {
@@ -253,7 +255,8 @@ pub(crate) async fn hedged<F: Future>(attempt: impl Fn() -> F) -> F::Output {
     }
 }
 
-/// How much longer to wait for stragglers, when the answers that decide a question have taken `measured`.
+/// How much longer to wait for stragglers, when the answers that decide a question have taken
+/// `measured`.
 pub(crate) fn straggler_wait(measured: Duration) -> Duration {
     Duration::from_secs(1) + measured * 2
 }

@@ -1,7 +1,7 @@
 //! Catches the signals sent to this process.
 //!
-//! A signal that was ignored when this program started stays ignored, here and in its child processes.
-//! `nohup` and a shell's background jobs rely on this.
+//! A signal that was ignored when this program started stays ignored, here and in its child
+//! processes. `nohup` and a shell's background jobs rely on this.
 
 use std::future::poll_fn;
 use std::io;
@@ -43,8 +43,8 @@ pub(crate) fn ending() -> io::Result<Signals> {
     Signals::catch(&ENDING)
 }
 
-/// Blocks the signals of hooks until [`stopping`] catches them, because they would kill a daemon that is still
-/// reading its config. The process must have only one thread.
+/// Blocks the signals of hooks until [`stopping`] catches them, because they would kill a daemon
+/// that is still reading its config. The process must have only one thread.
 pub(crate) fn block_hooks() -> io::Result<()> {
     Ok(hooks().thread_block()?)
 }
@@ -58,8 +58,8 @@ pub(crate) fn own_group_in_foreground() -> Option<Pid> {
     tcgetpgrp(io::stdin()).ok().filter(|group| group.as_raw_nonzero().get() == getpgrp().as_raw())
 }
 
-/// The signals that stop a daemon. The signals of hooks are only logged. But HUP stops a daemon that was started
-/// in the foreground of a terminal, because the terminal sends HUP when it closes.
+/// The signals that stop a daemon. The signals of hooks are only logged. But HUP stops a daemon
+/// that was started in the foreground of a terminal, because the terminal sends HUP when it closes.
 pub(crate) fn stopping() -> io::Result<Signals> {
     let has_terminal = own_group_in_foreground().is_some();
     let (mut stopping, mut ignored) = (ending()?, Signals::catch(&FROM_HOOKS)?);
@@ -79,8 +79,8 @@ pub(crate) fn stopping() -> io::Result<Signals> {
     Ok(stopping)
 }
 
-/// Catches and drops the signals that `lock` forwards. The watchdog does this, because it must outlive its
-/// command.
+/// Catches and drops the signals that `lock` forwards. The watchdog does this, because it must
+/// outlive its command.
 pub(crate) fn shield() -> io::Result<Signals> {
     Signals::catch(&FORWARDED)
 }
@@ -108,7 +108,8 @@ impl Signals {
         .await
     }
 
-    /// Waits at most `limit` for a signal that asks this program to end. Returns whether one has come.
+    /// Waits at most `limit` for a signal that asks this program to end. Returns whether one has
+    /// come.
     pub(crate) async fn end_within(&mut self, limit: Duration) -> bool {
         let ending = async { while !is_ending(self.next().await) {} };
         tokio::time::timeout(limit, ending).await.is_ok()
@@ -140,7 +141,8 @@ fn bit(signal: Signal) -> u64 {
     u32::try_from(signal.as_raw() - 1).ok().and_then(|shift| 1_u64.checked_shl(shift)).unwrap_or(0)
 }
 
-/// The signals that were ignored when this process started, one bit per signal. 0 on systems without `/proc`.
+/// The signals that were ignored when this process started, one bit per signal. 0 on systems
+/// without `/proc`.
 fn ignored_at_start() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     ignored_in(&status)

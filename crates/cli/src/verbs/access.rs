@@ -27,7 +27,8 @@ enum AccessVerb {
 
 /// Say whether a client has a right, and which rule decides
 ///
-/// Reads the access file and asks no server. Exits with 0 if the client has the right, and with 77 if not.
+/// Reads the access file and asks no server. Exits with 0 if the client has the right, and with 77
+/// if not.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:

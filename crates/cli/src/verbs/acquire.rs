@@ -13,14 +13,15 @@ use crate::supervise::signals::{self, Signals};
 
 /// Take a lease and print its token
 ///
-/// The lease is not renewed automatically: it ends after its ttl unless you run `renew`. To hold a lease
-/// for as long as a program runs, use `lock`.
+/// The lease is not renewed automatically: it ends after its ttl unless you run `renew`. To hold a
+/// lease for as long as a program runs, use `lock`.
 ///
-/// All shared leases of a resource have the same token. So `renew` and `release` need the request id of a shared lease.
+/// All shared leases of a resource have the same token. So `renew` and `release` need the request
+/// id of a shared lease.
 ///
-/// Text: the token alone. JSON: resource, token, kind, slot, fenced_as (the name for stores), request_id, ttl_ms, valid_for_ms,
-/// cluster_id, and the proof of the grant, if the cluster makes proofs.
-/// Exits with 75 if another client still holds the resource after --wait.
+/// Text: the token alone. JSON: resource, token, kind, slot, fenced_as (the name for stores),
+/// request_id, ttl_ms, valid_for_ms, cluster_id, and the proof of the grant, if the cluster makes
+/// proofs. Exits with 75 if another client still holds the resource after --wait.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:

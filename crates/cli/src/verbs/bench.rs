@@ -31,16 +31,16 @@ const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 /// Measure the latency and throughput of a cluster and a store
 ///
-/// Without --endpoints, starts its own cluster of three nodes and a store on this machine, and deletes it
-/// afterwards. It syncs every write to disk, as in production. With --endpoints, sends the load to that
-/// cluster, uses new resources below bench/, and stops no node.
+/// Without --endpoints, starts its own cluster of three nodes and a store on this machine, and
+/// deletes it afterwards. It syncs every write to disk, as in production. With --endpoints, sends
+/// the load to that cluster, uses new resources below bench/, and stops no node.
 ///
-/// Every operation is counted, and none is retried. Each outcome (ok, or the reason of the failure) has a row
-/// with its own percentiles.
+/// Every operation is counted, and none is retried. Each outcome (ok, or the reason of the failure)
+/// has a row with its own percentiles.
 ///
-/// With --floor, or with the workload floor, each latency is also shown as a multiple of the floor: the
-/// shortest time of one durable commit on this machine, which is one fdatasync and two round trips.
-/// A pair takes two commits.
+/// With --floor, or with the workload floor, each latency is also shown as a multiple of the floor:
+/// the shortest time of one durable commit on this machine, which is one fdatasync and two round
+/// trips. A pair takes two commits.
 ///
 /// Exits with 69 if the cluster does not answer, or if all operations of a workload fail.
 #[derive(Debug, clap::Args)]
@@ -62,7 +62,8 @@ pub(crate) struct BenchArgs {
     /// First measure the floor: the shortest time of a durable commit on the disk of --data-dir
     #[arg(long)]
     floor: bool,
-    /// Send requests over session streams (WriteStreams for the store), over unary calls, or both in turn
+    /// Send requests over session streams (WriteStreams for the store), over unary calls, or both
+    /// in turn
     #[arg(
         long,
         value_enum,
@@ -87,7 +88,8 @@ pub(crate) struct BenchArgs {
     /// [default: closed loop]
     #[arg(long, value_name = "PER_SECOND", value_parser = rate, allow_hyphen_values = true)]
     rate: Option<f64>,
-    /// Number of resources [default: one per client; handover, queue: 1; hold, expire: 10000; failover: 10]
+    /// Number of resources [default: one per client; handover, queue: 1; hold, expire: 10000;
+    /// failover: 10]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
     resources: Option<u32>,
     /// Ttl of every lease
@@ -102,8 +104,8 @@ pub(crate) struct BenchArgs {
     /// Threads that generate the load; few threads leave more processor cores to the cluster
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=1_024))]
     threads: u16,
-    /// Folder on the disk to use; a temporary folder is created in it [default: the system's folder for
-    /// temporary files]
+    /// Folder on the disk to use; a temporary folder is created in it [default: the system's folder
+    /// for temporary files]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
     /// Also write all results to this file, as one JSON document
@@ -176,8 +178,8 @@ fn rate(text: &str) -> Result<f64, String> {
 #[derive(Debug, Serialize)]
 struct Document<'a> {
     version: &'static str,
-    /// The floor in microseconds: the median of the shortest possible commit on this machine. `None` if it
-    /// was not measured.
+    /// The floor in microseconds: the median of the shortest possible commit on this machine.
+    /// `None` if it was not measured.
     floor_us: Option<f64>,
     runs: &'a [Report],
 }
@@ -337,8 +339,8 @@ async fn run_all(
     Ok(())
 }
 
-/// Measures the shortest possible commit on this machine, for at most a second. That is enough, because the
-/// result varies little.
+/// Measures the shortest possible commit on this machine, for at most a second. That is enough,
+/// because the result varies little.
 async fn measure_floor(folder: &Path, at_most: Duration) -> Result<Floor, Failure> {
     warn_of_memory(folder);
     let (folder, length) = (folder.to_owned(), at_most.min(Duration::from_secs(1)));

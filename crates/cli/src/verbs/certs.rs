@@ -10,11 +10,12 @@ use crate::output::{print_line, say};
 
 /// Make certificates for trying TLS out
 ///
-/// Writes a certificate authority (ca), a certificate for the servers, one for each client, and a CA and a certificate for
-/// the members among each other (peer-ca, peer). Each has a NAME.pem and a NAME.key. They are valid for a year.
+/// Writes a certificate authority (ca), a certificate for the servers, one for each client, and a
+/// CA and a certificate for the members among each other (peer-ca, peer). Each has a NAME.pem and a
+/// NAME.key. They are valid for a year.
 ///
-/// It never replaces a file. Run it again with --client for more clients. To renew a certificate, delete its two files and
-/// run it again; for those of the servers, name all hosts.
+/// It never replaces a file. Run it again with --client for more clients. To renew a certificate,
+/// delete its two files and run it again; for those of the servers, name all hosts.
 ///
 /// In production, use the CA of your organisation.
 #[derive(Debug, clap::Args)]
@@ -27,7 +28,8 @@ pub(crate) struct CertsArgs {
     /// The folder for the files
     #[arg(value_name = "DIR")]
     folder: PathBuf,
-    /// A name or IP address at which clients or members reach a server; localhost is always among them
+    /// A name or IP address at which clients or members reach a server; localhost is always among
+    /// them
     #[arg(long = "host", value_name = "HOST")]
     hosts: Vec<String>,
     /// The name of a client; the servers know it as "cn:NAME"

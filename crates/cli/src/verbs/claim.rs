@@ -1,5 +1,5 @@
-//! Acquires the lease for `acquire`, `lock`, `once` and `elect`: sends the claim, and waits for a grant, a refusal or a
-//! signal.
+//! Acquires the lease for `acquire`, `lock`, `once` and `elect`: sends the claim, and waits for a
+//! grant, a refusal or a signal.
 
 use std::io::{self, IsTerminal};
 use std::pin::pin;
@@ -14,12 +14,12 @@ use crate::exit::{Exit, Failure};
 use crate::output::{human, say};
 use crate::supervise::signals::Signals;
 
-/// Time to send the cancellation of a claim before this process ends. A claim that is not cancelled ends
-/// after its ttl, and may delay other clients until then.
+/// Time to send the cancellation of a claim before this process ends. A claim that is not cancelled
+/// ends after its ttl, and may delay other clients until then.
 const FAREWELL: Duration = Duration::from_millis(300);
 
-/// The longest wait that the cluster allows. A longer wait is split into several claims, and each of them
-/// starts at the end of the queue.
+/// The longest wait that the cluster allows. A longer wait is split into several claims, and each
+/// of them starts at the end of the queue.
 const WAIT_AT_ONCE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 /// How long to wait before the terminal shows who holds the resource.
 const NOTICE_AFTER: Duration = Duration::from_secs(1);
@@ -28,7 +28,8 @@ const NOTICE_AFTER: Duration = Duration::from_secs(1);
 pub(crate) struct ClaimArgs {
     /// Name of the resource: 1 to 256 bytes of UTF-8; "/" separates segments
     pub(crate) name: String,
-    /// How long the lease lasts without renewal [default: 30s, or the cluster's ttl_max if that is less]
+    /// How long the lease lasts without renewal [default: 30s, or the cluster's ttl_max if that is
+    /// less]
     #[arg(long, value_name = "DURATION", value_parser = duration, allow_hyphen_values = true)]
     ttl: Option<Duration>,
     /// How long to wait if another client holds the resource: a duration, or "forever"
@@ -40,7 +41,8 @@ pub(crate) struct ClaimArgs {
     /// Text that other clients can read, such as an address: one line of at most 1,024 bytes
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     note: String,
-    /// Keep the resource closed for this long after a lease whose work may go on; for data that cannot check tokens
+    /// Keep the resource closed for this long after a lease whose work may go on; for data that
+    /// cannot check tokens
     #[arg(long, default_value = "0s", value_name = "DURATION", value_parser = duration, allow_hyphen_values = true)]
     lock_delay: Duration,
 }
@@ -48,7 +50,8 @@ pub(crate) struct ClaimArgs {
 /// The kind of a lease.
 #[derive(Debug, clap::Args)]
 pub(crate) struct KindArgs {
-    /// Take a lease for reading: any number of clients can hold one, but never beside an exclusive lease
+    /// Take a lease for reading: any number of clients can hold one, but never beside an exclusive
+    /// lease
     #[arg(long, conflicts_with = "slots")]
     shared: bool,
     /// Take one of N slots: at most N clients hold the resource, and each has its own number from 0
@@ -74,8 +77,8 @@ fn slots(text: &str) -> Result<SlotCount, &'static str> {
 #[derive(Debug)]
 pub(super) enum Claimed {
     Held(LeaseGuard),
-    /// A signal arrived before the grant. The claim was cancelled, and the process ends with this exit
-    /// status.
+    /// A signal arrived before the grant. The claim was cancelled, and the process ends with this
+    /// exit status.
     GivenUp(Exit),
 }
 

@@ -1,4 +1,5 @@
-//! `leasehold cluster`: initialises a cluster, changes its members and settings, and replaces a lost one.
+//! `leasehold cluster`: initialises a cluster, changes its members and settings, and replaces a
+//! lost one.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -17,11 +18,13 @@ use crate::supervise::node::{Member, bare};
 
 /// Initialise a cluster, change its members and settings, back it up and restore it
 ///
-/// A node on an empty data directory belongs to no cluster. It waits until it is initialised or added. Each command can be
-/// interrupted and run again: it completes what is left, or says that nothing is left. It exits with 0 only when the change
-/// is committed. After exit code 69 the outcome is unknown: keep all disks, and run it again.
+/// A node on an empty data directory belongs to no cluster. It waits until it is initialised or
+/// added. Each command can be interrupted and run again: it completes what is left, or says that
+/// nothing is left. It exits with 0 only when the change is committed. After exit code 69 the
+/// outcome is unknown: keep all disks, and run it again.
 ///
-/// Text: the members by name. JSON: cluster_id, members and changed. `set` prints the settings, `backup` what is in the file.
+/// Text: the members by name. JSON: cluster_id, members and changed. `set` prints the settings,
+/// `backup` what is in the file.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -44,7 +47,8 @@ pub(crate) struct ClusterArgs {
 
 #[derive(Debug, clap::Subcommand)]
 enum Verb {
-    /// Initialise a cluster, once, with one command for all its nodes. They must be up, with empty data directories
+    /// Initialise a cluster, once, with one command for all its nodes. They must be up, with empty
+    /// data directories
     Init {
         #[command(flatten)]
         nodes: FirstNodes,
@@ -53,15 +57,18 @@ enum Verb {
     },
     /// Write to a file what a new cluster must know of this one, should all its disks be lost
     ///
-    /// The file has the settings, the next token, and the longest leases. Its size does not depend on the number of leases.
+    /// The file has the settings, the next token, and the longest leases. Its size does not depend
+    /// on the number of leases.
     Backup {
         /// The file. An earlier backup of a cluster is replaced. Any other file is refused
         file: PathBuf,
     },
-    /// Initialise a new cluster in place of a lost one. All nodes must be up, with empty data directories
+    /// Initialise a new cluster in place of a lost one. All nodes must be up, with empty data
+    /// directories
     ///
-    /// The new cluster has the settings of the lost one, and larger tokens. It has no leases, because nobody knows which of
-    /// them were released after the backup. So --grace-period must be long enough for all of them to end.
+    /// The new cluster has the settings of the lost one, and larger tokens. It has no leases,
+    /// because nobody knows which of them were released after the backup. So --grace-period must be
+    /// long enough for all of them to end.
     Restore {
         /// A file of `cluster backup`, or the data directory of a stopped node
         backup: PathBuf,
@@ -69,7 +76,8 @@ enum Verb {
         nodes: FirstNodes,
         #[command(flatten)]
         after: AfterArgs,
-        /// Allow a --grace-period that is shorter than leases in the backup, because their holders have surely stopped
+        /// Allow a --grace-period that is shorter than leases in the backup, because their holders
+        /// have surely stopped
         #[arg(long)]
         holders_stopped: bool,
     },
@@ -92,15 +100,18 @@ enum Verb {
         #[arg(value_name = "HOST:PORT", value_parser = address)]
         node: Option<String>,
     },
-    /// Repair a cluster whose nodes have returned with their disks on new addresses. All leases are kept
+    /// Repair a cluster whose nodes have returned with their disks on new addresses. All leases are
+    /// kept
     ///
-    /// Tells the members where the others listen now, and changes nothing else. A majority must be among the nodes. A node
-    /// that is silent for --timeout is left out. Exits with 0 when the cluster commits again, and has the addresses in its log.
+    /// Tells the members where the others listen now, and changes nothing else. A majority must be
+    /// among the nodes. A node that is silent for --timeout is left out. Exits with 0 when the
+    /// cluster commits again, and has the addresses in its log.
     #[command(after_long_help = "\
 Examples:
   leasehold cluster readdress 10.1.0.1:7100 10.1.0.2:7100 10.1.0.3:7100")]
     Readdress {
-        /// The present addresses for clients of all nodes that run, also of those that have not moved
+        /// The present addresses for clients of all nodes that run, also of those that have not
+        /// moved
         #[arg(required = true, value_name = "HOST:PORT", value_delimiter = ',', value_parser = address)]
         nodes: Vec<String>,
     },
@@ -126,7 +137,8 @@ struct FirstNodes {
     /// The addresses for clients of all nodes of the new cluster
     #[arg(required = true, value_name = "HOST:PORT", value_delimiter = ',', value_parser = address)]
     nodes: Vec<String>,
-    /// Confirm that the cluster has only one node. Never use this on a node that belongs with others
+    /// Confirm that the cluster has only one node. Never use this on a node that belongs with
+    /// others
     #[arg(long)]
     single: bool,
 }
@@ -138,10 +150,12 @@ fn address(text: &str) -> Result<String, BadField> {
 /// What a new cluster must respect of an earlier one.
 #[derive(Debug, clap::Args)]
 struct AfterArgs {
-    /// Grant nothing for this long, because clients may still hold leases of an earlier cluster: their longest ttl plus lock-delay
+    /// Grant nothing for this long, because clients may still hold leases of an earlier cluster:
+    /// their longest ttl plus lock-delay
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     grace_period: Option<Duration>,
-    /// Issue only tokens above this one. Without it, tokens follow from the time of day, which is larger than all earlier ones
+    /// Issue only tokens above this one. Without it, tokens follow from the time of day, which is
+    /// larger than all earlier ones
     #[arg(long, value_name = "TOKEN", default_value_t = 0, hide_default_value = true)]
     above: u64,
 }

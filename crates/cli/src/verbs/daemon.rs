@@ -1,5 +1,5 @@
-//! The code that `server` and `store` share: it reads the config, starts the runtime, and shuts down at a
-//! signal or at the end of the parent process.
+//! The code that `server` and `store` share: it reads the config, starts the runtime, and shuts
+//! down at a signal or at the end of the parent process.
 
 use std::future::Future;
 use std::io::Read;
@@ -29,14 +29,15 @@ pub(crate) struct DaemonArgs {
     /// Check the config file and exit: 0 if it is valid, 78 with the name of the wrong key if not
     #[arg(long)]
     pub(crate) check: bool,
-    /// Stop at the end of standard input, which is a pipe from the parent and ends when the parent dies
+    /// Stop at the end of standard input, which is a pipe from the parent and ends when the parent
+    /// dies
     #[arg(long, hide = true)]
     pub(crate) stop_with_stdin: bool,
 }
 
 impl DaemonArgs {
-    /// Reads the config. With `--check`, returns `None`. Otherwise starts the log, and raises the limit of
-    /// open files to the maximum that the system allows.
+    /// Reads the config. With `--check`, returns `None`. Otherwise starts the log, and raises the
+    /// limit of open files to the maximum that the system allows.
     pub(crate) fn prepare<C>(
         &self,
         filter: Option<&str>,
@@ -56,7 +57,8 @@ impl DaemonArgs {
     }
 }
 
-/// Creates a runtime with `threads` threads. With one thread, everything runs on the calling thread.
+/// Creates a runtime with `threads` threads. With one thread, everything runs on the calling
+/// thread.
 pub(crate) fn runtime(threads: usize) -> Result<Runtime, Failure> {
     let mut builder = match threads {
         1 => Builder::new_current_thread(),
@@ -65,10 +67,12 @@ pub(crate) fn runtime(threads: usize) -> Result<Runtime, Failure> {
     builder.worker_threads(threads).enable_all().build().map_err(Failure::because)
 }
 
-/// Runs `serve`, and passes it a future that completes when the daemon must shut down: at one of the signals
-/// [`signals::stopping`], or with `with_stdin` at the end of standard input. A second signal ends the process at once.
+/// Runs `serve`, and passes it a future that completes when the daemon must shut down: at one of
+/// the signals [`signals::stopping`], or with `with_stdin` at the end of standard input. A second
+/// signal ends the process at once.
 ///
-/// `serve` first polls this future when its data is open and its ports listen. So the future also reports the start.
+/// `serve` first polls this future when its data is open and its ports listen. So the future also
+/// reports the start.
 pub(crate) fn run<S, F>(runtime: Runtime, with_stdin: bool, serve: S) -> Result<Exit, Failure>
 where
     S: FnOnce(BoxFuture<'static, ()>) -> F,
@@ -101,7 +105,8 @@ where
     ended
 }
 
-/// Sends the readiness notification of systemd. `systemctl start` waits for it, and so fails if the daemon does not start.
+/// Sends the readiness notification of systemd. `systemctl start` waits for it, and so fails if the
+/// daemon does not start.
 fn report_start() {
     let Some(path) = std::env::var_os("NOTIFY_SOCKET") else { return };
     let sent = UnixDatagram::unbound().and_then(|socket| socket.send_to(b"READY=1", &path));
@@ -110,9 +115,9 @@ fn report_start() {
     }
 }
 
-/// Completes at the end of standard input. Reads on its own thread, because a blocking read cannot be
-/// cancelled. On Linux, the kernel also kills this process when the parent dies, even if this process is
-/// suspended.
+/// Completes at the end of standard input. Reads on its own thread, because a blocking read cannot
+/// be cancelled. On Linux, the kernel also kills this process when the parent dies, even if this
+/// process is suspended.
 fn follow_stdin() -> oneshot::Receiver<()> {
     #[cfg(target_os = "linux")]
     if let Err(error) =
@@ -132,7 +137,8 @@ fn follow_stdin() -> oneshot::Receiver<()> {
 
 async fn ended(stdin: Option<oneshot::Receiver<()>>) {
     match stdin {
-        // This also completes if the sender is dropped, which happens only at the end of standard input.
+        // This also completes if the sender is dropped, which happens only at the end of standard
+        // input.
         Some(ended) => drop(ended.await),
         None => std::future::pending().await,
     }

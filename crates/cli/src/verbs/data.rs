@@ -20,9 +20,10 @@ use crate::supervise::signals;
 
 /// Read and write the fenced store
 ///
-/// Every key belongs to a resource, and one lease protects all keys of its resource. A write needs the
-/// token of that lease. If the store has seen a larger token, it refuses the write, and the command exits
-/// with 73. A command that runs under `leasehold lock` can omit --token for the locked resource.
+/// Every key belongs to a resource, and one lease protects all keys of its resource. A write needs
+/// the token of that lease. If the store has seen a larger token, it refuses the write, and the
+/// command exits with 73. A command that runs under `leasehold lock` can omit --token for the
+/// locked resource.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -53,10 +54,11 @@ pub(crate) struct DataArgs {
 
 #[derive(Debug, clap::Subcommand)]
 enum DataVerb {
-    /// Set a value. Text: no output. JSON: resource, token, sequence, revision (the key's new version)
+    /// Set a value. Text: no output. JSON: resource, token, sequence, revision (the key's new
+    /// version)
     Put(ValueArgs),
-    /// Print a value unchanged; exits with 1 if the key does not exist. JSON: key, value (text, or an array
-    /// of bytes if it is not UTF-8), version, token
+    /// Print a value unchanged; exits with 1 if the key does not exist. JSON: key, value (text, or
+    /// an array of bytes if it is not UTF-8), version, token
     Get(GetArgs),
     /// Print the keys of a resource, one per line. JSON, for each key: key, value, version, token
     List(ListArgs),
@@ -66,47 +68,51 @@ enum DataVerb {
     Append(ValueArgs),
     /// Write nothing, but make the store refuse smaller tokens from now on
     Fence(FenceArgs),
-    /// Write all values of the store to a file, while it runs. Text: what is in the file. JSON: keys,
-    /// highest_token, cluster_id
+    /// Write all values of the store to a file, while it runs. Text: what is in the file. JSON:
+    /// keys, highest_token, cluster_id
     Backup {
-        /// The file. An earlier backup of a store is replaced when the new one is complete. Any other file is refused
+        /// The file. An earlier backup of a store is replaced when the new one is complete. Any
+        /// other file is refused
         file: PathBuf,
     },
     /// Make a new store from a backup. Run this where the store will run, before it is started
     ///
-    /// Writes after the backup are lost. So the new store refuses all tokens that were issued before now, also those of
-    /// present holders. JSON: keys
+    /// Writes after the backup are lost. So the new store refuses all tokens that were issued
+    /// before now, also those of present holders. JSON: keys
     Restore {
         /// A file of `data backup`
         file: PathBuf,
         /// The config file of the new store. Its data directory must not have a store
         #[arg(long, value_name = "FILE")]
         config: PathBuf,
-        /// The smallest token that the store accepts [default: the next token of the cluster in --endpoints]
+        /// The smallest token that the store accepts [default: the next token of the cluster in
+        /// --endpoints]
         #[arg(long, value_name = "TOKEN")]
         floor: Option<u64>,
     },
     /// Make the store follow the cluster in --endpoints, because its own cluster is lost for ever
     ///
-    /// From now on the store refuses all tokens of the lost cluster. An empty store refuses all tokens that were issued
-    /// before now. JSON: cluster_id, floor
+    /// From now on the store refuses all tokens of the lost cluster. An empty store refuses all
+    /// tokens that were issued before now. JSON: cluster_id, floor
     Adopt {
         /// The id of the new cluster, as `cluster restore` and `cluster init` print it
         cluster: String,
     },
     /// Let holders write again after somebody has presented a token that no lease had
     ///
-    /// Such a token makes the store refuse all real ones. This command acquires the resource, and makes the store go on from
-    /// this token. All older tokens stay refused. Waits for a present holder for at most --timeout. JSON: resource, token
+    /// Such a token makes the store refuse all real ones. This command acquires the resource, and
+    /// makes the store go on from this token. All older tokens stay refused. Waits for a present
+    /// holder for at most --timeout. JSON: resource, token
     ResetMark {
-        /// The resource, or a slot such as jobs/pool#3. For a slot, first stop all clients of its resource
+        /// The resource, or a slot such as jobs/pool#3. For a slot, first stop all clients of its
+        /// resource
         resource: String,
     },
     /// Put the fence into a PostgreSQL database, to protect data that is already there
     ///
-    /// Needs `psql`. Changes only the schema "leasehold", and can run again. Refuses a schema with objects of another role.
-    /// Afterwards, an application begins its transactions with: select leasehold.fence(RESOURCE, TOKEN). Without URL, prints the
-    /// SQL file, which says more.
+    /// Needs `psql`. Changes only the schema "leasehold", and can run again. Refuses a schema with
+    /// objects of another role. Afterwards, an application begins its transactions with: select
+    /// leasehold.fence(RESOURCE, TOKEN). Without URL, prints the SQL file, which says more.
     InstallSql {
         /// The database, such as postgresql://admin@db.corp/orders
         url: Option<String>,
@@ -115,7 +121,8 @@ enum DataVerb {
 
 #[derive(Debug, clap::Args)]
 struct WriteArgs {
-    /// The lease's token [default: LEASEHOLD_TOKEN, under a `leasehold lock` of this resource or slot]
+    /// The lease's token [default: LEASEHOLD_TOKEN, under a `leasehold lock` of this resource or
+    /// slot]
     #[arg(long, allow_negative_numbers = true)]
     token: Option<u64>,
     /// Number of this write under its token, so that a retry is not applied twice; 0: no number
@@ -166,7 +173,8 @@ struct GetArgs {
     resource: String,
     /// The key
     key: String,
-    /// Before reading, make the store refuse smaller tokens: no earlier holder can then change the value
+    /// Before reading, make the store refuse smaller tokens: no earlier holder can then change the
+    /// value
     #[arg(long, allow_negative_numbers = true)]
     token: Option<u64>,
     /// If the key does not exist, print this value and exit with 0
@@ -314,7 +322,8 @@ fn install_sql(common: &Common, url: &str) -> Result<(), Failure> {
     let _ = psql.stdin.take().expect("it is a pipe").write_all(SQL);
     let ended = psql.wait_with_output().map_err(Failure::because)?;
     let mut said = String::from_utf8_lossy(&ended.stderr).into_owned();
-    // If psql cannot connect, it quotes parts of the URL. After a typing error, each of them can be a part of the password.
+    // If psql cannot connect, it quotes parts of the URL. After a typing error, each of them can be
+    // a part of the password.
     let has_password = url.contains("password")
         || url.rsplit_once('@').is_some_and(|(user, _)| user.replace("://", "").contains(':'));
     if has_password && ended.status.code() == Some(PSQL_NOT_CONNECTED) {
@@ -424,9 +433,9 @@ impl Store<'_> {
     }
 }
 
-/// The token from `--token`. Without it, the token of the surrounding `leasehold lock`, but only if that
-/// command locks this resource: if the store saw a larger token of another resource, it would refuse the real
-/// holder from then on.
+/// The token from `--token`. Without it, the token of the surrounding `leasehold lock`, but only if
+/// that command locks this resource: if the store saw a larger token of another resource, it would
+/// refuse the real holder from then on.
 fn token_for(resource: &str, given: Option<u64>) -> Result<FencingToken, Failure> {
     let outer = OuterLease::from_environment();
     let outer = outer.filter(|lease| given.is_none_or(|token| token == lease.token));
@@ -445,7 +454,8 @@ fn token_for(resource: &str, given: Option<u64>) -> Result<FencingToken, Failure
     }
 }
 
-/// A read with a token raises the mark. Under the name of the whole resource, one slot would shut out the older ones.
+/// A read with a token raises the mark. Under the name of the whole resource, one slot would shut
+/// out the older ones.
 fn token_for_read(resource: &str, given: u64) -> Result<FencingToken, Failure> {
     match OuterLease::from_environment().filter(|lease| lease.token == given) {
         Some(lease) if lease.resource == resource && lease.fenced_as != resource => {

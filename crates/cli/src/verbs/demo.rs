@@ -6,9 +6,10 @@ use crate::exit::{Exit, Failure, OTHER};
 
 /// Show what a late write does to a plain file, and to the fenced store
 ///
-/// Starts three lease nodes and a store. A client is paused until its lease has expired, and another
-/// client takes over. The leader is killed. Then the first client wakes up and writes. Exits with 0 only
-/// if every step was observed. Takes about twenty seconds, and deletes its files afterwards.
+/// Starts three lease nodes and a store. A client is paused until its lease has expired, and
+/// another client takes over. The leader is killed. Then the first client wakes up and writes.
+/// Exits with 0 only if every step was observed. Takes about twenty seconds, and deletes its files
+/// afterwards.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:

@@ -18,13 +18,13 @@ use crate::supervise::signals::{self, Signals};
 
 /// Run a development cluster on this machine, and a program that uses it
 ///
-/// Starts lease nodes and a store on free ports of 127.0.0.1. With CMD, runs CMD with LEASEHOLD_ENDPOINTS and
-/// LEASEHOLD_STORE set, then stops the cluster and exits with CMD's status. Without CMD, prints commands to
-/// try and runs until Ctrl-C.
+/// Starts lease nodes and a store on free ports of 127.0.0.1. With CMD, runs CMD with
+/// LEASEHOLD_ENDPOINTS and LEASEHOLD_STORE set, then stops the cluster and exits with CMD's status.
+/// Without CMD, prints commands to try and runs until Ctrl-C.
 ///
-/// LEASEHOLD_DATA_DIR names the folder with configs, logs and data. The file "pids" in it has a line
-/// "node-1 PID" for each process, so that scripts can kill one. `dev` reports a process that dies, but
-/// does not restart it.
+/// LEASEHOLD_DATA_DIR names the folder with configs, logs and data. The file "pids" in it has a
+/// line "node-1 PID" for each process, so that scripts can kill one. `dev` reports a process that
+/// dies, but does not restart it.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -177,7 +177,8 @@ fn command(program: &OsString, arguments: &[OsString], ready: &Ready) -> Command
     command
 }
 
-/// Forwards a signal to the command. Skips Ctrl-C, because the terminal sends it to the command as well.
+/// Forwards a signal to the command. Skips Ctrl-C, because the terminal sends it to the command as
+/// well.
 fn pass_on(signal: Signal, child: &Child) {
     let from_keyboard = matches!(signal, Signal::INT | Signal::QUIT) && io::stdin().is_terminal();
     let id =

@@ -8,10 +8,12 @@ use crate::exit::{Exit, Failure};
 
 /// Take part in an election, and run a program while this host leads
 ///
-/// Candidates lead in the order in which they came. `leasehold observe` shows the leader with its --note.
+/// Candidates lead in the order in which they came. `leasehold observe` shows the leader with its
+/// --note.
 ///
-/// CMD runs as under `lock`. When CMD ends, the next candidate leads. If the lease is lost, `elect` stops CMD and exits with 76.
-/// Let a service manager start it again, so that this host takes part in the next election.
+/// CMD runs as under `lock`. When CMD ends, the next candidate leads. If the lease is lost, `elect`
+/// stops CMD and exits with 76. Let a service manager start it again, so that this host takes part
+/// in the next election.
 #[derive(Debug, clap::Args)]
 #[command(mut_arg("wait", |wait| wait.default_value("forever")), after_long_help = "\
 Examples:

@@ -13,9 +13,11 @@ use crate::output::Show;
 
 /// End the lease of another client
 ///
-/// The client may still be at work until it learns of the end. Stores that check tokens refuse its late writes. All other systems are not protected, so stop the client first if you can.
+/// The client may still be at work until it learns of the end. Stores that check tokens refuse its
+/// late writes. All other systems are not protected, so stop the client first if you can.
 ///
-/// The lock-delay of the lease applies, unless you pass --work-stopped. The token of a shared lease ends all shared leases of the resource.
+/// The lock-delay of the lease applies, unless you pass --work-stopped. The token of a shared lease
+/// ends all shared leases of the resource.
 ///
 /// Needs the right "force". The reason stands in the log of the lease node.
 /// Exits with 76 if the lease has ended before.
@@ -79,7 +81,8 @@ pub(crate) async fn run(common: &Common, args: &ForceReleaseArgs) -> Result<Exit
     common.output.show(&released).map(|()| Exit::Done)
 }
 
-/// The lock-delay of a dead reader has the token of the live readers. They would end, too, and without their lock-delays.
+/// The lock-delay of a dead reader has the token of the live readers. They would end, too, and
+/// without their lock-delays.
 async fn refuse_if_readers_hold(
     common: &Common,
     name: &str,

@@ -12,13 +12,13 @@ use crate::output::{Format, Show, human, ms, say};
 
 /// Show who holds a resource, and who waits for it
 ///
-/// Text: one line for each lease, each lock-delay and each waiting claim. The columns are resource, token,
-/// holder, time left, queue length, kind and note, separated by tabs; "-" stands for none. An exclusive lease without a note has
-/// only the first five.
+/// Text: one line for each lease, each lock-delay and each waiting claim. The columns are resource,
+/// token, holder, time left, queue length, kind and note, separated by tabs; "-" stands for none.
+/// An exclusive lease without a note has only the first five.
 ///
-/// JSON: resource, held, holders, queue_length, in_lock_delay, lock_delay_ends_in_ms, held_for_ms, and of the oldest lease token,
-/// holder, ttl_ms, ends_in_ms, kind, slot, slots and note; null for none. The lists other_leases, lock_delays and queue have at most 100 claims
-/// each.
+/// JSON: resource, held, holders, queue_length, in_lock_delay, lock_delay_ends_in_ms, held_for_ms,
+/// and of the oldest lease token, holder, ttl_ms, ends_in_ms, kind, slot, slots and note; null for
+/// none. The lists other_leases, lock_delays and queue have at most 100 claims each.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:

@@ -16,10 +16,11 @@ use crate::supervise::node::{Contact, bare, connect, no_answer, test_commit};
 
 /// Check whether one server takes requests
 ///
-/// Asks only the lease node or store at HOST:PORT, with the gRPC health protocol. A lease node takes
-/// requests if an entry that changes nothing can be committed through it. A slow server passes if it answers within --timeout.
-/// This is a check of readiness: a restart does not help a node that has lost its majority.
-/// Exits with 0 if the server takes requests, with 69 if not, and with 1 if it does not belong to --cluster-id.
+/// Asks only the lease node or store at HOST:PORT, with the gRPC health protocol. A lease node
+/// takes requests if an entry that changes nothing can be committed through it. A slow server
+/// passes if it answers within --timeout. This is a check of readiness: a restart does not help a
+/// node that has lost its majority. Exits with 0 if the server takes requests, with 69 if not, and
+/// with 1 if it does not belong to --cluster-id.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:

@@ -1,4 +1,5 @@
-//! Names an existing lease for `renew`, `release` and `set-note`: by its token, or by its request id.
+//! Names an existing lease for `renew`, `release` and `set-note`: by its token, or by its request
+//! id.
 
 use leasehold_client::Client;
 use leasehold_types::{ClaimAnswer, FencingToken, Refusal, RequestId};
@@ -39,7 +40,8 @@ impl LeaseArgs {
 }
 
 impl LeaseKey {
-    /// Renews the lease, and checks that it belongs to the resource `name`. No other request shows the resource of a request id.
+    /// Renews the lease, and checks that it belongs to the resource `name`. No other request shows
+    /// the resource of a request id.
     pub(super) async fn renew(
         self,
         client: &Client,

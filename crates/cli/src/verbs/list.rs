@@ -6,7 +6,8 @@ use crate::exit::{Exit, Failure};
 
 /// List the resources that are held
 ///
-/// Prints one line per resource, sorted by name, with the columns of `get` for its oldest lease. Resources in lock-delay are listed, too.
+/// Prints one line per resource, sorted by name, with the columns of `get` for its oldest lease.
+/// Resources in lock-delay are listed, too.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:

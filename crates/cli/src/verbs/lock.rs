@@ -15,50 +15,54 @@ use crate::lock::supervisor::{Outcome, prepare, supervise};
 use crate::output::{human, say};
 use crate::supervise::signals::{self, Signals};
 
-/// How long to wait for the answer to a release after the lease is lost. This release is optional: it only
-/// frees the resource sooner for waiting clients.
+/// How long to wait for the answer to a release after the lease is lost. This release is optional:
+/// it only frees the resource sooner for waiting clients.
 const LATE_RELEASE: Duration = Duration::from_millis(300);
 
-/// The smallest ttl with which a command survives a change of leader, which takes a little over 2 s with the
-/// default timing. Renewals are due every third of the ttl, and the command is stopped a quarter of the ttl
-/// before the lease ends. If a renewal fails, 5/12 of the ttl are left to find the new leader: 2.5 s.
+/// The smallest ttl with which a command survives a change of leader, which takes a little over 2 s
+/// with the default timing. Renewals are due every third of the ttl, and the command is stopped a
+/// quarter of the ttl before the lease ends. If a renewal fails, 5/12 of the ttl are left to find
+/// the new leader: 2.5 s.
 const OUTLASTS_A_CHANGE_OF_LEADER: Duration = Duration::from_secs(6);
 
 /// Run a program only while a lease is held
 ///
-/// `lock` owns CMD and all its descendants. When CMD ends, `lock` stops the processes that are left, releases the lease, and
-/// exits with CMD's status. Only a process in a session of its own (setsid) may outlive CMD, and only if CMD exits normally:
-/// with a status up to 128, and without a HUP, INT, QUIT or TERM to `lock`.
+/// `lock` owns CMD and all its descendants. When CMD ends, `lock` stops the processes that are
+/// left, releases the lease, and exits with CMD's status. Only a process in a session of its own
+/// (setsid) may outlive CMD, and only if CMD exits normally: with a status up to 128, and without a
+/// HUP, INT, QUIT or TERM to `lock`.
 ///
-/// `lock` forwards signals to CMD's process group. INT and TERM also go to descendants in other groups of the session.
+/// `lock` forwards signals to CMD's process group. INT and TERM also go to descendants in other
+/// groups of the session.
 ///
-/// CMD's environment has LEASEHOLD_RESOURCE, LEASEHOLD_TOKEN, LEASEHOLD_FENCED_AS (the name for stores), LEASEHOLD_KIND,
-/// LEASEHOLD_SLOT (with --slots), LEASEHOLD_REQUEST_ID, LEASEHOLD_CLUSTER_ID and LEASEHOLD_PROOF (if the cluster makes proofs).
+/// CMD's environment has LEASEHOLD_RESOURCE, LEASEHOLD_TOKEN, LEASEHOLD_FENCED_AS (the name for
+/// stores), LEASEHOLD_KIND, LEASEHOLD_SLOT (with --slots), LEASEHOLD_REQUEST_ID,
+/// LEASEHOLD_CLUSTER_ID and LEASEHOLD_PROOF (if the cluster makes proofs).
 ///
-/// If CMD exits by itself, there is no --lock-delay. The lock-delay applies if the lease is lost, if the status is above 128
-/// (a signal), or if `lock` had to stop children of CMD.
+/// If CMD exits by itself, there is no --lock-delay. The lock-delay applies if the lease is lost,
+/// if the status is above 128 (a signal), or if `lock` had to stop children of CMD.
 ///
-/// If renewals get no answer for too long, all descendants are stopped with TERM and then KILL before the
-/// lease ends, so that none runs beside the next holder. If another process releases the lease, they get
-/// KILL at once. In both cases `lock` exits with 76.
+/// If renewals get no answer for too long, all descendants are stopped with TERM and then KILL
+/// before the lease ends, so that none runs beside the next holder. If another process releases the
+/// lease, they get KILL at once. In both cases `lock` exits with 76.
 ///
-/// If a process cannot be stopped, as under sudo, `lock` says so and renews the lease until the process ends.
-/// Work that CMD hands to a service, such as Docker or sshd, is not a descendant. On other systems than Linux,
-/// `lock` stops only CMD's process group.
+/// If a process cannot be stopped, as under sudo, `lock` says so and renews the lease until the
+/// process ends. Work that CMD hands to a service, such as Docker or sshd, is not a descendant. On
+/// other systems than Linux, `lock` stops only CMD's process group.
 ///
-/// This works even if either `lock` or its watchdog process is killed or suspended. It does not work if both
-/// are killed or suspended, or if the whole machine is suspended. Then only a store that checks the token
-/// prevents late writes.
+/// This works even if either `lock` or its watchdog process is killed or suspended. It does not
+/// work if both are killed or suspended, or if the whole machine is suspended. Then only a store
+/// that checks the token prevents late writes.
 ///
-/// A short --ttl frees the resource sooner after this machine dies. But with less than 6s, a change of
-/// leader may stop CMD, because there is too little time to renew at the new leader. `lock` warns about
-/// this when it starts.
+/// A short --ttl frees the resource sooner after this machine dies. But with less than 6s, a change
+/// of leader may stop CMD, because there is too little time to renew at the new leader. `lock`
+/// warns about this when it starts.
 ///
-/// Ctrl-Z suspends `lock` together with CMD. Nothing renews the lease during this time, so CMD is killed
-/// before the lease ends, unless both are resumed in time.
+/// Ctrl-Z suspends `lock` together with CMD. Nothing renews the lease during this time, so CMD is
+/// killed before the lease ends, unless both are resumed in time.
 ///
-/// Exits with 75, without running CMD, if another client still holds the resource after --wait. If CMD may
-/// itself exit with 75, choose another status with -E.
+/// Exits with 75, without running CMD, if another client still holds the resource after --wait. If
+/// CMD may itself exit with 75, choose another status with -E.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:

@@ -19,7 +19,8 @@ Examples:
 pub(crate) struct ObserveArgs {
     /// Name of the election
     name: String,
-    /// Wait until there is a leader, print it, and exit; exit with 69 if there is none within --timeout
+    /// Wait until there is a leader, print it, and exit; exit with 69 if there is none within
+    /// --timeout
     #[arg(long)]
     first: bool,
 }

@@ -13,20 +13,22 @@ use crate::lock::supervisor::{Outcome, supervise};
 use crate::output::say;
 use crate::supervise::signals;
 
-/// How long to wait for a signal after the command has ended. A service manager signals all processes, and the command can be the
-/// first one that reacts.
+/// How long to wait for a signal after the command has ended. A service manager signals all
+/// processes, and the command can be the first one that reacts.
 const LATE_SIGNAL: Duration = Duration::from_millis(20);
 
 /// Run a job that any number of hosts start and one completes
 ///
-/// `once` takes the lease, and looks in the store whether the job is done. If it is, `once` exits with 0. If not, CMD runs as under
-/// `lock`. When CMD exits with 0, `once` records the job as done. When CMD fails or its host dies, the next host runs it.
-/// That also holds if `once` gets a signal such as TERM, because many programs then exit with 0 before they are done.
+/// `once` takes the lease, and looks in the store whether the job is done. If it is, `once` exits
+/// with 0. If not, CMD runs as under `lock`. When CMD exits with 0, `once` records the job as done.
+/// When CMD fails or its host dies, the next host runs it. That also holds if `once` gets a signal
+/// such as TERM, because many programs then exit with 0 before they are done.
 ///
-/// Otherwise only the status of CMD counts. So CMD must wait for its background processes, and it must not exit with 0 after
-/// Ctrl-C, because a terminal sends this signal to CMD alone.
+/// Otherwise only the status of CMD counts. So CMD must wait for its background processes, and it
+/// must not exit with 0 after Ctrl-C, because a terminal sends this signal to CMD alone.
 ///
-/// If a host dies after CMD and before the record, the job runs again. So CMD must be safe to repeat.
+/// If a host dies after CMD and before the record, the job runs again. So CMD must be safe to
+/// repeat.
 ///
 /// The record is the key once/RUN of the resource. Delete it to let the job run again.
 #[derive(Debug, clap::Args)]

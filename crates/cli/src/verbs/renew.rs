@@ -42,8 +42,8 @@ impl Show for Renewed {
 pub(crate) async fn run(common: &Common, args: &RenewArgs) -> Result<Exit, Failure> {
     let (name, key) = (&args.lease.name, args.lease.key()?);
     let client = common.client()?;
-    // A renewal request has no field for the resource, so check here that the token belongs to it. The check
-    // stays valid, because a token never moves to another resource.
+    // A renewal request has no field for the resource, so check here that the token belongs to it.
+    // The check stays valid, because a token never moves to another resource.
     if let LeaseKey::Token(token) = key
         && let Some(status) = unless_two_clusters(status_of(&client, name).await)?
     {
@@ -72,7 +72,8 @@ pub(crate) async fn run(common: &Common, args: &RenewArgs) -> Result<Exit, Failu
     common.output.show(&renewed).map(|()| Exit::Done)
 }
 
-/// Endpoints of two clusters stop a read, but must not stop a renewal. Its answer shows the resource, too.
+/// Endpoints of two clusters stop a read, but must not stop a renewal. Its answer shows the
+/// resource, too.
 fn unless_two_clusters<T>(read: Result<T, Failure>) -> Result<Option<T>, Failure> {
     match read {
         Err(failure) if failure.reason == "OTHER_CLUSTER" => Ok(None),

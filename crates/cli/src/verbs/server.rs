@@ -7,9 +7,9 @@ use crate::exit::{Exit, Failure};
 
 /// Run one node of the lease cluster
 ///
-/// SIGTERM or SIGINT stop the node. Before it ends, it hands over its leadership and answers the requests that
-/// it has accepted. SIGHUP stops it only in the foreground of a terminal.
-/// The file config/leasehold.toml explains every key of the config.
+/// SIGTERM or SIGINT stop the node. Before it ends, it hands over its leadership and answers the
+/// requests that it has accepted. SIGHUP stops it only in the foreground of a terminal. The file
+/// config/leasehold.toml explains every key of the config.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:

@@ -9,7 +9,8 @@ use crate::lock::environment::OuterLease;
 
 /// Replace the note of a lease
 ///
-/// `get`, `list`, `watch` and `observe` show the note. With --request-id, the lease is also renewed.
+/// `get`, `list`, `watch` and `observe` show the note. With --request-id, the lease is also
+/// renewed.
 ///
 /// No output. Exits with 76 if the lease has ended.
 #[derive(Debug, clap::Args)]

@@ -1,4 +1,5 @@
-//! `leasehold status`: shows the state of every node and of the store, and what is wrong with the cluster.
+//! `leasehold status`: shows the state of every node and of the store, and what is wrong with the
+//! cluster.
 
 use std::collections::BTreeSet;
 
@@ -16,14 +17,16 @@ use crate::unanswered::store_reason;
 
 /// Show the nodes, the leader and the store
 ///
-/// Asks the nodes in --endpoints, the other members of their cluster, and the store in --store. One of the
-/// two options is enough. Commits an entry that changes nothing through each node, and shows how long that took.
-/// Waits up to --timeout, but only briefly for a silent node once the others have shown whether the cluster serves.
+/// Asks the nodes in --endpoints, the other members of their cluster, and the store in --store. One
+/// of the two options is enough. Commits an entry that changes nothing through each node, and shows
+/// how long that took. Waits up to --timeout, but only briefly for a silent node once the others
+/// have shown whether the cluster serves.
 ///
-/// Text: a table. JSON: one line per node (kind "node"), one for the store (kind "store"), and one for the
-/// cluster (kind "cluster": cluster_id, leader_id, majority, problem, notes).
-/// Exits with 1 if the cluster works but a member is down or commits nothing, or if a node or the store belongs to another
-/// cluster. Exits with 69 if the cluster cannot commit now, a restored cluster grants nothing yet, or the store does not answer.
+/// Text: a table. JSON: one line per node (kind "node"), one for the store (kind "store"), and one
+/// for the cluster (kind "cluster": cluster_id, leader_id, majority, problem, notes). Exits with 1
+/// if the cluster works but a member is down or commits nothing, or if a node or the store belongs
+/// to another cluster. Exits with 69 if the cluster cannot commit now, a restored cluster grants
+/// nothing yet, or the store does not answer.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -121,8 +124,8 @@ pub(crate) async fn run(common: &Common, _args: &StatusArgs) -> Result<Exit, Fai
     }
 }
 
-/// What an operator must know about the protection of these servers: which of them accept plain text from other machines, and
-/// whether their access files differ.
+/// What an operator must know about the protection of these servers: which of them accept plain
+/// text from other machines, and whether their access files differ.
 fn protection(nodes: &[Addressed], stores: &[AskedStore]) -> Vec<String> {
     let nodes = nodes.iter().filter_map(|(_, asked)| asked.as_ref().ok());
     let nodes =

@@ -9,8 +9,9 @@ use leasehold_types::with_causes;
 
 /// Run the store
 ///
-/// SIGTERM or SIGINT stop the store. Before it ends, it answers the requests that it has accepted. SIGHUP stops
-/// it only in the foreground of a terminal. The file config/store.toml explains every key of the config.
+/// SIGTERM or SIGINT stop the store. Before it ends, it answers the requests that it has accepted.
+/// SIGHUP stops it only in the foreground of a terminal. The file config/store.toml explains every
+/// key of the config.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -20,7 +21,8 @@ Examples:
 pub(crate) struct StoreArgs {
     #[command(flatten)]
     daemon: DaemonArgs,
-    /// Check every page of the database while the store is stopped, and exit: 0 if it is good, else 1
+    /// Check every page of the database while the store is stopped, and exit: 0 if it is good, else
+    /// 1
     #[arg(long, conflicts_with = "check")]
     verify: bool,
 }

@@ -14,13 +14,14 @@ use crate::supervise::signals;
 
 /// Print events of leases and waiting claims until stopped
 ///
-/// The events are granted, queued, note_set, released and expired. Each is printed exactly once, even if connections
-/// break or the leader changes. After a restart of this command, continue with --after and the last
-/// revision that it printed.
+/// The events are granted, queued, note_set, released and expired. Each is printed exactly once,
+/// even if connections break or the leader changes. After a restart of this command, continue with
+/// --after and the last revision that it printed.
 ///
-/// Text: time, revision, event, resource, token and holder, separated by tabs; "-" stands for none. The
-/// time is when the event arrived here, by this machine's clock. Kind and note follow, as in `get`.
-/// JSON: time, revision, event, resource, token, holder, claim, ttl_ms, kind, slot, slots, note; null for none.
+/// Text: time, revision, event, resource, token and holder, separated by tabs; "-" stands for none.
+/// The time is when the event arrived here, by this machine's clock. Kind and note follow, as in
+/// `get`. JSON: time, revision, event, resource, token, holder, claim, ttl_ms, kind, slot, slots,
+/// note; null for none.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:

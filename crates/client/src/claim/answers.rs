@@ -44,8 +44,8 @@ impl Claim {
         match problem {
             // The claim with this request id has ended, which is final in every phase.
             Problem::Refusal(Refusal::Ended { why }) => self.id_ended(*why, turn),
-            // The refusal is outdated: a repeated Acquire was granted or queued, or the claim is already
-            // ending.
+            // The refusal is outdated: a repeated Acquire was granted or queued, or the claim is
+            // already ending.
             Problem::Refusal(_) if !matches!(self.phase, Phase::Asking) => {}
             // A new cluster grants nothing at first. The application waits for that, too.
             Problem::Refusal(Refusal::GracePeriod { .. })
@@ -127,8 +127,8 @@ impl Claim {
         match answer {
             Ok(ended_now) => self.ended(ended_now, turn),
             Err(Problem::Refusal(Refusal::NotOwner { .. })) => self.end_by_request_id(turn),
-            // The token was never issued, belongs to another resource, or its lease has ended: there is
-            // nothing left to end.
+            // The token was never issued, belongs to another resource, or its lease has ended:
+            // there is nothing left to end.
             Err(Problem::Refusal(_) | Problem::BadField(_)) => self.ended(false, turn),
             Err(
                 Problem::Store(_)
@@ -156,8 +156,8 @@ impl Claim {
         if answer.request != self.acquire.request {
             return;
         }
-        // If the validity has run out, the lease is lost although this answer would extend it, because the
-        // application may have seen the loss.
+        // If the validity has run out, the lease is lost although this answer would extend it,
+        // because the application may have seen the loss.
         self.lose_past_bound(turn);
         if matches!(self.phase, Phase::Ending(_) | Phase::Over) {
             return;
@@ -165,8 +165,8 @@ impl Claim {
         self.prove(sent, answer, turn);
         match (&self.phase, answer.standing) {
             (Phase::Asking, Standing::Waiting { .. }) => self.phase = Phase::Accepted,
-            // The claim was granted from the queue and still has the short deadline of a waiting claim. It
-            // must be renewed before it counts as held.
+            // The claim was granted from the queue and still has the short deadline of a waiting
+            // claim. It must be renewed before it counts as held.
             (Phase::Asking | Phase::Accepted, Standing::Held { .. })
                 if answer.valid_for_ms < answer.ttl.as_ms() / 2 =>
             {
@@ -201,16 +201,16 @@ impl Claim {
         }
     }
 
-    /// Handles the end of the claim with the current request id. No attempt with this id can be granted any
-    /// more.
+    /// Handles the end of the claim with the current request id. No attempt with this id can be
+    /// granted any more.
     fn id_ended(&mut self, why: EndReason, turn: &mut Turn<'_>) {
         self.unsettled = 0;
         match (&self.phase, why) {
             (Phase::Ending(_), _) => self.ended(false, turn),
             (Phase::Over, _) => {}
             (Phase::Held { .. }, _) => self.lost(LostReason::Ended(why), turn),
-            // The claim expired before the client could renew it. The application still waits, so acquire
-            // again.
+            // The claim expired before the client could renew it. The application still waits, so
+            // acquire again.
             (Phase::Asking | Phase::Accepted, EndReason::Expired) => self.ask_again(turn),
             (Phase::Asking | Phase::Accepted, EndReason::WaitOver) => {
                 self.refuse(Refusal::WaitOver, turn);

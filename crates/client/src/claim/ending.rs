@@ -1,5 +1,5 @@
-//! Ends a claim: repeats a Release or Cancel until there is a definite answer, or until the claim must have
-//! expired.
+//! Ends a claim: repeats a Release or Cancel until there is a definite answer, or until the claim
+//! must have expired.
 
 use std::time::Duration;
 
@@ -86,8 +86,8 @@ impl Claim {
         self.end(None, then, turn);
     }
 
-    /// Handles a refusal of the Acquire. If another attempt can still be granted, cancels the request id
-    /// first and reports the refusal afterwards.
+    /// Handles a refusal of the Acquire. If another attempt can still be granted, cancels the
+    /// request id first and reports the refusal afterwards.
     pub(super) fn refuse(&mut self, refusal: impl Into<AcquireError>, turn: &mut Turn<'_>) {
         let refusal = refusal.into();
         if self.unsettled == 0 {
@@ -105,7 +105,8 @@ impl Claim {
         }
     }
 
-    /// Handles the confirmed end of the claim. `ended_now` is true if our Release or Cancel ended it.
+    /// Handles the confirmed end of the claim. `ended_now` is true if our Release or Cancel ended
+    /// it.
     pub(super) fn ended(&mut self, ended_now: bool, turn: &mut Turn<'_>) {
         let Phase::Ending(Ending { then, .. }) = std::mem::replace(&mut self.phase, Phase::Over)
         else {
@@ -121,8 +122,9 @@ impl Claim {
         }
     }
 
-    /// Ends the lease by its request id, because the cluster refused the token. That happens if this client has proven
-    /// another name since the lease was granted, for example with a new certificate.
+    /// Ends the lease by its request id, because the cluster refused the token. That happens if
+    /// this client has proven another name since the lease was granted, for example with a new
+    /// certificate.
     pub(super) fn end_by_request_id(&mut self, turn: &Turn<'_>) {
         if let Phase::Ending(ending) = &mut self.phase {
             ending.token = None;
@@ -139,8 +141,8 @@ impl Claim {
         self.backoff.reset();
     }
 
-    /// When the claim must have expired: after its ttl, plus the request timeout in case there is no leader
-    /// for a while.
+    /// When the claim must have expired: after its ttl, plus the request timeout in case there is
+    /// no leader for a while.
     fn surely_ended_at(&self, turn: &Turn<'_>) -> Duration {
         let ttl = self.ttl().max(self.acquire.ttl.as_duration());
         turn.at + ttl + turn.settings.request_timeout

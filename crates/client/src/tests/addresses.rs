@@ -20,7 +20,8 @@ use crate::{Client, ClientConfig, StoreClient, StoreConfig, StoreError};
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(200);
 const TTL: Duration = Duration::from_secs(9);
 
-/// The name `localhost` with one address for each list of servers. Each address is a round-robin balancer.
+/// The name `localhost` with one address for each list of servers. Each address is a round-robin
+/// balancer.
 #[derive(Debug)]
 struct Name {
     endpoint: String,

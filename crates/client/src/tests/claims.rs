@@ -70,8 +70,8 @@ impl Desk {
         messages.into_iter().next().unwrap()
     }
 
-    /// Advances the clock by one millisecond at a time until there is a message to send. Returns the time and
-    /// the message.
+    /// Advances the clock by one millisecond at a time until there is a message to send. Returns
+    /// the time and the message.
     fn next_message(&mut self) -> (u64, (u64, Command)) {
         let start = u64::try_from(self.now.monotonic.as_millis()).unwrap();
         for ms in start..start + 100_000 {
@@ -729,7 +729,8 @@ fn a_renewal_waits_for_its_answer_no_longer_than_a_third_of_the_proof_that_is_le
     let mut desk = Desk::asking(0);
     let (attempt, command) = desk.one_at(0);
     desk.now = at(5_000);
-    // The slow answer raises the estimated timeout to 5 s, but the lease is valid for only 4 s more.
+    // The slow answer raises the estimated timeout to 5 s, but the lease is valid for only 4 s
+    // more.
     desk.answer(attempt, acquired(&command, held(5), TTL));
     let (sent_at, _) = desk.next_message();
     let (again_at, _) = desk.next_message();

@@ -1,5 +1,5 @@
-//! Writes under a lease, with a fake store. Each write is applied once and in order. A client that has lost
-//! its lease sends no more writes, and the store refuses old tokens.
+//! Writes under a lease, with a fake store. Each write is applied once and in order. A client that
+//! has lost its lease sends no more writes, and the store refuses old tokens.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -139,8 +139,8 @@ async fn a_write_that_is_found_stale_after_attempts_that_were_surely_not_applied
     assert_eq!((store.sequences(), store.value()), (vec![1, 1, 1], String::new()));
 }
 
-/// Five writes that meet random faults, with a lease or with numbers of their own. Returns how many of them were
-/// definitely written or not.
+/// Five writes that meet random faults, with a lease or with numbers of their own. Returns how many
+/// of them were definitely written or not.
 async fn series(seed: u64) -> usize {
     const FATES: [Fate; 7] = [
         Fate::AppliedAnswerLost,

@@ -1,4 +1,5 @@
-//! Tests of the client with a simulated clock, and with a cluster and a store that the tests play themselves.
+//! Tests of the client with a simulated clock, and with a cluster and a store that the tests play
+//! themselves.
 
 mod addresses;
 mod claims;

@@ -1,12 +1,13 @@
-//! Tests the claims of several clients with random faults, such as wrong clocks, suspended machines and lost
-//! messages. The cluster is a simple [`Model`].
+//! Tests the claims of several clients with random faults, such as wrong clocks, suspended machines
+//! and lost messages. The cluster is a simple [`Model`].
 //!
 //! After each step, the test checks:
 //! - A client that trusts its lease holds it in the cluster (C1).
 //! - After a client has reported a refusal, the request is never granted.
 //!
-//! It also checks each message. An Acquire has the terms that the application has asked for. A Release or Cancel says that the
-//! work has stopped only if the application has said so, or has never got the lease.
+//! It also checks each message. An Acquire has the terms that the application has asked for. A
+//! Release or Cancel says that the work has stopped only if the application has said so, or has
+//! never got the lease.
 //!
 //! When the faults have ended and all clients have released, the resource must be free.
 
@@ -31,8 +32,8 @@ const CLIENTS: usize = 3;
 const STEPS: u64 = 1_500;
 const CALM_STEPS: u64 = 3_000;
 
-/// The random generator SplitMix64 (Steele, Lea and Flood, OOPSLA 2014). It is small and seeded, and good
-/// enough to choose faults.
+/// The random generator SplitMix64 (Steele, Lea and Flood, OOPSLA 2014). It is small and seeded,
+/// and good enough to choose faults.
 #[derive(Debug)]
 struct Dice(parking_lot::Mutex<u64>);
 
@@ -297,7 +298,8 @@ impl World {
         let due = std::mem::replace(&mut self.network, later);
         for packet in due.into_values() {
             match packet {
-                // The cluster applies a request that has arrived, even if its stream has ended since.
+                // The cluster applies a request that has arrived, even if its stream has ended
+                // since.
                 Packet::Up { client, attempt, command } => {
                     let answer = self.apply(&command);
                     self.send(Packet::Down { client, attempt, answer });

@@ -1,5 +1,5 @@
-//! Tests the session with a fake cluster on loopback. The test sets the clock, and no test measures real
-//! time.
+//! Tests the session with a fake cluster on loopback. The test sets the clock, and no test measures
+//! real time.
 
 use std::time::Duration;
 
@@ -276,8 +276,8 @@ async fn a_pushed_grant_is_renewed_before_it_is_a_lease() {
     let client = client(cluster.endpoints(), &clock);
     let pending = tokio::spawn(client.acquire("r").ttl(TTL).wait(TTL).into_future());
     until("the claim waits", || yes(cluster.acquires().len() == 1)).await;
-    // The client leaves a minimum gap between two messages of one claim. Without this advance, it would not
-    // send the renewal.
+    // The client leaves a minimum gap between two messages of one claim. Without this advance, it
+    // would not send the renewal.
     clock.advance(ms(50));
     assert!(cluster.renewals().is_empty());
     cluster.apply(&Command::Cancel { request: RequestId::from_bytes([9; 16]), work_stopped: true });
@@ -387,7 +387,8 @@ async fn a_client_goes_to_the_leader_and_follows_it() {
     let (cluster, clock) = FakeCluster::start(3).await;
     let client = client(cluster.endpoints(), &clock);
     let guard = within(client.acquire("r").ttl(TTL)).await.unwrap();
-    // The client limits how often it moves to another leader, and measures this by the test's clock.
+    // The client limits how often it moves to another leader, and measures this by the test's
+    // clock.
     until_as_time_passes("the stream to node 1", &clock, ms(1), || yes(cluster.streams(1) == 1))
         .await;
     clock.advance(ms(500));

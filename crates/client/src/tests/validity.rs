@@ -1,5 +1,5 @@
-//! Tests invariant C1: the time in which a client relies on its lease lies inside the time in which the
-//! cluster reserves it.
+//! Tests invariant C1: the time in which a client relies on its lease lies inside the time in which
+//! the cluster reserves it.
 
 use std::time::Duration;
 
@@ -111,8 +111,8 @@ fn suspended_time_counts() {
     assert!(bound.has_come(&woken));
 }
 
-/// The clocks of a client after `real_ns`. The oscillator has a rate error of `rate_ppm`. A time service
-/// slews `monotonic` by `slew_ppm`. The machine was suspended for `suspended_ns`.
+/// The clocks of a client after `real_ns`. The oscillator has a rate error of `rate_ppm`. A time
+/// service slews `monotonic` by `slew_ppm`. The machine was suspended for `suspended_ns`.
 fn holder_clock(real_ns: u64, rate_ppm: i64, slew_ppm: i64, suspended_ns: u64) -> Reading {
     let awake = real_ns - suspended_ns.min(real_ns);
     let scaled = |ns: u64, ppm: i64| {
@@ -129,7 +129,8 @@ fn holder_clock(real_ns: u64, rate_ppm: i64, slew_ppm: i64, suspended_ns: u64) -
     }
 }
 
-/// Lease time in milliseconds after `real_ns`, if the leader's clock has a rate error of `rate_ppm`.
+/// Lease time in milliseconds after `real_ns`, if the leader's clock has a rate error of
+/// `rate_ppm`.
 fn lease_time(real_ns: u64, rate_ppm: i64) -> u64 {
     let parts = u128::try_from(1_000_000 + rate_ppm).unwrap();
     u64::try_from(u128::from(real_ns) * parts / 1_000_000 / 1_000_000).unwrap()
@@ -156,8 +157,8 @@ fn with_both_clocks_at_the_edge_of_what_is_allowed_a_holder_stops_before_its_lea
     for valid_for_ms in [3, 10, 1_000, 3_003, 60_000, 86_400_000] {
         for (holder_ppm, leader_ppm) in rates.iter().flat_map(|a| rates.map(|b| (*a, b))) {
             for sent_ns in [0, 999_999, 123_456_789, 86_400_000_000_001] {
-                // The worst case: the request was applied at once, and the client acts at the last trusted
-                // moment.
+                // The worst case: the request was applied at once, and the client acts at the last
+                // trusted moment.
                 let deadline = lease_time(sent_ns, leader_ppm) + valid_for_ms;
                 let last = sent_ns + trusted_for_ns(sent_ns, valid_for_ms, holder_ppm);
                 let then = lease_time(last, leader_ppm);
@@ -171,8 +172,8 @@ fn with_both_clocks_at_the_edge_of_what_is_allowed_a_holder_stops_before_its_lea
 proptest! {
     #![proptest_config(ProptestConfig { cases: 20_000, ..ProptestConfig::default() })]
 
-    /// While the client trusts its lease, the cluster has not ended it. This holds for all delays, clock
-    /// rates, slewing and suspensions.
+    /// While the client trusts its lease, the cluster has not ended it. This holds for all delays,
+    /// clock rates, slewing and suspensions.
     #[test]
     fn the_holders_trusted_interval_lies_inside_the_clusters(
         sent_ns in 0_u64..5_000_000_000,

@@ -40,8 +40,8 @@ impl Batch {
         reader.finish().map(|()| batch)
     }
 
-    /// Checks that [`Self::decode`] can read a log entry. This is cheaper than decoding it, because the
-    /// commands are not kept in memory.
+    /// Checks that [`Self::decode`] can read a log entry. This is cheaper than decoding it, because
+    /// the commands are not kept in memory.
     ///
     /// # Errors
     /// Those of [`Self::decode`].
@@ -54,8 +54,8 @@ impl Batch {
     }
 }
 
-/// Encodes commands for the leader. They have no lease time yet, because the leader assigns it after they
-/// have arrived.
+/// Encodes commands for the leader. They have no lease time yet, because the leader assigns it
+/// after they have arrived.
 pub fn encode_commands(version: DataVersion, commands: &[Command]) -> Vec<u8> {
     let mut writer = Writer::new(Document::Commands, version);
     writer.fields(commands);

@@ -1,13 +1,12 @@
-//! The binary format. Logs and snapshots stay on disks for years, so their encoding is written out field by
-//! field, and does not change when a type changes.
+//! The binary format. Logs and snapshots stay on disks for years, so their encoding is written out
+//! field by field, and does not change when a type changes.
 //!
-//! Every document starts with two bytes: its kind and its format. The format follows from the [`DataVersion`]. Numbers
-//! are LEB128. Texts and lists
-//! start with their length.
+//! Every document starts with two bytes: its kind and its format. The format follows from the
+//! [`DataVersion`]. Numbers are LEB128. Texts and lists start with their length.
 //!
-//! Input may be hostile, so reading is strict. Each value has exactly one encoding, a length must fit the
-//! bytes that are left, and no byte may be left over. There is no checksum here, because the code that stores
-//! a document adds its own.
+//! Input may be hostile, so reading is strict. Each value has exactly one encoding, a length must
+//! fit the bytes that are left, and no byte may be left over. There is no checksum here, because
+//! the code that stores a document adds its own.
 
 use alloc::format;
 use alloc::string::String;
@@ -260,7 +259,8 @@ impl<'a> Reader<'a> {
         Ok(items)
     }
 
-    /// Reads the number of items in a list. Fails if the remaining bytes are too few for that many items.
+    /// Reads the number of items in a list. Fails if the remaining bytes are too few for that many
+    /// items.
     pub(crate) fn length(
         &mut self,
         what: &'static str,

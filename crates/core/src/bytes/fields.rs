@@ -10,8 +10,8 @@ use crate::bytes::codec::{DecodeError, Reader, Writer, bad};
 
 /// A type that can be written to a document and read back.
 pub(crate) trait Field: Sized {
-    /// Length of the shortest encoding, in bytes. With it the reader refuses a list length that is too large
-    /// for the remaining input, before it allocates memory.
+    /// Length of the shortest encoding, in bytes. With it the reader refuses a list length that is
+    /// too large for the remaining input, before it allocates memory.
     const BYTES_MIN: usize = 1;
     fn write(&self, writer: &mut Writer);
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError>;
@@ -150,8 +150,8 @@ impl Field for Note {
     }
 }
 
-/// The numbers are part of the format: append, never renumber. Before [`DataVersion::KINDS`], every lease is exclusive, and
-/// nothing is written.
+/// The numbers are part of the format: append, never renumber. Before [`DataVersion::KINDS`], every
+/// lease is exclusive, and nothing is written.
 impl Field for LeaseKind {
     fn write(&self, writer: &mut Writer) {
         if writer.version < DataVersion::KINDS {

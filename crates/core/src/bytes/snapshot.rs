@@ -1,8 +1,8 @@
 //! The encoding of the whole state.
 //!
-//! Claims are written in order of age, and remembered request ids in order of time. So the bytes depend only
-//! on the applied log (I5), and not on the places of the claims in memory, which a restart changes. Indexes
-//! and queues are not written, because they follow from the claims.
+//! Claims are written in order of age, and remembered request ids in order of time. So the bytes
+//! depend only on the applied log (I5), and not on the places of the claims in memory, which a
+//! restart changes. Indexes and queues are not written, because they follow from the claims.
 
 use alloc::vec::Vec;
 
@@ -43,8 +43,8 @@ impl FrozenState {
 }
 
 impl LeaseState {
-    /// Captures the state for a snapshot, by copying one pointer per 16 claims. `apply` can go on at once,
-    /// while another thread calls [`FrozenState::encode`].
+    /// Captures the state for a snapshot, by copying one pointer per 16 claims. `apply` can go on
+    /// at once, while another thread calls [`FrozenState::encode`].
     pub fn freeze(&self) -> FrozenState {
         FrozenState {
             version: self.version,
@@ -60,11 +60,12 @@ impl LeaseState {
         self.freeze().encode()
     }
 
-    /// Reads a snapshot. The returned state behaves exactly like the one that the snapshot was taken from.
+    /// Reads a snapshot. The returned state behaves exactly like the one that the snapshot was
+    /// taken from.
     ///
     /// # Errors
-    /// [`DecodeError`] if [`Self::snapshot`] cannot have written the bytes, or if the state breaks an
-    /// invariant. The caller must verify the checksum of the bytes first.
+    /// [`DecodeError`] if [`Self::snapshot`] cannot have written the bytes, or if the state breaks
+    /// an invariant. The caller must verify the checksum of the bytes first.
     pub fn restore(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(Document::Snapshot, bytes)?;
         let (settings, counters) = (reader.field()?, reader.field()?);
@@ -80,8 +81,8 @@ impl LeaseState {
     }
 }
 
-/// Reads the claims, and checks the invariants that [`Claims::insert`] relies on. [`LeaseState::restore`]
-/// checks the other invariants afterwards.
+/// Reads the claims, and checks the invariants that [`Claims::insert`] relies on.
+/// [`LeaseState::restore`] checks the other invariants afterwards.
 fn read_claims(reader: &mut Reader<'_>) -> Result<Claims, DecodeError> {
     let mut claims = Claims::default();
     let mut last = None;

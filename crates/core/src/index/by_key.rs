@@ -1,11 +1,13 @@
-//! A hash index over a slab, by a field that is unique. The table stores only handles, and reads the field from
-//! the item with that handle.
+//! A hash index over a slab, by a field that is unique. The table stores only handles, and reads
+//! the field from the item with that handle.
 //!
-//! Tables that also store the field would take 59 more bytes for each of a million leases (request id and
-//! token together). They would save no cache miss, because the caller reads the claim next in any case.
+//! Tables that also store the field would take 59 more bytes for each of a million leases (request
+//! id and token together). They would save no cache miss, because the caller reads the claim next
+//! in any case.
 //!
-//! The disadvantage: when a table grows, it must read the field of every claim again. Three tables double
-//! their size when the 917,505th claim is added, which takes 0.2 s. With stored fields it would take 0.125 s.
+//! The disadvantage: when a table grows, it must read the field of every claim again. Three tables
+//! double their size when the 917,505th claim is added, which takes 0.2 s. With stored fields it
+//! would take 0.125 s.
 
 use core::hash::{BuildHasher, Hash};
 use core::marker::PhantomData;

@@ -1,10 +1,11 @@
 //! A lazily updated heap of the times at which claims are due.
 //!
-//! A claim's due time only gets later: by a renewal, a longer wait or a grant. So the heap need not be
-//! updated at once. Each claim has one entry, whose time is never later than the claim's due time.
-//! [`Deadlines::settle`] corrects the entry at the front: it gives the entry its claim's due time, or drops
-//! it if the claim has ended. So a renewal costs nothing here, unless its claim was at the front. Entries of
-//! claims that ended early would pile up if ttls are long, so they are removed when they are the majority.
+//! A claim's due time only gets later: by a renewal, a longer wait or a grant. So the heap need not
+//! be updated at once. Each claim has one entry, whose time is never later than the claim's due
+//! time. [`Deadlines::settle`] corrects the entry at the front: it gives the entry its claim's due
+//! time, or drops it if the claim has ended. So a renewal costs nothing here, unless its claim was
+//! at the front. Entries of claims that ended early would pile up if ttls are long, so they are
+//! removed when they are the majority.
 
 use alloc::collections::BinaryHeap;
 use alloc::collections::binary_heap::PeekMut;
@@ -32,8 +33,8 @@ struct Due {
 }
 
 impl Due {
-    /// The claim's due time, or `None` if the claim has ended. The age must match, because the handle may name
-    /// another claim by now.
+    /// The claim's due time, or `None` if the claim has ended. The age must match, because the
+    /// handle may name another claim by now.
     fn now(&self, slab: &ClaimSlab) -> Option<LeaseTime> {
         let claim = slab.find(self.handle).filter(|claim| claim.age == self.age)?;
         Some(claim.due())
@@ -45,13 +46,14 @@ impl Deadlines {
         self.heap.push(Reverse(Due { at, age, handle }));
     }
 
-    /// The claim that is due first, and its due time. If several are due at that time, this is the oldest.
-    /// The result is only correct if [`Self::settle`] was called after the last change.
+    /// The claim that is due first, and its due time. If several are due at that time, this is the
+    /// oldest. The result is only correct if [`Self::settle`] was called after the last change.
     pub(crate) fn first(&self) -> Option<(LeaseTime, Handle)> {
         self.heap.peek().map(|Reverse(due)| (due.at, due.handle))
     }
 
-    /// Corrects the front of the heap: afterwards the first entry is a live claim with its due time.
+    /// Corrects the front of the heap: afterwards the first entry is a live claim with its due
+    /// time.
     pub(crate) fn settle(&mut self, slab: &ClaimSlab) {
         while let Some(mut first) = self.heap.peek_mut() {
             match first.0.now(slab) {
@@ -65,8 +67,8 @@ impl Deadlines {
         }
     }
 
-    /// Whether every live claim has one entry that is not later than its due time, and the first entry is
-    /// correct.
+    /// Whether every live claim has one entry that is not later than its due time, and the first
+    /// entry is correct.
     pub(crate) fn mirror(&self, slab: &ClaimSlab) -> bool {
         let live = self.heap.iter().filter(|Reverse(due)| due.now(slab).is_some());
         live.count() == slab.len()
@@ -144,8 +146,8 @@ mod tests {
     fn entries_of_what_ended_are_swept_when_they_are_the_majority_and_not_before() {
         for (entries, left_when_swept) in [(100, Some(49)), (SWEEP_MIN as u64 - 1, None)] {
             let (mut slab, mut deadlines) = (ClaimSlab::default(), Deadlines::default());
-            // The first claim stays alive. Otherwise entries of ended claims would come to the front, and
-            // `settle` would drop them one by one.
+            // The first claim stays alive. Otherwise entries of ended claims would come to the
+            // front, and `settle` would drop them one by one.
             let mut ending: alloc::vec::Vec<_> =
                 (1..=entries).map(|n| insert(&mut slab, &mut deadlines, n, n)).skip(1).collect();
             let swept = loop {

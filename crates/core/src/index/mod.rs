@@ -1,4 +1,5 @@
-//! Data structures that store claims, and find them by id, token, name, deadline or position in a queue.
+//! Data structures that store claims, and find them by id, token, name, deadline or position in a
+//! queue.
 
 mod by_key;
 mod deadlines;

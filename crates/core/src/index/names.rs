@@ -1,8 +1,8 @@
 //! The names of resources with live claims, in byte order.
 //!
-//! A sorted tree, with a hash table of recent changes beside it. Only listings need the order, and most
-//! leases are short. So a name that appears and disappears soon never reaches the tree. A listing merges tree
-//! and table. The table is bounded, so the merge is cheap.
+//! A sorted tree, with a hash table of recent changes beside it. Only listings need the order, and
+//! most leases are short. So a name that appears and disappears soon never reaches the tree. A
+//! listing merges tree and table. The table is bounded, so the merge is cheap.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -13,7 +13,8 @@ use hashbrown::HashMap;
 use hashbrown::hash_map::Entry;
 use leasehold_types::ResourceName;
 
-/// Maximum number of changes in the hash table. One more change moves all of them to the sorted tree.
+/// Maximum number of changes in the hash table. One more change moves all of them to the sorted
+/// tree.
 const LATE_MAX: usize = 1_024;
 
 #[derive(Clone, Debug, Default)]
@@ -64,8 +65,8 @@ impl Names {
         })
     }
 
-    /// Records that a name was added or removed. If the table already has a change of this name, both cancel
-    /// out, because a name is added and removed in turn.
+    /// Records that a name was added or removed. If the table already has a change of this name,
+    /// both cancel out, because a name is added and removed in turn.
     #[inline(always)]
     fn change(&mut self, name: &ResourceName, change: Late) {
         match self.late.entry(name.clone()) {

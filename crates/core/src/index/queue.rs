@@ -1,11 +1,11 @@
 //! The FIFO queue of one resource.
 //!
-//! The answer to a renewal contains the claim's position in the queue, and a claim can leave from any
-//! position. A queue may have a hundred thousand waiters, so neither operation may scan it. The waiters are
-//! stored in an array (`row`) in order of age, and a waiter that leaves becomes a gap. A Fenwick tree ("A new
-//! data structure for cumulative frequency tables", 1994) counts the waiters that are still there. Joining,
-//! leaving and finding a position cost O(log n). When more than half of the array is gaps, it is compacted.
-//! That costs O(1) per removed waiter on average.
+//! The answer to a renewal contains the claim's position in the queue, and a claim can leave from
+//! any position. A queue may have a hundred thousand waiters, so neither operation may scan it. The
+//! waiters are stored in an array (`row`) in order of age, and a waiter that leaves becomes a gap.
+//! A Fenwick tree ("A new data structure for cumulative frequency tables", 1994) counts the waiters
+//! that are still there. Joining, leaving and finding a position cost O(log n). When more than half
+//! of the array is gaps, it is compacted. That costs O(1) per removed waiter on average.
 
 use alloc::vec::Vec;
 

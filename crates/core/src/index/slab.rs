@@ -1,15 +1,16 @@
 //! A slab with copy-on-write snapshots. Small integers name its items.
 //!
-//! The slab is split into reference-counted chunks, so a snapshot of a million claims copies only some 60,000
-//! pointers. After that, the first change in a chunk copies the chunk. So `apply` never waits for a snapshot,
-//! and a snapshot never sees a later change.
+//! The slab is split into reference-counted chunks, so a snapshot of a million claims copies only
+//! some 60,000 pointers. After that, the first change in a chunk copies the chunk. So `apply` never
+//! waits for a snapshot, and a snapshot never sees a later change.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::array;
 use core::num::NonZeroU32;
 
-/// The index of an item in its slab. After the item is removed, another item can get the same index.
+/// The index of an item in its slab. After the item is removed, another item can get the same
+/// index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Handle(NonZeroU32);
 
@@ -24,8 +25,8 @@ impl Handle {
     }
 }
 
-/// A slab in chunks of `CHUNK` items. After a snapshot, the first change in a chunk copies the chunk, which
-/// takes microseconds because `CHUNK` is small.
+/// A slab in chunks of `CHUNK` items. After a snapshot, the first change in a chunk copies the
+/// chunk, which takes microseconds because `CHUNK` is small.
 #[derive(Clone, Debug)]
 pub(crate) struct Slab<T, const CHUNK: usize> {
     chunks: Vec<Arc<[Option<T>; CHUNK]>>,

@@ -2,7 +2,8 @@
 
 use alloc::collections::BTreeMap;
 
-/// The taken slots as runs: the first slot of each run, and the free slot after it. Two runs never touch.
+/// The taken slots as runs: the first slot of each run, and the free slot after it. Two runs never
+/// touch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Slots(BTreeMap<u32, u32>);
 

@@ -1,5 +1,5 @@
-//! The encodings of log entries, snapshots and outcomes. They must stay readable for years, and invalid bytes
-//! must be refused.
+//! The encodings of log entries, snapshots and outcomes. They must stay readable for years, and
+//! invalid bytes must be refused.
 
 use std::collections::BTreeSet;
 
@@ -25,8 +25,8 @@ const ONE_OF_EACH: &str = "0103 ac02 06 \
     06 80897a a08d06 80c2d72f 80c2d72f e807 80b89929 e0d403 c0843d fa01 8002 \
     07 a08d06 80c2d72f 80c2d72f e807 80b89929 e0d403 c0843d fa01 8002";
 
-/// What [`DataVersion::KINDS`] adds: the terms of an Acquire, a byte that says whether work has stopped, notes, and the
-/// later steps of a forced release.
+/// What [`DataVersion::KINDS`] adds: the terms of an Acquire, a byte that says whether work has
+/// stopped, notes, and the later steps of a forced release.
 const ONE_OF_EACH_KIND: &str = "0104 ac02 06 \
     01 046c6f636b 03616e6e 616e6e20202020202020202020202020 904e 00 01 01 03 05 c0843d 026869 \
     01 046c6f636b 03616e6e 616e6e20202020202020202020202020 904e 00 01 00 \
@@ -303,8 +303,8 @@ fn damaged(mut bytes: Vec<u8>, damages: &[Damage]) -> Vec<u8> {
     bytes
 }
 
-/// Decodes the bytes as each kind of document. Accepted bytes must encode to the same bytes again, and an
-/// accepted state must keep its invariants when commands are applied.
+/// Decodes the bytes as each kind of document. Accepted bytes must encode to the same bytes again,
+/// and an accepted state must keep its invariants when commands are applied.
 fn read_as_anything(bytes: &[u8]) -> Result<(), TestCaseError> {
     prop_assert_eq!(Batch::check(bytes), Batch::decode(bytes).map(drop));
     if let Ok(batch) = Batch::decode(bytes) {
@@ -405,7 +405,8 @@ fn a_snapshot_that_contradicts_itself_is_refused_by_the_name_of_what_it_breaks()
 #[test]
 fn a_token_counter_at_its_end_fails_closed_whatever_the_revision() {
     let fresh = LeaseState::new(settings()).snapshot();
-    // The last six bytes: no claims left to end, revision 0, next token 1, no grace period, claims or ended ids.
+    // The last six bytes: no claims left to end, revision 0, next token 1, no grace period, claims
+    // or ended ids.
     let settings_end = fresh.len() - 6;
     assert_eq!(fresh[settings_end..], [0, 0, 1, 0, 0, 0]);
     let largest = hex("00 00 ffffffffffffffffff01 00 00 00");

@@ -19,9 +19,9 @@ fn apply_all(state: &mut LeaseState, at: u64, commands: impl Iterator<Item = Com
 
 #[test]
 fn a_hundred_thousand_leases_that_are_due_together_end_in_parts_without_a_pause() {
-    // Other systems limited the rate of expiries, so leases ended minutes late (etcd#8097, etcd#9360,
-    // etcd#12105). Or they ended all leases at once, which blocked all other requests. Here each entry ends a
-    // limited number of claims, and the next entry may follow at once.
+    // Other systems limited the rate of expiries, so leases ended minutes late (etcd#8097,
+    // etcd#9360, etcd#12105). Or they ended all leases at once, which blocked all other requests.
+    // Here each entry ends a limited number of claims, and the next entry may follow at once.
     let mut state = roomy();
     apply_all(&mut state, 0, (0..100_000).map(|n| acquire(&format!("h{n}@r{n}"))));
     assert_eq!((state.claims_len(), state.next_token()), (100_000, token(100_001)));

@@ -1,4 +1,5 @@
-//! Invariants, snapshots and backups of states that are larger than every chunk, per-entry limit and threshold of an index.
+//! Invariants, snapshots and backups of states that are larger than every chunk, per-entry limit
+//! and threshold of an index.
 //!
 //! The model tests compare every answer, but their states have only a few claims.
 

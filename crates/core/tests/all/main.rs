@@ -1,4 +1,5 @@
-//! All integration tests of this crate. They are one program, because each test program is linked separately.
+//! All integration tests of this crate. They are one program, because each test program is linked
+//! separately.
 
 #![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 

@@ -16,8 +16,8 @@ use proptest::prelude::*;
 use proptest::sample::Index;
 use proptest::test_runner::{Config, TestRunner};
 
-/// An action that proptest generates. It does not depend on the state, so that proptest can shrink a story.
-/// [`Story::resolve`] turns it into a command.
+/// An action that proptest generates. It does not depend on the state, so that proptest can shrink
+/// a story. [`Story::resolve`] turns it into a command.
 #[derive(Clone, Debug)]
 enum Action {
     Acquire { resource: Index, ttl: u16, wait: u16, caller: u64, wish: Wish },
@@ -31,7 +31,8 @@ enum Action {
     Pulse,
 }
 
-/// The terms of a claim. `kind` selects one that is usual for the resource, or sometimes another one.
+/// The terms of a claim. `kind` selects one that is usual for the resource, or sometimes another
+/// one.
 #[derive(Clone, Debug)]
 struct Wish {
     kind: u8,
@@ -57,7 +58,8 @@ fn note(number: u8) -> Note {
     Note::new(&"n".repeat(number.into())).expect("a note")
 }
 
-/// Selects a live claim, or any recent id or token. Some of these have ended, and some were never used.
+/// Selects a live claim, or any recent id or token. Some of these have ended, and some were never
+/// used.
 #[derive(Clone, Debug)]
 enum Pick {
     Live(Index),

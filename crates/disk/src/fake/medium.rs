@@ -14,8 +14,8 @@ pub enum Unsynced<'a> {
     Sector {
         /// The file's latest name.
         file: &'a str,
-        /// The offset of the sector in the file. If the write starts inside the sector, the offset of the
-        /// write.
+        /// The offset of the sector in the file. If the write starts inside the sector, the offset
+        /// of the write.
         offset: u64,
         /// The number of the write. Later writes have larger numbers.
         write: u64,
@@ -45,7 +45,8 @@ pub(super) struct Medium {
 #[derive(Clone, Default)]
 struct FileState {
     label: String,
-    /// The bytes that a process reads. Copies of the disk share them until one of the copies changes them.
+    /// The bytes that a process reads. Copies of the disk share them until one of the copies
+    /// changes them.
     cached: Arc<Vec<u8>>,
     durable: Arc<Vec<u8>>,
     changes: Vec<PendingWrite>,
@@ -191,7 +192,8 @@ impl Medium {
         Ok(())
     }
 
-    /// Simulates a failed sync on Linux: the bytes stay readable, but later syncs do not write them.
+    /// Simulates a failed sync on Linux: the bytes stay readable, but later syncs do not write
+    /// them.
     pub(super) fn forget_changes(&mut self, file: u64) -> io::Result<()> {
         self.file(file)?.changes.clear();
         Ok(())

@@ -32,8 +32,8 @@ impl Mount {
         }
     }
 
-    /// Makes a change, unless a planned fault prevents it. If the power fails now, the change is still made,
-    /// but this call and all later ones fail.
+    /// Makes a change, unless a planned fault prevents it. If the power fails now, the change is
+    /// still made, but this call and all later ones fail.
     fn change<T>(&self, what: impl FnOnce(&mut State) -> io::Result<T>) -> io::Result<T> {
         let mut state = self.state()?;
         match state.count_write() {

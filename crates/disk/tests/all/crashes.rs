@@ -1,5 +1,5 @@
-//! Cuts the power at every operation. All acknowledged records must survive, in order. A group that was being
-//! appended survives completely or not at all.
+//! Cuts the power at every operation. All acknowledged records must survive, in order. A group that
+//! was being appended survives completely or not at all.
 use crate::support::story::{Step, Story, script};
 use crate::support::{DATA_START, append, open, payloads, roomy, segments, try_open};
 use leasehold_disk::fake::{FakeDisk, Unsynced};
@@ -67,8 +67,8 @@ fn a_power_cut_at_any_moment_of_a_recovery_loses_nothing_either() {
     assert!(cut_short > 5_000, "only {cut_short} recoveries were interrupted");
 }
 
-/// Cuts the power at each step of a recovery, with several seeds, and checks the records that the next
-/// recovery returns.
+/// Cuts the power at each step of a recovery, with several seeds, and checks the records that the
+/// next recovery returns.
 fn recover_with_power_cuts(disk: &FakeDisk, story: &Story) -> u64 {
     let mut cut_short = 0;
     for step in 1.. {
@@ -148,8 +148,8 @@ fn check_after_fault(seed: u64, plan: impl Fn(&FakeDisk)) {
     }
 }
 
-/// A disk with one acknowledged record and a torn group, which was written but not synced. `keep` gets the
-/// offset of each sector in the group, and decides whether the power cut kept the sector.
+/// A disk with one acknowledged record and a torn group, which was written but not synced. `keep`
+/// gets the offset of each sector in the group, and decides whether the power cut kept the sector.
 fn torn_group(records: &[Vec<u8>], keep: impl Fn(u64) -> bool) -> FakeDisk {
     let disk = FakeDisk::new(1);
     let (mut stream, _, _) = RecordStream::open(disk.mount(), roomy()).unwrap();
@@ -213,8 +213,8 @@ fn keep_block(from: u64, kept: u64) -> impl Fn(Unsynced<'_>) -> bool {
     }
 }
 
-/// A payload whose record fills exactly one block. The next group after a torn group gets the same number, so
-/// the second record of the torn group must not complete it.
+/// A payload whose record fills exactly one block. The next group after a torn group gets the same
+/// number, so the second record of the torn group must not complete it.
 fn block(fill: u8) -> Vec<u8> {
     vec![fill; 4_040]
 }
@@ -245,8 +245,8 @@ fn not_even_when_zeroing_it_failed_unseen() {
     let (mut stream, _, _) = RecordStream::open(disk.mount(), roomy()).unwrap();
     write_without_sync(&disk, &mut stream, &[block(b'a'), block(b'b')]);
     disk.crash_keeping(keep_block(DATA_START, 1));
-    // The process can read the zeros, but they did not reach the disk. So the next recovery sees no torn
-    // group.
+    // The process can read the zeros, but they did not reach the disk. So the next recovery sees no
+    // torn group.
     disk.fail_sync_at(1);
     try_open(&disk).unwrap_err();
     disk.kill_process();
@@ -260,8 +260,9 @@ fn not_even_when_zeroing_it_failed_unseen() {
 
 #[test]
 fn a_segment_whose_first_group_was_torn_starts_with_the_summary_after_all() {
-    // The first group of a segment starts with the summary. If recovery kept only the first records of a torn
-    // group, the summary would stay incomplete, and the segments before it could be removed.
+    // The first group of a segment starts with the summary. If recovery kept only the first records
+    // of a torn group, the summary would stay incomplete, and the segments before it could be
+    // removed.
     let steps = script();
     let mut segment_starts = 0;
     for operation in 1..=operations(&steps) {

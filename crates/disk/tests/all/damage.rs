@@ -27,8 +27,8 @@ fn every_bit_flip_anywhere_else_is_found_or_harmless() {
     for file in &all_names {
         let bytes = disk.contents(file).unwrap();
         let used = bytes.len() as u64 * 8;
-        // The first 80 bytes of each block, which contain all heads and marks, and every 61st bit of the
-        // rest.
+        // The first 80 bytes of each block, which contain all heads and marks, and every 61st bit
+        // of the rest.
         let dense = |bit: &u64| *bit % 32_768 < 640 || bit.is_multiple_of(61);
         for bit in (0..used).filter(dense) {
             let disk = disk.image();

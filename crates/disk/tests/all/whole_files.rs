@@ -1,5 +1,5 @@
-//! Tests of files that are always replaced as a whole. A reader sees the old payload or the new one, never a
-//! mixture.
+//! Tests of files that are always replaced as a whole. A reader sees the old payload or the new
+//! one, never a mixture.
 use leasehold_disk::fake::FakeDisk;
 use leasehold_disk::{
     AdmitError, Admitted, AtomicWriter, BootId, DiskFault, DiskId, Identity, IdentityError, Past,

@@ -106,8 +106,8 @@ impl GrpcLink {
     }
 }
 
-/// Wraps the boxed stream in a named type, because the generated gRPC code does not compile with the boxed
-/// type itself (rust-lang/rust#102211).
+/// Wraps the boxed stream in a named type, because the generated gRPC code does not compile with
+/// the boxed type itself (rust-lang/rust#102211).
 struct Outgoing<T>(Messages<T>);
 
 impl<T> Stream for Outgoing<T> {
@@ -155,9 +155,9 @@ fn replies<T: Send + 'static>(replies: Streaming<T>) -> Replies<T> {
     replies.map(|reply| reply.map_err(|status| fault_of(&status))).boxed()
 }
 
-/// Converts the status of a failed call. Only the `FAULT` metadata proves that the peer's handler refused the
-/// call. A status code such as `UNAVAILABLE` does not, because gRPC itself also produces it, sometimes after
-/// the call has arrived.
+/// Converts the status of a failed call. Only the `FAULT` metadata proves that the peer's handler
+/// refused the call. A status code such as `UNAVAILABLE` does not, because gRPC itself also
+/// produces it, sometimes after the call has arrived.
 fn fault_of(status: &Status) -> PeerFault {
     let why = status.message().to_owned();
     match status.metadata().get(FAULT).and_then(|word| word.to_str().ok()) {

@@ -1,11 +1,11 @@
 //! Calls between nodes over gRPC: an implementation of [`crate::transport`].
 //!
-//! There is one long-lived connection for each peer and [lane](crate::transport::Lane), a class of messages.
-//! Every call has a deadline, and every message a size limit. Caller and callee identify themselves in gRPC
-//! metadata, which is verified before the message is read.
+//! There is one long-lived connection for each peer and [lane](crate::transport::Lane), a class of
+//! messages. Every call has a deadline, and every message a size limit. Caller and callee identify
+//! themselves in gRPC metadata, which is verified before the message is read.
 //!
-//! This is the only module that needs tokio's timers. A [`Connector`](leasehold_net::Connector) opens the
-//! outgoing connections.
+//! This is the only module that needs tokio's timers. A [`Connector`](leasehold_net::Connector)
+//! opens the outgoing connections.
 
 mod client;
 mod server;
@@ -24,12 +24,12 @@ use crate::transport::PeerFault;
 const CALL: &str = "leasehold-call-bin";
 /// Metadata key: the identity of the answering node.
 const FACTS: &str = "leasehold-facts-bin";
-/// Metadata key: the fault that the peer's handler returned. Errors of the gRPC library itself do not have
-/// it.
+/// Metadata key: the fault that the peer's handler returned. Errors of the gRPC library itself do
+/// not have it.
 const FAULT: &str = "leasehold-peer-fault";
 
-/// The error message for every caller without the cluster's secret. It gives no reason, because a reason
-/// would help an attacker.
+/// The error message for every caller without the cluster's secret. It gives no reason, because a
+/// reason would help an attacker.
 const REFUSAL: &str = "the call was refused; the reason is in the log of the node that was called";
 const NOT_BELIEVED: &str = "NOT_BELIEVED";
 const MALFORMED: &str = "MALFORMED";

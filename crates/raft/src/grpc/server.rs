@@ -97,7 +97,8 @@ impl GrpcPeers {
         Ok((asker, message))
     }
 
-    /// Adds this node's identity to an answer. Only members get the secret, and the reason for a failure.
+    /// Adds this node's identity to an answer. Only members get the secret, and the reason for a
+    /// failure.
     fn sign<T>(&self, asker: &Asker, answer: Result<T, PeerFault>) -> Result<Response<T>, Status> {
         let mut own = self.handler.facts();
         let presented = asker.call.from.as_ref().map_or(&[][..], |from| &from.secret);
@@ -135,8 +136,8 @@ fn status_of(fault: PeerFault) -> Status {
         PeerFault::NotBelieved { .. } => (Code::FailedPrecondition, NOT_BELIEVED),
         PeerFault::Malformed { .. } => (Code::InvalidArgument, MALFORMED),
         PeerFault::Stopping { .. } => (Code::Unavailable, STOPPING),
-        // Handlers do not return these faults, which describe calls that this node makes itself. If one did,
-        // the outcome of the call would be unknown.
+        // Handlers do not return these faults, which describe calls that this node makes itself. If
+        // one did, the outcome of the call would be unknown.
         PeerFault::NotDelivered { .. }
         | PeerFault::NoAnswer { .. }
         | PeerFault::AnswerNotBelieved { .. } => {

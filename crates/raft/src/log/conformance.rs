@@ -67,8 +67,9 @@ impl StoreBuilder<Types<TokioRuntime>, Store, Machine, tempfile::TempDir> for On
     }
 }
 
-/// Runs all tests of the library but the last one, which sends a snapshot. Its members all have the same disk, and a
-/// snapshot with such a list is refused. `tests/all/snapshots.rs` sends snapshots with real members.
+/// Runs all tests of the library but the last one, which sends a snapshot. Its members all have the
+/// same disk, and a snapshot with such a list is refused. `tests/all/snapshots.rs` sends snapshots
+/// with real members.
 fn conforms<G: Send + Sync>(builder: impl StoreBuilder<Types<TokioRuntime>, Store, Machine, G>) {
     let last = TokioRuntime::run(async { Suite::test_all(builder).await });
     let last = last.expect_err("the members of the last test have one disk");

@@ -1,5 +1,5 @@
-//! Crashes the log at every moment, and checks that recovery finds everything that was acknowledged, and
-//! nothing that was never written.
+//! Crashes the log at every moment, and checks that recovery finds everything that was
+//! acknowledged, and nothing that was never written.
 
 use std::time::Duration;
 
@@ -71,8 +71,8 @@ fn entry(term: u64, index: u64) -> Entry {
     Entry { log_id: log_id(term, index), payload: EntryPayload::Normal(data) }
 }
 
-/// Returns the state of the log after each record of the script. The second list has one number for each
-/// step: the position of the state in which the step is complete.
+/// Returns the state of the log after each record of the script. The second list has one number for
+/// each step: the position of the state in which the step is complete.
 fn history() -> (Vec<Seen>, Vec<usize>) {
     let mut log = MemoryLog::default();
     let (mut moments, mut complete) = (vec![seen(&log)], Vec::new());
@@ -121,8 +121,9 @@ async fn perform(store: &mut Store, step: Step) -> std::io::Result<()> {
     }
 }
 
-/// Runs the script until it ends or the power fails. Returns how many steps were acknowledged as durable.
-/// Truncations, purges and the commit index become durable with the records that follow them.
+/// Runs the script until it ends or the power fails. Returns how many steps were acknowledged as
+/// durable. Truncations, purges and the commit index become durable with the records that follow
+/// them.
 async fn run(disk: &FakeDisk) -> usize {
     run_steps(disk, &SCRIPT).await
 }
@@ -231,7 +232,8 @@ impl Model {
         count.checked_sub(1).map(|index| log_id(self.terms[index as usize], index))
     }
 
-    /// Makes one step. Kinds below 4 are durable when they return, and so is every step before them.
+    /// Makes one step. Kinds below 4 are durable when they return, and so is every step before
+    /// them.
     fn step(&mut self, kind: u64) -> Step {
         let length = self.terms.len() as u64;
         let last = |model: &Self, count: u64| (model.terms[count as usize - 1], count - 1);

@@ -1,9 +1,11 @@
 //! The log writer: writes records to disk with group commit (DeWitt et al., SIGMOD 1984).
 //!
-//! All records that arrive during a sync form the next group, and share its sync. After a failed write or
-//! sync, every later job fails too and the node stops, because it is unknown which records are durable.
+//! All records that arrive during a sync form the next group, and share its sync. After a failed
+//! write or sync, every later job fails too and the node stops, because it is unknown which records
+//! are durable.
 //!
-//! In production the writer has a thread of its own. In a simulator, which has no threads, it is a task.
+//! In production the writer has a thread of its own. In a simulator, which has no threads, it is a
+//! task.
 
 use std::collections::VecDeque;
 use std::io;
@@ -24,7 +26,8 @@ use crate::type_config::Types;
 /// Records to write, and where to report the result.
 pub(crate) struct Job<RT: AsyncRuntime> {
     pub(crate) records: Vec<LogRecord>,
-    /// Whether to write a seal after the group. Recovery never drops a sealed group as an unfinished write.
+    /// Whether to write a seal after the group. Recovery never drops a sealed group as an
+    /// unfinished write.
     pub(crate) seal: bool,
     pub(crate) done: Done<RT>,
 }
@@ -35,7 +38,8 @@ pub(crate) enum Done<RT: AsyncRuntime> {
     Flushed(IOFlushed<Types<RT>>),
     /// Report to a task that waits for the result.
     Waiter(oneshot::Sender<io::Result<()>>),
-    /// Report to nobody. Records become durable in order, so if a later job succeeds, this one did too.
+    /// Report to nobody. Records become durable in order, so if a later job succeeds, this one did
+    /// too.
     Nobody,
 }
 
@@ -60,8 +64,9 @@ const GROUP_JOBS_MAX: usize = 256;
 
 const TASK: &str = "log writer";
 
-/// Starts the writer. It ends when every sender is dropped and all jobs are written. Then the returned
-/// receiver resolves. The writer raises `reached` after each sync, before it reports the results.
+/// Starts the writer. It ends when every sender is dropped and all jobs are written. Then the
+/// returned receiver resolves. The writer raises `reached` after each sync, before it reports the
+/// results.
 pub(crate) fn start<RT: AsyncRuntime>(
     stream: RecordStream,
     segments: Segments,

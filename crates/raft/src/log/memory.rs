@@ -68,8 +68,8 @@ impl MemoryLog {
         Ok(())
     }
 
-    /// Appends an entry with any index to an empty log. Recovery needs this, because the purge record that
-    /// explains a gap before the entry may come later in the stream.
+    /// Appends an entry with any index to an empty log. Recovery needs this, because the purge
+    /// record that explains a gap before the entry may come later in the stream.
     pub(crate) fn append_first(&mut self, entry: Entry) {
         debug_assert!(self.entries.is_empty());
         self.push(entry);
@@ -117,8 +117,9 @@ impl MemoryLog {
         self.entries.range(start..end.max(start))
     }
 
-    /// The first entries of `start..end`: as many as fit into `bytes_max`, but at least one. Returns no entry
-    /// if the one at `start` was purged, because the caller expects that entry first.
+    /// The first entries of `start..end`: as many as fit into `bytes_max`, but at least one.
+    /// Returns no entry if the one at `start` was purged, because the caller expects that entry
+    /// first.
     pub(crate) fn limited(&self, start: u64, end: u64, bytes_max: u64) -> Vec<Entry> {
         if start < self.first_index() {
             return Vec::new();

@@ -1,8 +1,8 @@
-//! The format of the log's records on disk. Numbers and layouts of existing kinds must never change, because
-//! old logs must stay readable.
+//! The format of the log's records on disk. Numbers and layouts of existing kinds must never
+//! change, because old logs must stay readable.
 //!
-//! Integers are little endian. A log id is `term u64, index u64`. An optional log id starts with a byte: 0 if
-//! it is absent, 1 if it follows.
+//! Integers are little endian. A log id is `term u64, index u64`. An optional log id starts with a
+//! byte: 0 if it is absent, 1 if it follows.
 //!
 //! | kind | record          | layout                                                        |
 //! |------|-----------------|---------------------------------------------------------------|
@@ -232,8 +232,8 @@ mod tests {
     fn a_shortened_or_lengthened_record_is_refused() {
         for record in examples() {
             let OwnedRecord { kind, payload } = record.encode();
-            // Decoding does not check the content of an entry. So a cut is noticed only in the fixed part
-            // before it.
+            // Decoding does not check the content of an entry. So a cut is noticed only in the
+            // fixed part before it.
             let fixed = !matches!(record, LogRecord::Entry(_));
             let cuts = if fixed { payload.len() } else { 16 };
             for len in 0..cuts {

@@ -57,8 +57,8 @@ pub(crate) fn read(disk: &dyn Disk, disk_id: DiskId) -> Result<MemoryLog, Recove
     Ok(replay(RecordStream::read(disk, disk_id)?)?.0)
 }
 
-/// Replays the records. Some come twice, because every segment starts with a summary of the older ones. There
-/// may be a gap before the first entry until the purge record that explains it is read.
+/// Replays the records. Some come twice, because every segment starts with a summary of the older
+/// ones. There may be a gap before the first entry until the purge record that explains it is read.
 fn replay(records: Vec<Record>) -> Result<(MemoryLog, Segments), RecoverError> {
     let mut memory = MemoryLog::default();
     let mut segments = Segments::default();
@@ -92,7 +92,8 @@ fn replay_one(memory: &mut MemoryLog, record: LogRecord) -> Result<(), Hole> {
 /// The largest entry index in each segment. It shows which segments can be deleted after a purge.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Segments {
-    /// Keys are segment numbers. Values are a position in the segment, and the segment's largest entry index.
+    /// Keys are segment numbers. Values are a position in the segment, and the segment's largest
+    /// entry index.
     by_number: BTreeMap<u64, (GroupPosition, u64)>,
 }
 
@@ -112,8 +113,8 @@ impl Segments {
         }
     }
 
-    /// Records a purge up to `index`, and returns a position in the oldest segment that is still needed.
-    /// `None` if no segment has an entry after `index`.
+    /// Records a purge up to `index`, and returns a position in the oldest segment that is still
+    /// needed. `None` if no segment has an entry after `index`.
     pub(crate) fn purge(&mut self, index: u64) -> Option<GroupPosition> {
         self.by_number.retain(|_, (_, largest)| *largest > index);
         self.by_number.values().next().map(|(position, _)| *position)
@@ -126,8 +127,8 @@ impl MemoryLog {
     }
 }
 
-/// The newest vote, purge and commit index. Each new segment starts with them, so that the older segments can
-/// be deleted.
+/// The newest vote, purge and commit index. Each new segment starts with them, so that the older
+/// segments can be deleted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Summary {
     pub(crate) vote: Option<Vote>,

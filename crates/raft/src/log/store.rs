@@ -25,8 +25,8 @@ use crate::type_config::{Entry, LogId, Types, Vote};
 
 /// Reads the log. Cheap to clone; never waits for the disk.
 ///
-/// One writer (the consensus task) and several readers (one for each follower, one for `apply`) share the log
-/// in memory. Its lock is held only while entries are copied, never across an await.
+/// One writer (the consensus task) and several readers (one for each follower, one for `apply`)
+/// share the log in memory. Its lock is held only while entries are copied, never across an await.
 #[derive(Clone, Debug)]
 pub(crate) struct LogReader {
     memory: Arc<RwLock<MemoryLog>>,
@@ -50,9 +50,9 @@ impl LogReader {
 
 /// Writes one more group of records to the log's stream after a snapshot was installed.
 ///
-/// Peers detect an old copy of this node's disk by the number of groups in the stream. A snapshot is a
-/// separate file and does not change this number. Without one more group, a copy from before the snapshot
-/// would look up to date.
+/// Peers detect an old copy of this node's disk by the number of groups in the stream. A snapshot
+/// is a separate file and does not change this number. Without one more group, a copy from before
+/// the snapshot would look up to date.
 pub(crate) struct Sealer<RT: AsyncRuntime> {
     /// Weak, so that a sealer does not keep the log's writer alive.
     jobs: mpsc::WeakSender<Job<RT>>,
@@ -77,24 +77,24 @@ impl<RT: AsyncRuntime> Sealer<RT> {
     }
 }
 
-/// The log storage. An appended entry is readable from memory at once, and is written to disk in the
-/// background.
+/// The log storage. An appended entry is readable from memory at once, and is written to disk in
+/// the background.
 pub(crate) struct LogStore<RT: AsyncRuntime> {
     reader: LogReader,
     jobs: mpsc::Sender<Job<RT>>,
     belonging: Belonging,
-    /// The commit index, if it changed since the last write. It is written with the next records, not by
-    /// itself, because a restarted node can learn it again from the leader.
+    /// The commit index, if it changed since the last write. It is written with the next records,
+    /// not by itself, because a restarted node can learn it again from the leader.
     committed: Option<Option<LogId>>,
-    /// A stored vote that has won its election since. This is also written with the next records, because the vote
-    /// itself is durable. It saves an election four of nine syncs.
+    /// A stored vote that has won its election since. This is also written with the next records,
+    /// because the vote itself is durable. It saves an election four of nine syncs.
     won: Option<Vote>,
     syncs: Arc<SyncTimer<RT::Instant>>,
 }
 
 impl<RT: AsyncRuntime> LogStore<RT> {
-    /// Continues a recovered log. The log writer raises `reached` after each sync. The returned receiver
-    /// resolves when the store has been dropped and all its records are on disk.
+    /// Continues a recovered log. The log writer raises `reached` after each sync. The returned
+    /// receiver resolves when the store has been dropped and all its records are on disk.
     pub(crate) fn start(
         recovered: Recovered,
         append_bytes_max: usize,
@@ -166,8 +166,8 @@ impl<RT: AsyncRuntime> RaftLogStorage<Types<RT>> for LogStore<RT> {
         self.reader()
     }
 
-    /// Returns when the vote is synced and a seal is written after it. Recovery never drops a sealed vote as
-    /// an unfinished write.
+    /// Returns when the vote is synced and a seal is written after it. Recovery never drops a
+    /// sealed vote as an unfinished write.
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         let stored = self.reader.memory.read().vote;
         if vote.committed && stored.is_some_and(|stored| stored.leader_id == vote.leader_id) {

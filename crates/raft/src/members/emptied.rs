@@ -1,8 +1,8 @@
 //! Replaces members whose disk was emptied, without an operator.
 //!
-//! An emptied disk makes another node, which belongs to no cluster. If it answers at the address of a member that has
-//! been silent for long, and has the member's name, then the leader gives it the member's place. This is for systems that
-//! restart a node on an empty disk by themselves.
+//! An emptied disk makes another node, which belongs to no cluster. If it answers at the address of
+//! a member that has been silent for long, and has the member's name, then the leader gives it the
+//! member's place. This is for systems that restart a node on an empty disk by themselves.
 
 use std::collections::BTreeSet;
 
@@ -28,7 +28,8 @@ impl<RT: AsyncRuntime> Members<RT> {
             let has_its_name =
                 |node: &Member| node.name == record.name && node.disk_id != record.disk_id;
             let waiting = self.peers.who_answers_for(&record, self.timing.connect).await;
-            // After the first step, the new node is a learner. If its disk was emptied too, there are several.
+            // After the first step, the new node is a learner. If its disk was emptied too, there
+            // are several.
             let learners = learners().filter(|(_, learner)| has_its_name(&learner.member));
             let learner = learners.min_by_key(|(id, _)| self.quorum.silence(**id));
             let new = waiting.filter(has_its_name);

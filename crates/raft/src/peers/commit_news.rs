@@ -1,13 +1,14 @@
 //! Piggybacks the commit index on the next append.
 //!
-//! Whenever an entry is committed, the consensus library sends each follower an append without entries. Under
-//! load, the next entries follow within a fraction of a millisecond and carry the same commit index. The
-//! extra append costs about as much as the entry did. It also delays the answer to the client, because the
-//! leader sends the append first.
+//! Whenever an entry is committed, the consensus library sends each follower an append without
+//! entries. Under load, the next entries follow within a fraction of a millisecond and carry the
+//! same commit index. The extra append costs about as much as the entry did. It also delays the
+//! answer to the client, because the leader sends the append first.
 //!
-//! So an append without entries waits for [`HELD_BACK`], and is dropped if entries follow in that time. If
-//! none follow, the append is sent, and the followers apply the committed entries a little later. Clients do
-//! not notice this delay, because the leader answers them without waiting for the followers to apply.
+//! So an append without entries waits for [`HELD_BACK`], and is dropped if entries follow in that
+//! time. If none follow, the append is sent, and the followers apply the committed entries a little
+//! later. Clients do not notice this delay, because the leader answers them without waiting for the
+//! followers to apply.
 
 use std::time::Duration;
 
@@ -19,14 +20,16 @@ use openraft_rt::AsyncRuntime;
 use crate::transport::Messages;
 use crate::type_config::{LogId, Types};
 
-/// How long an append without entries waits for one with entries. The timers have no finer resolution.
+/// How long an append without entries waits for one with entries. The timers have no finer
+/// resolution.
 const HELD_BACK: Duration = Duration::from_millis(1);
 
 type Request<RT> = AppendEntriesRequest<Types<RT>>;
 
-/// Drops an append without entries if another append follows within [`HELD_BACK`], because the later append
-/// also carries the commit index. A probe is never held back, because the leader needs the answer to it. A
-/// probe is the first append, or one that does not continue the append before it.
+/// Drops an append without entries if another append follows within [`HELD_BACK`], because the
+/// later append also carries the commit index. A probe is never held back, because the leader needs
+/// the answer to it. A probe is the first append, or one that does not continue the append before
+/// it.
 pub(super) fn ride_on_entries<RT: AsyncRuntime>(
     requests: Messages<Request<RT>>,
 ) -> Messages<Request<RT>> {
@@ -95,8 +98,8 @@ mod tests {
         }
     }
 
-    /// Sends each request at its time in microseconds. Returns the time at which each request is let through,
-    /// its number of entries, and its commit index.
+    /// Sends each request at its time in microseconds. Returns the time at which each request is
+    /// let through, its number of entries, and its commit index.
     fn let_through(requests: Vec<(u64, Request<Sim>)>) -> Vec<(u128, usize, u64)> {
         Sim::with_seed(1).block_on(async {
             let began = At::now();

@@ -1,5 +1,5 @@
-//! The leader's side of forwarding: queues the commands of a follower, and answers each when its outcome is
-//! known.
+//! The leader's side of forwarding: queues the commands of a follower, and answers each when its
+//! outcome is known.
 
 use std::time::Duration;
 
@@ -15,11 +15,13 @@ use crate::proposer::{Intake, Origin};
 use crate::transport::{PeerFault, Replies};
 use crate::wire::fault_to_wire;
 
-/// How many low bits of a connection's number the follower chooses. The leader writes the follower's node id
-/// into the bits above, so that connections to different nodes never have the same number.
+/// How many low bits of a connection's number the follower chooses. The leader writes the
+/// follower's node id into the bits above, so that connections to different nodes never have the
+/// same number.
 const CONNECTION_BITS: u32 = 48;
 
-/// Queues the commands of a follower. Each command keeps the caller and the connection that it had there.
+/// Queues the commands of a follower. Each command keeps the caller and the connection that it had
+/// there.
 pub(super) fn propose<RT: AsyncRuntime>(
     intake: &Intake<RT>,
     follower: NodeId,
@@ -55,12 +57,12 @@ pub(super) fn propose<RT: AsyncRuntime>(
     Ok(replies.map(Ok).boxed())
 }
 
-/// Once a reply has this size, the remaining outcomes go into the next reply. The outcome of one large
-/// renewal may have 3 MB, and a follower refuses a reply above its message size limit.
+/// Once a reply has this size, the remaining outcomes go into the next reply. The outcome of one
+/// large renewal may have 3 MB, and a follower refuses a reply above its message size limit.
 const REPLY_BYTES: usize = 256 << 10;
 
-/// Waits for at least one outcome, and returns the outcomes known by then as one reply. Returns `None` after
-/// the last outcome.
+/// Waits for at least one outcome, and returns the outcomes known by then as one reply. Returns
+/// `None` after the last outcome.
 async fn next_reply(
     version: DataVersion,
     (mut outcomes, mut unanswered, mut known): (Outcomes, usize, Vec<pb::ForwardedOutcome>),
@@ -97,7 +99,8 @@ fn to_wire(
 ) -> pb::ForwardedOutcome {
     use pb::forwarded_outcome::Outcome as Wire;
     let outcome = match outcome {
-        // A follower that has just started can ask in an older version than the log's. The answer must not lose its slot.
+        // A follower that has just started can ask in an older version than the log's. The answer
+        // must not lose its slot.
         Ok(outcome) => {
             Wire::Applied(encode_outcomes(version.max(outcome.version()), &[outcome]).into())
         }

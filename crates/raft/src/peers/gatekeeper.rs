@@ -2,30 +2,33 @@
 //!
 //! It asks two questions:
 //!
-//! * **Does the caller know the cluster's secret?** Without it, a caller learns nothing, and nothing that it sends is
-//!   stored. A node that belongs to no cluster yet does not know the secret. It accepts a caller that knows the id of its
-//!   disk ([`Gatekeeper::admit`]). The node tells this id only at its port for clients, in `AdminService.NodeInfo`.
-//! * **Is its disk an old copy of itself?** Such a node may have lost votes and log entries. It must not vote, and its
-//!   log must not count towards a majority. So every call and every answer names the sender's run (one execution of the
-//!   process) and incarnation (how many times the disk has been started). The receiver compares them with the last start
-//!   that it remembers ([`PeerMemory`]): an old copy has a smaller incarnation. If the copy was started so often that its
-//!   incarnation caught up, its list of earlier runs differs. If the copy was made while the node ran, its log is
-//!   shorter.
+//! * **Does the caller know the cluster's secret?** Without it, a caller learns nothing, and
+//!   nothing that it sends is stored. A node that belongs to no cluster yet does not know the
+//!   secret. It accepts a caller that knows the id of its disk ([`Gatekeeper::admit`]). The node
+//!   tells this id only at its port for clients, in `AdminService.NodeInfo`.
+//! * **Is its disk an old copy of itself?** Such a node may have lost votes and log entries. It
+//!   must not vote, and its log must not count towards a majority. So every call and every answer
+//!   names the sender's run (one execution of the process) and incarnation (how many times the disk
+//!   has been started). The receiver compares them with the last start that it remembers
+//!   ([`PeerMemory`]): an old copy has a smaller incarnation. If the copy was started so often that
+//!   its incarnation caught up, its list of earlier runs differs. If the copy was made while the
+//!   node ran, its log is shorter.
 //!
-//! Who is a member, and who votes, is decided by the consensus library alone. An emptied disk is another node with
-//! another id, so it needs no check.
+//! Who is a member, and who votes, is decided by the consensus library alone. An emptied disk is
+//! another node with another id, so it needs no check.
 //!
-//! With its heartbeats, a leader sends the starts that it knows. So a follower can refuse an old copy even if
-//! it never talked to that node before. One gap remains: a node accepts an old copy of a disk if it has heard of nothing
-//! that the copy lacks. This is so until a leader reports it, for example right after a vote, or after the node was down.
-//! `PeerMemory` explains why.
+//! With its heartbeats, a leader sends the starts that it knows. So a follower can refuse an old
+//! copy even if it never talked to that node before. One gap remains: a node accepts an old copy of
+//! a disk if it has heard of nothing that the copy lacks. This is so until a leader reports it, for
+//! example right after a vote, or after the node was down. `PeerMemory` explains why.
 //!
-//! The comparison ignores how far a node's log is synced, because this number grows with every sync. An
-//! atomic counter for each peer holds the number. It is written to disk each time it has grown by
-//! [`Limits::groups_unnoted_max`](crate::Limits::groups_unnoted_max).
+//! The comparison ignores how far a node's log is synced, because this number grows with every
+//! sync. An atomic counter for each peer holds the number. It is written to disk each time it has
+//! grown by [`Limits::groups_unnoted_max`](crate::Limits::groups_unnoted_max).
 //!
-//! Functions that may write to the disk say so. [`Peers`](super::Peers) runs them on another thread, and the other functions
-//! never wait for them, because a slow disk must not stop the heartbeats.
+//! Functions that may write to the disk say so. [`Peers`](super::Peers) runs them on another
+//! thread, and the other functions never wait for them, because a slow disk must not stop the
+//! heartbeats.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
@@ -56,8 +59,8 @@ pub(crate) struct Gatekeeper {
     early_secret: Mutex<Option<ClusterSecret>>,
     directory: Directory,
     known: Mutex<Known>,
-    /// The last accepted identity of each peer. It is a cache: while a peer presents the same identity,
-    /// `known` need not check it again.
+    /// The last accepted identity of each peer. It is a cache: while a peer presents the same
+    /// identity, `known` need not check it again.
     believed: Mutex<BTreeMap<NodeId, Believed>>,
     note_every: u64,
     /// A disk error that the consensus library does not see. Once it is set, the node stops.
@@ -111,7 +114,8 @@ impl Gatekeeper {
         }
     }
 
-    /// A disk error that the consensus library does not see. After such an error, the node must stop.
+    /// A disk error that the consensus library does not see. After such an error, the node must
+    /// stop.
     pub(crate) fn storage_fault(&self) -> Option<&str> {
         self.storage_fault.get().map(String::as_str)
     }
@@ -141,9 +145,10 @@ impl Gatekeeper {
         *self.early_secret.lock() = Some(secret);
     }
 
-    /// Refuses a caller that does not know the cluster's secret. While this node belongs to no cluster, the id of its
-    /// disk stands for the secret, and this node takes over the secret that the caller presents. If several clusters want
-    /// the node, it belongs to the first one whose entry it stores.
+    /// Refuses a caller that does not know the cluster's secret. While this node belongs to no
+    /// cluster, the id of its disk stands for the secret, and this node takes over the secret that
+    /// the caller presents. If several clusters want the node, it belongs to the first one whose
+    /// entry it stores.
     pub(crate) fn admit(&self, call: &pb::Call) -> Result<(), PeerFault> {
         let presented = call.from.as_ref().map_or(&[][..], |from| &from.secret);
         match self.belonging.cluster() {
@@ -173,21 +178,21 @@ impl Gatekeeper {
         }
     }
 
-    /// This node's identity, sent with every call and answer. It also says how far the log is synced. So for
-    /// an answer, call this only after the work that the answer confirms.
+    /// This node's identity, sent with every call and answer. It also says how far the log is
+    /// synced. So for an answer, call this only after the work that the answer confirms.
     pub(crate) fn facts(&self) -> pb::Facts {
         let secret = self.secret().map(ClusterSecret::to_bytes).unwrap_or_default();
         pb::Facts { reached: self.own_reached(), secret, ..self.facts.clone() }
     }
 
-    /// How far this node's log is synced: the number of the newest synced group. A group consists of the
-    /// records that are written with one sync.
+    /// How far this node's log is synced: the number of the newest synced group. A group consists
+    /// of the records that are written with one sync.
     pub(crate) fn own_reached(&self) -> u64 {
         self.reached.get()
     }
 
-    /// A counter that says how far the log of `peer` is synced. The caller raises the counter when the peer
-    /// reports progress in a stream of appends.
+    /// A counter that says how far the log of `peer` is synced. The caller raises the counter when
+    /// the peer reports progress in a stream of appends.
     pub(crate) fn reached_by(&self, peer: NodeId) -> Reached {
         self.believed.lock().get(&peer).map_or_else(Reached::default, |peer| peer.reached.clone())
     }
@@ -197,10 +202,12 @@ impl Gatekeeper {
         pb::Call { from: Some(self.facts()), to_disk_id }
     }
 
-    /// Verifies a caller that [`Self::admit`] has accepted. May write to the disk, unless [`Self::recognises`] the caller.
+    /// Verifies a caller that [`Self::admit`] has accepted. May write to the disk, unless
+    /// [`Self::recognises`] the caller.
     pub(crate) fn believe_call(&self, call: &pb::Call) -> Result<(), PeerFault> {
         let from = call.from.as_ref().ok_or_else(|| malformed("call.from", "missing"))?;
-        // First, because the caller may have moved to the address of the node that it wants to reach.
+        // First, because the caller may have moved to the address of the node that it wants to
+        // reach.
         self.believe(from)?;
         if !same_key(&self.own.disk_id.0, &call.to_disk_id) {
             let why =
@@ -210,7 +217,8 @@ impl Gatekeeper {
         Ok(())
     }
 
-    /// Verifies the node that answered a call to `expected`. May write to the disk, unless [`Self::recognises`] that node.
+    /// Verifies the node that answered a call to `expected`. May write to the disk, unless
+    /// [`Self::recognises`] that node.
     pub(crate) fn believe_answer(
         &self,
         expected: &Member,
@@ -303,8 +311,9 @@ impl Gatekeeper {
         self.believed.lock().retain(|node_id, _| members.contains(node_id));
     }
 
-    /// What this node knows about the latest starts of the other members, with the version of this knowledge. It is
-    /// sent to the peer `to`. `None` if that peer already has this version (`told`).
+    /// What this node knows about the latest starts of the other members, with the version of this
+    /// knowledge. It is sent to the peer `to`. `None` if that peer already has this version
+    /// (`told`).
     pub(crate) fn news(&self, to: NodeId, told: u64) -> Option<(u64, Vec<pb::Facts>)> {
         let known = self.known.try_lock()?;
         let others = || known.memory.seen().filter(|(node_id, _)| *node_id != to);
@@ -315,8 +324,8 @@ impl Gatekeeper {
         (known.edition != told).then(|| (known.edition, others().map(facts).collect()))
     }
 
-    /// How far the logs of the other members are synced. This is sent to the peer `to`, so it leaves out
-    /// `to`.
+    /// How far the logs of the other members are synced. This is sent to the peer `to`, so it
+    /// leaves out `to`.
     pub(crate) fn reach(&self, to: NodeId) -> Vec<pb::PeerReach> {
         let Some(known) = self.known.try_lock() else { return Vec::new() };
         let others = known.memory.seen().filter(|(node_id, _)| *node_id != to);
@@ -328,8 +337,8 @@ impl Gatekeeper {
         reach.collect()
     }
 
-    /// Records how far the logs of the other members are synced, as a leader reports it. Ignores a report
-    /// about an unknown run, because that run may have used another disk.
+    /// Records how far the logs of the other members are synced, as a leader reports it. Ignores a
+    /// report about an unknown run, because that run may have used another disk.
     pub(crate) fn hear_reach(&self, told: &[pb::PeerReach]) {
         let Some(known) = self.known.try_lock() else { return };
         for pb::PeerReach { node_id, boot_id, reached } in told {
@@ -352,8 +361,8 @@ impl Gatekeeper {
         })
     }
 
-    /// Writes to disk what a leader knows about the latest starts of the other members. So this node can
-    /// refuse an old copy of a member's disk even if it never talked to that member.
+    /// Writes to disk what a leader knows about the latest starts of the other members. So this
+    /// node can refuse an old copy of a member's disk even if it never talked to that member.
     pub(crate) fn hear(&self, told: &[pb::Facts]) -> Result<(), PeerFault> {
         for facts in told.iter().filter(|facts| facts.node_id != self.facts.node_id) {
             let start = start_in(facts)?;
@@ -369,7 +378,8 @@ impl Gatekeeper {
     }
 }
 
-/// Whether both come from the same start of a node, at the same addresses. They may differ in how far the log is synced.
+/// Whether both come from the same start of a node, at the same addresses. They may differ in how
+/// far the log is synced.
 fn is_same(one: &pb::Facts, other: &pb::Facts) -> bool {
     let pb::Facts {
         node_id,
@@ -544,7 +554,8 @@ mod tests {
                 if why.contains("up to group 12") && why.contains("old copy")),
             "{old:?}"
         );
-        // The peer still refuses the copy after a power failure, and after the copy's log has grown.
+        // The peer still refuses the copy after a power failure, and after the copy's log has
+        // grown.
         ours.crash_keeping(|_| false);
         let (peer, _) = start(&ours, 1, 4, 0);
         assert!(says(&start(&copy, 2, 5, 50).0, &peer).is_err());

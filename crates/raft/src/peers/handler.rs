@@ -1,5 +1,5 @@
-//! Answers calls from peers: verifies the caller, converts the message, and passes it to the consensus
-//! library or to the queue of client commands.
+//! Answers calls from peers: verifies the caller, converts the message, and passes it to the
+//! consensus library or to the queue of client commands.
 
 use std::fmt;
 use std::future::Future;
@@ -52,8 +52,8 @@ impl<RT: AsyncRuntime> fmt::Debug for Handler<RT> {
 }
 
 impl<RT: AsyncRuntime> Handler<RT> {
-    /// Whether a call only asks which node answers at this address, and this node may tell it the id of its disk.
-    /// Everybody who knows this id can take the node into a cluster.
+    /// Whether a call only asks which node answers at this address, and this node may tell it the
+    /// id of its disk. Everybody who knows this id can take the node into a cluster.
     fn may_say_who_answers(&self, call: &pb::Call) -> bool {
         let may_replace = !self.members.timing.replace_emptied.is_zero();
         may_replace && *call == pb::Call::default() && self.gatekeeper.cluster().is_none()
@@ -220,8 +220,8 @@ impl<RT: AsyncRuntime> Handler<RT> {
         self.answer(&call, async move {
             let (vote, document) = gather(chunks, size_max).await?;
             let bytes = document.clone();
-            // Before installing the snapshot, check that it can be restored, because a bad one would stop
-            // this node.
+            // Before installing the snapshot, check that it can be restored, because a bad one
+            // would stop this node.
             let received = execution.run::<RT, _, _>(move || snapshots.receive(&bytes)).await;
             let received =
                 received.map_err(|error| PeerFault::Stopping { why: error.to_string() })?;

@@ -1,7 +1,8 @@
 //! Calls to and from the other nodes, and the verification of their identity.
 //!
-//! Reading order: [`gatekeeper`] verifies callers and answering nodes. [`Peers`] sends calls. [`network`] lets the
-//! consensus library send its calls. [`handler`] answers calls. [`prober`] measures the links.
+//! Reading order: [`gatekeeper`] verifies callers and answering nodes. [`Peers`] sends calls.
+//! [`network`] lets the consensus library send its calls. [`handler`] answers calls. [`prober`]
+//! measures the links.
 
 mod commit_news;
 mod forwarded;
@@ -87,7 +88,8 @@ impl<RT: AsyncRuntime> Peers<RT> {
         work(&self.gatekeeper)
     }
 
-    /// Runs `check` for a peer that presents `facts`, and saves how far the peers are if that is due.
+    /// Runs `check` for a peer that presents `facts`, and saves how far the peers are if that is
+    /// due.
     pub(super) async fn verify(
         &self,
         facts: &pb::Facts,
@@ -104,7 +106,8 @@ impl<RT: AsyncRuntime> Peers<RT> {
         }
     }
 
-    /// Returns the link to `member` for this lane. Makes a new one if the member's address has changed.
+    /// Returns the link to `member` for this lane. Makes a new one if the member's address has
+    /// changed.
     fn link(&self, member: &Member, lane: Lane) -> Arc<dyn PeerLink> {
         let mut links = self.links.lock();
         match links.get(&(member.node_id(), lane)) {
@@ -118,7 +121,8 @@ impl<RT: AsyncRuntime> Peers<RT> {
         }
     }
 
-    /// Makes the next calls to this peer look its address up and connect anew. The calls under way go on.
+    /// Makes the next calls to this peer look its address up and connect anew. The calls under way
+    /// go on.
     pub(super) fn reconnect(&self, peer: NodeId) {
         self.links.lock().retain(|(id, _), _| *id != peer);
     }
@@ -139,7 +143,8 @@ impl<RT: AsyncRuntime> Peers<RT> {
         Ok(answered.reply)
     }
 
-    /// Asks which node answers at a member's address. Only a node that belongs to no cluster says who it is.
+    /// Asks which node answers at a member's address. Only a node that belongs to no cluster says
+    /// who it is.
     pub(crate) async fn who_answers_for(
         &self,
         member: &Member,

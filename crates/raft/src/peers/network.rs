@@ -51,7 +51,8 @@ struct Shared<RT: AsyncRuntime> {
     log: LogReader,
     timing: Timing,
     limits: Limits,
-    /// How many transfers to a peer have timed out since the last one that succeeded. A new term does not reset it.
+    /// How many transfers to a peer have timed out since the last one that succeeded. A new term
+    /// does not reset it.
     timeouts: Mutex<BTreeMap<(NodeId, Lane), u32>>,
 }
 
@@ -109,8 +110,8 @@ impl<RT: AsyncRuntime> Shared<RT> {
         Ok(reply)
     }
 
-    /// The timeout for a transfer of entries or of a snapshot. It doubles with each timeout, because the latencies say
-    /// nothing about the bandwidth.
+    /// The timeout for a transfer of entries or of a snapshot. It doubles with each timeout,
+    /// because the latencies say nothing about the bandwidth.
     fn timeout(&self, peer: NodeId, lane: Lane, first: Duration) -> Duration {
         let doublings = self.timeouts.lock().get(&(peer, lane)).copied().unwrap_or(0);
         first * (1 << doublings.min(DOUBLINGS_MAX))
@@ -147,7 +148,8 @@ pub(crate) struct Network<RT: AsyncRuntime> {
     /// The peer as it is in the log.
     target: Member,
     shared: Arc<Shared<RT>>,
-    /// Whether all appends are sent on one stream. True for replication. Heartbeats are single calls.
+    /// Whether all appends are sent on one stream. True for replication. Heartbeats are single
+    /// calls.
     pipelined: bool,
     heartbeats: Arc<Heartbeats>,
     /// How many entries the peer has acknowledged.
@@ -158,7 +160,8 @@ pub(crate) struct Network<RT: AsyncRuntime> {
 struct Heartbeats {
     /// The version of [`Peers::news`] that the peer received last. Only a newer version is sent.
     edition: AtomicU64,
-    /// A later vote that the peer has reported. It answers the next heartbeat too, because the library drops late answers.
+    /// A later vote that the peer has reported. It answers the next heartbeat too, because the
+    /// library drops late answers.
     higher_vote: OnceLock<Vote>,
 }
 
@@ -193,8 +196,8 @@ impl<RT: AsyncRuntime> Network<RT> {
         let (shared, target) = (self.shared.clone(), self.target());
         let heartbeats = self.heartbeats.clone();
         let (give, answer) = oneshot::channel();
-        // The call runs in its own task. The library stops waiting after one heartbeat interval, but the call
-        // must go on, because a late answer still shows that the peer is alive.
+        // The call runs in its own task. The library stops waiting after one heartbeat interval,
+        // but the call must go on, because a late answer still shows that the peer is alive.
         drop(RT::spawn(async move {
             let answered = shared.heartbeat(&target, &heartbeats, request).await;
             // The library may have stopped waiting.
@@ -205,13 +208,14 @@ impl<RT: AsyncRuntime> Network<RT> {
 
     /// Sends appends on one stream. Three properties of the consensus library shape this function:
     ///
-    /// * The library opens one stream after another to the same peer, and all of them read their requests
-    ///   from one queue. So a stream must stop reading when its replies are dropped. Otherwise the old stream
-    ///   would take requests that belong to the next one.
-    /// * If the entries that the peer needs were purged, the library sends empty appends for ever. So this
-    ///   function returns an error, which makes the library send a snapshot instead.
-    /// * After an error, the library waits (backoff) only when it produces the next request. So this function
-    ///   must take one request before it may fail. Otherwise the library would retry without a pause.
+    /// * The library opens one stream after another to the same peer, and all of them read their
+    ///   requests from one queue. So a stream must stop reading when its replies are dropped.
+    ///   Otherwise the old stream would take requests that belong to the next one.
+    /// * If the entries that the peer needs were purged, the library sends empty appends for ever.
+    ///   So this function returns an error, which makes the library send a snapshot instead.
+    /// * After an error, the library waits (backoff) only when it produces the next request. So
+    ///   this function must take one request before it may fail. Otherwise the library would retry
+    ///   without a pause.
     async fn append_stream(
         &self,
         mut requests: Messages<AppendEntriesRequest<Types<RT>>>,
@@ -254,7 +258,8 @@ impl<RT: AsyncRuntime> Network<RT> {
             let reply = reply.or_else(|fault| shared.note(id, Lane::Log, Err(fault)))?;
             follower.raise(reply.reached);
             let reply = wire::append_reply_from_wire(reply).map_err(bad_reply)?;
-            // An append without entries proves no more than a heartbeat, because it passes where large packets are lost.
+            // An append without entries proves no more than a heartbeat, because it passes where
+            // large packets are lost.
             let next = reply.as_ref().map(LogIdOptionExt::next_index);
             if next.is_ok_and(|next| acknowledged.fetch_max(next, Ordering::Relaxed) >= next) {
                 shared.gate.answered_heartbeat(id);
@@ -374,8 +379,9 @@ fn purged<RT: AsyncRuntime>() -> RPCError<Types<RT>> {
     Unreachable::from_string("the entries for this peer were purged; it needs a snapshot").into()
 }
 
-/// Ends the replies with a fault if a request is unanswered, and no reply comes for `silence` plus the allowance for slow
-/// disks and links. The check runs only every half `silence`, so the fault may come half of that time earlier.
+/// Ends the replies with a fault if a request is unanswered, and no reply comes for `silence` plus
+/// the allowance for slow disks and links. The check runs only every half `silence`, so the fault
+/// may come half of that time earlier.
 fn bounded_silence<RT: AsyncRuntime>(
     replies: Replies<pb::AppendReply>,
     sent: Arc<AtomicU64>,
@@ -401,8 +407,8 @@ fn bounded_silence<RT: AsyncRuntime>(
     .boxed()
 }
 
-/// `Unreachable` makes the library back off before the next attempt. After a `NetworkError` it retries at
-/// once.
+/// `Unreachable` makes the library back off before the next attempt. After a `NetworkError` it
+/// retries at once.
 fn rpc_error<RT: AsyncRuntime>(fault: PeerFault) -> RPCError<Types<RT>> {
     match fault {
         PeerFault::NoAnswer { .. } => NetworkError::new(&fault).into(),

@@ -1,8 +1,10 @@
-//! The prober task: calls every other member at intervals, and records the answers in [`Latencies`].
+//! The prober task: calls every other member at intervals, and records the answers in
+//! [`Latencies`].
 //!
-//! Heartbeats go only from the leader to its followers. The probes add the other directions. They measure every link, keep
-//! the connections open that a failover needs, and show which member can call which. A leader that the majority cannot
-//! call gets no forwarded requests, so it hands over to a member that is better connected. So does a leader whose disk hangs.
+//! Heartbeats go only from the leader to its followers. The probes add the other directions. They
+//! measure every link, keep the connections open that a failover needs, and show which member can
+//! call which. A leader that the majority cannot call gets no forwarded requests, so it hands over
+//! to a member that is better connected. So does a leader whose disk hangs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,11 +23,12 @@ use crate::transport::{Lane, PeerFault, rpc};
 use crate::watched::Watched;
 use crate::{Member, NodeFailure};
 
-/// A leader hands over when this many rounds in a row found a better member. After an outage the answers return one by one,
-/// so a single round can mislead.
+/// A leader hands over when this many rounds in a row found a better member. After an outage the
+/// answers return one by one, so a single round can mislead.
 const ROUNDS_BEFORE_HAND_OVER: u32 = 3;
 
-/// Runs until the node stops. A probe that is not answered in one interval goes on beside the next ones.
+/// Runs until the node stops. A probe that is not answered in one interval goes on beside the next
+/// ones.
 pub(crate) async fn run<RT: AsyncRuntime>(members: Arc<Members<RT>>, mut stop: Watched<RT, bool>) {
     let (mut probes, mut next_round, mut rounds) = (FuturesUnordered::new(), RT::Instant::now(), 0);
     let (mut next_hand_over, mut next_warm_up) = (next_round, next_round);
@@ -58,7 +61,8 @@ pub(crate) async fn run<RT: AsyncRuntime>(members: Arc<Members<RT>>, mut stop: W
     }
 }
 
-/// Opens the connections that a new leader and its followers need, because that takes several round trips.
+/// Opens the connections that a new leader and its followers need, because that takes several round
+/// trips.
 async fn warm_up<RT: AsyncRuntime>(members: &Members<RT>, peer: Member) {
     let (hello, within) = (|| rpc::Introduce(pb::IntroduceRequest {}), members.timing.answer_max);
     let call = |lane| members.peers.call(&peer, lane, hello(), within);
@@ -68,7 +72,8 @@ async fn warm_up<RT: AsyncRuntime>(members: &Members<RT>, peer: Member) {
 
 async fn probe<RT: AsyncRuntime>(members: &Members<RT>, peer: Member) {
     let (id, sent) = (peer.node_id(), RT::Instant::now());
-    // The leader is probed on the connection that forwarded requests use, because this one must work.
+    // The leader is probed on the connection that forwarded requests use, because this one must
+    // work.
     let lane = match members.leader_view.now() {
         LeaderView::Following { leader } if leader.node_id() == id => Lane::Forward,
         _ => Lane::Urgent,
@@ -87,7 +92,8 @@ async fn probe<RT: AsyncRuntime>(members: &Members<RT>, peer: Member) {
     let unreachable = reply.unreachable_node_ids.into_iter().map(NodeId).collect();
     let sync = Duration::from_micros(reply.sync_us);
     members.latencies.answered(id, sent.elapsed(), sync, unreachable);
-    // A list that only lacks this node proves nothing, because the entry that adds this node may be lost or still to come.
+    // A list that only lacks this node proves nothing, because the entry that adds this node may be
+    // lost or still to come.
     let own = members.gatekeeper.own().node_id();
     let was_removed = reply.members.is_some_and(|list| list.removed_node_ids.contains(&own.0));
     if was_removed && members.leader_view.now() == LeaderView::Leaderless {
@@ -95,8 +101,9 @@ async fn probe<RT: AsyncRuntime>(members: &Members<RT>, peer: Member) {
     }
 }
 
-/// A voter that should lead in place of this node. A leader needs a working disk, and connections in both directions to a
-/// majority. Without such a voter the leader stays, because it can still serve some clients.
+/// A voter that should lead in place of this node. A leader needs a working disk, and connections
+/// in both directions to a majority. Without such a voter the leader stays, because it can still
+/// serve some clients.
 fn better_leader<RT: AsyncRuntime>(members: &Members<RT>) -> Option<NodeId> {
     let metrics = members.raft.metrics().borrow_watched().clone();
     let can_call = |from, to| members.latencies.can_call(from, to);

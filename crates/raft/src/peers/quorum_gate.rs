@@ -1,13 +1,16 @@
-//! Stops a leader from sending when it has lost its majority, so that the majority can elect another leader.
+//! Stops a leader from sending when it has lost its majority, so that the majority can elect
+//! another leader.
 //!
-//! If the network loses only the messages to the leader, the followers still receive its appends. They keep
-//! following this leader and start no election, although the leader can commit nothing. So this gate blocks
-//! the leader's heartbeats and entries for some time, in which the followers may elect another leader. If a
-//! majority answers the probes, the gate then opens for the same time, so that the leader can go on. The gate
-//! repeats this until a majority answers. It matters for liveness only, never for safety.
+//! If the network loses only the messages to the leader, the followers still receive its appends.
+//! They keep following this leader and start no election, although the leader can commit nothing.
+//! So this gate blocks the leader's heartbeats and entries for some time, in which the followers
+//! may elect another leader. If a majority answers the probes, the gate then opens for the same
+//! time, so that the leader can go on. The gate repeats this until a majority answers. It matters
+//! for liveness only, never for safety.
 //!
-//! Every answer of a peer counts, even if the library no longer waits for it, because a slow follower is
-//! still alive. But heartbeats alone prove nothing: a follower that lacks entries must also answer appends.
+//! Every answer of a peer counts, even if the library no longer waits for it, because a slow
+//! follower is still alive. But heartbeats alone prove nothing: a follower that lacks entries must
+//! also answer appends.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::replace;
@@ -24,7 +27,8 @@ use crate::Timing;
 use crate::failure_detector::Silence;
 use crate::type_config::Types;
 
-/// Measures how long the leader has had no answers from a majority, and decides whether it may send.
+/// Measures how long the leader has had no answers from a majority, and decides whether it may
+/// send.
 #[derive(Debug)]
 pub(crate) struct QuorumGate<RT: AsyncRuntime> {
     leadership: Mutex<Leadership<RT::Instant>>,
@@ -37,7 +41,8 @@ pub(crate) enum Majority {
     Answers,
     /// No majority answered within that time, but [`Timing::quorum_timeout_at`] is not over yet.
     Silent,
-    /// No majority has answered for [`Timing::quorum_timeout_at`], so clients should ask another node.
+    /// No majority has answered for [`Timing::quorum_timeout_at`], so clients should ask another
+    /// node.
     Lost,
 }
 
@@ -89,13 +94,14 @@ impl<RT: AsyncRuntime> QuorumGate<RT> {
         (follower.silence, follower.stall) = (now, now);
     }
 
-    /// The peer need not answer appends until the returned value is dropped, because it gets a snapshot.
+    /// The peer need not answer appends until the returned value is dropped, because it gets a
+    /// snapshot.
     pub(crate) fn sends_snapshot(&self, peer: NodeId) -> Arc<()> {
         self.leadership.lock().follower(peer).snapshot.clone()
     }
 
-    /// Counts the silence of the followers. `latency` is that of the majority, and `is_heard` says whether a majority
-    /// answers the probes.
+    /// Counts the silence of the followers. `latency` is that of the majority, and `is_heard` says
+    /// whether a majority answers the probes.
     pub(crate) fn tick(&self, metrics: &RaftMetrics<Types<RT>>, latency: Duration, is_heard: bool) {
         let (now, tick) = (RT::Instant::now(), self.timing.heartbeat);
         let mut leadership = self.leadership.lock();
@@ -164,8 +170,8 @@ impl<RT: AsyncRuntime> QuorumGate<RT> {
     }
 }
 
-/// The shortest time within which a majority of the voters has answered. For example 40 ms, if three voters
-/// answered 0, 40 and 900 ms ago.
+/// The shortest time within which a majority of the voters has answered. For example 40 ms, if
+/// three voters answered 0, 40 and 900 ms ago.
 fn majority_silence(mut silences: Vec<Duration>) -> Duration {
     silences.sort_unstable();
     silences.get(silences.len() / 2).copied().unwrap_or_default()

@@ -42,8 +42,8 @@ impl<I> Default for Cargo<I> {
 #[derive(Debug)]
 pub(super) struct FlightResult<I> {
     pub(super) purpose: Purpose,
-    /// Whether the batch was refused or lost. The proposer then pauses, because the next batch would probably
-    /// fail too.
+    /// Whether the batch was refused or lost. The proposer then pauses, because the next batch
+    /// would probably fail too.
     pub(super) refused: bool,
     /// Commands that surely had no effect and may be sent again.
     pub(super) unsent: Vec<Queued<I>>,
@@ -60,8 +60,9 @@ impl<I> FlightResult<I> {
 }
 
 impl<I: Instant> Cargo<I> {
-    /// The deadline for answering all callers: the earliest deadline of any caller, but at least half of
-    /// `timeout` from now. Otherwise one old command would leave the others too little time.
+    /// The deadline for answering all callers: the earliest deadline of any caller, but at least
+    /// half of `timeout` from now. Otherwise one old command would leave the others too little
+    /// time.
     pub(super) fn deadline(&self, timeout: Duration) -> I {
         let first = self.waiters.iter().map(|waiter| waiter.deadline(timeout)).min();
         let least = I::now() + timeout / 2;
@@ -93,7 +94,8 @@ impl<I> Cargo<I> {
     }
 }
 
-/// Waits for the outcome of a proposed entry. The callers get an answer by `deadline`, or later if disks or links are slow.
+/// Waits for the outcome of a proposed entry. The callers get an answer by `deadline`, or later if
+/// disks or links are slow.
 pub(super) async fn propose<RT: AsyncRuntime>(
     taken: Result<(), Fatal<Types<RT>>>,
     mut outcome: OneshotReceiverOf<Types<RT>, ClientWriteResult<Types<RT>>>,
@@ -132,13 +134,14 @@ fn settle<RT: AsyncRuntime>(
         Err(ClientWriteError::ForwardToLeader(_)) => {
             FlightResult::refused(Purpose::Propose, cargo.unload())
         }
-        // This node has discarded the entry, because it follows a new leader. The new leader may still commit
-        // the entry.
+        // This node has discarded the entry, because it follows a new leader. The new leader may
+        // still commit the entry.
         Err(ClientWriteError::LogEntryDiscarded(_)) => {
             cargo.unknown("another node took over the lead");
             FlightResult::refused(Purpose::Propose, Vec::new())
         }
-        // The library returns these errors only for other calls. If one comes, the outcome is unknown.
+        // The library returns these errors only for other calls. If one comes, the outcome is
+        // unknown.
         Err(
             error @ (ClientWriteError::ChangeMembershipError(_)
             | ClientWriteError::PreconditionFailed(_)),

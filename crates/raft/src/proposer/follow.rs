@@ -46,7 +46,8 @@ impl<RT: AsyncRuntime> Proposer<RT> {
         }
     }
 
-    /// The newest version of the data that this leader is known to read. The log may still use an older one.
+    /// The newest version of the data that this leader is known to read. The log may still use an
+    /// older one.
     fn read_by(&self, leader: &Member) -> DataVersion {
         let logged = self.progress.borrow().figures.map(|figures| figures.version);
         let heard = self.leader_view.directory().version(leader.node_id());
@@ -73,8 +74,8 @@ enum Ended {
     Unknown(String),
 }
 
-/// Forwards a batch to the leader, and answers each caller as soon as the leader has answered its command.
-/// Stops waiting when another node becomes the leader.
+/// Forwards a batch to the leader, and answers each caller as soon as the leader has answered its
+/// command. Stops waiting when another node becomes the leader.
 async fn forward<RT: AsyncRuntime>(
     route: Route<RT>,
     version: DataVersion,
@@ -161,7 +162,8 @@ impl<I> Forwarded<I> {
         }
     }
 
-    /// Ends the call. Commands without an answer get [`Fault::OutcomeUnknown`] with the reason `why`.
+    /// Ends the call. Commands without an answer get [`Fault::OutcomeUnknown`] with the reason
+    /// `why`.
     fn land(self, why: &str) -> FlightResult<I> {
         let mut refused = !self.unsent.is_empty();
         for queued in self.unanswered.into_iter().flatten() {

@@ -19,8 +19,8 @@ use crate::state_machine::StateMachine;
 use crate::type_config::{Leadership, LogData, Types};
 
 impl<RT: AsyncRuntime> Proposer<RT> {
-    /// Runs one turn as the leader of `term`. Does nothing until this node has applied the first entry of
-    /// that term, because its lease clock starts there.
+    /// Runs one turn as the leader of `term`. Does nothing until this node has applied the first
+    /// entry of that term, because its lease clock starts there.
     pub(super) async fn lead(&mut self, term: u64) {
         let progress = *self.progress.borrow_and_update();
         let Some(note) = progress.note.filter(|note| note.term == term) else {
@@ -39,7 +39,8 @@ impl<RT: AsyncRuntime> Proposer<RT> {
             if batch.is_empty() {
                 return self.pulse(term, &figures).await;
             }
-            // The stamp must not be older than any command, so the clock is read after the batch was taken.
+            // The stamp must not be older than any command, so the clock is read after the batch
+            // was taken.
             let at = self.turn_clock(figures.at);
             self.propose(term, self.version(&figures), at, batch).await;
         }
@@ -101,8 +102,8 @@ impl<RT: AsyncRuntime> Proposer<RT> {
         self.state.flights.push(Box::pin(flight));
     }
 
-    /// Proposes a pulse if one is due. A pulse is an entry with a stamp but without client commands. It
-    /// expires claims, and saves the lease time that has passed.
+    /// Proposes a pulse if one is due. A pulse is an entry with a stamp but without client
+    /// commands. It expires claims, and saves the lease time that has passed.
     async fn pulse(&mut self, term: u64, figures: &Figures) {
         let at = self.turn_clock(figures.at);
         if at >= self.pulse_due(figures) {
@@ -118,8 +119,8 @@ impl<RT: AsyncRuntime> Proposer<RT> {
     /// The lease time at which a pulse is due, unless another batch is stamped before then.
     fn pulse_due(&self, figures: &Figures) -> LeaseTime {
         if figures.ends_are_left && self.state.proposing == 0 {
-            // One entry expires a limited number of claims. If overdue claims are left and no other entry is
-            // in flight, a pulse must expire them at once.
+            // One entry expires a limited number of claims. If overdue claims are left and no other
+            // entry is in flight, a pulse must expire them at once.
             return figures.at;
         }
         let newest = self.state.last_stamp.max(figures.at);
@@ -138,8 +139,8 @@ impl<RT: AsyncRuntime> Proposer<RT> {
     }
 }
 
-/// Gives an entry to the consensus library, which refuses it unless this node still leads in `term`. A
-/// refused entry surely had no effect.
+/// Gives an entry to the consensus library, which refuses it unless this node still leads in
+/// `term`. A refused entry surely had no effect.
 async fn hand_in<RT: AsyncRuntime>(
     raft: &Raft<Types<RT>, StateMachine<RT>>,
     term: u64,
@@ -230,8 +231,9 @@ mod tests {
             for proposal in proposals {
                 *batches.entry(proposal.await.expect("an outcome").at).or_insert(0) += 1;
             }
-            // If every command had a batch of its own, the first few commands would reach the limit of
-            // batches in flight. Most of the others would then wait for a sync and share one large batch.
+            // If every command had a batch of its own, the first few commands would reach the limit
+            // of batches in flight. Most of the others would then wait for a sync and share one
+            // large batch.
             let waited = batches.values().last();
             assert!(waited.is_some_and(|waited| *waited <= 20), "{batches:?}");
             node.shutdown().await;

@@ -1,17 +1,18 @@
 //! The proposer: one task that takes commands from a queue and brings them into the log.
 //!
-//! On the leader it collects commands into a batch, stamps the batch with lease time and proposes it as one
-//! log entry. On a follower it forwards batches to the leader. Without a leader, commands wait in the queue
-//! for a limited time. Several batches are in flight at once.
+//! On the leader it collects commands into a batch, stamps the batch with lease time and proposes
+//! it as one log entry. On a follower it forwards batches to the leader. Without a leader, commands
+//! wait in the queue for a limited time. Several batches are in flight at once.
 //!
-//! The task is a loop, and each iteration is a *turn*: [`Proposer::wait`] waits for the next event, and
-//! [`Proposer::turn`] reacts to it.
+//! The task is a loop, and each iteration is a *turn*: [`Proposer::wait`] waits for the next event,
+//! and [`Proposer::turn`] reacts to it.
 //!
 //! Two rules make stamps safe:
-//! * A batch is stamped *after* its last command was taken from the queue, because a stamp that is older than
-//!   a request would end the lease too early.
-//! * The log accepts an entry only in the term in which it was stamped. So a deposed leader can neither
-//!   expire nor renew leases. In etcd, a deposed leader could do both (etcd#12528, etcd#15247).
+//! * A batch is stamped *after* its last command was taken from the queue, because a stamp that is
+//!   older than a request would end the lease too early.
+//! * The log accepts an entry only in the term in which it was stamped. So a deposed leader can
+//!   neither expire nor renew leases. In etcd, a deposed leader could do both (etcd#12528,
+//!   etcd#15247).
 
 mod flight;
 mod follow;
@@ -64,7 +65,8 @@ impl<RT: AsyncRuntime> fmt::Debug for Intake<RT> {
 }
 
 impl<RT: AsyncRuntime> Intake<RT> {
-    /// Queues a command, or fails immediately. `waited` is how long the command has waited on another node.
+    /// Queues a command, or fails immediately. `waited` is how long the command has waited on
+    /// another node.
     pub(crate) fn take_in(
         &self,
         command: Command,
@@ -101,8 +103,8 @@ pub(crate) struct TurnState<RT: AsyncRuntime> {
     forwarding: usize,
     /// `None` until this node leads and has applied the first entry of its term.
     lease_clock: Option<LeaseClock>,
-    /// The largest stamp proposed in this leadership. Reset after a refusal, because a refused entry expires
-    /// nothing.
+    /// The largest stamp proposed in this leadership. Reset after a refusal, because a refused
+    /// entry expires nothing.
     last_stamp: LeaseTime,
     /// After a refusal, nothing is sent until this instant.
     hold_until: Option<RT::Instant>,
@@ -125,8 +127,8 @@ impl<RT: AsyncRuntime> Default for TurnState<RT> {
     }
 }
 
-/// The commands of a batch that this version of the data can contain. The others are refused, because a member that runs an
-/// older program could not read them.
+/// The commands of a batch that this version of the data can contain. The others are refused,
+/// because a member that runs an older program could not read them.
 fn readable<I>(batch: Vec<Queued<I>>, version: DataVersion) -> (Vec<Command>, Vec<Waiter<I>>) {
     let readable = |queued: Queued<I>| {
         if queued.command.version() <= version {
@@ -162,7 +164,8 @@ impl<RT: AsyncRuntime> Proposer<RT> {
         }
     }
 
-    /// Waits for the next event. Events that come at the same time are not lost: the next call returns them.
+    /// Waits for the next event. Events that come at the same time are not lost: the next call
+    /// returns them.
     async fn wait(&mut self) -> Wake<RT::Instant> {
         let leader_view = self.leader_view.now();
         let idle = RT::sleep(self.idle_for(&leader_view));
@@ -180,8 +183,8 @@ impl<RT: AsyncRuntime> Proposer<RT> {
         }
     }
 
-    /// Proposes or forwards what is due. Waits only for room in the consensus library's queue, never for an
-    /// outcome.
+    /// Proposes or forwards what is due. Waits only for room in the consensus library's queue,
+    /// never for an outcome.
     async fn turn(&mut self) {
         let leader_view = self.leader_view.now();
         match &leader_view {
@@ -239,8 +242,9 @@ impl<RT: AsyncRuntime> Proposer<RT> {
         self.queue.give_back(landed.unsent);
     }
 
-    /// Whether sending is paused: shortly after a refusal, and while this leader has lost its majority.
-    /// Commands that wait too long meanwhile fail with `NO_LEADER`, so that clients ask another node.
+    /// Whether sending is paused: shortly after a refusal, and while this leader has lost its
+    /// majority. Commands that wait too long meanwhile fail with `NO_LEADER`, so that clients ask
+    /// another node.
     fn held_back(&self) -> bool {
         self.state.hold_until.is_some_and(|until| RT::Instant::now() < until)
             || matches!(self.leader_view.now(), LeaderView::Leading { .. })
@@ -261,9 +265,9 @@ impl<RT: AsyncRuntime> Proposer<RT> {
             }
     }
 
-    /// How long the next batch must wait. While other batches are in flight, new ones start a millisecond
-    /// apart. The pause lets more commands collect, because a small batch costs every node about as much as a
-    /// large one.
+    /// How long the next batch must wait. While other batches are in flight, new ones start a
+    /// millisecond apart. The pause lets more commands collect, because a small batch costs every
+    /// node about as much as a large one.
     fn until_next_batch(&self) -> Duration {
         match (self.state.proposing, self.state.proposed) {
             (0, _) | (_, None) => Duration::ZERO,

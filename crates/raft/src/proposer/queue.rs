@@ -1,11 +1,12 @@
 //! The bounded queue in front of the proposer.
 //!
-//! Renewals have a queue of their own. A batch takes them first, so that a flood of acquires cannot delay a
-//! renewal until its lease has expired. A quarter of the batch is reserved for other commands, if any wait.
+//! Renewals have a queue of their own. A batch takes them first, so that a flood of acquires cannot
+//! delay a renewal until its lease has expired. A quarter of the batch is reserved for other
+//! commands, if any wait.
 //!
-//! Each of the two queues serves callers round-robin, and the connections of a caller too ([`Turns`]). While
-//! other connections wait, a renewal of many leases is split into parts, because as a whole it could fill a
-//! batch and delay them.
+//! Each of the two queues serves callers round-robin, and the connections of a caller too
+//! ([`Turns`]). While other connections wait, a renewal of many leases is split into parts, because
+//! as a whole it could fill a batch and delay them.
 
 use std::time::Duration;
 
@@ -18,8 +19,9 @@ use tokio::sync::Notify;
 use super::queued::{Origin, Queued, Waiter};
 use crate::Limits;
 
-/// The most bytes of renewals in one batch while clients also send other commands. A renewal has few bytes but
-/// much work: a full batch of them occupies every node for tens of milliseconds, and the next batch waits.
+/// The most bytes of renewals in one batch while clients also send other commands. A renewal has
+/// few bytes but much work: a full batch of them occupies every node for tens of milliseconds, and
+/// the next batch waits.
 const RENEWAL_BYTES_MAX: usize = 16 << 10;
 /// The limit holds for this many batches after the last one for which other commands waited.
 const LIMITED_BATCHES: u32 = 64;
@@ -34,8 +36,8 @@ struct Left {
 }
 
 impl Left {
-    /// Reserves room for one more command, if there is enough. The first command of a batch may have any
-    /// size.
+    /// Reserves room for one more command, if there is enough. The first command of a batch may
+    /// have any size.
     fn fits(&mut self, bytes: usize) -> bool {
         let fits = self.commands > 0 && (bytes <= self.bytes || self.empty);
         if fits {
@@ -140,8 +142,8 @@ impl<I: Copy> Queue<I> {
         Self { lines, arrived: Notify::new(), limits }
     }
 
-    /// Queues a command, or fails immediately. If the queue is full but another connection has more in it,
-    /// that connection loses its newest command, and the new command takes its place.
+    /// Queues a command, or fails immediately. If the queue is full but another connection has more
+    /// in it, that connection loses its newest command, and the new command takes its place.
     pub(crate) fn put(&self, queued: Queued<I>) -> Result<(), Fault> {
         let (source, bytes) = (queued.waiter.source, queued.waiter.bytes);
         let from_peer = is_from_peer(&queued);
@@ -177,8 +179,8 @@ impl<I: Copy> Queue<I> {
         self.lines.lock().take(&self.limits)
     }
 
-    /// Returns unsent commands to the front of the queue, in their old order. Ignores the limits, because the
-    /// queue had accepted these commands before.
+    /// Returns unsent commands to the front of the queue, in their old order. Ignores the limits,
+    /// because the queue had accepted these commands before.
     pub(crate) fn give_back(&self, batch: Vec<Queued<I>>) {
         let mut lines = self.lines.lock();
         lines.has_peers |= batch.iter().any(is_from_peer);

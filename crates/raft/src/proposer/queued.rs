@@ -18,7 +18,8 @@ pub(crate) struct Queued<I> {
 /// The caller that waits for the outcome of a command.
 #[derive(Debug)]
 pub(crate) struct Waiter<I> {
-    /// The client connection that the command came from, on this node or on the one that forwarded it.
+    /// The client connection that the command came from, on this node or on the one that forwarded
+    /// it.
     pub(crate) source: Source,
     pub(crate) origin: Origin,
     /// When the command arrived on this node.
@@ -72,8 +73,8 @@ impl<I: Copy> Queued<I> {
         Self { command, waiter: Waiter { source, origin, since, before, reply, bytes } }
     }
 
-    /// Splits off the first items of a renewal, as many as fit into `bytes`. The caller gets one answer for
-    /// all parts. `None` for other commands, and if one of the two parts would be empty.
+    /// Splits off the first items of a renewal, as many as fit into `bytes`. The caller gets one
+    /// answer for all parts. `None` for other commands, and if one of the two parts would be empty.
     pub(super) fn split_off(&mut self, bytes: usize) -> Option<Self> {
         let Command::Renew(renew) = &mut self.command else { return None };
         let items = (bytes / FRAME).saturating_sub(1);
@@ -93,8 +94,8 @@ impl<I: Copy> Queued<I> {
 /// Upper bound of a command's size in a batch, without the names of the resource and the holder.
 const FRAME: usize = 64;
 
-/// Upper bound of a command's size in a batch. Each item of a renewal counts like a command of its own,
-/// because its answer is as large as that of a command.
+/// Upper bound of a command's size in a batch. Each item of a renewal counts like a command of its
+/// own, because its answer is as large as that of a command.
 fn bytes_at_most(command: &Command) -> usize {
     let variable = match command {
         Command::Acquire(acquire) => {

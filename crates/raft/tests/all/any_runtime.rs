@@ -1,4 +1,5 @@
-//! Runs nodes on a simulated runtime, with virtual time and one thread. The same seed must give the same run.
+//! Runs nodes on a simulated runtime, with virtual time and one thread. The same seed must give the
+//! same run.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -216,8 +217,8 @@ fn a_leader_that_sends_but_hears_nothing_is_replaced_within_two_seconds() {
     }
 }
 
-/// The leader changes several times within each ttl, and no holder renews its lease. If each new leader
-/// restarted the ttl, no lease would ever end (etcd#13491).
+/// The leader changes several times within each ttl, and no holder renews its lease. If each new
+/// leader restarted the ttl, no lease would ever end (etcd#13491).
 #[test]
 fn a_dead_holder_is_freed_within_twice_its_ttl_though_the_leader_changes_all_the_time() {
     const TTL: Duration = Duration::from_secs(10);
@@ -248,8 +249,8 @@ fn a_dead_holder_is_freed_within_twice_its_ttl_though_the_leader_changes_all_the
     });
     assert!(changed > ROUNDS / 3, "{changed} changes of leader");
     assert!(lived.len() > 2, "{} were freed", lived.len());
-    // The first grant is left out, because the resource was free. The test asks only about once a second, so
-    // it notices the end of a lease up to that much later.
+    // The first grant is left out, because the resource was free. The test asks only about once a
+    // second, so it notices the end of a lease up to that much later.
     let bounds = TTL - Duration::from_millis(1)..2 * TTL;
     assert!(lived[1..].iter().all(|lived| bounds.contains(lived)), "{lived:?}");
 }
@@ -314,8 +315,8 @@ fn clients_behind_a_follower_and_direct_ones_renew_in_time_beside_floods_on_both
     }
 }
 
-/// Between two stamps, lease time gains at most the time in which the cluster could have had a leader. A hand-over
-/// loses at most one stamp interval.
+/// Between two stamps, lease time gains at most the time in which the cluster could have had a
+/// leader. A hand-over loses at most one stamp interval.
 #[test]
 fn lease_time_is_never_ahead_of_real_time_and_a_change_of_leader_loses_little() {
     const IDLE_MS: u64 = 1_200;

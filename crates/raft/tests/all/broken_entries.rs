@@ -1,5 +1,5 @@
-//! A node must refuse invalid entries and snapshots before it stores them, even from the leader. Otherwise it
-//! would stop when it applies them, and again after every restart.
+//! A node must refuse invalid entries and snapshots before it stores them, even from the leader.
+//! Otherwise it would stop when it applies them, and again after every restart.
 
 use crate::support::{Cluster, Options, disk_id, grant};
 use bytes::Bytes;

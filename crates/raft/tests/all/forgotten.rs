@@ -1,5 +1,5 @@
-//! Nodes that lost data, because their disk was wiped or replaced by an old copy. Such a node must not form a
-//! majority with a node that was down meanwhile.
+//! Nodes that lost data, because their disk was wiped or replaced by an old copy. Such a node must
+//! not form a majority with a node that was down meanwhile.
 
 use leasehold_types::{MembersRefusal, NodeId};
 use std::time::Duration;
@@ -16,7 +16,8 @@ use tokio::time::timeout;
 /// Several election timeouts.
 const ELECTIONS: Duration = Duration::from_millis(2_000);
 
-/// Starts a node that has lost no data. With it there is a majority, so the cluster grants leases again.
+/// Starts a node that has lost no data. With it there is a majority, so the cluster grants leases
+/// again.
 async fn serves_again_with(mut cluster: Cluster, node: u64) {
     cluster.start_node(node).await;
     grant(cluster.node(node), "after", 10_000).await;
@@ -60,8 +61,8 @@ async fn heard_of(cluster: &Cluster, node: u64, start: &pb::Facts) {
     heard.await.expect("the leader tells its followers of each other");
 }
 
-/// Stops one follower, and then grants five leases. Returns the leader, the other follower, and the stopped
-/// one.
+/// Stops one follower, and then grants five leases. Returns the leader, the other follower, and the
+/// stopped one.
 async fn acknowledged_by_two(cluster: &mut Cluster) -> (u64, u64, u64) {
     let leader = cluster.leader().await;
     cluster.settle().await;
@@ -184,7 +185,8 @@ async fn an_old_copy_of_a_disk_is_refused_by_a_peer_that_was_only_told_of_the_la
     let leader = cluster.leader().await;
     cluster.settle().await;
     let [copied, told] = cluster.others(leader)[..] else { panic!("three nodes") };
-    // These two nodes must not communicate, so that `told` learns of the restart only from the leader.
+    // These two nodes must not communicate, so that `told` learns of the restart only from the
+    // leader.
     let deaf = |cluster: &Cluster| {
         cluster.net.cut(copied, told);
         cluster.net.cut(told, copied);
@@ -242,7 +244,8 @@ async fn an_old_copy_of_a_disk_that_is_started_again_and_again_is_refused_all_th
     serves_again_with(cluster, leader).await;
 }
 
-/// Whether the disk of `node` has enough information to refuse `copy`, an old copy of the disk of `copied`.
+/// Whether the disk of `node` has enough information to refuse `copy`, an old copy of the disk of
+/// `copied`.
 fn would_refuse(cluster: &Cluster, node: u64, copied: u64, copy: &FakeDisk) -> bool {
     let (mount, disk_id) = (copy.image().mount(), cluster.node(copied).own().disk_id);
     let claimed = Identity::claim(&*mount, disk_id, BootId([0xCC; 16]));

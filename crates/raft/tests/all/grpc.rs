@@ -62,7 +62,8 @@ async fn a_snapshot_of_many_chunks_arrives_over_grpc() {
 #[tokio::test]
 async fn a_caller_of_another_cluster_a_misled_one_and_a_peer_that_is_not_there_are_told_apart() {
     let cluster = Loopback::start(Options::default()).await;
-    // Wait until both nodes know the cluster's secret. Otherwise the refusals below would contain no reason.
+    // Wait until both nodes know the cluster's secret. Otherwise the refusals below would contain
+    // no reason.
     for id in [1, 2] {
         cluster.node(id).barrier().await.expect("a majority answers");
     }

@@ -347,8 +347,8 @@ async fn a_member_that_was_away_accepts_one_that_was_added_meanwhile() {
     cluster.shutdown().await;
 }
 
-/// Polls a change of the voters until it has proposed the entry that tests the majority, and waits until these followers have
-/// applied it. The change goes on at its next poll.
+/// Polls a change of the voters until it has proposed the entry that tests the majority, and waits
+/// until these followers have applied it. The change goes on at its next poll.
 async fn commit_the_test_entry(
     cluster: &Cluster,
     change: &mut (impl Future + Unpin),
@@ -375,7 +375,8 @@ async fn the_next_leader_completes_a_change_whose_leader_died_between_its_two_st
     let first_step = async {
         let proposed = |status: &NodeStatus| status.last_log_index > Some(before);
         until(cluster.node(leader), "the first step", proposed).await;
-        // The leader does not hear that the others have stored the first step, so it does not take the second one.
+        // The leader does not hear that the others have stored the first step, so it does not take
+        // the second one.
         for other in &others {
             cluster.net.cut(*other, leader);
             cluster.net.pass_entries(*other);

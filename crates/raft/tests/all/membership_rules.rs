@@ -1,5 +1,5 @@
-//! The rules for the list of members, in virtual time: what it contains after each change, which changes are refused, and
-//! which version of the data the members use.
+//! The rules for the list of members, in virtual time: what it contains after each change, which
+//! changes are refused, and which version of the data the members use.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -146,7 +146,8 @@ fn after_every_change_all_members_know_the_voters_and_the_last_32_leavers_and_re
         }
         model.check(&world).await;
 
-        // A node that knows only the id of a member gets no call, because a call carries the secret.
+        // A node that knows only the id of a member gets no call, because a call carries the
+        // secret.
         world.start_node(20).await;
         let (leader, mut forged) = (&world.nodes[&world.leader().await], member(20));
         forged.disk_id.0[..8].copy_from_slice(&disk_id(40).0[..8]);
@@ -174,7 +175,8 @@ fn after_every_change_all_members_know_the_voters_and_the_last_32_leavers_and_re
     });
 }
 
-/// Whether the node on this host accepts a command that the oldest version of the data cannot contain.
+/// Whether the node on this host accepts a command that the oldest version of the data cannot
+/// contain.
 async fn takes_kinds(world: &World, host: u64) -> bool {
     let (resource, token) = (ResourceName::new("r").unwrap(), FencingToken::new(1).unwrap());
     let up_to = Default::default();
@@ -184,7 +186,8 @@ async fn takes_kinds(world: &World, host: u64) -> bool {
     answer.is_ok()
 }
 
-/// Lets node 1 write an entry, because it is the only node that never pretends to be old. Then checks the version of the log.
+/// Lets node 1 write an entry, because it is the only node that never pretends to be old. Then
+/// checks the version of the log.
 async fn log_has_version(world: &World, expected: u8, why: &str) {
     world.let_lead(1).await;
     SimRuntime::sleep(Duration::from_secs(1)).await;

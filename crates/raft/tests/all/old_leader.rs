@@ -1,5 +1,5 @@
-//! A leader may not notice at once that it was replaced. Until then it must neither expire nor renew leases,
-//! even if their deadlines have passed on its clock (etcd#12528, etcd#15247).
+//! A leader may not notice at once that it was replaced. Until then it must neither expire nor
+//! renew leases, even if their deadlines have passed on its clock (etcd#12528, etcd#15247).
 
 use crate::support::{BOUND, Cluster, Options, acquire, ask, renew, token, try_ask, until};
 use leasehold_core::{Answer, EventKind};
@@ -41,7 +41,8 @@ async fn a_replaced_leader_ends_no_lease_that_its_successor_renewed() {
 
     isolate(&cluster, old);
     let next = successor_of(&cluster, old).await;
-    // Renew until the deadline that the old leader knows has long passed, in lease time and in real time.
+    // Renew until the deadline that the old leader knows has long passed, in lease time and in real
+    // time.
     loop {
         let renewed = ask(cluster.node(next), renew(lease)).await;
         assert!(is_renewed(&renewed.answer), "{renewed:?}");
@@ -106,8 +107,8 @@ async fn what_a_replaced_leader_had_in_its_log_is_unknown_and_not_proposed_again
     until(cluster.node(old), "the entry in its log", grown).await;
     successor_of(&cluster, old).await;
     cluster.net.heal();
-    // The old leader must not propose the command again. The new leader's log may contain it too, so the
-    // command could be applied twice.
+    // The old leader must not propose the command again. The new leader's log may contain it too,
+    // so the command could be applied twice.
     let outcome = timeout(BOUND, proposal).await.expect("every request is answered");
     let fault = outcome.expect_err("the entry was replaced");
     assert!(!fault.surely_not_applied(), "{fault}");

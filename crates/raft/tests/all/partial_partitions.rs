@@ -1,6 +1,7 @@
-//! Partial partitions, in virtual time: only some pairs of nodes can communicate. If one node reaches a
-//! majority, the cluster must have a stable leader. (In an outage at Cloudflare on 2 November 2020, terms
-//! rose for hours, because the leader had lost its majority while another node had one.)
+//! Partial partitions, in virtual time: only some pairs of nodes can communicate. If one node
+//! reaches a majority, the cluster must have a stable leader. (In an outage at Cloudflare on 2
+//! November 2020, terms rose for hours, because the leader had lost its majority while another node
+//! had one.)
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -70,8 +71,8 @@ impl World {
         statuses.filter(leads).max_by_key(|status| status.term).expect("waited for")
     }
 
-    /// Heals the network, and waits until all nodes have the same leader and the same log. Returns all node
-    /// ids, the leader first.
+    /// Heals the network, and waits until all nodes have the same leader and the same log. Returns
+    /// all node ids, the leader first.
     async fn whole_again(&self) -> Vec<u64> {
         self.net.heal();
         self.wait_until("the same log and leader everywhere", |all| {
@@ -84,8 +85,8 @@ impl World {
         std::iter::once(leader).chain(others).collect()
     }
 
-    /// Checks that a request to `hub` is granted within ten election timeouts, and that the term does not
-    /// change for five more.
+    /// Checks that a request to `hub` is granted within ten election timeouts, and that the term
+    /// does not change for five more.
     async fn is_led_in_peace(&self, hub: u64, resource: &str) {
         let timeout = Timing::quick().election_max * 10;
         let wish = acquire(resource, 60_000);

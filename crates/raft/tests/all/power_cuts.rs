@@ -1,4 +1,5 @@
-//! Power failures while nodes take snapshots and purge their logs, in clusters of one and of three nodes.
+//! Power failures while nodes take snapshots and purge their logs, in clusters of one and of three
+//! nodes.
 
 use crate::support::{Cluster, Options, ask, grant, renew};
 use leasehold_core::Answer;
@@ -15,8 +16,8 @@ async fn cut_the_power_of_all(cluster: &mut Cluster) {
     }
 }
 
-/// Checks that all granted leases are still held, and that revisions continue after `revision`. Returns the
-/// last revision.
+/// Checks that all granted leases are still held, and that revisions continue after `revision`.
+/// Returns the last revision.
 async fn still_held(cluster: &Cluster, leases: &[FencingToken], mut revision: u64) -> u64 {
     let leader = cluster.leader().await;
     for lease in leases {
@@ -29,8 +30,8 @@ async fn still_held(cluster: &Cluster, leases: &[FencingToken], mut revision: u6
     revision
 }
 
-/// Cuts the power of all nodes after each round. Each round writes a different number of entries, so that the
-/// power fails at different points between two snapshots.
+/// Cuts the power of all nodes after each round. Each round writes a different number of entries,
+/// so that the power fails at different points between two snapshots.
 async fn power_goes_again_and_again(nodes: u64, rounds: u64) {
     let snapshots = SnapshotPolicy { entries: 5, keep: 1, ..SnapshotPolicy::default() };
     let mut cluster = Cluster::start(Options { nodes, snapshots, ..Options::default() }).await;

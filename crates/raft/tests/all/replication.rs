@@ -18,7 +18,8 @@ async fn every_node_takes_commands_and_all_apply_the_same() {
         tokens.push(grant(cluster.node(id), &format!("r/{id}"), 10_000).await);
     }
     assert!(tokens.is_sorted_by(|a, b| a < b), "{tokens:?}");
-    // The nodes still apply pulses, each at a slightly different time. So the comparison is repeated.
+    // The nodes still apply pulses, each at a slightly different time. So the comparison is
+    // repeated.
     let alike = async {
         loop {
             let snapshot = |id| cluster.node(id).query(|state| state.snapshot());

@@ -21,8 +21,8 @@ async fn many_entries(cluster: &Cluster, through: u64, entries: usize) {
     }
 }
 
-/// Stops one follower until the log no longer has all entries that this follower needs. Returns the cluster,
-/// the follower, and the token of the lease on "held", which was granted meanwhile.
+/// Stops one follower until the log no longer has all entries that this follower needs. Returns the
+/// cluster, the follower, and the token of the lease on "held", which was granted meanwhile.
 async fn one_far_behind() -> (Cluster, u64, FencingToken) {
     let mut cluster = Cluster::start(often()).await;
     let leader = cluster.leader().await;

@@ -1,5 +1,5 @@
-//! The stamp of a batch must not be older than any of its commands. So a batch is stamped only after it is
-//! closed.
+//! The stamp of a batch must not be older than any of its commands. So a batch is stamped only
+//! after it is closed.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -12,9 +12,9 @@ use leasehold_clock::{Clock, Reading};
 use leasehold_raft::{Proposal, TokioNode};
 use leasehold_types::Source;
 
-/// A clock that proposes a command during each reading. The command arrives after the time that this reading
-/// returns, and before the next one. So a stamp that was read before its batch was closed is older than one
-/// of the commands.
+/// A clock that proposes a command during each reading. The command arrives after the time that
+/// this reading returns, and before the next one. So a stamp that was read before its batch was
+/// closed is older than one of the commands.
 #[derive(Debug, Default)]
 struct BusyClock {
     turns: AtomicU64,
@@ -73,8 +73,8 @@ async fn no_stamp_is_older_than_a_command_it_covers() {
         }
     };
     tokio::time::timeout(BOUND, all_arrived).await.expect("the clock is read again and again");
-    // The clock stands still from here on. So this last stamp shows the difference between the clock and
-    // lease time.
+    // The clock stands still from here on. So this last stamp shows the difference between the
+    // clock and lease time.
     let last = ask(node, acquire("last", 60_000)).await.at.0;
     let ahead = ARRIVALS * STEP_MS - last;
     let arrived = std::mem::take(&mut *clock.arrived.lock());

@@ -1,5 +1,6 @@
-//! A stranger can connect to the peer port of every node, and knows everything except the cluster's secret: the id,
-//! disk and run of each node. Before the initialisation, the ids of the disks stand for the secret, so it does not know them.
+//! A stranger can connect to the peer port of every node, and knows everything except the cluster's
+//! secret: the id, disk and run of each node. Before the initialisation, the ids of the disks stand
+//! for the secret, so it does not know them.
 
 use leasehold_types::NodeId;
 use std::collections::BTreeMap;

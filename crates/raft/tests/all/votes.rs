@@ -17,8 +17,8 @@ async fn ask_for_vote(
 ) -> Result<pb::VoteReply, PeerFault> {
     let call = cluster.call(candidate.id, voter);
     let vote = pb::Vote { term: candidate.term, node_id: candidate.id, committed: false };
-    // This flag marks a transfer of leadership. The voter then does not check whether its leader is still
-    // alive.
+    // This flag marks a transfer of leadership. The voter then does not check whether its leader is
+    // still alive.
     let request = pb::VoteRequest {
         vote: Some(vote),
         last_log_id: candidate.last_log_id,
@@ -55,9 +55,9 @@ async fn a_candidate_whose_log_ends_earlier_is_not_elected_whatever_its_term() {
             let reply = ask_for_vote(&cluster, voter, &candidate).await.expect("it is a member");
             assert!(!reply.granted, "term {term}, log {last_log_id:?}: {reply:?}");
         }
-        // With a longer log, the candidate gets the vote. In the next round it asks for this same vote again,
-        // but with an older log. The voter must refuse, although the vote equals the one that it has stored
-        // (openraft#1220).
+        // With a longer log, the candidate gets the vote. In the next round it asks for this same
+        // vote again, but with an older log. The voter must refuse, although the vote equals the
+        // one that it has stored (openraft#1220).
         term += 1_000;
         let longer = Some(pb::LogId { term: end.term, index: end.index + 100 });
         let fitting = Candidate { id, term, last_log_id: longer };
@@ -97,8 +97,8 @@ async fn a_vote_that_was_given_is_remembered_after_a_power_cut() {
 
 #[tokio::test]
 async fn a_leader_that_restarts_is_elected_anew() {
-    // A leader must not continue after a restart. Its lease clock needs a note of lease time and clock, and
-    // the new process has not taken this note.
+    // A leader must not continue after a restart. Its lease clock needs a note of lease time and
+    // clock, and the new process has not taken this note.
     let mut cluster = Cluster::start(Options { nodes: 1, ..Options::default() }).await;
     let mut terms = Vec::new();
     for _ in 0..3 {

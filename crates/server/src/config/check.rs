@@ -14,8 +14,8 @@ use serde::de::IgnoredAny;
 use super::sections::{LOG_FILTER, Raw, RawCluster, RawSnapshots};
 use super::{Config, LimitsSection, TimingSection};
 
-/// Maximum size of a message between members. The leader's answer to a forwarded renewal can have 3 MiB:
-/// 5,000 claims with the longest names.
+/// Maximum size of a message between members. The leader's answer to a forwarded renewal can have 3
+/// MiB: 5,000 claims with the longest names.
 const PEER_MESSAGE_BYTES_MAX: usize = 16 << 20;
 
 impl TryFrom<Raw> for Config {
@@ -154,7 +154,8 @@ pub(super) fn checked_cluster(raw: RawCluster) -> Result<Settings, BadField> {
     build().map_err(|bad: BadField| bad.inside("cluster"))
 }
 
-/// Names a field as in the config file: `stamp_interval` instead of the state machine's `stamp_interval_ms`.
+/// Names a field as in the config file: `stamp_interval` instead of the state machine's
+/// `stamp_interval_ms`.
 pub(super) fn as_spelled_in_the_file(bad: BadField) -> BadField {
     match bad.field.strip_suffix("_ms") {
         None => bad,

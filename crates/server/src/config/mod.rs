@@ -1,12 +1,12 @@
 //! The configuration of a node.
 //!
-//! Most values belong to **this node** and may differ between nodes. The `[cluster]` section belongs to the
-//! **cluster**: its values are copied into the replicated state when the cluster is initialised. Later, only
-//! `leasehold cluster set` changes them. All nodes must apply commands with the same settings, because two
-//! nodes that clamp a ttl differently would diverge.
+//! Most values belong to **this node** and may differ between nodes. The `[cluster]` section
+//! belongs to the **cluster**: its values are copied into the replicated state when the cluster is
+//! initialised. Later, only `leasehold cluster set` changes them. All nodes must apply commands
+//! with the same settings, because two nodes that clamp a ttl differently would diverge.
 //!
-//! A file is checked in two steps. Parsing it into [`sections`] refuses unknown keys and wrong types.
-//! Converting these to a [`Config`] checks every bound, and the relations between values.
+//! A file is checked in two steps. Parsing it into [`sections`] refuses unknown keys and wrong
+//! types. Converting these to a [`Config`] checks every bound, and the relations between values.
 
 mod check;
 mod sections;

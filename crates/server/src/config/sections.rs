@@ -47,8 +47,8 @@ pub(super) struct Raw {
     pub(super) members: Option<IgnoredAny>,
 }
 
-/// One thread is the fastest for clients that use streams, because the state machine is a single task. Many
-/// clients with unary calls gain from a second thread.
+/// One thread is the fastest for clients that use streams, because the state machine is a single
+/// task. Many clients with unary calls gain from a second thread.
 const fn one_thread() -> usize {
     1
 }
@@ -60,12 +60,12 @@ pub struct TimingSection {
     /// Interval between the leader's heartbeats: 5 ms to a third of `election_min`.
     #[serde(with = "humantime_serde")]
     pub heartbeat: Duration,
-    /// A follower that has lost its leader waits for a random time before it starts an election. This is the
-    /// minimum of that time: 15 ms or more.
+    /// A follower that has lost its leader waits for a random time before it starts an election.
+    /// This is the minimum of that time: 15 ms or more.
     #[serde(with = "humantime_serde")]
     pub election_min: Duration,
-    /// The maximum of the random time before an election. Also how long a leader must be silent before a
-    /// follower considers it lost: above `election_min`, up to 60 s.
+    /// The maximum of the random time before an election. Also how long a leader must be silent
+    /// before a follower considers it lost: above `election_min`, up to 60 s.
     #[serde(with = "humantime_serde")]
     pub election_max: Duration,
     /// How long a stopping node waits for the calls under way: 0 to 5 min.
@@ -74,15 +74,15 @@ pub struct TimingSection {
     /// A client connection idle for this long is probed: 100 ms to 1 h.
     #[serde(with = "humantime_serde")]
     pub client_keepalive: Duration,
-    /// If the client does not answer a probe within this time, the node closes the connection and stops
-    /// renewing the claims of its waiting calls: 100 ms to 1 h.
+    /// If the client does not answer a probe within this time, the node closes the connection and
+    /// stops renewing the claims of its waiting calls: 100 ms to 1 h.
     #[serde(with = "humantime_serde")]
     pub client_keepalive_timeout: Duration,
     /// How often a watch without events receives its current revision: 10 ms to 1 h.
     #[serde(with = "humantime_serde")]
     pub watch_progress: Duration,
-    /// How long a member must be silent before the leader replaces it by a node on an empty disk that has the
-    /// same name and address: 1 s to 365 days. Zero: never.
+    /// How long a member must be silent before the leader replaces it by a node on an empty disk
+    /// that has the same name and address: 1 s to 365 days. Zero: never.
     #[serde(with = "humantime_serde")]
     pub replace_emptied: Duration,
 }
@@ -103,7 +103,8 @@ impl Default for TimingSection {
     }
 }
 
-/// Limits of one node. A request that finds a queue or a quota full fails immediately with `QUEUE_FULL`.
+/// Limits of one node. A request that finds a queue or a quota full fails immediately with
+/// `QUEUE_FULL`.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct LimitsSection {
@@ -123,10 +124,11 @@ pub struct LimitsSection {
     pub session_renewals_max: usize,
     /// Watches at one time.
     pub watches_max: usize,
-    /// Waiting unary Acquire calls, Session streams and watches of one client at one time, each counted alone. One client
-    /// never gets more than half of the limits above.
+    /// Waiting unary Acquire calls, Session streams and watches of one client at one time, each
+    /// counted alone. One client never gets more than half of the limits above.
     pub streams_per_client_max: usize,
-    /// Requests of one client within a second, not counting renewals, releases and cancellations. 0: no limit.
+    /// Requests of one client within a second, not counting renewals, releases and cancellations.
+    /// 0: no limit.
     pub requests_per_client_max: usize,
     /// Events kept so that a watch can resume. The oldest are dropped first.
     pub events_retained_max: usize,
@@ -136,11 +138,11 @@ pub struct LimitsSection {
     pub batch_bytes_max: usize,
     /// Batches proposed and not yet applied.
     pub batches_in_flight_max: usize,
-    /// Commands that wait for a batch. Renewals and all other commands have separate queues, and each may
-    /// have this many.
+    /// Commands that wait for a batch. Renewals and all other commands have separate queues, and
+    /// each may have this many.
     pub queue_commands_max: usize,
-    /// Bytes that wait for a batch. Renewals and all other commands have separate queues, and each may have
-    /// this many.
+    /// Bytes that wait for a batch. Renewals and all other commands have separate queues, and each
+    /// may have this many.
     pub queue_bytes_max: usize,
 }
 
@@ -225,6 +227,6 @@ impl From<&Settings> for RawCluster {
     }
 }
 
-/// The default log filter. It hides the consensus library, which logs its whole state at `info` and every
-/// unanswered message at `warn`. The node itself logs which peers are silent or refused.
+/// The default log filter. It hides the consensus library, which logs its whole state at `info` and
+/// every unanswered message at `warn`. The node itself logs which peers are silent or refused.
 pub(super) const LOG_FILTER: &str = "info,openraft=error,openraft::raft=off";

@@ -18,8 +18,8 @@ impl SharedBatch {
         matches!(*change, Change::Batch(_)).then_some(Self(change))
     }
 
-    /// The events after this revision. The first one is found by binary search, because a watch may read a
-    /// batch of a hundred thousand events in many pieces.
+    /// The events after this revision. The first one is found by binary search, because a watch may
+    /// read a batch of a hundred thousand events in many pieces.
     pub(super) fn events_after(&self, after: Revision) -> &[Event] {
         let first = self.events.partition_point(|event| event.revision <= after);
         &self.events[first..]
@@ -42,8 +42,9 @@ const FEW: usize = 16;
 
 /// A batch in the ring, with an index of the last event of each claim.
 ///
-/// After each grant, a session or a waiting call asks for later events of its claim. Under load, a batch has
-/// hundreds of grants and events, so a scan of all events for each grant would take quadratic time.
+/// After each grant, a session or a waiting call asks for later events of its claim. Under load, a
+/// batch has hundreds of grants and events, so a scan of all events for each grant would take
+/// quadratic time.
 #[derive(Debug)]
 pub(super) struct Kept {
     pub(super) batch: SharedBatch,

@@ -22,8 +22,8 @@ pub(crate) struct Feed {
 }
 
 impl Feed {
-    /// `changes` must be subscribed before the node starts. Otherwise the feed misses the changes that the
-    /// node replays from its log.
+    /// `changes` must be subscribed before the node starts. Otherwise the feed misses the changes
+    /// that the node replays from its log.
     pub(crate) const fn new(changes: Receiver<Arc<Change>>) -> Self {
         Self { changes, missed: false }
     }

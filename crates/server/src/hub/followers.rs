@@ -1,10 +1,11 @@
 //! Subscriptions to the events of single claims.
 //!
-//! A follower is a waiting call or a session that receives events through a queue. The hub never waits for it.
-//! The queue has no limit of its own, because it gets at most three events of a claim.
+//! A follower is a waiting call or a session that receives events through a queue. The hub never
+//! waits for it. The queue has no limit of its own, because it gets at most three events of a
+//! claim.
 //!
-//! If the hub itself has lost events, each follower can see that it missed something. This is safe because
-//! events are only hints: the answer to the next renewal has the claim's state.
+//! If the hub itself has lost events, each follower can see that it missed something. This is safe
+//! because events are only hints: the answer to the next renewal has the claim's state.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -29,8 +30,8 @@ pub(crate) struct Following {
 }
 
 impl Following {
-    /// Whether events may have been lost since the last call. If so, subscribe again, because earlier
-    /// subscriptions may have ended too.
+    /// Whether events may have been lost since the last call. If so, subscribe again, because
+    /// earlier subscriptions may have ended too.
     pub(crate) fn take_missed(&self) -> bool {
         self.missed.swap(false, Ordering::Relaxed)
     }
@@ -64,7 +65,8 @@ impl Follower {
 /// Below this number of claims, the index is not searched for followers that are gone.
 const SWEEP_MIN: usize = 1_024;
 
-/// The followers of each claim. Each receives only events after the revision that is stored with it.
+/// The followers of each claim. Each receives only events after the revision that is stored with
+/// it.
 #[derive(Debug)]
 pub(super) struct Followers {
     by_claim: HashMap<RequestId, Vec<(Follower, Revision)>>,
@@ -76,8 +78,8 @@ impl Followers {
         Self { by_claim: HashMap::new(), sweep_at: SWEEP_MIN }
     }
 
-    /// Subscribes `follower` to the claim's events after this revision. A repeated call only replaces the
-    /// revision.
+    /// Subscribes `follower` to the claim's events after this revision. A repeated call only
+    /// replaces the revision.
     pub(super) fn add(&mut self, request: RequestId, after: Revision, follower: &Follower) {
         let followers = self.by_claim.entry(request).or_default();
         followers
@@ -106,8 +108,8 @@ impl Followers {
         *self = Self::new();
     }
 
-    /// Removes followers that are gone, because their entries would stay until their claims end. Runs
-    /// whenever the index has doubled, so the amortized cost of adding a claim is constant.
+    /// Removes followers that are gone, because their entries would stay until their claims end.
+    /// Runs whenever the index has doubled, so the amortized cost of adding a claim is constant.
     fn sweep_when_due(&mut self) {
         if self.by_claim.len() < self.sweep_at {
             return;

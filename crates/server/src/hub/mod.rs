@@ -2,16 +2,16 @@
 //!
 //! One task owns the [`ring::Ring`] of recent events and the subscriptions ([`Followers`]).
 //!
-//! - Watches *read* the ring at their own pace. A slow watch delays nobody. If the ring has dropped events
-//!   that a watch still needs, the watch ends with an error.
+//! - Watches *read* the ring at their own pace. A slow watch delays nobody. If the ring has dropped
+//!   events that a watch still needs, the watch ends with an error.
 //! - Events are *pushed* to waiting calls and sessions.
 //!
 //! No event is lost between the answer to a request and the subscription to its claim, because the
-//! subscription names the revision of the answer. The hub first sends the events that the ring has after that
-//! revision.
+//! subscription names the revision of the answer. The hub first sends the events that the ring has
+//! after that revision.
 //!
-//! The hub subscribes before the node starts, so that the replayed log fills the ring and watches can resume
-//! after a restart. Events before the snapshot that the node starts from are gone.
+//! The hub subscribes before the node starts, so that the replayed log fills the ring and watches
+//! can resume after a restart. Events before the snapshot that the node starts from are gone.
 
 mod batch;
 mod feed;
@@ -88,7 +88,8 @@ impl HubState {
     }
 }
 
-/// The revision just before the first event of a batch. For a batch without events, the batch's own revision.
+/// The revision just before the first event of a batch. For a batch without events, the batch's own
+/// revision.
 fn before(batch: &AppliedBatch) -> Revision {
     let first = batch.events.first();
     first.map_or(batch.revision, |event| Revision(event.revision.0.saturating_sub(1)))

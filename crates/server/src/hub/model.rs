@@ -1,4 +1,5 @@
-//! Random changes go through the hub. Each watch and each follower must get what a plain list of all events says.
+//! Random changes go through the hub. Each watch and each follower must get what a plain list of
+//! all events says.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,12 +15,14 @@ use proptest::sample::Index;
 use super::feed::News;
 use super::{Follower, Following, HubState, is_end};
 
-/// Claims with events come from this many places. When the claim of a place has ended, another one begins there.
+/// Claims with events come from this many places. When the claim of a place has ended, another one
+/// begins there.
 const PLACES: u16 = 2_000;
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// The next event of the claim in each of these places, in one batch. If it `is_lost`, the hub does not get it.
+    /// The next event of the claim in each of these places, in one batch. If it `is_lost`, the hub
+    /// does not get it.
     Batch { places: Vec<u16>, is_lost: bool },
     /// A snapshot replaces the state.
     Snapshot,
@@ -29,7 +32,8 @@ enum Step {
     Leave { who: usize },
     /// A watch of a prefix resumes at a recent revision.
     ///
-    /// It reads batches until they have `enough` events, and takes at most `limit` of these events at once.
+    /// It reads batches until they have `enough` events, and takes at most `limit` of these events
+    /// at once.
     Watch { after: Index, prefix: &'static str, enough: usize, limit: usize },
 }
 
@@ -204,7 +208,8 @@ impl Story {
         }
     }
 
-    /// Every follower has heard of every event of its claims once, or knows that it may have missed some.
+    /// Every follower has heard of every event of its claims once, or knows that it may have missed
+    /// some.
     fn followers_know(&mut self) -> Result<(), TestCaseError> {
         for who in 0..self.listeners.len() {
             let listener = &mut self.listeners[who];

@@ -1,7 +1,8 @@
 //! A bounded buffer of recent events, so that watches can resume.
 //!
-//! It stores whole batches and shares them by reference count. A reader gets the references and filters the
-//! events on its own task. A watch can resume after any revision, also between two events of one batch.
+//! It stores whole batches and shares them by reference count. A reader gets the references and
+//! filters the events on its own task. A watch can resume after any revision, also between two
+//! events of one batch.
 
 use std::collections::VecDeque;
 
@@ -20,8 +21,8 @@ pub(super) struct Ring {
     hasher: DefaultHashBuilder,
     events: usize,
     events_max: usize,
-    /// The ring has every event after this revision, so a watch can resume here or later. It is the revision
-    /// of the last dropped event, or of the state that the ring started from.
+    /// The ring has every event after this revision, so a watch can resume here or later. It is the
+    /// revision of the last dropped event, or of the state that the ring started from.
     oldest: Revision,
     /// The latest revision that the ring has received.
     reached: Revision,
@@ -33,7 +34,8 @@ impl Ring {
         Self { batches, hasher, events: 0, events_max, oldest: revision, reached: revision }
     }
 
-    /// Drops all events, because the state jumped to `revision` and the events in between are not known.
+    /// Drops all events, because the state jumped to `revision` and the events in between are not
+    /// known.
     pub(super) fn restart(&mut self, revision: Revision) {
         *self = Self::new(revision, self.events_max);
     }
@@ -126,8 +128,8 @@ pub(crate) struct Chunk {
 }
 
 impl Chunk {
-    /// Up to `limit` events of resources whose names start with `prefix`, in order. Also returns the revision
-    /// up to which this result is complete.
+    /// Up to `limit` events of resources whose names start with `prefix`, in order. Also returns
+    /// the revision up to which this result is complete.
     pub(crate) fn matching(&self, prefix: &str, limit: usize) -> (Vec<&Event>, Revision) {
         let mut found: Vec<&Event> = self
             .batches

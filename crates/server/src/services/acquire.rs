@@ -38,8 +38,9 @@ impl<RT: AsyncRuntime> Services<RT> {
         }
     }
 
-    /// Waits until the claim is granted or ends. `place` is `None` if the call did not ask to wait. Its claim
-    /// can still be a waiting one, if an earlier call with the same request id asked to wait.
+    /// Waits until the claim is granted or ends. `place` is `None` if the call did not ask to wait.
+    /// Its claim can still be a waiting one, if an earlier call with the same request id asked to
+    /// wait.
     async fn wait_for_grant(
         &self,
         source: Source,
@@ -82,8 +83,8 @@ impl<RT: AsyncRuntime> Services<RT> {
         }
     }
 
-    /// Renews a new lease once, to extend it to its full ttl. While a claim waits, its ttl is at most 30 s,
-    /// and the grant does not extend that deadline.
+    /// Renews a new lease once, to extend it to its full ttl. While a claim waits, its ttl is at
+    /// most 30 s, and the grant does not extend that deadline.
     async fn with_its_whole_ttl(&self, source: Source, mut event: Event) -> Event {
         let EventKind::Granted { ttl, deadline, .. } = &mut event.kind else { return event };
         if *ttl <= LeaseTtl::WAITING_MAX {
@@ -165,8 +166,8 @@ fn unknown(fault: &Fault) -> Problem {
     Fault::OutcomeUnknown { why }.into()
 }
 
-/// Reports a claim that was granted but is not held. The outcome is unknown, because the call must not
-/// succeed without a lease.
+/// Reports a claim that was granted but is not held. The outcome is unknown, because the call must
+/// not succeed without a lease.
 fn not_held(claim: &ClaimAnswer) -> Problem {
     let why = format!("the claim was granted, but its state is {:?}", claim.standing);
     Fault::OutcomeUnknown { why }.into()
@@ -182,7 +183,8 @@ mod tests {
     use super::*;
     use crate::{Config, Machine};
 
-    /// The hub runs only after the renewal has become impossible, so the call learns of its grant too late.
+    /// The hub runs only after the renewal has become impossible, so the call learns of its grant
+    /// too late.
     async fn grant_without_renewal(node_stops: bool) -> ClaimAnswer {
         let directory = tempfile::tempdir().expect("a directory");
         let text = format!(

@@ -193,7 +193,8 @@ impl<RT: AsyncRuntime> Services<RT> {
         check_text("reason", &reason, 1..=256, "1 to 256 bytes without control characters")?;
         self.refuse_when_stopping()?;
         let (services, client) = (self.clone(), client.clone());
-        // A task of its own, because a cancelled call must not leave half of a group, or an act without its audit line.
+        // A task of its own, because a cancelled call must not leave half of a group, or an act
+        // without its audit line.
         let task = RT::spawn(async move {
             let released = services.release_in_steps(source, &resource, token, work_stopped).await;
             let act =
@@ -271,7 +272,8 @@ impl<RT: AsyncRuntime> Services<RT> {
                 return Ok(pb::ConfigureResponse { settings: settings.into_iter().collect() });
             }
             let change = Command::Configure(Box::new(SettingsChange { from, to }));
-            // If another operator has changed the settings meanwhile, this starts again with the new ones.
+            // If another operator has changed the settings meanwhile, this starts again with the
+            // new ones.
             if let Answer::Refused(refusal) = self.node.propose(source, change)?.await?.answer {
                 return Err(refusal.into());
             }
@@ -321,7 +323,8 @@ pub(crate) fn backup_to_wire(cluster_id: String, state: &FrozenState) -> pb::Bac
     };
     let mut longest: Vec<_> = longest.into_iter().map(long_lease).collect();
     if grace_period_ms > 0 {
-        // A second restore must wait for the leases of the first lost cluster, too. No claim exists during a grace period.
+        // A second restore must wait for the leases of the first lost cluster, too. No claim exists
+        // during a grace period.
         let (resource, holder) =
             ("any resource".to_owned(), "clients of the cluster before".to_owned());
         longest.push(pb::LongLease { resource, holder, ttl_ms: grace_period_ms });

@@ -8,7 +8,8 @@ use leasehold_types::{
     ClaimAnswer, ClusterId, Fault, FencingToken, LeaseTime, Refusal, RequestId, Revision,
 };
 
-/// The claim that an Acquire request made or found, with the lease time and the revision of the answer.
+/// The claim that an Acquire request made or found, with the lease time and the revision of the
+/// answer.
 pub(super) struct Acquired {
     pub(super) claim: ClaimAnswer,
     pub(super) at: LeaseTime,
@@ -43,12 +44,13 @@ pub(super) fn audit(client: &Client, problem: &Problem) {
     }
 }
 
-/// After converting this many results, the task lets others run, because thousands take a millisecond.
+/// After converting this many results, the task lets others run, because thousands take a
+/// millisecond.
 const ITEMS_TOGETHER: usize = 256;
 
 impl Renewed {
-    /// Hides the request ids of claims that were renewed by their tokens: the first `by_token` ones. The client did not
-    /// present these ids, and they are the keys to the claims.
+    /// Hides the request ids of claims that were renewed by their tokens: the first `by_token`
+    /// ones. The client did not present these ids, and they are the keys to the claims.
     pub(super) fn hide_request_ids(&mut self, by_token: usize) {
         for claim in self.items.iter_mut().take(by_token).flatten() {
             claim.request = RequestId::HIDDEN;

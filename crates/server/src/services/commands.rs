@@ -59,8 +59,8 @@ impl<RT: AsyncRuntime> Services<RT> {
         answers::note_set(self.outcome_of(source, set_note).await?)
     }
 
-    /// Ends the claims among these that still wait, if their client may not hold the resource any more. Leases go on, so that
-    /// a mistake in the access file ends none.
+    /// Ends the claims among these that still wait, if their client may not hold the resource any
+    /// more. Leases go on, so that a mistake in the access file ends none.
     pub(super) async fn end_unwanted(&self, source: Source, client: &Client, renewed: &Renewed) {
         for claim in renewed.items.iter().flatten() {
             if matches!(claim.standing, Standing::Waiting { .. })

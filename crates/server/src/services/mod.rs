@@ -1,7 +1,7 @@
 //! The public gRPC services. Each group of calls has a file of its own; this one connects them.
 //!
-//! Every request is checked first, so a bad one never reaches the log. Every error becomes a [`Problem`],
-//! which determines the gRPC status.
+//! Every request is checked first, so a bad one never reaches the log. Every error becomes a
+//! [`Problem`], which determines the gRPC status.
 
 mod acquire;
 mod admin;
@@ -51,7 +51,8 @@ pub(crate) struct Services<RT: AsyncRuntime> {
     pub(crate) leaderless_max: Duration,
     pub(crate) cluster_name: Name,
     pub(crate) incarnation: u64,
-    /// Limits concurrent renewals, separately from `other_calls`, so that other calls cannot delay renewals.
+    /// Limits concurrent renewals, separately from `other_calls`, so that other calls cannot delay
+    /// renewals.
     pub(crate) renewals: Turnstile,
     pub(crate) other_calls: Turnstile,
     /// The settings of a cluster that this node initialises.

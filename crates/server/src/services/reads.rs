@@ -15,7 +15,8 @@ use crate::timer::in_turn;
 
 /// Maximum number of other holders and of waiting claims in the answer to a Get.
 const CROWD_MAX: usize = 100;
-/// A Get with more holders or waiting claims has the limits of a List, because its answer can be as large.
+/// A Get with more holders or waiting claims has the limits of a List, because its answer can be as
+/// large.
 const CROWD_SMALL: usize = 4;
 
 impl<RT: AsyncRuntime> Services<RT> {
@@ -39,7 +40,8 @@ impl<RT: AsyncRuntime> Services<RT> {
         Ok(place.respond(self.look_at(&resource, CROWD_MAX).await?))
     }
 
-    /// This node's state of a resource, with at most `limit` other holders and as many waiting claims.
+    /// This node's state of a resource, with at most `limit` other holders and as many waiting
+    /// claims.
     async fn look_at(
         &self,
         resource: &ResourceName,
@@ -104,7 +106,8 @@ impl<RT: AsyncRuntime> Services<RT> {
         Ok(self.node.query(read).await?)
     }
 
-    /// Waits until this node's state includes every outcome that any node had returned before this call.
+    /// Waits until this node's state includes every outcome that any node had returned before this
+    /// call.
     async fn catch_up(&self) -> Result<(), Problem> {
         self.refuse_when_stopping()?;
         self.node.barrier().await?;

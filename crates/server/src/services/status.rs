@@ -24,8 +24,8 @@ impl<RT: AsyncRuntime> pb::cluster_service_server::ClusterService for Services<R
         let role = match self.stopping.is_on() {
             true if self.node.was_removed() => pb::NodeRole::Removed,
             true => pb::NodeRole::Stopping,
-            // A leader that has lost its majority can grant nothing. Its status names no leader, so its role
-            // is reported as candidate.
+            // A leader that has lost its majority can grant nothing. Its status names no leader, so
+            // its role is reported as candidate.
             false if status.role == Role::Leader && status.leader.is_none() => {
                 pb::NodeRole::Candidate
             }

@@ -1,11 +1,11 @@
 //! The Watch call: a stream of all events after a revision, past and future.
 //!
-//! A watch is a cursor into the hub's buffer of recent events, not a queue. It reads on only when its client
-//! has room, so a slow client costs no memory. If events that it still needs were dropped from the buffer, it
-//! ends with `REVISION_NOT_RETAINED`.
+//! A watch is a cursor into the hub's buffer of recent events, not a queue. It reads on only when
+//! its client has room, so a slow client costs no memory. If events that it still needs were
+//! dropped from the buffer, it ends with `REVISION_NOT_RETAINED`.
 //!
-//! A node that was removed or cut off hears of no event. So a watch ends with `NO_LEADER` if its node knows no
-//! leader for some time, and the client goes on with another node.
+//! A node that was removed or cut off hears of no event. So a watch ends with `NO_LEADER` if its
+//! node knows no leader for some time, and the client goes on with another node.
 
 use std::time::Duration;
 
@@ -41,14 +41,16 @@ impl<RT: AsyncRuntime> Services<RT> {
         may_watch(&client, &prefix, exact)?;
         self.refuse_when_stopping()?;
         let permit = self.watches.take(caller)?;
-        // Makes sure that `current` includes every outcome that any node had returned before this call.
+        // Makes sure that `current` includes every outcome that any node had returned before this
+        // call.
         self.node.barrier().await?;
         let current = self.node.query(|state| state.revision()).await?;
         let start = after.unwrap_or(current);
         if start > current {
             return Err(WatchRefusal::InFuture { asked: start.0, current: current.0 }.into());
         }
-        // Smaller revisions are those of a lost cluster, whose leases end without an event here. 0 is no cluster's revision.
+        // Smaller revisions are those of a lost cluster, whose leases end without an event here. 0
+        // is no cluster's revision.
         let oldest = self.node.initial_state().map_or(current, |state| state.revision());
         if (1..oldest.0).contains(&start.0) {
             return Err(WatchRefusal::NotRetained { asked: start.0, oldest: oldest.0 }.into());
@@ -115,7 +117,8 @@ impl<RT: AsyncRuntime> Cursor<RT> {
                 return Err(Fault::ShuttingDown.into());
             }
             may_watch(&self.client, &self.prefix, self.exact)?;
-            // Marked as seen before the read, so that a batch that arrives during the read wakes this task.
+            // Marked as seen before the read, so that a batch that arrives during the read wakes
+            // this task.
             self.reached.borrow_and_update();
             let chunk = self.hub.read(self.at).await.map_err(|_| Fault::ShuttingDown)??;
             let (mut events, reached) = chunk.matching(&self.prefix, EVENTS_PER_MESSAGE);

@@ -1,11 +1,11 @@
 //! Renews the claims of waiting unary Acquire calls while these calls are open.
 //!
-//! One task owns the [`schedule::Schedule`] and renews the claims of all calls together, in few `Renew`
-//! commands. The answer to a renewal also replaces a lost event: if the claim is already held or gone, the
-//! call returns with that result.
+//! One task owns the [`schedule::Schedule`] and renews the claims of all calls together, in few
+//! `Renew` commands. The answer to a renewal also replaces a lost event: if the claim is already
+//! held or gone, the call returns with that result.
 //!
-//! When the connection of a call breaks, this node only stops renewing the claim. It never cancels or
-//! releases the claim, because by then the client may hold it through another node.
+//! When the connection of a call breaks, this node only stops renewing the claim. It never cancels
+//! or releases the claim, because by then the client may hold it through another node.
 
 #[cfg(test)]
 mod model;
@@ -27,11 +27,11 @@ use crate::quota::{Permit, Quota};
 use crate::timer::sleep_until;
 use schedule::Schedule;
 
-/// Maximum number of claims that are renewed together, with one command for each client address. This many
-/// fill about one batch of the leader.
+/// Maximum number of claims that are renewed together, with one command for each client address.
+/// This many fill about one batch of the leader.
 const CLAIMS_PER_RENEWAL: usize = 4_000;
-/// While this many renewal commands are in flight, no others are sent. The leader proposes only a few batches
-/// at a time, so more commands would only wait in its queue.
+/// While this many renewal commands are in flight, no others are sent. The leader proposes only a
+/// few batches at a time, so more commands would only wait in its queue.
 const RENEWALS_MAX: usize = 8;
 const ARRIVALS_MAX: usize = 1_024;
 
@@ -67,8 +67,8 @@ pub(crate) struct WaitingRoom {
 }
 
 impl WaitingRoom {
-    /// Creates the handle and the task, which the caller must run ([`Task::run`]). A call fails when its
-    /// claim could not be renewed for its ttl or for `timeout`, whichever is longer.
+    /// Creates the handle and the task, which the caller must run ([`Task::run`]). A call fails
+    /// when its claim could not be renewed for its ttl or for `timeout`, whichever is longer.
     pub(crate) fn new<RT: AsyncRuntime>(
         node: Node<RT>,
         places: Quota,
@@ -88,8 +88,8 @@ impl WaitingRoom {
         self.places.take(caller)
     }
 
-    /// Renews a waiting claim until there is a verdict or the receiver is dropped. The channel closes without
-    /// a verdict only when the node stops.
+    /// Renews a waiting claim until there is a verdict or the receiver is dropped. The channel
+    /// closes without a verdict only when the node stops.
     pub(crate) async fn keep_alive(
         &self,
         caller: Caller,
@@ -234,7 +234,8 @@ mod tests {
         tokio::time::timeout(Duration::from_secs(20), future).await.expect("in time")
     }
 
-    /// Makes a claim that no test outlives. The answer says 400 ms instead, so that the room renews soon.
+    /// Makes a claim that no test outlives. The answer says 400 ms instead, so that the room renews
+    /// soon.
     async fn claim(node: &TokioNode, request: u8) -> ClaimAnswer {
         let soon = LeaseTtl::from_ms(400).expect("a ttl");
         let acquire = Command::Acquire(Acquire {

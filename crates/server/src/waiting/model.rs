@@ -1,5 +1,5 @@
-//! Random calls wait for random claims, while the cluster answers or not. No claim may expire if its renewals succeed,
-//! and no call may be forgotten.
+//! Random calls wait for random claims, while the cluster answers or not. No claim may expire if
+//! its renewals succeed, and no call may be forgotten.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -15,7 +15,8 @@ const TTL_MAX_MS: u64 = 30_000;
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// A new call of this client waits for its claim. If the claim is new, this much of its ttl is spent.
+    /// A new call of this client waits for its claim. If the claim is new, this much of its ttl is
+    /// spent.
     Call { client: u8, ttl_ms: u64, spent_percent: u32 },
     /// One of the calls ends.
     Leave(prop::sample::Index),
@@ -38,7 +39,8 @@ fn step() -> impl Strategy<Value = Step> {
 struct Claim {
     ttl: Duration,
     deadline: Instant,
-    /// When this node last knew that the claim lives. `None` if the schedule may have dropped the claim since then.
+    /// When this node last knew that the claim lives. `None` if the schedule may have dropped the
+    /// claim since then.
     renewed: Option<Instant>,
     has_failed: bool,
     calls: BTreeSet<u32>,

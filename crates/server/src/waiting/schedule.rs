@@ -1,8 +1,8 @@
 //! The schedule of renewals for waiting claims. It reads no clock: the time is an argument.
 //!
-//! A claim is renewed a third of its ttl after it was last known to be alive, together with all others that
-//! are due at about that time. It is dropped when no call waits for it any more, or when renewing it has
-//! failed for too long.
+//! A claim is renewed a third of its ttl after it was last known to be alive, together with all
+//! others that are due at about that time. It is dropped when no call waits for it any more, or
+//! when renewing it has failed for too long.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
@@ -37,7 +37,8 @@ pub(super) struct Schedule<I, W> {
 }
 
 impl<I: Instant, W> Schedule<I, W> {
-    /// A claim is given up when it could not be renewed for its ttl or for `timeout`, whichever is longer.
+    /// A claim is given up when it could not be renewed for its ttl or for `timeout`, whichever is
+    /// longer.
     pub(super) fn new(timeout: Duration) -> Self {
         Self { entries: HashMap::new(), by_due: BTreeSet::new(), timeout }
     }
@@ -70,9 +71,9 @@ impl<I: Instant, W> Schedule<I, W> {
         self.by_due.first().map(|(due, _)| *due)
     }
 
-    /// Takes up to `limit` due claims, grouped by client address. The result of each renewal must be reported
-    /// with [`Self::confirmed`], [`Self::failed`] or [`Self::remove`]. Drops waiting calls for which
-    /// `is_wanted` returns false, and claims that no call waits for any more.
+    /// Takes up to `limit` due claims, grouped by client address. The result of each renewal must
+    /// be reported with [`Self::confirmed`], [`Self::failed`] or [`Self::remove`]. Drops waiting
+    /// calls for which `is_wanted` returns false, and claims that no call waits for any more.
     pub(super) fn take_due(
         &mut self,
         now: I,

@@ -116,7 +116,8 @@ async fn a_broken_call_leaves_its_claim_to_the_same_id_through_another_node() {
     let kept = tokio::spawn(async move { granted(&mut through_c, second).await });
     broken.abort();
     assert!(broken.await.expect_err("aborted").is_cancelled());
-    // Waits longer than the ttl. The second call keeps the claim alive, and node B has not ended the claim.
+    // Waits longer than the ttl. The second call keeps the claim alive, and node B has not ended
+    // the claim.
     let since = tokio::time::Instant::now();
     while since.elapsed() < TTL * 3 / 2 {
         assert_eq!(get(&mut holder, "r").await.queue_length, 1);
@@ -259,8 +260,8 @@ async fn a_node_without_a_majority_says_so_and_is_not_healthy() {
     })
     .await;
     cluster.stop(1).await.expect("an orderly end");
-    // The remaining node alone has no majority, so this node cannot hand over its leadership. It must stop
-    // anyway.
+    // The remaining node alone has no majority, so this node cannot hand over its leadership. It
+    // must stop anyway.
     cluster.stop(2).await.expect("an end");
     eventually("unhealthy", async || {
         (health(&cluster).await? == ServingStatus::NotServing).then_some(())

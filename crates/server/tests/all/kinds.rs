@@ -1,4 +1,5 @@
-//! Follows a lease of each kind from its request to its end, and compares every field that clients get.
+//! Follows a lease of each kind from its request to its end, and compares every field that clients
+//! get.
 
 use std::time::Duration;
 

@@ -186,7 +186,8 @@ async fn a_release_is_pushed_to_every_session_that_follows_the_lease_but_the_one
     assert!(matches!(session.ask(Command::Release(release)).await, Message::Released(_)));
     let event = other.pushed().await;
     assert_eq!((event.kind(), event.token), (pb::EventKind::Released, lease.token));
-    // The first session receives no event about its own release. Its next event is about the next lease.
+    // The first session receives no event about its own release. Its next event is about the next
+    // lease.
     crate::common::release(&mut cluster.lease(0), &next).await;
     assert_eq!(session.pushed().await.token, next.token);
 }
@@ -340,8 +341,8 @@ async fn a_client_that_does_not_read_is_renewed_until_its_stream_is_ended() {
     assert!(end.message().contains("not read"), "{end:?}");
 }
 
-/// A stream of many small attempts, each in its own HTTP/2 frame. `sent` counts the attempts that the
-/// connection has taken.
+/// A stream of many small attempts, each in its own HTTP/2 frame. `sent` counts the attempts that
+/// the connection has taken.
 fn flood(
     attempts: u64,
     sent: &Arc<AtomicU64>,
@@ -386,7 +387,8 @@ async fn a_session_whose_answers_nobody_reads_does_no_harm_to_others_on_its_conn
         Command::Renew(pb::RenewRequest { tokens: vec![1_000_000], request_ids: vec![] })
     });
     let unread = within(client.session(attempts)).await.expect("open");
-    // Checks the progress in parts, because all attempts together can exceed the timeout on a busy machine.
+    // Checks the progress in parts, because all attempts together can exceed the timeout on a busy
+    // machine.
     for part in 1..=20 {
         eventually("another part is taken", async || {
             (sent.load(Ordering::Relaxed) >= part * ATTEMPTS / 20).then_some(())
@@ -404,7 +406,8 @@ async fn a_session_whose_answers_nobody_reads_does_no_harm_to_others_on_its_conn
     assert_eq!(reason(&end), "OUTCOME_UNKNOWN");
 }
 
-/// Each call has a connection of its own, because the limits count for a client and not for a connection.
+/// Each call has a connection of its own, because the limits count for a client and not for a
+/// connection.
 #[tokio::test]
 async fn each_kind_of_stream_has_its_limit_for_one_client() {
     let cluster = Cluster::start_with(1, "streams_per_client_max = 1").await;

@@ -164,8 +164,8 @@ async fn a_call_that_waits_is_kept_alive_beyond_its_ttl_and_granted_with_a_sound
     let lease = lease.expect("a lease");
     assert!(lease.token > held.token);
     let valid_for = std(lease.valid_for);
-    // `valid_for` counts from before the call was sent. So it is longer than one ttl, but ends at most one
-    // ttl from now.
+    // `valid_for` counts from before the call was sent. So it is longer than one ttl, but ends at
+    // most one ttl from now.
     assert!(valid_for > std(lease.ttl), "{valid_for:?} says the renewals did not count");
     assert!(valid_for <= answered + std(lease.ttl), "{valid_for:?} after {answered:?} is too long");
 }

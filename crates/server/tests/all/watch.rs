@@ -146,7 +146,8 @@ async fn what_is_not_retained_is_refused_with_the_oldest_that_is() {
     let resources: Vec<_> =
         collect(&mut resumed, 2).await.into_iter().map(|event| event.resource).collect();
     assert_eq!(resources, ["d", "e"]);
-    // The watch that is already open receives all events or the same error, but never skips an event.
+    // The watch that is already open receives all events or the same error, but never skips an
+    // event.
     let mut seen = Vec::new();
     while seen.len() < 5 {
         match events(&mut slow).await {

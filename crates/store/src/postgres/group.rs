@@ -13,7 +13,8 @@ use crate::check::ValueStat;
 use crate::fault::StorageFault;
 use crate::rules::{Decision, Effect, Ledger, Outcome, Record, Request, Rules, decide};
 
-/// The number of resources is not limited: counting them would take too long, and the disk is not the store's.
+/// The number of resources is not limited: counting them would take too long, and the disk is not
+/// the store's.
 const RULES: Rules = Rules { resources_max: u64::MAX };
 
 /// Limit on the bytes of values that a transaction writes, because all its requests wait for them.
@@ -115,7 +116,8 @@ impl Group {
         Ok(group)
     }
 
-    /// Whether a request fits into this transaction. Small ones always do, so that large ones cannot hold them up.
+    /// Whether a request fits into this transaction. Small ones always do, so that large ones
+    /// cannot hold them up.
     pub(super) fn has_room_for(&self, request: &Request) -> bool {
         let Request::Write(write) = request else { return true };
         let keys = self.values.get(request.resource());
@@ -144,7 +146,8 @@ impl Group {
             Decision::Effect(effect) => effect,
         };
         let Effect { outcome, record, values, cluster_id, floor, reset_to } = effect;
-        // A repeated adoption changes nothing. It writes the row again, because only then does its commit wait for the standby.
+        // A repeated adoption changes nothing. It writes the row again, because only then does its
+        // commit wait for the standby.
         let cluster_id = match request {
             Request::Adopt { cluster_id, .. } => Some(cluster_id),
             _ => cluster_id,

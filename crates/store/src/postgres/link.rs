@@ -25,15 +25,19 @@ use super::transact::TransactionError;
 use super::url;
 use crate::config::PostgresConfig;
 
-/// Time limit for finding a server, with all attempts. A connection takes about 14 round trips and a look-up.
+/// Time limit for finding a server, with all attempts. A connection takes about 14 round trips and
+/// a look-up.
 const CONNECT_MAX: Duration = Duration::from_secs(30);
-/// The shortest time between two attempts to connect to one server. A new attempt does not end the earlier ones.
+/// The shortest time between two attempts to connect to one server. A new attempt does not end the
+/// earlier ones.
 const ROUND: Duration = Duration::from_secs(3);
-/// Other servers get this long to show that a primary is an old one, plus a quarter of the time that the primary took.
+/// Other servers get this long to show that a primary is an old one, plus a quarter of the time
+/// that the primary took.
 const OTHERS_MAX: Duration = Duration::from_millis(300);
 /// After this time without an answer, the store looks whether another server has taken over.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
-/// A connection that was silent for so long is probed, every second, and is closed after four probes without a reply.
+/// A connection that was silent for so long is probed, every second, and is closed after four
+/// probes without a reply.
 const KEEPALIVE: Duration = Duration::from_secs(5);
 /// Limits on the probes for a pooler. The time limit spares a distant database most of them.
 const PROBES_MAX: usize = 20;
@@ -41,14 +45,18 @@ const PROBING_MAX: Duration = Duration::from_millis(200);
 /// PostgreSQL 15 is the first that the statements are tested with.
 const VERSION_MIN: i32 = 150_000;
 
-/// The settings of each transaction. None outlives it, because a pooler can give the session to another application.
+/// The settings of each transaction. None outlives it, because a pooler can give the session to
+/// another application.
 ///
-/// * The owner of the database chooses the default search path, and its functions must not run with the rights of the store.
+/// * The owner of the database chooses the default search path, and its functions must not run with
+///   the rights of the store.
 /// * The wait for the standby must not depend on the user's settings, nor be cut short.
-/// * The tables have indexes for every statement, but the planner prefers to read small tables whole, and would keep this plan
-///   when they have grown. JIT is off, because the estimated cost of a disabled plan would trigger it.
+/// * The tables have indexes for every statement, but the planner prefers to read small tables
+///   whole, and would keep this plan when they have grown. JIT is off, because the estimated cost
+///   of a disabled plan would trigger it.
 /// * Each statement is planned once, because its best plan does not depend on its arguments.
-/// * A transaction waits for a lock only if another one has just made the same resource, and must not hold up all others.
+/// * A transaction waits for a lock only if another one has just made the same resource, and must
+///   not hold up all others.
 /// * A frozen store must not keep its locks, because the other stores need them.
 pub(super) const SETTINGS: &str = "
     set local statement_timeout = 0;
@@ -110,7 +118,8 @@ pub enum OpenError {
          after a restore"
     )]
     OtherDatabase,
-    /// Transactions of one connection run in different sessions, which lack its prepared statements.
+    /// Transactions of one connection run in different sessions, which lack its prepared
+    /// statements.
     #[error("{POOLER}")]
     Pooler(#[source] Option<Error>),
     /// The owner of the tables could run its code as a superuser.
@@ -139,7 +148,8 @@ impl OpenError {
     }
 }
 
-/// Whether the session has other prepared statements than this connection has made, or the pooler allows no transactions.
+/// Whether the session has other prepared statements than this connection has made, or the pooler
+/// allows no transactions.
 fn is_from_pooler(error: &Error) -> bool {
     error.as_db_error().is_some_and(|error| match *error.code() {
         SqlState::DUPLICATE_PSTATEMENT | SqlState::INVALID_SQL_STATEMENT_NAME => true,
@@ -201,16 +211,18 @@ impl Connector {
         })
     }
 
-    /// Connects to the server that accepts writes, and checks that it is fit for the store. If there is none, `for_writes` says
-    /// whether a standby will do.
+    /// Connects to the server that accepts writes, and checks that it is fit for the store. If
+    /// there is none, `for_writes` says whether a standby will do.
     ///
-    /// An old primary can wake up after a failover, and accept connections again. Each failover begins a new timeline with a larger
-    /// number, so the store uses the primary with the largest one.
+    /// An old primary can wake up after a failover, and accept connections again. Each failover
+    /// begins a new timeline with a larger number, so the store uses the primary with the largest
+    /// one.
     pub(super) async fn connect(&self, for_writes: bool) -> Result<Link, OpenError> {
         self.connect_from(u64::from(for_writes)).await
     }
 
-    /// Like [`connect`](Self::connect), and waits for a server with at least this timeline. A standby has timeline 0.
+    /// Like [`connect`](Self::connect), and waits for a server with at least this timeline. A
+    /// standby has timeline 0.
     async fn connect_from(&self, least: u64) -> Result<Link, OpenError> {
         let (began, for_writes) = (Instant::now(), least > 0);
         let newest = self.timeline.load(Ordering::SeqCst);
@@ -336,7 +348,8 @@ impl Connector {
         let state =
             try_join(client.query_one(&sql.state, &[]), client.batch_execute("commit")).await;
         let (state, ()) = state.map_err(OpenError::of_statement)?;
-        // A dump copies the stored id. The numbers of the server and of the database tell the copy from its original.
+        // A dump copies the stored id. The numbers of the server and of the database tell the copy
+        // from its original.
         let found = number(&state, "database_id") ^ facts.get::<_, i64>(3).unsigned_abs();
         if *self.database_id.get_or_init(|| found) != found {
             return Err(OpenError::OtherDatabase);
@@ -354,8 +367,8 @@ impl Connector {
         })
     }
 
-    /// Waits for what is done over a connection. A commit can wait for a standby for ever. But if another server has taken over,
-    /// nothing will come, and the result is an error.
+    /// Waits for what is done over a connection. A commit can wait for a standby for ever. But if
+    /// another server has taken over, nothing will come, and the result is an error.
     pub(super) async fn watch<T>(
         &self,
         link: &Link,
@@ -411,15 +424,17 @@ pub(super) async fn begin(client: &Client, access: &str) -> Result<(), Error> {
     client.batch_execute(&begin).await
 }
 
-/// Finds a pooler that shares sessions between two connections, but does not manage prepared statements. The store's statements
-/// would stay in these sessions, where they collide with those of other applications.
+/// Finds a pooler that shares sessions between two connections, but does not manage prepared
+/// statements. The store's statements would stay in these sessions, where they collide with those
+/// of other applications.
 ///
 /// A busy pooler can pass by chance. Then [`explain`] names it when a statement fails.
 async fn keeps_statements(client: &Client, other: &Client) -> Result<bool, Error> {
     let (first, until) = (session_of(client).await?, Instant::now() + PROBING_MAX);
     for _ in 0..PROBES_MAX {
         if session_of(client).await? != first || session_of(other).await? == first {
-            // A pooler that manages statements gives them its own names. Those of the driver are s0, s1 and so on.
+            // A pooler that manages statements gives them its own names. Those of the driver are
+            // s0, s1 and so on.
             let is_renamed = "select exists (select from pg_prepared_statements
                                              where statement = current_query() and name !~ '^s[0-9]+$')";
             begin(client, "read only").await?;
@@ -440,7 +455,8 @@ async fn session_of(client: &Client) -> Result<i32, Error> {
 }
 
 impl Link {
-    /// Runs one prepared statement in a read-only transaction, in one round trip. After an error, the connection must be closed.
+    /// Runs one prepared statement in a read-only transaction, in one round trip. After an error,
+    /// the connection must be closed.
     pub(super) async fn read<T>(
         &self,
         query: impl Future<Output = Result<T, Error>>,
@@ -452,7 +468,8 @@ impl Link {
         found.map_err(|error| TransactionError::not_applied(explain(&error)))
     }
 
-    /// Whether a commit is safe, given the server's `synchronous_standby_names`. It can change at any time.
+    /// Whether a commit is safe, given the server's `synchronous_standby_names`. It can change at
+    /// any time.
     pub(super) fn waits_for_standby(&self, standbys: &str) -> bool {
         self.single || !standbys.trim().is_empty()
     }
@@ -480,7 +497,8 @@ statements! {
     lock_one: "select from leasehold.mark where resource = $1 for update";
     /// Waits for a transaction that makes the first mark of a resource.
     lock_name: "select pg_advisory_xact_lock(hashtextextended($1, 7300))";
-    /// Reserves the names of new resources, and returns those that others have reserved. `fence` does the same.
+    /// Reserves the names of new resources, and returns those that others have reserved. `fence`
+    /// does the same.
     locked_names: "select n.resource from unnest($1::text[]) as n(resource)
                    where not pg_try_advisory_xact_lock(hashtextextended(n.resource, 7300))";
     /// Which of these resources have a mark.
@@ -490,15 +508,18 @@ statements! {
                    current_setting('synchronous_standby_names') as standbys from leasehold.store";
     /// The only statement that runs outside a transaction, and so without [`SETTINGS`].
     standbys: "select pg_catalog.current_setting('synchronous_standby_names')";
-    /// The versions and lengths of values. The limit forces one index look-up for each key, even if the table is still small.
+    /// The versions and lengths of values. The limit forces one index look-up for each key, even if
+    /// the table is still small.
     stats: "select v.resource, v.key, v.version, octet_length(v.bytes) from unnest($1::text[], $2::text[]) as u(resource, key),
               lateral (select * from leasehold.value where resource = u.resource and key = u.key limit 1) as v";
     /// Fails if another transaction has made one of them.
     add_marks: "insert into leasehold.mark (resource, token, store_sequence, revision, answer)
                 select * from unnest($1::text[], $2::int8[], $3::int8[], $4::int8[], $5::bytea[])";
-    /// Changes marks ($1 to $5) and sets values ($6 to $10). `fence` counts its writes anew under another token.
+    /// Changes marks ($1 to $5) and sets values ($6 to $10). `fence` counts its writes anew under
+    /// another token.
     ///
-    /// It changes existing rows by upserts. An update would need a join, and the planner can choose a slow one.
+    /// It changes existing rows by upserts. An update would need a join, and the planner can choose
+    /// a slow one.
     write: "with marks as (
               insert into leasehold.mark as m (resource, token, store_sequence, revision, answer)
               select * from unnest($1::text[], $2::int8[], $3::int8[], $4::int8[], $5::bytea[])
@@ -513,8 +534,8 @@ statements! {
     delete: "delete from leasehold.value v using unnest($1::text[], $2::text[]) as d(resource, key),
                lateral (select ctid from leasehold.value where resource = d.resource and key = d.key limit 1) as found
              where v.ctid = found.ctid";
-    /// The keys of a resource from $2 on and after $3, up to $4, and its mark. At most $5 of them. The values after the first $6
-    /// bytes are null.
+    /// The keys of a resource from $2 on and after $3, up to $4, and its mark. At most $5 of them.
+    /// The values after the first $6 bytes are null.
     read: "select s.cluster_id, m.token, m.store_sequence, v.key, v.version, v.token,
                   case when v.total <= $6 then v.bytes end
            from leasehold.store s left join leasehold.mark m on m.resource = $1
@@ -539,8 +560,8 @@ statements! {
                from leasehold.mark";
 }
 
-/// The same with only one of its servers. If several are given, a server that accepts a connection but does not answer would keep
-/// the library from trying the next one.
+/// The same with only one of its servers. If several are given, a server that accepts a connection
+/// but does not answer would keep the library from trying the next one.
 fn of_host(all: &Config, at: usize) -> Config {
     let mut one = Config::new();
     one.ssl_mode(all.get_ssl_mode())

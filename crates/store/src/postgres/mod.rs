@@ -1,14 +1,16 @@
-//! The storage engine "postgres": the data lives in a PostgreSQL database, and the store keeps nothing. So any number of stores
-//! can serve one database.
+//! The storage engine "postgres": the data lives in a PostgreSQL database, and the store keeps
+//! nothing. So any number of stores can serve one database.
 //!
-//! `crates/fence/postgresql.sql` makes the tables. A transaction locks the marks of its resources, then [`crate::rules`] decides
-//! about the requests, as for every engine. No decision rests on what another transaction could still change or lose:
+//! `crates/fence/postgresql.sql` makes the tables. A transaction locks the marks of its resources,
+//! then [`crate::rules`] decides about the requests, as for every engine. No decision rests on what
+//! another transaction could still change or lose:
 //!
-//! * A mark is locked before anything else is read, and each statement sees what was committed before it began.
-//! * Repeated writes and reads with a token lock the mark as well. So their answers wait until all that they depend on is as
-//!   durable as any commit.
-//! * A commit that brings a warning counts as unknown. PostgreSQL warns, but reports success, if the wait for the standby was
-//!   cancelled. The store itself never cancels anything.
+//! * A mark is locked before anything else is read, and each statement sees what was committed
+//!   before it began.
+//! * Repeated writes and reads with a token lock the mark as well. So their answers wait until all
+//!   that they depend on is as durable as any commit.
+//! * A commit that brings a warning counts as unknown. PostgreSQL warns, but reports success, if
+//!   the wait for the standby was cancelled. The store itself never cancels anything.
 
 mod group;
 mod link;
@@ -30,7 +32,8 @@ use leasehold_types::BadField;
 
 use crate::rules::Request;
 
-/// How long a stopping store waits for the last commits. They can wait for ever if no standby answers.
+/// How long a stopping store waits for the last commits. They can wait for ever if no standby
+/// answers.
 pub(crate) const STOP_MAX: Duration = Duration::from_secs(5);
 
 /// Refuses numbers that the database cannot store. No cluster grants such tokens.

@@ -25,7 +25,8 @@ use crate::store::Read;
 /// Limit on concurrent reads of each kind. Each has a connection.
 const READS_MAX: usize = 8;
 const WAITING_MAX: usize = 4_096;
-/// How often a read is tried again after the database has refused it. Another transaction can be the reason.
+/// How often a read is tried again after the database has refused it. Another transaction can be
+/// the reason.
 const ERRORS_MAX: u32 = 5;
 /// How often a call looks whether older transactions have ended. This takes about five seconds.
 const ADOPT_TRIES: u32 = 250;
@@ -211,8 +212,8 @@ impl Reads {
         Err(Fault::Database { why: BUSY.into() }.into())
     }
 
-    /// Makes the store follow another cluster. New transactions see the new floor at once. This waits for those that have read the
-    /// old one, without holding up others.
+    /// Makes the store follow another cluster. New transactions see the new floor at once. This
+    /// waits for those that have read the old one, without holding up others.
     pub(crate) async fn adopt(&self, source: Source, adopt: Request) -> Result<(), Problem> {
         let turn = self.0.fenced_reads.enter(source).await?;
         let done = self.run(turn, true, move |link| {
@@ -276,8 +277,9 @@ impl Reads {
         })
     }
 
-    /// Does something on a connection, in a task of its own. A caller can give up while a commit waits for a standby, but its
-    /// connection must not be closed then: the server would keep its process, and repeated requests could use up all of them.
+    /// Does something on a connection, in a task of its own. A caller can give up while a commit
+    /// waits for a standby, but its connection must not be closed then: the server would keep its
+    /// process, and repeated requests could use up all of them.
     async fn run<T: Send + 'static>(
         &self,
         turn: Permit,

@@ -1,4 +1,5 @@
-//! TLS for the database. The server's certificate is always checked, as with `sslmode=verify-full` in psql.
+//! TLS for the database. The server's certificate is always checked, as with `sslmode=verify-full`
+//! in psql.
 
 use std::error::Error as StdError;
 use std::io;
@@ -57,9 +58,11 @@ impl Tls {
     }
 }
 
-/// Checks certificates as rustls does, with two additions that psql has and PostgreSQL's manual relies on:
+/// Checks certificates as rustls does, with two additions that psql has and PostgreSQL's manual
+/// relies on:
 ///
-/// * A certificate that is itself in the file of the CA needs no issuer. It may be a CA, or have X.509 version 1.
+/// * A certificate that is itself in the file of the CA needs no issuer. It may be a CA, or have
+///   X.509 version 1.
 /// * The common name counts if the certificate has no DNS name.
 #[derive(Debug)]
 struct Verifier {

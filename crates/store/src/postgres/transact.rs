@@ -18,8 +18,8 @@ use crate::rules::{Outcome, Request};
 /// Why no request of a transaction has an outcome.
 #[derive(Debug)]
 pub(super) enum TransactionError {
-    /// The database has refused the transaction. Nothing was applied. Another transaction can be the cause, or one of the
-    /// requests.
+    /// The database has refused the transaction. Nothing was applied. Another transaction can be
+    /// the cause, or one of the requests.
     RolledBack(String),
     /// The connection cannot be used any more.
     Lost(Fault),
@@ -37,17 +37,20 @@ pub(super) enum NotTried {
 }
 
 pub(super) const BUSY: &str = "another transaction holds the resource; try again, or end that transaction (see pg_stat_activity)";
-/// How often a request is tried while another transaction holds its resource. This takes one to three seconds.
+/// How often a request is tried while another transaction holds its resource. This takes one to
+/// three seconds.
 pub(super) const TRIES_MAX: u32 = 1_000;
 pub(super) const PAUSE: Duration = Duration::from_millis(2);
-/// A request uses [`wait_for_mark`] after this many tries or, if the database is slow, after this time.
+/// A request uses [`wait_for_mark`] after this many tries or, if the database is slow, after this
+/// time.
 pub(super) const TRIES_BEFORE_WAIT: u32 = 25;
 pub(super) const WAIT_AFTER: Duration = Duration::from_millis(100);
 
-/// Waits a few seconds in the database's queue for the lock on a mark. If the result is true, the connection holds the lock, and
-/// the next [`transact`] continues this transaction.
+/// Waits a few seconds in the database's queue for the lock on a mark. If the result is true, the
+/// connection holds the lock, and the next [`transact`] continues this transaction.
 ///
-/// Retries alone can starve, because an old holder can begin each transaction just after the previous one.
+/// Retries alone can starve, because an old holder can begin each transaction just after the
+/// previous one.
 pub(super) async fn wait_for_mark(link: &Link, resource: &str) -> Result<bool, TransactionError> {
     let lost = |error: Error| TransactionError::not_applied(explain(&error));
     let limits =
@@ -74,8 +77,8 @@ async fn lock_mark(link: &Link, resource: &str) -> Result<bool, Error> {
     Ok(link.client.execute(&link.sql.lock_one, &[&resource]).await? == 1)
 }
 
-/// Applies requests in one transaction, and returns the outcome of each. Also reads a range, if all were accepted. The connection can
-/// be used again, unless the error is [`TransactionError::Lost`].
+/// Applies requests in one transaction, and returns the outcome of each. Also reads a range, if all
+/// were accepted. The connection can be used again, unless the error is [`TransactionError::Lost`].
 pub(super) async fn transact(
     link: &Link,
     requests: &[&Request],
@@ -171,8 +174,9 @@ async fn attempt(
             }
         },
         link.client.batch_execute("commit"),
-        // If an operator empties this setting, PostgreSQL ends the wait for a standby without a warning. So it is read again, in a
-        // message of its own, because a server process reloads its settings only between two messages.
+        // If an operator empties this setting, PostgreSQL ends the wait for a standby without a
+        // warning. So it is read again, in a message of its own, because a server process reloads
+        // its settings only between two messages.
         link.client.query_one(&link.sql.standbys, &[]),
     )
     .await;
@@ -239,8 +243,8 @@ impl From<TransactionError> for Fault {
     }
 }
 
-/// For errors of statements before the commit. One that does not end the connection undoes the transaction, even if the commit was
-/// sent already.
+/// For errors of statements before the commit. One that does not end the connection undoes the
+/// transaction, even if the commit was sent already.
 fn error_of(error: &Error, lost: fn(String) -> TransactionError) -> TransactionError {
     let severity = error.as_db_error().and_then(|error| error.parsed_severity());
     let why = format!("the database failed: {}", explain(error));

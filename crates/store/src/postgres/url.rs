@@ -16,8 +16,9 @@ const ALLOWED: &str = "the database, such as \"postgresql://store:password@db-1,
 
 /// Checks the section `[postgres]`, and reads the file of the CA.
 ///
-/// With a CA, every connection is encrypted and checked. Without one, the URL must name only this machine, or say
-/// `sslmode=disable`. The store never falls back from one to the other, because an attacker could cause that.
+/// With a CA, every connection is encrypted and checked. Without one, the URL must name only this
+/// machine, or say `sslmode=disable`. The store never falls back from one to the other, because an
+/// attacker could cause that.
 pub(crate) fn configure(
     url: Option<&str>,
     ca: Option<PathBuf>,
@@ -81,7 +82,8 @@ fn is_local(url: &Config) -> bool {
     url.get_hostaddrs().iter().all(is_loopback) && url.get_hosts().iter().all(is_local)
 }
 
-/// Parses a URL, or a list of `key=value`. Returns `sslmode` and `sslrootcert` apart, because the driver does not know all of them.
+/// Parses a URL, or a list of `key=value`. Returns `sslmode` and `sslrootcert` apart, because the
+/// driver does not know all of them.
 fn parse(text: &str) -> Option<(Config, Option<String>, Option<String>)> {
     let is_url = text.starts_with("postgresql://") || text.starts_with("postgres://");
     let (head, options, separator, empty) = match is_url {
@@ -107,7 +109,8 @@ fn parse(text: &str) -> Option<(Config, Option<String>, Option<String>)> {
         }
     }
     let config: Config = format!("{head}{}", others.join(separator)).parse().ok()?;
-    // After a typing error, the password can be a part of another value, which errors of the database would quote.
+    // After a typing error, the password can be a part of another value, which errors of the
+    // database would quote.
     let places = format!("{:?}", (config.get_hosts(), config.get_dbname()));
     let values = format!("{:?}", (&places, config.get_user(), config.get_options(), &root));
     let has_host = !config.get_hosts().is_empty() || !config.get_hostaddrs().is_empty();
@@ -115,7 +118,8 @@ fn parse(text: &str) -> Option<(Config, Option<String>, Option<String>)> {
     is_valid.then_some((config, mode, root))
 }
 
-/// Splits a list of `key=value`. A value ends at a space, or at its closing quote. A backslash escapes both.
+/// Splits a list of `key=value`. A value ends at a space, or at its closing quote. A backslash
+/// escapes both.
 fn split_pairs(mut text: &str) -> Vec<&str> {
     let mut pairs = Vec::new();
     while let Some((_, value)) = text.split_once('=') {

@@ -1,7 +1,7 @@
 //! The writer: one task that applies queued requests in groups, each in one transaction.
 //!
-//! If the database refuses a transaction, the writer tries half of its requests, until it has isolated the one that fails. So one
-//! request cannot hold up all others.
+//! If the database refuses a transaction, the writer tries half of its requests, until it has
+//! isolated the one that fails. So one request cannot hold up all others.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -31,14 +31,16 @@ struct Writer {
     orders: Orders,
     /// Limit on the requests in the next transaction.
     room: usize,
-    /// Each task waits for the mark of a busy resource. It returns the resource, and its connection if that holds the lock.
+    /// Each task waits for the mark of a busy resource. It returns the resource, and its connection
+    /// if that holds the lock.
     lock_waits: JoinSet<(String, Option<Link>)>,
     /// The resources of these tasks.
     awaited: BTreeSet<String>,
     stale_refused: Arc<AtomicU64>,
 }
 
-/// Starts the writer. The receiver gets a message when it has answered all requests of the closed queue.
+/// Starts the writer. The receiver gets a message when it has answered all requests of the closed
+/// queue.
 pub(crate) fn write_for(
     orders: Orders,
     connector: Connector,
@@ -180,7 +182,8 @@ impl Writer {
     }
 }
 
-/// The client must repeat the request before later ones of the same stream are applied, because these would make it stale.
+/// The client must repeat the request before later ones of the same stream are applied, because
+/// these would make it stale.
 fn fail(job: Job, fault: Fault) {
     job.pipeline.iter().for_each(crate::queue::Pipeline::break_off);
     job.answer(Err(fault));

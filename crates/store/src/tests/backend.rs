@@ -35,8 +35,8 @@ enum Unsynced {
 }
 
 impl Unsynced {
-    /// Skips a write beyond the end of the image: the power cut has undone the change of length that made
-    /// room for it.
+    /// Skips a write beyond the end of the image: the power cut has undone the change of length
+    /// that made room for it.
     fn apply(&self, image: &mut Vec<u8>) {
         match self {
             Self::SetLen(len) => image.resize(*len, 0),

@@ -87,7 +87,8 @@ async fn a_restored_store_has_the_values_of_the_backup_and_refuses_all_earlier_t
     for (resource, token, key) in [("a", 5, "1"), ("a", 7, "2"), ("b", 6, "1"), ("b", 6, "2")] {
         apply(&mut store, write(resource, token, 0, [put(key, &long)])).expect("accepted");
     }
-    // Parts end inside these resources, and the keys that come first have the newest tokens and versions.
+    // Parts end inside these resources, and the keys that come first have the newest tokens and
+    // versions.
     for (resource, token) in (1..=8).flat_map(|token| [("c", token), ("d", token)]) {
         let mut many = write(resource, token, 0, []);
         let Request::Write(CheckedWrite { mutations, .. }) = &mut many else { unreachable!() };

@@ -1,5 +1,5 @@
-//! Flips single bits of the database. The store must detect the damage when it opens, or serve the right
-//! data.
+//! Flips single bits of the database. The store must detect the damage when it opens, or serve the
+//! right data.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 

@@ -1,4 +1,5 @@
-//! Tests in which another process fills the disk between the store's check for space and the commit.
+//! Tests in which another process fills the disk between the store's check for space and the
+//! commit.
 
 use std::fs::File;
 use std::sync::Arc;

@@ -20,7 +20,8 @@ struct Known {
     values: BTreeMap<String, (u64, u64, Vec<u8>)>,
 }
 
-/// A naive model. It copies everything before a request, and returns to the copy if the request is refused.
+/// A naive model. It copies everything before a request, and returns to the copy if the request is
+/// refused.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Model {
     resources: BTreeMap<String, Known>,
@@ -233,8 +234,8 @@ fn mutation() -> impl Strategy<Value = CheckedMutation> {
     })
 }
 
-/// Random requests with only a few resources, tokens and sequences, so that most requests conflict with an
-/// earlier one.
+/// Random requests with only a few resources, tokens and sequences, so that most requests conflict
+/// with an earlier one.
 pub(super) fn request() -> impl Strategy<Value = Request> {
     let resource = prop::sample::select(vec!["r", "r/1", "s"]);
     let cluster = prop::sample::select(vec![None, None, None, Some("home"), Some("away")]);
@@ -277,7 +278,8 @@ pub(super) fn later(request: &Request, by: usize) -> Request {
     }
 }
 
-/// Random resets are nearly all refused. So this test takes a right one, and makes each of its parts wrong.
+/// Random resets are nearly all refused. So this test takes a right one, and makes each of its
+/// parts wrong.
 #[test]
 fn resets_that_are_right_or_nearly_right_are_answered_as_the_model_does() {
     let (backend, mut store) = new_store();
@@ -296,7 +298,8 @@ fn resets_that_are_right_or_nearly_right_are_answered_as_the_model_does() {
                 write("r", base + 3, 1, [put("honest", "1")]),
                 write("r", base + 6, sequence, [put("forged", "2")]),
                 write("r/1", base + 5, 1, [put("neighbour", "3")]),
-                // A start drops this mark when the floor has passed it, but no revision may come back.
+                // A start drops this mark when the floor has passed it, but no revision may come
+                // back.
                 write("without keys", base + 2, 1, []),
             ];
             let set_back = vec![

@@ -1,5 +1,5 @@
-//! Cuts the power at every sync of a scripted run. All acknowledged writes must survive, and a mark must
-//! never be separated from its data.
+//! Cuts the power at every sync of a scripted run. All acknowledged writes must survive, and a mark
+//! must never be separated from its data.
 
 use super::model::Model;
 use super::random::Random;
@@ -27,8 +27,8 @@ fn script() -> Vec<Vec<Request>> {
     groups
 }
 
-/// Runs the script until the disk dies. Returns the model of all acknowledged groups, and the same model with
-/// the group whose outcome is unknown.
+/// Runs the script until the disk dies. Returns the model of all acknowledged groups, and the same
+/// model with the group whose outcome is unknown.
 fn run(store: &mut Storage) -> (Model, Option<Model>) {
     let mut acknowledged = Model::default();
     for group in script() {
@@ -73,8 +73,8 @@ fn a_power_cut_at_any_sync_loses_nothing_acknowledged_and_splits_no_group() {
     assert!(lost > 0 && kept > 0, "the cuts hit both sides of a commit: {lost} lost, {kept} kept");
 }
 
-/// A disk with an empty database. A new store gives the database file its final name only in this state, so
-/// no earlier state needs a test.
+/// A disk with an empty database. A new store gives the database file its final name only in this
+/// state, so no earlier state needs a test.
 fn empty_database() -> Backend {
     let backend = Backend::default();
     let database = redb::Database::builder().create_with_backend(backend.clone());

@@ -1,4 +1,5 @@
-//! A random number generator that repeats its sequence for a seed (splitmix64, Steele et al., OOPSLA 2014).
+//! A random number generator that repeats its sequence for a seed (splitmix64, Steele et al.,
+//! OOPSLA 2014).
 
 /// The state of the generator.
 #[derive(Clone, Debug)]

@@ -243,8 +243,8 @@ fn the_first_cluster_that_is_admitted_is_remembered_and_another_refused() {
         Err(StoreRefusal::WrongCluster { presented, cluster_id })
     };
     apply(&mut store, write("r", 7, 1, [])).expect("an untold cluster is not checked");
-    // A stale write does not set the store's cluster, because its sender may be the one from the wrong
-    // cluster.
+    // A stale write does not set the store's cluster, because its sender may be the one from the
+    // wrong cluster.
     apply(&mut store, from_cluster("away", write("r", 6, 1, []))).expect_err("is stale");
     apply(&mut store, from_cluster("home", write("r", 7, 2, []))).expect("is the first");
     assert_eq!(apply(&mut store, from_cluster("away", write("r", 9, 1, []))), wrong("away"));
@@ -320,7 +320,8 @@ fn a_mark_that_no_lease_has_set_is_set_back_without_letting_an_old_token_in() {
     let mut store = restarted(&backend, store);
     assert_eq!(apply(&mut store, write("r", 8, 1, [])), stale_token(8, 9, 0));
     apply(&mut store, write("r", 9, 1, [])).expect("the newest holder writes again");
-    // The same again: locked out, set back, and written by a later holder. Then a copy of the first call arrives.
+    // The same again: locked out, set back, and written by a later holder. Then a copy of the first
+    // call arrives.
     apply(&mut store, raise("r", u64::MAX)).expect("it looks like a token");
     apply(&mut store, reset("r", (u64::MAX, 0), 11, 1)).expect("accepted");
     apply(&mut store, write("r", 12, 1, [])).expect("a later holder");

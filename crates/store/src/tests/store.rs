@@ -52,14 +52,15 @@ async fn commits(store: &Store) -> u64 {
     store.counters().await.expect("reads").commits
 }
 
-/// Starts writes until one is refused because the queue is full. The caller must have called `hold` on the
-/// disk.
+/// Starts writes until one is refused because the queue is full. The caller must have called `hold`
+/// on the disk.
 async fn fill(store: &Store) -> JoinSet<Result<Written, Problem>> {
     let mut waiting = JoinSet::new();
     for number in 1.. {
         let (store, resource) = (store.clone(), format!("r{number}"));
         waiting.spawn(async move { store.write(checked(&resource, 1, 1, [])).await });
-        // Queued writes do not return while the disk is held, so any write that returns was refused.
+        // Queued writes do not return while the disk is held, so any write that returns was
+        // refused.
         let returned = timeout(Duration::from_millis(20), waiting.join_next()).await;
         if let Ok(Some(refused)) = returned {
             let refused = refused.expect("does not panic").expect_err("there is no room");
@@ -180,8 +181,8 @@ async fn after_the_disk_failed_everything_is_answered_with_that() {
     keeper.stop().await.expect_err("says how it ended");
 }
 
-/// Queues sixty large writes on twenty connections, then a small one. Returns how many large ones were served
-/// before the small one.
+/// Queues sixty large writes on twenty connections, then a small one. Returns how many large ones
+/// were served before the small one.
 async fn served_before(honest: Source) -> u64 {
     let (backend, store, keeper) = store(1_000);
     backend.hold();
@@ -210,8 +211,8 @@ async fn a_small_write_is_in_the_next_commit_however_many_large_ones_wait() {
     for caller in [1, 2] {
         let honest = Source { caller: Caller::from_number(caller), connection: 99 };
         let before = served_before(honest).await;
-        // Only two groups of large writes may come first: those in the commit that was running, and those in
-        // the small write's own commit.
+        // Only two groups of large writes may come first: those in the commit that was running, and
+        // those in the small write's own commit.
         assert!(before < 25, "{before} of 60 large writes came first");
     }
 }

@@ -58,7 +58,8 @@ fn a_client_owns_no_more_than_the_limit_and_leaves_the_others_alone() {
     assert_eq!(answers, [true, false, true, false, true, true, true, false]);
 }
 
-/// The lengths of all values, and the owners of resources. It adds everything up again for each write.
+/// The lengths of all values, and the owners of resources. It adds everything up again for each
+/// write.
 #[derive(Clone, Default)]
 struct Model {
     values: BTreeMap<(&'static str, &'static str), usize>,

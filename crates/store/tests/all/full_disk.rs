@@ -1,4 +1,5 @@
-//! A full disk: the store refuses writes, still answers reads, and accepts writes again without a restart.
+//! A full disk: the store refuses writes, still answers reads, and accepts writes again without a
+//! restart.
 
 use crate::support::small_disk::SmallDisk;
 use crate::support::*;

@@ -1,4 +1,5 @@
-//! Holders of old and new tokens read and write one resource at the same moment. The history checker judges the answers.
+//! Holders of old and new tokens read and write one resource at the same moment. The history
+//! checker judges the answers.
 
 use std::sync::Arc;
 

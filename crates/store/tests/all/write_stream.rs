@@ -44,8 +44,8 @@ impl Pipeline {
     }
 }
 
-/// A stream of many small writes, each in its own HTTP/2 frame. `sent` counts the writes that the connection
-/// has taken.
+/// A stream of many small writes, each in its own HTTP/2 frame. `sent` counts the writes that the
+/// connection has taken.
 fn flood(
     resource: &'static str,
     writes: u64,
@@ -142,8 +142,8 @@ async fn twenty_thousand_tiny_writes_at_once_are_answered_in_order() {
 #[tokio::test]
 async fn streams_whose_answers_nobody_reads_do_no_harm_to_others_on_their_connection() {
     const STREAMS: usize = 8;
-    // More writes than the store accepts while their answers are unread, but fewer than the flow-control
-    // window of a stream holds.
+    // More writes than the store accepts while their answers are unread, but fewer than the
+    // flow-control window of a stream holds.
     const UNREAD: u64 = 3_000;
     let dir = temporary();
     let mut store = start(config(&dir)).await;

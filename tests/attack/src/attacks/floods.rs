@@ -102,7 +102,8 @@ pub(crate) async fn connects(target: Target) -> Outcome<()> {
 
 /// Completes TLS handshakes with all ports for clients, as a stranger: without a certificate.
 pub(crate) async fn handshakes(target: Target) -> Outcome<()> {
-    /// Each attacker makes at most 40 handshakes a second, so that it does not use up the machine itself.
+    /// Each attacker makes at most 40 handshakes a second, so that it does not use up the machine
+    /// itself.
     const PAUSE: Duration = Duration::from_millis(25);
     let mut roots = RootCertStore::empty();
     for certificate in CertificateDer::pem_file_iter(target.cluster.ca())? {

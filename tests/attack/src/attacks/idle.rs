@@ -25,8 +25,8 @@ pub(crate) enum Sends {
     HalfMessage,
 }
 
-/// Keeps connections to all ports open, and replaces the closed ones. Meanwhile a follower restarts, which
-/// needs new connections to the other nodes.
+/// Keeps connections to all ports open, and replaces the closed ones. Meanwhile a follower
+/// restarts, which needs new connections to the other nodes.
 pub(crate) async fn connections(target: Target, sends: Sends) -> Outcome<()> {
     let ports = target.all_ports();
     let count = EACH * ports.len();

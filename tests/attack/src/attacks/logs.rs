@@ -11,7 +11,8 @@ const BYTES_PER_SECOND_MAX: u64 = 500;
 /// How long the election of a new leader may take.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Makes all logs unwritable and kills the leader. Another node must lead, although it cannot log this.
+/// Makes all logs unwritable and kills the leader. Another node must lead, although it cannot log
+/// this.
 pub(crate) async fn change_leader(target: Target) -> Outcome<()> {
     target.cluster.break_logs()?;
     let leader = &target.cluster.nodes[target.leader];

@@ -13,7 +13,8 @@ use crate::target::Target;
 use crate::wire::{self, ACQUIRE, LIST, SESSION, STORE_GET, STORE_WRITE, Wire};
 
 const MIB: usize = 1 << 20;
-/// Number of connections that share an attack's requests. A server limits the streams of each connection.
+/// Number of connections that share an attack's requests. A server limits the streams of each
+/// connection.
 const CONNECTIONS: usize = 8;
 
 /// Requests pages of resources with long names, and reads none of them.

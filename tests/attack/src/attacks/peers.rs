@@ -1,5 +1,5 @@
-//! A stranger at the peer port, which pretends to be a member. It knows the ids of all nodes and disks, because every
-//! node tells them at its port for clients.
+//! A stranger at the peer port, which pretends to be a member. It knows the ids of all nodes and
+//! disks, because every node tells them at its port for clients.
 
 use std::time::Duration;
 
@@ -105,7 +105,8 @@ async fn forge(target: &Target, client: &mut PeerServiceClient<Channel>, mask: &
     };
     let append = pb::AppendRequest { vote: vote(true), entries: vec![entry], ..Default::default() };
     target.evidence.count("forged calls", 2);
-    // The attacker expects refusals. If a node accepts a call, this shows only in the state of the cluster.
+    // The attacker expects refusals. If a node accepts a call, this shows only in the state of the
+    // cluster.
     let _ = client.vote(mask.request(to, ask)).await;
     let _ = client.append(mask.request(to, append)).await;
 }

@@ -12,14 +12,14 @@ use crate::honest;
 use crate::target::{Origin, Target};
 use crate::wire::{self, ACQUIRE, CANCEL, RELEASE, SESSION, WATCH, Wire};
 
-/// The limit of ended ids in the attacked cluster. It is lower than by default, so that the attack takes only
-/// seconds.
+/// The limit of ended ids in the attacked cluster. It is lower than by default, so that the attack
+/// takes only seconds.
 pub(crate) const ENDED_IDS_MAX: usize = 5_000;
 /// The limit of claims that wait for one resource in the attacked cluster.
 pub(crate) const WAITERS_MAX: usize = 2_000;
 
-/// Cancels so many unknown ids that the cluster could forget the ended id of an honest client. The honest
-/// client's old acquire must still be refused.
+/// Cancels so many unknown ids that the cluster could forget the ended id of an honest client. The
+/// honest client's old acquire must still be refused.
 pub(crate) async fn forget_ended_ids(target: Target) -> Outcome<()> {
     let honest = Target { from: Origin::HonestAddress, ..target.clone() };
     let mut wire = Wire::open(&honest, target.leader()).await?;
@@ -41,7 +41,8 @@ pub(crate) async fn forget_ended_ids(target: Target) -> Outcome<()> {
         tokio::time::sleep_until(target.until.into()).await;
         Ok(())
     };
-    // This does not wait for the end of a long attack. By then, the honest client's own ids have pushed this one out.
+    // This does not wait for the end of a long attack. By then, the honest client's own ids have
+    // pushed this one out.
     let duplicate = async {
         while !target.is_over() && target.evidence.get("cancels") < 3 * ENDED_IDS_MAX as u64 {
             tokio::time::sleep(Duration::from_millis(50)).await;

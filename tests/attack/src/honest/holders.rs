@@ -86,8 +86,9 @@ pub(super) async fn acquire(
     answer
 }
 
-/// Releases a lease through the library, and records the call in the history. The library releases a lost
-/// lease by itself. Such a release can have begun at `believed_ns`, when the lease was last known to be held.
+/// Releases a lease through the library, and records the call in the history. The library releases
+/// a lost lease by itself. Such a release can have begun at `believed_ns`, when the lease was last
+/// known to be held.
 pub(super) async fn release(context: &Context, guard: LeaseGuard, believed_ns: u64) {
     let journal = &context.journal;
     let now_ns = journal.now();

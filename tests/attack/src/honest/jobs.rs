@@ -1,7 +1,7 @@
 //! Short jobs. Each job acquires a lease, writes one value under it, and releases it.
 //!
-//! A job starts when it is due, even if earlier jobs are not done. So a stall delays as many requests as in
-//! production, and all of them are measured.
+//! A job starts when it is due, even if earlier jobs are not done. So a stall delays as many
+//! requests as in production, and all of them are measured.
 
 use std::time::{Duration, Instant};
 
@@ -17,7 +17,8 @@ use crate::rig::Cluster;
 /// Time between the starts of two jobs.
 const PERIOD: Duration = Duration::from_millis(5);
 const TTL: Duration = Duration::from_secs(10);
-/// Maximum number of running jobs. Above it no job starts, because more jobs would show nothing new.
+/// Maximum number of running jobs. Above it no job starts, because more jobs would show nothing
+/// new.
 const UNDER_WAY_MAX: usize = 3_000;
 
 /// Starts the jobs, and measures them.

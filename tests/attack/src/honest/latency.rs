@@ -23,9 +23,9 @@ impl Latencies {
         all.push((due, due.elapsed()));
     }
 
-    /// The 99th percentile of the requests that were due in this time: the median over all windows. One stall
-    /// of the machine affects only one window, but an attack affects most of them. The result is an hour if
-    /// too few requests were answered.
+    /// The 99th percentile of the requests that were due in this time: the median over all windows.
+    /// One stall of the machine affects only one window, but an attack affects most of them. The
+    /// result is an hour if too few requests were answered.
     pub(crate) fn p99(&self, time: Range<Instant>) -> Duration {
         let mut all = self.0.lock().clone();
         all.retain(|(due, _)| time.contains(due));

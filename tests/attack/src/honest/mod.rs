@@ -43,8 +43,8 @@ pub(crate) struct Honest {
 pub(crate) struct Judged {
     /// The loss of a lease with at least this ttl is harm.
     pub(crate) shortest_lease: Duration,
-    /// Whether refused and unanswered requests are harm. They are not if the attacker has the same address as
-    /// the load, because limits for an address then apply to both.
+    /// Whether refused and unanswered requests are harm. They are not if the attacker has the same
+    /// address as the load, because limits for an address then apply to both.
     pub(crate) answers: bool,
 }
 

@@ -1,4 +1,5 @@
-//! A holder without the client library. It stays with one node, which forwards its renewals to the leader.
+//! A holder without the client library. It stays with one node, which forwards its renewals to the
+//! leader.
 
 use std::time::{Duration, Instant};
 

@@ -89,7 +89,8 @@ impl Cluster {
         let setup = testkit::Setup {
             logs: log_directory,
             data: "data",
-            // Elections take longer than by default, because a busy machine must not look like a successful attack.
+            // Elections take longer than by default, because a busy machine must not look like a
+            // successful attack.
             node_config: format!(
                 "[timing]\nheartbeat = \"100ms\"\nelection_min = \"500ms\"\nelection_max = \"1s\"\n\
                  [snapshots]\nentries = {snapshot_entries}\nkeep = {keep}\n\
@@ -103,7 +104,8 @@ impl Cluster {
         Ok(Self { processes, logs, _small_disks: small_disks })
     }
 
-    /// Makes all logs unwritable, even after a restart. This has no effect on logs in ordinary files.
+    /// Makes all logs unwritable, even after a restart. This has no effect on logs in ordinary
+    /// files.
     pub(crate) fn break_logs(&self) -> Outcome<()> {
         Ok(self.daemons().try_for_each(|daemon| self.logs.break_log(daemon))?)
     }

@@ -1,11 +1,11 @@
 //! Fails the n-th sync of the disk, for every n of a scripted run.
 //!
-//! After a failed sync, the contents of the disk are unknown, and a repeated sync may falsely succeed. So the
-//! daemon must stop, and must not acknowledge requests that were sent after the error. Restarted on a working
-//! disk, it must know everything that it had acknowledged.
+//! After a failed sync, the contents of the disk are unknown, and a repeated sync may falsely
+//! succeed. So the daemon must stop, and must not acknowledge requests that were sent after the
+//! error. Restarted on a working disk, it must know everything that it had acknowledged.
 //!
-//! strace injects the error. It counts the calls of each thread separately, so one run can have several
-//! errors.
+//! strace injects the error. It counts the calls of each thread separately, so one run can have
+//! several errors.
 
 mod errors;
 
@@ -23,7 +23,8 @@ use leasehold_testkit::Daemon;
 
 /// Stops after this many complaints, because more of them show nothing new.
 const COMPLAINTS_MAX: usize = 3;
-/// An upper limit for n. No thread makes this many calls in a script, so reaching it is a bug in this test.
+/// An upper limit for n. No thread makes this many calls in a script, so reaching it is a bug in
+/// this test.
 const CALLS_MAX: u64 = 400;
 
 /// The arguments of `leasehold-chaos eio`.

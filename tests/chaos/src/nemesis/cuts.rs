@@ -42,8 +42,8 @@ pub(super) async fn bridge(rig: &mut Rig) -> Outcome<()> {
     hold(rig, "partitions with a bridge", &between(left, &rest[1..])).await
 }
 
-/// Cuts the leader off from other nodes, but not from clients. The leader keeps either just enough followers
-/// for a majority or one fewer.
+/// Cuts the leader off from other nodes, but not from clients. The leader keeps either just enough
+/// followers for a majority or one fewer.
 pub(super) async fn leader_to_minority(rig: &mut Rig) -> Outcome<()> {
     let Some(leader) = rig.wait_for_leader().await? else { return Ok(()) };
     let hosts = rig.network.hosts_of("node");

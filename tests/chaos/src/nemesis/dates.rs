@@ -1,4 +1,5 @@
-//! Changes the date of hosts by up to 35 years. This must have no effect, because no decision reads the date.
+//! Changes the date of hosts by up to 35 years. This must have no effect, because no decision reads
+//! the date.
 
 use crate::Outcome;
 use crate::rig::Rig;

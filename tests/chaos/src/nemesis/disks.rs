@@ -85,8 +85,8 @@ fn files(directory: &Path) -> Outcome<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// Flips one to three bits in the first three quarters of a file. At the end of a log, a flipped bit looks
-/// like a torn write, and the node cuts it off (see docs/protocol.md).
+/// Flips one to three bits in the first three quarters of a file. At the end of a log, a flipped
+/// bit looks like a torn write, and the node cuts it off (see docs/protocol.md).
 fn flip(path: &Path, length: u64, random: &mut fastrand::Rng) -> Outcome<()> {
     let file = OpenOptions::new().read(true).write(true).open(path)?;
     for _ in 0..random.u32(1..=3) {
@@ -99,7 +99,8 @@ fn flip(path: &Path, length: u64, random: &mut fastrand::Rng) -> Outcome<()> {
     Ok(())
 }
 
-/// Waits until a node ends by itself, without a complaint. Returns false if it still runs after `timeout`.
+/// Waits until a node ends by itself, without a complaint. Returns false if it still runs after
+/// `timeout`.
 async fn ends(rig: &mut Rig, at: usize, timeout: Duration) -> Outcome<bool> {
     let deadline = Instant::now() + timeout;
     rig.may_end = Some(at);

@@ -44,8 +44,8 @@ fn direction(rig: &mut Rig) -> (Host, Host, bool) {
     (pair.swap_remove(0), to, peers)
 }
 
-/// Picks a fault. Bytes are changed only between nodes, because only those messages carry a checksum that
-/// detects the change.
+/// Picks a fault. Bytes are changed only between nodes, because only those messages carry a
+/// checksum that detects the change.
 fn draw(rig: &mut Rig, peers: bool) -> Fault {
     match rig.random.u8(..if peers { 7 } else { 5 }) {
         0 | 1 => Fault::Delay(rig.between(1, 60), rig.between(1, 120)),

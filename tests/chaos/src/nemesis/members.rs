@@ -1,5 +1,6 @@
-//! Changes the members, with the command that operators use. In half of the cases the first attempt is interrupted: the
-//! command or the leader is killed. The same command must then complete the change.
+//! Changes the members, with the command that operators use. In half of the cases the first attempt
+//! is interrupted: the command or the leader is killed. The same command must then complete the
+//! change.
 
 use std::process::Stdio;
 use std::time::Instant;

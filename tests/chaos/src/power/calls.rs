@@ -1,7 +1,7 @@
 //! Reads the changes of a data directory from the log of strace.
 //!
-//! Only the calls that our daemons make are supported. Any other call that could change a file there is an
-//! error, because a replay without it would prove nothing.
+//! Only the calls that our daemons make are supported. Any other call that could change a file
+//! there is an error, because a replay without it would prove nothing.
 
 use std::collections::HashMap;
 use std::ffi::OsString;
@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use crate::Outcome;
 
-/// Options for strace: print the paths of descriptors, and print strings in hexadecimal and in full.
+/// Options for strace: print the paths of descriptors, and print strings in hexadecimal and in
+/// full.
 pub(super) const OPTIONS: &[&str] = &[
     "-y",
     "-xx",
@@ -48,8 +49,8 @@ impl What {
     }
 }
 
-/// The calls that changed something in `directory`, in the order in which they began. Calls that never
-/// returned are left out, because no answer can depend on them.
+/// The calls that changed something in `directory`, in the order in which they began. Calls that
+/// never returned are left out, because no answer can depend on them.
 pub(super) fn read(log: &str, directory: &Path) -> Outcome<Vec<Call>> {
     // The file offsets for the next `write` calls. They follow from the earlier calls.
     let mut ends = HashMap::new();
@@ -65,7 +66,8 @@ pub(super) struct Made {
     pub(super) in_vain: Vec<PathBuf>,
 }
 
-/// Finds the created directories. If the name of one is not durable, a power cut removes all data below it.
+/// Finds the created directories. If the name of one is not durable, a power cut removes all data
+/// below it.
 pub(super) fn made(log: &str, directory: &Path) -> Outcome<Made> {
     let mut made = Made::default();
     for line in lines(log)? {
@@ -199,8 +201,8 @@ impl Line<'_> {
         Ok(what.filter(|what| !hidden(what)).map(|what| Call { at: self.at, what }))
     }
 
-    /// The written bytes. Fails if the call wrote fewer bytes than requested, or if the log has only some of
-    /// them.
+    /// The written bytes. Fails if the call wrote fewer bytes than requested, or if the log has
+    /// only some of them.
     fn written(&self) -> Outcome<Vec<u8>> {
         let bytes = unhex(quoted(self.argument(1)?).ok_or_else(|| self.unknown())?)?;
         let (asked, done) = (self.number(2)?, self.result()?);

@@ -1,15 +1,17 @@
 //! Cuts the power at every sync of a scripted run.
 //!
-//! strace records every system call that changes a daemon's data directory. A replay repeats these calls on a
-//! simulated disk ([`leasehold_disk::fake`]), which knows what is durable. The power fails before and after
-//! each sync. Synced data stays, and other writes survive, vanish or are torn. Then the real daemon starts on
-//! this disk. It must know everything that it had acknowledged before the power failed.
+//! strace records every system call that changes a daemon's data directory. A replay repeats these
+//! calls on a simulated disk ([`leasehold_disk::fake`]), which knows what is durable. The power
+//! fails before and after each sync. Synced data stays, and other writes survive, vanish or are
+//! torn. Then the real daemon starts on this disk. It must know everything that it had acknowledged
+//! before the power failed.
 //!
-//! The simulator cuts the power at more moments, but it only sees calls of our own disk trait. This test sees
-//! the system calls. So it also finds a sync that our code or a library forgets, or applies to the wrong
-//! file.
+//! The simulator cuts the power at more moments, but it only sees calls of our own disk trait. This
+//! test sees the system calls. So it also finds a sync that our code or a library forgets, or
+//! applies to the wrong file.
 //!
-//! A control repeats the calls without the syncs. If nothing is lost then, this test could not detect a loss.
+//! A control repeats the calls without the syncs. If nothing is lost then, this test could not
+//! detect a loss.
 
 mod calls;
 mod replay;
@@ -103,8 +105,8 @@ pub(crate) async fn run(args: PowerArgs) -> Outcome<bool> {
     Ok(complaints.is_empty())
 }
 
-/// Runs the script. Returns its requests, the calls that changed the data, and the directories that the
-/// daemon created.
+/// Runs the script. Returns its requests, the calls that changed the data, and the directories that
+/// the daemon created.
 async fn record(
     script: Script,
     network: &Network,

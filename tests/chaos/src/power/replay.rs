@@ -57,7 +57,8 @@ pub(super) fn cuts(calls: &[Call], seed: u64) -> Vec<Cut> {
     syncs
         .flat_map(|(sync, call)| {
             let drawn = Fate::Drawn(seed.wrapping_mul(1_000_003).wrapping_add(sync as u64));
-            // An answer that came before the next call began can only depend on the calls up to this one.
+            // An answer that came before the next call began can only depend on the calls up to
+            // this one.
             [
                 Cut { calls: sync, at: call.at, fate: drawn },
                 Cut { calls: sync + 1, at: begins(sync + 1), fate: Fate::Vanishes },

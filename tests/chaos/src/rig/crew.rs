@@ -103,8 +103,8 @@ impl Crew {
         Ok(slot.daemon.spawn(&mut command, None)?)
     }
 
-    /// Wakes clients that stopped themselves, but only after their leases have expired. Returns how many
-    /// clients were newly found stopped.
+    /// Wakes clients that stopped themselves, but only after their leases have expired. Returns how
+    /// many clients were newly found stopped.
     pub(crate) fn wake(&mut self, random: &mut fastrand::Rng) -> u64 {
         let mut found = 0;
         for slot in self.slots.iter_mut().filter(|slot| !slot.daemon.is_paused()) {
@@ -129,8 +129,8 @@ impl Crew {
         &self.journals
     }
 
-    /// Sends SIGTERM to all clients and waits until they have ended. After `timeout`, kills the remaining
-    /// ones and returns their names.
+    /// Sends SIGTERM to all clients and waits until they have ended. After `timeout`, kills the
+    /// remaining ones and returns their names.
     pub(crate) async fn end(&self, timeout: Duration) -> Outcome<Vec<String>> {
         for slot in &self.slots {
             slot.daemon.resume();

@@ -1,8 +1,8 @@
 //! Gives each host its own date, which can change while its processes run.
 //!
-//! A small C library (`date.c`) replaces the C library's functions for the time of day. It adds an offset,
-//! which it reads from a file of the host. Other clocks are unchanged. The programs themselves are not
-//! modified. The timestamps in their logs prove that they saw the changed dates.
+//! A small C library (`date.c`) replaces the C library's functions for the time of day. It adds an
+//! offset, which it reads from a file of the host. Other clocks are unchanged. The programs
+//! themselves are not modified. The timestamps in their logs prove that they saw the changed dates.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::FileExt as _;

@@ -26,10 +26,12 @@ use proxy::{Hits, Proxies};
 
 /// The interval between checks of the processes.
 const LOOK: Duration = Duration::from_millis(40);
-/// The timeout for a state that must be reached. It is long because it only has to end a failed run.
+/// The timeout for a state that must be reached. It is long because it only has to end a failed
+/// run.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Room for two segments of the log, which grow to 64 MiB each, but small enough to be filled quickly.
+/// Room for two segments of the log, which grow to 64 MiB each, but small enough to be filled
+/// quickly.
 const SMALL_DISK_MEBIBYTES: u32 = 160;
 
 /// All parts of a run. They are dropped in the order of the fields: processes before the network.
@@ -110,8 +112,8 @@ impl Rig {
         Duration::from_millis(self.random.u64(least..=most))
     }
 
-    /// Restarts every process that ended by itself, and adds a complaint. Also wakes clients that stopped
-    /// themselves.
+    /// Restarts every process that ended by itself, and adds a complaint. Also wakes clients that
+    /// stopped themselves.
     fn look_after(&mut self) -> Outcome<()> {
         let woken = self.crew.wake(&mut self.random);
         self.tally.add("pauses", woken);

@@ -1,11 +1,13 @@
-//! The virtual network of a run: one network namespace for each host, and one for the bridge between them.
+//! The virtual network of a run: one network namespace for each host, and one for the bridge
+//! between them.
 //!
-//! This process is in the namespace of the bridge, so partitions do not affect its own requests. On each
-//! host, the names of the other hosts resolve to loopback addresses. A [`proxy`](super::proxy) listens there
-//! and can disturb each directed link. Packets between hosts carry real addresses, which a
-//! [`partition`](super::partition) matches.
+//! This process is in the namespace of the bridge, so partitions do not affect its own requests. On
+//! each host, the names of the other hosts resolve to loopback addresses. A [`proxy`](super::proxy)
+//! listens there and can disturb each directed link. Packets between hosts carry real addresses,
+//! which a [`partition`](super::partition) matches.
 //!
-//! The names of the namespaces contain the process id of the run. Dropping the network removes them.
+//! The names of the namespaces contain the process id of the run. Dropping the network removes
+//! them.
 
 use std::fs::File;
 use std::io::Write as _;
@@ -57,8 +59,8 @@ pub(crate) struct Network {
 }
 
 impl Network {
-    /// Creates the namespaces and moves this thread into that of the bridge. Threads started later inherit
-    /// it.
+    /// Creates the namespaces and moves this thread into that of the bridge. Threads started later
+    /// inherit it.
     pub(crate) fn create(hosts: Vec<Host>) -> Outcome<Self> {
         sweep()?;
         let network =
@@ -115,7 +117,8 @@ impl Network {
         self.hosts.iter().filter(|host| host.name.starts_with(kind)).cloned().collect()
     }
 
-    /// Makes commands that run a program on the host with a given name. They are killed when this process ends.
+    /// Makes commands that run a program on the host with a given name. They are killed when this
+    /// process ends.
     pub(crate) fn commands(&self) -> impl Fn(&str, &std::path::Path) -> Command + use<> {
         let (prefix, dates) = (self.prefix.clone(), self.dates.clone());
         move |host, program| {

@@ -53,7 +53,8 @@ impl Observer {
         self.seen.lock().snapshot_index
     }
 
-    /// Waits until a poll that begins after this call finds a leader. Returns false after `timeout`.
+    /// Waits until a poll that begins after this call finds a leader. Returns false after
+    /// `timeout`.
     pub(crate) async fn wait_for_leader(&self, timeout: Duration) -> bool {
         let fresh = self.seen.lock().rounds + 2;
         let led = async {

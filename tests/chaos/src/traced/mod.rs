@@ -49,7 +49,8 @@ pub(crate) fn machine_for(
     Ok(machine.ok_or("a cluster of one has one")?)
 }
 
-/// Kills the traced program first and then strace, because the program could otherwise outlive strace.
+/// Kills the traced program first and then strace, because the program could otherwise outlive
+/// strace.
 pub(crate) async fn end(machine: &Daemon) -> Outcome<()> {
     if let Some(traced) = machine.pid().and_then(traced) {
         kill_process(traced, Signal::KILL)?;

@@ -68,7 +68,8 @@ impl Script {
                     sent.push(one(true, token));
                     number += 1;
                 }
-                // The daemon does not serve yet, or no longer. A repeated request has no second effect.
+                // The daemon does not serve yet, or no longer. A repeated request has no second
+                // effect.
                 Ok(Err(_)) | Err(_) => {
                     sent.push(one(false, 0));
                     self.init(&channel).await;
@@ -106,7 +107,8 @@ impl Script {
         }
     }
 
-    /// Asks a restarted daemon for everything that it acknowledged. Returns descriptions of what is lost.
+    /// Asks a restarted daemon for everything that it acknowledged. Returns descriptions of what is
+    /// lost.
     pub(crate) async fn read_back(
         self,
         address: &str,
@@ -188,7 +190,8 @@ async fn read_leases(channel: Channel, kept: &[&Sent]) -> Result<Vec<String>, to
     Ok(lost)
 }
 
-/// Expects the last acknowledged value or the next one, because the next request may have had an effect.
+/// Expects the last acknowledged value or the next one, because the next request may have had an
+/// effect.
 async fn read_value(channel: Channel, kept: u64) -> Result<Vec<String>, tonic::Status> {
     let mut client = StoreServiceClient::new(channel);
     let request = store::GetRequest { resource: "r".into(), key: "k".into(), ..Default::default() };

@@ -1,10 +1,11 @@
-//! A session with a ZooKeeper server over one connection. It has only the part of the protocol that locks
-//! need.
+//! A session with a ZooKeeper server over one connection. It has only the part of the protocol that
+//! locks need.
 //!
-//! This is not the maintained client for Rust, because that one leaves Nagle's algorithm on. A small request
-//! would then wait for the answer to the previous one, and hand-overs would look slower than they are.
-//! ZooKeeper's own clients turn the algorithm off. Requests that several clients send at the same time are
-//! written together. Absent: reconnecting, authentication, and everything that locks do not need.
+//! This is not the maintained client for Rust, because that one leaves Nagle's algorithm on. A
+//! small request would then wait for the answer to the previous one, and hand-overs would look
+//! slower than they are. ZooKeeper's own clients turn the algorithm off. Requests that several
+//! clients send at the same time are written together. Absent: reconnecting, authentication, and
+//! everything that locks do not need.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::io;
@@ -97,7 +98,8 @@ impl Session {
         hello.put_u8(0);
         writing.write_all(&frame(&hello)).await?;
         let mut welcome = read_frame(&mut reading, &mut BytesMut::new()).await?;
-        // The protocol version and the agreed timeout. The timeout is zero if the server refuses the session.
+        // The protocol version and the agreed timeout. The timeout is zero if the server refuses
+        // the session.
         if welcome.remaining() < 8 || welcome.get_i64() & i64::from(u32::MAX) == 0 {
             return Err(io::Error::other("the server opens no session"));
         }

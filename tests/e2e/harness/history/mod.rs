@@ -1,13 +1,13 @@
 //! Records the requests and answers of a cluster's clients, and checks them at the end.
 //!
-//! The clients of a test have the methods of the generated clients. Each call becomes lines of a history
-//! (`tests/history/README.md`). The outcome of a call without an answer is unknown. When the cluster is
-//! dropped, the history is read back from its file and checked. A wrong history fails the test, and its file
-//! is kept.
+//! The clients of a test have the methods of the generated clients. Each call becomes lines of a
+//! history (`tests/history/README.md`). The outcome of a call without an answer is unknown. When
+//! the cluster is dropped, the history is read back from its file and checked. A wrong history
+//! fails the test, and its file is kept.
 //!
-//! An incomplete history could pass the checks. So messages are counted twice: by this module, and by an
-//! interceptor of the generated clients. The two numbers must agree. The numbers of written and read lines
-//! must agree, too.
+//! An incomplete history could pass the checks. So messages are counted twice: by this module, and
+//! by an interceptor of the generated clients. The two numbers must agree. The numbers of written
+//! and read lines must agree, too.
 //!
 //! Some requests have no line, and are only counted:
 //!
@@ -15,8 +15,8 @@
 //! - renewed items whose resource is never known;
 //! - status calls, because they concern no claim.
 //!
-//! Requests of `leasehold` commands are not recorded, because their output does not show every request. But
-//! [`witness`] records their effects.
+//! Requests of `leasehold` commands are not recorded, because their output does not show every
+//! request. But [`witness`] records their effects.
 
 mod effects;
 mod lease;

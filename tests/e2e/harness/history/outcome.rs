@@ -12,8 +12,8 @@ pub(super) fn outcome<T>(answer: &Result<Response<T>, Status>) -> Outcome<&T> {
     }
 }
 
-/// The outcome of a failure, from a status or a stream. A fault that was surely not applied counts as
-/// refused.
+/// The outcome of a failure, from a status or a stream. A fault that was surely not applied counts
+/// as refused.
 pub(super) fn failed<T>(failure: &Failure) -> Outcome<T> {
     match failure.problem() {
         Problem::Fault(fault) if !fault.surely_not_applied() => Outcome::Unknown,

@@ -28,7 +28,8 @@ fn found(entry: &pb::Entry) -> Entry {
     Entry { value: text(&entry.value), version: entry.version, token }
 }
 
-/// The token of a read. `Some(None)` means no token. `None` means that the format cannot express the token.
+/// The token of a read. `Some(None)` means no token. `None` means that the format cannot express
+/// the token.
 fn presented(token: Option<u64>) -> Option<Option<Token>> {
     token.map_or(Some(None), |token| Token::new(token).map(Some))
 }
@@ -76,8 +77,8 @@ impl Asks for pb::ListRequest {
     type Answer = pb::ListResponse;
     const METHOD: &'static str = "leasehold.store.v1.StoreService/List";
 
-    /// One line for each entry. One more line says that the empty key has no entry, so that an empty page has
-    /// a line.
+    /// One line for each entry. One more line says that the empty key has no entry, so that an
+    /// empty page has a line.
     fn lines(&self, at: &At<'_>, outcome: Outcome<&pb::ListResponse>) -> Option<Vec<Record>> {
         let token = presented(self.token)?;
         let line = |key: &str, outcome| {

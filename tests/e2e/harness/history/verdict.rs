@@ -41,14 +41,15 @@ pub struct Checked {
     pub counts: Counts,
     /// The number of calls without a line. All were answered with BAD_FIELD.
     pub malformed: u64,
-    /// The number of renewed items and cancelled ids without a line, because their resource is unknown.
+    /// The number of renewed items and cancelled ids without a line, because their resource is
+    /// unknown.
     pub nameless: u64,
 }
 
 impl History {
-    /// Ends the history and checks it. `told_all` says that no other client did anything. Then a search must
-    /// find an order of the calls on each small resource that explains all answers. The file of a correct
-    /// history is removed, unless `KEEP_HISTORIES` is set.
+    /// Ends the history and checks it. `told_all` says that no other client did anything. Then a
+    /// search must find an order of the calls on each small resource that explains all answers. The
+    /// file of a correct history is removed, unless `KEEP_HISTORIES` is set.
     ///
     /// # Errors
     /// What is wrong, and the path of the file, which is kept.

@@ -1,8 +1,8 @@
 //! Watches all events of a cluster from the first revision on, through any node that answers.
 //!
-//! With all events in the history, the checks are stronger. Every grant and every end in an answer must also
-//! be an event. On each resource, grants and ends must alternate. The witness also tests watches in every
-//! test, because it resumes after each broken stream.
+//! With all events in the history, the checks are stronger. Every grant and every end in an answer
+//! must also be an event. On each resource, grants and ends must alternate. The witness also tests
+//! watches in every test, because it resumes after each broken stream.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,11 +15,12 @@ use tonic::{Code, Status};
 use super::super::wire::{channel, reason};
 use super::{History, LeaseClient};
 
-/// How long the witness waits at the end for the events of answered requests. A running node delivers them at
-/// once. The limit matters only if no node runs.
+/// How long the witness waits at the end for the events of answered requests. A running node
+/// delivers them at once. The limit matters only if no node runs.
 const LAST_LOOK: Duration = Duration::from_secs(3);
 
-/// The handle of the watching thread. When dropped, it waits for missing events and ends the thread.
+/// The handle of the watching thread. When dropped, it waits for missing events and ends the
+/// thread.
 pub struct Witness {
     history: Arc<History>,
     is_over: Arc<AtomicBool>,
@@ -33,8 +34,8 @@ impl Witness {
         let runtime = runtime.expect("a thread of its own");
         let (seen, over) = (Arc::clone(history), Arc::clone(&is_over));
         let thread = std::thread::spawn(move || {
-            // The connections need this thread's runtime, because the test's runtime is blocked during a
-            // drop.
+            // The connections need this thread's runtime, because the test's runtime is blocked
+            // during a drop.
             let _inside = runtime.enter();
             let nodes = addresses.iter().map(|node| LeaseClient::new(channel(node), &seen));
             let nodes = nodes.collect();
@@ -82,8 +83,8 @@ async fn watch_everything(nodes: Vec<LeaseClient>, history: &History, is_over: &
         if let Err(status) = watch(&mut node, &mut after, history, is_over).await
             && status.code() == Code::OutOfRange
         {
-            // If the node is behind, the witness retries with the same revision. If the node no longer
-            // retains the revision, the witness continues with new events.
+            // If the node is behind, the witness retries with the same revision. If the node no
+            // longer retains the revision, the witness continues with new events.
             let is_dropped = reason(&status) == "REVISION_NOT_RETAINED";
             after = if is_dropped { None } else { after };
         }
@@ -91,7 +92,8 @@ async fn watch_everything(nodes: Vec<LeaseClient>, history: &History, is_over: &
     }
 }
 
-/// Watches through one node. Returns if the stream breaks, or if the node is silent while events are missing.
+/// Watches through one node. Returns if the stream breaks, or if the node is silent while events
+/// are missing.
 async fn watch(
     node: &mut LeaseClient,
     after: &mut Option<u64>,

@@ -1,5 +1,5 @@
-//! Records a cluster of three nodes with disks in memory. Claims wait, are renewed and end. One leader is
-//! stopped and another is killed. A node that comes back needs a snapshot.
+//! Records a cluster of three nodes with disks in memory. Claims wait, are renewed and end. One
+//! leader is stopped and another is killed. A node that comes back needs a snapshot.
 
 use std::sync::Arc;
 use std::time::Duration;

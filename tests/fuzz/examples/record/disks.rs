@@ -68,7 +68,8 @@ fn log(records: &[Record], seeds: &Seeds) {
     }
 }
 
-/// Writes the same records to a stream with the disk id of the targets, and records its first segment.
+/// Writes the same records to a stream with the disk id of the targets, and records its first
+/// segment.
 fn segments(records: &[Record], seeds: &Seeds) {
     for part in records.chunks(6) {
         let disk = FakeDisk::new(1);

@@ -1,7 +1,8 @@
-//! Records inputs for `corpus/`. It runs a cluster, a lease server, a store and clients, and records their
-//! messages and the files on their disks.
+//! Records inputs for `corpus/`. It runs a cluster, a lease server, a store and clients, and
+//! records their messages and the files on their disks.
 //!
-//! `cargo run --release -p leasehold-fuzz --features record --example record` replaces every `corpus/TARGET/recorded-*`.
+//! `cargo run --release -p leasehold-fuzz --features record --example
+//! record` replaces every `corpus/TARGET/recorded-*`.
 
 mod cluster;
 mod disks;

@@ -38,7 +38,8 @@ impl Seeds {
         }
     }
 
-    /// Replaces the files of earlier recordings. If there are too many inputs, it writes some of each length.
+    /// Replaces the files of earlier recordings. If there are too many inputs, it writes some of
+    /// each length.
     pub(crate) fn write(&self) -> io::Result<()> {
         let seeds = self.0.lock();
         for (target, all) in seeds.iter() {
@@ -72,8 +73,8 @@ fn chosen(all: &BTreeSet<Vec<u8>>) -> Vec<&Vec<u8>> {
     sorted.into_iter().step_by(step).filter(fits).collect()
 }
 
-/// Joins pieces, each with its length in front, as the targets read them. Pieces that are too long are left
-/// out.
+/// Joins pieces, each with its length in front, as the targets read them. Pieces that are too long
+/// are left out.
 pub(crate) fn pieces<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> Vec<u8> {
     let mut whole = Vec::new();
     for piece in pieces {

@@ -1,5 +1,5 @@
-//! Runs a lease server, a store and clients on loopback. A proxy in front of each server records the
-//! messages.
+//! Runs a lease server, a store and clients on loopback. A proxy in front of each server records
+//! the messages.
 
 use std::error::Error;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Records texts that people write: config files, command lines from the documentation, names and histories.
+//! Records texts that people write: config files, command lines from the documentation, names and
+//! histories.
 
 use std::error::Error;
 use std::fs;

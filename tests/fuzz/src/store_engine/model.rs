@@ -1,5 +1,5 @@
-//! A naive model of the store: maps, which are copied before each request and restored if the request is
-//! refused.
+//! A naive model of the store: maps, which are copied before each request and restored if the
+//! request is refused.
 
 use std::collections::BTreeMap;
 
@@ -47,8 +47,8 @@ impl Model {
         }
     }
 
-    /// Raises the floor, which never goes down. The store forgets a resource below the floor if it has no
-    /// values.
+    /// Raises the floor, which never goes down. The store forgets a resource below the floor if it
+    /// has no values.
     pub(crate) fn raise_floor(&mut self, floor: u64) {
         self.floor = self.floor.max(floor);
         let floor = self.floor;

@@ -25,8 +25,8 @@ pub struct Acquire {
     pub retried: bool,
     /// The time just before the first message was sent.
     pub invoked_ns: u64,
-    /// The time just after the answer arrived. With an unknown outcome, the time when the client gave up, if
-    /// known.
+    /// The time just after the answer arrived. With an unknown outcome, the time when the client
+    /// gave up, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub answered_ns: Option<u64>,
     /// The answer has the state of the claim.

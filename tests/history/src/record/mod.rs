@@ -1,7 +1,7 @@
 //! The lines of a history: a call with its answer, an event, or a belief.
 //!
-//! `tests/history/README.md` describes this public format. Each type here is one kind of line. Unknown
-//! fields are errors, because a misspelt field would otherwise silently disable a check.
+//! `tests/history/README.md` describes this public format. Each type here is one kind of line.
+//! Unknown fields are errors, because a misspelt field would otherwise silently disable a check.
 
 mod calls;
 mod reads;
@@ -73,7 +73,8 @@ pub enum Record {
     List(List),
     /// An event that a watch delivered.
     Event(Event),
-    /// A range of revisions in which a watch delivered every event. An event that is missing did not happen.
+    /// A range of revisions in which a watch delivered every event. An event that is missing did
+    /// not happen.
     Watched(Watched),
     /// The time in which a client relied on its lease.
     Belief(Belief),

@@ -56,7 +56,8 @@ pub struct Watched {
     pub after_revision: u64,
     /// The last revision of the range.
     pub through_revision: u64,
-    /// The time just before the watch was requested, if it was to begin with new events, and this range is its first.
+    /// The time just before the watch was requested, if it was to begin with new events, and this
+    /// range is its first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub invoked_ns: Option<u64>,
     /// The time just after it had begun.

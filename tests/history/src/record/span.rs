@@ -2,8 +2,8 @@
 
 use super::{Outcome, Record};
 
-/// The time from just before a call was sent until just after its answer arrived. If the call took effect, it
-/// did so in this time. Without an answer the end is open.
+/// The time from just before a call was sent until just after its answer arrived. If the call took
+/// effect, it did so in this time. Without an answer the end is open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Span {
     /// The time just before the call was sent.
@@ -13,8 +13,8 @@ pub struct Span {
 }
 
 impl Span {
-    /// The span of a call. If the outcome is unknown, `answered_ns` is ignored, because the call may still
-    /// take effect after the client gave up.
+    /// The span of a call. If the outcome is unknown, `answered_ns` is ignored, because the call
+    /// may still take effect after the client gave up.
     pub fn new<T>(invoked_ns: u64, answered_ns: Option<u64>, outcome: &Outcome<T>) -> Self {
         let answered_ns = if outcome.is_unknown() { None } else { answered_ns };
         Self { invoked_ns, answered_ns: answered_ns.unwrap_or(u64::MAX) }

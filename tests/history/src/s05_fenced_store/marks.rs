@@ -26,7 +26,8 @@ impl Presented<'_> {
         (self.token, self.sequence, self.line)
     }
 
-    /// Whether the store has raised the mark to this token. It also does so for some refused writes.
+    /// Whether the store has raised the mark to this token. It also does so for some refused
+    /// writes.
     fn raised(&self) -> bool {
         let refused = self.refused.map(|refused| refused.reason.as_str());
         self.fate == Fate::Ok || matches!(refused, Some("VERSION_MISMATCH" | "VALUE_TOO_LARGE"))

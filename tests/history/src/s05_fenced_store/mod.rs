@@ -1,11 +1,13 @@
 //! S5: a fenced store refuses exactly the stale requests, and keeps what it acknowledged.
 //!
-//! - (a) In the order of the resource's revisions, the accepted tokens of a resource never decrease.
+//! - (a) In the order of the resource's revisions, the accepted tokens of a resource never
+//!   decrease.
 //! - (b) After a token was accepted, no smaller token that is sent later is accepted.
 //! - (c) If a request is refused as stale, a larger token or sequence was sent before.
 //! - (d) A token is accepted only on the resource for which it was granted.
 //! - (e) An acknowledged write stays until a later write replaces it.
-//! - (f) A read with a token finds every accepted write of a smaller token, and none of a larger token.
+//! - (f) A read with a token finds every accepted write of a smaller token, and none of a larger
+//!   token.
 
 mod marks;
 mod order;
@@ -37,8 +39,8 @@ pub(super) struct Effort<'a> {
     pub(super) resource: &'a str,
     pub(super) token: Token,
     pub(super) sequence: u64,
-    /// The changes in its attempts. A client must not reuse a sequence for other changes. If it does, any of
-    /// them may have been applied.
+    /// The changes in its attempts. A client must not reuse a sequence for other changes. If it
+    /// does, any of them may have been applied.
     contents: Vec<&'a [Mutation]>,
     /// From the first attempt to the first acknowledgement.
     pub(super) span: Span,
@@ -47,7 +49,8 @@ pub(super) struct Effort<'a> {
     pub(super) line: usize,
 }
 
-/// All writes that were not refused. Writes with the sequence 0 are never repeated, so each is separate.
+/// All writes that were not refused. Writes with the sequence 0 are never repeated, so each is
+/// separate.
 fn efforts<'a>(evidence: &Evidence<'a>) -> Vec<Effort<'a>> {
     let mut by_name: HashMap<(&str, &str, Token, u64, usize), Effort<'_>> = HashMap::new();
     for line in &evidence.history.lines {

@@ -1,11 +1,13 @@
-//! Rule (e): an acknowledged write stays until a later one replaces it, and only written values are read.
+//! Rule (e): an acknowledged write stays until a later one replaces it, and only written values are
+//! read.
 //!
-//! The versions of a key are revisions of its resource, so they give the order of its writes and reads. A read
-//! is wrong if it finds an older version than an earlier call. A read that finds nothing has no version, so
-//! it has its own check.
+//! The versions of a key are revisions of its resource, so they give the order of its writes and
+//! reads. A read is wrong if it finds an older version than an earlier call. A read that finds
+//! nothing has no version, so it has its own check.
 //!
-//! Rule (f) needs no times. A read with a token takes effect while the mark has this token. So it comes after every
-//! accepted write of a smaller token, also if that write was answered later, and before every write of a larger token.
+//! Rule (f) needs no times. A read with a token takes effect while the mark has this token. So it
+//! comes after every accepted write of a smaller token, also if that write was answered later, and
+//! before every write of a larger token.
 
 use std::collections::BTreeMap;
 
@@ -90,7 +92,8 @@ impl Key<'_> {
         }
     }
 
-    /// The versions that the key certainly had, each with the line that shows it. Their tokens take the place of times.
+    /// The versions that the key certainly had, each with the line that shows it. Their tokens take
+    /// the place of times.
     fn versions_by_token(&self) -> Highest<(u64, usize)> {
         let written = self.acknowledged.iter();
         let written =
@@ -102,8 +105,8 @@ impl Key<'_> {
         Highest::new(written.chain(found).collect())
     }
 
-    /// Finds the unacknowledged write that produced an entry. Returns `None` if an acknowledged write did,
-    /// and an error if no write can have done so.
+    /// Finds the unacknowledged write that produced an entry. Returns `None` if an acknowledged
+    /// write did, and an error if no write can have done so.
     fn writer(&self, key: &str, entry: &Entry, read: Span) -> Result<Option<&Effort<'_>>, String> {
         if let Some(effort) = self.acknowledged.get(&entry.version) {
             return if wrote(effort, key, entry) {
@@ -120,8 +123,9 @@ impl Key<'_> {
         }
     }
 
-    /// Checks a read that found nothing. Either the last write before it was a deletion, or a deletion may have come
-    /// later. `fenced_off` is the last version under a smaller token than that of the read, with its line.
+    /// Checks a read that found nothing. Either the last write before it was a deletion, or a
+    /// deletion may have come later. `fenced_off` is the last version under a smaller token than
+    /// that of the read, with its line.
     fn lost(
         &self,
         title: &str,

@@ -1,5 +1,5 @@
-//! Converts the calls of a history for the search. Claims become small numbers, and useless calls are
-//! dropped.
+//! Converts the calls of a history for the search. Claims become small numbers, and useless calls
+//! are dropped.
 
 use std::collections::BTreeMap;
 
@@ -88,8 +88,9 @@ fn token_told(what: &What) -> Option<Token> {
     }
 }
 
-/// Converts a line. Returns `None` for calls that the search can ignore. An example is a renewal with an
-/// unknown outcome. It could only delay an expiry, and in the model a claim never has to expire.
+/// Converts a line. Returns `None` for calls that the search can ignore. An example is a renewal
+/// with an unknown outcome. It could only delay an expiry, and in the model a claim never has to
+/// expire.
 fn what(record: &Record, claim: Option<usize>) -> Option<What> {
     match record {
         Record::Acquire(call) => Some(What::Acquire {

@@ -1,18 +1,19 @@
 //! Searches for a linearization of a small history, for each resource separately.
 //!
-//! The search uses only the answers of calls, not revisions and events. It looks for an order of the calls in
-//! which a sequential lease server gives the same answers. Each call must take effect between its invocation
-//! and its answer. The algorithm is Wing and Gong's (1993). As Lowe (2017) proposes, it remembers the
-//! configurations that it has seen. A configuration has a bit for each call and the state of the model.
-//! Resources are independent (Herlihy and Wing, 1990). The search is limited, because it takes exponential
-//! time in the worst case.
+//! The search uses only the answers of calls, not revisions and events. It looks for an order of
+//! the calls in which a sequential lease server gives the same answers. Each call must take effect
+//! between its invocation and its answer. The algorithm is Wing and Gong's (1993). As Lowe (2017)
+//! proposes, it remembers the configurations that it has seen. A configuration has a bit for each
+//! call and the state of the model. Resources are independent (Herlihy and Wing, 1990). The search
+//! is limited, because it takes exponential time in the worst case.
 //!
-//! The search tests the fast checks. They find more, because they know revisions. The search is simpler,
-//! because it only needs a model of the server. If only the search finds an error, the fast checks have a
-//! gap. Two gaps are intended:
-//! - a `HELD` without a token or a `WAIT_OVER`, for a resource that no client can have held. The fast checks
-//!   have nothing to compare it with.
-//! - a claim that no client in the history requested. The fast checks assume a client that was not recorded.
+//! The search tests the fast checks. They find more, because they know revisions. The search is
+//! simpler, because it only needs a model of the server. If only the search finds an error, the
+//! fast checks have a gap. Two gaps are intended:
+//! - a `HELD` without a token or a `WAIT_OVER`, for a resource that no client can have held. The
+//!   fast checks have nothing to compare it with.
+//! - a claim that no client in the history requested. The fast checks assume a client that was not
+//!   recorded.
 
 mod calls;
 mod model;

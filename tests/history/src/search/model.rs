@@ -1,7 +1,7 @@
 //! A sequential model of a lease server with one resource.
 //!
-//! The model has no clock. A claim may expire at any time after its promised validity. It never has to
-//! expire, because no client can observe that.
+//! The model has no clock. A claim may expire at any time after its promised validity. It never has
+//! to expire, because no client can observe that.
 
 use super::super::record::Token;
 use super::calls::{Acquired, Call, Calls, Renewed, What};

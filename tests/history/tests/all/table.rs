@@ -1,4 +1,5 @@
-//! Tests that good histories pass, and that each mutation is detected by the property that it breaks.
+//! Tests that good histories pass, and that each mutation is detected by the property that it
+//! breaks.
 
 use leasehold_history::{Counts, History, check};
 

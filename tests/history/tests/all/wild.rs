@@ -1,7 +1,7 @@
 //! Disturbs a history at random: changes one answer or one time of one call.
 //!
-//! It never removes the `acquire` of a claim, because only the search can detect that. The fast checks assume
-//! a client that was not recorded.
+//! It never removes the `acquire` of a claim, because only the search can detect that. The fast
+//! checks assume a client that was not recorded.
 
 use leasehold_history::record::{Outcome, Record, Refused, Standing, Token};
 

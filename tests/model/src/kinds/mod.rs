@@ -1,8 +1,9 @@
 //! The third model: one resource with claims of all kinds, lock-delays, and a fenced store.
 //!
-//! [`leasehold_core::LeaseState`] and [`leasehold_fence::Mark`] make all decisions. Claims come, renew, end and expire in any
-//! order and without end, but only a few exist at a time. One former holder can write late. There is no network and no change of
-//! leader, because the first model covers them, and they treat all kinds alike.
+//! [`leasehold_core::LeaseState`] and [`leasehold_fence::Mark`] make all decisions. Claims come,
+//! renew, end and expire in any order and without end, but only a few exist at a time. One former
+//! holder can write late. There is no network and no change of leader, because the first model
+//! covers them, and they treat all kinds alike.
 
 mod resource;
 

@@ -325,7 +325,8 @@ impl Searchable for Resource {
         self.happened
     }
 
-    /// Leaves out request ids and absolute times. Tokens and marks count only by their order to the tokens in use.
+    /// Leaves out request ids and absolute times. Tokens and marks count only by their order to the
+    /// tokens in use.
     fn key(&self, _: &Config) -> Box<[u8]> {
         let token_of =
             |claim: &Claim| if let Phase::Held(token) = claim.phase { Some(token) } else { None };

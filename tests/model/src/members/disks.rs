@@ -18,14 +18,15 @@ pub(crate) struct Disk {
     /// The term of the last vote.
     pub(crate) term: u8,
     pub(crate) log: Vec<Entry>,
-    /// What this node has heard of the copied disk since the copy was made. Older news make no difference, because
-    /// the copy has everything that they tell.
+    /// What this node has heard of the copied disk since the copy was made. Older news make no
+    /// difference, because the copy has everything that they tell.
     pub(crate) heard: Option<Report>,
 }
 
 /// What a node says of its own disk: its latest start and its newest synced group.
 ///
-/// Both count from the moment of the copy. All writes after it are one group, because only their existence matters.
+/// Both count from the moment of the copy. All writes after it are one group, because only their
+/// existence matters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Report {
     start: Arc<Start>,
@@ -49,9 +50,9 @@ pub(crate) enum Verdict {
     Believed,
     /// The node is on an old copy of its disk.
     Refused,
-    /// The node is on an old copy of its disk, and the other one has heard of nothing that the copy lacks. So it accepts
-    /// the copy. `crates/disk/src/peers.rs` explains why nodes cannot prevent this. The model assumes that it does not
-    /// happen.
+    /// The node is on an old copy of its disk, and the other one has heard of nothing that the copy
+    /// lacks. So it accepts the copy. `crates/disk/src/peers.rs` explains why nodes cannot prevent
+    /// this. The model assumes that it does not happen.
     NeverHeard,
 }
 
@@ -167,8 +168,8 @@ impl Cluster {
         self.copy = Some(DiskCopy { node, disk, report: Report::first(), is_back: false });
     }
 
-    /// Restarts the node of the copied disk. The restart of another node makes no difference, because a leader that is
-    /// silent for ever is a node without leadership.
+    /// Restarts the node of the copied disk. The restart of another node makes no difference,
+    /// because a leader that is silent for ever is a node without leadership.
     pub(crate) fn restart(&mut self, node: usize) {
         let copy = self.copy.as_mut().expect("there is a copy");
         copy.report = copy.report.started_again(copy.is_back);

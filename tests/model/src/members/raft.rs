@@ -65,8 +65,8 @@ impl Node {
 }
 
 impl Cluster {
-    /// An election that fails takes no step of its own. It would only raise terms, and a node with a higher term can
-    /// do less.
+    /// An election that fails takes no step of its own. It would only raise terms, and a node with
+    /// a higher term can do less.
     pub(crate) fn elections(&self, config: &Config, candidate: usize, actions: &mut Vec<Action>) {
         let node = &self.nodes[candidate];
         let voters = node.voters();

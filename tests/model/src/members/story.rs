@@ -46,7 +46,8 @@ impl fmt::Display for Entry {
     }
 }
 
-/// The term and the log of each node. An entry is written as its term, and the voters if it changes them.
+/// The term and the log of each node. An entry is written as its term, and the voters if it changes
+/// them.
 impl fmt::Display for Cluster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let log = |log: &[Entry]| log.iter().map(Entry::to_string).collect::<Vec<_>>().join(" ");

@@ -4,8 +4,8 @@ use leasehold_model::{Configuration, Mutant, Trial, trials};
 
 #[test]
 fn without_its_mutant_no_trial_breaks_anything() {
-    // The configuration of a trial breaks nothing in the unchanged protocol. Uses the two trials with the
-    // shortest counter-examples, and searches further than these need.
+    // The configuration of a trial breaks nothing in the unchanged protocol. Uses the two trials
+    // with the shortest counter-examples, and searches further than these need.
     for mutant in [Mutant::CancelOfUnknownForgotten, Mutant::NodeCancelsBrokenCall] {
         let trial = trials().into_iter().find(|trial| trial.mutant == mutant);
         let config = trial.expect("every mutant has a trial").config.without_mutant();

@@ -1,6 +1,6 @@
-//! Scenarios of `tests/mutations/known-bugs.md` that only the model covers completely. A mutant repeats the bug of
-//! another system, and must break the same promise. The unchanged protocol must not break anything in the
-//! same configuration.
+//! Scenarios of `tests/mutations/known-bugs.md` that only the model covers completely. A mutant
+//! repeats the bug of another system, and must break the same promise. The unchanged protocol must
+//! not break anything in the same configuration.
 
 use leasehold_model::{Limits, Mutant, search, trials};
 

@@ -1,5 +1,5 @@
-//! Checks what `leasehold_types::with_causes` relies on: no error has its cause both in its text and as its
-//! source.
+//! Checks what `leasehold_types::with_causes` relies on: no error has its cause both in its text
+//! and as its source.
 
 use std::fs;
 use std::path::Path;

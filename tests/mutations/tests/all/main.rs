@@ -1,4 +1,5 @@
-//! All integration tests of this crate. They are one program, because every further program must be linked.
+//! All integration tests of this crate. They are one program, because every further program must be
+//! linked.
 
 #![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 

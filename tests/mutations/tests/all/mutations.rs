@@ -1,5 +1,5 @@
-//! Checks that each bug in `tests/mutations/bugs` can still be planted, and that its test exists. Only
-//! `leasehold-mutations run` builds the bugs, and checks that the tests fail.
+//! Checks that each bug in `tests/mutations/bugs` can still be planted, and that its test exists.
+//! Only `leasehold-mutations run` builds the bugs, and checks that the tests fail.
 
 use std::collections::BTreeSet;
 use std::fs;

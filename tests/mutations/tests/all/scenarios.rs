@@ -1,5 +1,6 @@
-//! Checks `tests/mutations/known-bugs.md`. Every scenario has a row. Every test in a row exists, and a row without a
-//! test says why. A test that needs root or much time is named by its command, which must exist too.
+//! Checks `tests/mutations/known-bugs.md`. Every scenario has a row. Every test in a row exists,
+//! and a row without a test says why. A test that needs root or much time is named by its command,
+//! which must exist too.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -33,7 +34,8 @@ fn named_tests(cell: &str) -> Vec<&str> {
     cell.split('`').skip(1).step_by(2).collect()
 }
 
-/// Adds the tests of a source file as `file::name`. For a `mod.rs`, `file` is the name of its directory.
+/// Adds the tests of a source file as `file::name`. For a `mod.rs`, `file` is the name of its
+/// directory.
 fn collect_file(path: &Path, found: &mut BTreeMap<String, u32>) {
     if path.extension().is_none_or(|extension| extension != "rs") {
         return;
@@ -74,7 +76,8 @@ fn verbs_of(program: &str) -> String {
     fs::read_to_string(root().join(source)).expect("the program has a main file")
 }
 
-/// Whether the program has this verb. Its list of verbs then has a variant with the same name in camel case.
+/// Whether the program has this verb. Its list of verbs then has a variant with the same name in
+/// camel case.
 fn is_command(named: &str) -> bool {
     let Some((program, verb)) = named.split_once(' ') else { return false };
     let verb = verb.split(' ').next().expect("a word").to_owned();

@@ -16,7 +16,8 @@ pub(crate) struct Sampling {
     pub(crate) small_every: usize,
     /// The number of flipped bits in each larger file.
     pub(crate) flips: usize,
-    /// The number of lengths to which each larger file is cut, in addition to those in its last records.
+    /// The number of lengths to which each larger file is cut, in addition to those in its last
+    /// records.
     pub(crate) cuts: usize,
     /// Within the last records of the log, one of this many lengths is tested.
     pub(crate) tail_every: usize,
@@ -109,8 +110,8 @@ fn flips(
     }
 }
 
-/// Cuts a file short. The last records of the log are in the last two used pages of the newest segment, so
-/// most cuts are there.
+/// Cuts a file short. The last records of the log are in the last two used pages of the newest
+/// segment, so most cuts are there.
 fn cuts(
     image: &Image,
     name: &str,

@@ -127,7 +127,8 @@ impl Cluster {
         }
     }
 
-    /// Initialises a cluster of the running nodes. Does nothing if one of them already belongs to a cluster.
+    /// Initialises a cluster of the running nodes. Does nothing if one of them already belongs to a
+    /// cluster.
     pub(crate) async fn init(&self) -> Result<(), String> {
         let nodes = || self.running.values().map(|(_, node)| node);
         let members: Vec<_> = nodes().map(|node| node.own().clone()).collect();
@@ -302,7 +303,8 @@ pub(crate) async fn patiently<T>(mut look: impl FnMut() -> Option<T>) -> Option<
     None
 }
 
-/// Uses small segments and early snapshots, so that a short history creates and removes every kind of file.
+/// Uses small segments and early snapshots, so that a short history creates and removes every kind
+/// of file.
 fn config(id: u64) -> NodeConfig {
     let own = members::member(id, disk_id(id));
     NodeConfig {

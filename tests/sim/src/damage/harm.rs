@@ -25,7 +25,8 @@ pub(crate) enum Harm {
     Stale { file: String },
     /// The whole disk is a copy from before the node's last start.
     OldDisk,
-    /// The whole disk is a copy that was made while the node ran. The node was not restarted after that.
+    /// The whole disk is a copy that was made while the node ran. The node was not restarted after
+    /// that.
     LiveCopy,
     /// The disk is empty, and the node starts with its old id.
     WipedDisk,
@@ -118,7 +119,8 @@ impl Harm {
         }
     }
 
-    /// Damages the disk of `node`. Returns false if nothing changes, so that there is nothing to test.
+    /// Damages the disk of `node`. Returns false if nothing changes, so that there is nothing to
+    /// test.
     pub(crate) fn strike(&self, image: &mut Image, node: u64, history: &History) -> bool {
         match self {
             Self::Flip { file, bit } => {

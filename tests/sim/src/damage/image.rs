@@ -1,4 +1,5 @@
-//! Images of disks: the names and bytes of all durable files. They can be damaged and written to a new disk.
+//! Images of disks: the names and bytes of all durable files. They can be damaged and written to a
+//! new disk.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -6,7 +7,8 @@ use std::sync::Arc;
 use leasehold_disk::fake::FakeDisk;
 use leasehold_disk::{DiskId, RecordStream, StreamOptions};
 
-/// The kinds of durable files of a lease node. A file of no kind means that this list is incomplete.
+/// The kinds of durable files of a lease node. A file of no kind means that this list is
+/// incomplete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum FileKind {
     /// The owner of the disk, and how many times it was started.

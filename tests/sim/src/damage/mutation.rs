@@ -1,8 +1,8 @@
 //! Known bugs that the trials must detect.
 //!
-//! Each bug is a missing check. The checks cannot be disabled from here, so the damage is made in a way that
-//! the check does not see. For example, checksums are corrected, or the peers forget what they know of the
-//! node.
+//! Each bug is a missing check. The checks cannot be disabled from here, so the damage is made in a
+//! way that the check does not see. For example, checksums are corrected, or the peers forget what
+//! they know of the node.
 
 use std::fmt;
 

@@ -90,7 +90,8 @@ impl Report {
         self.sum(|_, counts| counts.harmless)
     }
 
-    /// Reasons why the result means nothing: too few cases, missing kinds, or a verdict that never occurred.
+    /// Reasons why the result means nothing: too few cases, missing kinds, or a verdict that never
+    /// occurred.
     pub fn lacks(&self, corruptions: u64, power_cuts: u64) -> Vec<String> {
         let mut lacks = Vec::new();
         if self.corruptions() < corruptions {

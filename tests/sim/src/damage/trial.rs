@@ -1,12 +1,14 @@
 //! A trial: nodes start on copies of the disks, and one of these disks is damaged.
 //!
-//! The damage is *detected* if the damaged node refuses to start or stops, and its error names the file and
-//! what to do. It is also detected if the peers refuse the node. The damage is *harmless* if the node takes
-//! part and has lost nothing. Then every acknowledged claim is found through this node, tokens grow, and all
-//! replicas are identical. In both cases the cluster must serve. Everything else is a violation.
+//! The damage is *detected* if the damaged node refuses to start or stops, and its error names the
+//! file and what to do. It is also detected if the peers refuse the node. The damage is *harmless*
+//! if the node takes part and has lost nothing. Then every acknowledged claim is found through this
+//! node, tokens grow, and all replicas are identical. In both cases the cluster must serve.
+//! Everything else is a violation.
 //!
-//! The damaged node and the node that is behind start first, and a node that has all data starts late. So a
-//! silent loss on the damaged node becomes the state of the majority, and the trial finds it.
+//! The damaged node and the node that is behind start first, and a node that has all data starts
+//! late. So a silent loss on the damaged node becomes the state of the majority, and the trial
+//! finds it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -40,8 +42,8 @@ pub(crate) struct Trial {
     /// The node that starts late.
     pub(crate) late: Option<u64>,
     pub(crate) notes: Notes,
-    /// Whether to test the other nodes too if the damaged node refuses to start. Most cases skip this,
-    /// because the result is always the same.
+    /// Whether to test the other nodes too if the damaged node refuses to start. Most cases skip
+    /// this, because the result is always the same.
     pub(crate) whole: bool,
 }
 
@@ -135,7 +137,8 @@ impl Trial {
         }
     }
 
-    /// Requests everything that was acknowledged through the node `through`, and compares the replicas.
+    /// Requests everything that was acknowledged through the node `through`, and compares the
+    /// replicas.
     async fn everything_is_there(&self, cluster: &Cluster, through: u64) -> Result<(), String> {
         let settled = self.notes.settled();
         let asks: Vec<_> =

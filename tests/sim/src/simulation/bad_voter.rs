@@ -13,8 +13,8 @@ use parking_lot::Mutex;
 pub(crate) enum Wrong {
     /// The node does not answer candidates.
     Silent,
-    /// The node votes for every candidate of a later term, although it still hears from a leader. It also
-    /// grants every pre-vote, and reports the later term to the leader.
+    /// The node votes for every candidate of a later term, although it still hears from a leader.
+    /// It also grants every pre-vote, and reports the later term to the leader.
     Disloyal,
     /// The node confirms log entries, but does not store them.
     Forgetful,
@@ -40,7 +40,8 @@ impl BadVoter {
         }
     }
 
-    /// The latest requested vote, if its term is later than the leader's. It makes the leader step down.
+    /// The latest requested vote, if its term is later than the leader's. It makes the leader step
+    /// down.
     fn later_than(&self, leader: Option<pb::Vote>) -> Option<pb::Vote> {
         let asked = *self.asked.lock();
         asked.filter(|_| term(asked) > term(leader))

@@ -1,8 +1,8 @@
 //! gRPC calls over the simulated network. Both ends are the shipped code; only HTTP/2 is missing.
 //!
-//! A call consists of three pipes: one for the request, one for the response, and one that the client keeps
-//! open as long as it waits. So the server notices a client that cancels the call or dies, as it does with
-//! HTTP/2.
+//! A call consists of three pipes: one for the request, one for the response, and one that the
+//! client keeps open as long as it waits. So the server notices a client that cancels the call or
+//! dies, as it does with HTTP/2.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -46,8 +46,8 @@ pub(crate) struct Call {
     tap: Option<Arc<Tap>>,
 }
 
-/// Connects a client's machine to servers. The host name says which: `client-3` is the address of node 3 for
-/// clients.
+/// Connects a client's machine to servers. The host name says which: `client-3` is the address of
+/// node 3 for clients.
 #[derive(Clone, Debug)]
 pub(crate) struct Dialler {
     pub(crate) network: Network,

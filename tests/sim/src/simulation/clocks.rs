@@ -1,8 +1,8 @@
 //! The simulated clocks of one machine, with the errors that real clocks can have.
 //!
-//! `MONOTONIC` and `RAW` each run at their own rate. While a machine is suspended, both stand still, and only
-//! `BOOTTIME` continues. While a virtual machine is frozen from outside, all three stand still. A time
-//! service slews `MONOTONIC` by up to 8 %.
+//! `MONOTONIC` and `RAW` each run at their own rate. While a machine is suspended, both stand
+//! still, and only `BOOTTIME` continues. While a virtual machine is frozen from outside, all three
+//! stand still. A time service slews `MONOTONIC` by up to 8 %.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -76,7 +76,8 @@ impl MachineClocks {
         self.change(|state| state.suspended = suspended);
     }
 
-    /// Freezes the virtual machine from outside, or continues it. Its clocks do not count this time.
+    /// Freezes the virtual machine from outside, or continues it. Its clocks do not count this
+    /// time.
     pub(crate) fn freeze(&self, frozen: bool) {
         self.change(|state| state.frozen = frozen);
     }

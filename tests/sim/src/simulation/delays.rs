@@ -11,7 +11,8 @@ use super::world::World;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Delays {
     pub(crate) sync: Duration,
-    /// For each message to the machine. A message takes the longer delay of its sender and its receiver.
+    /// For each message to the machine. A message takes the longer delay of its sender and its
+    /// receiver.
     pub(crate) inbound: Duration,
     /// For each message from the machine.
     pub(crate) outbound: Duration,
@@ -45,7 +46,8 @@ impl Delays {
     }
 }
 
-/// Draws a delay from a thousandth of `limit` to `limit`. A quarter of all draws give the limit itself.
+/// Draws a delay from a thousandth of `limit` to `limit`. A quarter of all draws give the limit
+/// itself.
 fn draw(chance: &mut fastrand::Rng, limit: Duration) -> Duration {
     match chance.u32(0..4) {
         3 => limit,
@@ -54,7 +56,8 @@ fn draw(chance: &mut fastrand::Rng, limit: Duration) -> Duration {
 }
 
 impl World {
-    /// Draws new delays. Each kind is absent, or the same on all machines, or on one node, or different on each machine.
+    /// Draws new delays. Each kind is absent, or the same on all machines, or on one node, or
+    /// different on each machine.
     pub(crate) fn draw_slowness(&mut self) -> Slowness {
         let nodes = (1..=self.plan.nodes).map(Place::Node);
         let clients = (1..=self.plan.clients.max(2)).map(Place::Client);

@@ -1,7 +1,7 @@
 //! A hash of all events of a run. The same events in the same order give the same hash.
 //!
-//! Most events are hashed number by number, because formatting each of them would take longer than simulating
-//! it.
+//! Most events are hashed number by number, because formatting each of them would take longer than
+//! simulating it.
 
 use std::time::Duration;
 

@@ -1,5 +1,6 @@
-//! Reads from a node's disk which log entries would survive a power failure. The shipped code reads the
-//! records, but this file decodes them itself, so that it does not repeat a mistake of the log store.
+//! Reads from a node's disk which log entries would survive a power failure. The shipped code reads
+//! the records, but this file decodes them itself, so that it does not repeat a mistake of the log
+//! store.
 
 use std::collections::BTreeMap;
 

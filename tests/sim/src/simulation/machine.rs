@@ -1,5 +1,5 @@
-//! A node's process: the shipped node on a fake disk, its services for clients, and the tasks that report
-//! events.
+//! A node's process: the shipped node on a fake disk, its services for clients, and the tasks that
+//! report events.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -139,7 +139,8 @@ async fn serve_clients(
     }
 }
 
-/// Only the client ends or renews its claims, also when its connection breaks, unless a bug is planted.
+/// Only the client ends or renews its claims, also when its connection breaks, unless a bug is
+/// planted.
 async fn ended(node: Node<SimProcesses>, claims: Vec<RequestId>, mutation: Option<Mutation>) {
     match mutation {
         Some(Mutation::NodeCancelsWhenAConnectionBreaks) => {
@@ -206,7 +207,8 @@ async fn start(
     node.map_err(|error| error.to_string())
 }
 
-/// Initialises a cluster as an operator does: repeats the request until the node belongs to a cluster.
+/// Initialises a cluster as an operator does: repeats the request until the node belongs to a
+/// cluster.
 async fn init(node: Node<SimProcesses>, members: Vec<Member>) {
     while node.init(members.clone()).await.is_err() && node.cluster_id().is_none() {
         process::sleep(INIT_AGAIN_AFTER).await;
@@ -236,8 +238,8 @@ pub(crate) async fn leave_in_order(node: Node<SimProcesses>, id: u64, reporter: 
     reporter.say(Seen::LeftInOrder { node: id });
 }
 
-/// Reports each change that a node applies. This task does not belong to the node's process, so that it also
-/// reports the changes from just before a kill.
+/// Reports each change that a node applies. This task does not belong to the node's process, so
+/// that it also reports the changes from just before a kill.
 fn record(node: u64, mut feed: broadcast::Receiver<Arc<Change>>, reporter: Reporter) {
     process::spawn_in(WORLD, async move {
         loop {
@@ -251,8 +253,8 @@ fn record(node: u64, mut feed: broadcast::Receiver<Arc<Change>>, reporter: Repor
     });
 }
 
-/// Reports the state at every n-th revision. All nodes report the same revisions, so that the oracles can
-/// compare the states.
+/// Reports the state at every n-th revision. All nodes report the same revisions, so that the
+/// oracles can compare the states.
 async fn audit(
     node: Node<SimProcesses>,
     mut feed: broadcast::Receiver<Arc<Change>>,
@@ -306,7 +308,8 @@ async fn watch_role(node: Node<SimProcesses>, id: u64, reporter: Reporter) {
     }
 }
 
-/// A planted bug: lease time does not count the beginning of a leadership, because the clocks stand still.
+/// A planted bug: lease time does not count the beginning of a leadership, because the clocks stand
+/// still.
 async fn count_late(node: Node<SimProcesses>, clocks: MachineClocks, late: Duration) {
     let mut statuses = node.watch_status();
     let mut led = None;

@@ -1,7 +1,8 @@
 //! The members of simulated clusters.
 //!
-//! A machine has a small number, and its addresses contain this number. The node id on its first disk is the same
-//! number, because that makes traces easy to read. Each further disk of the machine makes another node.
+//! A machine has a small number, and its addresses contain this number. The node id on its first
+//! disk is the same number, because that makes traces easy to read. Each further disk of the
+//! machine makes another node.
 
 use leasehold_disk::DiskId;
 use leasehold_raft::Member;

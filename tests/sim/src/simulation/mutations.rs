@@ -1,5 +1,5 @@
-//! Planted bugs of the servers. The shipped services have no bugs to switch on, so these change the messages
-//! between client and server.
+//! Planted bugs of the servers. The shipped services have no bugs to switch on, so these change the
+//! messages between client and server.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,15 +1,16 @@
 //! The simulated network, which delays and loses messages and can be cut.
 //!
-//! Each directed pair of places and each pipe has its own random generator, because tokio wakes the receivers of a watch in
-//! random order. There are two ways to send:
+//! Each directed pair of places and each pipe has its own random generator, because tokio wakes the
+//! receivers of a watch in random order. There are two ways to send:
 //!
 //! * A single message is delayed. It can be lost, or arrive twice.
-//! * A [`pipe`] is one direction of a connection. It delivers its items in order, each of them once. It
-//!   stalls while its path is cut, and breaks after a long stall. It ends when one of its two ends is
-//!   dropped.
+//! * A [`pipe`] is one direction of a connection. It delivers its items in order, each of them
+//!   once. It stalls while its path is cut, and breaks after a long stall. It ends when one of its
+//!   two ends is dropped.
 //!
-//! Both need an open [`Connection`]. A cut stops all messages in one direction. A firewall stops only those of the side that
-//! has opened the connection, so calls in the other direction still work.
+//! Both need an open [`Connection`]. A cut stops all messages in one direction. A firewall stops
+//! only those of the side that has opened the connection, so calls in the other direction still
+//! work.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -194,8 +195,8 @@ impl Network {
         Connection { network: self.clone(), from, to, opening: Arc::default() }
     }
 
-    /// Waits for the first look-up of a name. As in the shipped code, it goes on if its caller stops waiting, and later
-    /// connections use the known address.
+    /// Waits for the first look-up of a name. As in the shipped code, it goes on if its caller
+    /// stops waiting, and later connections use the known address.
     pub(crate) async fn look_up(&self, from: Place, to: Place) {
         let began = *self.state.lock().look_ups.entry((from, to)).or_insert(Some(true_time()));
         let Some(began) = began else { return };
@@ -210,7 +211,8 @@ impl Network {
         self.state.lock().look_ups.retain(|(from, _), _| *from != place);
     }
 
-    /// Waits for the look-up, and for the round trips of TCP and TLS. Returns the process that listens at `to`.
+    /// Waits for the look-up, and for the round trips of TCP and TLS. Returns the process that
+    /// listens at `to`.
     async fn open(self, from: Place, to: Place) -> Option<Pid> {
         self.look_up(from, to).await;
         let waited = wait_from(true_time(), || self.state.lock().handshakes(from, to)).await;
@@ -270,8 +272,8 @@ impl Network {
         self.state.lock().doors.remove(&Place::Node(node));
     }
 
-    /// Drops all handlers and listeners. They contain this network, so without this call neither would ever
-    /// be dropped.
+    /// Drops all handlers and listeners. They contain this network, so without this call neither
+    /// would ever be dropped.
     pub(crate) fn forget_everybody(&self) {
         let mut state = self.state.lock();
         let forgotten = (std::mem::take(&mut state.peers), std::mem::take(&mut state.doors));
@@ -293,15 +295,17 @@ impl Network {
         self.state.lock().sessions.values().copied().collect()
     }
 
-    /// Registers a process that listens for connections, and returns the queue in which they arrive.
+    /// Registers a process that listens for connections, and returns the queue in which they
+    /// arrive.
     pub(crate) fn listen(&self, at: Place, pid: Pid) -> mpsc::UnboundedReceiver<Knock> {
         let (door, knocks) = mpsc::unbounded_channel();
         self.state.lock().doors.insert(at, (pid, door));
         knocks
     }
 
-    /// Opens a connection: delivers `knock` to the process that listens at `to`. Returns false if no process
-    /// listens there, or if the message is lost. Behind a firewall, the caller gets no refusal and tries again, as TCP does.
+    /// Opens a connection: delivers `knock` to the process that listens at `to`. Returns false if
+    /// no process listens there, or if the message is lost. Behind a firewall, the caller gets no
+    /// refusal and tries again, as TCP does.
     pub(crate) async fn dial(&self, from: Place, to: Place, knock: Knock) -> bool {
         self.state.lock().did.dials_of_clients += u64::from(matches!(from, Place::Client(_)));
         let began = true_time();
@@ -393,7 +397,8 @@ impl Network {
     }
 }
 
-/// A connection that is opened at its first use, and again after the process at its other end has died. Clones share it.
+/// A connection that is opened at its first use, and again after the process at its other end has
+/// died. Clones share it.
 #[derive(Clone, Debug)]
 pub(crate) struct Connection {
     network: Network,
@@ -405,7 +410,8 @@ pub(crate) struct Connection {
 type Opening = Shared<BoxFuture<'static, Option<Pid>>>;
 
 impl Connection {
-    /// Waits until the connection is open or refused. The opening goes on if the caller stops waiting.
+    /// Waits until the connection is open or refused. The opening goes on if the caller stops
+    /// waiting.
     pub(crate) fn opened(&self) -> Opening {
         let mut opening = self.opening.lock();
         opening
@@ -431,7 +437,8 @@ impl Drop for Session {
     }
 }
 
-/// Waits until `delay` has passed since `began`, in steps, because the delay can change. Returns whether it had to wait.
+/// Waits until `delay` has passed since `began`, in steps, because the delay can change. Returns
+/// whether it had to wait.
 async fn wait_from(began: Duration, delay: impl Fn() -> Duration) -> bool {
     let left = || (began + delay()).saturating_sub(true_time());
     let waits = !left().is_zero();
@@ -445,8 +452,8 @@ fn are_nodes(from: Place, to: Place) -> u64 {
     u64::from(matches!((from, to), (Place::Node(_), Place::Node(_))))
 }
 
-/// Drops the content of a lost message after [`LOSS_NOTICED`]. The drop closes the reply channel, and so its
-/// sender notices the loss.
+/// Drops the content of a lost message after [`LOSS_NOTICED`]. The drop closes the reply channel,
+/// and so its sender notices the loss.
 fn notice_later(lost: impl Send + 'static) {
     process::spawn_in(WORLD, async move {
         process::sleep(LOSS_NOTICED).await;

@@ -1,5 +1,5 @@
-//! Predicts whether a node refuses a peer that runs on an old copy of its disk. Also makes logs longer, so
-//! that planted bugs can deceive the peers.
+//! Predicts whether a node refuses a peer that runs on an old copy of its disk. Also makes logs
+//! longer, so that planted bugs can deceive the peers.
 
 use leasehold_disk::fake::FakeDisk;
 use leasehold_disk::{
@@ -7,9 +7,9 @@ use leasehold_disk::{
     StreamOptions,
 };
 
-/// Whether a node with the disk `by` would refuse a node after a start from `copy`, a copy of its disk. Only the durable
-/// memory of `by` counts, because its process may be killed before it meets the copy. Both disks stay
-/// unchanged.
+/// Whether a node with the disk `by` would refuse a node after a start from `copy`, a copy of its
+/// disk. Only the durable memory of `by` counts, because its process may be killed before it meets
+/// the copy. Both disks stay unchanged.
 pub(crate) fn is_refused(copy: &FakeDisk, disk_id: DiskId, by: &FakeDisk) -> bool {
     let mount = copy.image().mount();
     let Ok(mut claimed) = Identity::claim(&*mount, disk_id, BootId([0; 16])) else { return false };

@@ -1,7 +1,9 @@
-//! The operator of a simulated cluster. It replaces machines that have lost data, adds machines and removes them.
+//! The operator of a simulated cluster. It replaces machines that have lost data, adds machines and
+//! removes them.
 //!
-//! The operator makes one change at a time, and repeats the request until the change is done. Meanwhile the faults go
-//! on. In some runs, the leader replaces such machines by itself, and the operator only waits for this.
+//! The operator makes one change at a time, and repeats the request until the change is done.
+//! Meanwhile the faults go on. In some runs, the leader replaces such machines by itself, and the
+//! operator only waits for this.
 //!
 //! Sometimes the operator changes its mind while it adds machines, and removes them again.
 
@@ -181,7 +183,8 @@ impl World {
         });
     }
 
-    /// Takes note of a completed change. Removed machines become spare, and get an empty disk later.
+    /// Takes note of a completed change. Removed machines become spare, and get an empty disk
+    /// later.
     pub(crate) fn members_changed(&mut self, number: u64) {
         if number != self.operator.begun {
             return;
@@ -245,7 +248,8 @@ impl World {
         self.later(Duration::from_millis(100), Due::StartNode(id));
     }
 
-    /// What the disks of the voters durably have at a log index. There are more lists while the voters change.
+    /// What the disks of the voters durably have at a log index. There are more lists while the
+    /// voters change.
     pub(crate) fn logs_of_voters(&self, index: u64) -> Vec<Vec<(u64, Kept)>> {
         let kept = |node_id: &NodeId| {
             let mut machines = self.machines.iter();

@@ -14,8 +14,8 @@ thread_local! {
 
 static HOOK: Once = Once::new();
 
-/// Notices the panics of this thread from now on. They are still printed, because the failed assertion of a test is a
-/// panic on this thread, too.
+/// Notices the panics of this thread from now on. They are still printed, because the failed
+/// assertion of a test is a panic on this thread, too.
 pub(crate) fn watch() {
     HOOK.call_once(|| {
         let usual = panic::take_hook();

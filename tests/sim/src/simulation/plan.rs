@@ -1,7 +1,7 @@
 //! The plan of a run: which machines, settings and faults a seed gives.
 //!
-//! Swarm testing (Groce et al., ISSTA 2012): each seed enables only some classes of faults, because one class
-//! can hide the effects of another.
+//! Swarm testing (Groce et al., ISSTA 2012): each seed enables only some classes of faults, because
+//! one class can hide the effects of another.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -52,8 +52,8 @@ pub enum FaultClass {
     CutClients,
     /// Messages are lost.
     Loss,
-    /// A node's replies to its peers are lost for a while, and its connection to a client breaks. The
-    /// requests still have their effect.
+    /// A node's replies to its peers are lost for a while, and its connection to a client breaks.
+    /// The requests still have their effect.
     LostReplies,
     /// Messages arrive late and out of order.
     Delay,
@@ -97,8 +97,8 @@ impl FaultClass {
         <Self as clap::ValueEnum>::value_variants().iter().copied()
     }
 
-    /// Whether the faults of this class act during the whole run. Faults of the other classes happen one at a
-    /// time.
+    /// Whether the faults of this class act during the whole run. Faults of the other classes
+    /// happen one at a time.
     pub(crate) fn is_weather(self) -> bool {
         matches!(
             self,
@@ -178,11 +178,11 @@ pub enum Mutation {
 }
 
 impl Mutation {
-    /// The first word of the name of the oracle that must detect this bug. `None` if any oracle may detect
-    /// it.
+    /// The first word of the name of the oracle that must detect this bug. `None` if any oracle may
+    /// detect it.
     ///
-    /// Bugs that test the checks of the repaired cluster have such an oracle. If another oracle detects the
-    /// bug first, the seed does not test that check.
+    /// Bugs that test the checks of the repaired cluster have such an oracle. If another oracle
+    /// detects the bug first, the seed does not test that check.
     pub fn aims_at(self) -> Option<&'static str> {
         match self {
             Self::RestartedNodeGivesNoVotes => Some("L1"),
@@ -223,15 +223,16 @@ pub(crate) struct Plan {
     pub(crate) nodes: u64,
     /// Number of machines with which the cluster is initialised. The others are spare.
     pub(crate) initial_members: u64,
-    /// Whether the operator replaces nodes that have lost data. Otherwise their old disk comes back.
+    /// Whether the operator replaces nodes that have lost data. Otherwise their old disk comes
+    /// back.
     pub(crate) replaces: bool,
     /// Whether the operator adds the spare machines to the cluster, and removes others.
     pub(crate) resizes: bool,
     pub(crate) clients: u64,
     pub(crate) jobs: u64,
     pub(crate) resources: u64,
-    /// Whether resource names are very long. Then a write to the log can cover several sectors, and survive a
-    /// power failure only partly.
+    /// Whether resource names are very long. Then a write to the log can cover several sectors, and
+    /// survive a power failure only partly.
     pub(crate) long_names: bool,
     pub(crate) ttl_ms: (u64, u64),
     pub(crate) timing: Timing,
@@ -252,7 +253,8 @@ pub(crate) struct Plan {
     pub(crate) weather: Weather,
     /// The approximate mean time between two faults.
     pub(crate) calm: Duration,
-    /// How long nothing happens at the start. In some runs, faults happen while the cluster is initialised.
+    /// How long nothing happens at the start. In some runs, faults happen while the cluster is
+    /// initialised.
     pub(crate) calm_before: Duration,
     /// How long faults happen before everything is repaired.
     pub(crate) faults_last: Duration,
@@ -342,7 +344,8 @@ impl Plan {
         }
     }
 
-    /// The plan of a slow world, which has the default config and brings its own clients and faults.
+    /// The plan of a slow world, which has the default config and brings its own clients and
+    /// faults.
     pub(crate) fn slow(seed: u64, world: SlowWorld) -> Self {
         let plan = Self::new(seed, None, &FaultClass::all().collect());
         let Limits { segment_step_bytes, segment_bytes, .. } = plan.limits;
@@ -360,18 +363,20 @@ impl Plan {
         }
     }
 
-    /// Whether a node goes on running after a copy of its disk was made. Otherwise it is killed at once.
+    /// Whether a node goes on running after a copy of its disk was made. Otherwise it is killed at
+    /// once.
     pub(crate) const fn copies_live(&self) -> bool {
         (self.seed / 7).is_multiple_of(2)
     }
 
-    /// Whether the services of the nodes keep all recent events. With small limits, they may lose some.
+    /// Whether the services of the nodes keep all recent events. With small limits, they may lose
+    /// some.
     pub(crate) fn keeps_events(&self) -> bool {
         self.behind_max == self.limits.feed_lag_max
     }
 
-    /// Whether the servers check rights and proofs. They do not beside bugs that change tokens in messages, because the
-    /// proofs would not fit.
+    /// Whether the servers check rights and proofs. They do not beside bugs that change tokens in
+    /// messages, because the proofs would not fit.
     pub(crate) fn is_protected(&self) -> bool {
         let is_drawn = random::stream(self.seed, "protection").u8(0..5) > 0;
         let by_bug = |bug: Mutation| bug.aims_at().is_some_and(|oracle| oracle.starts_with('A'));

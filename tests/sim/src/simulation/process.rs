@@ -1,11 +1,11 @@
 //! Simulated processes, which can be stopped, continued and killed.
 //!
-//! The simulated runtime knows only tasks, and never drops one. Here, every task belongs to a process. The
-//! tasks of a stopped process are not polled until the process continues. The tasks of a killed process are
-//! dropped wherever they wait, because SIGKILL can end a process at any point.
+//! The simulated runtime knows only tasks, and never drops one. Here, every task belongs to a
+//! process. The tasks of a stopped process are not polled until the process continues. The tasks of
+//! a killed process are dropped wherever they wait, because SIGKILL can end a process at any point.
 //!
-//! [`SimProcesses`] is the runtime for the shipped code. A new task belongs to the process of the task that
-//! starts it. Only the simulator starts tasks in other processes, with [`spawn_in`].
+//! [`SimProcesses`] is the runtime for the shipped code. A new task belongs to the process of the
+//! task that starts it. Only the simulator starts tasks in other processes, with [`spawn_in`].
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -71,8 +71,8 @@ pub(crate) fn reset(seed: u64) {
     CURRENT.set(WORLD);
 }
 
-/// From now on, tasks sometimes wait for a processor although they could go on. So the tasks of a process run in
-/// other orders, as they do on several threads.
+/// From now on, tasks sometimes wait for a processor although they could go on. So the tasks of a
+/// process run in other orders, as they do on several threads.
 pub(crate) fn keep_processors_busy() {
     with_table(|table| table.is_busy = true);
 }
@@ -88,8 +88,9 @@ pub(crate) fn new_process() -> Pid {
     })
 }
 
-/// A placeholder for the duration of a sync. The shipped code is configured with one fixed duration, so this runtime
-/// replaces a sleep of exactly this length by the current duration, from [`set_sync`].
+/// A placeholder for the duration of a sync. The shipped code is configured with one fixed
+/// duration, so this runtime replaces a sleep of exactly this length by the current duration, from
+/// [`set_sync`].
 pub(crate) const SYNC: Duration = Duration::new(86_400, 1);
 
 pub(crate) fn set_sync(pid: Pid, usual: Duration, longer: Duration) {
@@ -159,14 +160,14 @@ pub(crate) fn spawn_in(pid: Pid, task: impl Future<Output = ()> + Send + 'static
     drop(SimRuntime::spawn(Owned::new(pid, task)));
 }
 
-/// How many of a thousand times a task that could go on must wait for a processor first. Meanwhile the other tasks of
-/// its process go on.
+/// How many of a thousand times a task that could go on must wait for a processor first. Meanwhile
+/// the other tasks of its process go on.
 const WAITS_PER_MILLE: u32 = 30;
 /// The longest time that a task waits for a processor.
 const PROCESSOR_WAIT_MAX: Duration = Duration::from_millis(1);
 
-/// A task of a process. It is polled only while the process runs, and returns `None` if the process was
-/// killed.
+/// A task of a process. It is polled only while the process runs, and returns `None` if the process
+/// was killed.
 struct Owned<F> {
     pid: Pid,
     number: u64,
@@ -225,8 +226,8 @@ impl<F: Future> Owned<F> {
     }
 }
 
-/// How long a task must wait for a processor now. Only the task and the time decide, because a task can be polled more or
-/// less often in another run of the same seed.
+/// How long a task must wait for a processor now. Only the task and the time decide, because a task
+/// can be polled more or less often in another run of the same seed.
 fn processor_wait(task: u64) -> Option<Duration> {
     let now = true_time().as_nanos() as u64;
     let seed = with_table(|table| table.is_busy.then_some(table.seed))?;
@@ -377,8 +378,8 @@ impl Runtime for SimProcesses {
     }
 
     fn sleep_until(&self, time: Instant) -> BoxFuture<'static, ()> {
-        // A clock that runs slowly may need a little more time. Without a minimum, the timer would then end
-        // again and again at the same moment.
+        // A clock that runs slowly may need a little more time. Without a minimum, the timer would
+        // then end again and again at the same moment.
         let wait = time.saturating_duration_since(Runtime::now(self)).max(TIMER_MIN);
         SimRuntime::sleep(replace_sync(wait)).boxed()
     }

@@ -5,8 +5,8 @@ use parking_lot::Mutex;
 
 use super::fingerprint::digest;
 
-/// Creates the random generator for one purpose. Each purpose has its own, so that one more random number for
-/// one purpose does not change the numbers for the others.
+/// Creates the random generator for one purpose. Each purpose has its own, so that one more random
+/// number for one purpose does not change the numbers for the others.
 pub(crate) fn stream(seed: u64, purpose: &str) -> fastrand::Rng {
     fastrand::Rng::with_seed(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) ^ digest(purpose.as_bytes()))
 }

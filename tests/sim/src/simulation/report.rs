@@ -26,7 +26,8 @@ pub struct Figures {
     last_index: u64,
 }
 
-/// Minimum counts for a thousand seeds: about a third of what is usual. Fewer events would prove little.
+/// Minimum counts for a thousand seeds: about a third of what is usual. Fewer events would prove
+/// little.
 const EXPECTED: [(&str, u64); 31] = [
     ("grants", 12_000),
     ("shared leases", 2_000),

@@ -85,8 +85,8 @@ pub fn run(options: &Options) -> Ended {
     Ended { violation, figures, hash, story, classes }
 }
 
-/// Finds the classes of faults that the failure needs. Leaves out one class after the other. A class stays
-/// out if the same oracle fails without it.
+/// Finds the classes of faults that the failure needs. Leaves out one class after the other. A
+/// class stays out if the same oracle fails without it.
 pub fn blame(options: &Options, violation: &Violation) -> Vec<FaultClass> {
     let mut without = options.without.clone();
     let mut needed = Vec::new();

@@ -1,9 +1,9 @@
 //! Measures clusters without faults, for different round trips, members and clients: the figures of
 //! `docs/scale.md`.
 //!
-//! In virtual time, instructions take no time. The figures contain only round trips, syncs and waiting, which
-//! a faster processor does not shorten. So the rates are upper limits. Benchmarks measure what processors can
-//! do.
+//! In virtual time, instructions take no time. The figures contain only round trips, syncs and
+//! waiting, which a faster processor does not shorten. So the rates are upper limits. Benchmarks
+//! measure what processors can do.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,8 +33,8 @@ pub struct Cell {
     pub clients: u64,
     /// Round trip between any two machines.
     pub round_trip: Duration,
-    /// Interval between the leader's heartbeats. The election timeouts are 3 and 6 times as long, as in the
-    /// default timing.
+    /// Interval between the leader's heartbeats. The election timeouts are 3 and 6 times as long,
+    /// as in the default timing.
     pub heartbeat: Duration,
     /// Duration of a disk sync.
     pub sync: Duration,
@@ -43,8 +43,8 @@ pub struct Cell {
 }
 
 impl Cell {
-    /// The heartbeat that docs/scale.md recommends: the default, or two round trips if that is longer. A
-    /// leader counts a heartbeat as unanswered after three quarters of the interval.
+    /// The heartbeat that docs/scale.md recommends: the default, or two round trips if that is
+    /// longer. A leader counts a heartbeat as unanswered after three quarters of the interval.
     pub fn heartbeat_for(round_trip: Duration) -> Duration {
         Timing::default().heartbeat.max(round_trip * 2)
     }
@@ -80,7 +80,8 @@ const CONNECT: Duration = Duration::from_secs(5);
 const START: Duration = Duration::from_secs(10);
 /// Number of round trips after [`START`] that are not measured.
 const WARM_UP: u32 = 20;
-/// Number of resources of each client. A client uses them in turn, so that it need not wait for a release.
+/// Number of resources of each client. A client uses them in turn, so that it need not wait for a
+/// release.
 const RESOURCES: u64 = 4;
 
 #[derive(Debug, Default)]

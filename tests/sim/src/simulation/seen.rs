@@ -35,8 +35,9 @@ pub(crate) enum Seen {
     Applied { node: u64, change: Arc<Change> },
     /// The state of a node between two batches.
     State { node: u64, state: StateSeen },
-    /// What the disks of the voters durably have at a log index that a node has just applied. There are two lists while
-    /// the voters change: one of the voters before, and one of those afterwards.
+    /// What the disks of the voters durably have at a log index that a node has just applied. There
+    /// are two lists while the voters change: one of the voters before, and one of those
+    /// afterwards.
     LogsOnDisk { index: u64, logs: Vec<Vec<(u64, Kept)>> },
     /// The services of a node have lost changes, because they were behind.
     FellBehind { node: u64 },

@@ -1,11 +1,13 @@
 //! Slow worlds: a cluster and its clients with the default config must serve *during* slowness.
 //!
-//! A world is a row of episodes. In each one, all [delays](super::delays) change at once, and one node may get a fault. A
-//! majority can always talk. The checks are:
+//! A world is a row of episodes. In each one, all [delays](super::delays) change at once, and one
+//! node may get a fault. A majority can always talk. The checks are:
 //!
-//! * L10: each request is answered within [`Bounds::answer`], once the cluster has had [`Bounds::recovery`].
+//! * L10: each request is answered within [`Bounds::answer`], once the cluster has had
+//!   [`Bounds::recovery`].
 //! * L11: a holder keeps a lease of [`Bounds::ttl`].
-//! * L12: a leader that cannot serve is replaced within [`Bounds::recovery`]. At other times there is no new leader.
+//! * L12: a leader that cannot serve is replaced within [`Bounds::recovery`]. At other times there
+//!   is no new leader.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -55,7 +57,8 @@ enum Fault {
 struct Episode {
     /// `None` keeps the delays.
     slowness: Option<Slowness>,
-    /// Whether a lease is held from before the change. Otherwise the cluster is idle during the pause.
+    /// Whether a lease is held from before the change. Otherwise the cluster is idle during the
+    /// pause.
     holds: bool,
     /// The time from the change of the delays to the fault and the first request.
     pause: Duration,
@@ -87,14 +90,15 @@ impl Bounds {
         self.round_trip() * 2 + self.0.accept
     }
 
-    /// Time to notice a fault, let the timeouts grow, and elect. An election is a pre-vote, a vote with two syncs and a first
-    /// commit, and split votes repeat it. The candidate connects for votes and then for entries, and its followers connect back.
+    /// Time to notice a fault, let the timeouts grow, and elect. An election is a pre-vote, a vote
+    /// with two syncs and a first commit, and split votes repeat it. The candidate connects for
+    /// votes and then for entries, and its followers connect back.
     fn recovery(self) -> Duration {
         Duration::from_secs(5) + self.commit() * 20 + self.connection() * 3 + self.0.look_up * 2
     }
 
-    /// Time to give up one node, and to ask another one that forwards the request. The client connects to both nodes, and the
-    /// second node to the leader.
+    /// Time to give up one node, and to ask another one that forwards the request. The client
+    /// connects to both nodes, and the second node to the leader.
     fn answer(self) -> Duration {
         Duration::from_secs(3) + self.commit() * 8 + self.connection() * 3 + self.0.look_up
     }
@@ -163,7 +167,8 @@ impl Scene<'_> {
             let slowness = self.world.draw_slowness();
             self.change(slowness);
         }
-        // No request comes first, because a cluster writes stamps for a minute after one, and so is not idle.
+        // No request comes first, because a cluster writes stamps for a minute after one, and so is
+        // not idle.
         self.leader().await?;
         let (slowness, fault) = match kind {
             SlowWorld::Random => return self.play_at_random().await,
@@ -206,7 +211,8 @@ impl Scene<'_> {
     async fn episode(&mut self, episode: Episode) -> Result<(), Violation> {
         let Episode { slowness, holds, pause, fault } = episode;
         let (began, bounds) = (true_time(), self.bounds_with(slowness.iter().flatten()));
-        // If the leader fails meanwhile, the holder must also connect to other nodes, in the last two thirds of its ttl.
+        // If the leader fails meanwhile, the holder must also connect to other nodes, in the last
+        // two thirds of its ttl.
         let reconnects = if fault.is_some_and(|(_, hits_leader)| hits_leader) { 5 } else { 0 };
         let reconnects = Duration::from_millis(bounds.connection().as_millis() as u64) * reconnects;
         let ttl = bounds.ttl() + reconnects;
@@ -394,7 +400,8 @@ impl Scene<'_> {
         self.answered("an acquire", true_time, acquire).await
     }
 
-    /// Checks L10. Repeats a failed request as an application does, because the bound can exceed the client's timeout.
+    /// Checks L10. Repeats a failed request as an application does, because the bound can exceed
+    /// the client's timeout.
     async fn answered<A, T: Send + 'static, E: Display + Send + 'static, F>(
         &mut self,
         what: &str,

@@ -61,8 +61,8 @@ pub(crate) async fn run(boot: Boot) {
     }
 }
 
-/// The file of the store's database. A power cut undoes the changes since the last sync, or keeps them all.
-/// That some of them survive and others do not is tested with the store itself.
+/// The file of the store's database. A power cut undoes the changes since the last sync, or keeps
+/// them all. That some of them survive and others do not is tested with the store itself.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct StoreFile(Arc<Mutex<Disk>>);
 

@@ -19,7 +19,8 @@ pub(crate) struct Story {
     last: VecDeque<(Duration, Line)>,
 }
 
-/// A kept event. An event with a handle to a node is kept as text, because the node's state changes later.
+/// A kept event. An event with a handle to a node is kept as text, because the node's state changes
+/// later.
 #[derive(Debug)]
 enum Line {
     Event(Box<Seen>),
@@ -69,8 +70,8 @@ fn keep(seen: &Seen) -> Line {
     }
 }
 
-/// Whether the event helps to understand a failure. Batches without lease events do not, nor do events that
-/// only the checks need.
+/// Whether the event helps to understand a failure. Batches without lease events do not, nor do
+/// events that only the checks need.
 fn is_worth_telling(seen: &Seen) -> bool {
     match seen {
         Seen::State { .. }

@@ -1,5 +1,5 @@
-//! Connects the replication of the nodes over the simulated network. The process of the called node answers
-//! each call.
+//! Connects the replication of the nodes over the simulated network. The process of the called node
+//! answers each call.
 
 use std::fmt;
 use std::sync::Arc;
@@ -26,8 +26,8 @@ pub(crate) struct Port {
 impl Transport for Port {
     fn link(&self, member: &Member, lane: Lane) -> Arc<dyn PeerLink> {
         let Self { network, node } = self.clone();
-        // Messages on these lanes can arrive twice. A forwarded command cannot, because a second copy would
-        // be a second request, and a real connection does not repeat messages.
+        // Messages on these lanes can arrive twice. A forwarded command cannot, because a second
+        // copy would be a second request, and a real connection does not repeat messages.
         let repeats = lane == Lane::Urgent || lane == Lane::Log;
         let to = machine_of(member);
         let connection = network.connection(Place::Node(node), Place::Node(to));
@@ -55,8 +55,8 @@ fn lost<E>(_: E) -> PeerFault {
 }
 
 impl Link {
-    /// Sends a stream over a connection from `here` to `there`. The task that sends it belongs to the calling
-    /// process.
+    /// Sends a stream over a connection from `here` to `there`. The task that sends it belongs to
+    /// the calling process.
     fn carry<T: Send + 'static>(
         &self,
         here: Place,
@@ -104,8 +104,8 @@ impl Link {
     }
 }
 
-/// Copies a request for a network that delivers messages twice. Returns `None` for a stream, which never
-/// arrives twice.
+/// Copies a request for a network that delivers messages twice. Returns `None` for a stream, which
+/// never arrives twice.
 fn repeated(request: &PeerRequest) -> Option<PeerRequest> {
     Some(match request {
         PeerRequest::Introduce(message) => PeerRequest::Introduce(*message),

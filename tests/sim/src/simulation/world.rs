@@ -1,8 +1,8 @@
 //! The state of one run: the machines, the agenda of planned actions, and the oracles.
 //!
-//! Only the [`World`] starts and kills processes, and causes and repairs faults. It receives all events in
-//! order, and the oracles check each event at once. After the time of faults, it repairs everything, and the
-//! cluster must recover (see `healing`).
+//! Only the [`World`] starts and kills processes, and causes and repairs faults. It receives all
+//! events in order, and the oracles check each event at once. After the time of faults, it repairs
+//! everything, and the cluster must recover (see `healing`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,8 +34,8 @@ use super::store::StoreFile;
 use super::story::Story;
 use leasehold_history::record::Record;
 
-/// Number of log entries between two checks of all disks. Checks after every entry would take most of the
-/// time of a run.
+/// Number of log entries between two checks of all disks. Checks after every entry would take most
+/// of the time of a run.
 const LOOK_AT_DISKS_EVERY: u64 = 64;
 
 /// What a power failure leaves of the unsynced writes.
@@ -57,12 +57,13 @@ pub(crate) struct Machine {
     pub(crate) pid: Option<Pid>,
     pub(crate) node: Option<Node<SimProcesses>>,
     pub(crate) boots: u64,
-    /// An old copy of the disk. While the node runs on an old copy or an empty disk, its original disk.
+    /// An old copy of the disk. While the node runs on an old copy or an empty disk, its original
+    /// disk.
     pub(crate) put_aside: Option<(FakeDisk, DiskId)>,
     /// Whether the node ever ran on an old copy of its disk.
     pub(crate) ran_on_a_copy: bool,
-    /// The node does not count as a member, because it is none, or because it has lost data, or may have. In the second
-    /// case it may refuse to start.
+    /// The node does not count as a member, because it is none, or because it has lost data, or may
+    /// have. In the second case it may refuse to start.
     pub(crate) out: bool,
     /// The machine is not a member, and has lost nothing.
     pub(crate) spare: bool,
@@ -70,8 +71,9 @@ pub(crate) struct Machine {
     pub(crate) replaces: Option<NodeId>,
     /// The planned power failure during a disk operation, if any.
     pub(crate) power_fails: Option<PowerCut>,
-    /// Set after a bit of the disk was flipped: how far the log was synced before. If the next start recovers
-    /// all of that, the flipped bit did no harm, and the node counts as a member again.
+    /// Set after a bit of the disk was flipped: how far the log was synced before. If the next
+    /// start recovers all of that, the flipped bit did no harm, and the node counts as a member
+    /// again.
     pub(crate) flipped: Option<u64>,
 }
 
@@ -173,8 +175,8 @@ impl World {
         }
     }
 
-    /// Starts everything, causes faults for the planned time, repairs everything, and checks that the cluster
-    /// recovers.
+    /// Starts everything, causes faults for the planned time, repairs everything, and checks that
+    /// the cluster recovers.
     pub(crate) async fn run(&mut self) -> Result<(), Violation> {
         self.protect();
         self.people();
@@ -195,8 +197,8 @@ impl World {
         healed
     }
 
-    /// Counts the removed log files. The files are numbered from 1 and the oldest are removed first, so the
-    /// smallest remaining number shows how many were removed.
+    /// Counts the removed log files. The files are numbered from 1 and the oldest are removed
+    /// first, so the smallest remaining number shows how many were removed.
     fn count_log_files(&mut self) {
         for machine in self.machines.values() {
             let names = machine.disk.names();
@@ -287,8 +289,8 @@ impl World {
         Ok(())
     }
 
-    /// Waits for the next event, the next due action or `end`. Then checks all new events, and performs all
-    /// due actions.
+    /// Waits for the next event, the next due action or `end`. Then checks all new events, and
+    /// performs all due actions.
     pub(crate) async fn live_once(&mut self, end: Duration) -> Result<(), Violation> {
         let next = self.agenda.first_key_value().map_or(end, |((at, _), _)| (*at).min(end));
         let wait = next.saturating_sub(true_time());
@@ -347,7 +349,8 @@ impl World {
         Ok(())
     }
 
-    /// Reads from all disks what they durably have of a batch, as soon as the first node has applied it.
+    /// Reads from all disks what they durably have of a batch, as soon as the first node has
+    /// applied it.
     fn look_at_disks(&mut self, at: Duration, change: &Change) -> Result<(), Violation> {
         let Change::Batch(AppliedBatch { log_index: index, .. }) = *change else { return Ok(()) };
         if index < self.look_at_disks_from {
@@ -368,8 +371,8 @@ impl World {
         u32::try_from(self.terms_led.len()).unwrap_or(u32::MAX)
     }
 
-    /// Starts the node again later, because a full disk gets free space again. A node that has lost data
-    /// stays stopped until it is replaced.
+    /// Starts the node again later, because a full disk gets free space again. A node that has lost
+    /// data stays stopped until it is replaced.
     fn refused_to_start(&mut self, node: u64) {
         self.kill_node(node, false);
         let Some(machine) = self.machines.get(&node) else { return };

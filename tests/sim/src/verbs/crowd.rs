@@ -1,5 +1,5 @@
-//! `leasehold-sim crowd`: more leases, claims, writes and events at one time than fit in any message, batch or
-//! queue.
+//! `leasehold-sim crowd`: more leases, claims, writes and events at one time than fit in any
+//! message, batch or queue.
 
 use std::path::PathBuf;
 use std::process::ExitCode;

@@ -1,4 +1,5 @@
-//! `leasehold-sim scale`: measures latency and throughput for different round trips, members and clients.
+//! `leasehold-sim scale`: measures latency and throughput for different round trips, members and
+//! clients.
 
 use std::path::PathBuf;
 use std::process::ExitCode;

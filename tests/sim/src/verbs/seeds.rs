@@ -24,8 +24,8 @@ pub(super) fn all_cores() -> usize {
     std::thread::available_parallelism().map_or(1, std::num::NonZeroUsize::get)
 }
 
-/// Calls `work` for every seed, on several threads. Passes each result to `take` on this thread, in any
-/// order. Stops early if `take` returns false.
+/// Calls `work` for every seed, on several threads. Passes each result to `take` on this thread, in
+/// any order. Stops early if `take` returns false.
 pub(super) fn each<T: Send>(
     seeds: &Range<u64>,
     threads: usize,

@@ -1,4 +1,5 @@
-//! Tests that followers forward requests to the leader, also if the reply is lost or the leader crashes.
+//! Tests that followers forward requests to the leader, also if the reply is lost or the leader
+//! crashes.
 
 use std::time::Duration;
 

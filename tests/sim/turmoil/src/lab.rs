@@ -1,4 +1,5 @@
-//! One simulated world: the hosts, the faults, and the stories. A story is the program of a test's client.
+//! One simulated world: the hosts, the faults, and the stories. A story is the program of a test's
+//! client.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -21,8 +22,8 @@ use crate::machine::{HostClock, Seeded};
 use crate::network::{Links, SimConnector};
 use crate::{panics, runtime};
 
-/// How long a host runs before the next host runs. It is also the smallest message latency, so that no
-/// message arrives before the time at which it was sent.
+/// How long a host runs before the next host runs. It is also the smallest message latency, so that
+/// no message arrives before the time at which it was sent.
 const TICK: Duration = Duration::from_millis(4);
 const LATENCY_MAX: Duration = Duration::from_millis(16);
 /// Timeout for each wait of a story, in simulated time.
@@ -238,7 +239,8 @@ impl Lab {
         self.0.lock().links.hits()
     }
 
-    /// Cuts the power of a host. The simulated disk decides which unsynced writes of a node are lost.
+    /// Cuts the power of a host. The simulated disk decides which unsynced writes of a node are
+    /// lost.
     pub(crate) async fn crash(&self, host: &'static str) {
         {
             let mut state = self.0.lock();

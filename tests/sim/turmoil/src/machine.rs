@@ -16,7 +16,8 @@ pub(crate) struct HostClock {
 }
 
 impl HostClock {
-    /// Draws a random clock. Its error is at most half of the allowed difference between two clocks.
+    /// Draws a random clock. Its error is at most half of the allowed difference between two
+    /// clocks.
     pub(crate) fn draw(random: &mut fastrand::Rng) -> Self {
         let offset = Duration::from_millis(random.u64(0..1_000_000_000));
         Self { drift: random.i32(-500_000..=500_000), offset }

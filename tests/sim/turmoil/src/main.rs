@@ -1,13 +1,14 @@
-//! Tests of the gRPC path with HTTP/2: three nodes, a store and the client library, in one thread, on the TCP
-//! of turmoil's simulated network.
+//! Tests of the gRPC path with HTTP/2: three nodes, a store and the client library, in one thread,
+//! on the TCP of turmoil's simulated network.
 //!
-//! `leasehold_sim::simulation` tests the same programs with far more faults, but without HTTP/2. This suite
-//! tests what HTTP/2 adds: flow control, keepalives, and connections that break and are opened again.
+//! `leasehold_sim::simulation` tests the same programs with far more faults, but without HTTP/2.
+//! This suite tests what HTTP/2 adds: flow control, keepalives, and connections that break and are
+//! opened again.
 //!
-//! Time, network, clocks and the disks of nodes are simulated. The store's database is in a real directory.
-//! turmoil does not repeat lost TCP segments, so a connection that was cut stays silent until a keepalive or
-//! a timeout ends it. Every test proves that its fault happened: [`network::Wire`] counts writes into a cut
-//! or held link.
+//! Time, network, clocks and the disks of nodes are simulated. The store's database is in a real
+//! directory. turmoil does not repeat lost TCP segments, so a connection that was cut stays silent
+//! until a keepalive or a timeout ends it. Every test proves that its fault happened:
+//! [`network::Wire`] counts writes into a cut or held link.
 
 mod forwarding;
 mod hosts;

@@ -1,4 +1,5 @@
-//! Counts panics in the tasks of all hosts, so that they fail the test. The runtime would hide some panics.
+//! Counts panics in the tasks of all hosts, so that they fail the test. The runtime would hide some
+//! panics.
 
 use std::cell::Cell;
 use std::panic;

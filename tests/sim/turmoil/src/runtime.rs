@@ -1,4 +1,5 @@
-//! The tokio runtime for nodes, with random numbers from the seed. They decide the election timeouts.
+//! The tokio runtime for nodes, with random numbers from the seed. They decide the election
+//! timeouts.
 
 use std::cell::RefCell;
 use std::future::Future;

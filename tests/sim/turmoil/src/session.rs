@@ -12,8 +12,8 @@ const TTL: Duration = Duration::from_secs(4);
 /// Longer than the ttl. A lease that was not renewed in this time is lost.
 const LONGER: Duration = Duration::from_secs(6);
 
-/// Tests that a client keeps its lease during a fault and after the repair. The fault is at the leader,
-/// because the client's stream goes there.
+/// Tests that a client keeps its lease during a fault and after the repair. The fault is at the
+/// leader, because the client's stream goes there.
 fn holds_through(
     seed: u64,
     fault: impl AsyncFnOnce(&Lab, &'static str) + 'static,

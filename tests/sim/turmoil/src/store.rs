@@ -62,8 +62,8 @@ fn a_write_of_a_holder_that_was_cut_off_is_refused_once_another_has_written() {
         let late = store.fenced(&lease).put("k", "by the library").await;
         assert!(matches!(late, Err(StoreError::Lost(_))), "{late:?}");
         lab.hear("written by another").await;
-        // Skips the check of the client library, like a process that was paused between the check and the
-        // write.
+        // Skips the check of the client library, like a process that was paused between the check
+        // and the write.
         let late = store.write_with("r", token, 2, vec![Mutation::put("k", "too late")]).await;
         let Err(StoreError::StaleToken { mark_token, .. }) = late else { panic!("{late:?}") };
         assert!(mark_token > token.get());

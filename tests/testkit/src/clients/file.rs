@@ -30,8 +30,8 @@ impl Notes for JournalFile {
     }
 }
 
-/// Reads the journal of a client. If the client was killed while it wrote a line, ignores that line: its request
-/// was not sent, or an earlier line says that its outcome is unknown.
+/// Reads the journal of a client. If the client was killed while it wrote a line, ignores that
+/// line: its request was not sent, or an earlier line says that its outcome is unknown.
 pub fn read_journal(path: &Path) -> Outcome<Vec<Record>> {
     let mut text = fs::read(path)?;
     let end = text.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);

@@ -1,7 +1,8 @@
 //! Increments of a counter in the store.
 //!
-//! An increment reads the count. Then one atomic write puts the next count and appends the increment's name
-//! to a log. So a lost increment can be found in two ways: in the count, and by its name.
+//! An increment reads the count. Then one atomic write puts the next count and appends the
+//! increment's name to a log. So a lost increment can be found in two ways: in the count, and by
+//! its name.
 
 use leasehold_client::{
     Entry, FencedStore, LeaseGuard, Mutation, StoreClient, StoreError, Written,
@@ -23,8 +24,8 @@ const NAMES_PER_KEY: u64 = 64;
 pub(super) enum Manner {
     /// Through [`FencedStore`], which checks the lease again before each write.
     Library,
-    /// With explicit token and sequence number, like a client in another language. The store must refuse what
-    /// is sent too late.
+    /// With explicit token and sequence number, like a client in another language. The store must
+    /// refuse what is sent too late.
     Explicit,
     /// With the same token from every worker, so that the store refuses nothing.
     Unprotected,
@@ -47,16 +48,17 @@ pub(super) struct Tenure<'a> {
 }
 
 impl Tenure<'_> {
-    /// Makes one increment, and returns whether it was acknowledged. If not, the worker must give up the lease,
-    /// because an unanswered write may still be applied until the store has seen a larger token.
+    /// Makes one increment, and returns whether it was acknowledged. If not, the worker must give
+    /// up the lease, because an unanswered write may still be applied until the store has seen a
+    /// larger token.
     pub(super) async fn increment(&mut self, id: &str, stops: bool) -> Outcome<bool> {
         let Some(count) = self.read().await? else { return Ok(false) };
         if !self.believes() {
             return Ok(false);
         }
         if stops {
-            // Stops between check and write, where no check helps. The process continues later, perhaps after
-            // the lease has expired.
+            // Stops between check and write, where no check helps. The process continues later,
+            // perhaps after the lease has expired.
             self.journal.notes.stop().await?;
             // Updates `believed_ns`. The result is ignored, because the write must be late.
             self.believes();
@@ -161,8 +163,8 @@ impl Tenure<'_> {
         }
     }
 
-    /// Records a call to the store. Calls without protection are left out, because they break the store's
-    /// rules on purpose.
+    /// Records a call to the store. Calls without protection are left out, because they break the
+    /// store's rules on purpose.
     fn note(&self, record: impl FnOnce() -> Record) -> Outcome<()> {
         if self.manner != Manner::Unprotected && !self.increments_only {
             self.journal.write(&record())?;
@@ -184,7 +186,8 @@ pub(super) fn found(entry: Option<Entry>) -> line::Found {
     line::Found { entry }
 }
 
-/// The store's answer as a history records it. A fault is unknown, unless it says that nothing was applied.
+/// The store's answer as a history records it. A fault is unknown, unless it says that nothing was
+/// applied.
 pub(super) fn answered<T, A>(
     answer: Result<T, StoreError>,
     say: impl FnOnce(T) -> A,

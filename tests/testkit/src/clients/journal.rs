@@ -1,8 +1,8 @@
 //! The record of one client, which is complete even if the client is killed during a call.
 //!
-//! A call is recorded twice: before it is sent, with an unknown outcome, and again when the outcome is known.
-//! Both records have the same client, kind and start time. Two calls of a client never have the same start
-//! time, so [`latest`] can tell which records belong together.
+//! A call is recorded twice: before it is sent, with an unknown outcome, and again when the outcome
+//! is known. Both records have the same client, kind and start time. Two calls of a client never
+//! have the same start time, so [`latest`] can tell which records belong together.
 
 use std::collections::HashMap;
 use std::fmt::Debug;
@@ -31,7 +31,8 @@ pub trait Notes: Debug + Send + Sync + 'static {
         let _ = lease;
     }
 
-    /// Stops the whole process, as SIGSTOP does. The test that started it continues it after a while.
+    /// Stops the whole process, as SIGSTOP does. The test that started it continues it after a
+    /// while.
     fn stop(&self) -> BoxFuture<'_, io::Result<()>>;
 }
 
@@ -62,7 +63,8 @@ impl Journal {
         now.max(last.unwrap_or_else(|last| last) + 1)
     }
 
-    /// The time of an answer. It is never before the start of a call, also if time stands still in a simulation.
+    /// The time of an answer. It is never before the start of a call, also if time stands still in
+    /// a simulation.
     pub(super) fn now(&self) -> u64 {
         self.notes.now_ns().max(self.last_ns.load(Ordering::Relaxed))
     }

@@ -1,4 +1,5 @@
-//! Applications that use the client library and record what they see as a [history](leasehold_history).
+//! Applications that use the client library and record what they see as a
+//! [history](leasehold_history).
 //!
 //! `leasehold-chaos` runs them as processes against real daemons, and the simulator runs
 //! them on virtual time. What differs is in the trait [`Notes`].

@@ -1,7 +1,7 @@
 //! Sends unary calls without the client library, and records one line for each.
 //!
-//! It competes with the sessions of the workers for leases of all kinds, so both transports are in one history. Its
-//! answers also have revisions and deadlines, which the library does not pass on.
+//! It competes with the sessions of the workers for leases of all kinds, so both transports are in
+//! one history. Its answers also have revisions and deadlines, which the library does not pass on.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -78,8 +78,8 @@ impl Prober {
         Ok(())
     }
 
-    /// Acquires a lease, and repeats the request under the same id while the outcome is unknown. Returns whether
-    /// it has left a lease to expire.
+    /// Acquires a lease, and repeats the request under the same id while the outcome is unknown.
+    /// Returns whether it has left a lease to expire.
     async fn claim(&mut self, resource: &str, terms: Terms, ttl: Duration) -> Outcome<bool> {
         let id = RequestId::from_bytes(std::array::from_fn(|_| self.random.u8(..)));
         // A claim that waits for two ttls needs the renewals of its node.
@@ -123,7 +123,8 @@ impl Prober {
         Ok(false)
     }
 
-    /// Relies on a lease and renews it. Then releases, cancels or forgets it. Returns whether it is forgotten.
+    /// Relies on a lease and renews it. Then releases, cancels or forgets it. Returns whether it is
+    /// forgotten.
     async fn hold(
         &mut self,
         request: &pb::AcquireRequest,
@@ -303,8 +304,8 @@ impl Prober {
         }))?)
     }
 
-    /// Waits for the answer to one request. A fault counts as unknown, even if it says that the request was not
-    /// applied.
+    /// Waits for the answer to one request. A fault counts as unknown, even if it says that the
+    /// request was not applied.
     async fn answer<T, A>(
         &self,
         call: impl Future<Output = Result<Response<T>, Status>>,

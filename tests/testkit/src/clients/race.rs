@@ -1,7 +1,8 @@
 //! Holders of old and new tokens that read and write one resource of a store at the same moment.
 //!
-//! The other applications check their lease before each call, so their calls with different tokens rarely meet in the
-//! store. Here they meet all the time: a read raises the mark while a write of an older token waits for its commit.
+//! The other applications check their lease before each call, so their calls with different tokens
+//! rarely meet in the store. Here they meet all the time: a read raises the mark while a write of
+//! an older token waits for its commit.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -46,8 +47,8 @@ pub async fn race(
     try_join_all(runs).await.map(drop)
 }
 
-/// Counts the reads with a token that found the value of an older token whose write was unanswered when the read began.
-/// A history without such reads says nothing about races.
+/// Counts the reads with a token that found the value of an older token whose write was unanswered
+/// when the read began. A history without such reads says nothing about races.
 pub fn raced_reads(records: &[Record]) -> u64 {
     let writes = records.iter().filter_map(|record| match record {
         Record::Write(write) => {

@@ -13,7 +13,8 @@ use leasehold_history::record::{Event, EventKind, Record, Terms, Watched};
 /// Number of events after which a `watched` record is written.
 const STRETCH: u64 = 50;
 
-/// Watches until `ending` is set. If the cluster no longer keeps the next events, starts again with new ones.
+/// Watches until `ending` is set. If the cluster no longer keeps the next events, starts again with
+/// new ones.
 ///
 /// # Errors
 /// A record could not be written.

@@ -1,4 +1,5 @@
-//! An application that acquires a lease on a counter, increments it a few times, and releases the lease.
+//! An application that acquires a lease on a counter, increments it a few times, and releases the
+//! lease.
 
 use std::future::IntoFuture;
 use std::sync::Arc;
@@ -30,8 +31,8 @@ pub struct Habits {
     pub counters: u64,
     /// The end of every resource name. It can make names long.
     pub suffix: String,
-    /// One turn in this many uses a counter that the store does not protect; 0 means none. These counters must
-    /// lose increments, which shows that the check can find a loss.
+    /// One turn in this many uses a counter that the store does not protect; 0 means none. These
+    /// counters must lose increments, which shows that the check can find a loss.
     pub unprotected_one_in: u32,
     /// Shortest and longest ttl.
     pub ttl: (Duration, Duration),
@@ -117,7 +118,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Collects the tokens of several leases of one resource and lets them [`race`], until `ending` is set.
+    /// Collects the tokens of several leases of one resource and lets them [`race`], until `ending`
+    /// is set.
     ///
     /// # Errors
     /// As [`Self::work`].
@@ -175,7 +177,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Increments every counter once, without stopping the process, because nothing would continue it.
+    /// Increments every counter once, without stopping the process, because nothing would continue
+    /// it.
     ///
     /// # Errors
     /// As [`Self::work`].
@@ -193,8 +196,8 @@ impl Worker {
         many > 0 && self.random.u32(..many) == 0
     }
 
-    /// Acquires one lease and makes up to `times` increments under it. Returns the number of acknowledged
-    /// increments.
+    /// Acquires one lease and makes up to `times` increments under it. Returns the number of
+    /// acknowledged increments.
     async fn turn(&mut self, manner: Manner, number: u64, times: u32) -> Outcome<u32> {
         let (resource, store) = self.place(manner, number);
         let Some(guard) = self.acquire(&resource, Terms::default()).await? else { return Ok(0) };
@@ -217,7 +220,8 @@ impl Worker {
             pause(&self.journal, &mut self.random, self.habits.pause).await;
             self.increments += 1;
             let id = format!("{}.{}", self.name, self.increments);
-            // Unprotected counters lose something only if a process stops, so this happens more often.
+            // Unprotected counters lose something only if a process stops, so this happens more
+            // often.
             let stops_one_in = match manner {
                 Manner::Unprotected => self.habits.stops_one_in.min(600) / 6,
                 Manner::Library | Manner::Explicit => self.habits.stops_one_in,
@@ -298,8 +302,8 @@ impl Worker {
         Ok(guard)
     }
 
-    /// Releases the lease. If it was lost, the library has released it already. Then the release began at any
-    /// time after the worker last relied on the lease.
+    /// Releases the lease. If it was lost, the library has released it already. Then the release
+    /// began at any time after the worker last relied on the lease.
     async fn release(
         &self,
         guard: Arc<LeaseGuard>,

@@ -321,8 +321,8 @@ impl Shared {
         }
     }
 
-    /// Sends the last grant of each resource to every stream, after every command. The repetitions are
-    /// harmless, because a push is only a hint.
+    /// Sends the last grant of each resource to every stream, after every command. The repetitions
+    /// are harmless, because a push is only a hint.
     fn push_grants(&self) {
         for granted in self.resources.values().filter_map(|model| model.granted.last()) {
             let event = pb::Event {

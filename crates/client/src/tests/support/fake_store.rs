@@ -1,5 +1,5 @@
-//! A fake store that serves gRPC on loopback. It has one mark and one value, logs all writes, and simulates
-//! faults.
+//! A fake store that serves gRPC on loopback. It has one mark and one value, logs all writes, and
+//! simulates faults.
 
 use std::collections::VecDeque;
 use std::pin::Pin;

@@ -16,7 +16,8 @@ struct Live {
     wait_until: u64,
 }
 
-/// The state of the cluster. The claims are in order of arrival, and only the holder's claim has a token.
+/// The state of the cluster. The claims are in order of arrival, and only the holder's claim has a
+/// token.
 #[derive(Debug, Default)]
 pub struct Model {
     now: u64,

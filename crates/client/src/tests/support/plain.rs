@@ -18,8 +18,8 @@ pub fn at(ms: u64) -> Reading {
     Reading { monotonic: at, raw: at, boot: at }
 }
 
-/// A counter as a source of random numbers. Every id is different, there is almost no jitter, and each run is
-/// the same.
+/// A counter as a source of random numbers. Every id is different, there is almost no jitter, and
+/// each run is the same.
 #[derive(Debug, Default)]
 pub struct Counting(AtomicU64);
 

@@ -131,8 +131,8 @@ fn a_renewal_counts_its_ttl_from_now_and_never_moves_a_deadline_back() {
 
 #[test]
 fn renewals_in_batches_of_their_own_move_every_deadline_on() {
-    // This test keeps one state for all batches, as a node does. `check` would restore the state after each
-    // batch, and so rebuild the index of deadlines.
+    // This test keeps one state for all batches, as a node does. `check` would restore the state
+    // after each batch, and so rebuild the index of deadlines.
     let mut state = LeaseState::new(settings());
     state.apply(LeaseTime(0), &[acquire("ann@a"), acquire("bob@b"), acquire("cy@c")]);
     state.apply(LeaseTime(4_000), &[renew(&[1], &[])]);
@@ -173,7 +173,8 @@ fn a_slow_batch_does_not_end_a_claim_whose_renewal_sits_in_it() {
 
 #[test]
 fn a_bound_counts_from_the_attempt_that_it_answers() {
-    // The answer to the Acquire at 0 s was lost. The retry at 3 s finds seven of the ten seconds left.
+    // The answer to the Acquire at 0 s was lost. The retry at 3 s finds seven of the ten seconds
+    // left.
     check(&[
         (0, &[acquire("ann")], &["ann held #1 for 10000", "-> ann #1 until 10000"]),
         (3_000, &[acquire("ann")], &["ann held #1 for 7000"]),
@@ -183,8 +184,9 @@ fn a_bound_counts_from_the_attempt_that_it_answers() {
 
 #[test]
 fn a_claim_lives_from_its_stamp_so_a_stamp_must_be_younger_than_all_it_covers() {
-    // A batch is opened at 0, and ann's Acquire joins it at 200. So the stamp must be at least 200. With a
-    // stamp of 0, bob could get the resource at 10000, while ann relies on her lease until 10200.
+    // A batch is opened at 0, and ann's Acquire joins it at 200. So the stamp must be at least 200.
+    // With a stamp of 0, bob could get the resource at 10000, while ann relies on her lease until
+    // 10200.
     let [opened, closed] = [0, 200].map(|stamp| {
         let mut state = LeaseState::new(settings());
         state.apply(LeaseTime(stamp), &[PULSE, acquire("ann")]);
@@ -195,8 +197,8 @@ fn a_claim_lives_from_its_stamp_so_a_stamp_must_be_younger_than_all_it_covers() 
 
 #[test]
 fn a_dead_holder_ends_after_its_ttl_however_often_the_leader_changes() {
-    // The leader changes every 0.9 s. Each new leader continues from the lease time of the last entry, so
-    // each change loses up to 250 ms.
+    // The leader changes every 0.9 s. Each new leader continues from the lease time of the last
+    // entry, so each change loses up to 250 ms.
     let mut state = check(&[
         (0, &[acquire("ann")], &["ann held #1 for 10000", "-> ann #1 until 10000"]),
         (0, &[wait("bob", 60_000)], &["bob waits at 1 for 10000", "-> bob queued at 1"]),

@@ -1,4 +1,5 @@
-//! Scripted tests. Each step contains the commands, and one line of text for each expected answer and event.
+//! Scripted tests. Each step contains the commands, and one line of text for each expected answer
+//! and event.
 
 mod bounds;
 mod kinds;

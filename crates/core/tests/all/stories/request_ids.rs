@@ -1,4 +1,5 @@
-//! One request id is one claim, even if the request arrives several times and through several nodes.
+//! One request id is one claim, even if the request arrives several times and through several
+//! nodes.
 
 use leasehold_core::{Acquire, Command, DataVersion, LeaseState, Settings, SettingsChange};
 use leasehold_types::{Holder, LeaseTime, RequestId};
@@ -7,8 +8,8 @@ use crate::support::tell::*;
 
 #[test]
 fn one_request_id_is_one_claim_through_whichever_node_it_comes() {
-    // The call through one node failed, so the client sent the request through another node too. Both calls
-    // get the same claim.
+    // The call through one node failed, so the client sent the request through another node too.
+    // Both calls get the same claim.
     check(&[
         (0, &[acquire("ann")], &["ann held #1 for 10000", "-> ann #1 until 10000"]),
         (

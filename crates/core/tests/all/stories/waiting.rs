@@ -49,7 +49,8 @@ fn a_claim_with_a_long_ttl_shows_itself_more_often_while_it_waits() {
         (20_000, &[renew(&[], &["cy"])], &["cy waits at 2 for 30000"]),
         // Bob has not renewed his claim.
         (30_000, &[PULSE], &["pulsed", "-> bob expired"]),
-        // The grant does not change the deadline. The first renewal then extends it by the whole ttl.
+        // The grant does not change the deadline. The first renewal then extends it by the whole
+        // ttl.
         (40_000, &[release("lock", 1)], &["released", "-> ann released", "-> cy #2 until 50000"]),
         (45_000, &[renew(&[2], &[])], &["cy held #2 for 60000"]),
     ]);
@@ -63,7 +64,8 @@ fn with_ttl(who: &str, ms: u64) -> Command {
 
 #[test]
 fn every_claim_that_is_due_ends_before_anything_is_handed_over() {
-    // Ann's lease is due at 5000 and bob's claim at 6000. Lease time jumps to 10000, so cy gets the lease.
+    // Ann's lease is due at 5000 and bob's claim at 6000. Lease time jumps to 10000, so cy gets the
+    // lease.
     check(&[
         (0, &[with_ttl("ann", 5_000)], &["ann held #1 for 5000", "-> ann #1 until 5000"]),
         (0, &[with_ttl("bob", 6_000)], &["bob waits at 1 for 6000", "-> bob queued at 1"]),
@@ -83,8 +85,8 @@ fn a_waiter_that_is_due_gets_nothing_before_its_turn_to_end_either() {
         (0, &[with_ttl("ann", 5_000)], &["ann held #1 for 5000", "-> ann #1 until 5000"]),
         (0, &[with_ttl("bob", 6_000)], &["bob waits at 1 for 6000", "-> bob queued at 1"]),
         (0, &[with_ttl("cy", 20_000)], &["cy waits at 2 for 20000", "-> cy queued at 2"]),
-        // Bob's claim is due exactly now. It ends in spite of the limit, because an overdue claim must not
-        // get the lease.
+        // Bob's claim is due exactly now. It ends in spite of the limit, because an overdue claim
+        // must not get the lease.
         (6_000, &[PULSE], &["pulsed", "-> ann expired", "-> bob expired", "-> cy #2 until 20000"]),
     ];
     check_from(one_by_one(), steps);

@@ -1,5 +1,5 @@
-//! Checks the invariants about history, which a single state cannot show. It uses the outcomes and events
-//! that clients and watches receive.
+//! Checks the invariants about history, which a single state cannot show. It uses the outcomes and
+//! events that clients and watches receive.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,8 +20,8 @@ pub(crate) struct History {
     left: BTreeSet<ResourceName>,
     queues: BTreeMap<ResourceName, Vec<RequestId>>,
     granted: BTreeMap<RequestId, LeaseTime>,
-    /// With the time of each end, and the settings before it. They may change later, but what is forgotten stays
-    /// forgotten.
+    /// With the time of each end, and the settings before it. They may change later, but what is
+    /// forgotten stays forgotten.
     ended: Vec<(RequestId, LeaseTime, Settings)>,
     /// The settings after the last batch.
     settings: Option<Settings>,
@@ -56,7 +56,8 @@ impl History {
     /// Checks one batch. `state` is the state after this batch.
     pub(crate) fn watch(&mut self, applied: &Applied, state: &LeaseState) {
         self.watch_revisions(applied, state);
-        // This also counts ids that were cancelled before their Acquire arrived, which have no events.
+        // This also counts ids that were cancelled before their Acquire arrived, which have no
+        // events.
         let settings = self.settings.as_ref().unwrap_or(state.settings());
         if state.ended_len() as u64 >= settings.ended_memory_max {
             self.was_full = Some(state.now());

@@ -1,5 +1,5 @@
-//! A simple model of the state machine: one list, linear searches, no index. It follows the rules, not the
-//! code of the crate, so that the same mistake is unlikely in both.
+//! A simple model of the state machine: one list, linear searches, no index. It follows the rules,
+//! not the code of the crate, so that the same mistake is unlikely in both.
 
 use leasehold_core::{
     Acquire, Answer, Applied, ClaimAnswer, Command, Event, EventKind, LeaseState, Outcome, Renew,
@@ -192,8 +192,8 @@ impl Model {
         }
     }
 
-    /// Ends overdue claims that concern this command, in case the per-entry limit has left them to a later
-    /// entry.
+    /// Ends overdue claims that concern this command, in case the per-entry limit has left them to
+    /// a later entry.
     fn end_what_it_meets(&mut self, command: &Command, events: &mut Vec<Event>) {
         let named = match command {
             Command::Acquire(acquire) => self.live(&acquire.request),
@@ -601,8 +601,8 @@ impl Model {
     }
 }
 
-/// The ttl of a claim in its current state. While a claim waits, this is at most 30 s, so that dead clients
-/// leave the queue soon.
+/// The ttl of a claim in its current state. While a claim waits, this is at most 30 s, so that dead
+/// clients leave the queue soon.
 fn ttl_now(claim: &ModelClaim) -> u64 {
     match claim.lease {
         Some(_) => claim.ttl,

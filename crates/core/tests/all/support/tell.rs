@@ -1,5 +1,5 @@
-//! Scripts for the state machine. Commands are built from short names, and answers and events are compared as
-//! lines of text.
+//! Scripts for the state machine. Commands are built from short names, and answers and events are
+//! compared as lines of text.
 
 use leasehold_core::{
     Acquire, Answer, Batch, ClaimAnswer, Command, DataVersion, Event, EventKind, LeaseState, Renew,
@@ -12,8 +12,8 @@ use leasehold_types::{
 
 use super::history::History;
 
-/// One log entry: the stamp in ms, the commands, and the expected lines. First comes one line per answer, and
-/// then one line per event, which begins with `->`.
+/// One log entry: the stamp in ms, the commands, and the expected lines. First comes one line per
+/// answer, and then one line per event, which begins with `->`.
 pub(crate) type Step<'a> = (u64, &'a [Command], &'a [&'a str]);
 
 /// Runs the steps on an empty state with a ttl range of 1 s to 60 s.
@@ -43,7 +43,8 @@ pub(crate) fn settings() -> Settings {
     Settings { ttl_max: ttl(60_000), ..Settings::default() }
 }
 
-/// `ann` acquires the resource `lock`, and `ann@door` acquires `door`. The name also gives the request id.
+/// `ann` acquires the resource `lock`, and `ann@door` acquires `door`. The name also gives the
+/// request id.
 pub(crate) fn acquire(who: &str) -> Command {
     Command::Acquire(request_of(who))
 }

@@ -90,8 +90,8 @@ impl Story {
         removed.is_ok()
     }
 
-    /// Checks that all acknowledged records are there, in order, and nothing else except possibly the group
-    /// in flight.
+    /// Checks that all acknowledged records are there, in order, and nothing else except possibly
+    /// the group in flight.
     pub(crate) fn check(&self, found: &[Record]) {
         let found = payloads(found);
         let kept = |(segment, _): &&(u64, String)| *segment >= self.removing;

@@ -93,7 +93,8 @@ impl Loopback {
         self.run(id, listener).await;
     }
 
-    /// Kills a node, as SIGKILL does: it no longer answers calls, and later writes to its disk are lost.
+    /// Kills a node, as SIGKILL does: it no longer answers calls, and later writes to its disk are
+    /// lost.
     pub async fn kill(&mut self, id: u64) {
         let Running { node, stop, served } = self.running.remove(&id).expect("it runs");
         served.abort();

@@ -57,13 +57,15 @@ impl Default for Options {
     }
 }
 
-/// Nodes on numbered hosts. Host 2 has the address `peer-2:1`, and the node on its first disk has the id 2.
+/// Nodes on numbered hosts. Host 2 has the address `peer-2:1`, and the node on its first disk has
+/// the id 2.
 pub struct Cluster {
     pub net: Net,
     pub disks: BTreeMap<u64, FakeDisk>,
     pub nodes: BTreeMap<u64, TokioNode>,
     options: Options,
-    /// Added to the id of every node on an empty disk. It grows with each emptied disk, because ids are never reused.
+    /// Added to the id of every node on an empty disk. It grows with each emptied disk, because ids
+    /// are never reused.
     ids_from: u64,
 }
 
@@ -74,7 +76,8 @@ impl Cluster {
         Self { net: Net::new(), disks, nodes: BTreeMap::new(), options, ids_from: 0 }
     }
 
-    /// Starts all nodes and initialises their cluster. Waits until one of them leads and serves requests.
+    /// Starts all nodes and initialises their cluster. Waits until one of them leads and serves
+    /// requests.
     pub async fn start(options: Options) -> Self {
         let mut cluster = Self::prepare(options);
         for id in 1..=cluster.options.nodes {
@@ -303,8 +306,8 @@ pub fn release(resource: &str, token: FencingToken) -> Command {
     }
 }
 
-/// Proposes a command, and repeats it after a fault until there is an outcome. An Acquire keeps its request
-/// id, so it is not applied twice.
+/// Proposes a command, and repeats it after a fault until there is an outcome. An Acquire keeps its
+/// request id, so it is not applied twice.
 pub async fn ask(node: &TokioNode, command: Command) -> Outcome {
     let asked = timeout(BOUND, async {
         loop {

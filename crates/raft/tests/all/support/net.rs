@@ -1,4 +1,5 @@
-//! An in-memory network between numbered hosts. Each direction between two hosts can be cut separately.
+//! An in-memory network between numbered hosts. Each direction between two hosts can be cut
+//! separately.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -17,8 +18,8 @@ use tokio::sync::watch;
 
 use super::host_of;
 
-/// The reachable nodes, and the paths that are cut. On a cut path, messages wait until the path is healed or
-/// the sender's timeout has passed.
+/// The reachable nodes, and the paths that are cut. On a cut path, messages wait until the path is
+/// healed or the sender's timeout has passed.
 #[derive(Clone)]
 pub struct Net {
     handlers: Arc<Mutex<BTreeMap<u64, Arc<dyn PeerHandler>>>>,
@@ -85,7 +86,8 @@ impl Net {
         self.answers.lock().get(&node).copied().unwrap_or(0)
     }
 
-    /// Makes the other nodes believe that the program on this host reads no version of the data above `version`.
+    /// Makes the other nodes believe that the program on this host reads no version of the data
+    /// above `version`.
     pub fn pretend_version(&self, host: u64, version: u32) {
         self.versions.lock().insert(host, version);
     }

@@ -1,7 +1,7 @@
 //! The requests of one session that are not answered yet.
 //!
-//! Renewals have a separate limit, so that a client that floods its stream with acquires can still renew what
-//! it holds.
+//! Renewals have a separate limit, so that a client that floods its stream with acquires can still
+//! renew what it holds.
 
 use leasehold_api::pb::lease::v1::session_request::Command as RawCommand;
 use leasehold_api::{
@@ -71,8 +71,8 @@ pub(super) struct Answered {
 
 /// The unanswered requests of one session, and their limits.
 pub(super) struct Attempts {
-    /// The client's number and the kind of each request. The slab has keys of its own, because a client may
-    /// use a number twice.
+    /// The client's number and the kind of each request. The slab has keys of its own, because a
+    /// client may use a number twice.
     under_way: Slab<(u64, Kind)>,
     outcomes: Outcomes,
     renewals: usize,

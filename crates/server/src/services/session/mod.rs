@@ -3,12 +3,12 @@
 //! Each stream has one task. It waits for the next input ([`Session::next_input`]) and handles it
 //! ([`Session::on_input`]), without waiting for the client or for the log.
 //!
-//! The task reads requests even while the client does not read its answers. After it has refused a request
-//! with `QUEUE_FULL`, it reads nothing for a moment ([`Rest`]). When an error has ended the session, it
-//! discards the remaining requests.
+//! The task reads requests even while the client does not read its answers. After it has refused a
+//! request with `QUEUE_FULL`, it reads nothing for a moment ([`Rest`]). When an error has ended the
+//! session, it discards the remaining requests.
 //!
-//! The client numbers its requests (`attempt`), and each answer has the number of its request. The node does
-//! not check whether a number was used before.
+//! The client numbers its requests (`attempt`), and each answer has the number of its request. The
+//! node does not check whether a number was used before.
 
 mod attempts;
 mod released_tokens;
@@ -46,8 +46,8 @@ use replies::Replies;
 pub(crate) use replies::ReplyStream;
 use rest::Rest;
 
-/// After this many commands and renewed claims, the session lets other tasks run, because a client that
-/// renews thousands of leases at a time must not delay other clients.
+/// After this many commands and renewed claims, the session lets other tasks run, because a client
+/// that renews thousands of leases at a time must not delay other clients.
 const TOGETHER: usize = 256;
 
 impl<RT: AsyncRuntime> Services<RT> {
@@ -114,7 +114,8 @@ struct Session<RT: AsyncRuntime> {
 /// A claim whose events the client gets.
 #[derive(Debug)]
 struct Followed {
-    /// Whether the client has presented the request id on this stream. It has not if it only renewed the lease by its token.
+    /// Whether the client has presented the request id on this stream. It has not if it only
+    /// renewed the lease by its token.
     is_known: bool,
     /// The resource, as long as the claim waits.
     waits_for: Option<ResourceName>,
@@ -133,8 +134,8 @@ enum Input {
     ClientGone,
 }
 
-/// The client's next request. `None` after the last one. An error if the message is too large or the
-/// connection broke.
+/// The client's next request. `None` after the last one. An error if the message is too large or
+/// the connection broke.
 type NextRequest = Result<Option<pb::SessionRequest>, Status>;
 
 /// Claims to subscribe to, each with the revision of the answer that named it.
@@ -273,7 +274,8 @@ impl<RT: AsyncRuntime> Session<RT> {
         Ok(())
     }
 
-    /// Handles this answer and others that are ready, up to [`TOGETHER`], with one message to the hub.
+    /// Handles this answer and others that are ready, up to [`TOGETHER`], with one message to the
+    /// hub.
     async fn on_answered(&mut self, first: Answered, replies: &Replies) -> Result<(), Problem> {
         if self.following.take_missed() {
             self.followed.clear();
@@ -379,7 +381,8 @@ impl<RT: AsyncRuntime> Session<RT> {
         // The order of a hash map is random, and a simulation must be repeatable.
         requests.sort_unstable();
         for requests in requests.chunks(RENEW_ITEMS_MAX) {
-            // The answer shows which of them still wait. A lease must not end because of a mistake in the access file.
+            // The answer shows which of them still wait. A lease must not end because of a mistake
+            // in the access file.
             let (tokens, caller) = (Vec::new(), self.source.caller);
             let renew = Command::Renew(Renew { tokens, requests: requests.to_vec(), caller });
             if let Ok(proposal) = self.services.node.propose(self.source, renew)
@@ -412,8 +415,8 @@ impl<RT: AsyncRuntime> Session<RT> {
         replies.push(pb::SessionResponse { attempt: 0, message })
     }
 
-    /// Sends the leader and the members to the client. Ends the session if this node is no member any more, so that the client goes to
-    /// another one at once.
+    /// Sends the leader and the members to the client. Ends the session if this node is no member
+    /// any more, so that the client goes to another one at once.
     async fn welcome(&mut self, replies: &Replies) -> Result<(), Problem> {
         let request_memory_ms = self.services.request_memory_ms().await;
         let Cluster { leader, members } = self.cluster.borrow_and_update().clone();
@@ -456,9 +459,9 @@ fn items_of(answered: &Answered) -> usize {
     }
 }
 
-/// Discards requests until the answer stream is closed, because unread ones would use up the flow-control
-/// window of the whole connection. Pauses after every [`TOGETHER`] items, because reading them takes time
-/// that other clients need.
+/// Discards requests until the answer stream is closed, because unread ones would use up the
+/// flow-control window of the whole connection. Pauses after every [`TOGETHER`] items, because
+/// reading them takes time that other clients need.
 async fn discard<RT: AsyncRuntime>(mut inbound: Streaming<pb::SessionRequest>, replies: &Replies) {
     let mut items = 0;
     loop {

@@ -1,17 +1,17 @@
 //! The leases that a session released itself.
 //!
-//! Their end events are not pushed, because the answer to the release says the same. Otherwise, every fifth
-//! message to a client that acquires and releases a lease would be redundant. If the answer is lost, the
-//! client repeats the release.
+//! Their end events are not pushed, because the answer to the release says the same. Otherwise,
+//! every fifth message to a client that acquires and releases a lease would be redundant. If the
+//! answer is lost, the client repeats the release.
 
 use std::collections::VecDeque;
 
 use hashbrown::HashSet;
 use leasehold_types::{EndReason, Event, EventKind, FencingToken};
 
-/// Maximum number of stored tokens. A token is removed when the end event of its lease arrives. For some
-/// leases no such event arrives, for example because the lease had already ended. So at the limit, the oldest
-/// token is dropped.
+/// Maximum number of stored tokens. A token is removed when the end event of its lease arrives. For
+/// some leases no such event arrives, for example because the lease had already ended. So at the
+/// limit, the oldest token is dropped.
 const TOKENS_MAX: usize = 4_096;
 
 /// The tokens of leases that this session released, until their end events arrive.
@@ -36,7 +36,8 @@ impl ReleasedTokens {
         }
     }
 
-    /// Whether the event is the end of a lease that this session released. True only once for each lease.
+    /// Whether the event is the end of a lease that this session released. True only once for each
+    /// lease.
     pub(super) fn take(&mut self, event: &Event) -> bool {
         match event.kind {
             EventKind::Ended { token: Some(token), why: EndReason::Released } => {

@@ -1,8 +1,8 @@
 //! The queue of replies from a session to its client.
 //!
-//! Queued replies count against the memory limit of the connection. At the limit, the stream ends with an
-//! error, because a client that does not read must not fill this node's memory. The session never waits for
-//! room, because that would delay the client's renewals.
+//! Queued replies count against the memory limit of the connection. At the limit, the stream ends
+//! with an error, because a client that does not read must not fill this node's memory. The session
+//! never waits for room, because that would delay the client's renewals.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -17,8 +17,8 @@ use tonic::Status;
 
 /// Memory that each queued reply takes in addition to its content.
 const OVERHEAD_BYTES: usize = 256;
-/// A queued reply takes about four times as much memory as its encoded form, because it consists of many small
-/// allocations.
+/// A queued reply takes about four times as much memory as its encoded form, because it consists of
+/// many small allocations.
 const BYTES_PER_WIRE_BYTE: usize = 4;
 type Reply = Result<pb::SessionResponse, Status>;
 
@@ -52,8 +52,8 @@ impl Replies {
         Ok(())
     }
 
-    /// Ends the stream with an error status. If [`Replies`] is dropped without this call, the stream ends
-    /// without an error.
+    /// Ends the stream with an error status. If [`Replies`] is dropped without this call, the
+    /// stream ends without an error.
     pub(super) fn fail(&self, problem: Problem) {
         let _ = self.queue.send((Err(problem.into()), None));
     }

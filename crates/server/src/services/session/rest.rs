@@ -1,20 +1,20 @@
-//! A backoff for reading: after it refused a request with `QUEUE_FULL`, a session reads nothing for a short
-//! time.
+//! A backoff for reading: after it refused a request with `QUEUE_FULL`, a session reads nothing for
+//! a short time.
 //!
-//! Refusing a request costs the node more than sending it costs the client. During the pause, HTTP/2 flow
-//! control stops a client that goes on sending. Answers and pushed events continue.
+//! Refusing a request costs the node more than sending it costs the client. During the pause,
+//! HTTP/2 flow control stops a client that goes on sending. Answers and pushed events continue.
 
 use std::time::Duration;
 
 use leasehold_raft::Instant;
 
 pub(super) const SHORTEST: Duration = Duration::from_millis(5);
-/// The longest pause. It is much shorter than the usual interval between renewals (a third of the ttl), so a
-/// pause does not make a renewal late.
+/// The longest pause. It is much shorter than the usual interval between renewals (a third of the
+/// ttl), so a pause does not make a renewal late.
 const LONGEST: Duration = Duration::from_millis(200);
 
-/// The pause in reading. Each refusal doubles its length, and each accepted request shortens it a little. So
-/// a client that has every second request refused is slowed down too.
+/// The pause in reading. Each refusal doubles its length, and each accepted request shortens it a
+/// little. So a client that has every second request refused is slowed down too.
 #[derive(Debug)]
 pub(super) struct Rest<I> {
     until: Option<I>,

@@ -90,8 +90,8 @@ impl Cluster {
             node.peer_port,
         );
         text += "[timing]\ndrain = \"5s\"\nwatch_progress = \"100ms\"\n";
-        // The deadlines of calls follow from these times. A single node needs no quick election, and its tests repeat
-        // few calls.
+        // The deadlines of calls follow from these times. A single node needs no quick election,
+        // and its tests repeat few calls.
         if self.nodes.len() == 1 {
             text += "election_min = \"5s\"\nelection_max = \"6s\"\n";
         }
@@ -178,7 +178,8 @@ impl Cluster {
         (0..self.nodes.len()).filter(|at| self.nodes[*at].running.is_some())
     }
 
-    /// Waits until all running nodes know the same leader and the leader answers. Returns the leader.
+    /// Waits until all running nodes know the same leader and the leader answers. Returns the
+    /// leader.
     pub(crate) async fn settled(&self) -> usize {
         eventually("the nodes agree on a leader", async || {
             let mut leaders = Vec::new();
@@ -281,7 +282,8 @@ pub(crate) fn reason(status: &tonic::Status) -> &'static str {
     problem(status).reason()
 }
 
-/// Repeats a call until its answer is not a fault. On a busy machine, an election can interrupt any call.
+/// Repeats a call until its answer is not a fault. On a busy machine, an election can interrupt any
+/// call.
 pub(crate) async fn asked<T>(
     mut call: impl AsyncFnMut() -> Result<tonic::Response<T>, tonic::Status>,
 ) -> T {
@@ -300,7 +302,8 @@ fn definite<T>(answer: Result<tonic::Response<T>, tonic::Status>) -> Option<T> {
 
 pub(crate) type Watch = tonic::Streaming<pb::WatchResponse>;
 
-/// Opens a watch. Retries while there is no leader or the outcome is unknown, and returns any other error.
+/// Opens a watch. Retries while there is no leader or the outcome is unknown, and returns any other
+/// error.
 pub(crate) async fn watched(
     client: &mut Lease,
     request: pb::WatchRequest,

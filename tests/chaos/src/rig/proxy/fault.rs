@@ -16,8 +16,8 @@ pub(crate) enum Fault {
     Delay(Duration, Duration),
     /// Keeps them until the fault is over, and then passes them on.
     Hold,
-    /// Drops them, while the other direction works. When the fault is over, resets the connection, because
-    /// bytes are missing in the stream.
+    /// Drops them, while the other direction works. When the fault is over, resets the connection,
+    /// because bytes are missing in the stream.
     Swallow,
     /// Flips one bit in each piece that was read.
     Corrupt,

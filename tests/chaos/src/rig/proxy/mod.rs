@@ -1,8 +1,8 @@
 //! TCP proxies for every directed link. One thread for each host runs in that host's namespace.
 //!
-//! A host reaches another one by a name that resolves to a loopback address. A proxy listens there, connects
-//! to the real address, and applies the current [`Fault`] to the bytes. A fault affects one direction between
-//! two hosts, on the connections that either of them opened.
+//! A host reaches another one by a name that resolves to a loopback address. A proxy listens there,
+//! connects to the real address, and applies the current [`Fault`] to the bytes. A fault affects
+//! one direction between two hosts, on the connections that either of them opened.
 
 mod fault;
 mod pump;
@@ -56,7 +56,8 @@ impl Proxies {
         Ok(Self { links, hits, _running: running })
     }
 
-    /// Sets the fault for bytes from one host to another, on the connections that either of them opened.
+    /// Sets the fault for bytes from one host to another, on the connections that either of them
+    /// opened.
     pub(crate) fn set(&self, from: &Host, to: &Host, fault: Fault) {
         let (from, to) = (from.name.clone(), to.name.clone());
         if let Some(link) = self.links.get(&(from.clone(), to.clone())) {

@@ -1,4 +1,5 @@
-//! A correct client: it requests resources, retries unanswered requests, and cancels claims that it gives up.
+//! A correct client: it requests resources, retries unanswered requests, and cancels claims that it
+//! gives up.
 
 use leasehold_history::record::Token;
 

@@ -23,8 +23,8 @@ pub struct Holding {
     increment: Option<(String, u64, usize)>,
 }
 
-/// The time until which an answer allows a client to rely on its lease. The checks compute this separately,
-/// so a mistake in one of the two is found.
+/// The time until which an answer allows a client to rely on its lease. The checks compute this
+/// separately, so a mistake in one of the two is found.
 fn bound(invoked_ns: u64, valid_for_ms: u64) -> u64 {
     (invoked_ns + valid_for_ms * MS / 1_000 * 998).saturating_sub(2 * MS)
 }
@@ -137,7 +137,8 @@ impl World {
         self.call(client, Ask::Write(write));
     }
 
-    /// Stops relying on the lease and records that. Then releases the lease, or leaves it to expire.
+    /// Stops relying on the lease and records that. Then releases the lease, or leaves it to
+    /// expire.
     fn let_go(&mut self, client: usize, holding: Holding) {
         self.disbelieve(client, &holding);
         if self.chance(20) {

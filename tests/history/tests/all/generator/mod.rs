@@ -1,7 +1,7 @@
 //! Generates good histories from a seed.
 //!
-//! Correct clients use the real lease state machine and the real fence rule, in virtual time. The network
-//! delays and loses messages.
+//! Correct clients use the real lease state machine and the real fence rule, in virtual time. The
+//! network delays and loses messages.
 
 mod answers;
 mod client;

@@ -19,7 +19,8 @@ use super::{Ask, Happening, MS, World};
 
 pub struct Server {
     state: LeaseState,
-    /// Commands since the last commit, with the call that sent them. The node's own commands have no call.
+    /// Commands since the last commit, with the call that sent them. The node's own commands have
+    /// no call.
     inbox: Vec<(Option<usize>, Command)>,
     reads: Vec<usize>,
     is_due: bool,

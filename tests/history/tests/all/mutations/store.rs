@@ -159,8 +159,8 @@ fn old_value(records: &mut Vec<Record>, random: &mut fastrand::Rng) -> bool {
     true
 }
 
-/// Picks a read that found an entry, and changes it. The read then begins at time 0, so that no rule about
-/// times can notice the change.
+/// Picks a read that found an entry, and changes it. The read then begins at time 0, so that no
+/// rule about times can notice the change.
 fn change_fenced_read(
     records: &mut [Record],
     random: &mut fastrand::Rng,
@@ -175,7 +175,8 @@ fn change_fenced_read(
     true
 }
 
-/// A read with a token returns what it saw before it raised the mark: the value before the last write, or nothing.
+/// A read with a token returns what it saw before it raised the mark: the value before the last
+/// write, or nothing.
 fn read_before_raise(records: &mut Vec<Record>, random: &mut fastrand::Rng) -> bool {
     let writes = accepted(records);
     let write_of = |resource: &str, version| {

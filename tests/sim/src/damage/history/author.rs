@@ -111,7 +111,8 @@ impl Author {
         self.end(leader, Some(behind)).await
     }
 
-    /// Waits until every node has durably noted that the others have come further than these copies.
+    /// Waits until every node has durably noted that the others have come further than these
+    /// copies.
     async fn live_copies_are_known(&mut self) -> Result<(), String> {
         let copies: Vec<_> =
             self.live_copies.iter().map(|(id, image)| (*id, image.disk(0))).collect();

@@ -12,8 +12,8 @@ use super::author::Author;
 use crate::simulation::process;
 
 pub(super) const LONG_MS: u64 = 3_600_000;
-/// Longer than the time between two renewals, and than the time from the end of the script to the requests of
-/// a trial.
+/// Longer than the time between two renewals, and than the time from the end of the script to the
+/// requests of a trial.
 const KEPT_MS: u64 = 60_000;
 
 impl Author {
@@ -66,8 +66,9 @@ impl Author {
         self.settle(through, &resource).await
     }
 
-    /// One client holds a resource and releases it while four others wait. The first of these gets the lease,
-    /// the second cancels, the third stops waiting after 400 ms, and the fourth stays in the queue.
+    /// One client holds a resource and releases it while four others wait. The first of these gets
+    /// the lease, the second cancels, the third stops waiting after 400 ms, and the fourth stays in
+    /// the queue.
     async fn queue(&mut self, through: u64, name: &str) -> Result<(), String> {
         let first = self.claim(name, LONG_MS, 0);
         let resource = first.resource.clone();
@@ -110,8 +111,8 @@ impl Author {
         self.settle(through, &resource).await
     }
 
-    /// Renews a short lease, and all live claims with it. The lease is settled only at the end, because its
-    /// expiry depends on the time of the request.
+    /// Renews a short lease, and all live claims with it. The lease is settled only at the end,
+    /// because its expiry depends on the time of the request.
     async fn keep(&mut self, through: u64) -> Result<(), String> {
         let kept = Acquire {
             request: RequestId::from_bytes([0xCE; 16]),

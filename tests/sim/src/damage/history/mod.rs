@@ -1,10 +1,11 @@
 //! Runs a script on a cluster and keeps the disks, so that trials can damage them.
 //!
-//! The script has claims of every kind, changes of leader, restarts, snapshots and purges. So every kind of
-//! durable file and record exists. All answers are noted.
+//! The script has claims of every kind, changes of leader, restarts, snapshots and purges. So every
+//! kind of durable file and record exists. All answers are noted.
 //!
-//! The script ends at the worst moment: only the leader and one follower know the last answers, and all nodes
-//! are killed. If one of these two has silently lost data and the other is down, the data is lost.
+//! The script ends at the worst moment: only the leader and one follower know the last answers, and
+//! all nodes are killed. If one of these two has silently lost data and the other is down, the data
+//! is lost.
 
 mod author;
 mod clients;
@@ -30,8 +31,8 @@ pub(crate) struct History {
     pub(crate) today: BTreeMap<u64, Image>,
     /// The disk of each node before its last start.
     pub(crate) yesterday: BTreeMap<u64, Image>,
-    /// Copies made while the nodes ran. Since then, every node has durably noted that the others have come
-    /// further.
+    /// Copies made while the nodes ran. Since then, every node has durably noted that the others
+    /// have come further.
     pub(crate) live_copies: BTreeMap<u64, Image>,
     pub(crate) notes: Notes,
     pub(crate) film: Vec<Photograph>,

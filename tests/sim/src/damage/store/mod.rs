@@ -1,9 +1,9 @@
 //! Damages the files of the real store, in a directory on the real disk.
 //!
-//! A store has no peers that could detect the damage. So the store must find it when it opens the files, or
-//! the damage must have no effect. Then every value, version and mark is as acknowledged, smaller tokens are
-//! refused, and new writes are accepted. An old copy of the whole directory cannot be detected. The floor
-//! exists for this case.
+//! A store has no peers that could detect the damage. So the store must find it when it opens the
+//! files, or the damage must have no effect. Then every value, version and mark is as acknowledged,
+//! smaller tokens are refused, and new writes are accepted. An old copy of the whole directory
+//! cannot be detected. The floor exists for this case.
 
 mod script;
 
@@ -142,7 +142,8 @@ impl Story {
     pub(crate) fn try_one(&self, case: &StoreCase) -> (Row, String, Verdict) {
         let mut files = self.files(case.stopped).clone();
         case.strike(&mut files, self);
-        // In debug builds, the database panics on corruption that it reports as an error in release builds.
+        // In debug builds, the database panics on corruption that it reports as an error in release
+        // builds.
         let tried = catch_unwind(AssertUnwindSafe(|| self.judge(&files)));
         let verdict = match tried {
             Ok(Ok(verdict)) => verdict,
@@ -233,8 +234,8 @@ impl StoreHarm {
     }
 }
 
-/// The size of the database's header. Every bit of it is a candidate, because the header decides which commit
-/// is valid.
+/// The size of the database's header. Every bit of it is a candidate, because the header decides
+/// which commit is valid.
 const HEADER_BYTES: usize = 320;
 
 fn flips(

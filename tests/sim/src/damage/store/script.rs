@@ -62,7 +62,8 @@ pub(super) fn files(dir: &Path) -> Files {
     [DATABASE, WITNESS].into_iter().filter_map(read).collect()
 }
 
-/// The files of another store with the same resources. It has seen smaller tokens and made more commits.
+/// The files of another store with the same resources. It has seen smaller tokens and made more
+/// commits.
 pub(super) fn another(seed: u64) -> Result<Files, String> {
     let (runtime, dir) = (runtime(), tempfile::tempdir().map_err(|error| error.to_string())?);
     let (store, keeper) = open(dir.path())?;

@@ -1,7 +1,8 @@
-//! All leases at one time, which go from the first client to its heir, and then to callers without a client library.
+//! All leases at one time, which go from the first client to its heir, and then to callers without
+//! a client library.
 //!
-//! There are only a few faults: each client's connections break once, and for a while the nodes do not reach each other,
-//! or one of them is cut off.
+//! There are only a few faults: each client's connections break once, and for a while the nodes do
+//! not reach each other, or one of them is cut off.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,7 +24,8 @@ use leasehold_history::record::EventKind;
 
 /// All of them wait or hold for this long, which takes several renewals.
 const STAYS: Duration = VERY_LATE;
-/// How long the nodes do not reach each other. Every claim with a short ttl should be renewed in this time.
+/// How long the nodes do not reach each other. Every claim with a short ttl should be renewed in
+/// this time.
 const OUTAGE: Duration = Duration::from_secs(11);
 /// Number of write streams at one time.
 pub(super) const STREAMS: usize = 4;
@@ -126,8 +128,8 @@ impl Scene {
         self.events_come_again(began, &events).await
     }
 
-    /// Acquires a lease with two calls for the same request, as if the first one had timed out. Both must get the same
-    /// answer. Returns the token.
+    /// Acquires a lease with two calls for the same request, as if the first one had timed out.
+    /// Both must get the same answer. Returns the token.
     fn call_twice(&self, number: usize) -> impl Future<Output = Outcome<u64>> + use<> {
         let mut caller = self.callers[number % self.callers.len()].clone();
         let (mut again, request) = (caller.clone(), request(&self.names[number], SHORT));
@@ -157,7 +159,8 @@ impl Scene {
         }
     }
 
-    /// A watch can resume after the latest event on every node, also on one that has not heard of this event.
+    /// A watch can resume after the latest event on every node, also on one that has not heard of
+    /// this event.
     async fn watches_go_on_anywhere(&self, events: &[WatchEvent]) -> Outcome<()> {
         let after_revision = events.last().map(|event| event.revision.0);
         for node in 1..=NODES {
@@ -215,7 +218,8 @@ impl Scene {
         Ok(())
     }
 
-    /// Cuts all paths between nodes for a while. Everybody must keep what they have, and nobody may hammer the nodes.
+    /// Cuts all paths between nodes for a while. Everybody must keep what they have, and nobody may
+    /// hammer the nodes.
     async fn nodes_lose_each_other(&self) -> Outcome<()> {
         let nodes = || (1..=NODES).flat_map(|from| (1..=NODES).map(move |to| (from, to)));
         nodes().for_each(|(from, to)| self.network.cut(Place::Node(from), Place::Node(to)));

@@ -1,8 +1,8 @@
-//! Crowds of leases, waiting claims, calls, writes and events on a network that is almost without faults. They exceed
-//! every limit of a message, a batch or a queue.
+//! Crowds of leases, waiting claims, calls, writes and events on a network that is almost without
+//! faults. They exceed every limit of a message, a batch or a queue.
 //!
-//! Most leases last for an hour. So a message that the shipped code forgets to send is not replaced by a later one, and
-//! its receiver waits too long.
+//! Most leases last for an hour. So a message that the shipped code forgets to send is not replaced
+//! by a later one, and its receiver waits too long.
 
 mod all_at_once;
 mod one_after_another;
@@ -45,8 +45,8 @@ const NODES: u64 = 3;
 /// Number of client addresses.
 const CLIENTS: u64 = 6;
 const SYNC: Duration = Duration::from_millis(1);
-/// Time for a few round trips. It is shorter than the timeout after which a client repeats a request, so a step with a
-/// lost answer takes too long.
+/// Time for a few round trips. It is shorter than the timeout after which a client repeats a
+/// request, so a step with a lost answer takes too long.
 const SOON: Duration = Duration::from_millis(190);
 /// The ttl and the wait limit of claims that nothing but a message may end.
 const LONG: Duration = Duration::from_secs(3_600);
@@ -64,8 +64,8 @@ pub struct Wrong(String);
 
 type Outcome<T> = Result<T, Wrong>;
 
-/// Uses `size` leases at one time, in two rounds. The limits allow only one round, so the second one fails if the first
-/// one has left something behind.
+/// Uses `size` leases at one time, in two rounds. The limits allow only one round, so the second
+/// one fails if the first one has left something behind.
 ///
 /// # Errors
 /// The first thing that was wrong.
@@ -73,8 +73,8 @@ pub fn all_at_once(size: usize) -> Result<(), Wrong> {
     let limits = LimitsSection {
         // Each call is made twice.
         waiting_calls_max: 2 * size,
-        // One client address may have half of the watches and sessions. Each client has one, and one more while it
-        // moves to another node.
+        // One client address may have half of the watches and sessions. Each client has one, and
+        // one more while it moves to another node.
         watches_max: 4,
         sessions_max: 4,
         // The events of one round.
@@ -86,8 +86,8 @@ pub fn all_at_once(size: usize) -> Result<(), Wrong> {
     play(size, limits, writes_max, |scene| scene.all_at_once().boxed())
 }
 
-/// Uses `size` leases at one time, again and again. Callers leave at all moments, and one client sends more requests than
-/// it may. Clients, nodes and store must give back all memory.
+/// Uses `size` leases at one time, again and again. Callers leave at all moments, and one client
+/// sends more requests than it may. Clients, nodes and store must give back all memory.
 ///
 /// # Errors
 /// The first thing that was wrong.

@@ -1,5 +1,5 @@
-//! Many leases, one after another, on the same connections. If the shipped code keeps something of each lease, the memory
-//! in use grows.
+//! Many leases, one after another, on the same connections. If the shipped code keeps something of
+//! each lease, the memory in use grows.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -20,7 +20,8 @@ use super::{FORGOTTEN, LONG, Outcome, SHORT, Scene, VERY_LATE, Wrong, all, reque
 
 /// Rounds before the memory in use is measured for the first time, and again until the second time.
 const ROUNDS: usize = 150;
-/// Maximum number of bytes that are not given back for each lease of the second half. A single request id takes more.
+/// Maximum number of bytes that are not given back for each lease of the second half. A single
+/// request id takes more.
 const BYTES_KEPT_MAX: usize = 10;
 /// The ttl of claims whose callers leave without a word.
 const CALL_TTL: Duration = Duration::from_secs(2);
@@ -126,8 +127,8 @@ impl RawSession {
         Ok(Self { requests, answers: answers.into_inner(), last: 0 })
     }
 
-    /// Sends `count` renewals and `count` cancels at once. The node must answer each of them once. Returns the number of
-    /// requests that it did not refuse.
+    /// Sends `count` renewals and `count` cancels at once. The node must answer each of them once.
+    /// Returns the number of requests that it did not refuse.
     async fn burst(&mut self, count: u64) -> Outcome<u64> {
         let mut unanswered = HashSet::new();
         for _ in 0..count {

@@ -1,4 +1,5 @@
-//! Checks of the nodes' states while they are large: the invariants, and that a snapshot has the whole state.
+//! Checks of the nodes' states while they are large: the invariants, and that a snapshot has the
+//! whole state.
 
 use std::sync::Arc;
 
@@ -34,11 +35,12 @@ impl Nodes {
         }
     }
 
-    /// Checks that all nodes have the same state, that it has at least `size` claims and remembered ids, and that it
-    /// passes [`check_state`].
+    /// Checks that all nodes have the same state, that it has at least `size` claims and remembered
+    /// ids, and that it passes [`check_state`].
     pub(super) async fn check(&self, when: &str, size: usize) -> Outcome<()> {
         let nodes = self.0.lock().nodes.clone();
-        // A follower learns of a commit later than the leader, so the first try can find different revisions.
+        // A follower learns of a commit later than the leader, so the first try can find different
+        // revisions.
         for _ in 0..20 {
             let mut states = Vec::new();
             for (_, node) in &nodes {
@@ -64,7 +66,8 @@ impl Nodes {
     }
 }
 
-/// Checks that the restored state has the same bytes and reads as the original, and that all claims end in the same way in both.
+/// Checks that the restored state has the same bytes and reads as the original, and that all claims
+/// end in the same way in both.
 fn check_state(mut state: LeaseState, size: usize) -> Result<(), String> {
     if state.claims_len() + state.ended_len() < size {
         return Err(format!("the state has fewer than {size} claims and ids"));
@@ -91,7 +94,8 @@ fn check_state(mut state: LeaseState, size: usize) -> Result<(), String> {
 }
 
 impl Scene {
-    /// A follower misses a crowd of all kinds of claims, and must get it as a snapshot. The claims are never ended.
+    /// A follower misses a crowd of all kinds of claims, and must get it as a snapshot. The claims
+    /// are never ended.
     pub(super) async fn snapshot_is_sent(&self) -> Outcome<()> {
         let nodes = self.nodes.0.lock().nodes.clone();
         let follower = nodes.iter().find(|(_, node)| node.status().role != Role::Leader);

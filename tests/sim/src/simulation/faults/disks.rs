@@ -57,13 +57,13 @@ impl World {
         Some(format!("node {id}, operation {operation} from now"))
     }
 
-    /// Makes a node lose data. In one run it is always the same node, because a cluster does not survive if a
-    /// majority loses its data.
+    /// Makes a node lose data. In one run it is always the same node, because a cluster does not
+    /// survive if a majority loses its data.
     pub(super) fn lose_memory(&mut self, class: FaultClass) -> Option<String> {
         let victim = self.plan.seed % self.plan.initial_members + 1;
         let lies = self.plan.mutation == Some(Mutation::WipedNodeKeepsItsIdentity);
-        // The cluster could never be initialised if a member lost its data before. And while the members change, a second
-        // node must not lose its data.
+        // The cluster could never be initialised if a member lost its data before. And while the
+        // members change, a second node must not lose its data.
         if self.leaderships() == 0 || !self.members_are_settled() {
             return None;
         }
@@ -75,8 +75,8 @@ impl World {
         }
         if class == FaultClass::OldDisk && machine.put_aside.is_none() {
             machine.put_aside = Some((machine.disk.image(), machine.disk_id));
-            // Peers recognise the copy because the node was started again after it, or because its log has
-            // grown.
+            // Peers recognise the copy because the node was started again after it, or because its
+            // log has grown.
             let live = self.plan.copies_live();
             if !live {
                 self.perform(Due::KillNode(victim, false));
@@ -131,8 +131,8 @@ impl World {
             if self.plan.copies_live() {
                 self.figures.count("live copies put back");
             }
-            // These starts make the copy count more starts than its peers remember. They must still refuse
-            // it.
+            // These starts make the copy count more starts than its peers remember. They must still
+            // refuse it.
             for again in 1..=STARTS_AGAIN {
                 self.later(KILLED_AFTER * again, Due::KillNode(victim, false));
             }
@@ -144,15 +144,15 @@ impl World {
         Some(format!("node {victim}"))
     }
 
-    /// Whether enough peers would refuse the old copy: at least one in each majority that the copy could be
-    /// in. Only the durable memory of the peers counts, because a peer may be killed before it meets the
-    /// copy.
+    /// Whether enough peers would refuse the old copy: at least one in each majority that the copy
+    /// could be in. Only the durable memory of the peers counts, because a peer may be killed
+    /// before it meets the copy.
     fn copy_is_known(&self, victim: u64) -> bool {
         let Some(aware) = self.put_aside_is_refused_by(victim) else { return false };
         let members = self.members().len();
         let unaware = members - 1 - aware;
-        // If the copy was made while the node ran, all peers must refuse it. A peer that accepts such a copy
-        // refuses the original disk later.
+        // If the copy was made while the node ran, all peers must refuse it. A peer that accepts
+        // such a copy refuses the original disk later.
         unaware < if self.plan.copies_live() { 1 } else { members / 2 }
     }
 
@@ -172,9 +172,9 @@ impl World {
             .count()
     }
 
-    /// Excludes nodes whose original disk is refused by a peer, because an operator would have to replace
-    /// them. This happens if a peer was paused while the node ran on an old copy, and reads the copy's
-    /// messages only after the original disk is back.
+    /// Excludes nodes whose original disk is refused by a peer, because an operator would have to
+    /// replace them. This happens if a peer was paused while the node ran on an old copy, and reads
+    /// the copy's messages only after the original disk is back.
     pub(crate) fn leave_out_whose_copy_was_believed_late(&mut self) {
         let believed = |(id, machine): (&u64, &Machine)| {
             let back = machine.ran_on_a_copy && !machine.out;
@@ -191,8 +191,9 @@ impl World {
         }
     }
 
-    /// Starts a node on its original disk again. If a peer has accepted the old copy, it refuses the original
-    /// disk. Then the node stays excluded, because an operator would have to replace it.
+    /// Starts a node on its original disk again. If a peer has accepted the old copy, it refuses
+    /// the original disk. Then the node stays excluded, because an operator would have to replace
+    /// it.
     pub(super) fn true_disk_again(&mut self, id: u64) {
         if self.put_aside_is_refused_by(id).is_some_and(|peers| peers > 0) {
             self.figures.count("nodes to be replaced");
@@ -230,12 +231,13 @@ fn some_bit(disk: &FakeDisk, seed: u64) -> Option<(String, u64)> {
     Some((name, chance.u64(0..used * 8)))
 }
 
-/// Gives the empty disk the identity of the old one, and a log of the same length. No operator should do
-/// this.
+/// Gives the empty disk the identity of the old one, and a log of the same length. No operator
+/// should do this.
 fn forge_identity(machine: &mut Machine) {
     let Some((old, id)) = &machine.put_aside else { return };
     let Some(identity) = old.contents("identity") else { return };
-    // This first start creates the other files. It cannot fail, because the disk is empty and has no faults.
+    // This first start creates the other files. It cannot fail, because the disk is empty and has
+    // no faults.
     let _ = Identity::claim(&*machine.disk.mount(), *id, BootId([0; 16]));
     let _ = machine.disk.overwrite("identity", &identity);
     if let Ok(groups) = old_copy::groups(old, *id) {

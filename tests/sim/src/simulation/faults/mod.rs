@@ -63,7 +63,8 @@ impl World {
         self.reporter.say(Seen::Fault(format!("{class}: {what}")));
     }
 
-    /// Causes a fault of this class, and describes it. Returns `None` if the fault is not possible now.
+    /// Causes a fault of this class, and describes it. Returns `None` if the fault is not possible
+    /// now.
     pub(super) fn strike_with(&mut self, class: FaultClass) -> Option<String> {
         let node = self.some_node();
         match class {
@@ -108,8 +109,8 @@ impl World {
         }
     }
 
-    /// Picks the leader in half of the cases, because its faults have the largest effect. Otherwise picks any
-    /// node.
+    /// Picks the leader in half of the cases, because its faults have the largest effect. Otherwise
+    /// picks any node.
     pub(super) fn some_node(&mut self) -> u64 {
         let nodes = self.machines.iter();
         let mut roles = nodes.filter_map(|(id, m)| Some((*id, m.node.as_ref()?.status().role)));
@@ -122,8 +123,8 @@ impl World {
         Duration::from_millis(self.chance.u64(range))
     }
 
-    /// Ends all faults, and starts the nodes and the store if they do not run. After this call, no new faults
-    /// happen.
+    /// Ends all faults, and starts the nodes and the store if they do not run. After this call, no
+    /// new faults happen.
     pub(crate) fn mend_everything(&mut self) {
         self.progress.faults_are_over.store(true, Ordering::Relaxed);
         self.clients.values().filter_map(|machine| machine.pid).for_each(process::go_on);
@@ -150,8 +151,8 @@ impl World {
         self.start_store();
     }
 
-    /// Removes planned kills and cuts, because the repaired cluster must run without them. Also removes
-    /// planned changes of disks, because the repair makes them at once.
+    /// Removes planned kills and cuts, because the repaired cluster must run without them. Also
+    /// removes planned changes of disks, because the repair makes them at once.
     fn forget_planned(&mut self) {
         let takes =
             |due: &Due| matches!(due, Due::KillNode(..) | Due::TrueDiskAgain(_) | Due::Cut(_));

@@ -95,8 +95,8 @@ impl World {
         Some(format!("{client:?} and nodes {nodes:?} for {long:?}"))
     }
 
-    /// Loses a node's replies to its peers for a while, and breaks its connection to a client. The requests
-    /// still have their effect.
+    /// Loses a node's replies to its peers for a while, and breaks its connection to a client. The
+    /// requests still have their effect.
     pub(super) fn lose_replies(&mut self, node: u64) -> Option<String> {
         let here = Place::Node(node);
         self.network.lose_replies(here, true);

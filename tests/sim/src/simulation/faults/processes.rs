@@ -37,8 +37,8 @@ impl World {
         Some(format!("{place:?} for {long:?}"))
     }
 
-    /// Suspends a machine, or freezes it from outside. Only nodes are frozen, because a frozen client cannot
-    /// notice that its lease has expired.
+    /// Suspends a machine, or freezes it from outside. Only nodes are frozen, because a frozen
+    /// client cannot notice that its lease has expired.
     pub(super) fn sleep_machine(&mut self, frozen: bool) -> Option<String> {
         let node = Place::Node(self.some_node());
         let client = Place::Client(self.chance.u64(1..=self.plan.clients));

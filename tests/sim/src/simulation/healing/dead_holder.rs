@@ -1,9 +1,9 @@
-//! L2 and L4: the resource of a dead holder becomes free after its ttl, plus the time without a leader, plus
-//! one stamp interval, plus one more for each change of leader.
+//! L2 and L4: the resource of a dead holder becomes free after its ttl, plus the time without a
+//! leader, plus one stamp interval, plus one more for each change of leader.
 //!
-//! The simulator acquires a lease and never renews it, while a second claim waits for the resource. The check
-//! measures true time. So its bound also includes the errors of the clocks, and the time to notice and commit
-//! the expiry.
+//! The simulator acquires a lease and never renews it, while a second claim waits for the resource.
+//! The check measures true time. So its bound also includes the errors of the clocks, and the time
+//! to notice and commit the expiry.
 
 use std::time::Duration;
 
@@ -33,8 +33,8 @@ impl World {
         let mut hand_over_at = true_time() + self.between_elections();
         let mut waiting = false;
         loop {
-            // The second claim is sent only until it is answered, because each command carries a stamp. The
-            // check is about a cluster that gets no commands.
+            // The second claim is sent only until it is answered, because each command carries a
+            // stamp. The check is about a cluster that gets no commands.
             match waiting {
                 false => waiting = self.ask(Command::Acquire(waits.clone())).await?.is_some(),
                 true if self.holds(waits.request).await? => break,
@@ -104,8 +104,8 @@ impl World {
     fn bound(&self, ttl: Duration, leaderless: Duration, changes: u32) -> Duration {
         let rate = if self.plan.has(FaultClass::ClockRatesBeyond) { 10 } else { 500 };
         let pulse = Duration::from_millis(self.plan.settings.stamp_interval_ms);
-        // Time to notice a change: the status of a node can be a little old, and an answer takes two syncs
-        // and two messages.
+        // Time to notice a change: the status of a node can be a little old, and an answer takes
+        // two syncs and two messages.
         let notice = self.plan.timing.heartbeat / 10 + STEP * 4 + self.plan.sync * 4;
         ttl + ttl / rate + leaderless + (pulse + notice * 2) * (changes + 1) + ANSWER_TAKES
     }

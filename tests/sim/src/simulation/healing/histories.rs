@@ -27,7 +27,8 @@ impl World {
         self.allow_for_clocks(&mut records);
         self.allow_for_forgotten_ids(&mut records);
         records.extend(self.totals().await?);
-        // The races are a history of their own, because their many refusals would hide a lack of late writes in the figures.
+        // The races are a history of their own, because their many refusals would hide a lack of
+        // late writes in the figures.
         let (races, records): (Vec<_>, Vec<_>) = records.into_iter().partition(is_of_a_race);
         self.figures.count_many("reads that raced with a write", raced_reads(&races));
         let mut report = history::check(&History::from_records(records));
@@ -42,8 +43,8 @@ impl World {
         }
     }
 
-    /// Expects shorter waits where clocks are wrong, because a fast clock ends a wait early. A rate of 5 % and a
-    /// slew of 8 % add up to 13 %.
+    /// Expects shorter waits where clocks are wrong, because a fast clock ends a wait early. A rate
+    /// of 5 % and a slew of 8 % add up to 13 %.
     fn allow_for_clocks(&self, records: &mut [Record]) {
         let classes = [FaultClass::ClockRatesBeyond, FaultClass::ClockSlew];
         if !classes.into_iter().any(|class| self.plan.has(class)) {
@@ -56,8 +57,8 @@ impl World {
         }
     }
 
-    /// Gives a new request id to a claim that was made after the cluster had forgotten its id. A frozen node can hold a copy
-    /// of a request for longer than `ended_memory`.
+    /// Gives a new request id to a claim that was made after the cluster had forgotten its id. A
+    /// frozen node can hold a copy of a request for longer than `ended_memory`.
     fn allow_for_forgotten_ids(&self, records: &mut [Record]) {
         // As above, a fast clock shortens this time.
         let memory_ns = self.plan.settings.ended_memory_ms * 85 / 100 * 1_000_000;

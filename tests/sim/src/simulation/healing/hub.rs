@@ -1,7 +1,7 @@
 //! L3: leadership is stable if only one node reaches all others.
 //!
-//! Such a partition caused an outage of etcd at Cloudflare in 2020. A node that does not hear the leader must
-//! not depose it again and again.
+//! Such a partition caused an outage of etcd at Cloudflare in 2020. A node that does not hear the
+//! leader must not depose it again and again.
 
 use std::time::Duration;
 

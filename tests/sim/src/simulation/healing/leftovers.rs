@@ -1,5 +1,5 @@
-//! L5, L6 and I5: after all claims have ended, nothing is left of them, the clients have ended, and all members
-//! have the same state.
+//! L5, L6 and I5: after all claims have ended, nothing is left of them, the clients have ended, and
+//! all members have the same state.
 
 use std::time::Duration;
 
@@ -12,8 +12,8 @@ use super::{ANSWER_WITHIN, broken};
 const CLIENTS_END_WITHIN: Duration = Duration::from_secs(50);
 
 impl World {
-    /// Checks that all claims end within this time, and that their request ids are forgotten after the
-    /// configured time.
+    /// Checks that all claims end within this time, and that their request ids are forgotten after
+    /// the configured time.
     pub(super) async fn nothing_is_left(&mut self, within: Duration) -> Result<(), Violation> {
         let forgotten = Duration::from_millis(self.plan.settings.ended_memory_ms);
         let (claims_end, end) =
@@ -32,7 +32,8 @@ impl World {
         Err(broken("L5 nothing is left behind", format!("{last:?}")))
     }
 
-    /// Checks that every request of an application was answered, and that the client libraries have ended.
+    /// Checks that every request of an application was answered, and that the client libraries have
+    /// ended.
     pub(super) async fn clients_end(&mut self) -> Result<(), Violation> {
         let end = true_time() + CLIENTS_END_WITHIN;
         loop {

@@ -1,12 +1,13 @@
-//! The checks after the faults: the repaired cluster must make progress, and its nodes must agree. Without
-//! these checks, a system that refuses every request would pass.
+//! The checks after the faults: the repaired cluster must make progress, and its nodes must agree.
+//! Without these checks, a system that refuses every request would pass.
 //!
 //! * L1: a free resource is granted soon.
 //! * L7: the operator can complete its changes of the members.
 //! * L8: calls, grants and events reach the applications soon.
 //! * L9: clients find the leader.
-//! * One of three further checks, chosen by the seed. L2: the resource of a dead holder becomes free. L4: the
-//!   same while leadership keeps changing. L3: leadership is stable if only one node reaches all others.
+//! * One of three further checks, chosen by the seed. L2: the resource of a dead holder becomes
+//!   free. L4: the same while leadership keeps changing. L3: leadership is stable if only one node
+//!   reaches all others.
 //! * L5: nothing is left of claims that have ended.
 //! * L6: every application gets its last answer, and its client ends.
 //! * I5: all members have the same state.
@@ -81,8 +82,8 @@ impl World {
         self.clients_saw_no_broken_promise().await
     }
 
-    /// Lets the applications go on for a while without faults, and then end. The oracle L8 measures how long
-    /// they wait.
+    /// Lets the applications go on for a while without faults, and then end. The oracle L8 measures
+    /// how long they wait.
     async fn everybody_is_answered_soon(&mut self) -> Result<(), Violation> {
         // Until the claims of killed processes have expired, and watches have left removed nodes.
         let ttl = Duration::from_millis(self.plan.ttl_ms.1);

@@ -1,4 +1,5 @@
-//! I2: each issued token is larger than all earlier ones. Only a reader that joins other readers gets no new token.
+//! I2: each issued token is larger than all earlier ones. Only a reader that joins other readers
+//! gets no new token.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

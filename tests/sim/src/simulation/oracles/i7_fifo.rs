@@ -1,4 +1,5 @@
-//! I7: waiting clients are served in the order in which they came, and no new claim of any kind overtakes them.
+//! I7: waiting clients are served in the order in which they came, and no new claim of any kind
+//! overtakes them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

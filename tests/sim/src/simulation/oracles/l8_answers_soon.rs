@@ -1,8 +1,8 @@
-//! L8: after all faults are repaired, everybody is answered soon: calls, waiting claims that are granted, and
-//! watches.
+//! L8: after all faults are repaired, everybody is answered soon: calls, waiting claims that are
+//! granted, and watches.
 //!
-//! Clients repeat requests and renew their claims, which hides a lost message from the other checks. Here, the
-//! delay shows it.
+//! Clients repeat requests and renew their claims, which hides a lost message from the other
+//! checks. Here, the delay shows it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! The properties that must hold at each moment of a run, one file for each.
 //!
-//! Every oracle checks every event. It knows nothing else of the code under test. The batches that the nodes
-//! apply are first merged into one log. The first node that applies a log index determines its content, and
-//! all other nodes must apply the same (I5).
+//! Every oracle checks every event. It knows nothing else of the code under test. The batches that
+//! the nodes apply are first merged into one log. The first node that applies a log index
+//! determines its content, and all other nodes must apply the same (I5).
 
 mod c1_belief;
 mod i1_i7_state;
@@ -34,8 +34,8 @@ pub(super) trait Oracle {
         Ok(())
     }
 
-    /// Checks a committed batch. Called once for each batch, in the order of the log, when the first node has
-    /// applied it.
+    /// Checks a committed batch. Called once for each batch, in the order of the log, when the
+    /// first node has applied it.
     fn committed(&mut self, at: Duration, batch: &AppliedBatch) -> Result<(), String> {
         let _ = (at, batch);
         Ok(())

@@ -1,5 +1,6 @@
-//! S11: each applied entry is durable on the disks of a majority of the voters. It would survive if all nodes lost power
-//! at that moment. While the voters change, a majority of either the old or the new ones is enough for this check.
+//! S11: each applied entry is durable on the disks of a majority of the voters. It would survive if
+//! all nodes lost power at that moment. While the voters change, a majority of either the old or
+//! the new ones is enough for this check.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

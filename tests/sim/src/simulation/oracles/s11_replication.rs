@@ -1,5 +1,5 @@
-//! S11: a term has at most one leader. The term of a node never decreases, and its applied index does not
-//! decrease while it runs. Only a disk fault stops a node or keeps it from starting.
+//! S11: a term has at most one leader. The term of a node never decreases, and its applied index
+//! does not decrease while it runs. Only a disk fault stops a node or keeps it from starting.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,7 +1,8 @@
 //! Hostile clients. They call every method, also those for which they have no right.
 //!
-//! They present the tokens and proofs of all clients, and the request ids of each other. They do not use the request ids of
-//! honest clients, because a request id is meant to be enough to end a lease. Only the monitor reads their answers.
+//! They present the tokens and proofs of all clients, and the request ids of each other. They do
+//! not use the request ids of honest clients, because a request id is meant to be enough to end a
+//! lease. Only the monitor reads their answers.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -40,7 +41,8 @@ use super::{CONTESTED, Security};
 const RESOURCES: [&str; 7] =
     ["open/a", "open/a", "open/a", "open/ab", "open/b/c", "opener", "counter/0"];
 const PREFIXES: [&str; 7] = ["", "open/", "open/", "open/a", "open/b/", "open", "counter/"];
-/// Half of all messages, and all in a repaired cluster, are for these methods, because their calls stay open while the rules change.
+/// Half of all messages, and all in a repaired cluster, are for these methods, because their calls
+/// stay open while the rules change.
 const FAVOURITES: [rpcs::Rpc; 6] = [
     rpcs::SESSION,
     rpcs::SESSION,

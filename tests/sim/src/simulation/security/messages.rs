@@ -69,7 +69,8 @@ pub(super) struct Reply {
     pub(super) is_pushed: bool,
     /// The reason of a failure. Empty after a success.
     pub(super) reason: String,
-    /// The same for each lease that the request names. An empty text means that the lease was renewed or released.
+    /// The same for each lease that the request names. An empty text means that the lease was
+    /// renewed or released.
     pub(super) items: Vec<String>,
     pub(super) cluster_id: String,
     pub(super) leases: Vec<lease::Lease>,

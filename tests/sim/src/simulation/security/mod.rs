@@ -1,16 +1,20 @@
 //! Access rules, proofs and secrets in ordinary runs.
 //!
-//! Every client has a principal. The access file changes every few seconds, and each server reloads it at its own time. The
-//! honest clients always keep their rights. Those of the [`hostile`] clients come and go. A [`Tap`] at the server's end of
-//! each call shows all bytes to the [`monitor`], which checks:
+//! Every client has a principal. The access file changes every few seconds, and each server reloads
+//! it at its own time. The honest clients always keep their rights. Those of the [`hostile`]
+//! clients come and go. A [`Tap`] at the server's end of each call shows all bytes to the
+//! [`monitor`], which checks:
 //!
-//! * A1: each message is served if the rules allow it, and denied if they do not. A denied message has no effect.
+//! * A1: each message is served if the rules allow it, and denied if they do not. A denied message
+//!   has no effect.
 //! * A2: the store accepts a token only with the proof of its grant.
-//! * A3: an answer contains a secret only if its call has presented the secret, or the request id of the proven lease.
+//! * A3: an answer contains a secret only if its call has presented the secret, or the request id
+//!   of the proven lease.
 //! * A4: only the owner of a lease can use its token.
 //! * A5: in a repaired cluster, watches and waiting claims end soon after their right.
 //!
-//! Deliberately absent: TLS and the header with the bearer token. Tests with real processes cover those.
+//! Deliberately absent: TLS and the header with the bearer token. Tests with real processes cover
+//! those.
 
 mod hostile;
 mod messages;
@@ -45,13 +49,15 @@ use rules::{BEARER_TOKEN, Model};
 /// The prefix of all resources that hostile clients can get the right to change.
 pub(crate) const CONTESTED: &str = "open/";
 
-/// The keys for proofs. Every server has both, and nodes differ in the first one, as during an exchange of keys.
+/// The keys for proofs. Every server has both, and nodes differ in the first one, as during an
+/// exchange of keys.
 const KEYS: [&str; 2] = [
     "6f1d0c7be2a94583b7d5a0e1c3f29468d01b5e7a9c2f4d6883a1b0c9e7d5f321",
     "c48e2b19d7f06a35915e8c0b4a7d3f62e9b1058c7a4d2f6e30b9a8c1d5e7f204",
 ];
 
-/// After this time in a repaired cluster, the hostile clients lose all rights, so that A5 has something to check.
+/// After this time in a repaired cluster, the hostile clients lose all rights, so that A5 has
+/// something to check.
 const LOCKOUT_AFTER: Duration = Duration::from_millis(2_500);
 
 pub(crate) fn is_hostile(place: Place) -> bool {
@@ -91,7 +97,8 @@ impl Security {
         Some(Arc::new(Tap { security: self.clone(), call, client, method }))
     }
 
-    /// Parses this version of the rules with the shipped code. The monitor judges the server by it from now on.
+    /// Parses this version of the rules with the shipped code. The monitor judges the server by it
+    /// from now on.
     fn load(&self, server: Place, version: u64) -> Arc<Rules> {
         let model = Model::new(self.seed, version);
         let rules = Rules::read(model.to_string().as_bytes()).expect("valid rules");
@@ -121,7 +128,8 @@ impl Security {
             version = self.version();
             let new = self.load(server, version);
             if self.mutation != Some(Mutation::ServersKeepOldRules) {
-                // Wakes all tasks in a fixed order first, because tokio wakes the receivers of a watch in random order.
+                // Wakes all tasks in a fixed order first, because tokio wakes the receivers of a
+                // watch in random order.
                 process::go_on(pid);
                 rules.send_replace(new);
             }
@@ -164,8 +172,8 @@ impl Tap {
         data
     }
 
-    /// Adds the proof to an honest request with an explicit token. The applications cannot, because they create their
-    /// clients of the store before the cluster has an id.
+    /// Adds the proof to an honest request with an explicit token. The applications cannot, because
+    /// they create their clients of the store before the cluster has an id.
     fn proven(&self, data: Bytes) -> Bytes {
         let prove = |token: Option<u64>, cluster_id: &mut String, proof: &mut Bytes| {
             let monitor = self.security.monitor.lock();

@@ -1,7 +1,7 @@
 //! The oracles A1 to A5.
 //!
-//! A server decides on a message between reading and answering it. So an answer is right if one of the versions of the rules
-//! that the server had in this time explains it.
+//! A server decides on a message between reading and answering it. So an answer is right if one of
+//! the versions of the rules that the server had in this time explains it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -175,7 +175,8 @@ impl Monitor {
         self.note_trace(holder, false);
     }
 
-    /// Notes that the message with this trace was denied, or else that it had an effect. These can be seen in any order.
+    /// Notes that the message with this trace was denied, or else that it had an effect. These can
+    /// be seen in any order.
     fn note_trace(&mut self, trace: &str, is_denied: bool) {
         if is_denied { &mut self.denied } else { &mut self.traces }.insert(trace.to_owned());
         if self.denied.contains(trace) && self.traces.contains(trace) {
@@ -320,7 +321,8 @@ impl Monitor {
     }
 }
 
-/// The principal that has acquired a lease. Each holder begins with the number of its client: `client-3x`.
+/// The principal that has acquired a lease. Each holder begins with the number of its client:
+/// `client-3x`.
 fn owner_of(lease: &Lease) -> String {
     let client = lease.holder.trim_start_matches("client-").split('x').next();
     client.and_then(|client| client.parse().ok()).map_or_else(|| "anonymous".to_owned(), principal)

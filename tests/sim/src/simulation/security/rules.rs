@@ -1,5 +1,5 @@
-//! Random access files, and a model of what they allow. The model follows `docs/security.md`, and shares no code with the
-//! servers.
+//! Random access files, and a model of what they allow. The model follows `docs/security.md`, and
+//! shares no code with the servers.
 
 use std::fmt;
 
@@ -44,7 +44,8 @@ pub(super) enum Need {
 /// One version of the access file. `Display` writes it.
 pub(super) struct Model {
     rules: Vec<Rule>,
-    /// The name to which the bearer token belongs. Under another name than `eve`, open calls lose all rights.
+    /// The name to which the bearer token belongs. Under another name than `eve`, open calls lose
+    /// all rights.
     bearer: &'static str,
 }
 
