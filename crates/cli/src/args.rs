@@ -3,6 +3,11 @@
 
 use clap::{CommandFactory, Parser, Subcommand};
 
+use crate::commands::{
+    self, access, acquire, bench, certs, client, cluster, completions, data, demo, dev, elect,
+    force_release, get, health, list, lock, observe, once, release, renew, server, set_note,
+    status, store, watch,
+};
 use crate::common::Common;
 use crate::connect::use_tls;
 use crate::demo::actor;
@@ -11,11 +16,6 @@ use crate::lock::gate::{self, GateArgs};
 use crate::lock::watchdog::{self, WatchdogArgs};
 use crate::output::Format;
 use crate::unanswered::{of_cluster, of_store};
-use crate::verbs::{
-    self, access, acquire, bench, certs, client, cluster, completions, data, demo, dev, elect,
-    force_release, get, health, list, lock, observe, once, release, renew, server, set_note,
-    status, store, watch,
-};
 
 /// Leases with fencing tokens, and a store that refuses writes with stale tokens.
 #[derive(Debug, Parser)]
@@ -29,30 +29,30 @@ pub(crate) struct Cli {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Verb {
-    Acquire(verbs::acquire::AcquireArgs),
-    Renew(verbs::renew::RenewArgs),
-    Release(verbs::release::ReleaseArgs),
-    SetNote(verbs::set_note::SetNoteArgs),
-    ForceRelease(verbs::force_release::ForceReleaseArgs),
-    Get(verbs::get::GetArgs),
-    List(verbs::list::ListArgs),
-    Watch(verbs::watch::WatchArgs),
-    Lock(verbs::lock::LockArgs),
-    Once(verbs::once::OnceArgs),
-    Elect(verbs::elect::ElectArgs),
-    Observe(verbs::observe::ObserveArgs),
-    Data(verbs::data::DataArgs),
-    Status(verbs::status::StatusArgs),
-    Cluster(verbs::cluster::ClusterArgs),
-    Health(verbs::health::HealthArgs),
-    Dev(verbs::dev::DevArgs),
-    Demo(verbs::demo::DemoArgs),
-    Bench(verbs::bench::BenchArgs),
-    Server(verbs::server::ServerArgs),
-    Store(verbs::store::StoreArgs),
-    Certs(verbs::certs::CertsArgs),
-    Access(verbs::access::AccessArgs),
-    Completions(verbs::completions::CompletionsArgs),
+    Acquire(commands::acquire::AcquireArgs),
+    Renew(commands::renew::RenewArgs),
+    Release(commands::release::ReleaseArgs),
+    SetNote(commands::set_note::SetNoteArgs),
+    ForceRelease(commands::force_release::ForceReleaseArgs),
+    Get(commands::get::GetArgs),
+    List(commands::list::ListArgs),
+    Watch(commands::watch::WatchArgs),
+    Lock(commands::lock::LockArgs),
+    Once(commands::once::OnceArgs),
+    Elect(commands::elect::ElectArgs),
+    Observe(commands::observe::ObserveArgs),
+    Data(commands::data::DataArgs),
+    Status(commands::status::StatusArgs),
+    Cluster(commands::cluster::ClusterArgs),
+    Health(commands::health::HealthArgs),
+    Dev(commands::dev::DevArgs),
+    Demo(commands::demo::DemoArgs),
+    Bench(commands::bench::BenchArgs),
+    Server(commands::server::ServerArgs),
+    Store(commands::store::StoreArgs),
+    Certs(commands::certs::CertsArgs),
+    Access(commands::access::AccessArgs),
+    Completions(commands::completions::CompletionsArgs),
     /// Stops the command of `lock` when the lease ends
     #[command(hide = true)]
     Watchdog(WatchdogArgs),

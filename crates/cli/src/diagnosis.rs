@@ -12,12 +12,12 @@ use leasehold_types::Refusal;
 use tokio::time::{Instant, timeout_at};
 
 use crate::common::Common;
+use crate::dev::node::{
+    Contact, Member, NO_ANSWER, NodeReport, REMOVED, addresses_of, bare, hedged, straggler_wait,
+};
 use crate::exit::{Failure, OTHER};
 use crate::members::Admin;
 use crate::output::human;
-use crate::supervise::node::{
-    Contact, Member, NO_ANSWER, NodeReport, REMOVED, addresses_of, bare, hedged, straggler_wait,
-};
 
 /// A look-up, an answer or a commit that takes this long is named as slow.
 const SLOW: Duration = Duration::from_millis(200);

@@ -1,16 +1,18 @@
 //! The `leasehold` command: the daemons, a development cluster, a demonstration, a benchmark, and a
 //! command for each request to the lease cluster and the store.
 //!
-//! Reading order: [`args`], [`common`], [`exit`], [`output`], and one file per verb in [`verbs`].
-//! Then [`lock`], which runs a command under a lease, [`supervise`], which runs a whole cluster,
+//! Reading order: [`args`], [`common`], [`exit`], [`output`], and one file per verb in [`commands`].
+//! Then [`lock`], which runs a command under a lease, [`dev`], which runs a whole cluster,
 //! and [`demo`].
 
 mod args;
 mod backup;
 mod certs;
+mod commands;
 mod common;
 mod connect;
 mod demo;
+mod dev;
 mod diagnosis;
 mod exit;
 #[cfg(feature = "fuzz")]
@@ -22,9 +24,7 @@ mod members;
 mod output;
 mod own_program;
 mod store_admin;
-mod supervise;
 mod unanswered;
-mod verbs;
 
 use std::process::ExitCode;
 

@@ -22,13 +22,13 @@ use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
 use crate::common::Common;
-use crate::diagnosis::MOVED;
-use crate::exit::{Failure, UNAVAILABLE};
-use crate::output::{human, ms};
-use crate::supervise::node::{
+use crate::dev::node::{
     Contact, Member, NO_ANSWER, NodeReport, addresses_of, ask, ask_all, bare, dial, hedged,
     no_answer, straggler_wait, test_commit,
 };
+use crate::diagnosis::MOVED;
+use crate::exit::{Failure, UNAVAILABLE};
+use crate::output::{human, ms};
 
 /// How often new numbers in a text of progress are reported.
 const REPORT_EVERY: Duration = Duration::from_secs(2);

@@ -33,7 +33,7 @@ async fn admin(common: &Common) -> Result<StoreAdminServiceClient<Channel>, Fail
     common.store_client("")?.database_id().await?;
     let dials = common.store.iter().map(|address| {
         Box::pin(async move {
-            let channel = timeout(common.timeout, crate::supervise::node::dial(address)).await;
+            let channel = timeout(common.timeout, crate::dev::node::dial(address)).await;
             channel.unwrap_or_else(|_| Err("no answer".to_owned())).map_err(|why| {
                 Failure::new(UNAVAILABLE, "NO_ANSWER", format!("the store at {address}: {why}"))
             })

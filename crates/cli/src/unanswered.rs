@@ -9,10 +9,10 @@ use futures_util::future::{FutureExt, LocalBoxFuture};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::common::Common;
+use crate::dev::node::{self, NOT_A_LEASE_NODE};
 use crate::diagnosis::Members;
 use crate::exit::{Exit, Failure, OTHER, UNAVAILABLE};
 use crate::output::{Format, human, say};
-use crate::supervise::node::{self, NOT_A_LEASE_NODE};
 
 /// After this time without an answer, this module begins to look for the reason. The verb goes on
 /// meanwhile.

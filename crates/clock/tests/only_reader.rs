@@ -43,7 +43,7 @@ fn nothing_reads_the_time_of_day_after_the_initialisation_of_a_cluster() {
     let others: Vec<_> = readers.into_iter().filter(|path| !initialisation(path)).collect();
     // It prints the time beside each event, for people.
     assert!(
-        matches!(&others[..], [one] if one.ends_with("../cli/src/verbs/watch.rs")),
+        matches!(&others[..], [one] if one.ends_with("../cli/src/commands/watch.rs")),
         "{others:?}"
     );
     for word in ["CLOCK_REALTIME", "ClockId::Realtime", "chrono::"] {

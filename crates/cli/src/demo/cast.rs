@@ -9,9 +9,9 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 
 use super::actor::{Order, Report};
+use crate::dev::cluster::Cluster;
 use crate::exit::Failure;
 use crate::own_program;
-use crate::supervise::cluster::Cluster;
 
 /// Time limit for a report. The slowest order is to acquire a lease that another client holds.
 const TIMEOUT: Duration = Duration::from_secs(20);

@@ -27,10 +27,10 @@ use super::protocol::{Ended, ToSupervisor, ToWatchdog, WireMoment, line, parse, 
 use super::schedule::{Cause, Schedule};
 use super::terminal::Terminal;
 use super::tree::{Scope, Tree, adopt_orphans, reap};
+use crate::dev::signals::{Signals, is_ending};
 use crate::exit::Exit;
 use crate::output::{human, say};
 use crate::own_program;
-use crate::supervise::signals::{Signals, is_ending};
 
 /// How long a new watchdog may take to create the command's process.
 const WATCHDOG_START: Duration = Duration::from_secs(10);

@@ -11,10 +11,10 @@ use serde::Serialize;
 
 use crate::backup::ClusterBackup;
 use crate::common::{Common, duration};
+use crate::dev::node::{Member, bare};
 use crate::exit::{Exit, Failure};
 use crate::members::{self, Beginning, Change, ClusterMembers, Progress, endpoints};
 use crate::output::{Show, human, say};
-use crate::supervise::node::{Member, bare};
 
 /// Initialise a cluster, change its members and settings, back it up and restore it
 ///

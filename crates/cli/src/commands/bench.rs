@@ -15,13 +15,13 @@ use serde::Serialize;
 use tokio::runtime::Builder;
 use tokio::time::{Instant, sleep};
 
+use crate::commands::client_on;
 use crate::common::{Common, duration};
+use crate::dev::cluster::Cluster;
+use crate::dev::signals;
 use crate::exit::{Exit, Failure, UNAVAILABLE};
 use crate::output::{Format, print_line, say};
-use crate::supervise::cluster::Cluster;
-use crate::supervise::signals;
 use crate::unanswered::of_cluster;
-use crate::verbs::client_on;
 
 use crate::connect::connector;
 

@@ -9,10 +9,10 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
 use crate::common::Common;
+use crate::dev::node::{Contact, bare, connect, no_answer, test_commit};
 use crate::exit::{Exit, Failure, UNAVAILABLE};
 use crate::output::human;
 use crate::store_admin::refuse_other_cluster;
-use crate::supervise::node::{Contact, bare, connect, no_answer, test_commit};
 
 /// Check whether one server takes requests
 ///

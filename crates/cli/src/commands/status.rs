@@ -9,10 +9,10 @@ use leasehold_types::{Fault, StoreRefusal};
 use serde::Serialize;
 
 use crate::common::Common;
+use crate::dev::node::{Member, NodeReport};
 use crate::diagnosis::{Members, Problem};
 use crate::exit::{Exit, Failure, OTHER, UNAVAILABLE};
 use crate::output::{Format, Show, ms, print_line};
-use crate::supervise::node::{Member, NodeReport};
 use crate::unanswered::store_reason;
 
 /// Show the nodes, the leader and the store
