@@ -9,5 +9,6 @@ mod kinds;
 mod session;
 mod start;
 mod strangers;
+mod transports;
 mod unary;
 mod watch;

@@ -56,6 +56,21 @@ impl Cluster {
 
     /// As [`Self::start`], with more lines for the `[limits]` section.
     pub(crate) async fn start_with(size: usize, limits: &str) -> Self {
+        Self::start_in(tempfile::tempdir().expect("a temporary directory"), size, limits).await
+    }
+
+    /// Starts one node with this access file.
+    pub(crate) async fn start_with_access(rules: &str) -> Self {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        std::fs::write(directory.path().join("access.toml"), rules).expect("a new file");
+        Self::start_in(directory, 1, "").await
+    }
+
+    pub(crate) fn access_file(&self) -> PathBuf {
+        self.directory.path().join("access.toml")
+    }
+
+    async fn start_in(directory: tempfile::TempDir, size: usize, limits: &str) -> Self {
         // Logs what RUST_LOG selects. The test runner shows it for a failed test.
         let filter: Targets =
             std::env::var("RUST_LOG").unwrap_or_default().parse().expect("RUST_LOG");
@@ -70,7 +85,6 @@ impl Cluster {
             nodes.push(TestNode { client_port, peer_port, running: None });
             listeners.push(Listeners::tcp(client, peer));
         }
-        let directory = tempfile::tempdir().expect("a temporary directory");
         let mut cluster = Self { nodes, directory, extra: limits.to_owned() };
         for (at, bound) in listeners.into_iter().enumerate() {
             cluster.run(at, bound);
@@ -89,6 +103,9 @@ impl Cluster {
             node.client_port,
             node.peer_port,
         );
+        if self.access_file().exists() {
+            text += &format!("access = {:?}\n", self.access_file());
+        }
         text += "[timing]\ndrain = \"5s\"\nwatch_progress = \"100ms\"\n";
         // The deadlines of calls follow from these times. A single node needs no quick election,
         // and its tests repeat few calls.

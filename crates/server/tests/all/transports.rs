@@ -1,0 +1,122 @@
+//! A request gets the same answer over every transport.
+
+use leasehold_api::pb::lease::v1 as pb;
+use leasehold_api::pb::lease::v1::claim::Standing;
+use leasehold_api::pb::lease::v1::session_request::Command;
+use leasehold_api::pb::lease::v1::session_response::Message;
+use leasehold_api::{Failure, Problem};
+use tonic::Response;
+
+use crate::common::*;
+use crate::session::Session;
+
+/// Nobody may hold the resources outside `open/`.
+const ACCESS: &str = r#"rule = [
+    { principals = ["anonymous"], may = ["admin", "inspect"], resources = [""] },
+    { principals = ["anonymous"], may = ["hold"], resources = ["open/"] },
+]"#;
+
+/// Draws from few names, ids and tokens, so that requests meet. Any field can be invalid.
+fn random_request(random: &mut fastrand::Rng, step: u8, last_token: u64) -> Command {
+    let names = ["open/a", "open/b", "open/c", "open/pool", "shut/a", "open/\n", ""];
+    let resource = random.choice(names).unwrap().to_owned();
+    let id = |random: &mut fastrand::Rng| {
+        vec![step.saturating_sub(random.u8(..8)).max(1); if random.u8(..20) == 0 { 3 } else { 16 }]
+    };
+    let token = |random: &mut fastrand::Rng| (last_token + 1).saturating_sub(random.u64(..5));
+    let note = random.choice(["", "one", "two", "\0"]).unwrap().to_owned();
+    let work_stopped = random.bool();
+    match random.u8(..9) {
+        0..4 => {
+            let (kind, slots) = random.choice([(0, 0), (0, 0), (2, 0), (3, 2), (9, 0)]).unwrap();
+            Command::Acquire(pb::AcquireRequest {
+                request_id: id(random).into(),
+                lock_delay: acquire_long("").ttl.filter(|_| random.u8(..30) == 0),
+                kind,
+                slots,
+                note,
+                ..acquire_long(&resource)
+            })
+        }
+        4..6 => Command::Renew(pb::RenewRequest {
+            tokens: (0..random.u8(..3)).map(|_| token(random)).collect(),
+            request_ids: (0..random.u8(..3)).map(|_| id(random).into()).collect(),
+        }),
+        6 => Command::Release(pb::ReleaseRequest { resource, token: token(random), work_stopped }),
+        7 => Command::Cancel(pb::CancelRequest { request_id: id(random).into(), work_stopped }),
+        _ => {
+            let (request_id, sequence) = (id(random).into(), random.u64(..3));
+            Command::SetNote(pb::SetNoteRequest { request_id, note, sequence })
+        }
+    }
+}
+
+/// Makes the unary call, and returns its answer in the form of a session.
+async fn call(client: &mut Lease, request: Command) -> Message {
+    let acquired = |answer: pb::AcquireResponse| {
+        let claim = Some(pb::Claim { standing: answer.lease.map(Standing::Lease) });
+        Message::Acquired(pb::SessionAcquired { claim, revision: answer.revision })
+    };
+    let answer = match request {
+        Command::Acquire(it) => client.acquire(it).await.map(|it| it.map(acquired)),
+        Command::Renew(it) => client.renew(it).await.map(|it| it.map(Message::Renewed)),
+        Command::Release(it) => client.release(it).await.map(|it| it.map(Message::Released)),
+        Command::Cancel(it) => client.cancel(it).await.map(|it| it.map(Message::Cancelled)),
+        Command::SetNote(it) => client.set_note(it).await.map(|it| it.map(Message::NoteSet)),
+    };
+    let failed = |status| Message::Failed(Failure::from(&Problem::from(&status)).into());
+    answer.map_or_else(failed, Response::into_inner)
+}
+
+/// Removes the durations, because each cluster has its own lease time.
+fn without_times(mut answer: Message) -> Message {
+    let of_claim = |claim: &mut pb::Claim| {
+        if let Some(Standing::Lease(lease)) = &mut claim.standing {
+            lease.valid_for = None;
+        }
+    };
+    match &mut answer {
+        Message::Acquired(answer) => answer.claim.iter_mut().for_each(of_claim),
+        Message::Renewed(answer) => {
+            for item in &mut answer.results {
+                if let Some(pb::renew_result::Result::Claim(claim)) = &mut item.result {
+                    of_claim(claim);
+                }
+            }
+        }
+        Message::Failed(failure) if failure.metadata.keys().any(|key| key.ends_with("_ms")) => {
+            failure.metadata.retain(|key, _| !key.ends_with("_ms"));
+            (failure.message, failure.retry_after) = (String::new(), None);
+        }
+        _ => {}
+    }
+    answer
+}
+
+#[tokio::test]
+async fn the_same_random_requests_get_the_same_answers_over_unary_calls_and_a_session() {
+    let start = || Cluster::start_with_access(ACCESS);
+    let (one, other) = tokio::join!(start(), start());
+    let (mut unary, (mut session, _)) = (one.lease(0), Session::open(&mut other.lease(0)).await);
+    let (mut random, mut last_token) = (fastrand::Rng::with_seed(33), 0);
+    let mut seen = std::collections::BTreeSet::new();
+    for step in (1..=250).flat_map(|step| [step; 3]) {
+        let request = random_request(&mut random, step, last_token);
+        let answers = tokio::join!(call(&mut unary, request.clone()), session.ask(request.clone()));
+        let answer = without_times(answers.0);
+        assert_eq!(answer, without_times(answers.1), "step {step}: {request:?}");
+        if let Message::Acquired(pb::SessionAcquired { claim: Some(claim), .. }) = &answer
+            && let Some(Standing::Lease(lease)) = &claim.standing
+        {
+            last_token = last_token.max(lease.token);
+        }
+        seen.insert(match answer {
+            Message::Failed(failure) => failure.reason,
+            other => format!("{other:?}").split('(').next().unwrap().to_owned(),
+        });
+    }
+    let answers = "Acquired Renewed Released Cancelled NoteSet BAD_FIELD NOT_ALLOWED HELD ENDED \
+        REQUEST_REUSED WRONG_RESOURCE TOKEN_NOT_FOUND KIND_MISMATCH";
+    let missing: Vec<_> = answers.split(' ').filter(|answer| !seen.contains(*answer)).collect();
+    assert!(missing.is_empty(), "never answered: {missing:?}, but {seen:?}");
+}
