@@ -232,8 +232,24 @@ mod tests {
             Fault::NoLeader { leader_address: None }.into(),
             Fault::NoLeader { leader_address: Address::new("address", "a:1").ok() }.into(),
             Fault::Unreachable { why: why.clone() }.into(),
-            Fault::TooManyRequests { limit: 1 }.into(),
-            Fault::QueueFull { limit: 1 }.into(),
+            Fault::TooManyRequests {
+                reached: leasehold_types::LimitReached {
+                    name: "any_max".into(),
+                    limit: 1,
+                    unit: "things".into(),
+                    per_caller: true,
+                },
+            }
+            .into(),
+            Fault::QueueFull {
+                reached: leasehold_types::LimitReached {
+                    name: "any_max".into(),
+                    limit: 1,
+                    unit: "things".into(),
+                    per_caller: true,
+                },
+            }
+            .into(),
             Fault::OtherCluster { address: "a:1".into(), found: "a".into(), expected: "b".into() }
                 .into(),
             Fault::ShuttingDown.into(),

@@ -5,6 +5,7 @@
 //! * `port`: a listening port and the task that serves it
 //! * `security`: TLS for a port
 //! * `protection`: who may do what, and proofs of grants
+//! * `context`: who sent a request, and the audit
 //! * `common_services`: health checks and gRPC reflection
 //! * `stopping`: the shutdown signal
 //! * `stderr`: a queue of log lines and the thread that writes them
@@ -20,6 +21,7 @@
 
 mod common_services;
 mod config;
+mod context;
 mod files;
 mod log;
 mod port;
@@ -35,10 +37,11 @@ pub use config::{
     BadConfig, ConfigError, data_directory, host_name, listen_address, load_config, parse_config,
     public_address, within,
 };
+pub use context::Context;
 pub use files::raise_open_files;
 pub use log::{LogConfig, LogFormat, LogSection, StartLogError, start_log};
 pub use port::{CannotListen, Port, PortEnded, incoming, listen};
-pub use protection::{Access, Client, Protection, check_files};
+pub use protection::{Protection, check_files};
 pub use security::{PortSecurity, TlsSection};
 pub use stderr::{LastWords, say};
 pub use stopping::{Stopper, Stopping, stopping};

@@ -2,31 +2,32 @@
 
 use std::path::Path;
 
-use leasehold_access::rpcs::{self, Needs, Rpc};
+use leasehold_access::rpcs::{self, Rpc};
 use leasehold_access::{BadRules, Grant, GrantKeys, Right, Rules, Scope};
 use leasehold_api::pb::store::v1::WriteRequest;
-use leasehold_net::{LoadError, Reloaded, Requester};
+use leasehold_net::{CallInfo, LoadError, Reloaded};
 use leasehold_types::{
-    AccessRefusal, BadField, ClaimAnswer, ClusterId, FencingToken, GrantProof, LeaseKind,
-    RESOURCE_NAME_BYTES_MAX, RequestId, Standing,
+    AccessRefusal, BadField, ClaimAnswer, ClusterId, GrantProof, LeaseKind, RequestId, Standing,
 };
 use tonic::Request;
 
-use crate::repeats::ACT;
+use crate::context::Context;
 
 /// Who may use a lease node or a store, and the keys that prove grants. Cheap to clone. The default
 /// lets everybody do everything, and proves nothing.
 #[derive(Clone, Debug, Default)]
 pub struct Protection {
-    /// The rules of the access file.
-    pub access: Access,
-    grants: Grants,
+    /// The rules of the access file. Without them, everybody may do everything.
+    pub rules: Option<Reloaded<Rules>>,
+    /// Without keys, no grant is proven and no proof is checked.
+    pub grant_keys: Option<Reloaded<GrantKeys>>,
     /// Whether other machines can connect without TLS.
     pub accepts_plain_text: bool,
 }
 
 impl Protection {
-    /// Reads the access file and the keys, if there are any.
+    /// Reads the access file and the keys, if there are any. Later versions of the files take
+    /// effect by themselves, if they are valid.
     ///
     /// # Errors
     /// [`LoadError`].
@@ -35,22 +36,33 @@ impl Protection {
         grant_keys: Option<&Path>,
         accepts_plain_text: bool,
     ) -> Result<Self, LoadError> {
-        let (access, grants) = (Access::load(access)?, Grants::load(grant_keys)?);
-        Ok(Self { access, grants, accepts_plain_text })
+        let rules = access.map(load_rules).transpose()?;
+        Ok(Self { rules, grant_keys: grant_keys.map(load_keys).transpose()?, accepts_plain_text })
     }
 
-    /// As [`Self::load`], for a simulator, which has no files.
-    pub fn new(rules: Option<Reloaded<Rules>>, keys: Option<Reloaded<GrantKeys>>) -> Self {
-        Self { access: Access(rules), grants: Grants(keys), accepts_plain_text: false }
+    /// The context of a gRPC request.
+    pub fn context<T>(&self, request: &Request<T>) -> Context {
+        Context { call: CallInfo::of(request), rules: self.rules.clone() }
+    }
+
+    /// A hash of the access file. Empty without a file.
+    pub fn access_digest(&self) -> String {
+        self.rules.as_ref().map_or_else(String::new, |rules| rules.get().digest().to_owned())
     }
 
     /// Adds the proof to a lease that a node grants. A client that has not presented the request id
     /// gets none.
     pub fn prove(&self, cluster_id: Option<&ClusterId>, claim: &mut ClaimAnswer) {
         if let (Standing::Held { token }, Some(cluster_id)) = (claim.standing, cluster_id)
+            && let Some(keys) = &self.grant_keys
             && claim.request != RequestId::HIDDEN
         {
-            claim.proof = self.grants.prove(cluster_id, claim, token);
+            claim.proof = Some(keys.get().prove(&Grant {
+                cluster_id: cluster_id.as_str(),
+                resource: claim.fenced_as().as_str(),
+                token: token.get(),
+                is_shared: claim.kind == LeaseKind::Shared,
+            }));
         }
     }
 
@@ -58,11 +70,15 @@ impl Protection {
     ///
     /// # Errors
     /// [`AccessRefusal`].
-    pub fn check_write(&self, client: &Client, write: &WriteRequest) -> Result<(), AccessRefusal> {
+    pub fn check_write(
+        &self,
+        context: &Context,
+        write: &WriteRequest,
+    ) -> Result<(), AccessRefusal> {
         let WriteRequest { resource, cluster_id, token, .. } = write;
-        client.may(&rpcs::STORE_WRITE, resource)?;
+        context.authorize(&rpcs::STORE_WRITE, resource)?;
         let grant = Grant { cluster_id, resource, token: *token, is_shared: false };
-        self.grants.check(client, &[grant], &write.proof)
+        self.check_proof(context, &[grant], &write.proof)
     }
 
     /// Checks a read from a store. One with a token raises the mark, so it needs the right to
@@ -72,16 +88,32 @@ impl Protection {
     /// [`AccessRefusal`].
     pub fn check_read(
         &self,
-        client: &Client,
+        context: &Context,
         rpc: &Rpc,
         (cluster_id, resource): (&str, &str),
         (token, proof): (Option<u64>, &[u8]),
     ) -> Result<(), AccessRefusal> {
-        client.may(rpc, resource)?;
+        context.authorize(rpc, resource)?;
         let Some(token) = token else { return Ok(()) };
-        client.has(Right::Write, Scope::Resource(resource))?;
+        context.require(Right::Write, Scope::Resource(resource))?;
         let grant = |is_shared| Grant { cluster_id, resource, token, is_shared };
-        self.grants.check(client, &[grant(false), grant(true)], proof)
+        self.check_proof(context, &[grant(false), grant(true)], proof)
+    }
+
+    /// Checks that a client presents the proof of one of these grants, which differ only in the
+    /// kind of the lease.
+    fn check_proof(
+        &self,
+        context: &Context,
+        grants: &[Grant<'_>],
+        proof: &[u8],
+    ) -> Result<(), AccessRefusal> {
+        let Some(keys) = self.grant_keys.as_ref().map(Reloaded::get) else { return Ok(()) };
+        let proof = GrantProof::if_given(proof).ok().flatten();
+        match proof.is_some_and(|proof| grants.iter().any(|grant| keys.confirm(grant, &proof))) {
+            true => Ok(()),
+            false => Err(context.audit_refusal(AccessRefusal::BadProof { token: grants[0].token })),
+        }
     }
 }
 
@@ -93,184 +125,20 @@ pub fn check_files(access: Option<&Path>, grant_keys: Option<&Path>) -> Result<(
     let bad = |field, error: &LoadError| {
         BadField::new(field, leasehold_types::with_causes(error), "the path of a valid file")
     };
-    Access::load(access).map_err(|error| bad("access", &error))?;
-    Grants::load(grant_keys).map_err(|error| bad("grant_keys", &error))?;
+    access.map(load_rules).transpose().map_err(|error| bad("access", &error))?;
+    grant_keys.map(load_keys).transpose().map_err(|error| bad("grant_keys", &error))?;
     Ok(())
 }
 
-/// The rules of the access file. Without a file, everybody may do everything.
-#[derive(Clone, Debug, Default)]
-pub struct Access(Option<Reloaded<Rules>>);
-
-impl Access {
-    /// Reads the access file. Later versions of it take effect by themselves, if they are valid.
-    ///
-    /// # Errors
-    /// [`LoadError`].
-    pub fn load(file: Option<&Path>) -> Result<Self, LoadError> {
-        let load = |file: &Path| {
-            Reloaded::load(vec![file.to_owned()], |contents: &[Vec<u8>]| {
-                let rules = Rules::read(&contents[0])?;
-                tracing::info!(target: "audit", digest = rules.digest(), "these access rules are valid now");
-                Ok::<_, BadRules>(rules)
-            })
-        };
-        file.map(load).transpose().map(Self)
-    }
-
-    /// The rules, for the port that must know the bearer tokens.
-    pub fn rules(&self) -> Option<Reloaded<Rules>> {
-        self.0.clone()
-    }
-
-    /// A hash of the access file. Empty without a file.
-    pub fn digest(&self) -> String {
-        self.0.as_ref().map_or_else(String::new, |rules| rules.get().digest().to_owned())
-    }
-
-    /// The client of this request, to check what it may do.
-    pub fn client_of<T>(&self, request: &Request<T>) -> Client {
-        Client { access: self.clone(), requester: Requester::of(request) }
-    }
+fn load_rules(file: &Path) -> Result<Reloaded<Rules>, LoadError> {
+    Reloaded::load(vec![file.to_owned()], |contents: &[Vec<u8>]| {
+        let rules = Rules::read(&contents[0])?;
+        let digest = rules.digest();
+        tracing::info!(target: "audit", digest, "these access rules are valid now");
+        Ok::<_, BadRules>(rules)
+    })
 }
 
-/// A client whose rights can be checked.
-#[derive(Clone, Debug)]
-pub struct Client {
-    access: Access,
-    requester: Requester,
-}
-
-impl Client {
-    /// Checks the right that a call needs. `name` is the resource or the prefix in the request, or
-    /// empty.
-    ///
-    /// # Errors
-    /// [`AccessRefusal::NotAllowed`].
-    pub fn may(&self, rpc: &Rpc, name: &str) -> Result<(), AccessRefusal> {
-        match rpc.needs {
-            Needs::Resource(right) => self.has(right, Scope::Resource(name)),
-            Needs::Prefix(right) => self.has(right, Scope::Prefix(name)),
-            Needs::Server(right) => self.has(right, Scope::Server),
-            Needs::AnyRight => self.has(Right::Inspect, Scope::Anything),
-            Needs::Nothing(_) => Ok(()),
-        }
-    }
-
-    /// Checks one right.
-    ///
-    /// # Errors
-    /// [`AccessRefusal::NotAllowed`].
-    pub fn has(&self, right: Right, scope: Scope<'_>) -> Result<(), AccessRefusal> {
-        let Some(rules) = &self.access.0 else { return Ok(()) };
-        let (rules, Requester { principal, bearer, .. }) = (rules.get(), &self.requester);
-        if bearer.is_some_and(|bearer| rules.owner_of(&bearer) != Some(principal)) {
-            let why = "the server's access file does not have it any more".to_owned();
-            let refusal = AccessRefusal::NotAuthenticated { why };
-            self.refused(&refusal);
-            return Err(refusal);
-        }
-        if rules.deciding(principal, right, scope).is_some() {
-            return Ok(());
-        }
-        // The name was not checked yet, and can be as long as a message.
-        let resource = scope.name().chars().take(RESOURCE_NAME_BYTES_MAX).collect();
-        let (principal, right) = (principal.to_string(), right.to_string());
-        let refusal = AccessRefusal::NotAllowed { principal, right, resource };
-        self.refused(&refusal);
-        Err(refusal)
-    }
-
-    /// Writes a line for the audit: an operator has done this or tried it, and why. Such lines are
-    /// never left out.
-    pub fn acts<T>(
-        &self,
-        what: &str,
-        resource: &str,
-        reason: &str,
-        outcome: &Result<T, impl std::fmt::Display>,
-    ) {
-        let outcome = outcome.as_ref().map_or_else(ToString::to_string, |_| "done".to_owned());
-        let Requester { principal, address, .. } = &self.requester;
-        let address = address.map(tracing::field::display);
-        tracing::info!(name: ACT, target: "audit", %principal, address, resource, reason, outcome, "{what}");
-    }
-
-    /// Writes a line for the audit: an operator has begun something that takes long. If there are
-    /// many, they are counted.
-    pub fn goes_on(&self, what: &str, reason: &str) {
-        let Requester { principal, address, .. } = &self.requester;
-        let address = address.map(tracing::field::display);
-        tracing::info!(target: "audit", %principal, address, reason, outcome = "under way", "{what}");
-    }
-
-    /// Writes a line for the audit: a request of this client was refused. If there are many, they
-    /// are counted.
-    pub fn refused(&self, reason: &impl std::fmt::Display) {
-        let Requester { principal, address, .. } = &self.requester;
-        let address = address.map(tracing::field::display);
-        tracing::info!(target: "audit", %principal, address, %reason, "refused a request");
-    }
-
-    /// Waits until the rules have changed. Cancel safe.
-    pub async fn rules_changed(&mut self) {
-        match &mut self.access.0 {
-            Some(rules) => rules.changed().await,
-            None => std::future::pending().await,
-        }
-    }
-}
-
-/// The keys that prove grants. Without a file, nothing is proven and nothing is checked.
-#[derive(Clone, Debug, Default)]
-struct Grants(Option<Reloaded<GrantKeys>>);
-
-impl Grants {
-    /// Reads the file with the keys. Later versions of it take effect by themselves, if they are
-    /// valid.
-    fn load(file: Option<&Path>) -> Result<Self, LoadError> {
-        let load = |file: &Path| {
-            let read = |contents: &[Vec<u8>]| GrantKeys::read(&contents[0]);
-            Reloaded::load(vec![file.to_owned()], read)
-        };
-        file.map(load).transpose().map(Self)
-    }
-
-    /// Proves a grant, if there are keys.
-    fn prove(
-        &self,
-        cluster_id: &ClusterId,
-        claim: &ClaimAnswer,
-        token: FencingToken,
-    ) -> Option<GrantProof> {
-        let keys = self.0.as_ref()?.get();
-        Some(keys.prove(&Grant {
-            cluster_id: cluster_id.as_str(),
-            resource: claim.fenced_as().as_str(),
-            token: token.get(),
-            is_shared: claim.kind == LeaseKind::Shared,
-        }))
-    }
-
-    /// Checks that a client presents the proof of one of these grants, which differ only in the
-    /// kind of the lease. Does nothing without keys.
-    fn check(
-        &self,
-        client: &Client,
-        grants: &[Grant<'_>],
-        proof: &[u8],
-    ) -> Result<(), AccessRefusal> {
-        let Some(keys) = &self.0 else { return Ok(()) };
-        let keys = keys.get();
-        let proof = GrantProof::if_given(proof).ok().flatten();
-        let is_proven = |proof| grants.iter().any(|grant| keys.confirm(grant, &proof));
-        match proof.is_some_and(is_proven) {
-            true => Ok(()),
-            false => {
-                let refusal = AccessRefusal::BadProof { token: grants[0].token };
-                client.refused(&refusal);
-                Err(refusal)
-            }
-        }
-    }
+fn load_keys(file: &Path) -> Result<Reloaded<GrantKeys>, LoadError> {
+    Reloaded::load(vec![file.to_owned()], |contents: &[Vec<u8>]| GrantKeys::read(&contents[0]))
 }

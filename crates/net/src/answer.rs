@@ -11,7 +11,7 @@ use tonic::body::Body;
 use tonic::codegen::http::HeaderMap;
 
 use crate::call::{OpenCall, counted, not_read};
-use crate::place::{Full, Holding as _};
+use crate::place::{ENDED, Full, Holding as _};
 
 /// Larger chunks are passed to HTTP/2 in pieces, because HTTP/2 keeps a chunk in memory until all
 /// of it is sent. When the call is ended, the remaining pieces can be dropped.
@@ -41,7 +41,7 @@ impl AnswerBody {
             }
             // Polled without holding the lock, because polling runs code of the service. That code
             // can end any call, even this one, which needs the lock.
-            let mut body = self.call.answer.lock().body.take().ok_or(Full)?;
+            let mut body = self.call.answer.lock().body.take().ok_or(ENDED)?;
             let next = Pin::new(&mut body).poll_frame(context);
             self.put_back(body, next.is_pending().then(|| context.waker()))?;
             let frame = match next {
@@ -64,7 +64,7 @@ impl AnswerBody {
     fn next_piece(&self) -> Result<Option<Bytes>, Full> {
         let mut answer = self.call.answer.lock();
         if self.call.is_ended() {
-            return Err(Full);
+            return Err(ENDED);
         }
         if answer.rest.is_empty() {
             return Ok(None);
@@ -83,7 +83,7 @@ impl AnswerBody {
         if self.call.is_ended() {
             drop(answer);
             drop(body);
-            return Err(Full);
+            return Err(ENDED);
         }
         answer.body = Some(body);
         answer.sender = sender.cloned();
@@ -100,18 +100,18 @@ impl http_body::Body for AnswerBody {
             return Poll::Ready(None);
         }
         self.poll_next(context).map(|next| {
-            next.unwrap_or_else(|Full| {
+            next.unwrap_or_else(|full| {
                 self.is_over = true;
                 drop(self.call.answer.lock().end());
-                Some(Ok(Frame::trailers(not_read_trailers())))
+                Some(Ok(Frame::trailers(not_read_trailers(full))))
             })
         })
     }
 }
 
-fn not_read_trailers() -> HeaderMap {
+fn not_read_trailers(Full(limit): Full) -> HeaderMap {
     let mut trailers = HeaderMap::new();
-    let status = Status::from(not_read());
+    let status = Status::from(not_read(limit));
     if let Err(other) = status.add_header(&mut trailers) {
         tracing::error!(%other, "a status does not fit into trailers");
     }
@@ -126,7 +126,7 @@ mod tests {
 
     use super::*;
     use crate::place::tests::source;
-    use crate::place::{CONNECTION_BYTES_MAX, Place, Places};
+    use crate::place::{Place, Places};
 
     /// A body whose chunks are all ready.
     struct Chunks(Vec<Bytes>);
@@ -177,7 +177,7 @@ mod tests {
         let pieces: Vec<_> = unread.iter_mut().map(next).collect();
         let mut more = answer(&place, 2 << 20);
         assert!(next(&mut more).is_some_and(|frame| frame.is_data()));
-        assert!(place.bytes() <= CONNECTION_BYTES_MAX);
+        assert!(place.bytes() <= leasehold_limits::table::CONNECTION_BYTES.value);
         let ended = unread.iter_mut().filter_map(next).filter(Frame::is_trailers).count();
         assert_eq!(ended, 1);
         drop((pieces, unread, more));
@@ -187,7 +187,7 @@ mod tests {
     #[test]
     fn an_answer_that_finds_no_room_ends_with_a_status() {
         let place = Places::new(2).take(source(1, 1)).expect("a place");
-        let mut answer = answer(&place, CONNECTION_BYTES_MAX + 1);
+        let mut answer = answer(&place, leasehold_limits::table::CONNECTION_BYTES.value + 1);
         let trailers = next(&mut answer).expect("an end").into_trailers().expect("trailers");
         assert!(trailers["grpc-message"].to_str().expect("text").contains("not%20read"));
         assert!(next(&mut answer).is_none());

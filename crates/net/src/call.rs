@@ -1,5 +1,6 @@
 //! A gRPC call, and the memory that its unfinished request and its unread answers use.
 
+use std::net::IpAddr;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -7,11 +8,13 @@ use std::task::Waker;
 
 use bytes::Bytes;
 use futures_util::task::AtomicWaker;
+use leasehold_access::{BearerHash, Principal};
 use leasehold_api::Problem;
-use leasehold_types::Fault;
+use leasehold_limits::{FairSemaphore, Limit, Permit};
+use leasehold_types::{Fault, Source};
 use parking_lot::Mutex;
-use tonic::Request;
 use tonic::body::Body;
+use tonic::{Request, Response};
 
 use crate::place::{Full, Holding, Place};
 
@@ -183,21 +186,55 @@ pub(crate) fn counted(data: Bytes, held: HeldBytes) -> Bytes {
     Bytes::from_owner(Counted(data, held))
 }
 
-/// A service's handle to the limits of its call and connection.
+/// What a port knows about a call: who sent it, and on which connection.
 #[derive(Clone, Debug)]
-pub struct CallInfo(pub(crate) Option<Arc<Call>>);
+pub struct CallInfo {
+    /// The name that the client has proven.
+    pub principal: Principal,
+    /// The bearer token that proved the name, if it was one. A stream must end when the token is
+    /// not valid any more.
+    pub bearer: Option<BearerHash>,
+    /// The client's address, if there is one.
+    pub address: Option<IpAddr>,
+    /// The caller and the connection, for limits and fair queues.
+    pub source: Source,
+    /// `None` without a port. Then there are no limits for memory.
+    pub(crate) call: Option<Arc<Call>>,
+}
 
 impl CallInfo {
-    /// The call of this request. A request that did not come through [`mod@crate::serve`] has no
-    /// limits.
+    /// A call that came through no port. A simulator attaches it to the request.
+    pub fn without_port(principal: Principal, bearer: Option<BearerHash>, source: Source) -> Self {
+        let source = Source { caller: principal.caller().unwrap_or(source.caller), ..source };
+        Self { principal, bearer, address: None, source, call: None }
+    }
+
+    /// The call of this request. If none is attached, it is an anonymous call of the node itself.
     pub fn of<T>(request: &Request<T>) -> Self {
-        request.extensions().get().cloned().unwrap_or(Self(None))
+        let attached = request.extensions().get().cloned();
+        attached.unwrap_or_else(|| Self::without_port(Principal::ANONYMOUS, None, Source::NODE))
+    }
+
+    /// Waits for a permit to build a large answer. Also waits until the client has read the earlier
+    /// answers of its connection, because answers that nobody reads are wasted work.
+    ///
+    /// # Errors
+    /// Those of [`FairSemaphore::acquire`].
+    pub async fn permit_to_answer(&self, answers: &FairSemaphore) -> Result<Permit, Fault> {
+        loop {
+            let permit = answers.acquire(self.source).await?;
+            let Some(call) = self.call.as_ref().filter(|call| call.place.has_much_unread()) else {
+                return Ok(permit);
+            };
+            drop(permit);
+            call.place.until_read().await;
+        }
     }
 
     /// Marks the client's connection as useful, for example because the client holds a lease. When
     /// the port is full, it closes connections without this mark first.
     pub fn earn_place(&self) {
-        if let Some(call) = &self.0 {
+        if let Some(call) = &self.call {
             call.place.earn();
         }
     }
@@ -207,17 +244,59 @@ impl CallInfo {
     /// # Errors
     /// The problem to end the call with, if its client does not read.
     pub fn hold(&self, bytes: usize) -> Result<HeldBytes, Problem> {
-        match &self.0 {
-            Some(call) => call.hold_answer(bytes).map_err(|Full| not_read()),
+        match &self.call {
+            Some(call) => call.hold_answer(bytes).map_err(|Full(limit)| not_read(limit)),
             None => Ok(HeldBytes { call: None, bytes }),
         }
     }
 }
 
+/// A response that keeps a permit until HTTP/2 begins to send it. This is for large answers,
+/// because they take much memory.
+pub fn respond_with<T>(permit: Permit, message: T) -> Response<T> {
+    let mut response = Response::new(message);
+    // In an `Arc`, because extensions must be cloneable.
+    response.extensions_mut().insert(Arc::new(permit));
+    response
+}
+
 /// The error for a client that does not read its answers. The outcome is unknown, because the
 /// request may have been applied.
-pub(crate) fn not_read() -> Problem {
-    let why =
-        "the client did not read its answers, so the call that used the most memory was ended";
-    Fault::OutcomeUnknown { why: why.to_owned() }.into()
+pub(crate) fn not_read(limit: &Limit) -> Problem {
+    let reached = limit.reached();
+    let why = format!("the client did not read its answers, so the call was ended: {reached}");
+    Fault::OutcomeUnknown { why }.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use leasehold_limits::table::READS_WAITING;
+    use tokio::time::timeout;
+
+    use super::*;
+    use crate::place::Places;
+    use crate::place::tests::source;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_large_answer_is_made_once_earlier_ones_were_read_and_unread_ones_end_one_by_one() {
+        let place = Places::new(2).take(source(1, 1)).expect("a place");
+        let unread = [OpenCall::new(&place), OpenCall::new(&place)];
+        let answers = unread.each_ref().map(|call| call.hold_answer(3 << 20).expect("room"));
+        let next = CallInfo {
+            call: Some(OpenCall::new(&place).clone()),
+            ..CallInfo::of(&Request::new(()))
+        };
+        let semaphore = FairSemaphore::new(1, READS_WAITING);
+        let seconds = Duration::from_secs;
+        let entered = timeout(seconds(4), next.permit_to_answer(&semaphore)).await;
+        assert!(entered.is_err(), "6 MiB are unread");
+        let ended = || unread.iter().filter(|call| call.is_ended()).count();
+        assert_eq!(ended(), 0);
+        assert!(timeout(seconds(9), next.permit_to_answer(&semaphore)).await.is_err());
+        assert_eq!(ended(), 1);
+        drop(answers);
+        assert!(next.permit_to_answer(&semaphore).await.is_ok());
+    }
 }

@@ -22,16 +22,13 @@ mod names;
 mod place;
 mod reloaded;
 mod request;
-mod requester;
 mod runtime;
 mod serve;
 mod source;
 mod tls;
-mod turns;
-mod turnstile;
 mod window;
 
-pub use call::{CallInfo, HeldBytes};
+pub use call::{CallInfo, HeldBytes, respond_with};
 pub use connector::{
     CLUSTER_ID_HEADER, Channel, ChannelError, Connecting, Connector, TcpConnector, TlsConnector,
     channel, endpoint, for_cluster,
@@ -39,11 +36,8 @@ pub use connector::{
 pub use files::{TooFewFiles, connections_within_files};
 pub use names::{no_answer, slow_look_up};
 pub use reloaded::{LoadError, Reloaded};
-pub use requester::{Requester, source_of};
 pub use runtime::{Runtime, Tokio};
 pub use serve::{Incoming, Terms, serve};
 pub use source::{ConnectionInfo, Remote};
 pub use tls::{BadTls, TlsFiles, TlsServer, certificates_from_pem, provider as tls_provider};
-pub use turns::{Room, TURN_BYTES, Turns};
-pub use turnstile::{Permit, Turnstile};
 pub use window::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES};

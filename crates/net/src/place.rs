@@ -18,6 +18,8 @@ use std::time::Duration;
 
 use futures_util::task::AtomicWaker;
 use hashbrown::HashMap;
+use leasehold_limits::Limit;
+use leasehold_limits::table::{CONNECTION_BYTES, PORT_BYTES};
 use leasehold_types::{Caller, Source};
 use parking_lot::Mutex;
 use slab::Slab;
@@ -27,11 +29,6 @@ use tokio::time::{Instant, timeout};
 
 /// How long a client may pause within a message, or leave its answers unread.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(5);
-
-/// Limit of the bytes held for one connection.
-pub(crate) const CONNECTION_BYTES_MAX: usize = 32 << 20;
-/// Limit of the bytes held for all connections of a port. One client address may have half of them.
-pub(crate) const PORT_BYTES_MAX: usize = 256 << 20;
 
 /// While the unread answers of a connection take more bytes than this, the server creates no
 /// further large answer for it.
@@ -49,7 +46,11 @@ const YOUTH: Duration = Duration::from_secs(1);
 
 /// The bytes do not fit. No other call or connection holds more, so none is ended to make room.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Full;
+pub(crate) struct Full(pub(crate) &'static Limit);
+
+/// The error of a call that was ended, because it held the most bytes of its connection.
+pub(crate) const ENDED: Full = Full(&CONNECTION_BYTES);
+const CALLER_BYTES: Limit = PORT_BYTES.share();
 
 /// A call that holds bytes and can be ended.
 pub(crate) trait Holding: std::fmt::Debug + Send + Sync {
@@ -162,9 +163,9 @@ impl Places {
     /// their limits. `Full` if `asking` itself is the largest connection.
     fn close_largest(&self, asking: &Place) -> Result<(), Full> {
         loop {
-            let only_of = match asking.caller.bytes.load(Ordering::Relaxed) > PORT_BYTES_MAX / 2 {
+            let only_of = match asking.caller.bytes.load(Ordering::Relaxed) > CALLER_BYTES.value {
                 true => Some(asking.source.caller),
-                false if self.bytes.load(Ordering::Relaxed) > PORT_BYTES_MAX => None,
+                false if self.bytes.load(Ordering::Relaxed) > PORT_BYTES.value => None,
                 false => return Ok(()),
             };
             let mut taken = self.taken.lock();
@@ -172,7 +173,7 @@ impl Places {
             let rank = |place: &&Arc<Place>| (!place.is_earned(), place.bytes(), place.source);
             let largest = places.max_by_key(rank).cloned();
             let Some(largest) = largest.filter(|largest| largest.source != asking.source) else {
-                return Err(Full);
+                return Err(Full(if only_of.is_some() { &CALLER_BYTES } else { &PORT_BYTES }));
             };
             taken.remove(&largest);
             drop(taken);
@@ -319,14 +320,14 @@ impl Place {
 
     /// Counts further bytes of `call`. If they do not fit, ends the largest call or connection.
     pub(crate) fn hold(&self, call: &dyn Holding, bytes: usize) -> Result<(), Full> {
-        let own = self.bytes.add(bytes).ok_or(Full)?;
+        let own = self.bytes.add(bytes).ok_or(Full(&PORT_BYTES))?;
         let caller = self.caller.bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
         let port = self.port.bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
         let mut room = Ok(());
-        if own > CONNECTION_BYTES_MAX {
+        if own > CONNECTION_BYTES.value {
             room = self.end_largest(call.bytes() + bytes);
         }
-        if room.is_ok() && (caller > PORT_BYTES_MAX / 2 || port > PORT_BYTES_MAX) {
+        if room.is_ok() && (caller > CALLER_BYTES.value || port > PORT_BYTES.value) {
             room = self.port.close_largest(self);
         }
         if room.is_err() {
@@ -387,11 +388,11 @@ impl Place {
     /// Ends the largest calls until the connection is within its limit. `Full` if no call holds
     /// more than `asking` bytes.
     fn end_largest(&self, asking: usize) -> Result<(), Full> {
-        while self.bytes() > CONNECTION_BYTES_MAX {
+        while self.bytes() > CONNECTION_BYTES.value {
             match self.largest_call(|call| call.bytes()).filter(|largest| largest.bytes() > asking)
             {
                 Some(largest) => largest.end(),
-                None => return Err(Full),
+                None => return Err(ENDED),
             }
         }
         Ok(())

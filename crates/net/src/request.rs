@@ -9,13 +9,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use http_body::Frame;
 use leasehold_api::Problem;
-use leasehold_types::Fault;
 use tokio::time::{Instant, Sleep, sleep_until};
 use tonic::Status;
 use tonic::body::Body;
 
 use crate::call::Call;
-use crate::place::{CONNECTION_BYTES_MAX, Full, Holding as _, SILENCE_MAX};
+use crate::place::{ENDED, Full, Holding as _, SILENCE_MAX};
 
 /// The lowest rate at which a message may arrive. Without this limit, a client could keep a call
 /// open with one byte every four seconds.
@@ -70,7 +69,7 @@ impl http_body::Body for RequestBody {
         let this = &mut *self;
         this.call.reader.register(context.waker());
         if this.call.is_ended() {
-            return Poll::Ready(Some(Err(too_much())));
+            return Poll::Ready(Some(Err(ENDED.into())));
         }
         let next = match Pin::new(&mut this.body).poll_frame(context) {
             Poll::Ready(next) => next,
@@ -80,8 +79,8 @@ impl http_body::Body for RequestBody {
                     this.idle_timeout.renew();
                     return Poll::Pending;
                 }
-                if this.on_data(&[]).is_err() {
-                    return Poll::Ready(Some(Err(too_much())));
+                if let Err(full) = this.on_data(&[]) {
+                    return Poll::Ready(Some(Err(full.into())));
                 }
                 ready!(this.idle_timeout.poll_over(context));
                 if !this.call.place.is_earned() {
@@ -93,9 +92,9 @@ impl http_body::Body for RequestBody {
         this.idle_timeout.pause();
         if let Some(Ok(frame)) = &next
             && let Some(data) = frame.data_ref()
-            && this.on_data(data).is_err()
+            && let Err(full) = this.on_data(data)
         {
-            return Poll::Ready(Some(Err(too_much())));
+            return Poll::Ready(Some(Err(full.into())));
         }
         Poll::Ready(next)
     }
@@ -111,8 +110,10 @@ impl Drop for RequestBody {
     }
 }
 
-fn too_much() -> Status {
-    Problem::from(Fault::QueueFull { limit: CONNECTION_BYTES_MAX as u64 }).into()
+impl From<Full> for Status {
+    fn from(Full(limit): Full) -> Self {
+        Problem::from(limit.exceeded()).into()
+    }
 }
 
 fn too_slow() -> Status {

@@ -14,7 +14,7 @@ use futures_util::stream::{self, BoxStream, Stream, StreamExt};
 use http_body::Body as _;
 use leasehold_access::{BearerHash, Principal, Rules};
 use leasehold_api::Problem;
-use leasehold_types::{AccessRefusal, Source};
+use leasehold_types::AccessRefusal;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tonic::Status;
@@ -31,7 +31,6 @@ use crate::connection::Connection;
 use crate::place::Places;
 use crate::reloaded::Reloaded;
 use crate::request::RequestBody;
-use crate::requester::Requester;
 use crate::source::{ConnectionInfo, Remote, source_of_new};
 use crate::tls::TlsServer;
 use crate::window::{CONNECTION_WINDOW_BYTES, MEMBER_WINDOW_BYTES, STREAM_WINDOW_BYTES};
@@ -102,7 +101,7 @@ pub struct Terms {
     pub connections_max: usize,
     /// Calls on one connection at one time. The client learns this limit through HTTP/2 and delays
     /// further calls.
-    pub streams_per_connection_max: u32,
+    pub streams_per_connection_max: usize,
     /// A connection that is silent for this long is pinged.
     pub keepalive: Duration,
     /// A connection that does not answer a ping within this time is closed.
@@ -128,7 +127,7 @@ pub fn serve(
     let service = Counting { routes: routes.prepare(), members_only, access };
     let window = if members_only { MEMBER_WINDOW_BYTES } else { STREAM_WINDOW_BYTES };
     Server::builder()
-        .max_concurrent_streams(terms.streams_per_connection_max)
+        .max_concurrent_streams(u32::try_from(terms.streams_per_connection_max).ok())
         .initial_stream_window_size(window)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .http2_keepalive_interval(Some(terms.keepalive))
@@ -180,11 +179,11 @@ struct Counting {
 
 /// Finds out who sent a request: the owner of its bearer token, or of the certificate of its
 /// connection.
-fn requester_of(
+fn authenticate(
     request: &http::Request<Body>,
     connection: &ConnectionInfo,
     access: Option<&Reloaded<Rules>>,
-) -> Result<Requester, AccessRefusal> {
+) -> Result<CallInfo, AccessRefusal> {
     let certified = connection.principal.get();
     let bearer = access.and_then(|access| Some((access, request.headers().get("authorization")?)));
     let (principal, bearer) = match bearer {
@@ -205,7 +204,8 @@ fn requester_of(
             (owner, Some(token))
         }
     };
-    Ok(Requester { principal, bearer, address: connection.address })
+    let call = CallInfo::without_port(principal, bearer, connection.place.source);
+    Ok(CallInfo { address: connection.address, ..call })
 }
 
 impl Service<http::Request<Body>> for Counting {
@@ -222,26 +222,21 @@ impl Service<http::Request<Body>> for Counting {
             request.extensions().get().expect("`Connection` adds its info to each request");
         // Before anything is refused, because each call counts for its connection.
         let mut call = OpenCall::new(&connection.place);
-        let requester = match requester_of(&request, connection, self.access.as_ref()) {
-            Ok(requester) => requester,
+        let info = match authenticate(&request, connection, self.access.as_ref()) {
+            Ok(info) => info,
             Err(refusal) => {
                 let address = connection.address.map(tracing::field::display);
                 tracing::info!(target: "audit", address, reason = %refusal, "refused a request");
                 return Box::pin(ready(Ok(Status::from(Problem::from(refusal)).into_http())));
             }
         };
-        let source = connection.place.source;
-        let source =
-            Source { caller: requester.principal.caller().unwrap_or(source.caller), ..source };
-        let of_library = request.uri().path().starts_with("/grpc.");
-        if of_library && call.hold_while_open(LIBRARY_CALL_BYTES).is_err() {
-            let full = Status::resource_exhausted("too many open calls; close some and retry");
-            return Box::pin(ready(Ok(full.into_http())));
+        if request.uri().path().starts_with("/grpc.")
+            && let Err(full) = call.hold_while_open(LIBRARY_CALL_BYTES)
+        {
+            return Box::pin(ready(Ok(Status::from(full).into_http())));
         }
         let mut request = request.map(|body| Body::new(RequestBody::new(call.clone(), body)));
-        request.extensions_mut().insert(CallInfo(Some(call.clone())));
-        request.extensions_mut().insert(source);
-        request.extensions_mut().insert(requester);
+        request.extensions_mut().insert(CallInfo { call: Some(call.clone()), ..info });
         let answer = self.routes.call(request);
         let members_only = self.members_only;
         Box::pin(async move {

@@ -134,7 +134,7 @@ impl<RT: AsyncRuntime> ReadPoints<RT> {
 pub(crate) type BarrierWaiter = oneshot::Sender<Result<(), Fault>>;
 
 /// The largest number of barriers that can wait at the same time.
-pub(crate) const WAITERS_MAX: usize = 65_536;
+pub(crate) const WAITERS_MAX: usize = leasehold_limits::table::READS_WAITING.value;
 
 /// Serves barriers in rounds. All barriers that wait when a round starts share one read point. Ends
 /// when every sender is dropped.

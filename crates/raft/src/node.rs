@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, Shared};
 use leasehold_api::Problem;
 use leasehold_core::{Command, LeaseState};
+use leasehold_limits::table::READS_WAITING;
 use leasehold_types::{ClusterId, Fault, NodeId, Source};
 use openraft::Raft;
 use openraft::async_runtime::WatchReceiver;
@@ -119,7 +120,7 @@ impl<RT: AsyncRuntime> Node<RT> {
     pub async fn barrier(&self) -> Result<(), Fault> {
         let (waiter, passed) = oneshot::channel();
         self.inner.barriers.try_send(waiter).map_err(|refused| match refused {
-            TrySendError::Full(_) => Fault::QueueFull { limit: crate::barrier::WAITERS_MAX as u64 },
+            TrySendError::Full(_) => READS_WAITING.exceeded(),
             TrySendError::Closed(_) => Fault::ShuttingDown,
         })?;
         let deadline = RT::Instant::now() + self.inner.config.timing.barrier_deadline;

@@ -260,7 +260,7 @@ mod tests {
 
     #[test]
     fn a_renewal_of_which_a_part_was_applied_is_never_called_not_applied() {
-        let full = || Err(Fault::QueueFull { limit: 1 });
+        let full = || Err(leasehold_limits::table::QUEUE_COMMANDS.exceeded());
         for (first, second, is_known) in [
             (full(), full(), true),
             (renewed(1, 1), full(), false),

@@ -9,7 +9,9 @@ use leasehold_api::pb::lease::v1::cluster_service_server::ClusterServiceServer;
 use leasehold_api::pb::lease::v1::lease_service_server::LeaseServiceServer;
 use leasehold_disk::Identity;
 use leasehold_host::{Port, Protection, Stopping, TaskFailure, common_services, supervise};
-use leasehold_net::{Incoming, Terms, Turnstile, connections_within_files};
+use leasehold_limits::table::READS_WAITING;
+use leasehold_limits::{FairSemaphore, Quota, Rate};
+use leasehold_net::{Incoming, Terms, connections_within_files};
 use leasehold_raft::{AsyncRuntime, Change, Node, NodeConfig, grpc};
 use tokio::sync::{broadcast, watch};
 use tokio::task::JoinSet;
@@ -18,12 +20,11 @@ use tonic::service::interceptor::InterceptedService;
 use tonic_health::server::{HealthReporter, health_reporter};
 
 use crate::client_threads::ClientThreads;
-use crate::config::Config;
+use crate::config::{Config, raft_limits};
 use crate::error::ServeError;
 use crate::hub::{Feed, Hub};
 use crate::leadership::{self, Cluster};
 use crate::machine::Machine;
-use crate::quota::{Quota, Rate};
 use crate::services::{ClusterCheck, Services};
 use crate::waiting::{self, WaitingRoom};
 
@@ -32,15 +33,13 @@ use crate::waiting::{self, WaitingRoom};
 const PEER_CONNECTIONS_MAX: usize = 96;
 /// Maximum number of calls on one connection from a member, which needs one stream and a few unary
 /// calls.
-const PEER_STREAMS_MAX: u32 = 256;
+const PEER_STREAMS_MAX: usize = 256;
 
 /// Unary calls that are processed at one time. With more, each call would take longer. A call that
 /// waits for a slow commit does not count: see [`in_turn`](crate::timer::in_turn).
 const CALLS_AT_WORK: usize = 64;
 /// List pages that are built at one time. A page can take a megabyte of memory.
 const LISTS_AT_ONCE: usize = 2;
-/// Unary calls that may wait to be processed. The queue serves client addresses round-robin.
-const CALLS_WAITING_MAX: usize = 65_536;
 
 /// Maximum number of batches that the feed keeps when a starting node replays its log. After a
 /// longer replay, watches can read only the events of the last batches.
@@ -63,7 +62,7 @@ pub(crate) async fn start_node<RT: AsyncRuntime>(
         .map_err(|source| ServeError::Identity { path: config.data_dir.clone(), source })?;
     let incarnation = identity.start.incarnation;
     let timing = config.timing.of_raft();
-    let limits = config.limits.of_raft();
+    let limits = raft_limits(&config.limits);
     let transport = grpc::transport(connector, &timing, &limits);
     let node_config = NodeConfig {
         cluster_name: config.cluster_name.clone(),
@@ -87,7 +86,7 @@ pub(crate) async fn start_node<RT: AsyncRuntime>(
 /// replay must fit. A replay has about as many entries as there are between two snapshots.
 fn feed_room(config: &Config) -> usize {
     let replayed = config.snapshots.entries.min(REPLAY_MAX) as usize;
-    config.limits.of_raft().feed_lag_max + replayed
+    raft_limits(&config.limits).feed_lag_max + replayed
 }
 
 pub(crate) fn serve_peers<RT: AsyncRuntime>(
@@ -104,7 +103,7 @@ pub(crate) fn serve_peers<RT: AsyncRuntime>(
         members_only: true,
         access: None,
     };
-    let service = grpc::peer_service(node.peer_handler(), &config.limits.of_raft());
+    let service = grpc::peer_service(node.peer_handler(), &raft_limits(&config.limits));
     Port::open("peers", Routes::new(service), connections, terms)
 }
 
@@ -137,7 +136,7 @@ pub(crate) fn serve_clients<RT: AsyncRuntime>(
     threads: &ClientThreads,
 ) -> (Port, JoinSet<TaskFailure>) {
     let (health, routes) = common_services();
-    let rules = protection.access.rules();
+    let rules = protection.rules.clone();
     let (services, background) = services(started, config, stopping, protection, health);
     let mut tasks = JoinSet::new();
     for (name, task) in background {
@@ -189,7 +188,7 @@ fn services<RT: AsyncRuntime>(
         ("waiting room", waiting_task.run().boxed()),
         ("leadership", leadership.boxed()),
     ];
-    let per_client = config.limits.streams_per_client_max;
+    let per_client = config.limits.streams_per_client_max();
     let services = Services {
         node,
         hub,
@@ -197,17 +196,17 @@ fn services<RT: AsyncRuntime>(
         stopping: stopping.clone(),
         protection,
         cluster,
-        sessions: Quota::new(config.limits.sessions_max, per_client),
-        watches: Quota::new(config.limits.watches_max, per_client),
-        requests: Rate::new(config.limits.requests_per_client_max),
-        lists: Turnstile::new(LISTS_AT_ONCE, CALLS_WAITING_MAX),
+        sessions: Quota::new(config.limits.sessions_max(), per_client),
+        watches: Quota::new(config.limits.watches_max(), per_client),
+        requests: Arc::new(Rate::new(config.limits.requests_per_client_max())),
+        lists: FairSemaphore::new(LISTS_AT_ONCE, READS_WAITING),
         limits: Arc::new(config.limits.clone()),
         watch_progress: config.timing.watch_progress,
         leaderless_max: config.timing.of_raft().barrier_deadline,
         cluster_name: config.cluster_name.clone(),
         incarnation,
-        renewals: Turnstile::new(CALLS_AT_WORK, CALLS_WAITING_MAX),
-        other_calls: Turnstile::new(CALLS_AT_WORK, CALLS_WAITING_MAX),
+        renewals: FairSemaphore::new(CALLS_AT_WORK, READS_WAITING),
+        other_calls: FairSemaphore::new(CALLS_AT_WORK, READS_WAITING),
         settings: config.cluster.clone(),
     };
     (services, background)
@@ -235,6 +234,7 @@ fn waiting_room<RT: AsyncRuntime>(
     config: &Config,
 ) -> (WaitingRoom, waiting::Task<RT>) {
     let timeout = config.timing.of_raft().proposal_deadline;
-    let places = Quota::new(config.limits.waiting_calls_max, config.limits.streams_per_client_max);
+    let places =
+        Quota::new(config.limits.waiting_calls_max(), config.limits.streams_per_client_max());
     WaitingRoom::new(node.clone(), places, timeout)
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leasehold_net::Permit;
+use leasehold_limits::Permit;
 use leasehold_raft::AsyncRuntime;
 
 /// The longest time for which a call keeps its permit while it waits for the cluster.
@@ -33,7 +33,7 @@ pub(crate) async fn sleep_until<RT: AsyncRuntime>(time: Option<RT::Instant>) {
 #[cfg(test)]
 mod tests {
     use futures_util::future::join_all;
-    use leasehold_net::Turnstile;
+    use leasehold_limits::FairSemaphore;
     use leasehold_raft::TokioRuntime;
     use leasehold_types::Source;
 
@@ -41,9 +41,12 @@ mod tests {
 
     #[tokio::test]
     async fn more_calls_than_there_are_permits_wait_for_one_commit() {
-        let (turnstile, commit) = (Turnstile::new(2, 100), tokio::sync::Barrier::new(10));
+        let (turnstile, commit) = (
+            FairSemaphore::new(2, leasehold_limits::table::READS_WAITING),
+            tokio::sync::Barrier::new(10),
+        );
         let call = async |_| {
-            let permit = turnstile.enter(Source::NODE).await.unwrap();
+            let permit = turnstile.acquire(Source::NODE).await.unwrap();
             in_turn::<TokioRuntime, _>(permit, commit.wait()).await
         };
         tokio::time::timeout(Duration::from_secs(60), join_all((0..10).map(call))).await.unwrap();

@@ -4,7 +4,8 @@
 use std::sync::{Arc, Weak};
 
 use leasehold_api::Problem;
-use leasehold_net::Turnstile;
+use leasehold_limits::FairSemaphore;
+use leasehold_limits::table::STORE_READS_WAITING;
 use leasehold_types::{ClusterId, Fault, FencingToken, Source, with_causes};
 use redb::Database;
 use tracing::error;
@@ -21,16 +22,13 @@ use crate::store::Read;
 /// Limit on concurrent reads of the database. A small number is enough, because most reads find
 /// their data in memory.
 const READS_MAX: usize = 16;
-/// Limit on the reads that wait while [`READS_MAX`] others run. Further ones fail with
-/// `QUEUE_FULL`.
-const READS_QUEUED_MAX: usize = 4_096;
 
 #[derive(Debug)]
 pub(crate) struct Embedded {
     database: Weak<Database>,
     rules: Rules,
     pub(crate) space: Arc<Space>,
-    turns: Turnstile,
+    turns: FairSemaphore,
     latch: Latch,
     execution: Execution,
 }
@@ -40,7 +38,7 @@ impl Embedded {
         let space = storage.space().clone();
         space.set_may_wait(matches!(execution, Execution::Threads));
         let database = Arc::downgrade(storage.database());
-        let turns = Turnstile::new(READS_MAX, READS_QUEUED_MAX);
+        let turns = FairSemaphore::new(READS_MAX, STORE_READS_WAITING);
         Self { database, rules: storage.rules(), space, turns, latch, execution }
     }
 
@@ -80,7 +78,7 @@ impl Embedded {
         if let Some(fault) = self.latch.fault() {
             return Err(fault);
         }
-        let turn = self.turns.enter(source).await.map_err(|fault| match fault {
+        let turn = self.turns.acquire(source).await.map_err(|fault| match fault {
             Fault::ShuttingDown => self.gone(),
             full => full,
         })?;

@@ -1,5 +1,5 @@
 //! The bounded queues in front of the writer. Callers (client addresses) are served round-robin,
-//! and so are the connections of each caller: see [`Turns`].
+//! and so are the connections of each caller: see [`FairQueue`].
 //!
 //! Single calls and the writes of streams have separate queues. If there is no room, a call is
 //! refused at once, but a write of a stream waits. If it were refused and the next write accepted,
@@ -14,15 +14,14 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use leasehold_net::{Room, Turns};
+use leasehold_limits::FairQueue;
+use leasehold_limits::table::{STORE_QUEUE, STORE_QUEUE_BYTES};
 use leasehold_types::{Fault, Source};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use crate::rules::{Outcome, Request};
 
-/// Limit on the total size of the requests in each of the three queues.
-const BYTES_MAX: usize = 32 << 20;
 /// A call with more bytes goes to the queue for large calls.
 const SMALL_BYTES_MAX: usize = 16 << 10;
 
@@ -65,10 +64,9 @@ pub(crate) struct Orders {
 
 #[derive(Debug)]
 struct Lines {
-    small: Turns<Job>,
-    large: Turns<Job>,
-    streams: Turns<(Job, Place)>,
-    jobs_max: usize,
+    small: FairQueue<Job>,
+    large: FairQueue<Job>,
+    streams: FairQueue<(Job, Place)>,
     /// Counts up with each job, to serve the three queues round robin.
     taken: usize,
     is_closed: bool,
@@ -119,12 +117,11 @@ impl Drop for Place {
 
 /// Creates the three queues, for `jobs_max` requests each.
 pub(crate) fn queue(jobs_max: usize) -> (Queue, Orders) {
-    let room = Room { jobs: jobs_max, bytes: BYTES_MAX };
+    let jobs_max = STORE_QUEUE.with(jobs_max);
     let lines = Arc::new(Mutex::new(Lines {
-        small: Turns::new(room),
-        large: Turns::new(room),
-        streams: Turns::new(room),
-        jobs_max,
+        small: FairQueue::new(jobs_max, STORE_QUEUE_BYTES),
+        large: FairQueue::new(jobs_max, STORE_QUEUE_BYTES),
+        streams: FairQueue::new(jobs_max, STORE_QUEUE_BYTES),
         taken: 0,
         is_closed: false,
     }));
@@ -144,11 +141,10 @@ impl Queue {
         let bytes = job.request.bytes();
         let calls = if bytes > SMALL_BYTES_MAX { &mut lines.large } else { &mut lines.small };
         let pushed = calls.push(job.source, bytes, job, &mut displaced);
-        let full = Fault::QueueFull { limit: lines.jobs_max as u64 };
         drop(lines);
         self.ring();
-        for refused in displaced.into_iter().chain(pushed.err()) {
-            refused.answer(Err(full.clone()));
+        for (refused, full) in displaced.into_iter().chain(pushed.err()) {
+            refused.answer(Err(full));
         }
         Ok(())
     }

@@ -30,7 +30,7 @@ const CONNECTIONS_MAX: usize = 10_000;
 /// Longest message: a write has up to 3 MiB of data, plus its encoding.
 const MESSAGE_BYTES_MAX: usize = 4 << 20;
 /// Concurrent calls on one connection. Further calls wait in the client.
-const STREAMS_PER_CONNECTION_MAX: u32 = 256;
+const STREAMS_PER_CONNECTION_MAX: usize = 256;
 /// The store pings a connection that was silent for this long, and closes it if no reply comes
 /// within the same time.
 const KEEPALIVE: Duration = Duration::from_secs(5);
@@ -191,7 +191,7 @@ fn serve_store<'a>(
         let (stopper, stopping) = stopping();
         let (health, routes) = common_services();
         health.set_serving::<StoreServiceServer<Service>>().await;
-        let access = protection.access.rules();
+        let access = protection.rules.clone();
         let routes = with_services(routes, Service::new(store.clone(), protection, stopping));
         let terms = Terms {
             connections_max: connections_within_files()?.min(CONNECTIONS_MAX),

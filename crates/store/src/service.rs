@@ -8,10 +8,12 @@ use leasehold_api::pb::store::v1 as pb;
 use leasehold_api::pb::store::v1::store_admin_service_server::StoreAdminService;
 use leasehold_api::pb::store::v1::store_service_server::StoreService;
 use leasehold_fence::Mark;
-use leasehold_host::{Client, Protection, Stopping};
-use leasehold_net::{CallInfo, Permit, Turnstile, source_of};
+use leasehold_host::{Context, Protection, Stopping};
+use leasehold_limits::table::{STORE_BACKUPS, STORE_READS_WAITING};
+use leasehold_limits::{FairSemaphore, Permit};
+use leasehold_net::{CallInfo, respond_with};
 use leasehold_types::{
-    CheckedStoreGet, CheckedStoreList, CheckedWrite, ClusterId, Fault, FencingToken, ResourceName,
+    CheckedStoreGet, CheckedStoreList, CheckedWrite, ClusterId, FencingToken, ResourceName,
 };
 use tokio::sync::Semaphore;
 use tokio_stream::wrappers::ReceiverStream;
@@ -28,12 +30,6 @@ const READS_AT_ONCE: usize = 4;
 /// The same for reads with a token. They have places of their own, because in PostgreSQL they wait
 /// until the mark is durable.
 const FENCED_READS_AT_ONCE: usize = 8;
-/// Limit on the read calls that wait while [`READS_AT_ONCE`] others run. Further ones fail with
-/// `QUEUE_FULL`.
-const READS_WAITING_MAX: usize = 4_096;
-/// Limit on concurrent backups. Each one keeps the data of its moment on the disk, and a few
-/// megabytes in memory.
-const BACKUPS_AT_ONCE: usize = 4;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Service {
@@ -41,8 +37,8 @@ pub(crate) struct Service {
     protection: Protection,
     stopping: Stopping,
     /// Limits the number of answers in memory, because they can be large.
-    reads: Turnstile,
-    fenced_reads: Turnstile,
+    reads: FairSemaphore,
+    fenced_reads: FairSemaphore,
     backups: Arc<Semaphore>,
 }
 
@@ -52,26 +48,27 @@ impl Service {
             store,
             protection,
             stopping,
-            reads: Turnstile::new(READS_AT_ONCE, READS_WAITING_MAX),
-            fenced_reads: Turnstile::new(FENCED_READS_AT_ONCE, READS_WAITING_MAX),
-            backups: Arc::new(Semaphore::new(BACKUPS_AT_ONCE)),
+            reads: FairSemaphore::new(READS_AT_ONCE, STORE_READS_WAITING),
+            fenced_reads: FairSemaphore::new(FENCED_READS_AT_ONCE, STORE_READS_WAITING),
+            backups: Arc::new(Semaphore::new(STORE_BACKUPS.value)),
         }
     }
 
-    fn client_of<T>(&self, request: &Request<T>) -> Client {
-        self.protection.access.client_of(request)
+    fn client_of<T>(&self, request: &Request<T>) -> Context {
+        self.protection.context(request)
     }
 
     async fn enter(&self, call: &CallInfo, token: Option<u64>) -> Result<Permit, Problem> {
         let reads = if token.is_some() { &self.fenced_reads } else { &self.reads };
-        Ok(reads.enter_to_answer(call).await?)
+        Ok(call.permit_to_answer(reads).await?)
     }
 
     async fn list_page(
         &self,
         request: Request<pb::ListRequest>,
     ) -> Result<Response<pb::ListResponse>, Problem> {
-        let (store, client) = (self.store.of(source_of(&request)), self.client_of(&request));
+        let (store, client) =
+            (self.store.of(CallInfo::of(&request).source), self.client_of(&request));
         let (call, raw) = (CallInfo::of(&request), request.into_inner());
         let (of, by) = ((&*raw.cluster_id, &*raw.resource), (raw.token, &*raw.proof));
         self.protection.check_read(&client, &rpcs::STORE_LIST, of, by)?;
@@ -84,14 +81,15 @@ impl Service {
         };
         let entries = read.found.entries.into_iter().map(entry_to_wire).collect();
         let mark = Some(mark_to_wire(read.mark));
-        Ok(place.respond(pb::ListResponse { entries, next_page_token, mark }))
+        Ok(respond_with(place, pb::ListResponse { entries, next_page_token, mark }))
     }
 
     async fn get_entry(
         &self,
         request: Request<pb::GetRequest>,
     ) -> Result<Response<pb::GetResponse>, Problem> {
-        let (store, client) = (self.store.of(source_of(&request)), self.client_of(&request));
+        let (store, client) =
+            (self.store.of(CallInfo::of(&request).source), self.client_of(&request));
         let (call, raw) = (CallInfo::of(&request), request.into_inner());
         let (of, by) = ((&*raw.cluster_id, &*raw.resource), (raw.token, &*raw.proof));
         self.protection.check_read(&client, &rpcs::STORE_GET, of, by)?;
@@ -99,14 +97,15 @@ impl Service {
         let (token, ask) = (raw.token, CheckedStoreGet::try_from(raw)?);
         let (read, place) = store.get_with(ask, || self.enter(&call, token)).await?;
         let entry = read.found.map(entry_to_wire);
-        Ok(place.respond(pb::GetResponse { entry, mark: Some(mark_to_wire(read.mark)) }))
+        Ok(respond_with(place, pb::GetResponse { entry, mark: Some(mark_to_wire(read.mark)) }))
     }
 
     async fn write_one(
         &self,
         request: Request<pb::WriteRequest>,
     ) -> Result<pb::WriteResponse, Problem> {
-        let (store, client) = (self.store.of(source_of(&request)), self.client_of(&request));
+        let (store, client) =
+            (self.store.of(CallInfo::of(&request).source), self.client_of(&request));
         let raw = request.into_inner();
         self.protection.check_write(&client, &raw)?;
         store.pass_database(raw.database_id)?;
@@ -133,7 +132,8 @@ impl StoreService for Service {
         &self,
         request: Request<Streaming<pb::WriteStreamRequest>>,
     ) -> Result<Response<Self::WriteStreamStream>, Status> {
-        let (store, stopping) = (self.store.of(source_of(&request)), self.stopping.clone());
+        let (store, stopping) =
+            (self.store.of(CallInfo::of(&request).source), self.stopping.clone());
         let (call, client) = (CallInfo::of(&request), self.client_of(&request));
         let visitor = (client, self.protection.clone());
         Ok(Response::new(write_stream(store, request.into_inner(), call, visitor, stopping)))
@@ -157,16 +157,16 @@ impl StoreService for Service {
         &self,
         request: Request<pb::StatusRequest>,
     ) -> Result<Response<pb::StatusResponse>, Status> {
-        self.client_of(&request).may(&rpcs::STORE_STATUS, "").map_err(Problem::from)?;
+        self.client_of(&request).authorize(&rpcs::STORE_STATUS, "").map_err(Problem::from)?;
         if request.get_ref().only_database_id {
             let database_id = self.store.database_id();
             return Ok(Response::new(pb::StatusResponse { database_id, ..Default::default() }));
         }
-        let counters = self.store.of(source_of(&request)).counters().await?;
+        let counters = self.store.of(CallInfo::of(&request).source).counters().await?;
         let stale_refused = self.store.stale_refused();
         Ok(Response::new(pb::StatusResponse {
             stale_refused,
-            access_digest: self.protection.access.digest(),
+            access_digest: self.protection.access_digest(),
             accepts_plain_text: self.protection.accepts_plain_text,
             ..status_to_wire(counters)
         }))
@@ -181,12 +181,12 @@ impl StoreAdminService for Service {
         &self,
         request: Request<pb::BackupRequest>,
     ) -> Result<Response<Self::BackupStream>, Status> {
-        self.client_of(&request).may(&rpcs::STORE_BACKUP, "").map_err(Problem::from)?;
-        let store = self.store.of(source_of(&request));
+        self.client_of(&request).authorize(&rpcs::STORE_BACKUP, "").map_err(Problem::from)?;
+        let store = self.store.of(CallInfo::of(&request).source);
         if store.embedded().is_none() {
             return Err(Status::unimplemented(OpenError::NotEmbedded.to_string()));
         }
-        let full = Fault::QueueFull { limit: BACKUPS_AT_ONCE as u64 };
+        let full = STORE_BACKUPS.exceeded();
         let permit = self.backups.clone().try_acquire_owned().map_err(|_| Problem::from(full))?;
         Ok(Response::new(backup::send(store, self.stopping.clone(), permit)))
     }
@@ -196,14 +196,14 @@ impl StoreAdminService for Service {
         request: Request<pb::AdoptRequest>,
     ) -> Result<Response<pb::AdoptResponse>, Status> {
         let client = self.client_of(&request);
-        client.may(&rpcs::STORE_ADOPT, "").map_err(Problem::from)?;
-        let store = self.store.of(source_of(&request));
+        client.authorize(&rpcs::STORE_ADOPT, "").map_err(Problem::from)?;
+        let store = self.store.of(CallInfo::of(&request).source);
         let pb::AdoptRequest { cluster_id, first_token } = request.into_inner();
         let cluster_id = ClusterId::new(&cluster_id).map_err(Problem::from)?;
         let first_token = FencingToken::from_wire(first_token).map_err(Problem::from)?;
         let reason = format!("{cluster_id} from token {first_token}");
         let adopted = store.adopt(cluster_id, first_token).await;
-        client.acts("adopts a cluster", "", &reason, &adopted);
+        client.audit_act("adopts a cluster", "", &reason, &adopted);
         Ok(Response::new(adopted.map(|()| pb::AdoptResponse {})?))
     }
 
@@ -212,8 +212,8 @@ impl StoreAdminService for Service {
         request: Request<pb::ResetMarkRequest>,
     ) -> Result<Response<pb::ResetMarkResponse>, Status> {
         let client = self.client_of(&request);
-        client.may(&rpcs::STORE_RESET_MARK, "").map_err(Problem::from)?;
-        let store = self.store.of(source_of(&request));
+        client.authorize(&rpcs::STORE_RESET_MARK, "").map_err(Problem::from)?;
+        let store = self.store.of(CallInfo::of(&request).source);
         let pb::ResetMarkRequest { resource, from, token, mark_resets } = request.into_inner();
         let from = from.unwrap_or_default();
         let reason = format!("from ({}, {}) to token {token}", from.token, from.sequence);
@@ -221,7 +221,7 @@ impl StoreAdminService for Service {
         let token = FencingToken::from_wire(token).map_err(Problem::from)?;
         let mark = Mark::from_parts(from.token, from.sequence).unwrap_or(Mark::NONE);
         let reset = store.reset_mark(&resource, mark, token, mark_resets).await;
-        client.acts("resets a mark", resource.as_str(), &reason, &reset);
+        client.audit_act("resets a mark", resource.as_str(), &reason, &reset);
         Ok(Response::new(reset.map(|()| pb::ResetMarkResponse {})?))
     }
 }

@@ -13,7 +13,7 @@ use leasehold_api::pb::store::v1 as pb;
 use leasehold_api::pb::store::v1::write_stream_response::Result as Answer;
 use leasehold_api::{Failure, Problem};
 use leasehold_fence::Mark;
-use leasehold_host::{Client, Protection, Stopping};
+use leasehold_host::{Context, Protection, Stopping};
 use leasehold_net::CallInfo;
 use leasehold_types::{BadField, CheckedWrite, Fault};
 use tokio::sync::mpsc;
@@ -31,7 +31,7 @@ const IN_FLIGHT_MAX: usize = 256;
 const ANSWERS_MAX: usize = 64;
 
 /// The client of a stream, and what protects the store from it.
-pub(crate) type Visitor = (Client, Protection);
+pub(crate) type Visitor = (Context, Protection);
 
 type Answers = mpsc::Sender<Result<pb::WriteStreamResponse, Status>>;
 

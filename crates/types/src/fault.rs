@@ -2,8 +2,8 @@
 
 use alloc::string::String;
 
-use crate::Address;
 use crate::table::{NEVER, SOON, table};
+use crate::{Address, LimitReached};
 
 table! {
     /// The reason why a request got no definite answer. The cluster has neither accepted nor
@@ -28,16 +28,16 @@ table! {
         } => "UNREACHABLE", Unavailable, UNAVAILABLE, NOT_APPLIED, SOON;
         /// This client has made too many requests within a second. The request was surely not
         /// applied.
-        #[error("this client may make {limit} requests a second; try again shortly")]
+        #[error("{reached}; try again shortly")]
         TooManyRequests {
-            /// The limit, which is the setting `requests_per_client_max` of the node.
-            limit: u64,
+            /// The limit.
+            reached: LimitReached,
         } => "TOO_MANY_REQUESTS", ResourceExhausted, UNAVAILABLE, NOT_APPLIED, SOON;
-        /// A queue in front of the log is full. The request was surely not applied.
-        #[error("too many requests are in progress (limit {limit}); try again shortly")]
+        /// A queue or a quota is full. The request was surely not applied.
+        #[error("{reached}; try again shortly")]
         QueueFull {
-            /// The limit that was reached.
-            limit: u64,
+            /// The limit.
+            reached: LimitReached,
         } => "QUEUE_FULL", ResourceExhausted, UNAVAILABLE, NOT_APPLIED, SOON;
         /// The database behind the store refuses requests at present. The request was surely not
         /// applied.
@@ -105,8 +105,22 @@ mod tests {
         let never = [
             Fault::NoLeader { leader_address: None },
             Fault::Unreachable { why: why.clone() },
-            Fault::TooManyRequests { limit: 1 },
-            Fault::QueueFull { limit: 1 },
+            Fault::TooManyRequests {
+                reached: LimitReached {
+                    name: "any_max".into(),
+                    limit: 1,
+                    unit: "things".into(),
+                    per_caller: true,
+                },
+            },
+            Fault::QueueFull {
+                reached: LimitReached {
+                    name: "any_max".into(),
+                    limit: 1,
+                    unit: "things".into(),
+                    per_caller: true,
+                },
+            },
             Fault::Database { why: why.clone() },
             Fault::OldMember,
             Fault::ShuttingDown,

@@ -17,6 +17,7 @@ mod caller;
 mod causes;
 mod claim;
 mod fault;
+mod limit_reached;
 mod members;
 mod names;
 mod numbers;
@@ -32,6 +33,7 @@ pub use caller::{Caller, Source};
 pub use causes::with_causes;
 pub use claim::{Acquire, ClaimAnswer, Event, EventKind, Renew, Standing};
 pub use fault::Fault;
+pub use limit_reached::LimitReached;
 pub use members::{Address, NodeId};
 pub use names::{
     CLUSTER_ID_BYTES_MAX, ClusterId, GrantProof, HOLDER_BYTES_MAX, Holder, NOTE_BYTES_MAX, Name,

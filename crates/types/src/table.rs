@@ -6,7 +6,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::str::FromStr;
 
-use crate::{EndReason, FencingToken, HeldBy, Holder, ResourceName};
+use crate::{EndReason, FencingToken, HeldBy, Holder, LimitReached, ResourceName};
 
 /// The machine-readable codes of a refusal or fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -123,6 +123,24 @@ impl Fact for HeldBy {
             held_for_ms: Fact::read("held_for_ms", find)?,
             ends_in_ms: Fact::read("ends_in_ms", find)?,
             queue_length: Fact::read("queue_length", find)?,
+        })
+    }
+}
+
+impl Fact for LimitReached {
+    fn write(&self, _: &'static str, facts: &mut Facts) {
+        self.name.write("name", facts);
+        self.limit.write("limit", facts);
+        self.unit.write("unit", facts);
+        self.per_caller.write("per_caller", facts);
+    }
+
+    fn read(_: &str, find: &FindFact<'_>) -> Option<Self> {
+        Some(Self {
+            name: Fact::read("name", find)?,
+            limit: Fact::read("limit", find)?,
+            unit: Fact::read("unit", find)?,
+            per_caller: Fact::read("per_caller", find)?,
         })
     }
 }

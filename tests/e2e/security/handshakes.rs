@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 
 use leasehold_api::pb::lease::v1::cluster_service_client::ClusterServiceClient;
 use leasehold_api::pb::lease::v1::cluster_service_server::{ClusterService, ClusterServiceServer};
-use leasehold_host::{Access, Port, PortSecurity, TlsSection, listen};
-use leasehold_net::{Requester, TcpConnector, Terms};
+use leasehold_host::{Port, PortSecurity, Protection, TlsSection, listen};
+use leasehold_net::{CallInfo, TcpConnector, Terms};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use tonic::service::Routes;
 use tonic::{Response, Status};
@@ -21,7 +21,7 @@ impl ClusterService for Mirror {
         &self,
         request: Request<pb::StatusRequest>,
     ) -> Result<Response<pb::StatusResponse>, Status> {
-        let version = Requester::of(&request).principal.to_string();
+        let version = CallInfo::of(&request).principal.to_string();
         Ok(Response::new(pb::StatusResponse { version, ..Default::default() }))
     }
 }
@@ -84,7 +84,7 @@ async fn each_port_accepts_exactly_the_clients_that_its_section_allows_and_knows
     files.write("bearer", "secret");
     let bearer = format!("[[bearer]]\nname = 'ci'\nsha256 = '{}'", sha256("secret"));
     files.write("access.toml", &format!("[[rule]]\nprincipals = ['*']\n{EVERYTHING}{bearer}"));
-    let access = Access::load(Some(&files.path("access.toml"))).unwrap();
+    let access = Protection::load(Some(&files.path("access.toml")), None, false).unwrap().rules;
 
     let nameless = TlsFiles { ca: Some(files.path("ca.pem")), ..TlsFiles::default() };
     let member = |name, keys| Arc::new(section(&files, name, keys).connector().unwrap().unwrap());
@@ -126,7 +126,7 @@ async fn each_port_accepts_exactly_the_clients_that_its_section_allows_and_knows
             keepalive: TIMEOUT,
             keepalive_timeout: TIMEOUT,
             members_only: false,
-            access: access.rules(),
+            access: access.clone(),
         };
         let _port =
             Port::open("test", Routes::new(ClusterServiceServer::new(Mirror)), incoming, terms);

@@ -396,7 +396,15 @@ fn problem(no: No) -> Problem {
         No::GracePeriod => Refusal::GracePeriod { remaining_ms: 5 }.into(),
         No::BadField => BadField::new("ttl", "0 ms", "more").into(),
         No::Leaderless => Fault::NoLeader { leader_address: None }.into(),
-        No::QueueFull => Fault::QueueFull { limit: 1 }.into(),
+        No::QueueFull => Fault::QueueFull {
+            reached: leasehold_types::LimitReached {
+                name: "any_max".into(),
+                limit: 1,
+                unit: "things".into(),
+                per_caller: true,
+            },
+        }
+        .into(),
         No::Unknown => Fault::OutcomeUnknown { why: "lost".into() }.into(),
     }
 }

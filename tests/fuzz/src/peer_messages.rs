@@ -147,8 +147,8 @@ fn fault(raw: pb::ForwardFault) {
             assert_eq!(Some(address.to_string()), fact("leader_address"));
         }
         ("NO_LEADER" | "SHUTTING_DOWN", Fault::NoLeader { leader_address: None }) => {}
-        ("QUEUE_FULL", Fault::QueueFull { limit }) => {
-            assert_eq!(fact("limit").and_then(|limit| limit.parse().ok()), Some(limit));
+        ("QUEUE_FULL", Fault::QueueFull { reached }) => {
+            assert_eq!(fact("limit").and_then(|limit| limit.parse().ok()), Some(reached.limit));
         }
         (reason, Fault::OutcomeUnknown { .. }) => {
             assert!(reason != "NO_LEADER" && reason != "SHUTTING_DOWN");

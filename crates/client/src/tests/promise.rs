@@ -320,7 +320,16 @@ impl World {
     fn apply(&mut self, command: &Command) -> Reply {
         let failed = |fault: Fault| Reply::Failed { problem: fault.into(), retry_after: None };
         match self.dice.roll(60) {
-            0 if self.faulty => return failed(Fault::QueueFull { limit: 1 }),
+            0 if self.faulty => {
+                return failed(Fault::QueueFull {
+                    reached: leasehold_types::LimitReached {
+                        name: "any_max".into(),
+                        limit: 1,
+                        unit: "things".into(),
+                        per_caller: true,
+                    },
+                });
+            }
             1 if self.faulty => return failed(Fault::NoLeader { leader_address: None }),
             2..5 if self.faulty => _ = self.cluster.apply(command),
             5 if self.faulty => {

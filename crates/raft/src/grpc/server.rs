@@ -8,7 +8,7 @@ use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, future};
 use leasehold_api::pb::peer::v1 as pb;
 use leasehold_api::pb::peer::v1::peer_service_server::{PeerService, PeerServiceServer};
-use leasehold_net::source_of;
+use leasehold_net::CallInfo;
 use leasehold_types::Caller;
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
@@ -44,7 +44,7 @@ impl fmt::Debug for Gate {
 
 impl Interceptor for Gate {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        let caller = source_of(&request).caller;
+        let caller = CallInfo::of(&request).source.caller;
         let stranger = |fault| {
             note(caller, &fault);
             Err(refusal())

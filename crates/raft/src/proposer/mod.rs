@@ -28,6 +28,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use leasehold_clock::Clock;
 use leasehold_core::{Command, DataVersion};
+use leasehold_limits::table::QUEUE_WAIT;
 use leasehold_types::{Fault, LeaseTime, Source};
 use openraft::Raft;
 use openraft_rt::{AsyncRuntime, Instant};
@@ -220,8 +221,9 @@ impl<RT: AsyncRuntime> Proposer<RT> {
             let leader_address = leader_view.leader_address();
             (self.timing.leaderless_timeout, Fault::NoLeader { leader_address })
         } else {
-            let limit = self.limits.queue_commands_max as u64;
-            (self.timing.proposal_deadline, Fault::QueueFull { limit })
+            let ms =
+                usize::try_from(self.timing.proposal_deadline.as_millis()).unwrap_or(usize::MAX);
+            (self.timing.proposal_deadline, QUEUE_WAIT.with(ms).exceeded())
         };
         let timeout = timeout + self.latencies.allowance();
         for queued in self.queue.overdue(|waiter| waiter.waited(now), timeout) {

@@ -5,13 +5,14 @@
 //! commands, if any wait.
 //!
 //! Each of the two queues serves callers round-robin, and the connections of a caller too
-//! ([`Turns`]). While other connections wait, a renewal of many leases is split into parts, because
-//! as a whole it could fill a batch and delay them.
+//! ([`FairQueue`]). While other connections wait, a renewal of many leases is split into parts,
+//! because as a whole it could fill a batch and delay them.
 
 use std::time::Duration;
 
 use leasehold_core::Command;
-use leasehold_net::{Room, TURN_BYTES, Turns};
+use leasehold_limits::table::{QUEUE_BYTES, QUEUE_COMMANDS};
+use leasehold_limits::{FairQueue, TURN_BYTES};
 use leasehold_types::Fault;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -26,7 +27,7 @@ const RENEWAL_BYTES_MAX: usize = 16 << 10;
 /// The limit holds for this many batches after the last one for which other commands waited.
 const LIMITED_BATCHES: u32 = 64;
 
-type Line<I> = Turns<Queued<I>>;
+type Line<I> = FairQueue<Queued<I>>;
 
 #[derive(Clone, Copy, Debug)]
 struct Left {
@@ -98,7 +99,7 @@ impl<I: Copy> Lanes<I> {
     }
 
     fn take(&mut self, limits: &Limits) -> Vec<Queued<I>> {
-        let waiting = self.renewals.used().jobs + self.others.used().jobs;
+        let waiting = self.renewals.len() + self.others.len();
         let mut batch = Vec::with_capacity(waiting.min(limits.batch_commands_max));
         let others_wait = !self.others.is_empty();
         self.limited = if others_wait { LIMITED_BATCHES } else { self.limited.saturating_sub(1) };
@@ -135,8 +136,9 @@ pub(crate) struct Queue<I> {
 
 impl<I: Copy> Queue<I> {
     pub(crate) fn new(limits: Limits) -> Self {
-        let room = Room { jobs: limits.queue_commands_max, bytes: limits.queue_bytes_max };
-        let (renewals, others) = (Turns::new(room), Turns::new(room));
+        let commands = QUEUE_COMMANDS.with(limits.queue_commands_max);
+        let lane = || FairQueue::new(commands, QUEUE_BYTES.with(limits.queue_bytes_max));
+        let (renewals, others) = (lane(), lane());
         let lines =
             Mutex::new(Lanes { renewals, others, limited: 0, has_peers: false, open: true });
         Self { lines, arrived: Notify::new(), limits }
@@ -155,11 +157,10 @@ impl<I: Copy> Queue<I> {
         }
         let line = lines.lane_of(&queued.command);
         let refused = line.push(source, bytes, queued, &mut displaced).err();
-        let full = Fault::QueueFull { limit: line.limit_of(source.caller, bytes) as u64 };
-        for loser in displaced {
-            loser.waiter.answer(Err(full.clone()));
+        for (loser, full) in displaced {
+            loser.waiter.answer(Err(full));
         }
-        if let Some(queued) = refused {
+        if let Some((queued, full)) = refused {
             queued.waiter.dismiss();
             return Err(full);
         }
@@ -280,14 +281,14 @@ mod tests {
     fn a_full_lane_answers_at_once_and_the_other_lane_still_takes() {
         let queue = queue(2, 10);
         assert_eq!((put(&queue, acquire("a")), put(&queue, acquire("b"))), (Ok(()), Ok(())));
-        assert_eq!(put(&queue, acquire("c")), Err(Fault::QueueFull { limit: 2 }));
+        assert_eq!(put(&queue, acquire("c")), Err(QUEUE_COMMANDS.with(4).share().exceeded()));
         assert_eq!(put(&queue, renew(1)), Ok(()));
     }
 
     #[test]
     fn a_command_that_was_refused_is_not_answered_a_second_time() {
         let (queue, mut outcomes) = (queue(1, 10), Outcomes::new());
-        for (number, taken) in [(1, Ok(())), (2, Err(Fault::QueueFull { limit: 1 }))] {
+        for (number, taken) in [(1, Ok(())), (2, Err(QUEUE_COMMANDS.with(2).share().exceeded()))] {
             let (command, reply) = (acquire("a"), outcomes.promise(number));
             let queued =
                 Queued::new(command, Source::NODE, Origin::Client, 0, Duration::ZERO, reply);
@@ -411,7 +412,10 @@ mod tests {
         let limits = Limits { queue_bytes_max: 400, ..Limits::default() };
         let queue = Queue::new(limits.clone());
         put(&queue, acquire(&"x".repeat(100))).expect("there is room");
-        assert_eq!(put(&queue, acquire(&"y".repeat(100))), Err(Fault::QueueFull { limit: 200 }));
+        assert_eq!(
+            put(&queue, acquire(&"y".repeat(100))),
+            Err(QUEUE_BYTES.with(400).share().exceeded())
+        );
         let batch = queue.take();
         queue.give_back(batch);
         assert!(put(&queue, acquire(&"y".repeat(100))).is_err());

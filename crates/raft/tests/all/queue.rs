@@ -28,7 +28,7 @@ async fn a_renewal_gets_through_a_queue_full_of_acquires() {
             Err(fault) => break fault,
         }
     };
-    assert_eq!(full, Fault::QueueFull { limit: 32 }, "one caller has half of the queue");
+    assert_eq!(full, leasehold_limits::table::QUEUE_COMMANDS.with(64).share().exceeded());
     let renewal =
         leader.propose(Source::NODE, renew(token)).expect("renewals have a lane of their own");
     let renewed = timeout(BOUND, renewal).await.expect("in time").expect("a majority lives");

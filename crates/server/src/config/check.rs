@@ -7,12 +7,13 @@ use leasehold_core::Settings;
 use leasehold_host::{
     check_files, data_directory, host_name, listen_address, public_address, within,
 };
+use leasehold_limits::NodeLimits;
 use leasehold_raft::{Limits, SnapshotPolicy, Timing};
 use leasehold_types::{BadField, LeaseTtl, Name};
 use serde::de::IgnoredAny;
 
 use super::sections::{LOG_FILTER, Raw, RawCluster, RawSnapshots};
-use super::{Config, LimitsSection, TimingSection};
+use super::{Config, TimingSection};
 
 /// Maximum size of a message between members. The leader's answer to a forwarded renewal can have 3
 /// MiB: 5,000 claims with the longest names.
@@ -63,7 +64,8 @@ impl TryFrom<Raw> for Config {
             return Err(BadField::new("peer_listen", peer_listen.to_string(), allowed));
         }
         timing.check()?;
-        limits.check()?;
+        limits.check().map_err(|bad| bad.inside("limits"))?;
+        raft_limits(&limits).check()?;
         check_files(access.as_deref(), grant_keys.as_deref())?;
         Ok(Self {
             cluster_name: Name::new("cluster_name", &cluster_name)?,
@@ -214,49 +216,16 @@ impl TimingSection {
     }
 }
 
-impl LimitsSection {
-    /// The limits of the consensus node: these values, and the defaults for all others.
-    pub(crate) fn of_raft(&self) -> Limits {
-        Limits {
-            batch_commands_max: self.batch_commands_max,
-            batch_bytes_max: self.batch_bytes_max,
-            batches_in_flight_max: self.batches_in_flight_max,
-            queue_commands_max: self.queue_commands_max,
-            queue_bytes_max: self.queue_bytes_max,
-            message_bytes_max: PEER_MESSAGE_BYTES_MAX,
-            ..Limits::default()
-        }
-    }
-
-    fn check(&self) -> Result<(), BadField> {
-        const KIB: usize = 1 << 10;
-        const GIB: usize = 1 << 30;
-        const MANY: usize = 10_000_000;
-        let streams = self.streams_per_connection_max as usize;
-        let bounds = [
-            ("connections_max", self.connections_max, 1, 1_000_000),
-            ("streams_per_connection_max", streams, 1, 1_000_000),
-            // A renewal of 5,000 request ids must fit.
-            ("message_bytes_max", self.message_bytes_max, 256 * KIB, 64 << 20),
-            ("waiting_calls_max", self.waiting_calls_max, 1, MANY),
-            ("sessions_max", self.sessions_max, 1, MANY),
-            ("session_attempts_max", self.session_attempts_max, 1, MANY),
-            ("session_renewals_max", self.session_renewals_max, 1, 10_000),
-            ("watches_max", self.watches_max, 1, MANY),
-            ("streams_per_client_max", self.streams_per_client_max, 1, MANY),
-            ("requests_per_client_max", self.requests_per_client_max, 0, MANY),
-            ("events_retained_max", self.events_retained_max, 1, 100_000_000),
-            ("batch_commands_max", self.batch_commands_max, 1, 1_000_000),
-            // The largest command must fit: a renewal of 5,000 request ids.
-            ("batch_bytes_max", self.batch_bytes_max, 256 * KIB, 1 << 20),
-            ("batches_in_flight_max", self.batches_in_flight_max, 1, 64),
-            ("queue_commands_max", self.queue_commands_max, 1, MANY),
-            ("queue_bytes_max", self.queue_bytes_max, self.batch_bytes_max, GIB),
-        ];
-        for (field, got, least, most) in bounds {
-            within(field, got, least, most).map_err(|bad| bad.inside("limits"))?;
-        }
-        self.of_raft().check()
+/// The limits of the consensus node: the configured values, and the defaults for all others.
+pub(crate) fn raft_limits(limits: &NodeLimits) -> Limits {
+    Limits {
+        batch_commands_max: limits.batch_commands_max,
+        batch_bytes_max: limits.batch_bytes_max,
+        batches_in_flight_max: limits.batches_in_flight_max,
+        queue_commands_max: limits.queue_commands_max,
+        queue_bytes_max: limits.queue_bytes_max,
+        message_bytes_max: PEER_MESSAGE_BYTES_MAX,
+        ..Limits::default()
     }
 }
 

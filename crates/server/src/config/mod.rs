@@ -17,10 +17,12 @@ use std::path::{Path, PathBuf};
 
 use leasehold_core::Settings;
 use leasehold_host::{BadConfig, ConfigError, LogConfig, PortSecurity, load_config, parse_config};
+use leasehold_limits::NodeLimits;
 use leasehold_raft::SnapshotPolicy;
 use leasehold_types::{Address, Name};
 
-pub use sections::{LimitsSection, TimingSection};
+pub(crate) use check::raft_limits;
+pub use sections::TimingSection;
 pub(crate) use setting::{spelled, with_setting, with_settings};
 
 /// A node's configuration, every value checked.
@@ -54,7 +56,7 @@ pub struct Config {
     /// Timeouts and intervals.
     pub timing: TimingSection,
     /// Limits of this node.
-    pub limits: LimitsSection,
+    pub limits: NodeLimits,
     /// When snapshots are taken.
     pub snapshots: SnapshotPolicy,
     /// Initial values of the replicated settings, used only when the cluster is initialised.

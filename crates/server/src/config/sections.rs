@@ -5,13 +5,11 @@ use std::time::Duration;
 
 use leasehold_core::Settings;
 use leasehold_host::{LogSection, TlsSection};
+use leasehold_limits::NodeLimits;
 use leasehold_raft::{SnapshotPolicy, Timing};
 use leasehold_types::LeaseTtl;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
-
-const KIB: usize = 1024;
-const MIB: usize = 1024 * KIB;
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -34,7 +32,7 @@ pub(super) struct Raw {
     #[serde(default)]
     pub(super) timing: TimingSection,
     #[serde(default)]
-    pub(super) limits: LimitsSection,
+    pub(super) limits: NodeLimits,
     #[serde(default)]
     pub(super) snapshots: RawSnapshots,
     #[serde(default)]
@@ -99,73 +97,6 @@ impl Default for TimingSection {
             client_keepalive_timeout: Duration::from_secs(5),
             watch_progress: Duration::from_secs(5),
             replace_emptied: Duration::ZERO,
-        }
-    }
-}
-
-/// Limits of one node. A request that finds a queue or a quota full fails immediately with
-/// `QUEUE_FULL`.
-#[derive(Clone, Debug, PartialEq, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct LimitsSection {
-    /// Client connections at one time.
-    pub connections_max: usize,
-    /// Calls and streams on one connection at one time.
-    pub streams_per_connection_max: u32,
-    /// Largest message from a client, in bytes.
-    pub message_bytes_max: usize,
-    /// Waiting unary Acquire calls at one time.
-    pub waiting_calls_max: usize,
-    /// Session streams at one time.
-    pub sessions_max: usize,
-    /// Unanswered requests of one session, not counting renewals.
-    pub session_attempts_max: usize,
-    /// Unanswered renewals of one session.
-    pub session_renewals_max: usize,
-    /// Watches at one time.
-    pub watches_max: usize,
-    /// Waiting unary Acquire calls, Session streams and watches of one client at one time, each
-    /// counted alone. One client never gets more than half of the limits above.
-    pub streams_per_client_max: usize,
-    /// Requests of one client within a second, not counting renewals, releases and cancellations.
-    /// 0: no limit.
-    pub requests_per_client_max: usize,
-    /// Events kept so that a watch can resume. The oldest are dropped first.
-    pub events_retained_max: usize,
-    /// Commands in one batch. A batch is one log entry and one disk sync.
-    pub batch_commands_max: usize,
-    /// Bytes of one batch.
-    pub batch_bytes_max: usize,
-    /// Batches proposed and not yet applied.
-    pub batches_in_flight_max: usize,
-    /// Commands that wait for a batch. Renewals and all other commands have separate queues, and
-    /// each may have this many.
-    pub queue_commands_max: usize,
-    /// Bytes that wait for a batch. Renewals and all other commands have separate queues, and each
-    /// may have this many.
-    pub queue_bytes_max: usize,
-}
-
-impl Default for LimitsSection {
-    fn default() -> Self {
-        let raft = leasehold_raft::Limits::default();
-        Self {
-            connections_max: 10_000,
-            streams_per_connection_max: 10_000,
-            message_bytes_max: MIB,
-            waiting_calls_max: 100_000,
-            sessions_max: 10_000,
-            session_attempts_max: 4_096,
-            session_renewals_max: 64,
-            watches_max: 1_000,
-            streams_per_client_max: 10_000_000,
-            requests_per_client_max: 0,
-            events_retained_max: 100_000,
-            batch_commands_max: raft.batch_commands_max,
-            batch_bytes_max: raft.batch_bytes_max,
-            batches_in_flight_max: raft.batches_in_flight_max,
-            queue_commands_max: raft.queue_commands_max,
-            queue_bytes_max: raft.queue_bytes_max,
         }
     }
 }

@@ -4,7 +4,7 @@ use leasehold_access::rpcs;
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::{Problem, acquire_from_wire, lease_from_answer};
 use leasehold_core::{Answer, Command, Outcome};
-use leasehold_host::Client;
+use leasehold_host::Context;
 use leasehold_raft::AsyncRuntime;
 use leasehold_types::{
     ClaimAnswer, EndReason, Event, EventKind, Fault, LeaseTime, LeaseTtl, Refusal, Renew, Revision,
@@ -14,14 +14,14 @@ use leasehold_types::{
 use super::Services;
 use super::answers::{self, Acquired};
 use crate::hub::Follower;
-use crate::quota::Permit;
 use crate::waiting::Verdict;
+use leasehold_limits::QuotaPermit;
 
 impl<RT: AsyncRuntime> Services<RT> {
     pub(super) async fn acquire_once(
         &self,
         source: Source,
-        client: Client,
+        client: Context,
         request: pb::AcquireRequest,
     ) -> Result<pb::AcquireResponse, Problem> {
         let acquire = acquire_from_wire(request, source.caller)?;
@@ -44,9 +44,9 @@ impl<RT: AsyncRuntime> Services<RT> {
     async fn wait_for_grant(
         &self,
         source: Source,
-        mut client: Client,
+        mut client: Context,
         acquired: Acquired,
-        place: Option<Permit>,
+        place: Option<QuotaPermit>,
     ) -> Result<pb::AcquireResponse, Problem> {
         let _place = match place {
             Some(place) => place,
@@ -73,7 +73,7 @@ impl<RT: AsyncRuntime> Services<RT> {
                     return self.on_verdict(at, verdict);
                 }
                 () = client.rules_changed() => {
-                    if let Err(refusal) = client.may(&rpcs::ACQUIRE, claim.resource.as_str()) {
+                    if let Err(refusal) = client.authorize(&rpcs::ACQUIRE, claim.resource.as_str()) {
                         self.end_waiting(source, claim.request).await;
                         return Err(refusal.into());
                     }

@@ -11,8 +11,8 @@ use leasehold_core::{
     Answer, Command, FrozenState, LeaseState, LongLease, Outcome, SettingsChange, Summary,
 };
 use leasehold_disk::DiskId;
-use leasehold_host::Client;
-use leasehold_net::source_of;
+use leasehold_host::Context;
+use leasehold_net::CallInfo;
 use leasehold_raft::{
     AsyncRuntime, ClusterInit, CommittedMembers, Member, MembersChange, NodeStatus,
 };
@@ -59,7 +59,7 @@ impl<RT: AsyncRuntime> pb::admin_service_server::AdminService for Services<RT> {
             let cluster_init = self.init_from_wire(request.into_inner())?;
             let members = names(&cluster_init.members);
             let initialised = self.node.init(cluster_init).await;
-            client.acts("initialises the cluster", "", &members, &initialised);
+            client.audit_act("initialises the cluster", "", &members, &initialised);
             Ok(pb::InitResponse { cluster_id: initialised?.to_string() })
         };
         answer(found.await)
@@ -81,8 +81,10 @@ impl<RT: AsyncRuntime> pb::admin_service_server::AdminService for Services<RT> {
             match &changed {
                 _ if only_reads => {}
                 // The command asks again and again until the change is done.
-                Ok(MembersChange::UnderWay(_)) => client.goes_on("changes the members", &reason),
-                _ => client.acts("changes the members", "", &reason, &changed),
+                Ok(MembersChange::UnderWay(_)) => {
+                    client.audit_progress("changes the members", &reason)
+                }
+                _ => client.audit_act("changes the members", "", &reason, &changed),
             }
             Ok(match changed? {
                 // If another change has begun meanwhile, the caller asks again.
@@ -112,13 +114,14 @@ impl<RT: AsyncRuntime> pb::admin_service_server::AdminService for Services<RT> {
         let client = self.operator(&request, &rpcs::READDRESS)?;
         let nodes = nodes_from_wire("nodes", request.into_inner().nodes).map_err(Problem::from)?;
         let each = nodes.iter().map(|node| format!("{} at {}", node.name, node.peer_address));
-        client.goes_on("readdresses members", &each.collect::<Vec<_>>().join(", "));
+        client.audit_progress("readdresses members", &each.collect::<Vec<_>>().join(", "));
         answer(self.node.readdress(&nodes).await.map(|done| pb::ReaddressResponse { done }))
     }
 
     async fn ping(&self, request: Request<pb::PingRequest>) -> GrpcResult<pb::PingResponse> {
         self.operator(&request, &rpcs::PING)?;
-        let _place = self.other_calls.enter(source_of(&request)).await.map_err(Problem::from)?;
+        let _place =
+            self.other_calls.acquire(CallInfo::of(&request).source).await.map_err(Problem::from)?;
         let answered = self.node.ping(NodeId(request.into_inner().node_id)).await;
         answer(Ok(pb::PingResponse { answered }))
     }
@@ -128,22 +131,22 @@ impl<RT: AsyncRuntime> pb::admin_service_server::AdminService for Services<RT> {
         request: Request<pb::ConfigureRequest>,
     ) -> GrpcResult<pb::ConfigureResponse> {
         let client = self.operator(&request, &rpcs::CONFIGURE)?;
-        let source = source_of(&request);
+        let source = CallInfo::of(&request).source;
         let request = request.into_inner();
         let pb::ConfigureRequest { setting, value } = &request;
         let reason = (!setting.is_empty()).then(|| format!("{setting} = {value:?}"));
         let changed = self.change_setting(source, request).await;
         if let Some(reason) = reason {
-            client.acts("changes a setting", "", &reason, &changed);
+            client.audit_act("changes a setting", "", &reason, &changed);
         }
         answer(changed)
     }
 
     async fn backup(&self, request: Request<pb::BackupRequest>) -> GrpcResult<pb::BackupResponse> {
         self.operator(&request, &rpcs::CLUSTER_BACKUP)?;
-        let source = source_of(&request);
+        let source = CallInfo::of(&request).source;
         let backup = async {
-            let _place = self.lists.enter(source).await?;
+            let _place = self.lists.acquire(source).await?;
             let (cluster_id, state) = (self.cluster_id(), self.read(LeaseState::freeze).await?);
             // On another thread, because it reads every claim.
             let read = tokio::task::spawn_blocking(move || backup_to_wire(cluster_id, &state));
@@ -160,7 +163,7 @@ impl<RT: AsyncRuntime> pb::admin_service_server::AdminService for Services<RT> {
         let client = self.operator(&request, &rpcs::TRANSFER_LEADER)?;
         let to = request.into_inner().to_node_id;
         let transferred = self.transfer_leader_to(to).await;
-        client.acts("transfers the leadership", "", &format!("to node {to}"), &transferred);
+        client.audit_act("transfers the leadership", "", &format!("to node {to}"), &transferred);
         answer(transferred)
     }
 
@@ -168,27 +171,27 @@ impl<RT: AsyncRuntime> pb::admin_service_server::AdminService for Services<RT> {
         &self,
         request: Request<pb::ForceReleaseRequest>,
     ) -> GrpcResult<pb::ForceReleaseResponse> {
-        let (client, source) = (self.protection.access.client_of(&request), source_of(&request));
+        let (client, source) = (self.protection.context(&request), CallInfo::of(&request).source);
         answer(self.end_lease_of_another(source, &client, request.into_inner()).await)
     }
 }
 
 impl<RT: AsyncRuntime> Services<RT> {
     /// Checks the right for a call that concerns the whole cluster.
-    fn operator<T>(&self, request: &Request<T>, rpc: &Rpc) -> Result<Client, Status> {
-        let client = self.protection.access.client_of(request);
-        client.may(rpc, "").map_err(Problem::from)?;
+    fn operator<T>(&self, request: &Request<T>, rpc: &Rpc) -> Result<Context, Status> {
+        let client = self.protection.context(request);
+        client.authorize(rpc, "").map_err(Problem::from)?;
         Ok(client)
     }
 
     async fn end_lease_of_another(
         &self,
         source: Source,
-        client: &Client,
+        client: &Context,
         request: pb::ForceReleaseRequest,
     ) -> Result<pb::ForceReleaseResponse, Problem> {
         let pb::ForceReleaseRequest { resource, token, reason, work_stopped } = request;
-        client.may(&rpcs::FORCE_RELEASE, &resource)?;
+        client.authorize(&rpcs::FORCE_RELEASE, &resource)?;
         let (resource, token) = (ResourceName::new(&resource)?, FencingToken::from_wire(token)?);
         check_text("reason", &reason, 1..=256, "1 to 256 bytes without control characters")?;
         self.refuse_when_stopping()?;
@@ -199,7 +202,12 @@ impl<RT: AsyncRuntime> Services<RT> {
             let released = services.release_in_steps(source, &resource, token, work_stopped).await;
             let act =
                 if work_stopped { "forced release without lock-delay" } else { "forced release" };
-            client.acts(act, resource.as_str(), &format!("token {token}: {reason}"), &released);
+            client.audit_act(
+                act,
+                resource.as_str(),
+                &format!("token {token}: {reason}"),
+                &released,
+            );
             released
         });
         task.await.map_err(|error| Fault::OutcomeUnknown { why: error.to_string() })?

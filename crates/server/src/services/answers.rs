@@ -3,7 +3,7 @@
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::{Failure, Problem, claim_from_answer};
 use leasehold_core::{Answer, Outcome};
-use leasehold_host::{Client, Protection};
+use leasehold_host::{Context, Protection};
 use leasehold_types::{
     ClaimAnswer, ClusterId, Fault, FencingToken, LeaseTime, Refusal, RequestId, Revision,
 };
@@ -38,9 +38,9 @@ pub(super) fn renewed(outcome: Outcome) -> Result<Renewed, Problem> {
 }
 
 /// Writes a line for the audit if a client has presented the token of another one.
-pub(super) fn audit(client: &Client, problem: &Problem) {
+pub(super) fn audit(client: &Context, problem: &Problem) {
     if let Problem::Refusal(refusal @ Refusal::NotOwner { .. }) = problem {
-        client.refused(refusal);
+        client.audit_refusal(refusal);
     }
 }
 

@@ -4,7 +4,7 @@ use leasehold_access::rpcs;
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::{CheckedCancel, CheckedRelease, CheckedSetNote, Problem, renew_from_wire};
 use leasehold_core::{Command, Outcome};
-use leasehold_host::Client;
+use leasehold_host::Context;
 use leasehold_raft::AsyncRuntime;
 use leasehold_types::{RequestId, Source, Standing};
 
@@ -16,7 +16,7 @@ impl<RT: AsyncRuntime> Services<RT> {
     pub(super) async fn renew_many(
         &self,
         source: Source,
-        client: &Client,
+        client: &Context,
         request: pb::RenewRequest,
     ) -> Result<pb::RenewResponse, Problem> {
         let renew = renew_from_wire(request, source.caller)?;
@@ -61,10 +61,10 @@ impl<RT: AsyncRuntime> Services<RT> {
 
     /// Ends the claims among these that still wait, if their client may not hold the resource any
     /// more. Leases go on, so that a mistake in the access file ends none.
-    pub(super) async fn end_unwanted(&self, source: Source, client: &Client, renewed: &Renewed) {
+    pub(super) async fn end_unwanted(&self, source: Source, client: &Context, renewed: &Renewed) {
         for claim in renewed.items.iter().flatten() {
             if matches!(claim.standing, Standing::Waiting { .. })
-                && client.may(&rpcs::ACQUIRE, claim.resource.as_str()).is_err()
+                && client.authorize(&rpcs::ACQUIRE, claim.resource.as_str()).is_err()
             {
                 self.end_waiting(source, claim.request).await;
             }
@@ -89,7 +89,7 @@ impl<RT: AsyncRuntime> Services<RT> {
             Command::Renew(_) => &self.renewals,
             _ => &self.other_calls,
         };
-        let permit = turnstile.enter(source).await?;
+        let permit = turnstile.acquire(source).await?;
         Ok(in_turn::<RT, _>(permit, self.node.propose(source, command)?).await?)
     }
 }

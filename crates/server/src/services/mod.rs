@@ -20,17 +20,16 @@ use leasehold_api::Problem;
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_core::Settings;
 use leasehold_host::{Protection, Stopping};
-use leasehold_net::{CLUSTER_ID_HEADER, CallInfo, Turnstile, source_of};
-use leasehold_raft::{AsyncRuntime, Instant, Node, NodeStatus};
+use leasehold_limits::{FairSemaphore, NodeLimits, Quota, Rate};
+use leasehold_net::{CLUSTER_ID_HEADER, CallInfo};
+use leasehold_raft::{AsyncRuntime, Node, NodeStatus};
 use leasehold_types::{CLUSTER_ID_BYTES_MAX, Fault, Name, Source};
 use tokio::sync::watch::Receiver;
 use tonic::service::Interceptor;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::config::LimitsSection;
 use crate::hub::Hub;
 use crate::leadership::Cluster;
-use crate::quota::{Quota, Rate};
 use crate::waiting::WaitingRoom;
 
 /// Handles and settings that all calls use. Cheap to clone.
@@ -43,9 +42,9 @@ pub(crate) struct Services<RT: AsyncRuntime> {
     pub(crate) cluster: Receiver<Cluster>,
     pub(crate) sessions: Quota,
     pub(crate) watches: Quota,
-    pub(crate) requests: Rate<RT::Instant>,
-    pub(crate) lists: Turnstile,
-    pub(crate) limits: Arc<LimitsSection>,
+    pub(crate) requests: Arc<Rate>,
+    pub(crate) lists: FairSemaphore,
+    pub(crate) limits: Arc<NodeLimits>,
     pub(crate) watch_progress: Duration,
     /// A watch ends when this node has known no leader for this long.
     pub(crate) leaderless_max: Duration,
@@ -53,8 +52,8 @@ pub(crate) struct Services<RT: AsyncRuntime> {
     pub(crate) incarnation: u64,
     /// Limits concurrent renewals, separately from `other_calls`, so that other calls cannot delay
     /// renewals.
-    pub(crate) renewals: Turnstile,
-    pub(crate) other_calls: Turnstile,
+    pub(crate) renewals: FairSemaphore,
+    pub(crate) other_calls: FairSemaphore,
     /// The settings of a cluster that this node initialises.
     pub(crate) settings: Settings,
 }
@@ -76,7 +75,7 @@ impl<RT: AsyncRuntime> Services<RT> {
 
     /// Counts a request towards the limit of its client.
     fn count(&self, source: Source) -> Result<(), Problem> {
-        Ok(self.requests.count(source.caller, RT::Instant::now())?)
+        Ok(self.requests.count(source.caller, tokio::time::Instant::now)?)
     }
 
     /// The id of this node's cluster, as it is sent to clients. Empty before there is one.
@@ -160,18 +159,18 @@ impl<RT: AsyncRuntime> pb::lease_service_server::LeaseService for Services<RT> {
         &self,
         request: Request<pb::AcquireRequest>,
     ) -> GrpcResult<pb::AcquireResponse> {
-        let (call, source) = (CallInfo::of(&request), source_of(&request));
-        let client = self.protection.access.client_of(&request);
+        let (call, source) = (CallInfo::of(&request), CallInfo::of(&request).source);
+        let client = self.protection.context(&request);
         let request = request.into_inner();
-        client.may(&rpcs::ACQUIRE, &request.resource).map_err(Problem::from)?;
+        client.authorize(&rpcs::ACQUIRE, &request.resource).map_err(Problem::from)?;
         self.count(source)?;
         let acquired = self.acquire_once(source, client, request).await;
         answer(acquired.inspect(|_| call.earn_place()))
     }
 
     async fn renew(&self, request: Request<pb::RenewRequest>) -> GrpcResult<pb::RenewResponse> {
-        let (call, source) = (CallInfo::of(&request), source_of(&request));
-        let client = self.protection.access.client_of(&request);
+        let (call, source) = (CallInfo::of(&request), CallInfo::of(&request).source);
+        let client = self.protection.context(&request);
         let renewed = self.renew_many(source, &client, request.into_inner()).await;
         answer(renewed.inspect(|renewed| {
             if answers::has_live_claim(renewed) {
@@ -184,37 +183,37 @@ impl<RT: AsyncRuntime> pb::lease_service_server::LeaseService for Services<RT> {
         &self,
         request: Request<pb::ReleaseRequest>,
     ) -> GrpcResult<pb::ReleaseResponse> {
-        let (client, source) = (self.protection.access.client_of(&request), source_of(&request));
+        let (client, source) = (self.protection.context(&request), CallInfo::of(&request).source);
         let released = self.release_one(source, request.into_inner()).await;
         answer(released.inspect_err(|problem| answers::audit(&client, problem)))
     }
 
     async fn cancel(&self, request: Request<pb::CancelRequest>) -> GrpcResult<pb::CancelResponse> {
-        answer(self.cancel_one(source_of(&request), request.into_inner()).await)
+        answer(self.cancel_one(CallInfo::of(&request).source, request.into_inner()).await)
     }
 
     async fn set_note(
         &self,
         request: Request<pb::SetNoteRequest>,
     ) -> GrpcResult<pb::SetNoteResponse> {
-        let source = source_of(&request);
+        let source = CallInfo::of(&request).source;
         self.count(source)?;
         answer(self.set_note_one(source, request.into_inner()).await)
     }
 
     async fn get(&self, request: Request<pb::GetRequest>) -> GrpcResult<pb::GetResponse> {
-        let (client, source) = (self.protection.access.client_of(&request), source_of(&request));
+        let (client, source) = (self.protection.context(&request), CallInfo::of(&request).source);
         let (call, request) = (CallInfo::of(&request), request.into_inner());
-        client.may(&rpcs::GET, &request.resource).map_err(Problem::from)?;
+        client.authorize(&rpcs::GET, &request.resource).map_err(Problem::from)?;
         self.count(source)?;
         Ok(self.get_one(call, source, request).await?)
     }
 
     async fn list(&self, request: Request<pb::ListRequest>) -> GrpcResult<pb::ListResponse> {
-        let (client, call) = (self.protection.access.client_of(&request), CallInfo::of(&request));
-        let source = source_of(&request);
+        let (client, call) = (self.protection.context(&request), CallInfo::of(&request));
+        let source = CallInfo::of(&request).source;
         let request = request.into_inner();
-        client.may(&rpcs::LIST, &request.prefix).map_err(Problem::from)?;
+        client.authorize(&rpcs::LIST, &request.prefix).map_err(Problem::from)?;
         self.count(source)?;
         Ok(self.list_page(call, source, request).await?)
     }
@@ -222,7 +221,7 @@ impl<RT: AsyncRuntime> pb::lease_service_server::LeaseService for Services<RT> {
     type WatchStream = watch::WatchStream;
 
     async fn watch(&self, request: Request<pb::WatchRequest>) -> GrpcResult<Self::WatchStream> {
-        let (client, source) = (self.protection.access.client_of(&request), source_of(&request));
+        let (client, source) = (self.protection.context(&request), CallInfo::of(&request).source);
         self.count(source)?;
         answer(self.watch_from(request.into_inner(), client, source.caller).await)
     }
@@ -233,8 +232,8 @@ impl<RT: AsyncRuntime> pb::lease_service_server::LeaseService for Services<RT> {
         &self,
         request: Request<Streaming<pb::SessionRequest>>,
     ) -> GrpcResult<Self::SessionStream> {
-        let (call, source) = (CallInfo::of(&request), source_of(&request));
-        let client = self.protection.access.client_of(&request);
+        let (call, source) = (CallInfo::of(&request), CallInfo::of(&request).source);
+        let client = self.protection.context(&request);
         answer(self.open_session(source, client, request.into_inner(), call))
     }
 }

@@ -5,7 +5,7 @@ use leasehold_api::{
     CheckedList, Problem, duration_from_ms, lease_from_answer, waiting_from_answer,
 };
 use leasehold_core::{LeaseState, LeaseView, ResourceView};
-use leasehold_net::CallInfo;
+use leasehold_net::{CallInfo, respond_with};
 use leasehold_raft::AsyncRuntime;
 use leasehold_types::{ClaimAnswer, LeaseInLockDelay, RequestId, ResourceName, Source, Standing};
 use tonic::Response;
@@ -27,7 +27,7 @@ impl<RT: AsyncRuntime> Services<RT> {
         request: pb::GetRequest,
     ) -> Result<Response<pb::GetResponse>, Problem> {
         let resource = ResourceName::try_from(request)?;
-        in_turn::<RT, _>(self.other_calls.enter(source).await?, self.catch_up()).await?;
+        in_turn::<RT, _>(self.other_calls.acquire(source).await?, self.catch_up()).await?;
         let answer = self.look_at(&resource, CROWD_SMALL).await?;
         let crowd = answer
             .state
@@ -36,8 +36,8 @@ impl<RT: AsyncRuntime> Services<RT> {
         if crowd <= CROWD_SMALL as u64 {
             return Ok(Response::new(answer));
         }
-        let place = self.lists.enter_to_answer(&call).await?;
-        Ok(place.respond(self.look_at(&resource, CROWD_MAX).await?))
+        let place = call.permit_to_answer(&self.lists).await?;
+        Ok(respond_with(place, self.look_at(&resource, CROWD_MAX).await?))
     }
 
     /// This node's state of a resource, with at most `limit` other holders and as many waiting
@@ -77,8 +77,8 @@ impl<RT: AsyncRuntime> Services<RT> {
         request: pb::ListRequest,
     ) -> Result<Response<pb::ListResponse>, Problem> {
         let CheckedList { prefix, page_size, after } = request.try_into()?;
-        in_turn::<RT, _>(self.other_calls.enter(source).await?, self.catch_up()).await?;
-        let place = self.lists.enter_to_answer(&call).await?;
+        in_turn::<RT, _>(self.other_calls.acquire(source).await?, self.catch_up()).await?;
+        let place = call.permit_to_answer(&self.lists).await?;
         // Asks for one more than the page holds, to learn whether there is a next page.
         let (mut views, revision) = self
             .node
@@ -90,11 +90,14 @@ impl<RT: AsyncRuntime> Services<RT> {
         let more = views.len() > page_size;
         views.truncate(page_size);
         let last = views.last().filter(|_| more).map(|view| view.resource.to_string());
-        Ok(place.respond(pb::ListResponse {
-            resources: views.iter().map(taken).collect(),
-            next_page_token: last.unwrap_or_default(),
-            revision: revision.0,
-        }))
+        Ok(respond_with(
+            place,
+            pb::ListResponse {
+                resources: views.iter().map(taken).collect(),
+                next_page_token: last.unwrap_or_default(),
+                revision: revision.0,
+            },
+        ))
     }
 
     /// A linearizable read of the replicated state.

@@ -18,8 +18,8 @@ impl<RT: AsyncRuntime> pb::cluster_service_server::ClusterService for Services<R
         &self,
         request: Request<pb::StatusRequest>,
     ) -> Result<Response<pb::StatusResponse>, Status> {
-        let client = self.protection.access.client_of(&request);
-        client.may(&rpcs::CLUSTER_STATUS, "").map_err(Problem::from)?;
+        let client = self.protection.context(&request);
+        client.authorize(&rpcs::CLUSTER_STATUS, "").map_err(Problem::from)?;
         let status = self.node.status();
         let role = match self.stopping.is_on() {
             true if self.node.was_removed() => pb::NodeRole::Removed,
@@ -67,7 +67,7 @@ impl<RT: AsyncRuntime> Services<RT> {
                 .map(|member| member_to_wire(member, &status.voters))
                 .collect(),
             name: self.node.own().name.to_string(),
-            access_digest: self.protection.access.digest(),
+            access_digest: self.protection.access_digest(),
             accepts_plain_text: self.protection.accepts_plain_text,
         }
     }

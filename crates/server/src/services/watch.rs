@@ -13,7 +13,7 @@ use futures_util::stream::{self, BoxStream, StreamExt};
 use leasehold_access::rpcs;
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::{CheckedWatch, Problem, event_to_wire};
-use leasehold_host::{Client, Stopping};
+use leasehold_host::{Context, Stopping};
 use leasehold_raft::{AsyncRuntime, Instant};
 use leasehold_types::{Caller, Fault, Revision, WatchRefusal};
 use tokio::sync::watch;
@@ -22,8 +22,8 @@ use tonic::Status;
 use super::Services;
 use crate::hub::Hub;
 use crate::leadership::Cluster;
-use crate::quota::Permit;
 use crate::timer::sleep_until;
+use leasehold_limits::QuotaPermit;
 
 /// Maximum number of events in one message. With the longest names and notes, they take 1.6 MB.
 const EVENTS_PER_MESSAGE: usize = 1_000;
@@ -34,7 +34,7 @@ impl<RT: AsyncRuntime> Services<RT> {
     pub(super) async fn watch_from(
         &self,
         request: pb::WatchRequest,
-        client: Client,
+        client: Context,
         caller: Caller,
     ) -> Result<WatchStream, Problem> {
         let CheckedWatch { prefix, after, exact } = request.try_into()?;
@@ -85,15 +85,15 @@ impl<RT: AsyncRuntime> Services<RT> {
 }
 
 /// A watch of one resource needs the same right as a Get.
-fn may_watch(client: &Client, prefix: &str, exact: bool) -> Result<(), Problem> {
-    Ok(client.may(if exact { &rpcs::GET } else { &rpcs::WATCH }, prefix)?)
+fn may_watch(client: &Context, prefix: &str, exact: bool) -> Result<(), Problem> {
+    Ok(client.authorize(if exact { &rpcs::GET } else { &rpcs::WATCH }, prefix)?)
 }
 
 struct Cursor<RT: AsyncRuntime> {
     prefix: String,
     /// Whether `prefix` is the whole name.
     exact: bool,
-    client: Client,
+    client: Context,
     /// The watch has read all events up to this revision.
     at: Revision,
     /// The last revision that was sent to the client.
@@ -107,7 +107,7 @@ struct Cursor<RT: AsyncRuntime> {
     reached: watch::Receiver<Revision>,
     hub: Hub,
     stopping: Stopping,
-    _permit: Permit,
+    _permit: QuotaPermit,
 }
 
 impl<RT: AsyncRuntime> Cursor<RT> {

@@ -23,8 +23,8 @@ use leasehold_types::{
 };
 use tokio::sync::{mpsc, oneshot};
 
-use crate::quota::{Permit, Quota};
 use crate::timer::sleep_until;
+use leasehold_limits::{Quota, QuotaPermit};
 use schedule::Schedule;
 
 /// Maximum number of claims that are renewed together, with one command for each client address.
@@ -84,7 +84,7 @@ impl WaitingRoom {
     ///
     /// # Errors
     /// [`Fault::QueueFull`].
-    pub(crate) fn take_place(&self, caller: Caller) -> Result<Permit, Fault> {
+    pub(crate) fn take_place(&self, caller: Caller) -> Result<QuotaPermit, Fault> {
         self.places.take(caller)
     }
 
@@ -202,6 +202,8 @@ fn tell(waiters: Vec<oneshot::Sender<Verdict>>, verdict: &Verdict) {
 
 #[cfg(test)]
 mod tests {
+    use leasehold_limits::table::{STREAMS_PER_CLIENT, WAITING_CALLS};
+
     use super::*;
     use crate::config::Config;
     use crate::machine::Machine;
@@ -264,8 +266,11 @@ mod tests {
     async fn a_renewal_tells_a_call_that_heard_no_push_that_it_holds_and_later_that_it_is_gone() {
         let directory = tempfile::tempdir().expect("a directory");
         let node = node(directory.path()).await;
-        let (room, task) =
-            WaitingRoom::new(node.clone(), Quota::new(10, 10), Duration::from_secs(5));
+        let (room, task) = WaitingRoom::new(
+            node.clone(),
+            Quota::new(WAITING_CALLS, STREAMS_PER_CLIENT),
+            Duration::from_secs(5),
+        );
         tokio::spawn(task.run());
         let first = claim(&node, 1).await;
         let held = token(&first).expect("held");
@@ -294,8 +299,11 @@ mod tests {
     async fn a_claim_that_cannot_be_renewed_is_given_up_and_not_called_gone() {
         let directory = tempfile::tempdir().expect("a directory");
         let node = node(directory.path()).await;
-        let (room, task) =
-            WaitingRoom::new(node.clone(), Quota::new(10, 10), Duration::from_millis(500));
+        let (room, task) = WaitingRoom::new(
+            node.clone(),
+            Quota::new(WAITING_CALLS, STREAMS_PER_CLIENT),
+            Duration::from_millis(500),
+        );
         tokio::spawn(task.run());
         claim(&node, 1).await;
         let waiting = claim(&node, 2).await;

@@ -7,7 +7,8 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use leasehold_api::Problem;
 use leasehold_fence::{Floor, Mark};
-use leasehold_net::{Permit, Turnstile};
+use leasehold_limits::table::STORE_READS_WAITING;
+use leasehold_limits::{FairSemaphore, Permit};
 use leasehold_types::{CheckedStoreList, ClusterId, Fault, KEY_BYTES_MAX, PAGE_BYTES_MAX, Source};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -24,7 +25,6 @@ use crate::store::Read;
 
 /// Limit on concurrent reads of each kind. Each has a connection.
 const READS_MAX: usize = 8;
-const WAITING_MAX: usize = 4_096;
 /// How often a read is tried again after the database has refused it. Another transaction can be
 /// the reason.
 const ERRORS_MAX: u32 = 5;
@@ -39,9 +39,9 @@ pub(crate) struct Reads(Arc<Shared>);
 struct Shared {
     connector: Connector,
     idle: Mutex<Vec<Link>>,
-    reads: Turnstile,
+    reads: FairSemaphore,
     /// Reads with a token have their own limit, because they may wait for a standby.
-    fenced_reads: Turnstile,
+    fenced_reads: FairSemaphore,
     /// Half of these reads may wait for a locked mark, so that reads of other resources go on.
     lock_waits: Arc<Semaphore>,
     /// With the time and the number of resets at which they were counted.
@@ -143,7 +143,7 @@ impl Reads {
     /// Connects, to see whether the database is fit for the store.
     pub(crate) async fn open(connector: Connector) -> Result<Self, OpenError> {
         let idle = Mutex::new(vec![connector.connect(true).await?]);
-        let turns = || Turnstile::new(READS_MAX, WAITING_MAX);
+        let turns = || FairSemaphore::new(READS_MAX, STORE_READS_WAITING);
         let (reads, fenced_reads) = (turns(), turns());
         Ok(Self(Arc::new(Shared {
             connector,
@@ -162,7 +162,7 @@ impl Reads {
         range: Range,
         cluster_id: Option<&ClusterId>,
     ) -> Result<Read<Page>, Problem> {
-        let turn = self.0.reads.enter(source).await?;
+        let turn = self.0.reads.acquire(source).await?;
         let found = self
             .run(turn, false, move |link| async move { link.read(range.read(link)).await }.boxed());
         let PageAndMark { page, mark, cluster_id: pinned } = found.await.map_err(Fault::from)?;
@@ -185,7 +185,7 @@ impl Reads {
             let wait =
                 may_wait.then(|| self.0.lock_waits.clone().try_acquire_owned().ok()).flatten();
             has_waited |= wait.is_some();
-            let turn = self.0.fenced_reads.enter(source).await?;
+            let turn = self.0.fenced_reads.acquire(source).await?;
             let (raise, range) = (raise.clone(), range.clone());
             let done = self.run(turn, true, move |link| {
                 async move {
@@ -215,7 +215,7 @@ impl Reads {
     /// Makes the store follow another cluster. New transactions see the new floor at once. This
     /// waits for those that have read the old one, without holding up others.
     pub(crate) async fn adopt(&self, source: Source, adopt: Request) -> Result<(), Problem> {
-        let turn = self.0.fenced_reads.enter(source).await?;
+        let turn = self.0.fenced_reads.acquire(source).await?;
         let done = self.run(turn, true, move |link| {
             async move {
                 transact(link, &[&adopt], None).await?;
@@ -238,7 +238,7 @@ impl Reads {
     }
 
     pub(crate) async fn counters(&self, source: Source) -> Result<Counters, Problem> {
-        let turn = self.0.reads.enter(source).await?;
+        let turn = self.0.reads.acquire(source).await?;
         let shared = self.0.clone();
         let (state, [revision, resources, highest_token, keys]) = self
             .run(turn, false, move |link| {

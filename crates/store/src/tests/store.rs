@@ -64,7 +64,10 @@ async fn fill(store: &Store) -> JoinSet<Result<Written, Problem>> {
         let returned = timeout(Duration::from_millis(20), waiting.join_next()).await;
         if let Ok(Some(refused)) = returned {
             let refused = refused.expect("does not panic").expect_err("there is no room");
-            assert_eq!(refused, Problem::Fault(Fault::QueueFull { limit: 4 }));
+            assert_eq!(
+                refused,
+                Problem::Fault(leasehold_limits::table::STORE_QUEUE.with(4).share().exceeded())
+            );
             return waiting;
         }
         assert!(number < 1_000, "the queue has no end");

@@ -14,7 +14,8 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use http_body::{Body as _, Frame};
-use leasehold_net::{Channel, ChannelError, Connecting, Connector, channel};
+use leasehold_access::Principal;
+use leasehold_net::{CallInfo, Channel, ChannelError, Connecting, Connector, channel};
 use leasehold_raft::AsyncRuntime;
 use leasehold_types::{Address, Caller, Source};
 use tokio::sync::mpsc::UnboundedReceiver;
@@ -227,12 +228,11 @@ where
         Place::Client(id) => Caller::from_number(id),
         Place::Node(_) | Place::Store => Caller::NODE,
     };
-    let requester = tap.as_ref().map(|tap| tap.requester());
-    let caller = requester.as_ref().and_then(|it| it.principal.caller()).unwrap_or(caller);
-    request.extensions_mut().insert(Source { caller, connection });
-    if let Some(requester) = requester {
-        request.extensions_mut().insert(requester);
-    }
+    let source = Source { caller, connection };
+    request.extensions_mut().insert(match &tap {
+        Some(tap) => tap.call_info(source),
+        None => CallInfo::without_port(Principal::ANONYMOUS, None, source),
+    });
     let answering = async {
         let Ok(answer) = service.call(request).await;
         let answer = match &bug {

@@ -6,7 +6,7 @@ use leasehold_core::Settings;
 use leasehold_disk::BootId;
 use leasehold_disk::fake::FakeDisk;
 use leasehold_raft::{Execution, Limits, NodeConfig, SnapshotPolicy, Timing};
-use leasehold_server::LimitsSection;
+use leasehold_server::NodeLimits;
 
 use super::clocks::MachineClocks;
 use super::members::{cluster_name, initial_members};
@@ -20,7 +20,7 @@ pub(crate) struct Calm {
     pub(crate) timing: Timing,
     /// Duration of a disk sync.
     pub(crate) sync: Duration,
-    pub(crate) limits: LimitsSection,
+    pub(crate) limits: NodeLimits,
     pub(crate) snapshots: SnapshotPolicy,
     pub(crate) network: Network,
     pub(crate) reporter: Reporter,

@@ -11,7 +11,7 @@ use leasehold_disk::{BootId, Disk, DiskId, Identity};
 use leasehold_host::{LogConfig, LogFormat, PortSecurity, Protection};
 use leasehold_raft::transport::PeerHandler;
 use leasehold_raft::{AsyncRuntime, Change, Member, Node, NodeConfig, Role};
-use leasehold_server::{Config, LimitsSection, TimingSection, lease_service};
+use leasehold_server::{Config, NodeLimits, TimingSection, lease_service};
 use leasehold_types::{Caller, Renew, RequestId, Source};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{broadcast, mpsc};
@@ -40,7 +40,7 @@ pub(crate) struct Boot {
     pub(crate) initialises: Option<Vec<Member>>,
     pub(crate) config: NodeConfig,
     /// The limits of the services for clients.
-    pub(crate) limits: LimitsSection,
+    pub(crate) limits: NodeLimits,
     /// These services lose changes if they are more than this many behind.
     pub(crate) behind_max: usize,
     pub(crate) boot: BootId,
@@ -168,7 +168,7 @@ async fn ended(node: Node<SimProcesses>, claims: Vec<RequestId>, mutation: Optio
 }
 
 /// The config of the services for clients. Its addresses are not used.
-fn service_config(node: &NodeConfig, limits: LimitsSection) -> Config {
+fn service_config(node: &NodeConfig, limits: NodeLimits) -> Config {
     let nowhere = SocketAddr::from(([0, 0, 0, 0], 1));
     Config {
         cluster_name: node.cluster_name.clone(),

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use leasehold_core::Settings;
 use leasehold_raft::{Limits, SnapshotPolicy, Timing};
-use leasehold_server::LimitsSection;
+use leasehold_server::NodeLimits;
 use leasehold_types::LeaseTtl;
 
 use super::network::Weather;
@@ -240,7 +240,7 @@ pub(crate) struct Plan {
     pub(crate) snapshots: SnapshotPolicy,
     pub(crate) limits: Limits,
     /// The limits of the services for clients.
-    pub(crate) services: LimitsSection,
+    pub(crate) services: NodeLimits,
     /// The services of a node lose changes if they are more than this many behind.
     pub(crate) behind_max: usize,
     /// Maximum number of requests in each queue of the store.
@@ -357,7 +357,7 @@ impl Plan {
             settings: Settings::default(),
             snapshots: SnapshotPolicy::default(),
             limits: Limits { segment_step_bytes, segment_bytes, ..Limits::default() },
-            services: LimitsSection::default(),
+            services: NodeLimits::default(),
             behind_max: Limits::default().feed_lag_max,
             ..plan
         }
@@ -399,9 +399,9 @@ impl Plan {
 }
 
 /// In one of three runs, the limits are so small that clients and nodes reach them all the time.
-fn limits(seed: u64) -> (Limits, LimitsSection, usize, usize) {
+fn limits(seed: u64) -> (Limits, NodeLimits, usize, usize) {
     let mut few = random::stream(seed, "limits");
-    let (limits, services) = (Limits::default(), LimitsSection::default());
+    let (limits, services) = (Limits::default(), NodeLimits::default());
     if few.u8(0..3) > 0 {
         let behind_max = limits.feed_lag_max;
         return (limits, services, behind_max, 4_096);
@@ -412,7 +412,7 @@ fn limits(seed: u64) -> (Limits, LimitsSection, usize, usize) {
         forwards_in_flight_max: few.usize(1..=4),
         ..limits
     };
-    let services = LimitsSection {
+    let services = NodeLimits {
         session_attempts_max: few.usize(1..=8),
         session_renewals_max: few.usize(1..=2),
         events_retained_max: few.usize(1..=64),

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use leasehold_client::{Client, Random};
 use leasehold_raft::{AsyncRuntime, Change, SnapshotPolicy, Timing};
-use leasehold_server::LimitsSection;
+use leasehold_server::NodeLimits;
 use openraft_rt_sim::SimRuntime;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
@@ -110,7 +110,7 @@ pub fn measure(cell: Cell) -> Measured {
             nodes: cell.nodes,
             timing: cell.timing(),
             sync: cell.sync,
-            limits: LimitsSection::default(),
+            limits: NodeLimits::default(),
             snapshots: SnapshotPolicy::default(),
             network: network.clone(),
             reporter,

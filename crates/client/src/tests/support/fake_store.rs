@@ -174,7 +174,15 @@ impl StoreService for FakeStore {
         match (fate, outcome) {
             (Some(Fate::AppliedThenSilence), _) => std::future::pending().await,
             (Some(Fate::NotApplied | Fate::NotAppliedThenOvertaken), _) => {
-                Err(Problem::from(Fault::QueueFull { limit: 1 }).into())
+                Err(Problem::from(Fault::QueueFull {
+                    reached: leasehold_types::LimitReached {
+                        name: "any_max".into(),
+                        limit: 1,
+                        unit: "things".into(),
+                        per_caller: true,
+                    },
+                })
+                .into())
             }
             (Some(Fate::AppliedAnswerLost | Fate::LostUnknown), _) | (None, None) => Err(unknown()),
             (Some(Fate::AppliedAnswerLostThenOvertaken), _) => Err(unknown()),

@@ -8,6 +8,7 @@ use leasehold_api::{
     CheckedCancel, CheckedRelease, CheckedSetNote, acquire_from_wire, renew_from_wire,
 };
 use leasehold_core::{Command, Outcome};
+use leasehold_limits::Limit;
 use leasehold_raft::{AsyncRuntime, Node, Outcomes};
 use leasehold_types::{BadField, Caller, Fault, Source};
 use slab::Slab;
@@ -76,12 +77,12 @@ pub(super) struct Attempts {
     under_way: Slab<(u64, Kind)>,
     outcomes: Outcomes,
     renewals: usize,
-    renewals_max: usize,
-    others_max: usize,
+    renewals_max: Limit,
+    others_max: Limit,
 }
 
 impl Attempts {
-    pub(super) fn new(renewals_max: usize, others_max: usize) -> Self {
+    pub(super) fn new(renewals_max: Limit, others_max: Limit) -> Self {
         let (under_way, outcomes) = (Slab::new(), Outcomes::new());
         Self { under_way, outcomes, renewals: 0, renewals_max, others_max }
     }
@@ -113,9 +114,9 @@ impl Attempts {
                 (self.under_way.len() - self.renewals, self.others_max)
             }
         };
-        match count < limit {
+        match count < limit.value {
             true => Ok(()),
-            false => Err(Fault::QueueFull { limit: limit as u64 }),
+            false => Err(limit.exceeded()),
         }
     }
 
@@ -138,9 +139,10 @@ mod tests {
 
     #[test]
     fn a_renewal_is_taken_in_beside_as_many_acquires_as_may_be() {
-        let mut attempts = Attempts::new(1, 1);
+        let one = leasehold_limits::table::SESSION_ATTEMPTS.with(1);
+        let mut attempts = Attempts::new(one, one);
         attempts.under_way.insert((1, Kind::Acquire));
-        assert_eq!(attempts.admit(Kind::Acquire), Err(Fault::QueueFull { limit: 1 }));
+        assert_eq!(attempts.admit(Kind::Acquire), Err(one.exceeded()));
         assert_eq!(attempts.admit(Kind::Renew { by_token: 0 }), Ok(()));
     }
 }

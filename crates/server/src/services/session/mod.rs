@@ -25,7 +25,7 @@ use leasehold_api::{
     id_to_wire,
 };
 use leasehold_core::{Answer, Command, Outcome};
-use leasehold_host::Client;
+use leasehold_host::Context;
 use leasehold_net::CallInfo;
 use leasehold_raft::AsyncRuntime;
 use leasehold_types::{
@@ -38,9 +38,9 @@ use tonic::{Status, Streaming};
 use super::{Services, answers};
 use crate::hub::{Follower, Following, is_end};
 use crate::leadership::Cluster;
-use crate::quota::Permit;
 use crate::timer::sleep_until;
 use attempts::{Answered, Attempts, Kind};
+use leasehold_limits::QuotaPermit;
 use released_tokens::ReleasedTokens;
 use replies::Replies;
 pub(crate) use replies::ReplyStream;
@@ -54,7 +54,7 @@ impl<RT: AsyncRuntime> Services<RT> {
     pub(super) fn open_session(
         &self,
         source: Source,
-        client: Client,
+        client: Context,
         inbound: Streaming<pb::SessionRequest>,
         call: CallInfo,
     ) -> Result<ReplyStream, Problem> {
@@ -67,8 +67,8 @@ impl<RT: AsyncRuntime> Services<RT> {
         let (follower, following) = Follower::new();
         let session = Session {
             attempts: Attempts::new(
-                self.limits.session_renewals_max,
-                self.limits.session_attempts_max,
+                self.limits.session_renewals_max(),
+                self.limits.session_attempts_max(),
             ),
             services: self.clone(),
             source,
@@ -93,7 +93,7 @@ impl<RT: AsyncRuntime> Services<RT> {
 struct Session<RT: AsyncRuntime> {
     services: Services<RT>,
     source: Source,
-    client: Client,
+    client: Context,
     call: CallInfo,
     inbound: Streaming<pb::SessionRequest>,
     /// False after the client's last request, and when the node is stopping.
@@ -108,7 +108,7 @@ struct Session<RT: AsyncRuntime> {
     followed: HashMap<RequestId, Followed>,
     released_tokens: ReleasedTokens,
     cluster: watch::Receiver<Cluster>,
-    _permit: Permit,
+    _permit: QuotaPermit,
 }
 
 /// A claim whose events the client gets.
@@ -257,7 +257,7 @@ impl<RT: AsyncRuntime> Session<RT> {
         let released_tokens = match &command {
             Command::Release { token, .. } => Some(*token),
             Command::Acquire(acquire) => {
-                self.client.may(&rpcs::ACQUIRE, acquire.resource.as_str())?;
+                self.client.authorize(&rpcs::ACQUIRE, acquire.resource.as_str())?;
                 self.services.count(self.source)?;
                 None
             }
@@ -375,7 +375,8 @@ impl<RT: AsyncRuntime> Session<RT> {
     async fn end_unwanted(&mut self) {
         let unwanted = self.followed.iter().filter(|(_, followed)| {
             let resource = followed.waits_for.as_ref();
-            resource.is_some_and(|name| self.client.may(&rpcs::ACQUIRE, name.as_str()).is_err())
+            resource
+                .is_some_and(|name| self.client.authorize(&rpcs::ACQUIRE, name.as_str()).is_err())
         });
         let mut requests: Vec<RequestId> = unwanted.map(|(request, _)| *request).collect();
         // The order of a hash map is random, and a simulation must be repeatable.

@@ -24,7 +24,7 @@ use leasehold_client::{
 use leasehold_disk::fake::FakeDisk;
 use leasehold_net::Connector;
 use leasehold_raft::{AsyncRuntime, SnapshotPolicy, Timing};
-use leasehold_server::LimitsSection;
+use leasehold_server::NodeLimits;
 use openraft_rt_sim::SimRuntime;
 use tokio::sync::oneshot;
 use tonic::transport::Endpoint;
@@ -70,7 +70,7 @@ type Outcome<T> = Result<T, Wrong>;
 /// # Errors
 /// The first thing that was wrong.
 pub fn all_at_once(size: usize) -> Result<(), Wrong> {
-    let limits = LimitsSection {
+    let limits = NodeLimits {
         // Each call is made twice.
         waiting_calls_max: 2 * size,
         // One client address may have half of the watches and sessions. Each client has one, and
@@ -79,7 +79,7 @@ pub fn all_at_once(size: usize) -> Result<(), Wrong> {
         sessions_max: 4,
         // The events of one round.
         events_retained_max: 9 * size + 20,
-        ..LimitsSection::default()
+        ..NodeLimits::default()
     };
     // One client address may have half of it.
     let writes_max = 2 * size + 2 * all_at_once::STREAMS;
@@ -92,10 +92,10 @@ pub fn all_at_once(size: usize) -> Result<(), Wrong> {
 /// # Errors
 /// The first thing that was wrong.
 pub fn one_after_another(size: usize) -> Result<(), Wrong> {
-    let limits = LimitsSection {
+    let limits = NodeLimits {
         queue_commands_max: 4 * size,
         events_retained_max: 20 * size,
-        ..LimitsSection::default()
+        ..NodeLimits::default()
     };
     play(size, limits, 10 * size, |scene| scene.one_after_another().boxed())
 }
@@ -103,7 +103,7 @@ pub fn one_after_another(size: usize) -> Result<(), Wrong> {
 /// Starts a cluster, a store and the clients.
 fn play(
     size: usize,
-    limits: LimitsSection,
+    limits: NodeLimits,
     writes_max: usize,
     play: impl FnOnce(Scene) -> BoxFuture<'static, Outcome<()>> + Send + 'static,
 ) -> Outcome<()> {

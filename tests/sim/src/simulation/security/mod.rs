@@ -28,8 +28,9 @@ use bytes::Bytes;
 use leasehold_access::{BearerHash, GrantKeys, Principal, Rules};
 use leasehold_api::pb::store::v1 as store;
 use leasehold_host::Protection;
-use leasehold_net::Requester;
+use leasehold_net::CallInfo;
 use leasehold_raft::Change;
+use leasehold_types::Source;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tonic::codegen::http::HeaderMap;
@@ -147,7 +148,8 @@ pub(crate) fn protection(network: &Network, server: Place, pid: Pid) -> Protecti
         server != Place::Store || security.mutation != Some(Mutation::StoreChecksNoProofs);
     let (sender, rules) = watch::channel(security.load(server, security.version()));
     process::spawn_in(pid, security.reload(server, pid, sender));
-    Protection::new(Some(rules.into()), has_keys.then(|| keys.into()))
+    let (rules, grant_keys) = (Some(rules.into()), has_keys.then(|| keys.into()));
+    Protection { rules, grant_keys, accepts_plain_text: false }
 }
 
 /// Shows the monitor what a server reads and sends in one call.
@@ -160,10 +162,10 @@ pub(crate) struct Tap {
 
 impl Tap {
     /// The client, as the port of a server would identify it.
-    pub(crate) fn requester(&self) -> Requester {
+    pub(crate) fn call_info(&self, source: Source) -> CallInfo {
         let name = rules::principal(self.client);
         let bearer = name.starts_with("bearer:").then(|| BearerHash::of(BEARER_TOKEN));
-        Requester { principal: Principal::new(&name).expect("a principal"), bearer, address: None }
+        CallInfo::without_port(Principal::new(&name).expect("a principal"), bearer, source)
     }
 
     pub(crate) fn request(&self, data: Bytes) -> Bytes {

@@ -1,0 +1,104 @@
+//! The context of a request, in both daemons and on every transport.
+
+use std::fmt::Display;
+
+use leasehold_access::rpcs::{Needs, Rpc};
+use leasehold_access::{Right, Rules, Scope};
+use leasehold_net::{CallInfo, Reloaded};
+use leasehold_types::{AccessRefusal, Caller, RESOURCE_NAME_BYTES_MAX, Source};
+
+use crate::repeats::ACT;
+
+/// Who calls, from where, and what the client may do. All requests of a stream share one context.
+#[derive(Clone, Debug)]
+pub struct Context {
+    /// The client and its connection.
+    pub call: CallInfo,
+    pub(crate) rules: Option<Reloaded<Rules>>,
+}
+
+impl Context {
+    /// The caller and its connection, for fair queues.
+    pub fn source(&self) -> Source {
+        self.call.source
+    }
+
+    /// The client that limits count for.
+    pub fn caller(&self) -> Caller {
+        self.call.source.caller
+    }
+
+    /// Checks the right that a call needs, and writes a refusal to the audit. `name` is the
+    /// resource or the prefix in the request, or empty.
+    ///
+    /// # Errors
+    /// [`AccessRefusal`].
+    pub fn authorize(&self, rpc: &Rpc, name: &str) -> Result<(), AccessRefusal> {
+        match rpc.needs {
+            Needs::Resource(right) => self.require(right, Scope::Resource(name)),
+            Needs::Prefix(right) => self.require(right, Scope::Prefix(name)),
+            Needs::Server(right) => self.require(right, Scope::Server),
+            Needs::AnyRight => self.require(Right::Inspect, Scope::Anything),
+            Needs::Nothing(_) => Ok(()),
+        }
+    }
+
+    pub(crate) fn require(&self, right: Right, scope: Scope<'_>) -> Result<(), AccessRefusal> {
+        let Some(rules) = self.rules.as_ref().map(Reloaded::get) else { return Ok(()) };
+        let CallInfo { principal, bearer, .. } = &self.call;
+        if bearer.is_some_and(|bearer| rules.owner_of(&bearer) != Some(principal)) {
+            let why = "the server's access file does not have it any more".to_owned();
+            return Err(self.audit_refusal(AccessRefusal::NotAuthenticated { why }));
+        }
+        if rules.deciding(principal, right, scope).is_some() {
+            return Ok(());
+        }
+        // The name was not checked yet, and can be as long as a message.
+        let resource = scope.name().chars().take(RESOURCE_NAME_BYTES_MAX).collect();
+        let (principal, right) = (principal.to_string(), right.to_string());
+        Err(self.audit_refusal(AccessRefusal::NotAllowed { principal, right, resource }))
+    }
+
+    /// Writes a line for the audit: an operator has done this or tried it, and why. Such lines are
+    /// never left out.
+    pub fn audit_act<T>(
+        &self,
+        what: &str,
+        resource: &str,
+        reason: &str,
+        outcome: &Result<T, impl Display>,
+    ) {
+        let outcome = outcome.as_ref().map_or_else(ToString::to_string, |_| "done".to_owned());
+        let (principal, address) = self.identity();
+        tracing::info!(
+            name: ACT, target: "audit", %principal, address, resource, reason, outcome, "{what}"
+        );
+    }
+
+    /// Writes a line for the audit: an operator has begun something that takes long. If there are
+    /// many such lines, they are counted.
+    pub fn audit_progress(&self, what: &str, reason: &str) {
+        let ((principal, address), outcome) = (self.identity(), "under way");
+        tracing::info!(target: "audit", %principal, address, reason, outcome, "{what}");
+    }
+
+    /// Writes a line for the audit: a request was refused. If there are many such lines, they are
+    /// counted. Returns `reason`.
+    pub fn audit_refusal<E: Display>(&self, reason: E) -> E {
+        let (principal, address) = self.identity();
+        tracing::info!(target: "audit", %principal, address, %reason, "refused a request");
+        reason
+    }
+
+    fn identity(&self) -> (impl Display, impl tracing::Value) {
+        (&self.call.principal, self.call.address.map(tracing::field::display))
+    }
+
+    /// Waits until the access rules have changed. Cancel safe.
+    pub async fn rules_changed(&mut self) {
+        match &mut self.rules {
+            Some(rules) => rules.changed().await,
+            None => std::future::pending().await,
+        }
+    }
+}

@@ -1,0 +1,567 @@
+//! A bounded queue with round-robin order: callers take turns, and so do the
+//! connections of each caller.
+//!
+//! One turn serves [`TURN_BYTES`] of one connection. So the wait of a request depends on the number
+//! of other connections and callers, not on how much they have sent.
+//!
+//! One caller can fill at most half of the queue. If a new job does not fit, the connection with
+//! the most queued bytes loses its newest job, but only if it has more queued bytes than the new
+//! job's connection would have. So a flood costs the flooding connection its own requests.
+//!
+//! Deliberately absent: priorities (use several queues) and timeouts.
+
+use std::collections::VecDeque;
+
+use hashbrown::HashMap;
+use leasehold_types::{Caller, Fault, Source};
+use slab::Slab;
+
+use crate::limit::Limit;
+
+/// Bytes of one connection that are served before the next one has its turn.
+pub const TURN_BYTES: usize = 4 << 10;
+
+/// While there are at most this many callers, a caller without jobs keeps its map entry. So a
+/// client that sends one job after another does not cost an allocation for each.
+const IDLE_CALLERS_MAX: usize = 64;
+
+/// The jobs of a connection, of a caller or of the whole queue, and their total bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Used {
+    jobs: usize,
+    bytes: usize,
+}
+
+impl Used {
+    const EMPTY: Self = Self { jobs: 0, bytes: 0 };
+
+    fn add(&mut self, bytes: usize) {
+        self.jobs += 1;
+        self.bytes += bytes;
+    }
+
+    fn remove(&mut self, bytes: usize) {
+        self.jobs -= 1;
+        self.bytes -= bytes;
+    }
+
+    /// The limit that another job of `more` bytes would exceed.
+    fn exceeds(self, more: usize, jobs: Limit, bytes: Limit) -> Option<Limit> {
+        match self.jobs >= jobs.value {
+            true => Some(jobs),
+            false => (self.bytes + more > bytes.value).then_some(bytes),
+        }
+    }
+}
+
+/// A job in the queue, linked to its neighbours of the same connection.
+#[derive(Debug)]
+struct Node<T> {
+    job: T,
+    bytes: usize,
+    previous: Option<usize>,
+    next: Option<usize>,
+}
+
+/// The jobs of one connection, oldest first.
+#[derive(Clone, Copy, Debug)]
+struct List {
+    first: usize,
+    last: usize,
+    used: Used,
+}
+
+#[derive(Debug)]
+struct Connections {
+    /// Connections with jobs; the first has the next turn.
+    order: VecDeque<u64>,
+    used: Used,
+}
+
+/// A bounded queue that serves callers round-robin, and also the connections of each
+/// address.
+#[derive(Debug)]
+pub struct FairQueue<T> {
+    nodes: Slab<Node<T>>,
+    lists: HashMap<Source, List>,
+    callers: HashMap<Caller, Connections>,
+    /// Callers with jobs; the first has the next turn.
+    order: VecDeque<Caller>,
+    /// Bytes that were served in the current turn.
+    served: usize,
+    used: Used,
+    jobs_max: Limit,
+    bytes_max: Limit,
+}
+
+impl<T> FairQueue<T> {
+    /// An empty queue with limits for the number of jobs and for their total bytes.
+    pub fn new(jobs_max: Limit, bytes_max: Limit) -> Self {
+        Self {
+            nodes: Slab::new(),
+            lists: HashMap::new(),
+            callers: HashMap::new(),
+            order: VecDeque::new(),
+            served: 0,
+            used: Used::EMPTY,
+            jobs_max,
+            bytes_max,
+        }
+    }
+
+    /// The number of jobs in the queue.
+    pub fn len(&self) -> usize {
+        self.used.jobs
+    }
+
+    /// Whether nothing is in the queue.
+    pub fn is_empty(&self) -> bool {
+        self.order.is_empty()
+    }
+
+    /// The limit that another job would exceed, and its caller if the limit is only that caller's.
+    fn exceeded(&self, caller: Caller, bytes: usize) -> Option<(Limit, Option<Caller>)> {
+        let own = self.callers.get(&caller).map_or(Used::EMPTY, |caller| caller.used);
+        match own.exceeds(bytes, self.jobs_max.share(), self.bytes_max.share()) {
+            Some(share) => Some((share, Some(caller))),
+            None => Some((self.used.exceeds(bytes, self.jobs_max, self.bytes_max)?, None)),
+        }
+    }
+
+    /// Whether only one connection has jobs.
+    pub fn is_of_one_source(&self) -> bool {
+        self.lists.len() == 1
+    }
+
+    /// Adds a job behind the others of its connection. Jobs that are removed to make room go to
+    /// `displaced`, each with the error for its client.
+    ///
+    /// # Errors
+    /// The job itself and [`Fault::QueueFull`], if there is no room for it.
+    pub fn push(
+        &mut self,
+        source: Source,
+        bytes: usize,
+        job: T,
+        displaced: &mut Vec<(T, Fault)>,
+    ) -> Result<(), (T, Fault)> {
+        while let Some((limit, of_caller)) = self.exceeded(source.caller, bytes) {
+            let sizes = self.callers.iter().map(|(caller, other)| (other.used.bytes, *caller));
+            let victim = of_caller.or_else(|| sizes.max().map(|(_, caller)| caller));
+            match victim.and_then(|victim| self.longest_of(victim)) {
+                Some(longest) if self.has_more(longest, source, bytes) => {
+                    displaced.extend(self.take_last(longest).map(|job| (job, limit.exceeded())));
+                }
+                Some(_) | None => return Err((job, limit.exceeded())),
+            }
+        }
+        self.put(source, bytes, job, false);
+        Ok(())
+    }
+
+    /// Whether another job of this connection fits without removing one.
+    pub fn has_room(&self, source: Source, bytes: usize) -> bool {
+        self.exceeded(source.caller, bytes).is_none()
+    }
+
+    /// Like [`Self::push`], even if the queue is full.
+    pub fn push_unbounded(&mut self, source: Source, bytes: usize, job: T) {
+        self.put(source, bytes, job, false);
+    }
+
+    /// Puts a job back in front of the others of its connection, even if the queue is full.
+    pub fn give_back(&mut self, source: Source, bytes: usize, job: T) {
+        self.put(source, bytes, job, true);
+    }
+
+    /// The job that is served next.
+    pub fn front(&mut self) -> Option<&mut T> {
+        let first = self.next_list()?.1.first;
+        Some(&mut self.nodes[first].job)
+    }
+
+    /// Takes out the job that is served next.
+    pub fn take_next(&mut self) -> Option<T> {
+        let (source, list) = self.next_list()?;
+        let (job, bytes) = self.remove(source, list.first);
+        self.serve(source, bytes);
+        Some(job)
+    }
+
+    /// Counts further bytes as served, for a job that cost more than its size. `source` is the
+    /// connection of the job that was taken out last. Does nothing if the connection's turn is
+    /// over.
+    pub fn charge(&mut self, source: Source, bytes: usize) {
+        if self.next_list().is_some_and(|(next, _)| next == source) {
+            self.serve(source, bytes);
+        }
+    }
+
+    /// Counts `bytes` of the next job as served. Call this after splitting that part off the job.
+    pub fn serve_part(&mut self, bytes: usize) {
+        let Some((source, list)) = self.next_list() else { return };
+        let node = &mut self.nodes[list.first];
+        let bytes = bytes.min(node.bytes);
+        node.bytes -= bytes;
+        self.account(source, |used| used.bytes -= bytes);
+        self.serve(source, bytes);
+    }
+
+    /// Takes jobs from the front of each connection's queue for as long as `is_wanted` returns
+    /// true.
+    pub fn take_from_fronts(&mut self, is_wanted: impl Fn(&T) -> bool) -> Vec<T> {
+        let mut taken = Vec::new();
+        for source in self.sources() {
+            while let Some(list) = self.lists.get(&source)
+                && is_wanted(&self.nodes[list.first].job)
+            {
+                taken.push(self.remove(source, list.first).0);
+            }
+        }
+        taken
+    }
+
+    /// Takes out every job for which `is_wanted` returns true.
+    pub fn take_all(&mut self, is_wanted: impl Fn(&T) -> bool) -> Vec<T> {
+        let mut taken = Vec::new();
+        for source in self.sources() {
+            let mut at = self.lists.get(&source).map(|list| list.first);
+            while let Some(node) = at {
+                at = self.nodes[node].next;
+                if is_wanted(&self.nodes[node].job) {
+                    taken.push(self.remove(source, node).0);
+                }
+            }
+        }
+        taken
+    }
+
+    /// All connections with jobs. They are sorted, so that a simulation can be repeated.
+    fn sources(&self) -> Vec<Source> {
+        let mut sources: Vec<Source> = self.lists.keys().copied().collect();
+        sources.sort_unstable();
+        sources
+    }
+
+    fn next_list(&self) -> Option<(Source, List)> {
+        let caller = *self.order.front()?;
+        let connection = *self.callers.get(&caller)?.order.front()?;
+        let source = Source { caller, connection };
+        Some((source, *self.lists.get(&source)?))
+    }
+
+    /// Counts served bytes, and ends the turn when it is used up.
+    fn serve(&mut self, source: Source, bytes: usize) {
+        self.served += bytes;
+        let is_over = self.served >= TURN_BYTES;
+        if is_over && self.lists.contains_key(&source) {
+            if let Some(connections) = self.callers.get_mut(&source.caller) {
+                connections.order.rotate_left(1);
+            }
+            self.order.rotate_left(1);
+            self.served = 0;
+        }
+    }
+
+    fn put(&mut self, source: Source, bytes: usize, job: T, in_front: bool) {
+        let node = self.nodes.insert(Node { job, bytes, previous: None, next: None });
+        match self.lists.get_mut(&source) {
+            Some(list) if in_front => {
+                self.nodes[list.first].previous = Some(node);
+                self.nodes[node].next = Some(list.first);
+                list.first = node;
+            }
+            Some(list) => {
+                self.nodes[list.last].next = Some(node);
+                self.nodes[node].previous = Some(list.last);
+                list.last = node;
+            }
+            None => {
+                self.lists.insert(source, List { first: node, last: node, used: Used::EMPTY });
+                let fresh = || Connections { order: VecDeque::new(), used: Used::EMPTY };
+                let connections = self.callers.entry(source.caller).or_insert_with(fresh);
+                if connections.order.is_empty() {
+                    self.order.push_back(source.caller);
+                }
+                connections.order.push_back(source.connection);
+            }
+        }
+        self.account(source, |used| used.add(bytes));
+    }
+
+    fn take_last(&mut self, source: Source) -> Option<T> {
+        let last = self.lists.get(&source)?.last;
+        Some(self.remove(source, last).0)
+    }
+
+    fn remove(&mut self, source: Source, node: usize) -> (T, usize) {
+        let Node { job, bytes, previous, next } = self.nodes.remove(node);
+        self.account(source, |used| used.remove(bytes));
+        if let Some(previous) = previous {
+            self.nodes[previous].next = next;
+        }
+        if let Some(next) = next {
+            self.nodes[next].previous = previous;
+        }
+        match (self.lists.get_mut(&source), previous, next) {
+            (Some(_), None, None) => self.end_list(source),
+            (Some(list), None, Some(next)) => list.first = next,
+            (Some(list), Some(previous), None) => list.last = previous,
+            (Some(_), Some(_), Some(_)) | (None, _, _) => {}
+        }
+        (job, bytes)
+    }
+
+    /// Removes a connection without jobs, and ends its turn if it has one.
+    fn end_list(&mut self, source: Source) {
+        self.lists.remove(&source);
+        let has_turn = self.order.front() == Some(&source.caller);
+        let Some(connections) = self.callers.get_mut(&source.caller) else { return };
+        let had_turn = has_turn && connections.order.front() == Some(&source.connection);
+        if connections.order.front() == Some(&source.connection) {
+            connections.order.pop_front();
+        } else {
+            connections.order.retain(|connection| *connection != source.connection);
+        }
+        let is_idle = connections.order.is_empty();
+        if had_turn {
+            self.served = 0;
+            self.order.pop_front();
+            if !is_idle {
+                self.order.push_back(source.caller);
+            }
+        } else if is_idle {
+            self.order.retain(|caller| *caller != source.caller);
+        }
+        if is_idle && self.callers.len() > IDLE_CALLERS_MAX {
+            self.callers.remove(&source.caller);
+        }
+    }
+
+    fn account(&mut self, source: Source, change: impl Fn(&mut Used)) {
+        change(&mut self.used);
+        if let Some(list) = self.lists.get_mut(&source) {
+            change(&mut list.used);
+        }
+        if let Some(connections) = self.callers.get_mut(&source.caller) {
+            change(&mut connections.used);
+        }
+    }
+
+    fn longest_of(&self, caller: Caller) -> Option<Source> {
+        let connections = self.callers.get(&caller)?.order.iter();
+        let sources = connections.map(|connection| Source { caller, connection: *connection });
+        sources.max_by_key(|source| self.lists.get(source).map(|list| list.used.bytes))
+    }
+
+    /// Whether `longest` has more bytes in the queue than `source` would have with a further job.
+    fn has_more(&self, longest: Source, source: Source, bytes: usize) -> bool {
+        let bytes_of = |source| self.lists.get(&source).map_or(0, |list: &List| list.used.bytes);
+        longest != source && bytes_of(longest) > bytes_of(source) + bytes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::table::{QUEUE_BYTES, QUEUE_COMMANDS};
+
+    const JOB: usize = 1 << 10;
+
+    fn source(caller: u64, connection: u64) -> Source {
+        Source { caller: Caller::from_number(caller), connection }
+    }
+
+    fn queue(jobs: usize) -> FairQueue<(Source, u32)> {
+        FairQueue::new(QUEUE_COMMANDS.with(jobs), QUEUE_BYTES.with(usize::MAX))
+    }
+
+    /// Pushes `jobs` jobs of one connection, and returns the jobs that were displaced.
+    fn put(queue: &mut FairQueue<(Source, u32)>, source: Source, jobs: u32) -> Vec<(Source, u32)> {
+        let mut displaced = Vec::new();
+        for number in 0..jobs {
+            let put = queue.push(source, JOB, (source, number), &mut displaced);
+            put.expect("there is room");
+        }
+        displaced.into_iter().map(|(job, _)| job).collect()
+    }
+
+    fn take(queue: &mut FairQueue<(Source, u32)>, jobs: usize) -> Vec<(Source, u32)> {
+        (0..jobs).map_while(|_| queue.take_next()).collect()
+    }
+
+    #[test]
+    fn one_connection_is_served_in_order() {
+        let mut queue = queue(100);
+        let only = source(1, 1);
+        put(&mut queue, only, 9);
+        let expected: Vec<_> = (0..9).map(|number| (only, number)).collect();
+        assert_eq!(take(&mut queue, 100), expected);
+        assert!(queue.is_empty() && queue.used == Used::EMPTY);
+    }
+
+    #[test]
+    fn a_request_waits_for_one_turn_of_each_connection_beside_its_own() {
+        let mut queue = queue(10_000);
+        (1..=9).for_each(|connection| drop(put(&mut queue, source(1, connection), 500)));
+        put(&mut queue, source(1, 10), 1);
+        let before = take(&mut queue, 5_000).iter().position(|(by, _)| *by == source(1, 10));
+        assert_eq!(before, Some(9 * TURN_BYTES / JOB));
+    }
+
+    #[test]
+    fn a_caller_waits_for_one_turn_of_each_other_caller_however_many_connections_that_has() {
+        let mut queue = queue(10_000);
+        (1..=100).for_each(|connection| drop(put(&mut queue, source(1, connection), 40)));
+        put(&mut queue, source(2, 101), 9);
+        let served = take(&mut queue, 5_000);
+        let nodes = served.iter().enumerate().filter(|(_, (by, _))| by.caller.number() == 2);
+        let nodes: Vec<usize> = nodes.map(|(node, _)| node).collect();
+        assert_eq!(nodes, [4, 5, 6, 7, 12, 13, 14, 15, 20]);
+    }
+
+    #[test]
+    fn a_refusal_names_the_limit_that_was_reached() {
+        // Each caller adds one job, in turn, until one is refused.
+        let refusal = |callers: u64, bytes| {
+            let mut queue = FairQueue::new(QUEUE_COMMANDS.with(10), QUEUE_BYTES.with(1_000));
+            let mut push = |by| queue.push(source(by % callers, 0), bytes, (), &mut Vec::new());
+            let ((), fault) = (0..).find_map(|by| push(by).err()).expect("it is full at last");
+            fault.to_string()
+        };
+        let own = "this client has reached the limit of";
+        let all = "all clients together have reached the limit of";
+        let jobs = "queued commands (`queue_commands_max`); try again shortly";
+        let bytes = "bytes of queued commands (`queue_bytes_max`); try again shortly";
+        assert_eq!(refusal(1, 10), format!("{own} 5 {jobs}"));
+        assert_eq!(refusal(10, 10), format!("{all} 10 {jobs}"));
+        assert_eq!(refusal(1, 300), format!("{own} 500 {bytes}"));
+        assert_eq!(refusal(4, 300), format!("{all} 1000 {bytes}"));
+    }
+
+    #[test]
+    fn one_caller_fills_half_of_the_queue_and_leaves_the_rest_to_others() {
+        let mut queue = queue(10);
+        put(&mut queue, source(1, 1), 5);
+        let refused = queue.push(source(1, 1), JOB, (source(1, 1), 9), &mut Vec::new());
+        assert!(refused.is_err());
+        assert_eq!(put(&mut queue, source(2, 2), 5), []);
+    }
+
+    #[test]
+    fn a_connection_that_floods_loses_its_newest_job_to_one_of_its_own_address() {
+        let mut queue = queue(10);
+        put(&mut queue, source(1, 1), 5);
+        assert_eq!(put(&mut queue, source(1, 2), 2), [(source(1, 1), 4), (source(1, 1), 3)]);
+        let refused = queue.push(source(1, 2), JOB, (source(1, 2), 9), &mut Vec::new());
+        assert!(refused.is_err(), "no other connection has more bytes");
+    }
+
+    #[test]
+    fn with_a_full_queue_the_largest_caller_makes_room_for_a_new_one() {
+        let mut queue = queue(10);
+        put(&mut queue, source(1, 1), 5);
+        put(&mut queue, source(2, 2), 4);
+        put(&mut queue, source(3, 3), 1);
+        assert_eq!(put(&mut queue, source(4, 4), 1), [(source(1, 1), 4)]);
+        assert_eq!(queue.len(), 10);
+    }
+
+    #[test]
+    fn what_is_given_back_is_served_first_of_its_connection_and_in_order() {
+        let mut queue = queue(10);
+        let only = source(1, 1);
+        put(&mut queue, only, 5);
+        for job in take(&mut queue, 3).into_iter().rev() {
+            queue.give_back(only, JOB, job);
+        }
+        assert_eq!(take(&mut queue, 9), [0, 1, 2, 3, 4].map(|number| (only, number)));
+    }
+
+    #[test]
+    fn a_large_job_is_served_in_parts_and_others_come_in_between() {
+        let mut queue = queue(10);
+        let (large, small) = (source(1, 1), source(1, 2));
+        let mut displaced = Vec::new();
+        queue.push(large, 10 * TURN_BYTES, (large, 0), &mut displaced).expect("there is room");
+        queue.push(small, JOB, (small, 0), &mut displaced).expect("there is room");
+        queue.serve_part(TURN_BYTES);
+        assert_eq!(queue.front().map(|(by, _)| *by), Some(small));
+        assert_eq!(queue.take_next(), Some((small, 0)));
+        assert_eq!(queue.used, Used { jobs: 1, bytes: 9 * TURN_BYTES });
+    }
+
+    #[test]
+    fn a_job_that_cost_more_than_its_bytes_ends_the_turn_of_its_connection() {
+        let mut queue = queue(20);
+        let (costly, other) = (source(1, 1), source(1, 2));
+        put(&mut queue, costly, 3);
+        put(&mut queue, other, 3);
+        assert_eq!(queue.take_next(), Some((costly, 0)));
+        queue.charge(costly, TURN_BYTES);
+        assert_eq!(queue.take_next(), Some((other, 0)));
+        queue.charge(costly, TURN_BYTES);
+        assert_eq!(queue.take_next(), Some((other, 1)), "the turn of `costly` was over already");
+    }
+
+    #[test]
+    fn a_queue_without_room_takes_what_must_not_be_refused() {
+        let mut queue = queue(10);
+        let only = source(1, 1);
+        assert!(queue.has_room(only, JOB));
+        put(&mut queue, only, 5);
+        assert!(!queue.has_room(only, JOB), "half of the queue is full");
+        assert!(queue.has_room(source(2, 2), JOB));
+        queue.push_unbounded(only, JOB, (only, 5));
+        assert_eq!(take(&mut queue, 9).len(), 6);
+    }
+
+    #[test]
+    fn jobs_are_taken_out_of_turn_and_the_rest_stays_linked() {
+        let mut queue = queue(100);
+        for connection in 1..=3 {
+            put(&mut queue, source(1, connection), 6);
+        }
+        let fronts = queue.take_from_fronts(|(_, number)| *number < 2);
+        assert_eq!(fronts.len(), 6);
+        let odd = queue.take_all(|(_, number)| number % 2 == 1);
+        assert_eq!(odd.len(), 6);
+        let mut left = take(&mut queue, 100);
+        left.sort_unstable();
+        let expected: Vec<_> =
+            (1..=3).flat_map(|c| [2, 4].map(|number| (source(1, c), number))).collect();
+        assert_eq!(left, expected);
+        assert!(queue.is_empty() && queue.nodes.is_empty() && queue.lists.is_empty());
+    }
+
+    /// After each of many random operations, compares the counts with the jobs that are in the
+    /// queue.
+    #[test]
+    fn whatever_is_done_the_counts_are_those_of_the_jobs_in_the_queue() {
+        let mut random = 7_u64;
+        let mut next = |below: u64| {
+            random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            (random >> 33) % below
+        };
+        let mut queue = queue(40);
+        for number in 0..200_000 {
+            let by = source(1 + next(4), 1 + next(5));
+            match next(8) {
+                0..4 => drop(queue.push(by, next(3_000) as usize, (by, number), &mut Vec::new())),
+                4..7 => drop(queue.take_next()),
+                _ => drop(queue.take_all(|(_, job)| job % 7 == 0)),
+            }
+            let used = queue.nodes.iter().fold(Used::EMPTY, |mut used, (_, node)| {
+                used.add(node.bytes);
+                used
+            });
+            assert_eq!(queue.used, used);
+            let lists: usize = queue.callers.values().map(|caller| caller.order.len()).sum();
+            assert_eq!(lists, queue.lists.len());
+            let busy = queue.callers.values().filter(|caller| !caller.order.is_empty()).count();
+            assert_eq!(busy, queue.order.len());
+            assert!(queue.callers.values().all(|caller| caller.used.jobs <= 20));
+            assert_eq!(queue.is_empty(), used.jobs == 0);
+        }
+    }
+}

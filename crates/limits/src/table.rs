@@ -1,0 +1,125 @@
+//! The table of limits. A row has the name, the value, what is counted, and for whom: for one
+//! `CALLER` or for `ALL` together. The row of a setting also has the values that are allowed.
+//!
+//! `config/leasehold.toml` and `config/store.toml` explain the settings to operators.
+
+use leasehold_types::BadField;
+use serde::Deserialize;
+
+use crate::limit::Limit;
+
+const KIB: usize = 1 << 10;
+const MIB: usize = 1 << 20;
+const MANY: usize = 10_000_000;
+
+const CALLER: bool = true;
+const ALL: bool = false;
+
+/// Defines a constant for each row.
+macro_rules! limits {
+    ($($(#[$about:meta])* $row:ident $name:ident = $value:expr, $unit:literal, $whose:ident
+        $(, $least:expr => $most:expr)?;)*) => {$(
+        #[doc = concat!("`", stringify!($name), "`: ", $unit, ".")]
+        $(#[$about])*
+        pub const $row: Limit = Limit {
+            name: stringify!($name),
+            value: $value,
+            unit: $unit,
+            range: [$(($least, $most),)? ($value, $value)][0],
+            per_caller: $whose,
+        };
+    )*};
+}
+
+/// Like `limits!`, and also defines [`NodeLimits`].
+macro_rules! node_limits {
+    ($($(#[$about:meta])* $row:ident $name:ident = $value:expr, $unit:literal, $whose:ident,
+        $least:expr => $most:expr;)*) => {
+        limits! { $($(#[$about])* $row $name = $value, $unit, $whose, $least => $most;)* }
+
+        /// The section `[limits]` of a node's config file.
+        #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+        #[serde(default, deny_unknown_fields)]
+        pub struct NodeLimits {
+            $(#[doc = concat!("The value of [`", stringify!($row), "`].")] pub $name: usize,)*
+        }
+
+        impl Default for NodeLimits {
+            fn default() -> Self {
+                Self { $($name: $value,)* }
+            }
+        }
+
+        impl NodeLimits {
+            $(
+                #[doc = concat!("[`", stringify!($row), "`] with its configured value.")]
+                pub const fn $name(&self) -> Limit {
+                    $row.with(self.$name)
+                }
+            )*
+
+            /// Checks each value against its row.
+            ///
+            /// # Errors
+            /// [`BadField`] names the first value that is not allowed.
+            pub fn check(&self) -> Result<(), BadField> {
+                $($row.configured(self.$name)?;)*
+                Ok(())
+            }
+        }
+    };
+}
+
+// The settings of a node.
+node_limits! {
+    CONNECTIONS connections_max = 10_000, "open connections", ALL, 1 => 1_000_000;
+    STREAMS_PER_CONNECTION streams_per_connection_max = 10_000,
+        "open calls on one connection", CALLER, 1 => 1_000_000;
+    /// A renewal of 5,000 request ids must fit.
+    MESSAGE_BYTES message_bytes_max = MIB, "bytes in one message", CALLER, 256 * KIB => 64 * MIB;
+    WAITING_CALLS waiting_calls_max = 100_000, "waiting Acquire calls", ALL, 1 => MANY;
+    SESSIONS sessions_max = 10_000, "open sessions", ALL, 1 => MANY;
+    /// Renewals do not count.
+    SESSION_ATTEMPTS session_attempts_max = 4_096,
+        "unanswered requests on one session", CALLER, 1 => MANY;
+    SESSION_RENEWALS session_renewals_max = 64,
+        "unanswered renewals on one session", CALLER, 1 => 10_000;
+    WATCHES watches_max = 1_000, "open watches", ALL, 1 => MANY;
+    /// Waiting Acquire calls, sessions and watches are each counted alone.
+    STREAMS_PER_CLIENT streams_per_client_max = MANY, "open calls of one kind", CALLER, 1 => MANY;
+    /// Renewals, releases and cancellations do not count. 0: no limit.
+    REQUESTS_PER_CLIENT requests_per_client_max = 0, "requests a second", CALLER, 0 => MANY;
+    EVENTS_RETAINED events_retained_max = 100_000, "events for watches", ALL, 1 => 100_000_000;
+    BATCH_COMMANDS batch_commands_max = 4_096, "commands in one batch", ALL, 1 => 1_000_000;
+    /// The largest command must fit: a renewal of 5,000 request ids.
+    BATCH_BYTES batch_bytes_max = 256 * KIB, "bytes in one batch", ALL, 256 * KIB => MIB;
+    /// Four keep disk and network busy at the same time.
+    BATCHES_IN_FLIGHT batches_in_flight_max = 4, "batches in flight", ALL, 1 => 64;
+    /// Renewals have a queue of their own, with the same limits.
+    QUEUE_COMMANDS queue_commands_max = 65_536, "queued commands", ALL, 1 => MANY;
+    QUEUE_BYTES queue_bytes_max = 16 * MIB, "bytes of queued commands", ALL, 256 * KIB => 1 << 30;
+}
+
+// The fixed limits of a node.
+limits! {
+    /// Its value follows from the node's timeouts.
+    QUEUE_WAIT queue_wait_max = 0, "milliseconds for a command to wait in the queue", ALL;
+    READS_WAITING reads_waiting_max = 65_536, "waiting reads", ALL;
+}
+
+// The settings of a store, and its fixed limits.
+limits! {
+    /// Small calls, large calls and the writes of streams each have a queue of this size.
+    STORE_QUEUE queue_max = 4_096, "queued requests", ALL, 1 => 65_536;
+    STORE_QUEUE_BYTES queue_bytes_max = 32 * MIB, "bytes of queued requests", ALL;
+    STORE_READS_WAITING reads_waiting_max = 4_096, "waiting reads", ALL;
+    /// Each backup keeps the data of its moment on the disk, and a few megabytes in memory.
+    STORE_BACKUPS backups_max = 4, "running backups", ALL;
+}
+
+// The fixed limits of every port.
+limits! {
+    CONNECTION_BYTES connection_bytes_max = 32 * MIB,
+        "bytes of unfinished requests and unread answers on one connection", CALLER;
+    PORT_BYTES port_bytes_max = 256 * MIB, "bytes of unfinished requests and unread answers", ALL;
+}
