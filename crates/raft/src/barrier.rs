@@ -41,7 +41,7 @@ pub(crate) struct ReadPoints<RT: AsyncRuntime> {
     pub(crate) peers: Arc<Peers<RT>>,
     pub(crate) latencies: Arc<Latencies<RT>>,
     pub(crate) intake: Intake<RT>,
-    pub(crate) progress: Watched<RT, Progress>,
+    pub(crate) progress: Watched<Progress>,
     pub(crate) timing: Timing,
 }
 
@@ -132,6 +132,7 @@ impl<RT: AsyncRuntime> ReadPoints<RT> {
 
 /// Reports to a caller of [`crate::Node::barrier`] that its barrier has passed or failed.
 pub(crate) type BarrierWaiter = oneshot::Sender<Result<(), Fault>>;
+pub(crate) type BarrierPassed = oneshot::Receiver<Result<(), Fault>>;
 
 /// The largest number of barriers that can wait at the same time.
 pub(crate) const WAITERS_MAX: usize = leasehold_limits::table::READS_WAITING.value;
@@ -140,7 +141,7 @@ pub(crate) const WAITERS_MAX: usize = leasehold_limits::table::READS_WAITING.val
 /// when every sender is dropped.
 pub(crate) async fn serve<RT: AsyncRuntime>(
     points: ReadPoints<RT>,
-    mut progress: Watched<RT, Progress>,
+    mut progress: Watched<Progress>,
     mut waiting: mpsc::Receiver<BarrierWaiter>,
 ) {
     let mut round = Vec::new();
@@ -157,7 +158,7 @@ pub(crate) async fn serve<RT: AsyncRuntime>(
 /// point.
 async fn pass_one<RT: AsyncRuntime>(
     points: &ReadPoints<RT>,
-    progress: &mut Watched<RT, Progress>,
+    progress: &mut Watched<Progress>,
 ) -> Result<(), Fault> {
     let deadline = RT::Instant::now() + points.timing.barrier_deadline;
     let point = loop {

@@ -95,7 +95,7 @@ impl<I: Instant> Candidacy<I> {
 
 impl<RT: AsyncRuntime> Elections<RT> {
     /// Ticks the failure detectors and stands for election, until the node stops.
-    pub(crate) async fn run(self: Arc<Self>, mut stop: Watched<RT, bool>) {
+    pub(crate) async fn run(self: Arc<Self>, mut stop: Watched<bool>) {
         let (mut rounds, mut delay) = (FuturesUnordered::new(), self.random_delay());
         let mut next_tick = RT::Instant::now();
         loop {

@@ -104,7 +104,7 @@ pub(crate) struct Members<RT: AsyncRuntime> {
     pub(crate) peers: Arc<Peers<RT>>,
     pub(crate) gatekeeper: Arc<Gatekeeper>,
     pub(crate) leader_view: LeaderWatch<RT>,
-    pub(crate) progress: Watched<RT, Progress>,
+    pub(crate) progress: Watched<Progress>,
     pub(crate) read_points: ReadPoints<RT>,
     pub(crate) quorum: Arc<QuorumGate<RT>>,
     pub(crate) latencies: Arc<Latencies<RT>>,
@@ -112,7 +112,7 @@ pub(crate) struct Members<RT: AsyncRuntime> {
     /// The settings of a cluster that this node initialises.
     pub(crate) settings: Settings,
     pub(crate) timing: Timing,
-    pub(crate) failure: Failure<RT>,
+    pub(crate) failure: Failure,
     pub(crate) turn: tokio::sync::Mutex<()>,
 }
 
@@ -488,7 +488,7 @@ impl<RT: AsyncRuntime> Members<RT> {
 
     /// As leader, completes a joint change that an earlier leader began, and keeps names and
     /// addresses in the log up to date. Runs until the node stops.
-    pub(crate) async fn run(self: Arc<Self>, mut stop: Watched<RT, bool>) {
+    pub(crate) async fn run(self: Arc<Self>, mut stop: Watched<bool>) {
         loop {
             let stopped = async { drop(stop.wait_for(|stop| *stop).await) };
             tokio::select! {

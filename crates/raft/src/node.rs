@@ -3,76 +3,58 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::future::{BoxFuture, Shared};
 use leasehold_api::Problem;
 use leasehold_core::{Command, LeaseState};
 use leasehold_limits::table::READS_WAITING;
 use leasehold_types::{ClusterId, Fault, NodeId, Source};
-use openraft::Raft;
-use openraft::async_runtime::WatchReceiver;
-use openraft_rt::{AsyncRuntime, Instant};
-use openraft_rt_tokio::TokioRuntime;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{broadcast, mpsc, oneshot};
 
 use crate::barrier::BarrierWaiter;
+use crate::consensus::Consensus;
 use crate::failure::Failure;
-use crate::members::{CommittedMembers, Members, MembersChange};
-use crate::peers::{Gatekeeper, Handler};
+use crate::members::{CommittedMembers, MembersChange};
+use crate::peers::Gatekeeper;
 use crate::proposal::Reply;
-use crate::proposer::{Intake, Origin};
-use crate::state_machine::StateMachine;
 use crate::transport::PeerHandler;
-use crate::type_config::Types;
-use crate::watched::{Changing, Watched};
+use crate::watched::{Publisher, Watched};
 use crate::{
-    Change, ClusterInit, LatencyReport, Member, NodeConfig, NodeFailure, NodeStatus, Outcomes,
-    Proposal, Role,
+    Change, ClusterInit, LatencyReport, Member, NodeFailure, NodeStatus, Outcomes, Proposal, Role,
 };
-
-/// A node on the tokio runtime.
-pub type TokioNode = Node<TokioRuntime>;
 
 /// Resolves when a background task or thread has ended.
 pub(crate) type Ended = Shared<BoxFuture<'static, ()>>;
 
 /// A handle to one member of a cluster. Clones share the node. Call [`Node::shutdown`] before you
 /// drop the last clone.
-pub struct Node<RT: AsyncRuntime> {
-    pub(crate) inner: Arc<Inner<RT>>,
+#[derive(Clone)]
+pub struct Node {
+    pub(crate) inner: Arc<Inner>,
 }
 
-pub(crate) struct Inner<RT: AsyncRuntime> {
-    pub(crate) config: NodeConfig,
-    pub(crate) raft: Raft<Types<RT>, StateMachine<RT>>,
-    pub(crate) intake: Intake<RT>,
+pub(crate) struct Inner {
+    pub(crate) runtime: Arc<dyn leasehold_net::Runtime>,
+    pub(crate) consensus: Arc<dyn Consensus>,
     pub(crate) barriers: mpsc::Sender<BarrierWaiter>,
-    pub(crate) status: Watched<RT, NodeStatus>,
+    pub(crate) status: Watched<NodeStatus>,
     pub(crate) feed: broadcast::Sender<Arc<Change>>,
-    pub(crate) stop: Changing<RT, bool>,
-    pub(crate) handler: Arc<Handler<RT>>,
-    pub(crate) members: Arc<Members<RT>>,
+    pub(crate) stop: Publisher<bool>,
+    pub(crate) handler: Arc<dyn PeerHandler>,
     pub(crate) gatekeeper: Arc<Gatekeeper>,
     pub(crate) proposer: Ended,
     pub(crate) log_ended: Ended,
-    pub(crate) failure: Failure<RT>,
+    pub(crate) failure: Failure,
 }
 
-impl<RT: AsyncRuntime> Clone for Node<RT> {
-    fn clone(&self) -> Self {
-        Self { inner: self.inner.clone() }
-    }
-}
-
-impl<RT: AsyncRuntime> fmt::Debug for Node<RT> {
+impl fmt::Debug for Node {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Node({})", self.inner.config.name)
+        write!(f, "Node({})", self.own().name)
     }
 }
 
-impl<RT: AsyncRuntime> Node<RT> {
+impl Node {
     /// Queues a command, or fails at once if the queue is full. A follower forwards its queued
     /// commands to the leader. The queue serves callers round-robin, and each caller's connections
     /// round-robin.
@@ -107,7 +89,7 @@ impl<RT: AsyncRuntime> Node<RT> {
             reply.dismiss();
             return Err(Fault::ShuttingDown);
         }
-        self.inner.intake.take_in(command, source, Origin::Client, Duration::ZERO, reply)
+        self.inner.consensus.propose(source, command, reply)
     }
 
     /// Waits until this node's state includes every outcome that any node had returned before the
@@ -123,9 +105,7 @@ impl<RT: AsyncRuntime> Node<RT> {
             TrySendError::Full(_) => READS_WAITING.exceeded(),
             TrySendError::Closed(_) => Fault::ShuttingDown,
         })?;
-        let deadline = RT::Instant::now() + self.inner.config.timing.barrier_deadline;
-        let passed = self.inner.members.latencies.timeout_at(deadline, passed).await;
-        passed.ok_or_else(|| self.no_leader())?.map_err(|_| Fault::ShuttingDown)?
+        self.inner.consensus.barrier(passed).await.ok_or_else(|| self.no_leader())?
     }
 
     /// Runs `read` on this node's state, which may lag behind the leader's. After a
@@ -139,12 +119,9 @@ impl<RT: AsyncRuntime> Node<RT> {
         F: FnOnce(&LeaseState) -> T + Send + 'static,
         T: Send + 'static,
     {
-        let answer = self.inner.raft.with_state_machine(|machine| {
-            let answer = machine.state().map(read);
-            Box::pin(async move { answer })
-        });
-        let answer = answer.await.map_err(|_| Fault::ShuttingDown)?;
-        answer.ok_or_else(|| self.no_leader())
+        let (reply, answer) = oneshot::channel();
+        self.inner.consensus.query(Box::new(|state| drop(reply.send(state.map(read))))).await;
+        answer.await.map_err(|_| Fault::ShuttingDown)?.ok_or_else(|| self.no_leader())
     }
 
     fn no_leader(&self) -> Fault {
@@ -159,6 +136,11 @@ impl<RT: AsyncRuntime> Node<RT> {
         self.inner.feed.subscribe()
     }
 
+    /// Tasks and timers on the runtime of this node. Compare its instants only with each other.
+    pub fn runtime(&self) -> &Arc<dyn leasehold_net::Runtime> {
+        &self.inner.runtime
+    }
+
     /// This node's status. It may be outdated.
     pub fn status(&self) -> NodeStatus {
         self.inner.status.borrow().clone()
@@ -166,11 +148,11 @@ impl<RT: AsyncRuntime> Node<RT> {
 
     /// How slow this node's disk and its links to the other members are.
     pub fn latencies(&self) -> LatencyReport {
-        self.inner.members.latencies.report()
+        self.inner.consensus.latencies()
     }
 
     /// Watches [`Node::status`] for changes.
-    pub fn watch_status(&self) -> Watched<RT, NodeStatus> {
+    pub fn watch_status(&self) -> Watched<NodeStatus> {
         self.inner.status.clone()
     }
 
@@ -210,7 +192,7 @@ impl<RT: AsyncRuntime> Node<RT> {
     /// # Errors
     /// [`Problem::Members`], [`Problem::BadField`], or [`Fault::ShuttingDown`].
     pub async fn init(&self, cluster_init: impl Into<ClusterInit>) -> Result<ClusterId, Problem> {
-        self.inner.members.init(cluster_init.into()).await
+        self.inner.consensus.init(cluster_init.into()).await
     }
 
     /// Takes the next step of a change of members, if this node leads. Repeat the call until it
@@ -224,7 +206,7 @@ impl<RT: AsyncRuntime> Node<RT> {
         add: Vec<Member>,
         remove: &BTreeSet<NodeId>,
     ) -> Result<MembersChange, Problem> {
-        self.inner.members.change(add, remove).await
+        self.inner.consensus.change_members(add, remove).await
     }
 
     /// Calls members at new addresses. Returns true if the log had these addresses already.
@@ -232,20 +214,18 @@ impl<RT: AsyncRuntime> Node<RT> {
     /// # Errors
     /// [`Problem::Members`], if a node does not answer there or was removed.
     pub async fn readdress(&self, nodes: &[Member]) -> Result<bool, Problem> {
-        self.inner.members.readdress(nodes).await
+        self.inner.consensus.readdress(nodes).await
     }
 
     /// Whether another member answers a call of this node now.
     pub async fn ping(&self, node_id: NodeId) -> bool {
-        let mut others = self.inner.members.others().into_iter();
-        let Some(member) = others.find(|other| other.node_id() == node_id) else { return false };
-        self.inner.members.introduce_to(&member).await.is_ok()
+        self.inner.consensus.ping(node_id).await
     }
 
     /// The members as this node knows them. `None` while its newest list is not known to be
     /// committed.
     pub fn committed_members(&self) -> Option<CommittedMembers> {
-        self.inner.members.committed()
+        self.inner.consensus.committed_members()
     }
 
     /// If this node leads, hands leadership to the follower with the longest log. Waits until
@@ -257,34 +237,13 @@ impl<RT: AsyncRuntime> Node<RT> {
 
     /// Like [`Node::hand_over_leadership`], but only to a node that is `fit`.
     pub async fn hand_over_to(&self, fit: impl Fn(NodeId) -> bool) -> bool {
-        let successor = {
-            let metrics = self.inner.raft.metrics();
-            self.inner.members.successor(&metrics.borrow_watched(), fit)
-        };
-        let Some(successor) = successor else {
-            return !self.leads();
-        };
-        tracing::info!(%successor, "handing leadership over");
-        if self.inner.raft.trigger().transfer_leader(successor).await.is_err() {
-            return true;
-        }
-        let id = self.own().node_id();
-        let mut metrics = self.inner.raft.server_metrics();
-        let taken = metrics.wait_until(|now| now.current_leader.is_some_and(|leader| leader != id));
-        let deadline = RT::Instant::now() + self.inner.config.timing.hand_over;
-        let taken = self.inner.members.latencies.timeout_at(deadline, taken).await;
-        matches!(taken, Some(Ok(_))) || !self.leads()
+        let handed_over = self.inner.consensus.hand_over_to(&fit);
+        handed_over.await
     }
 
     /// Starts a snapshot in the background, even if none is due.
     pub async fn take_snapshot(&self) {
-        if let Err(error) = self.inner.raft.trigger().snapshot().await {
-            tracing::debug!(%error, "no snapshot, because the node is stopping");
-        }
-    }
-
-    fn leads(&self) -> bool {
-        self.inner.raft.metrics().borrow_watched().state == openraft::ServerState::Leader
+        self.inner.consensus.take_snapshot().await;
     }
 
     /// Stops the node. Queued commands fail with [`Fault::ShuttingDown`], commands in flight with
@@ -293,9 +252,7 @@ impl<RT: AsyncRuntime> Node<RT> {
     pub async fn shutdown(&self) {
         self.inner.stop.send_replace(true);
         self.inner.proposer.clone().await;
-        if let Err(error) = self.inner.raft.shutdown().await {
-            tracing::warn!(%error, "the consensus task did not stop cleanly");
-        }
+        self.inner.consensus.shutdown().await;
         let mut status = self.inner.status.clone();
         // The wait fails only if the observer has already ended.
         let _ = status.wait_for(|status| status.role == Role::Stopped).await;

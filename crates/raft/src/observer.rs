@@ -20,7 +20,7 @@ use crate::peers::{Gatekeeper, Majority, QuorumGate};
 use crate::progress::Progress;
 use crate::state_machine::StateMachine;
 use crate::type_config::Types;
-use crate::watched::{Changing, Watched, watched};
+use crate::watched::{Publisher, Watched, watched};
 use crate::{Member, NodeConfig, NodeFailure, NodeStatus, Role, SnapshotPolicy, Timing};
 
 pub(crate) struct Observer<RT: AsyncRuntime> {
@@ -30,10 +30,10 @@ pub(crate) struct Observer<RT: AsyncRuntime> {
     metrics: WatchReceiverOf<Types<RT>, RaftMetrics<Types<RT>>>,
     log: LogReader,
     gatekeeper: Arc<Gatekeeper>,
-    progress: Watched<RT, Progress>,
-    stop: Watched<RT, bool>,
-    status: Changing<RT, NodeStatus>,
-    failure: Failure<RT>,
+    progress: Watched<Progress>,
+    stop: Watched<bool>,
+    status: Publisher<NodeStatus>,
+    failure: Failure,
     timing: Timing,
     snapshots: SnapshotPolicy,
     /// The applied index when the observer last requested a snapshot.
@@ -60,11 +60,11 @@ impl<RT: AsyncRuntime> Observer<RT> {
         quorum: Arc<QuorumGate<RT>>,
         log: LogReader,
         gatekeeper: Arc<Gatekeeper>,
-        progress: Watched<RT, Progress>,
-        stop: Watched<RT, bool>,
-        failure: Failure<RT>,
+        progress: Watched<Progress>,
+        stop: Watched<bool>,
+        failure: Failure,
         config: &NodeConfig,
-    ) -> (Self, Watched<RT, NodeStatus>) {
+    ) -> (Self, Watched<NodeStatus>) {
         let metrics = raft.metrics();
         let majority = quorum.majority();
         let first =

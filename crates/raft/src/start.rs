@@ -4,13 +4,16 @@
 use std::sync::Arc;
 
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use leasehold_clock::Clock;
 use leasehold_disk::{
     ADVICE, Disk, Identity, PeerMemory, Reached, StreamOptions, remove_temporaries,
 };
+use leasehold_net::Tokio;
 use leasehold_types::BadField;
 use openraft::{Config, Raft};
 use openraft_rt::AsyncRuntime;
+use openraft_rt_tokio::TokioRuntime;
 use tokio::sync::{broadcast, mpsc};
 
 use crate::barrier::{self, ReadPoints};
@@ -28,12 +31,13 @@ use crate::observer::Observer;
 use crate::peers::{Gatekeeper, Handler, NetworkFactory, Peers, QuorumGate, prober};
 use crate::progress::Progress;
 use crate::proposer::{Intake, Proposer, Queue, TurnState};
+use crate::runtime::Adapter;
 use crate::snapshot::SnapshotFile;
 use crate::state_machine::{Outlets, StateMachine};
 use crate::supervisor::Supervisor;
 use crate::transport::Transport;
 use crate::type_config::Types;
-use crate::watched::{Changing, Watched, watched};
+use crate::watched::{Publisher, Watched, watched};
 use crate::{Change, Member, NodeConfig, SnapshotPolicy, Timing};
 
 /// Why a node could not start.
@@ -65,7 +69,39 @@ pub(crate) fn misfit(error: &dyn std::error::Error) -> StartError {
     }
 }
 
-impl<RT: AsyncRuntime> Node<RT> {
+/// The runtime of a node: its tasks, timers and random numbers.
+#[derive(Clone, Copy, Debug)]
+pub struct Runtime {
+    start: fn(Startup) -> BoxFuture<'static, Result<Node, StartError>>,
+}
+
+impl Runtime {
+    /// The tokio runtime in which the node is started.
+    #[must_use]
+    // If it were inlined, each caller's crate would compile the whole node again.
+    #[inline(never)]
+    pub fn tokio() -> Self {
+        Self { start: |startup| start::<TokioRuntime>(startup, Arc::new(Tokio)).boxed() }
+    }
+
+    /// Another runtime, for example that of a simulator.
+    #[must_use]
+    pub fn of<RT: AsyncRuntime>() -> Self {
+        Self { start: |startup| start::<RT>(startup, Arc::new(Adapter::<RT>::new())).boxed() }
+    }
+}
+
+/// The arguments of [`Node::start_telling`].
+struct Startup {
+    feed: broadcast::Sender<Arc<Change>>,
+    config: NodeConfig,
+    identity: Identity,
+    disk: Arc<dyn Disk>,
+    clock: Arc<dyn Clock>,
+    transport: Arc<dyn Transport>,
+}
+
+impl Node {
     /// Starts a node from the log and snapshot on `disk`. `identity` must come from
     /// [`Identity::claim`] on the same disk.
     ///
@@ -75,6 +111,7 @@ impl<RT: AsyncRuntime> Node<RT> {
     /// # Errors
     /// [`StartError`].
     pub async fn start(
+        runtime: Runtime,
         config: NodeConfig,
         identity: Identity,
         disk: Arc<dyn Disk>,
@@ -82,7 +119,7 @@ impl<RT: AsyncRuntime> Node<RT> {
         transport: Arc<dyn Transport>,
     ) -> Result<Self, StartError> {
         let (feed, _) = broadcast::channel(config.limits.feed_lag_max);
-        Self::start_telling(feed, config, identity, disk, clock, transport).await
+        Self::start_telling(runtime, feed, config, identity, disk, clock, transport).await
     }
 
     /// Like [`Node::start`], but sends changes to an existing channel. A receiver that subscribes
@@ -93,103 +130,110 @@ impl<RT: AsyncRuntime> Node<RT> {
     /// # Errors
     /// [`StartError`].
     pub async fn start_telling(
+        runtime: Runtime,
         feed: broadcast::Sender<Arc<Change>>,
         config: NodeConfig,
-        mut identity: Identity,
+        identity: Identity,
         disk: Arc<dyn Disk>,
         clock: Arc<dyn Clock>,
         transport: Arc<dyn Transport>,
     ) -> Result<Self, StartError> {
-        config.check()?;
-        remove_temporaries(&*disk).map_err(storage)?;
-        let memory = PeerMemory::open(disk.clone()).map_err(storage)?;
-        let belonging = Belonging::default();
-        let own = Member {
-            disk_id: identity.disk_id,
-            name: config.name.clone(),
-            client_address: config.client_address.clone(),
-            peer_address: config.peer_address.clone(),
-        };
-        let (stop, stopped) = watched(false);
-        let failure = Failure::none();
-        let supervisor = supervisor(&failure, &stopped);
-
-        let (progress, told) = watched(Progress::default());
-        let outlets = Outlets { progress, feed: feed.clone(), belonging: belonging.clone() };
-        let snapshots = SnapshotFile::new(disk.clone());
-        let machine =
-            StateMachine::open(snapshots.clone(), outlets, clock.clone(), config.execution);
-        let machine = machine.map_err(storage)?;
-
-        let options = StreamOptions {
-            segment_bytes: config.limits.segment_bytes,
-            step_bytes: config.limits.segment_step_bytes,
-            ..StreamOptions::new(own.disk_id)
-        };
-        let recovered = recover(disk.clone(), options).map_err(storage)?;
-        tracing::info!(report = ?recovered.report, "the log was recovered");
-        let reached = Reached::new(recovered.stream.synced_group());
-        identity.opened(&*disk, reached.get()).map_err(storage)?;
-        let note_every = config.limits.groups_unnoted_max;
-        let directory = Directory::default();
-        let gatekeeper = Arc::new(Gatekeeper::new(
-            own.clone(),
-            &identity.start,
-            reached.clone(),
-            memory,
-            belonging.clone(),
-            directory.clone(),
-            note_every,
-        ));
-        let (append_bytes_max, execution) = (config.limits.append_bytes_max, config.execution);
-        let (store, ended) = LogStore::<RT>::start(
-            recovered,
-            append_bytes_max,
-            execution,
-            belonging,
-            reached,
-            &supervisor,
-        )
-        .map_err(storage)?;
-        let (log, sealer) = (store.reader(), store.sealer());
-
-        let peers = Arc::new(Peers::new(transport, gatekeeper.clone(), execution));
-        let gate = Arc::new(QuorumGate::new(config.timing.clone()));
-        let latencies =
-            Arc::new(Latencies::new(own.node_id(), store.syncs(), config.timing.clone()));
-        let network = NetworkFactory::new(
-            peers.clone(),
-            gate.clone(),
-            latencies.clone(),
-            directory.clone(),
-            log.clone(),
-            &config,
-        );
-        let library = library_config(&config).map_err(storage)?;
-        let raft = Raft::build(own.node_id(), Arc::new(library), network, store, machine);
-        let raft = raft.await.map_err(|error| misfit(&error))?;
-
-        let parts = Parts {
-            config,
-            directory,
-            raft,
-            log,
-            sealer,
-            snapshots,
-            peers,
-            gate,
-            latencies,
-            gatekeeper,
-            clock,
-            progress: told,
-            feed,
-            stop,
-            stopped,
-            failure,
-            supervisor,
-        };
-        Ok(parts.assemble(ended.map(|_| ()).boxed().shared()))
+        (runtime.start)(Startup { feed, config, identity, disk, clock, transport }).await
     }
+}
+
+async fn start<RT: AsyncRuntime>(
+    startup: Startup,
+    runtime: Arc<dyn leasehold_net::Runtime>,
+) -> Result<Node, StartError> {
+    let Startup { feed, config, mut identity, disk, clock, transport } = startup;
+    config.check()?;
+    remove_temporaries(&*disk).map_err(storage)?;
+    let memory = PeerMemory::open(disk.clone()).map_err(storage)?;
+    let belonging = Belonging::default();
+    let own = Member {
+        disk_id: identity.disk_id,
+        name: config.name.clone(),
+        client_address: config.client_address.clone(),
+        peer_address: config.peer_address.clone(),
+    };
+    let (stop, stopped) = watched(false);
+    let failure = Failure::none();
+    let supervisor = supervisor(&failure, &stopped);
+
+    let (progress, told) = watched(Progress::default());
+    let outlets = Outlets { progress, feed: feed.clone(), belonging: belonging.clone() };
+    let snapshots = SnapshotFile::new(disk.clone());
+    let machine = StateMachine::open(snapshots.clone(), outlets, clock.clone(), config.execution);
+    let machine = machine.map_err(storage)?;
+
+    let options = StreamOptions {
+        segment_bytes: config.limits.segment_bytes,
+        step_bytes: config.limits.segment_step_bytes,
+        ..StreamOptions::new(own.disk_id)
+    };
+    let recovered = recover(disk.clone(), options).map_err(storage)?;
+    tracing::info!(report = ?recovered.report, "the log was recovered");
+    let reached = Reached::new(recovered.stream.synced_group());
+    identity.opened(&*disk, reached.get()).map_err(storage)?;
+    let note_every = config.limits.groups_unnoted_max;
+    let directory = Directory::default();
+    let gatekeeper = Arc::new(Gatekeeper::new(
+        own.clone(),
+        &identity.start,
+        reached.clone(),
+        memory,
+        belonging.clone(),
+        directory.clone(),
+        note_every,
+    ));
+    let (append_bytes_max, execution) = (config.limits.append_bytes_max, config.execution);
+    let (store, ended) = LogStore::<RT>::start(
+        recovered,
+        append_bytes_max,
+        execution,
+        belonging,
+        reached,
+        &supervisor,
+    )
+    .map_err(storage)?;
+    let (log, sealer) = (store.reader(), store.sealer());
+
+    let peers = Arc::new(Peers::new(transport, gatekeeper.clone(), execution));
+    let gate = Arc::new(QuorumGate::new(config.timing.clone()));
+    let latencies = Arc::new(Latencies::new(own.node_id(), store.syncs(), config.timing.clone()));
+    let network = NetworkFactory::new(
+        peers.clone(),
+        gate.clone(),
+        latencies.clone(),
+        directory.clone(),
+        log.clone(),
+        &config,
+    );
+    let library = library_config(&config).map_err(storage)?;
+    let raft = Raft::build(own.node_id(), Arc::new(library), network, store, machine);
+    let raft = raft.await.map_err(|error| misfit(&error))?;
+
+    let parts = Parts {
+        config,
+        directory,
+        raft,
+        log,
+        sealer,
+        snapshots,
+        peers,
+        gate,
+        latencies,
+        gatekeeper,
+        clock,
+        progress: told,
+        feed,
+        stop,
+        stopped,
+        failure,
+        supervisor,
+    };
+    Ok(parts.assemble(runtime, ended.map(|_| ()).boxed().shared()))
 }
 
 struct Parts<RT: AsyncRuntime> {
@@ -204,17 +248,21 @@ struct Parts<RT: AsyncRuntime> {
     latencies: Arc<Latencies<RT>>,
     gatekeeper: Arc<Gatekeeper>,
     clock: Arc<dyn Clock>,
-    progress: Watched<RT, Progress>,
+    progress: Watched<Progress>,
     feed: broadcast::Sender<Arc<Change>>,
-    stop: Changing<RT, bool>,
-    stopped: Watched<RT, bool>,
-    failure: Failure<RT>,
+    stop: Publisher<bool>,
+    stopped: Watched<bool>,
+    failure: Failure,
     supervisor: Supervisor,
 }
 
 impl<RT: AsyncRuntime> Parts<RT> {
     /// Connects the components and starts the node's tasks.
-    fn assemble(self, log_ended: crate::node::Ended) -> Node<RT> {
+    fn assemble(
+        self,
+        runtime: Arc<dyn leasehold_net::Runtime>,
+        log_ended: crate::node::Ended,
+    ) -> Node {
         let Self { config, directory, raft, log, sealer, snapshots, .. } = self;
         let Self { peers, gate, latencies, gatekeeper, .. } = self;
         let Self { clock, progress, feed, .. } = self;
@@ -320,15 +368,13 @@ impl<RT: AsyncRuntime> Parts<RT> {
         drop(supervisor.spawn::<RT>("members", members.clone().run(stopped)));
         let handler = Arc::new(handler);
         let inner = Inner {
-            config,
-            raft,
-            intake,
+            runtime,
+            consensus: members,
             barriers,
             status,
             feed,
             stop,
             handler,
-            members,
             gatekeeper,
             proposer,
             log_ended,
@@ -340,7 +386,7 @@ impl<RT: AsyncRuntime> Parts<RT> {
 
 /// Creates the supervisor. It records the end of an essential task as the failure of the node,
 /// unless the node is stopping.
-fn supervisor<RT: AsyncRuntime>(failure: &Failure<RT>, stopped: &Watched<RT, bool>) -> Supervisor {
+fn supervisor(failure: &Failure, stopped: &Watched<bool>) -> Supervisor {
     let (failure, stopped) = (failure.clone(), stopped.clone());
     Supervisor::new(move |task| {
         if !*stopped.borrow() {

@@ -27,7 +27,7 @@ use crate::type_config::{
     Entry, Leadership, LogData, LogId, MemberRecord, Membership, Outcomes, SnapshotMeta,
     StoredMembership, Types,
 };
-use crate::watched::Changing;
+use crate::watched::Publisher;
 use crate::{AppliedBatch, Change, Execution};
 
 pub(crate) type Snapshot = openraft::Snapshot<Leadership, NodeId, MemberRecord, Bytes>;
@@ -40,7 +40,7 @@ pub(crate) struct StateMachine<RT: AsyncRuntime> {
     applied: Option<LogId>,
     membership: StoredMembership,
     note: Option<Note>,
-    outlets: Outlets<RT>,
+    outlets: Outlets,
     clock: Arc<dyn Clock>,
     file: SnapshotFile,
     execution: Execution,
@@ -49,8 +49,8 @@ pub(crate) struct StateMachine<RT: AsyncRuntime> {
 
 /// Publishes what the state machine has applied.
 #[derive(Debug)]
-pub(crate) struct Outlets<RT: AsyncRuntime> {
-    pub(crate) progress: Changing<RT, Progress>,
+pub(crate) struct Outlets {
+    pub(crate) progress: Publisher<Progress>,
     pub(crate) feed: broadcast::Sender<Arc<Change>>,
     pub(crate) belonging: Belonging,
 }
@@ -59,7 +59,7 @@ impl<RT: AsyncRuntime> StateMachine<RT> {
     /// Starts from the snapshot on disk, if there is one.
     pub(crate) fn open(
         file: SnapshotFile,
-        outlets: Outlets<RT>,
+        outlets: Outlets,
         clock: Arc<dyn Clock>,
         execution: Execution,
     ) -> Result<Self, LoadError> {

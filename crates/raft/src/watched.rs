@@ -1,43 +1,51 @@
 //! A watch channel: holds one value and notifies its receivers of changes.
 //!
-//! It wraps the channel that the [`AsyncRuntime`] provides. With tokio's own channel, a simulated
-//! run could not be repeated, because tokio wakes the receivers in random order.
+//! With tokio's own watch channel, a simulated run could not be repeated, because tokio wakes the
+//! receivers in random order. This one wakes them in the order in which they began to wait.
 
-use std::fmt;
+use std::ops::Deref;
+use std::sync::Arc;
 
-use openraft_rt::AsyncRuntime;
-use openraft_rt::watch::{Watch, WatchReceiver, WatchSender};
-use parking_lot::Mutex;
-
-type Sender<RT, T> = <<RT as AsyncRuntime>::Watch as Watch>::Sender<T>;
-type Receiver<RT, T> = <<RT as AsyncRuntime>::Watch as Watch>::Receiver<T>;
-type Ref<'a, RT, T> = <<RT as AsyncRuntime>::Watch as Watch>::Ref<'a, T>;
+use parking_lot::{RwLock, RwLockReadGuard};
+use tokio::sync::Notify;
 
 /// The sender is gone, so the value cannot change any more.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the value cannot change any more, because its sender is gone")]
-pub struct Unchanging;
+pub struct SenderGone;
+
+#[derive(Debug)]
+struct Channel<T> {
+    state: RwLock<State<T>>,
+    changes: Notify,
+}
+
+#[derive(Debug)]
+struct State<T> {
+    value: T,
+    version: u64,
+    is_closed: bool,
+}
 
 /// The sending half of a watch channel.
-pub(crate) struct Changing<RT: AsyncRuntime, T: Send + Sync> {
-    /// In a mutex, because not every runtime's sender is `Sync`.
-    sender: Mutex<Sender<RT, T>>,
-    watched: Watched<RT, T>,
-}
+#[derive(Debug)]
+pub(crate) struct Publisher<T>(Arc<Channel<T>>);
 
 /// The receiving half of a watch channel. Each clone remembers which change it has seen last.
-pub struct Watched<RT: AsyncRuntime, T: Send + Sync>(Receiver<RT, T>);
-
-/// Creates a watch channel with an initial value.
-pub(crate) fn watched<RT: AsyncRuntime, T: Send + Sync>(
-    first: T,
-) -> (Changing<RT, T>, Watched<RT, T>) {
-    let (sender, receiver) = RT::Watch::channel(first);
-    let watched = Watched(receiver);
-    (Changing { sender: Mutex::new(sender), watched: watched.clone() }, watched)
+#[derive(Clone, Debug)]
+pub struct Watched<T> {
+    channel: Arc<Channel<T>>,
+    seen: u64,
 }
 
-impl<RT: AsyncRuntime, T: Send + Sync> Changing<RT, T> {
+/// Creates a watch channel with an initial value.
+pub(crate) fn watched<T>(value: T) -> (Publisher<T>, Watched<T>) {
+    let state = RwLock::new(State { value, version: 0, is_closed: false });
+    let channel = Arc::new(Channel { state, changes: Notify::new() });
+    (Publisher(channel.clone()), Watched { channel, seen: 0 })
+}
+
+impl<T> Publisher<T> {
     /// Replaces the value and wakes the receivers.
     pub(crate) fn send_replace(&self, value: T) {
         self.send_if_modified(|current| {
@@ -48,70 +56,98 @@ impl<RT: AsyncRuntime, T: Send + Sync> Changing<RT, T> {
 
     /// Lets `change` modify the value. Wakes the receivers only if it returns true.
     pub(crate) fn send_if_modified(&self, change: impl FnOnce(&mut T) -> bool) {
-        self.sender.lock().send_if_modified(change);
+        let mut state = self.0.state.write();
+        if change(&mut state.value) {
+            state.version += 1;
+            drop(state);
+            self.0.changes.notify_waiters();
+        }
     }
 
     /// The current value. Drop the guard soon, because it blocks the sender.
-    pub(crate) fn borrow(&self) -> Ref<'_, RT, T> {
-        self.watched.borrow()
+    pub(crate) fn borrow(&self) -> impl Deref<Target = T> {
+        RwLockReadGuard::map(self.0.state.read(), |state| &state.value)
     }
 }
 
-impl<RT: AsyncRuntime, T: Send + Sync> Watched<RT, T> {
+impl<T> Drop for Publisher<T> {
+    fn drop(&mut self) {
+        self.0.state.write().is_closed = true;
+        self.0.changes.notify_waiters();
+    }
+}
+
+impl<T> Watched<T> {
     /// The current value. Drop the guard soon, because it blocks the sender.
-    pub fn borrow(&self) -> Ref<'_, RT, T> {
-        self.0.borrow_watched()
+    pub fn borrow(&self) -> impl Deref<Target = T> {
+        RwLockReadGuard::map(self.channel.state.read(), |state| &state.value)
     }
 
-    /// Like [`Watched::borrow`], but marks the value as seen, so that [`Watched::changed`] waits
-    /// for a newer one.
-    pub fn borrow_and_update(&mut self) -> Ref<'_, RT, T> {
-        self.0.borrow_and_update()
+    /// Like [`Watched::borrow`], but [`Watched::changed`] then waits for a newer value.
+    pub fn borrow_and_update(&mut self) -> impl Deref<Target = T> {
+        let state = self.channel.state.read();
+        self.seen = state.version;
+        RwLockReadGuard::map(state, |state| &state.value)
     }
 
-    /// Waits for a change that this receiver has not seen yet.
+    /// Waits for a change that this receiver has not seen yet. Cancel safe.
     ///
     /// # Errors
-    /// [`Unchanging`] if the sender is gone.
-    pub async fn changed(&mut self) -> Result<(), Unchanging> {
-        self.0.changed().await.map_err(|_| Unchanging)
+    /// [`SenderGone`].
+    pub async fn changed(&mut self) -> Result<(), SenderGone> {
+        loop {
+            // Created before the check, so that a change after the check ends the wait.
+            let change = self.channel.changes.notified();
+            match *self.channel.state.read() {
+                State { version, .. } if version != self.seen => {
+                    self.seen = version;
+                    return Ok(());
+                }
+                State { is_closed: true, .. } => return Err(SenderGone),
+                State { .. } => {}
+            }
+            change.await;
+        }
     }
 
-    /// Waits until `wished` returns true for the value, and returns the value.
+    /// Waits until `wanted` returns true for the value, and returns the value.
     ///
     /// # Errors
-    /// [`Unchanging`] if the sender is gone.
-    pub async fn wait_for(&mut self, wished: impl Fn(&T) -> bool) -> Result<T, Unchanging>
+    /// [`SenderGone`].
+    pub async fn wait_for(&mut self, wanted: impl Fn(&T) -> bool) -> Result<T, SenderGone>
     where
         T: Clone,
     {
         loop {
-            {
-                let value = self.borrow_and_update();
-                if wished(&value) {
-                    return Ok(value.clone());
-                }
+            if let Some(value) = Some(self.borrow_and_update()).filter(|value| wanted(value)) {
+                return Ok(value.clone());
             }
             self.changed().await?;
         }
     }
 }
 
-// Written by hand, because a derive would require `RT: Clone`.
-impl<RT: AsyncRuntime, T: Send + Sync> Clone for Watched<RT, T> {
-    fn clone(&self) -> Self {
-        Self(self.0.clone())
-    }
-}
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
 
-impl<RT: AsyncRuntime, T: Send + Sync + fmt::Debug> fmt::Debug for Changing<RT, T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Changing").field(&*self.borrow()).finish()
-    }
-}
+    use super::*;
 
-impl<RT: AsyncRuntime, T: Send + Sync + fmt::Debug> fmt::Debug for Watched<RT, T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Watched").field(&*self.borrow()).finish()
+    #[test]
+    fn a_receiver_sees_each_change_once_and_the_last_one_before_the_end() {
+        let (publisher, mut receiver) = watched(0);
+        publisher.send_if_modified(|_| false);
+        assert_eq!(receiver.changed().now_or_never(), None);
+        let mut late = receiver.clone();
+        let mut waiting = Box::pin(receiver.changed());
+        assert_eq!((&mut waiting).now_or_never(), None);
+        publisher.send_replace(1);
+        assert_eq!(waiting.now_or_never(), Some(Ok(())));
+        assert_eq!(receiver.changed().now_or_never(), None);
+        drop(publisher);
+        assert_eq!(receiver.changed().now_or_never(), Some(Err(SenderGone)));
+        assert_eq!(late.changed().now_or_never(), Some(Ok(())));
+        assert_eq!(late.wait_for(|value| *value == 1).now_or_never(), Some(Ok(1)));
+        assert_eq!(late.wait_for(|value| *value == 2).now_or_never(), Some(Err(SenderGone)));
     }
 }

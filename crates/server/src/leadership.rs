@@ -5,7 +5,7 @@
 
 use leasehold_api::pb::lease::v1::lease_service_server::LeaseServiceServer;
 use leasehold_host::{Stopping, end_health_checks};
-use leasehold_raft::{AsyncRuntime, Member, Node, NodeStatus, TokioRuntime, Watched};
+use leasehold_raft::{Member, Node, NodeStatus, Watched};
 use tokio::sync::watch;
 use tonic::server::NamedService;
 use tonic_health::ServingStatus;
@@ -14,7 +14,7 @@ use tonic_health::server::HealthReporter;
 use crate::services::Services;
 
 /// The service name that health checks ask for.
-const SERVICE: &str = <LeaseServiceServer<Services<TokioRuntime>> as NamedService>::NAME;
+const SERVICE: &str = <LeaseServiceServer<Services> as NamedService>::NAME;
 
 /// What clients must know to find the nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,8 +31,8 @@ impl From<&NodeStatus> for Cluster {
 
 /// Publishes changes of the cluster and of the node's health. When the node begins to stop, reports
 /// `NotServing` and closes the streams of health checks.
-pub(crate) async fn follow<RT: AsyncRuntime>(
-    node: Node<RT>,
+pub(crate) async fn follow(
+    node: Node,
     health: HealthReporter,
     stopping: Stopping,
     cluster: watch::Sender<Cluster>,
@@ -60,10 +60,7 @@ pub(crate) async fn follow<RT: AsyncRuntime>(
     }
 }
 
-fn look<RT: AsyncRuntime>(
-    status: &mut Watched<RT, NodeStatus>,
-    cluster: &watch::Sender<Cluster>,
-) -> ServingStatus {
+fn look(status: &mut Watched<NodeStatus>, cluster: &watch::Sender<Cluster>) -> ServingStatus {
     let status = status.borrow_and_update();
     cluster.send_if_modified(|told| {
         let changed = told.leader != status.leader || told.members != status.members;

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use leasehold_clock::{Clock, MachineClock};
 use leasehold_disk::{BootId, Disk, DiskId, MachineDisk};
 use leasehold_net::{Connector, TcpConnector};
-use leasehold_raft::Execution;
+use leasehold_raft::{Execution, Runtime};
 
 use crate::config::Config;
 use crate::error::ServeError;
 
-/// What a node uses of its machine, except incoming connections ([`Listeners`](crate::Listeners))
-/// and the tokio runtime. A simulator passes its own.
+/// What a node uses of its machine, except incoming connections ([`Listeners`](crate::Listeners)).
+/// A simulator passes its own.
 #[derive(Clone, Debug)]
 pub struct Machine {
     /// The storage for durable files.
@@ -24,6 +24,8 @@ pub struct Machine {
     pub clock: Arc<dyn Clock>,
     /// Makes the connections to other nodes.
     pub connector: Arc<dyn Connector>,
+    /// Runs the tasks and timers of the node.
+    pub runtime: Runtime,
     /// Where blocking work runs, for example disk syncs.
     pub execution: Execution,
 }
@@ -45,6 +47,7 @@ impl Machine {
             boot: BootId(random()?),
             clock: Arc::new(MachineClock),
             connector,
+            runtime: Runtime::tokio(),
             execution: Execution::Threads,
         })
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, FutureExt};
 use leasehold_host::{Port, Protection, Stopper, TaskFailure, incoming, listen, stopping};
 use leasehold_net::Incoming;
-use leasehold_raft::{AsyncRuntime, Node, NodeFailure, TokioRuntime};
+use leasehold_raft::{Node, NodeFailure};
 use tokio::net::TcpListener;
 use tokio::task::{JoinError, JoinSet};
 
@@ -77,44 +77,44 @@ pub async fn serve_on(
 ) -> Result<(), ServeError> {
     let machine = Machine::open(&config)?;
     let threads = ClientThreads::start(config.runtime_threads).map_err(ServeError::Threads)?;
-    run_on_tokio(config, machine, listeners, threads, shutdown.boxed()).await
+    run_boxed(config, machine, listeners, threads, shutdown.boxed()).await
 }
 
-/// Like [`serve_on()`], but the caller provides the [`Machine`] and the runtime. `RT` must be tokio
+/// Like [`serve_on()`], but the caller provides the [`Machine`]. Its runtime must be tokio
 /// or a wrapper around it, because the gRPC library needs tokio. Data goes to `machine.disk`, not
 /// to `config.data_dir`.
 ///
 /// # Errors
 /// As [`serve()`].
-pub async fn serve_with<RT: AsyncRuntime>(
+pub async fn serve_with(
     config: Config,
     machine: Machine,
     listeners: Listeners,
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) -> Result<(), ServeError> {
-    run::<RT>(config, machine, listeners, ClientThreads::none(), shutdown.boxed()).await
+    run_boxed(config, machine, listeners, ClientThreads::none(), shutdown.boxed()).await
 }
 
-/// Runs a node on the real runtime. It is not an `async fn`, because such a function would be
+/// Runs a node. It is not an `async fn`, because such a function would be
 /// compiled again in each crate that calls it, together with all of the node.
-fn run_on_tokio(
+fn run_boxed(
     config: Config,
     machine: Machine,
     listeners: Listeners,
     threads: ClientThreads,
     shutdown: BoxFuture<'static, ()>,
 ) -> BoxFuture<'static, Result<(), ServeError>> {
-    run::<TokioRuntime>(config, machine, listeners, threads, shutdown).boxed()
+    run(config, machine, listeners, threads, shutdown).boxed()
 }
 
-async fn run<RT: AsyncRuntime>(
+async fn run(
     config: Config,
     machine: Machine,
     listeners: Listeners,
     threads: ClientThreads,
     mut shutdown: BoxFuture<'static, ()>,
 ) -> Result<(), ServeError> {
-    let mut running = Running::<RT>::start(&config, machine, listeners, &threads).await?;
+    let mut running = Running::start(&config, machine, listeners, &threads).await?;
     let error = tokio::select! {
         // The tasks for clients end when the node has failed, so its failure comes first.
         biased;
@@ -148,15 +148,15 @@ fn task_failure(ended: Result<TaskFailure, JoinError>) -> TaskFailure {
     ended.unwrap_or_else(|error| TaskFailure { task: "server", how: error.to_string() })
 }
 
-struct Running<RT: AsyncRuntime> {
-    node: Node<RT>,
+struct Running {
+    node: Node,
     clients: Port,
     peers: Port,
     tasks: JoinSet<TaskFailure>,
     stopper: Stopper,
 }
 
-impl<RT: AsyncRuntime> Running<RT> {
+impl Running {
     async fn start(
         config: &Config,
         machine: Machine,

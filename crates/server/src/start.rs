@@ -12,7 +12,7 @@ use leasehold_host::{Port, Protection, Stopping, TaskFailure, common_services, s
 use leasehold_limits::table::READS_WAITING;
 use leasehold_limits::{FairSemaphore, Quota, Rate};
 use leasehold_net::{Incoming, Terms, connections_within_files};
-use leasehold_raft::{AsyncRuntime, Change, Node, NodeConfig, grpc};
+use leasehold_raft::{Change, Node, NodeConfig, grpc};
 use tokio::sync::{broadcast, watch};
 use tokio::task::JoinSet;
 use tonic::service::Routes;
@@ -45,19 +45,16 @@ const LISTS_AT_ONCE: usize = 2;
 /// longer replay, watches can read only the events of the last batches.
 const REPLAY_MAX: u64 = 1 << 16;
 
-pub(crate) struct Started<RT: AsyncRuntime> {
-    pub(crate) node: Node<RT>,
+pub(crate) struct Started {
+    pub(crate) node: Node,
     pub(crate) incarnation: u64,
     /// Receives all changes since the snapshot that the node started from.
     pub(crate) feed: Feed,
 }
 
 /// Records this start on the disk and starts the consensus node.
-pub(crate) async fn start_node<RT: AsyncRuntime>(
-    config: &Config,
-    machine: Machine,
-) -> Result<Started<RT>, ServeError> {
-    let Machine { disk, fresh_disk, boot, clock, connector, execution } = machine;
+pub(crate) async fn start_node(config: &Config, machine: Machine) -> Result<Started, ServeError> {
+    let Machine { disk, fresh_disk, boot, clock, connector, runtime, execution } = machine;
     let identity = Identity::claim(&*disk, fresh_disk, boot)
         .map_err(|source| ServeError::Identity { path: config.data_dir.clone(), source })?;
     let incarnation = identity.start.incarnation;
@@ -76,7 +73,7 @@ pub(crate) async fn start_node<RT: AsyncRuntime>(
         settings: config.cluster.clone(),
     };
     let (feed, heard) = broadcast::channel(feed_room(config));
-    let node = Node::start_telling(feed, node_config, identity, disk, clock, transport)
+    let node = Node::start_telling(runtime, feed, node_config, identity, disk, clock, transport)
         .await
         .map_err(ServeError::Start)?;
     Ok(Started { node, incarnation, feed: Feed::new(heard) })
@@ -89,11 +86,7 @@ fn feed_room(config: &Config) -> usize {
     raft_limits(&config.limits).feed_lag_max + replayed
 }
 
-pub(crate) fn serve_peers<RT: AsyncRuntime>(
-    node: &Node<RT>,
-    config: &Config,
-    connections: Incoming,
-) -> Port {
+pub(crate) fn serve_peers(node: &Node, config: &Config, connections: Incoming) -> Port {
     let keepalive = config.timing.of_raft().keepalive;
     let terms = Terms {
         connections_max: PEER_CONNECTIONS_MAX,
@@ -126,8 +119,8 @@ pub(crate) fn client_connections_max(config: &Config) -> Result<usize, ServeErro
 
 /// Serves clients and operators: the public services, health checks and reflection. Also returns
 /// the background tasks of these services.
-pub(crate) fn serve_clients<RT: AsyncRuntime>(
-    started: Started<RT>,
+pub(crate) fn serve_clients(
+    started: Started,
     config: &Config,
     stopping: &Stopping,
     connections: Incoming,
@@ -155,7 +148,7 @@ pub(crate) fn serve_clients<RT: AsyncRuntime>(
     (Port::open("clients", routes, connections, terms), tasks)
 }
 
-fn with_services<RT: AsyncRuntime>(routes: Routes, services: Services<RT>) -> Routes {
+fn with_services(routes: Routes, services: Services) -> Routes {
     let (bytes_max, check) =
         (services.limits.message_bytes_max, ClusterCheck(services.node.clone()));
     let leases = LeaseServiceServer::new(services.clone()).max_decoding_message_size(bytes_max);
@@ -171,13 +164,13 @@ fn with_services<RT: AsyncRuntime>(routes: Routes, services: Services<RT>) -> Ro
 type Background = (&'static str, BoxFuture<'static, ()>);
 
 /// Creates the services for clients, and the background tasks that they need.
-fn services<RT: AsyncRuntime>(
-    started: Started<RT>,
+fn services(
+    started: Started,
     config: &Config,
     stopping: &Stopping,
     protection: Protection,
     health: HealthReporter,
-) -> (Services<RT>, [Background; 3]) {
+) -> (Services, [Background; 3]) {
     let Started { node, incarnation, feed } = started;
     let (hub, hub_task) = Hub::new(feed, config.limits.events_retained_max);
     let (waiting_room, waiting_task) = waiting_room(&node, config);
@@ -214,8 +207,8 @@ fn services<RT: AsyncRuntime>(
 
 /// The services of a running node for clients, for a simulator that carries the calls itself.
 /// `changes` must be subscribed before the node starts. The caller runs the background tasks.
-pub fn lease_service<RT: AsyncRuntime>(
-    node: Node<RT>,
+pub fn lease_service(
+    node: Node,
     changes: broadcast::Receiver<Arc<Change>>,
     config: &Config,
     stopping: &Stopping,
@@ -229,10 +222,7 @@ pub fn lease_service<RT: AsyncRuntime>(
 
 /// Creates the task that renews the claims of waiting calls, and its handle. If renewals fail for
 /// longer than a proposal may take, the call fails, so that the client tries another node.
-fn waiting_room<RT: AsyncRuntime>(
-    node: &Node<RT>,
-    config: &Config,
-) -> (WaitingRoom, waiting::Task<RT>) {
+fn waiting_room(node: &Node, config: &Config) -> (WaitingRoom, waiting::Task) {
     let timeout = config.timing.of_raft().proposal_deadline;
     let places =
         Quota::new(config.limits.waiting_calls_max(), config.limits.streams_per_client_max());

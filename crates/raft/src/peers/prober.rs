@@ -29,7 +29,7 @@ const ROUNDS_BEFORE_HAND_OVER: u32 = 3;
 
 /// Runs until the node stops. A probe that is not answered in one interval goes on beside the next
 /// ones.
-pub(crate) async fn run<RT: AsyncRuntime>(members: Arc<Members<RT>>, mut stop: Watched<RT, bool>) {
+pub(crate) async fn run<RT: AsyncRuntime>(members: Arc<Members<RT>>, mut stop: Watched<bool>) {
     let (mut probes, mut next_round, mut rounds) = (FuturesUnordered::new(), RT::Instant::now(), 0);
     let (mut next_hand_over, mut next_warm_up) = (next_round, next_round);
     loop {

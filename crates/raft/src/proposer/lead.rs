@@ -165,8 +165,9 @@ mod tests {
     use openraft_rt_sim::{SimInstant, SimRuntime};
 
     use super::*;
+    use crate::members::Members;
     use crate::transport::{Lane, PeerLink, Transport};
-    use crate::{Execution, Limits, Member, Node, NodeConfig, SnapshotPolicy, Timing};
+    use crate::{Execution, Limits, Member, Node, NodeConfig, Runtime, SnapshotPolicy, Timing};
 
     /// The transport of a single-node cluster, which has no peers.
     #[derive(Debug)]
@@ -190,7 +191,7 @@ mod tests {
         }
     }
 
-    async fn alone(sync: Duration) -> Node<SimRuntime> {
+    async fn alone(sync: Duration) -> Node {
         let Member { disk_id, name, client_address, peer_address } = Member::example(1);
         let config = NodeConfig {
             cluster_name: name.clone(),
@@ -205,7 +206,14 @@ mod tests {
         };
         let disk = FakeDisk::new(1).mount();
         let identity = Identity::claim(&*disk, disk_id, BootId([1; 16])).expect("an empty disk");
-        let node = Node::start(config, identity, disk, Arc::new(VirtualClock), Arc::new(Nobody));
+        let node = Node::start(
+            Runtime::of::<SimRuntime>(),
+            config,
+            identity,
+            disk,
+            Arc::new(VirtualClock),
+            Arc::new(Nobody),
+        );
         let node = node.await;
         let node = node.expect("the node starts");
         node.init(vec![node.own().clone()]).await.expect("it is up");
@@ -244,12 +252,14 @@ mod tests {
     fn an_entry_stamped_under_another_leadership_is_refused_and_surely_not_applied() {
         SimRuntime::with_seed(1).block_on(async {
             let node = alone(Duration::from_micros(150)).await;
+            let consensus: &dyn std::any::Any = &*node.inner.consensus;
+            let members: &Members<SimRuntime> = consensus.downcast_ref().expect("its runtime");
             let term = node.status().term;
             let (version, at) = (DataVersion::NEWEST, LeaseTime(1));
             let pulse = Batch { version, at, commands: vec![Command::Pulse] };
             for (under, is_taken) in [(term - 1, false), (term + 1, false), (term, true)] {
                 let data = LogData(pulse.encode().into());
-                let (taken, outcome) = hand_in(&node.inner.raft, under, data).await;
+                let (taken, outcome) = hand_in(&members.raft, under, data).await;
                 taken.expect("the node runs");
                 match outcome.await.expect("the node answers") {
                     Ok(_) => assert!(is_taken, "stamped under {under}, taken under {term}"),

@@ -14,14 +14,14 @@ use futures_util::future::{join, join_all};
 use leasehold_core::Command;
 use leasehold_disk::fake::FakeDisk;
 use leasehold_disk::{BootId, Identity};
-use leasehold_raft::{AsyncRuntime, Execution, Node, NodeConfig, Role};
+use leasehold_raft::{AsyncRuntime, Execution, Node, NodeConfig, Role, Runtime};
 use leasehold_types::{Caller, FencingToken, Renew, Source};
 use openraft_rt_sim::SimRuntime;
 
 pub(crate) struct World {
     pub(crate) net: Net,
     disks: BTreeMap<u64, FakeDisk>,
-    pub(crate) nodes: BTreeMap<u64, Node<SimRuntime>>,
+    pub(crate) nodes: BTreeMap<u64, Node>,
     story: String,
     boots: u8,
     options: Options,
@@ -69,7 +69,15 @@ impl World {
         let identity =
             Identity::claim(&*disk, disk_id(self.ids_from + id), boot).expect("a good disk");
         let transport = self.net.transport_on::<SimRuntime>(id, Duration::from_micros(100));
-        let node = Node::start(config, identity, disk, Arc::new(VirtualClock), transport).await;
+        let node = Node::start(
+            Runtime::of::<SimRuntime>(),
+            config,
+            identity,
+            disk,
+            Arc::new(VirtualClock),
+            transport,
+        )
+        .await;
         let node = node.expect("the node starts");
         self.net.attach(id, node.peer_handler());
         self.nodes.insert(id, node);
@@ -256,7 +264,7 @@ fn a_dead_holder_is_freed_within_twice_its_ttl_though_the_leader_changes_all_the
 }
 
 /// Renews a lease three times. Returns how long the slowest renewal took.
-async fn keep(node: Node<SimRuntime>, source: Source, token: FencingToken) -> Duration {
+async fn keep(node: Node, source: Source, token: FencingToken) -> Duration {
     let mut slowest = Duration::ZERO;
     for _ in 0..3 {
         let asked = virtual_now();
@@ -278,7 +286,7 @@ async fn keep(node: Node<SimRuntime>, source: Source, token: FencingToken) -> Du
 }
 
 /// Renews 5,000 leases that do not exist, again and again, with 64 requests at a time.
-async fn flood(node: Node<SimRuntime>, source: Source) {
+async fn flood(node: Node, source: Source) {
     let tokens = (1_000_000..1_005_000).filter_map(FencingToken::new).collect();
     let unknown = Command::Renew(Renew { tokens, requests: Vec::new(), caller: Caller::NODE });
     loop {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, stream};
 use leasehold_core::{LeaseState, Settings};
 use leasehold_raft::transport::{PeerFault, rpc};
-use leasehold_raft::{TokioNode, pb};
+use leasehold_raft::{Node, pb};
 
 /// Returns the leader, one of its followers, and the id of the last entry in both logs.
 async fn settled(cluster: &Cluster) -> (u64, u64, pb::LogId) {
@@ -18,7 +18,7 @@ async fn settled(cluster: &Cluster) -> (u64, u64, pb::LogId) {
 }
 
 /// Payloads that the follower `to` must refuse. Some of them contain the secret of its cluster.
-fn payloads(to: &TokioNode) -> Vec<(&'static str, pb::entry::Payload)> {
+fn payloads(to: &Node) -> Vec<(&'static str, pb::entry::Payload)> {
     use pb::entry::Payload;
     let member = |node_id| pb::Member {
         disk_id: disk_id(node_id).0.to_vec().into(),

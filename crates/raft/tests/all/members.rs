@@ -13,8 +13,8 @@ use futures_util::future::join;
 use leasehold_api::Problem;
 use leasehold_core::{Answer, Command};
 use leasehold_raft::{
-    AsyncRuntime, Change, Member, MembersChange, NodeFailure, NodeStatus, SnapshotPolicy, Timing,
-    TokioNode,
+    AsyncRuntime, Change, Member, MembersChange, Node, NodeFailure, NodeStatus, SnapshotPolicy,
+    Timing,
 };
 use leasehold_types::{FencingToken, MembersRefusal, NodeId, Source};
 use openraft_rt_sim::SimRuntime;
@@ -48,21 +48,21 @@ async fn change(cluster: &Cluster, add: &[u64], remove: &[u64]) {
     assert!(done, "{last:?}: {:#?}", cluster.statuses());
 }
 
-async fn renewed(node: &TokioNode, token: FencingToken) {
+async fn renewed(node: &Node, token: FencingToken) {
     let outcome = ask(node, renew(token)).await;
     let held = matches!(&outcome.answer, Answer::Renewed(items) if items[0].is_ok());
     assert!(held, "{outcome:?}");
 }
 
 /// Renews a lease for ever.
-async fn keep(node: TokioNode, token: FencingToken) -> Infallible {
+async fn keep(node: Node, token: FencingToken) -> Infallible {
     loop {
         renewed(&node, token).await;
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 
-async fn stops_as_removed(node: &TokioNode) {
+async fn stops_as_removed(node: &Node) {
     let failure = timeout(BOUND, node.failed()).await;
     assert_eq!(failure, Ok(NodeFailure::Removed), "{:#?}", node.status());
 }

@@ -12,13 +12,15 @@ use crate::support::{Options, acquire, config, disk_id, init, token};
 use crate::virtual_clock::VirtualClock;
 use leasehold_disk::fake::FakeDisk;
 use leasehold_disk::{BootId, Identity};
-use leasehold_raft::{AsyncRuntime, Execution, Node, NodeConfig, NodeStatus, Role, Timing};
+use leasehold_raft::{
+    AsyncRuntime, Execution, Node, NodeConfig, NodeStatus, Role, Runtime, Timing,
+};
 use leasehold_types::Source;
 use openraft_rt_sim::SimRuntime;
 
 struct World {
     net: Net,
-    nodes: BTreeMap<u64, Node<SimRuntime>>,
+    nodes: BTreeMap<u64, Node>,
 }
 
 impl World {
@@ -32,7 +34,14 @@ impl World {
             let execution = Execution::Tasks { sync: Duration::from_micros(150) };
             let config = NodeConfig { execution, ..config(id, &options) };
             let transport = world.net.transport_on::<SimRuntime>(id, Duration::from_micros(100));
-            let node = Node::start(config, identity, disk, Arc::new(VirtualClock), transport);
+            let node = Node::start(
+                Runtime::of::<SimRuntime>(),
+                config,
+                identity,
+                disk,
+                Arc::new(VirtualClock),
+                transport,
+            );
             let node = node.await.expect("the node starts");
             world.net.attach(id, node.peer_handler());
             world.nodes.insert(id, node);

@@ -6,7 +6,7 @@ use crate::support::{BOUND, Cluster, Options, acquire, ask, grant, until};
 use leasehold_core::{Command, LeaseState, Standing};
 use leasehold_disk::Disk;
 use leasehold_disk::fake::FakeDisk;
-use leasehold_raft::{Change, NodeStatus, SnapshotPolicy, TokioNode, read_stopped};
+use leasehold_raft::{Change, Node, NodeStatus, SnapshotPolicy, read_stopped};
 use leasehold_types::FencingToken;
 use tokio::time::timeout;
 
@@ -35,7 +35,7 @@ async fn one_far_behind() -> (Cluster, u64, FencingToken) {
 }
 
 /// The standing of the claim on "held", according to this node.
-async fn holds(node: &TokioNode) -> Option<Standing> {
+async fn holds(node: &Node) -> Option<Standing> {
     let held = node.query(|state| state.get("held")).await.expect("initialised");
     held.map(|view| view.lease.as_ref().expect("held").claim.standing)
 }

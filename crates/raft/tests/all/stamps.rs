@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 use crate::support::{BOUND, Cluster, Options, acquire, ask};
 use leasehold_clock::{Clock, Reading};
-use leasehold_raft::{Proposal, TokioNode};
+use leasehold_raft::{Node, Proposal};
 use leasehold_types::Source;
 
 /// A clock that proposes a command during each reading. The command arrives after the time that
@@ -23,7 +23,7 @@ struct BusyClock {
     arrived: Mutex<Vec<(u64, Proposal)>>,
 }
 
-struct Probe(TokioNode);
+struct Probe(Node);
 
 impl std::fmt::Debug for Probe {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {

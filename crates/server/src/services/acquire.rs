@@ -5,7 +5,6 @@ use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::{Problem, acquire_from_wire, lease_from_answer};
 use leasehold_core::{Answer, Command, Outcome};
 use leasehold_host::Context;
-use leasehold_raft::AsyncRuntime;
 use leasehold_types::{
     ClaimAnswer, EndReason, Event, EventKind, Fault, LeaseTime, LeaseTtl, Refusal, Renew, Revision,
     Source, Standing,
@@ -17,7 +16,7 @@ use crate::hub::Follower;
 use crate::waiting::Verdict;
 use leasehold_limits::QuotaPermit;
 
-impl<RT: AsyncRuntime> Services<RT> {
+impl Services {
     pub(super) async fn acquire_once(
         &self,
         source: Source,
@@ -193,7 +192,7 @@ mod tests {
         );
         let config = Config::parse(&text).expect("a good config");
         let machine = Machine::open(&config).expect("a disk");
-        let node: leasehold_raft::TokioNode =
+        let node: leasehold_raft::Node =
             crate::start::start_node(&config, machine).await.expect("started").node;
         let (_stopper, stopping) = leasehold_host::stopping();
         let (routes, [hub, _waiting_room, _leadership]) = crate::lease_service(

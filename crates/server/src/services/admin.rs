@@ -13,9 +13,7 @@ use leasehold_core::{
 use leasehold_disk::DiskId;
 use leasehold_host::Context;
 use leasehold_net::CallInfo;
-use leasehold_raft::{
-    AsyncRuntime, ClusterInit, CommittedMembers, Member, MembersChange, NodeStatus,
-};
+use leasehold_raft::{ClusterInit, CommittedMembers, Member, MembersChange, NodeStatus};
 use leasehold_types::{
     Address, BadField, Fault, FencingToken, Name, NodeId, Refusal, ResourceName, Source, check_text,
 };
@@ -33,7 +31,7 @@ const LONGEST_MAX: usize = 10;
 const GRACE_PERIOD_MAX_MS: u64 = 366 * 24 * 3_600_000;
 
 #[tonic::async_trait]
-impl<RT: AsyncRuntime> pb::admin_service_server::AdminService for Services<RT> {
+impl pb::admin_service_server::AdminService for Services {
     async fn node_info(
         &self,
         request: Request<pb::NodeInfoRequest>,
@@ -176,7 +174,7 @@ impl<RT: AsyncRuntime> pb::admin_service_server::AdminService for Services<RT> {
     }
 }
 
-impl<RT: AsyncRuntime> Services<RT> {
+impl Services {
     /// Checks the right for a call that concerns the whole cluster.
     fn operator<T>(&self, request: &Request<T>, rpc: &Rpc) -> Result<Context, Status> {
         let client = self.protection.context(request);
@@ -198,7 +196,8 @@ impl<RT: AsyncRuntime> Services<RT> {
         let (services, client) = (self.clone(), client.clone());
         // A task of its own, because a cancelled call must not leave half of a group, or an act
         // without its audit line.
-        let task = RT::spawn(async move {
+        let (reply, outcome) = tokio::sync::oneshot::channel();
+        self.node.runtime().spawn(Box::pin(async move {
             let released = services.release_in_steps(source, &resource, token, work_stopped).await;
             let act =
                 if work_stopped { "forced release without lock-delay" } else { "forced release" };
@@ -208,9 +207,9 @@ impl<RT: AsyncRuntime> Services<RT> {
                 &format!("token {token}: {reason}"),
                 &released,
             );
-            released
-        });
-        task.await.map_err(|error| Fault::OutcomeUnknown { why: error.to_string() })?
+            drop(reply.send(released));
+        }));
+        outcome.await.map_err(|_| Fault::OutcomeUnknown { why: "the node stopped".to_owned() })?
     }
 
     /// Commits a forced release. A large group of shared leases needs several log entries.
@@ -309,7 +308,8 @@ impl<RT: AsyncRuntime> Services<RT> {
             let is_new = |status: &NodeStatus| {
                 status.leader.as_ref().is_some_and(|leader| leader.node_id() != own)
             };
-            if let Ok(Ok(status)) = RT::timeout(TAKE_OVER, status.wait_for(is_new)).await
+            if let Some(Ok(status)) =
+                self.node.runtime().timeout(TAKE_OVER, status.wait_for(is_new)).await
                 && let Some(leader) = &status.leader
             {
                 return Ok(pb::TransferLeaderResponse { leader_id: leader.node_id().0 });

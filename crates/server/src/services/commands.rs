@@ -5,14 +5,13 @@ use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::{CheckedCancel, CheckedRelease, CheckedSetNote, Problem, renew_from_wire};
 use leasehold_core::{Command, Outcome};
 use leasehold_host::Context;
-use leasehold_raft::AsyncRuntime;
 use leasehold_types::{RequestId, Source, Standing};
 
 use super::Services;
 use super::answers::{self, Renewed};
 use crate::timer::in_turn;
 
-impl<RT: AsyncRuntime> Services<RT> {
+impl Services {
     pub(super) async fn renew_many(
         &self,
         source: Source,
@@ -90,6 +89,6 @@ impl<RT: AsyncRuntime> Services<RT> {
             _ => &self.other_calls,
         };
         let permit = turnstile.acquire(source).await?;
-        Ok(in_turn::<RT, _>(permit, self.node.propose(source, command)?).await?)
+        Ok(in_turn(self.node.runtime(), permit, self.node.propose(source, command)?).await?)
     }
 }

@@ -22,7 +22,7 @@ use leasehold_core::Settings;
 use leasehold_host::{Protection, Stopping};
 use leasehold_limits::{FairSemaphore, NodeLimits, Quota, Rate};
 use leasehold_net::{CLUSTER_ID_HEADER, CallInfo};
-use leasehold_raft::{AsyncRuntime, Node, NodeStatus};
+use leasehold_raft::{Node, NodeStatus};
 use leasehold_types::{CLUSTER_ID_BYTES_MAX, Fault, Name, Source};
 use tokio::sync::watch::Receiver;
 use tonic::service::Interceptor;
@@ -33,8 +33,9 @@ use crate::leadership::Cluster;
 use crate::waiting::WaitingRoom;
 
 /// Handles and settings that all calls use. Cheap to clone.
-pub(crate) struct Services<RT: AsyncRuntime> {
-    pub(crate) node: Node<RT>,
+#[derive(Clone)]
+pub(crate) struct Services {
+    pub(crate) node: Node,
     pub(crate) hub: Hub,
     pub(crate) waiting_room: WaitingRoom,
     pub(crate) stopping: Stopping,
@@ -58,7 +59,7 @@ pub(crate) struct Services<RT: AsyncRuntime> {
     pub(crate) settings: Settings,
 }
 
-impl<RT: AsyncRuntime> Services<RT> {
+impl Services {
     /// Fails if the node is shutting down, or was removed from its cluster.
     fn refuse_when_stopping(&self) -> Result<(), Problem> {
         if !self.stopping.is_on() {
@@ -75,7 +76,7 @@ impl<RT: AsyncRuntime> Services<RT> {
 
     /// Counts a request towards the limit of its client.
     fn count(&self, source: Source) -> Result<(), Problem> {
-        Ok(self.requests.count(source.caller, tokio::time::Instant::now)?)
+        Ok(self.requests.count(source.caller, || self.node.runtime().now())?)
     }
 
     /// The id of this node's cluster, as it is sent to clients. Empty before there is one.
@@ -90,42 +91,11 @@ impl<RT: AsyncRuntime> Services<RT> {
     }
 }
 
-// Written by hand, because a derived `Clone` would require `RT: Clone`.
-impl<RT: AsyncRuntime> Clone for Services<RT> {
-    fn clone(&self) -> Self {
-        Self {
-            node: self.node.clone(),
-            hub: self.hub.clone(),
-            waiting_room: self.waiting_room.clone(),
-            stopping: self.stopping.clone(),
-            protection: self.protection.clone(),
-            cluster: self.cluster.clone(),
-            sessions: self.sessions.clone(),
-            watches: self.watches.clone(),
-            requests: self.requests.clone(),
-            lists: self.lists.clone(),
-            limits: self.limits.clone(),
-            watch_progress: self.watch_progress,
-            leaderless_max: self.leaderless_max,
-            cluster_name: self.cluster_name.clone(),
-            incarnation: self.incarnation,
-            renewals: self.renewals.clone(),
-            other_calls: self.other_calls.clone(),
-            settings: self.settings.clone(),
-        }
-    }
-}
-
 /// Refuses calls that name another cluster than this node's.
-pub(crate) struct ClusterCheck<RT: AsyncRuntime>(pub(crate) Node<RT>);
+#[derive(Clone)]
+pub(crate) struct ClusterCheck(pub(crate) Node);
 
-impl<RT: AsyncRuntime> Clone for ClusterCheck<RT> {
-    fn clone(&self) -> Self {
-        Self(self.0.clone())
-    }
-}
-
-impl<RT: AsyncRuntime> Interceptor for ClusterCheck<RT> {
+impl Interceptor for ClusterCheck {
     fn call(&mut self, request: Request<()>) -> Result<Request<()>, Status> {
         let Some(expected) = request.metadata().get(CLUSTER_ID_HEADER) else { return Ok(request) };
         let fault = match self.0.cluster_id() {
@@ -154,7 +124,7 @@ fn answer<T>(answer: Result<T, Problem>) -> GrpcResult<T> {
 }
 
 #[tonic::async_trait]
-impl<RT: AsyncRuntime> pb::lease_service_server::LeaseService for Services<RT> {
+impl pb::lease_service_server::LeaseService for Services {
     async fn acquire(
         &self,
         request: Request<pb::AcquireRequest>,

@@ -6,7 +6,6 @@ use leasehold_api::{
 };
 use leasehold_core::{LeaseState, LeaseView, ResourceView};
 use leasehold_net::{CallInfo, respond_with};
-use leasehold_raft::AsyncRuntime;
 use leasehold_types::{ClaimAnswer, LeaseInLockDelay, RequestId, ResourceName, Source, Standing};
 use tonic::Response;
 
@@ -19,7 +18,7 @@ const CROWD_MAX: usize = 100;
 /// large.
 const CROWD_SMALL: usize = 4;
 
-impl<RT: AsyncRuntime> Services<RT> {
+impl Services {
     pub(super) async fn get_one(
         &self,
         call: CallInfo,
@@ -27,7 +26,8 @@ impl<RT: AsyncRuntime> Services<RT> {
         request: pb::GetRequest,
     ) -> Result<Response<pb::GetResponse>, Problem> {
         let resource = ResourceName::try_from(request)?;
-        in_turn::<RT, _>(self.other_calls.acquire(source).await?, self.catch_up()).await?;
+        in_turn(self.node.runtime(), self.other_calls.acquire(source).await?, self.catch_up())
+            .await?;
         let answer = self.look_at(&resource, CROWD_SMALL).await?;
         let crowd = answer
             .state
@@ -77,7 +77,8 @@ impl<RT: AsyncRuntime> Services<RT> {
         request: pb::ListRequest,
     ) -> Result<Response<pb::ListResponse>, Problem> {
         let CheckedList { prefix, page_size, after } = request.try_into()?;
-        in_turn::<RT, _>(self.other_calls.acquire(source).await?, self.catch_up()).await?;
+        in_turn(self.node.runtime(), self.other_calls.acquire(source).await?, self.catch_up())
+            .await?;
         let place = call.permit_to_answer(&self.lists).await?;
         // Asks for one more than the page holds, to learn whether there is a next page.
         let (mut views, revision) = self

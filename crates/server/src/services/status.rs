@@ -6,14 +6,14 @@ use std::time::Duration;
 use leasehold_access::rpcs;
 use leasehold_api::Problem;
 use leasehold_api::pb::lease::v1 as pb;
-use leasehold_raft::{AsyncRuntime, LatencyReport, Member, NodeStatus, Role};
+use leasehold_raft::{LatencyReport, Member, NodeStatus, Role};
 use leasehold_types::{FencingToken, NodeId};
 use tonic::{Request, Response, Status};
 
 use super::Services;
 
 #[tonic::async_trait]
-impl<RT: AsyncRuntime> pb::cluster_service_server::ClusterService for Services<RT> {
+impl pb::cluster_service_server::ClusterService for Services {
     async fn status(
         &self,
         request: Request<pb::StatusRequest>,
@@ -35,7 +35,7 @@ impl<RT: AsyncRuntime> pb::cluster_service_server::ClusterService for Services<R
     }
 }
 
-impl<RT: AsyncRuntime> Services<RT> {
+impl Services {
     fn describe(&self, status: NodeStatus, role: pb::NodeRole) -> pb::StatusResponse {
         let initial = self.node.initial_state();
         let LatencyReport { sync, round_trips } = self.node.latencies();

@@ -7,6 +7,7 @@
 //! A node that was removed or cut off hears of no event. So a watch ends with `NO_LEADER` if its
 //! node knows no leader for some time, and the client goes on with another node.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{self, BoxStream, StreamExt};
@@ -14,9 +15,10 @@ use leasehold_access::rpcs;
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::{CheckedWatch, Problem, event_to_wire};
 use leasehold_host::{Context, Stopping};
-use leasehold_raft::{AsyncRuntime, Instant};
+use leasehold_net::Runtime;
 use leasehold_types::{Caller, Fault, Revision, WatchRefusal};
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tonic::Status;
 
 use super::Services;
@@ -30,7 +32,7 @@ const EVENTS_PER_MESSAGE: usize = 1_000;
 
 pub(super) type WatchStream = BoxStream<'static, Result<pb::WatchResponse, Status>>;
 
-impl<RT: AsyncRuntime> Services<RT> {
+impl Services {
     pub(super) async fn watch_from(
         &self,
         request: pb::WatchRequest,
@@ -56,13 +58,14 @@ impl<RT: AsyncRuntime> Services<RT> {
             return Err(WatchRefusal::NotRetained { asked: start.0, oldest: oldest.0 }.into());
         }
         self.hub.read(start).await.map_err(|_| Fault::ShuttingDown)??;
-        let cursor = Cursor::<RT> {
+        let cursor = Cursor {
+            runtime: self.node.runtime().clone(),
             prefix,
             exact,
             client,
             at: start,
             told: start,
-            told_at: RT::Instant::now(),
+            told_at: self.node.runtime().now(),
             every: self.watch_progress,
             cluster: self.cluster.clone(),
             leaderless_max: self.leaderless_max,
@@ -89,7 +92,8 @@ fn may_watch(client: &Context, prefix: &str, exact: bool) -> Result<(), Problem>
     Ok(client.authorize(if exact { &rpcs::GET } else { &rpcs::WATCH }, prefix)?)
 }
 
-struct Cursor<RT: AsyncRuntime> {
+struct Cursor {
+    runtime: Arc<dyn Runtime>,
     prefix: String,
     /// Whether `prefix` is the whole name.
     exact: bool,
@@ -98,19 +102,19 @@ struct Cursor<RT: AsyncRuntime> {
     at: Revision,
     /// The last revision that was sent to the client.
     told: Revision,
-    told_at: RT::Instant,
+    told_at: Instant,
     every: Duration,
     cluster: watch::Receiver<Cluster>,
     leaderless_max: Duration,
     /// When the watch ends if no leader is known until then.
-    given_up_at: Option<RT::Instant>,
+    given_up_at: Option<Instant>,
     reached: watch::Receiver<Revision>,
     hub: Hub,
     stopping: Stopping,
     _permit: QuotaPermit,
 }
 
-impl<RT: AsyncRuntime> Cursor<RT> {
+impl Cursor {
     async fn next_message(&mut self) -> Result<pb::WatchResponse, Problem> {
         loop {
             if self.stopping.is_on() {
@@ -135,18 +139,18 @@ impl<RT: AsyncRuntime> Cursor<RT> {
             self.given_up_at = match self.cluster.borrow_and_update().leader.is_some() {
                 true => None,
                 false => {
-                    self.given_up_at.or_else(|| Some(RT::Instant::now() + self.leaderless_max))
+                    self.given_up_at.or_else(|| Some(self.runtime.now() + self.leaderless_max))
                 }
             };
             tokio::select! {
                 biased;
                 changed = self.reached.changed() => changed.map_err(|_| Fault::ShuttingDown)?,
-                () = RT::sleep_until(self.told_at + self.every), if self.at > self.told => {
+                () = self.runtime.sleep_until(self.told_at + self.every), if self.at > self.told => {
                     return Ok(self.tell(Vec::new()));
                 }
                 Ok(()) = self.cluster.changed() => {}
                 () = self.client.rules_changed() => {}
-                () = sleep_until::<RT>(self.given_up_at) => {
+                () = sleep_until(&self.runtime, self.given_up_at) => {
                     return Err(Fault::NoLeader { leader_address: None }.into());
                 }
                 () = self.stopping.begun() => return Err(Fault::ShuttingDown.into()),
@@ -156,7 +160,7 @@ impl<RT: AsyncRuntime> Cursor<RT> {
 
     fn tell(&mut self, events: Vec<pb::Event>) -> pb::WatchResponse {
         self.told = self.at;
-        self.told_at = RT::Instant::now();
+        self.told_at = self.runtime.now();
         pb::WatchResponse { events, revision: self.at.0 }
     }
 }

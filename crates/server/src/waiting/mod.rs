@@ -17,7 +17,7 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use leasehold_core::{Answer, Command, Outcome};
-use leasehold_raft::{AsyncRuntime, Instant, Node};
+use leasehold_raft::Node;
 use leasehold_types::{
     Caller, ClaimAnswer, Fault, LeaseTime, Refusal, Renew, RequestId, Revision, Source, Standing,
 };
@@ -69,11 +69,7 @@ pub(crate) struct WaitingRoom {
 impl WaitingRoom {
     /// Creates the handle and the task, which the caller must run ([`Task::run`]). A call fails
     /// when its claim could not be renewed for its ttl or for `timeout`, whichever is longer.
-    pub(crate) fn new<RT: AsyncRuntime>(
-        node: Node<RT>,
-        places: Quota,
-        timeout: Duration,
-    ) -> (Self, Task<RT>) {
+    pub(crate) fn new(node: Node, places: Quota, timeout: Duration) -> (Self, Task) {
         let (arrivals, inbox) = mpsc::channel(ARRIVALS_MAX);
         let schedule = Schedule::new(timeout);
         let task = Task { node, schedule, inbox, under_way: FuturesUnordered::new() };
@@ -104,14 +100,14 @@ impl WaitingRoom {
 
 type Answered = (Vec<RequestId>, Result<Outcome, Fault>);
 
-pub(crate) struct Task<RT: AsyncRuntime> {
-    node: Node<RT>,
-    schedule: Schedule<RT::Instant, oneshot::Sender<Verdict>>,
+pub(crate) struct Task {
+    node: Node,
+    schedule: Schedule<oneshot::Sender<Verdict>>,
     inbox: mpsc::Receiver<Arrival>,
     under_way: FuturesUnordered<BoxFuture<'static, Answered>>,
 }
 
-impl<RT: AsyncRuntime> Task<RT> {
+impl Task {
     /// Runs until every [`WaitingRoom`] is dropped.
     pub(crate) async fn run(mut self) {
         loop {
@@ -119,7 +115,7 @@ impl<RT: AsyncRuntime> Task<RT> {
             tokio::select! {
                 biased;
                 Some((claims, outcome)) = self.under_way.next() => self.on_answer(claims, outcome),
-                () = sleep_until::<RT>(due) => self.renew_what_is_due(),
+                () = sleep_until(self.node.runtime(), due) => self.renew_what_is_due(),
                 arrival = self.inbox.recv() => match arrival {
                     Some(arrival) => self.on_arrival(arrival),
                     None => return,
@@ -130,13 +126,20 @@ impl<RT: AsyncRuntime> Task<RT> {
 
     fn on_arrival(&mut self, Arrival { caller, claim, verdict }: Arrival) {
         let valid_for = Duration::from_millis(claim.valid_for_ms);
-        self.schedule.add(RT::Instant::now(), caller, claim.request, claim.ttl, valid_for, verdict);
+        self.schedule.add(
+            self.node.runtime().now(),
+            caller,
+            claim.request,
+            claim.ttl,
+            valid_for,
+            verdict,
+        );
     }
 
     fn renew_what_is_due(&mut self) {
         let due = self
             .schedule
-            .take_due(RT::Instant::now(), CLAIMS_PER_RENEWAL, |waiter| !waiter.is_closed());
+            .take_due(self.node.runtime().now(), CLAIMS_PER_RENEWAL, |waiter| !waiter.is_closed());
         for (caller, claims) in due {
             let renew = Renew { tokens: Vec::new(), requests: claims.clone(), caller };
             let source = Source { caller, ..Source::NODE };
@@ -173,7 +176,7 @@ impl<RT: AsyncRuntime> Task<RT> {
     ) {
         let verdict = match item {
             Ok(ClaimAnswer { standing: Standing::Waiting { .. }, .. }) => {
-                return self.schedule.confirmed(RT::Instant::now(), request);
+                return self.schedule.confirmed(self.node.runtime().now(), request);
             }
             Ok(claim) => {
                 let deadline = at.plus_ms(claim.valid_for_ms);
@@ -185,7 +188,7 @@ impl<RT: AsyncRuntime> Task<RT> {
     }
 
     fn on_failure(&mut self, claims: Vec<RequestId>, fault: &Fault) {
-        let now = RT::Instant::now();
+        let now = self.node.runtime().now();
         for request in claims {
             let given_up = self.schedule.failed(now, request);
             tell(given_up, &Verdict::OutOfReach(fault.clone()));
@@ -207,13 +210,12 @@ mod tests {
     use super::*;
     use crate::config::Config;
     use crate::machine::Machine;
-    use leasehold_raft::TokioNode;
     use leasehold_types::{
         Acquire, Caller, FencingToken, Holder, LeaseTtl, ResourceName, WaitLimit,
     };
 
     /// A cluster with one node. It opens no port, because the test calls it directly.
-    async fn node(directory: &std::path::Path) -> TokioNode {
+    async fn node(directory: &std::path::Path) -> Node {
         let text = format!(
             r#"
             cluster_name = "test"
@@ -238,7 +240,7 @@ mod tests {
 
     /// Makes a claim that no test outlives. The answer says 400 ms instead, so that the room renews
     /// soon.
-    async fn claim(node: &TokioNode, request: u8) -> ClaimAnswer {
+    async fn claim(node: &Node, request: u8) -> ClaimAnswer {
         let soon = LeaseTtl::from_ms(400).expect("a ttl");
         let acquire = Command::Acquire(Acquire {
             resource: ResourceName::new("r").expect("a name"),

@@ -2,10 +2,11 @@
 //! its renewals succeed, and no call may be forgotten.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use leasehold_types::{Caller, LeaseTtl, RequestId};
 use proptest::prelude::*;
+use tokio::time::Instant;
 
 use super::schedule::Schedule;
 
@@ -48,7 +49,7 @@ struct Claim {
 
 struct Story {
     now: Instant,
-    schedule: Schedule<Instant, u32>,
+    schedule: Schedule<u32>,
     claims: BTreeMap<RequestId, Claim>,
     /// The newest request id of each client. A client takes a new one when its claim has ended.
     ids: BTreeMap<u8, RequestId>,

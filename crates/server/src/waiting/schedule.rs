@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
-use leasehold_raft::Instant;
 use leasehold_types::{Caller, LeaseTtl, RequestId};
+use tokio::time::Instant;
 
 /// Claims due within this time are renewed together.
 const TOGETHER: Duration = Duration::from_millis(25);
@@ -17,26 +17,26 @@ const RETRY_MIN: Duration = Duration::from_millis(20);
 
 /// A claim and the calls that wait for it.
 #[derive(Debug)]
-struct Timer<I, W> {
+struct Timer<W> {
     /// The client address that the renewals are attributed to, for limits and fair queues.
     caller: Caller,
     waiters: Vec<W>,
     ttl: Duration,
     /// When the claim was last known to be alive.
-    confirmed: I,
+    confirmed: Instant,
     /// When the next renewal is due. `None` while one is under way.
-    due: Option<I>,
+    due: Option<Instant>,
 }
 
 /// All claims with waiting calls. `W` is the handle of a waiting call.
 #[derive(Debug)]
-pub(super) struct Schedule<I, W> {
-    entries: HashMap<RequestId, Timer<I, W>>,
-    by_due: BTreeSet<(I, RequestId)>,
+pub(super) struct Schedule<W> {
+    entries: HashMap<RequestId, Timer<W>>,
+    by_due: BTreeSet<(Instant, RequestId)>,
     timeout: Duration,
 }
 
-impl<I: Instant, W> Schedule<I, W> {
+impl<W> Schedule<W> {
     /// A claim is given up when it could not be renewed for its ttl or for `timeout`, whichever is
     /// longer.
     pub(super) fn new(timeout: Duration) -> Self {
@@ -46,7 +46,7 @@ impl<I: Instant, W> Schedule<I, W> {
     /// Adds a waiting call for a claim that has `valid_for` left of its `ttl`.
     pub(super) fn add(
         &mut self,
-        now: I,
+        now: Instant,
         caller: Caller,
         request: RequestId,
         ttl: LeaseTtl,
@@ -67,7 +67,7 @@ impl<I: Instant, W> Schedule<I, W> {
         }
     }
 
-    pub(super) fn next_due(&self) -> Option<I> {
+    pub(super) fn next_due(&self) -> Option<Instant> {
         self.by_due.first().map(|(due, _)| *due)
     }
 
@@ -76,7 +76,7 @@ impl<I: Instant, W> Schedule<I, W> {
     /// calls for which `is_wanted` returns false, and claims that no call waits for any more.
     pub(super) fn take_due(
         &mut self,
-        now: I,
+        now: Instant,
         limit: usize,
         is_wanted: impl Fn(&W) -> bool,
     ) -> BTreeMap<Caller, Vec<RequestId>> {
@@ -99,7 +99,7 @@ impl<I: Instant, W> Schedule<I, W> {
     }
 
     /// Records that a renewal succeeded and the claim is still waiting.
-    pub(super) fn confirmed(&mut self, now: I, request: RequestId) {
+    pub(super) fn confirmed(&mut self, now: Instant, request: RequestId) {
         let Some(entry) = self.entries.get_mut(&request) else { return };
         entry.confirmed = now;
         let due = now + entry.ttl / 3;
@@ -107,7 +107,7 @@ impl<I: Instant, W> Schedule<I, W> {
     }
 
     /// Records that a renewal failed. Returns the waiting calls if the claim is given up now.
-    pub(super) fn failed(&mut self, now: I, request: RequestId) -> Vec<W> {
+    pub(super) fn failed(&mut self, now: Instant, request: RequestId) -> Vec<W> {
         let Some(entry) = self.entries.get(&request) else { return Vec::new() };
         if now.saturating_duration_since(entry.confirmed) >= entry.ttl.max(self.timeout) {
             return self.remove(request);
@@ -126,7 +126,7 @@ impl<I: Instant, W> Schedule<I, W> {
         entry.waiters
     }
 
-    fn put_back(&mut self, request: RequestId, due: I) {
+    fn put_back(&mut self, request: RequestId, due: Instant) {
         let Some(entry) = self.entries.get_mut(&request) else { return };
         if let Some(old) = entry.due.replace(due) {
             self.by_due.remove(&(old, request));
@@ -137,7 +137,6 @@ impl<I: Instant, W> Schedule<I, W> {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Instant;
 
     use super::*;
 
@@ -152,7 +151,7 @@ mod tests {
     }
 
     /// A schedule with one new claim, whose ttl is 3 s. The call `"ann"` waits for it.
-    fn with_one() -> (Instant, Schedule<Instant, &'static str>) {
+    fn with_one() -> (Instant, Schedule<&'static str>) {
         let (now, mut schedule) = (Instant::now(), Schedule::new(TIMEOUT));
         let ttl = LeaseTtl::from_ms(3_000).expect("a ttl");
         schedule.add(now, Caller::NODE, request(1), ttl, ms(3_000), "ann");
@@ -160,14 +159,14 @@ mod tests {
     }
 
     fn take_at_most(
-        schedule: &mut Schedule<Instant, &'static str>,
+        schedule: &mut Schedule<&'static str>,
         now: Instant,
         limit: usize,
     ) -> Vec<RequestId> {
         schedule.take_due(now, limit, |_| true).into_values().flatten().collect()
     }
 
-    fn take(schedule: &mut Schedule<Instant, &'static str>, now: Instant) -> Vec<RequestId> {
+    fn take(schedule: &mut Schedule<&'static str>, now: Instant) -> Vec<RequestId> {
         take_at_most(schedule, now, 100)
     }
 

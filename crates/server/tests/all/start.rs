@@ -10,7 +10,7 @@ use std::time::Duration;
 use crate::common::{any_port, init};
 use leasehold_clock::{Clock, MachineClock, Reading};
 use leasehold_disk::MachineDisk;
-use leasehold_raft::{NodeFailure, TokioRuntime};
+use leasehold_raft::NodeFailure;
 use leasehold_server::{Config, Listeners, Machine, ServeError, serve, serve_on, serve_with};
 use leasehold_types::with_causes;
 use tokio::net::TcpListener;
@@ -117,8 +117,7 @@ async fn a_core_task_that_dies_ends_the_node_which_says_who_and_why() {
             init(vec![channel]).await;
             pending::<()>().await;
         };
-        let served =
-            serve_with::<TokioRuntime>(config, machine, Listeners::tcp(client, peer), pending());
+        let served = serve_with(config, machine, Listeners::tcp(client, peer), pending());
         let error = tokio::select! {
             ended = within(served) => ended.expect_err("it cannot go on"),
             () = initialisation => unreachable!("it waits for ever"),

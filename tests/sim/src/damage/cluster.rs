@@ -10,8 +10,8 @@ use leasehold_disk::fake::FakeDisk;
 use leasehold_disk::{BootId, Disk, DiskId, Identity};
 use leasehold_raft::transport::{PeerFault, rpc};
 use leasehold_raft::{
-    AsyncRuntime, Execution, Limits, Member, Node, NodeConfig, NodeStatus, Role, SnapshotPolicy,
-    Timing, pb,
+    AsyncRuntime, Execution, Limits, Member, Node, NodeConfig, NodeStatus, Role, Runtime,
+    SnapshotPolicy, Timing, pb,
 };
 use leasehold_types::{Fault, LeaseTtl, Source, with_causes};
 use tokio::sync::oneshot;
@@ -23,9 +23,6 @@ use crate::simulation::members;
 use crate::simulation::network::{Network, Place, Weather};
 use crate::simulation::process::{self, Pid, SimProcesses, true_time};
 use crate::simulation::transport::Port;
-
-/// A node of the simulated cluster.
-pub(crate) type SimNode = Node<SimProcesses>;
 
 /// The timeout of every wait, in virtual time. Only a bug takes this long.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
@@ -56,7 +53,7 @@ fn glance(state: &LeaseState) -> Glance {
 pub(crate) struct Cluster {
     pub(crate) network: Network,
     pub(crate) disks: BTreeMap<u64, FakeDisk>,
-    running: BTreeMap<u64, (Pid, SimNode)>,
+    running: BTreeMap<u64, (Pid, Node)>,
     fresh_disk: BTreeMap<u64, DiskId>,
     shutters: BTreeMap<u64, Shutter>,
     boots: u64,
@@ -104,7 +101,15 @@ impl Cluster {
             let started = async {
                 let identity = Identity::claim(&*disk, fresh, boot);
                 let identity = identity.map_err(|error| with_causes(&error))?;
-                let node = Node::start(config, identity, disk, Arc::new(clocks), port).await;
+                let node = Node::start(
+                    Runtime::of::<SimProcesses>(),
+                    config,
+                    identity,
+                    disk,
+                    Arc::new(clocks),
+                    port,
+                )
+                .await;
                 node.map_err(|error| with_causes(&error))
             };
             // The receiver exists, because `start` waits for the result.
@@ -161,7 +166,7 @@ impl Cluster {
         self.disks.keys().copied().collect()
     }
 
-    pub(crate) fn node(&self, id: u64) -> Option<SimNode> {
+    pub(crate) fn node(&self, id: u64) -> Option<Node> {
         self.running.get(&id).map(|(_, node)| node.clone())
     }
 
@@ -273,7 +278,7 @@ impl Cluster {
     }
 }
 
-async fn ask(node: &SimNode, command: &Command) -> Result<Outcome, String> {
+async fn ask(node: &Node, command: &Command) -> Result<Outcome, String> {
     let end = true_time() + TIMEOUT;
     let mut last = String::new();
     while true_time() < end {

@@ -16,7 +16,7 @@ use std::time::Duration;
 use leasehold_core::Command;
 use leasehold_types::{Acquire, Caller, Holder, LeaseTtl, RequestId, ResourceName, WaitLimit};
 
-use super::cluster::{Cluster, SimNode, TIMEOUT};
+use super::cluster::{Cluster, TIMEOUT};
 use super::image::Image;
 use super::notes::{Notes, Stands};
 use crate::simulation::process::{self, true_time};
@@ -115,7 +115,8 @@ impl Trial {
                 return Ok(Some(why));
             }
             // An emptied disk makes another node, which belongs to no cluster.
-            let is_member = |leader: SimNode| leader.status().members.contains(node.own());
+            let is_member =
+                |leader: leasehold_raft::Node| leader.status().members.contains(node.own());
             if !cluster.node(leader).is_none_or(is_member) {
                 return Ok(Some(format!("{} is not a member", node.own().node_id())));
             }

@@ -10,7 +10,7 @@ use leasehold_core::{Answer, Command, LeaseState};
 use leasehold_disk::{BootId, Disk, DiskId, Identity};
 use leasehold_host::{LogConfig, LogFormat, PortSecurity, Protection};
 use leasehold_raft::transport::PeerHandler;
-use leasehold_raft::{AsyncRuntime, Change, Member, Node, NodeConfig, Role};
+use leasehold_raft::{AsyncRuntime, Change, Member, Node, NodeConfig, Role, Runtime};
 use leasehold_server::{Config, NodeLimits, TimingSection, lease_service};
 use leasehold_types::{Caller, Renew, RequestId, Source};
 use tokio::sync::broadcast::error::RecvError;
@@ -115,7 +115,7 @@ fn passed_on(
 
 /// Serves clients with the shipped services until the process ends.
 async fn serve_clients(
-    node: Node<SimProcesses>,
+    node: Node,
     changes: broadcast::Receiver<Arc<Change>>,
     config: &Config,
     protection: Protection,
@@ -141,7 +141,7 @@ async fn serve_clients(
 
 /// Only the client ends or renews its claims, also when its connection breaks, unless a bug is
 /// planted.
-async fn ended(node: Node<SimProcesses>, claims: Vec<RequestId>, mutation: Option<Mutation>) {
+async fn ended(node: Node, claims: Vec<RequestId>, mutation: Option<Mutation>) {
     match mutation {
         Some(Mutation::NodeCancelsWhenAConnectionBreaks) => {
             for request in claims {
@@ -196,20 +196,26 @@ fn service_config(node: &NodeConfig, limits: NodeLimits) -> Config {
     }
 }
 
-async fn start(
-    boot: Boot,
-    feed: broadcast::Sender<Arc<Change>>,
-) -> Result<Node<SimProcesses>, String> {
+async fn start(boot: Boot, feed: broadcast::Sender<Arc<Change>>) -> Result<Node, String> {
     let Boot { machine, config, boot, fresh_disk, disk, clocks, network, .. } = boot;
     let identity = Identity::claim(&*disk, fresh_disk, boot).map_err(|error| error.to_string())?;
     let port = Arc::new(Port { network, node: machine });
-    let node = Node::start_telling(feed, config, identity, disk, Arc::new(clocks), port).await;
+    let node = Node::start_telling(
+        Runtime::of::<SimProcesses>(),
+        feed,
+        config,
+        identity,
+        disk,
+        Arc::new(clocks),
+        port,
+    )
+    .await;
     node.map_err(|error| error.to_string())
 }
 
 /// Initialises a cluster as an operator does: repeats the request until the node belongs to a
 /// cluster.
-async fn init(node: Node<SimProcesses>, members: Vec<Member>) {
+async fn init(node: Node, members: Vec<Member>) {
     while node.init(members.clone()).await.is_err() && node.cluster_id().is_none() {
         process::sleep(INIT_AGAIN_AFTER).await;
     }
@@ -232,7 +238,7 @@ fn voter(
 }
 
 /// Shuts a node down, as after SIGTERM.
-pub(crate) async fn leave_in_order(node: Node<SimProcesses>, id: u64, reporter: Reporter) {
+pub(crate) async fn leave_in_order(node: Node, id: u64, reporter: Reporter) {
     node.hand_over_leadership().await;
     node.shutdown().await;
     reporter.say(Seen::LeftInOrder { node: id });
@@ -256,7 +262,7 @@ fn record(node: u64, mut feed: broadcast::Receiver<Arc<Change>>, reporter: Repor
 /// Reports the state at every n-th revision. All nodes report the same revisions, so that the
 /// oracles can compare the states.
 async fn audit(
-    node: Node<SimProcesses>,
+    node: Node,
     mut feed: broadcast::Receiver<Arc<Change>>,
     id: u64,
     reporter: Reporter,
@@ -288,7 +294,7 @@ pub(crate) fn look(state: &LeaseState) -> StateSeen {
     }
 }
 
-async fn watch_role(node: Node<SimProcesses>, id: u64, reporter: Reporter) {
+async fn watch_role(node: Node, id: u64, reporter: Reporter) {
     let mut statuses = node.watch_status();
     let mut last = None;
     loop {
@@ -310,7 +316,7 @@ async fn watch_role(node: Node<SimProcesses>, id: u64, reporter: Reporter) {
 
 /// A planted bug: lease time does not count the beginning of a leadership, because the clocks stand
 /// still.
-async fn count_late(node: Node<SimProcesses>, clocks: MachineClocks, late: Duration) {
+async fn count_late(node: Node, clocks: MachineClocks, late: Duration) {
     let mut statuses = node.watch_status();
     let mut led = None;
     loop {
@@ -329,7 +335,7 @@ async fn count_late(node: Node<SimProcesses>, clocks: MachineClocks, late: Durat
     }
 }
 
-async fn watch_failure(node: Node<SimProcesses>, id: u64, reporter: Reporter) {
+async fn watch_failure(node: Node, id: u64, reporter: Reporter) {
     let why = node.failed().await.to_string();
     reporter.say(Seen::Failed { node: id, why });
 }

@@ -9,7 +9,7 @@ use leasehold_types::{FencingToken, Revision};
 use tokio::sync::mpsc;
 
 use super::log_on_disk::Kept;
-use super::process::{SimProcesses, true_time};
+use super::process::true_time;
 use leasehold_history::record::Record;
 
 /// An event.
@@ -18,7 +18,7 @@ pub(crate) enum Seen {
     /// A fault, described in words.
     Fault(String),
     /// A node has started, or refused to start.
-    Booted { node: u64, outcome: Result<Node<SimProcesses>, String> },
+    Booted { node: u64, outcome: Result<Node, String> },
     /// A node has failed and stopped by itself.
     Failed { node: u64, why: String },
     /// A disk gets a fault. From now on, its node may stop or refuse to start.

@@ -25,7 +25,7 @@ use super::network::{Did, Network, Place};
 use super::operator::Operator;
 use super::oracles::{Court, Violation};
 use super::plan::{FaultClass, Mutation, Plan};
-use super::process::{self, Pid, SimProcesses, true_time};
+use super::process::{self, Pid, true_time};
 use super::random;
 use super::report::Figures;
 use super::security::Security;
@@ -55,7 +55,7 @@ pub(crate) struct Machine {
     pub(crate) disks: u64,
     pub(crate) clocks: MachineClocks,
     pub(crate) pid: Option<Pid>,
-    pub(crate) node: Option<Node<SimProcesses>>,
+    pub(crate) node: Option<Node>,
     pub(crate) boots: u64,
     /// An old copy of the disk. While the node runs on an old copy or an empty disk, its original
     /// disk.

@@ -46,12 +46,13 @@ impl Node {
             boot: BootId(boot.to_le_bytes()),
             clock: Arc::new(self.clock),
             connector: Arc::new(SimConnector(self.links.clone())),
+            runtime: leasehold_raft::Runtime::of::<SeededTokio>(),
             execution: Execution::Tasks { sync: Duration::from_millis(1) },
         };
         let client = listen(7100, &self.links).await?;
         let peer = listen(7101, &self.links).await?;
         let listeners = Listeners { client, peer };
-        serve_with::<SeededTokio>(self.config(), machine, listeners, pending()).await?;
+        serve_with(self.config(), machine, listeners, pending()).await?;
         Ok(())
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use leasehold_disk::Identity;
 use leasehold_disk::fake::FakeDisk;
 use leasehold_net::TcpConnector;
-use leasehold_raft::{Member, NodeConfig, Role, TokioNode, grpc};
+use leasehold_raft::{Member, Node, NodeConfig, Role, Runtime, grpc};
 use leasehold_types::NodeId;
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
@@ -17,7 +17,7 @@ use tonic::transport::server::TcpIncoming;
 use super::{BOUND, Options, address_of, config, disk_id, init, next_boot, until};
 
 pub struct Running {
-    pub node: TokioNode,
+    pub node: Node,
     stop: oneshot::Sender<()>,
     served: JoinHandle<Result<(), tonic::transport::Error>>,
 }
@@ -74,7 +74,8 @@ impl Loopback {
         let transport = grpc::transport(Arc::new(TcpConnector), &config.timing, &config.limits);
         let limits = config.limits.clone();
         let clock = self.options.clock.clone();
-        let node = TokioNode::start(config, identity, disk.mount(), clock, transport).await;
+        let node =
+            Node::start(Runtime::tokio(), config, identity, disk.mount(), clock, transport).await;
         let node = node.expect("the node starts");
         let service = grpc::peer_service(node.peer_handler(), &limits);
         let (stop, stopped) = oneshot::channel::<()>();
@@ -103,7 +104,7 @@ impl Loopback {
         node.shutdown().await;
     }
 
-    pub fn node(&self, id: u64) -> &TokioNode {
+    pub fn node(&self, id: u64) -> &Node {
         &self.running[&id].node
     }
 

@@ -16,8 +16,8 @@ use leasehold_core::{Acquire, Answer, Command, Outcome, Renew, Settings, Standin
 use leasehold_disk::fake::FakeDisk;
 use leasehold_disk::{BootId, DiskId, Identity};
 use leasehold_raft::{
-    AsyncRuntime, Execution, Limits, Member, Node, NodeConfig, NodeStatus, Role, SnapshotPolicy,
-    StartError, Timing, TokioNode, pb,
+    Execution, Limits, Member, Node, NodeConfig, NodeStatus, Role, Runtime, SnapshotPolicy,
+    StartError, Timing, pb,
 };
 use leasehold_types::{
     Address, Caller, Fault, FencingToken, Holder, LeaseTtl, Name, RequestId, ResourceName, Source,
@@ -62,7 +62,7 @@ impl Default for Options {
 pub struct Cluster {
     pub net: Net,
     pub disks: BTreeMap<u64, FakeDisk>,
-    pub nodes: BTreeMap<u64, TokioNode>,
+    pub nodes: BTreeMap<u64, Node>,
     options: Options,
     /// Added to the id of every node on an empty disk. It grows with each emptied disk, because ids
     /// are never reused.
@@ -98,7 +98,7 @@ impl Cluster {
         let identity = Identity::claim(&*disk, disk_id(self.ids_from + id), next_boot());
         let (config, identity) = (self.config(id), identity.expect("a good disk"));
         let (transport, clock) = (self.net.transport(id), self.options.clock.clone());
-        let node = TokioNode::start(config, identity, disk, clock, transport).await?;
+        let node = Node::start(Runtime::tokio(), config, identity, disk, clock, transport).await?;
         self.net.attach(id, node.peer_handler());
         self.nodes.insert(id, node);
         Ok(())
@@ -161,10 +161,10 @@ impl Cluster {
     }
 
     pub fn statuses(&self) -> Vec<NodeStatus> {
-        self.nodes.values().map(TokioNode::status).collect()
+        self.nodes.values().map(Node::status).collect()
     }
 
-    pub fn node(&self, id: u64) -> &TokioNode {
+    pub fn node(&self, id: u64) -> &Node {
         &self.nodes[&id]
     }
 
@@ -217,14 +217,14 @@ pub fn disk_id(node_id: u64) -> DiskId {
 }
 
 /// Initialises a cluster of these nodes.
-pub async fn init<RT: AsyncRuntime>(nodes: impl Iterator<Item = &Node<RT>>) {
+pub async fn init(nodes: impl Iterator<Item = &Node>) {
     let nodes: Vec<_> = nodes.collect();
     let members: Vec<_> = nodes.iter().map(|node| node.own().clone()).collect();
     nodes[0].init(members).await.expect("all are up, and on empty disks");
 }
 
 /// A call as `from` would send it to `to`.
-pub fn call<RT: AsyncRuntime>(from: &Node<RT>, to: &Member) -> pb::Call {
+pub fn call(from: &Node, to: &Member) -> pb::Call {
     let to_disk_id = to.disk_id.0.to_vec().into();
     pb::Call { from: Some(from.peer_handler().facts()), to_disk_id }
 }
@@ -308,7 +308,7 @@ pub fn release(resource: &str, token: FencingToken) -> Command {
 
 /// Proposes a command, and repeats it after a fault until there is an outcome. An Acquire keeps its
 /// request id, so it is not applied twice.
-pub async fn ask(node: &TokioNode, command: Command) -> Outcome {
+pub async fn ask(node: &Node, command: Command) -> Outcome {
     let asked = timeout(BOUND, async {
         loop {
             match try_ask(node, command.clone()).await {
@@ -325,12 +325,12 @@ pub async fn ask(node: &TokioNode, command: Command) -> Outcome {
     asked.await.expect("the cluster answers")
 }
 
-pub async fn try_ask(node: &TokioNode, command: Command) -> Result<Outcome, Fault> {
+pub async fn try_ask(node: &Node, command: Command) -> Result<Outcome, Fault> {
     node.propose(Source::NODE, command)?.await
 }
 
 /// Acquires a free resource and returns the token.
-pub async fn grant(node: &TokioNode, resource: &str, ttl_ms: u64) -> FencingToken {
+pub async fn grant(node: &Node, resource: &str, ttl_ms: u64) -> FencingToken {
     let outcome = ask(node, acquire(resource, ttl_ms)).await;
     token(&outcome).unwrap_or_else(|| panic!("not granted: {outcome:?}"))
 }
@@ -346,11 +346,7 @@ pub fn token(outcome: &Outcome) -> Option<FencingToken> {
 }
 
 /// Waits until the node's status satisfies `wanted`.
-pub async fn until(
-    node: &TokioNode,
-    what: &str,
-    wanted: impl Fn(&NodeStatus) -> bool,
-) -> NodeStatus {
+pub async fn until(node: &Node, what: &str, wanted: impl Fn(&NodeStatus) -> bool) -> NodeStatus {
     let mut status = node.watch_status();
     let reached = timeout(BOUND, status.wait_for(|status| wanted(status))).await;
     match reached {

@@ -9,7 +9,7 @@ use leasehold_api::{
 };
 use leasehold_core::{Command, Outcome};
 use leasehold_limits::Limit;
-use leasehold_raft::{AsyncRuntime, Node, Outcomes};
+use leasehold_raft::{Node, Outcomes};
 use leasehold_types::{BadField, Caller, Fault, Source};
 use slab::Slab;
 
@@ -91,9 +91,9 @@ impl Attempts {
     ///
     /// # Errors
     /// [`Fault::QueueFull`], and those of [`Node::propose`].
-    pub(super) fn begin<RT: AsyncRuntime>(
+    pub(super) fn begin(
         &mut self,
-        node: &Node<RT>,
+        node: &Node,
         source: Source,
         number: u64,
         kind: Kind,

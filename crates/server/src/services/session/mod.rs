@@ -27,7 +27,7 @@ use leasehold_api::{
 use leasehold_core::{Answer, Command, Outcome};
 use leasehold_host::Context;
 use leasehold_net::CallInfo;
-use leasehold_raft::AsyncRuntime;
+use leasehold_net::Runtime;
 use leasehold_types::{
     BadField, ClaimAnswer, Event, EventKind, Fault, Renew, RequestId, ResourceName, Revision,
     Source, Standing,
@@ -50,7 +50,7 @@ use rest::Rest;
 /// that renews thousands of leases at a time must not delay other clients.
 const TOGETHER: usize = 256;
 
-impl<RT: AsyncRuntime> Services<RT> {
+impl Services {
     pub(super) fn open_session(
         &self,
         source: Source,
@@ -85,13 +85,13 @@ impl<RT: AsyncRuntime> Services<RT> {
             cluster: self.cluster.clone(),
             _permit: permit,
         };
-        drop(RT::spawn(session.run(replies)));
+        self.node.runtime().spawn(Box::pin(session.run(replies)));
         Ok(stream)
     }
 }
 
-struct Session<RT: AsyncRuntime> {
-    services: Services<RT>,
+struct Session {
+    services: Services,
     source: Source,
     client: Context,
     call: CallInfo,
@@ -100,7 +100,7 @@ struct Session<RT: AsyncRuntime> {
     reading: bool,
     /// Whether this session has just handled [`TOGETHER`] items, so that other tasks must run now.
     has_used_its_turn: bool,
-    rest: Rest<RT::Instant>,
+    rest: Rest,
     attempts: Attempts,
     follower: Follower,
     following: Following,
@@ -141,11 +141,12 @@ type NextRequest = Result<Option<pb::SessionRequest>, Status>;
 /// Claims to subscribe to, each with the revision of the answer that named it.
 type ToFollow = Vec<(RequestId, Revision)>;
 
-impl<RT: AsyncRuntime> Session<RT> {
+impl Session {
     async fn run(mut self, replies: Replies) {
         let Err(problem) = self.serve(&replies).await else { return };
         replies.fail(problem);
-        discard::<RT>(self.into_inbound(), &replies).await;
+        let runtime = self.services.node.runtime().clone();
+        discard(&*runtime, self.into_inbound(), &replies).await;
     }
 
     /// Keeps only the input stream. Dropping the rest returns the session's permit and ends its
@@ -180,7 +181,7 @@ impl<RT: AsyncRuntime> Session<RT> {
             answered = self.attempts.next() => Input::Answered(answered),
             Some(event) = self.following.events.recv() => Input::Event(event),
             asked = self.inbound.message(), if self.reading && rest_until.is_none() => Input::NextRequest(asked),
-            () = sleep_until::<RT>(rest_until) => Input::Rested,
+            () = sleep_until(self.services.node.runtime(), rest_until) => Input::Rested,
             Ok(()) = self.cluster.changed() => Input::ClusterChanged,
             () = self.client.rules_changed() => Input::RulesChanged,
             () = self.services.stopping.begun(), if self.reading => Input::Stopping,
@@ -240,7 +241,7 @@ impl<RT: AsyncRuntime> Session<RT> {
             }
             Err(problem) => {
                 if matches!(problem, Problem::Fault(Fault::QueueFull { .. })) {
-                    self.rest.begin();
+                    self.rest.begin(self.services.node.runtime().now());
                 }
                 replies.push(failed(attempt, &problem))
             }
@@ -463,7 +464,11 @@ fn items_of(answered: &Answered) -> usize {
 /// Discards requests until the answer stream is closed, because unread ones would use up the
 /// flow-control window of the whole connection. Pauses after every [`TOGETHER`] items, because
 /// reading them takes time that other clients need.
-async fn discard<RT: AsyncRuntime>(mut inbound: Streaming<pb::SessionRequest>, replies: &Replies) {
+async fn discard(
+    runtime: &dyn Runtime,
+    mut inbound: Streaming<pb::SessionRequest>,
+    replies: &Replies,
+) {
     let mut items = 0;
     loop {
         tokio::select! {
@@ -476,7 +481,7 @@ async fn discard<RT: AsyncRuntime>(mut inbound: Streaming<pb::SessionRequest>, r
         }
         if items >= TOGETHER {
             let turns = u32::try_from(items / TOGETHER).unwrap_or(u32::MAX);
-            RT::sleep(rest::SHORTEST.saturating_mul(turns)).await;
+            runtime.sleep(rest::SHORTEST.saturating_mul(turns)).await;
             items = 0;
         }
     }

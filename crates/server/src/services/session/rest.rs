@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use leasehold_raft::Instant;
+use tokio::time::Instant;
 
 pub(super) const SHORTEST: Duration = Duration::from_millis(5);
 /// The longest pause. It is much shorter than the usual interval between renewals (a third of the
@@ -16,20 +16,20 @@ const LONGEST: Duration = Duration::from_millis(200);
 /// The pause in reading. Each refusal doubles its length, and each accepted request shortens it a
 /// little. So a client that has every second request refused is slowed down too.
 #[derive(Debug)]
-pub(super) struct Rest<I> {
-    until: Option<I>,
+pub(super) struct Rest {
+    until: Option<Instant>,
     length: Duration,
 }
 
-impl<I: Instant> Rest<I> {
+impl Rest {
     pub(super) const fn new() -> Self {
         Self { until: None, length: Duration::ZERO }
     }
 
     /// Starts a pause, after a request was refused.
-    pub(super) fn begin(&mut self) {
+    pub(super) fn begin(&mut self, now: Instant) {
         self.length = (self.length * 2).clamp(SHORTEST, LONGEST);
-        self.until = Some(I::now() + self.length);
+        self.until = Some(now + self.length);
     }
 
     /// Shortens the next pause, after a request was accepted.
@@ -38,7 +38,7 @@ impl<I: Instant> Rest<I> {
     }
 
     /// The end of the pause. `None` if there is none.
-    pub(super) const fn until(&self) -> Option<I> {
+    pub(super) const fn until(&self) -> Option<Instant> {
         self.until
     }
 
@@ -53,17 +53,17 @@ mod tests {
 
     #[test]
     fn a_client_that_goes_on_is_read_ever_more_slowly_and_normally_again_after_a_while() {
-        let mut rest = Rest::<std::time::Instant>::new();
+        let mut rest = Rest::new();
         let lengths: Vec<u128> = (0..8)
             .map(|_| {
-                rest.begin();
+                rest.begin(Instant::now());
                 rest.length.as_millis()
             })
             .collect();
         assert_eq!(lengths, [5, 10, 20, 40, 80, 160, 200, 200]);
         rest.end();
         (0..40).for_each(|_| rest.is_not_needed());
-        rest.begin();
+        rest.begin(Instant::now());
         assert_eq!(rest.length, SHORTEST);
     }
 }

@@ -20,7 +20,7 @@ pub(super) struct Nodes(Arc<Mutex<Known>>);
 #[derive(Default)]
 struct Known {
     /// Each node with the number of its machine.
-    nodes: Vec<(u64, Node<SimProcesses>)>,
+    nodes: Vec<(u64, Node)>,
     snapshots_installed: u64,
 }
 

@@ -31,7 +31,7 @@ use super::machine;
 use super::network::Place;
 use super::oracles::Violation;
 use super::plan::{Mutation, Trial};
-use super::process::{self, SimProcesses, true_time};
+use super::process::{self, true_time};
 use super::security;
 use super::seen::{Seen, StateSeen};
 use super::world::{Machine, World};
@@ -142,12 +142,12 @@ impl World {
     }
 
     /// The running nodes, without those that have lost data.
-    fn nodes(&self) -> Vec<Node<SimProcesses>> {
+    fn nodes(&self) -> Vec<Node> {
         let members = self.machines.values().filter(|machine| !machine.out);
         members.filter_map(|machine| machine.node.clone()).collect()
     }
 
-    fn leader(&self) -> Option<Node<SimProcesses>> {
+    fn leader(&self) -> Option<Node> {
         self.nodes().into_iter().find(|node| {
             let status = node.status();
             status.role == Role::Leader && status.serving && status.has_quorum
@@ -224,7 +224,7 @@ impl World {
         Ok(None)
     }
 
-    async fn look(&mut self, node: Node<SimProcesses>) -> Result<Option<StateSeen>, Violation> {
+    async fn look(&mut self, node: Node) -> Result<Option<StateSeen>, Violation> {
         let asked = async move { node.query(machine::look).await };
         let end = true_time() + ANSWER_WITHIN;
         Ok(self.while_living(asked, end).await?.and_then(Result::ok))

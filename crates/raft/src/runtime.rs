@@ -1,0 +1,41 @@
+//! Tasks and timers of the consensus library's runtime, for code that has no type parameter for it.
+
+use std::fmt;
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use leasehold_net::Runtime;
+use openraft_rt::{AsyncRuntime, Instant as _};
+use tokio::time::Instant;
+
+/// `RT` as a [`Runtime`].
+pub(crate) struct Adapter<RT: AsyncRuntime> {
+    /// One moment on both time scales. Only differences of instants have a meaning.
+    origin: (RT::Instant, Instant),
+}
+
+impl<RT: AsyncRuntime> Adapter<RT> {
+    pub(crate) fn new() -> Self {
+        Self { origin: (RT::Instant::now(), Instant::now()) }
+    }
+}
+
+impl<RT: AsyncRuntime> fmt::Debug for Adapter<RT> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(std::any::type_name::<RT>())
+    }
+}
+
+impl<RT: AsyncRuntime> Runtime for Adapter<RT> {
+    fn spawn(&self, task: BoxFuture<'static, ()>) {
+        drop(RT::spawn(task));
+    }
+
+    fn now(&self) -> Instant {
+        self.origin.1 + self.origin.0.elapsed()
+    }
+
+    fn sleep_until(&self, time: Instant) -> BoxFuture<'static, ()> {
+        RT::sleep(time.saturating_duration_since(self.now())).boxed()
+    }
+}
