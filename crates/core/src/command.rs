@@ -56,6 +56,12 @@ pub enum Command {
         /// As for `Release`.
         work_stopped: bool,
     },
+    /// Ends a claim only if it still waits. A node sends this for a client that has lost its right
+    /// to the resource. The node cannot use `Cancel`, because the claim may be granted meanwhile.
+    Withdraw {
+        /// The claim's request id.
+        request: RequestId,
+    },
     /// Replaces the note of a claim.
     SetNote {
         /// The claim's request id.
@@ -127,7 +133,7 @@ pub enum Answer {
         /// The revision at which the release began.
         up_to: Revision,
     },
-    /// To `Cancel`.
+    /// To `Cancel` and `Withdraw`.
     Cancelled {
         /// The live claim that the command ended: `Some(Some(token))` for a lease, `Some(None)` for
         /// a waiting claim, `None` if there was none.

@@ -417,6 +417,15 @@ impl LeaseState {
         Answer::Cancelled { ended: Some(removed.claim.token()) }
     }
 
+    pub(crate) fn withdraw(&mut self, request: &RequestId, events: &mut Vec<Event>) -> Answer {
+        match self.claims.with_request(request).map(|handle| self.claims.get(handle)) {
+            Some(claim) if claim.token().is_none() => {
+                self.cancel(request, claim.caller, false, events)
+            }
+            _ => Answer::Cancelled { ended: None },
+        }
+    }
+
     pub(crate) fn let_in_after(&mut self, removed: &Removed, events: &mut Vec<Event>) {
         if removed.may_let_in {
             self.hand_over(&removed.claim.resource, events);

@@ -188,7 +188,7 @@ impl LeaseState {
         }
         let named = match command {
             Command::Acquire(acquire) => self.claims.with_request(&acquire.request),
-            Command::Cancel { request, .. } | Command::SetNote { request, .. } => {
+            Command::Cancel { request, .. } | Command::Withdraw { request } | Command::SetNote { request, .. } => {
                 self.claims.with_request(request)
             }
             Command::Release { token, .. } | Command::ReleaseRest { token, .. } => {
@@ -236,6 +236,7 @@ impl LeaseState {
             Command::Cancel { request, caller, work_stopped } => {
                 Ok(self.cancel(request, *caller, *work_stopped, events))
             }
+            Command::Withdraw { request } => Ok(self.withdraw(request, events)),
             Command::SetNote { request, note, sequence } => {
                 self.set_note(request, note, *sequence, events)
             }

@@ -82,6 +82,7 @@ mod kind {
     pub(super) const CONFIGURE: u8 = 6;
     pub(super) const SET_NOTE: u8 = 7;
     pub(super) const RELEASE_REST: u8 = 8;
+    pub(super) const WITHDRAW: u8 = 9;
 }
 
 impl Field for Command {
@@ -103,6 +104,10 @@ impl Field for Command {
                 writer.field(token);
                 writer.field(caller);
                 writer.newer_flag(*work_stopped);
+            }
+            Self::Withdraw { request } => {
+                writer.byte(kind::WITHDRAW);
+                writer.field(request);
             }
             Self::Cancel { request, caller, work_stopped } => {
                 writer.byte(kind::CANCEL);
@@ -146,6 +151,7 @@ impl Field for Command {
                 caller: reader.field()?,
                 work_stopped: reader.newer_flag("work_stopped")?,
             },
+            kind::WITHDRAW => Self::Withdraw { request: reader.field()? },
             kind::CANCEL => Self::Cancel {
                 request: reader.field()?,
                 caller: reader.field()?,

@@ -27,6 +27,7 @@ enum Action {
     Cancel { which: Pick, caller: u64, work_stopped: bool },
     SetNote { which: Pick, note: u8, sequence: u64 },
     CancelStranger { caller: u64 },
+    Withdraw { which: Pick },
     Configure { which: u8, value: u64, is_old: bool },
     Pulse,
 }
@@ -114,6 +115,7 @@ fn action() -> impl Strategy<Value = Action> {
         1 => caller().prop_map(|caller| Action::CancelStranger { caller }),
         1 => (0..10_u8, 1..50_u64, prop::bool::weighted(0.2))
             .prop_map(|(which, value, is_old)| Action::Configure { which, value, is_old }),
+        1 => pick().prop_map(|which| Action::Withdraw { which }),
         1 => Just(Action::Pulse),
     ]
 }
@@ -360,6 +362,7 @@ impl Story {
                 Command::Cancel { request, caller, work_stopped: false }
             }
             Action::Configure { which, value, is_old } => self.configure(*which, *value, *is_old),
+            Action::Withdraw { which } => Command::Withdraw { request: self.request(which) },
             Action::Pulse => Command::Pulse,
         }
     }

@@ -92,6 +92,7 @@ impl<I: Copy> Lanes<I> {
             | Command::Release { .. }
             | Command::ReleaseRest { .. }
             | Command::Cancel { .. }
+            | Command::Withdraw { .. }
             | Command::SetNote { .. }
             | Command::Configure(_)
             | Command::Pulse => &mut self.others,

@@ -109,7 +109,7 @@ fn bytes_at_most(command: &Command) -> usize {
         Command::SetNote { note, .. } => note.as_str().len(),
         // Sixteen numbers.
         Command::Configure(_) => 2 * FRAME,
-        Command::Cancel { .. } | Command::Pulse => 0,
+        Command::Cancel { .. } | Command::Withdraw { .. } | Command::Pulse => 0,
     };
     FRAME + variable
 }

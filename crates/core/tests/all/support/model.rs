@@ -197,7 +197,7 @@ impl Model {
     fn end_what_it_meets(&mut self, command: &Command, events: &mut Vec<Event>) {
         let named = match command {
             Command::Acquire(acquire) => self.live(&acquire.request),
-            Command::Cancel { request, .. } | Command::SetNote { request, .. } => {
+            Command::Cancel { request, .. } | Command::Withdraw { request } | Command::SetNote { request, .. } => {
                 self.live(request)
             }
             Command::Release { token, .. } | Command::ReleaseRest { token, .. } => {
@@ -352,6 +352,12 @@ impl Model {
             Command::Cancel { request, caller, work_stopped } => {
                 self.cancel(request, *caller, *work_stopped, events)
             }
+            Command::Withdraw { request } => match self.live(request) {
+                Some(index) if token_of(&self.claims[index]).is_none() => {
+                    self.cancel(request, Caller::NODE, false, events)
+                }
+                _ => Answer::Cancelled { ended: None },
+            },
             Command::ReleaseRest { .. } => unreachable!("the groups of the model are small"),
             Command::SetNote { request, note, sequence } => match self.live(request) {
                 Some(index) => {
