@@ -188,9 +188,9 @@ impl LeaseState {
         }
         let named = match command {
             Command::Acquire(acquire) => self.claims.with_request(&acquire.request),
-            Command::Cancel { request, .. } | Command::Withdraw { request } | Command::SetNote { request, .. } => {
-                self.claims.with_request(request)
-            }
+            Command::Cancel { request, .. }
+            | Command::Withdraw { request }
+            | Command::SetNote { request, .. } => self.claims.with_request(request),
             Command::Release { token, .. } | Command::ReleaseRest { token, .. } => {
                 self.claims.with_token(*token)
             }

@@ -10,7 +10,7 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::HeaderMap;
 
-use crate::call::{OpenCall, counted, not_read};
+use crate::call::{OpenCall, Unsent, counted, not_read};
 use crate::place::{ENDED, Full, Holding as _};
 
 /// Larger chunks are passed to HTTP/2 in pieces, because HTTP/2 keeps a chunk in memory until all
@@ -29,7 +29,7 @@ type Next = Option<Result<Frame<Bytes>, Status>>;
 
 impl AnswerBody {
     pub(crate) fn new(call: OpenCall, body: Body) -> Self {
-        call.answer.lock().body = Some(body);
+        *call.answer.lock() = Unsent { body: Some(body), ..Unsent::default() };
         Self { call, is_over: false }
     }
 

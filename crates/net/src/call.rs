@@ -25,6 +25,8 @@ pub(crate) struct Unsent {
     pub(crate) rest: Bytes,
     /// The task that waits for more of the answer.
     pub(crate) sender: Option<Waker>,
+    /// The permit for a large answer, until the answer begins.
+    pub(crate) permit: Option<Permit>,
 }
 
 impl Unsent {
@@ -215,6 +217,19 @@ impl CallInfo {
         attached.unwrap_or_else(|| Self::without_port(Principal::ANONYMOUS, None, Source::NODE))
     }
 
+    /// Waits until the service may build a large answer. The call keeps the permit until its answer
+    /// begins, because the answer takes much memory.
+    ///
+    /// # Errors
+    /// Those of [`FairSemaphore::acquire`].
+    pub async fn admit_large_answer(&self, answers: &FairSemaphore) -> Result<(), Fault> {
+        let permit = self.permit_to_answer(answers).await?;
+        if let Some(call) = &self.call {
+            call.answer.lock().permit = Some(permit);
+        }
+        Ok(())
+    }
+
     /// Waits for a permit to build a large answer. Also waits until the client has read the earlier
     /// answers of its connection, because answers that nobody reads are wasted work.
     ///
@@ -233,7 +248,7 @@ impl CallInfo {
 
     /// Marks the client's connection as useful, for example because the client holds a lease. When
     /// the port is full, it closes connections without this mark first.
-    pub fn earn_place(&self) {
+    pub fn protect_connection(&self) {
         if let Some(call) = &self.call {
             call.place.earn();
         }

@@ -2,8 +2,8 @@
 //!
 //! Each open connection has a place. When all are taken, the least valuable connection is closed
 //! for a new one. Otherwise, a thousand idle connections could keep everybody else out. A
-//! connection that has *earned* its place ([`crate::CallInfo::earn_place`]) is closed only for a
-//! client address that has less than half as many connections.
+//! connection that has *earned* its place ([`crate::CallInfo::protect_connection`]) is closed only
+//! for a client address that has less than half as many connections.
 //!
 //! A connection uses memory for its unfinished requests and unread answers: the bytes *held* for
 //! it. Above the limit of one connection, the call that uses the most memory is ended, so that a

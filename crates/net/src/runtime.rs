@@ -20,6 +20,14 @@ pub trait Runtime: Debug + Send + Sync + 'static {
 }
 
 impl dyn Runtime {
+    /// Waits until `time`. Without a time it waits for ever, so that `select!` skips its branch.
+    pub async fn sleep_until_some(&self, time: Option<Instant>) {
+        match time {
+            Some(time) => self.sleep_until(time).await,
+            None => std::future::pending().await,
+        }
+    }
+
     /// Waits for this long.
     pub fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
         self.sleep_until(self.now() + duration)

@@ -7,8 +7,8 @@ use leasehold_api::pb::admin::v1::BackupResponse;
 use leasehold_disk::{Disk, MachineDisk};
 use leasehold_raft::read_stopped;
 
+use crate::calls::admin::backup_to_wire;
 use crate::error::ServeError;
-use crate::services::backup_to_wire;
 
 /// What the admin service's call `Backup` would answer if the node ran and had a majority. Changes
 /// nothing in the directory. `None` if the node belongs to no cluster.

@@ -3,18 +3,12 @@
 //! A node's status changes with every batch, but its leader and the members rarely do. One task
 //! follows the status, so that sessions wake up only for them.
 
-use leasehold_api::pb::lease::v1::lease_service_server::LeaseServiceServer;
+use leasehold_api::pb::lease::v1::lease_service_server::SERVICE_NAME as SERVICE;
 use leasehold_host::{Stopping, end_health_checks};
 use leasehold_raft::{Member, Node, NodeStatus, Watched};
 use tokio::sync::watch;
-use tonic::server::NamedService;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
-
-use crate::services::Services;
-
-/// The service name that health checks ask for.
-const SERVICE: &str = <LeaseServiceServer<Services> as NamedService>::NAME;
 
 /// What clients must know to find the nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]

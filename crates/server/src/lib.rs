@@ -5,7 +5,9 @@
 //!
 //! - [`config`](Config): the checked configuration of a node
 //! - `serve`: start and orderly shutdown
-//! - `services`: the gRPC services, one file for each group of calls
+//! - `pipeline`: the one path of every request
+//! - `calls`: what each call does
+//! - `grpc`: the transports, unary calls and sessions
 //! - `hub`: delivers applied events to watches, waiting calls and sessions
 //! - `waiting`: renews the claims of waiting unary calls
 //!
@@ -19,16 +21,17 @@
 //! own runtime (the caller).
 
 mod backup;
+mod calls;
 mod client_threads;
 mod config;
 mod error;
+mod grpc;
 mod hub;
 mod leadership;
 mod machine;
+mod pipeline;
 mod serve;
-mod services;
 mod start;
-mod timer;
 mod waiting;
 
 pub use backup::backup_of_stopped;

@@ -4,9 +4,6 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use leasehold_api::pb::admin::v1::admin_service_server::AdminServiceServer;
-use leasehold_api::pb::lease::v1::cluster_service_server::ClusterServiceServer;
-use leasehold_api::pb::lease::v1::lease_service_server::LeaseServiceServer;
 use leasehold_disk::Identity;
 use leasehold_host::{Port, Protection, Stopping, TaskFailure, common_services, supervise};
 use leasehold_limits::table::READS_WAITING;
@@ -16,17 +13,17 @@ use leasehold_raft::{Change, Node, NodeConfig, grpc};
 use tokio::sync::{broadcast, watch};
 use tokio::task::JoinSet;
 use tonic::service::Routes;
-use tonic::service::interceptor::InterceptedService;
 use tonic_health::server::{HealthReporter, health_reporter};
 
 use crate::client_threads::ClientThreads;
 use crate::config::{Config, raft_limits};
 use crate::error::ServeError;
+use crate::grpc::with_services;
 use crate::hub::{Feed, Hub};
 use crate::leadership::{self, Cluster};
 use crate::machine::Machine;
-use crate::services::{ClusterCheck, Services};
-use crate::waiting::{self, WaitingRoom};
+use crate::pipeline::Pipeline;
+use crate::waiting::WaitingRoom;
 
 /// Maximum number of connections from other members. Each of up to 9 members needs three. One
 /// address gets at most half of the maximum, which is enough even if all members share an address.
@@ -35,11 +32,10 @@ const PEER_CONNECTIONS_MAX: usize = 96;
 /// calls.
 const PEER_STREAMS_MAX: usize = 256;
 
-/// Unary calls that are processed at one time. With more, each call would take longer. A call that
-/// waits for a slow commit does not count: see [`in_turn`](crate::timer::in_turn).
-const CALLS_AT_WORK: usize = 64;
-/// List pages that are built at one time. A page can take a megabyte of memory.
-const LISTS_AT_ONCE: usize = 2;
+/// Reads that are processed at one time. With more, each of them would take longer.
+const READS_AT_ONCE: usize = 64;
+/// Large answers that are built at one time. A page of a list can take a megabyte of memory.
+const LARGE_ANSWERS_AT_ONCE: usize = 2;
 
 /// Maximum number of batches that the feed keeps when a starting node replays its log. After a
 /// longer replay, watches can read only the events of the last batches.
@@ -130,12 +126,12 @@ pub(crate) fn serve_clients(
 ) -> (Port, JoinSet<TaskFailure>) {
     let (health, routes) = common_services();
     let rules = protection.rules.clone();
-    let (services, background) = services(started, config, stopping, protection, health);
+    let (pipeline, background) = pipeline(started, config, stopping, protection, health);
     let mut tasks = JoinSet::new();
     for (name, task) in background {
         tasks.spawn(supervise(name, task));
     }
-    let routes = with_services(routes, services);
+    let routes = with_services(routes, pipeline);
     let terms = Terms {
         connections_max,
         streams_per_connection_max: config.limits.streams_per_connection_max,
@@ -148,32 +144,23 @@ pub(crate) fn serve_clients(
     (Port::open("clients", routes, connections, terms), tasks)
 }
 
-fn with_services(routes: Routes, services: Services) -> Routes {
-    let (bytes_max, check) =
-        (services.limits.message_bytes_max, ClusterCheck(services.node.clone()));
-    let leases = LeaseServiceServer::new(services.clone()).max_decoding_message_size(bytes_max);
-    let cluster = ClusterServiceServer::new(services.clone()).max_decoding_message_size(bytes_max);
-    let admin = AdminServiceServer::new(services).max_decoding_message_size(bytes_max);
-    routes
-        .add_service(InterceptedService::new(leases, check.clone()))
-        .add_service(InterceptedService::new(cluster, check.clone()))
-        .add_service(InterceptedService::new(admin, check))
-}
-
 /// A background task and its name.
 type Background = (&'static str, BoxFuture<'static, ()>);
 
-/// Creates the services for clients, and the background tasks that they need.
-fn services(
+/// Creates the pipeline for requests, and the background tasks that it needs.
+fn pipeline(
     started: Started,
     config: &Config,
     stopping: &Stopping,
     protection: Protection,
     health: HealthReporter,
-) -> (Services, [Background; 3]) {
+) -> (Pipeline, [Background; 3]) {
     let Started { node, incarnation, feed } = started;
     let (hub, hub_task) = Hub::new(feed, config.limits.events_retained_max);
-    let (waiting_room, waiting_task) = waiting_room(&node, config);
+    // If renewals fail for longer than a proposal may take, a waiting call fails, so that its
+    // client tries another node.
+    let timeout = config.timing.of_raft().proposal_deadline;
+    let (waiting_room, waiting_task) = WaitingRoom::new(node.clone(), timeout);
     let (cluster_sender, cluster) = watch::channel(Cluster::from(&node.status()));
     let leadership = leadership::follow(node.clone(), health, stopping.clone(), cluster_sender);
     let background = [
@@ -182,7 +169,7 @@ fn services(
         ("leadership", leadership.boxed()),
     ];
     let per_client = config.limits.streams_per_client_max();
-    let services = Services {
+    let pipeline = Pipeline {
         node,
         hub,
         waiting_room,
@@ -191,18 +178,18 @@ fn services(
         cluster,
         sessions: Quota::new(config.limits.sessions_max(), per_client),
         watches: Quota::new(config.limits.watches_max(), per_client),
-        requests: Arc::new(Rate::new(config.limits.requests_per_client_max())),
-        lists: FairSemaphore::new(LISTS_AT_ONCE, READS_WAITING),
-        limits: Arc::new(config.limits.clone()),
+        waiting_calls: Quota::new(config.limits.waiting_calls_max(), per_client),
+        requests: Rate::new(config.limits.requests_per_client_max()),
+        reads: FairSemaphore::new(READS_AT_ONCE, READS_WAITING),
+        large_answers: FairSemaphore::new(LARGE_ANSWERS_AT_ONCE, READS_WAITING),
+        limits: config.limits.clone(),
         watch_progress: config.timing.watch_progress,
         leaderless_max: config.timing.of_raft().barrier_deadline,
         cluster_name: config.cluster_name.clone(),
         incarnation,
-        renewals: FairSemaphore::new(CALLS_AT_WORK, READS_WAITING),
-        other_calls: FairSemaphore::new(CALLS_AT_WORK, READS_WAITING),
         settings: config.cluster.clone(),
     };
-    (services, background)
+    (pipeline, background)
 }
 
 /// The services of a running node for clients, for a simulator that carries the calls itself.
@@ -216,15 +203,6 @@ pub fn lease_service(
 ) -> (Routes, [BoxFuture<'static, ()>; 3]) {
     let started = Started { node, incarnation: 1, feed: Feed::new(changes) };
     let (health, _) = health_reporter();
-    let (services, background) = services(started, config, stopping, protection, health);
-    (with_services(Routes::default(), services).prepare(), background.map(|(_, task)| task))
-}
-
-/// Creates the task that renews the claims of waiting calls, and its handle. If renewals fail for
-/// longer than a proposal may take, the call fails, so that the client tries another node.
-fn waiting_room(node: &Node, config: &Config) -> (WaitingRoom, waiting::Task) {
-    let timeout = config.timing.of_raft().proposal_deadline;
-    let places =
-        Quota::new(config.limits.waiting_calls_max(), config.limits.streams_per_client_max());
-    WaitingRoom::new(node.clone(), places, timeout)
+    let (pipeline, background) = pipeline(started, config, stopping, protection, health);
+    (with_services(Routes::default(), pipeline).prepare(), background.map(|(_, task)| task))
 }

@@ -122,7 +122,7 @@ impl StoreService for Service {
     ) -> Result<Response<pb::WriteResponse>, Status> {
         let call = CallInfo::of(&request);
         let written = self.write_one(request).await?;
-        call.earn_place();
+        call.protect_connection();
         Ok(Response::new(written))
     }
 

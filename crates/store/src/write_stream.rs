@@ -108,7 +108,7 @@ async fn answer_all(
         };
         let result = match result {
             Ok(written) => {
-                call.earn_place();
+                call.protect_connection();
                 Answer::Written(written_to_wire(written))
             }
             Err(problem) => Answer::Failed(Failure::from(&problem).into()),

@@ -22,8 +22,9 @@ mod ring;
 
 use std::sync::Arc;
 
+use leasehold_api::Problem;
 use leasehold_raft::{AppliedBatch, Change};
-use leasehold_types::{Event, EventKind, RequestId, Revision, WatchRefusal};
+use leasehold_types::{Event, EventKind, Fault, RequestId, Revision, WatchRefusal};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use batch::SharedBatch;
@@ -113,10 +114,6 @@ pub(crate) struct Hub {
     reached: watch::Receiver<Revision>,
 }
 
-/// The hub's task has ended, which happens only when the node ends.
-#[derive(Debug)]
-pub(crate) struct HubGone;
-
 impl Hub {
     /// Creates the hub and its task, which the caller must run with [`Task::run`].
     pub(crate) fn new(mut feed: Feed, events_max: usize) -> (Self, Task) {
@@ -131,13 +128,13 @@ impl Hub {
     }
 
     /// Reads the next events after this revision. The chunk is empty if there are none yet.
-    pub(crate) async fn read(
-        &self,
-        after: Revision,
-    ) -> Result<Result<Chunk, WatchRefusal>, HubGone> {
+    pub(crate) async fn read(&self, after: Revision) -> Result<Chunk, Problem> {
         let (answer, answered) = oneshot::channel();
-        self.requests.send(Request::Read { after, answer }).await.map_err(|_| HubGone)?;
-        answered.await.map_err(|_| HubGone)
+        self.requests
+            .send(Request::Read { after, answer })
+            .await
+            .map_err(|_| Fault::ShuttingDown)?;
+        Ok(answered.await.map_err(|_| Fault::ShuttingDown)??)
     }
 
     /// Subscribes `follower` to the events of each claim after the given revision.
@@ -145,9 +142,12 @@ impl Hub {
         &self,
         claims: Vec<(RequestId, Revision)>,
         follower: &Follower,
-    ) -> Result<(), HubGone> {
+    ) -> Result<(), Fault> {
         let follower = follower.clone();
-        self.requests.send(Request::Follow { claims, follower }).await.map_err(|_| HubGone)
+        self.requests
+            .send(Request::Follow { claims, follower })
+            .await
+            .map_err(|_| Fault::ShuttingDown)
     }
 
     /// The latest revision that the hub has received. Changes with every batch.

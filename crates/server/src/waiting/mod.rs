@@ -23,8 +23,6 @@ use leasehold_types::{
 };
 use tokio::sync::{mpsc, oneshot};
 
-use crate::timer::sleep_until;
-use leasehold_limits::{Quota, QuotaPermit};
 use schedule::Schedule;
 
 /// Maximum number of claims that are renewed together, with one command for each client address.
@@ -63,25 +61,16 @@ struct Arrival {
 #[derive(Clone, Debug)]
 pub(crate) struct WaitingRoom {
     arrivals: mpsc::Sender<Arrival>,
-    places: Quota,
 }
 
 impl WaitingRoom {
     /// Creates the handle and the task, which the caller must run ([`Task::run`]). A call fails
     /// when its claim could not be renewed for its ttl or for `timeout`, whichever is longer.
-    pub(crate) fn new(node: Node, places: Quota, timeout: Duration) -> (Self, Task) {
+    pub(crate) fn new(node: Node, timeout: Duration) -> (Self, Task) {
         let (arrivals, inbox) = mpsc::channel(ARRIVALS_MAX);
         let schedule = Schedule::new(timeout);
         let task = Task { node, schedule, inbox, under_way: FuturesUnordered::new() };
-        (Self { arrivals, places }, task)
-    }
-
-    /// Takes a permit for a waiting call, before its claim is proposed.
-    ///
-    /// # Errors
-    /// [`Fault::QueueFull`].
-    pub(crate) fn take_place(&self, caller: Caller) -> Result<QuotaPermit, Fault> {
-        self.places.take(caller)
+        (Self { arrivals }, task)
     }
 
     /// Renews a waiting claim until there is a verdict or the receiver is dropped. The channel
@@ -115,7 +104,7 @@ impl Task {
             tokio::select! {
                 biased;
                 Some((claims, outcome)) = self.under_way.next() => self.on_answer(claims, outcome),
-                () = sleep_until(self.node.runtime(), due) => self.renew_what_is_due(),
+                () = self.node.runtime().sleep_until_some(due) => self.renew_what_is_due(),
                 arrival = self.inbox.recv() => match arrival {
                     Some(arrival) => self.on_arrival(arrival),
                     None => return,
@@ -205,7 +194,6 @@ fn tell(waiters: Vec<oneshot::Sender<Verdict>>, verdict: &Verdict) {
 
 #[cfg(test)]
 mod tests {
-    use leasehold_limits::table::{STREAMS_PER_CLIENT, WAITING_CALLS};
 
     use super::*;
     use crate::config::Config;
@@ -268,11 +256,7 @@ mod tests {
     async fn a_renewal_tells_a_call_that_heard_no_push_that_it_holds_and_later_that_it_is_gone() {
         let directory = tempfile::tempdir().expect("a directory");
         let node = node(directory.path()).await;
-        let (room, task) = WaitingRoom::new(
-            node.clone(),
-            Quota::new(WAITING_CALLS, STREAMS_PER_CLIENT),
-            Duration::from_secs(5),
-        );
+        let (room, task) = WaitingRoom::new(node.clone(), Duration::from_secs(5));
         tokio::spawn(task.run());
         let first = claim(&node, 1).await;
         let held = token(&first).expect("held");
@@ -301,11 +285,7 @@ mod tests {
     async fn a_claim_that_cannot_be_renewed_is_given_up_and_not_called_gone() {
         let directory = tempfile::tempdir().expect("a directory");
         let node = node(directory.path()).await;
-        let (room, task) = WaitingRoom::new(
-            node.clone(),
-            Quota::new(WAITING_CALLS, STREAMS_PER_CLIENT),
-            Duration::from_millis(500),
-        );
+        let (room, task) = WaitingRoom::new(node.clone(), Duration::from_millis(500));
         tokio::spawn(task.run());
         claim(&node, 1).await;
         let waiting = claim(&node, 2).await;

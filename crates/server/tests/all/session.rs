@@ -34,7 +34,13 @@ impl Session {
         Ok((session, welcome))
     }
 
-    async fn send(&mut self, command: Command) -> u64 {
+    /// Ends the requests, and waits until the node has ended the session.
+    pub(crate) async fn close(mut self) {
+        self.sender = None;
+        while self.next().await.expect("no error").is_some() {}
+    }
+
+    pub(crate) async fn send(&mut self, command: Command) -> u64 {
         self.attempt += 1;
         let request = pb::SessionRequest { attempt: self.attempt, command: Some(command) };
         self.send_raw(request).await;

@@ -18,7 +18,7 @@ const ACCESS: &str = r#"rule = [
 
 /// Draws from few names, ids and tokens, so that requests meet. Any field can be invalid.
 fn random_request(random: &mut fastrand::Rng, step: u8, last_token: u64) -> Command {
-    let names = ["open/a", "open/b", "open/c", "open/pool", "shut/a", "open/\n", ""];
+    let names = ["open/a", "open/b", "open/c", "open/pool", "shut/a", "shut/\n", "open/\n", ""];
     let resource = random.choice(names).unwrap().to_owned();
     let id = |random: &mut fastrand::Rng| {
         vec![step.saturating_sub(random.u8(..8)).max(1); if random.u8(..20) == 0 { 3 } else { 16 }]
@@ -119,4 +119,40 @@ async fn the_same_random_requests_get_the_same_answers_over_unary_calls_and_a_se
         REQUEST_REUSED WRONG_RESOURCE TOKEN_NOT_FOUND KIND_MISMATCH";
     let missing: Vec<_> = answers.split(' ').filter(|answer| !seen.contains(*answer)).collect();
     assert!(missing.is_empty(), "never answered: {missing:?}, but {seen:?}");
+}
+
+/// If each of them needed a commit of its own, renewals would wait for all these commits.
+#[tokio::test]
+async fn waiting_claims_that_lose_their_right_end_together_on_every_transport_and_leases_go_on() {
+    const WAITING: u64 = 300;
+    let cluster = Cluster::start_with_access(&ACCESS.replace("open/", "")).await;
+    let mut client = cluster.lease(0);
+    let mut sessions = Vec::new();
+    for resource in ["shut/followed", "shut/renewed"] {
+        let (mut session, _) = Session::open(&mut client).await;
+        let held = acquire_long(resource);
+        let waiting = |_| pb::AcquireRequest { wait: held.ttl, ..acquire_long(resource) };
+        let claims: Vec<_> = [held.clone()].into_iter().chain((0..WAITING).map(waiting)).collect();
+        let request_ids = claims.iter().map(|claim| claim.request_id.clone()).collect();
+        for claim in claims {
+            session.send(Command::Acquire(claim)).await;
+        }
+        queue_is(&client, resource, WAITING).await;
+        sessions.push((session, pb::RenewRequest { tokens: Vec::new(), request_ids }));
+    }
+    let (closed, renewal) = sessions.pop().unwrap();
+    closed.close().await;
+    let entries = async || cluster.status(0).await.unwrap().last_log_index;
+    let before = entries().await;
+
+    std::fs::write(cluster.access_file(), ACCESS).unwrap();
+    queue_is(&client, "shut/followed", 0).await;
+    assert_eq!(get(&mut client, "shut/renewed").await.queue_length, WAITING);
+    client.renew(renewal).await.unwrap();
+    queue_is(&client, "shut/renewed", 0).await;
+
+    assert!(entries().await - before < WAITING, "the claims shared log entries");
+    for resource in ["shut/followed", "shut/renewed"] {
+        assert!(get(&mut client, resource).await.lease.is_some(), "{resource} is still held");
+    }
 }

@@ -197,9 +197,9 @@ impl Model {
     fn end_what_it_meets(&mut self, command: &Command, events: &mut Vec<Event>) {
         let named = match command {
             Command::Acquire(acquire) => self.live(&acquire.request),
-            Command::Cancel { request, .. } | Command::Withdraw { request } | Command::SetNote { request, .. } => {
-                self.live(request)
-            }
+            Command::Cancel { request, .. }
+            | Command::Withdraw { request }
+            | Command::SetNote { request, .. } => self.live(request),
             Command::Release { token, .. } | Command::ReleaseRest { token, .. } => {
                 self.claims.iter().position(|claim| token_of(claim) == Some(*token))
             }

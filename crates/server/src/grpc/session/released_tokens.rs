@@ -24,7 +24,7 @@ pub(super) struct ReleasedTokens {
 
 impl ReleasedTokens {
     /// Remembers that this session is releasing a lease.
-    pub(super) fn note(&mut self, token: FencingToken) {
+    pub(super) fn insert(&mut self, token: FencingToken) {
         if !self.tokens.insert(token) {
             return;
         }
@@ -77,7 +77,7 @@ mod tests {
     #[test]
     fn only_a_release_of_that_very_lease_is_its_own_end_and_once() {
         let mut released_tokens = ReleasedTokens::default();
-        released_tokens.note(token(1));
+        released_tokens.insert(token(1));
         assert!(!released_tokens.take(&ended(1, EndReason::Expired)));
         assert!(!released_tokens.take(&ended(2, EndReason::Released)));
         assert!(released_tokens.take(&ended(1, EndReason::Released)));
@@ -87,7 +87,7 @@ mod tests {
     #[test]
     fn what_never_ends_does_not_pile_up() {
         let mut released_tokens = ReleasedTokens::default();
-        (1..=20_000).for_each(|number| released_tokens.note(token(number)));
+        (1..=20_000).for_each(|number| released_tokens.insert(token(number)));
         assert_eq!(
             (released_tokens.tokens.len(), released_tokens.order.len()),
             (TOKENS_MAX, TOKENS_MAX)

@@ -1,28 +1,27 @@
 //! The Status call: what this node knows about itself and its cluster.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_access::rpcs;
+use leasehold_access::rpcs::{self, Rpc};
 use leasehold_api::Problem;
 use leasehold_api::pb::lease::v1 as pb;
-use leasehold_raft::{LatencyReport, Member, NodeStatus, Role};
+use leasehold_host::Context;
+use leasehold_raft::{LatencyReport, Member, Role};
 use leasehold_types::{FencingToken, NodeId};
-use tonic::{Request, Response, Status};
 
-use super::Services;
+use crate::pipeline::{Call, Pipeline};
 
-#[tonic::async_trait]
-impl pb::cluster_service_server::ClusterService for Services {
-    async fn status(
-        &self,
-        request: Request<pb::StatusRequest>,
-    ) -> Result<Response<pb::StatusResponse>, Status> {
-        let client = self.protection.context(&request);
-        client.authorize(&rpcs::CLUSTER_STATUS, "").map_err(Problem::from)?;
-        let status = self.node.status();
-        let role = match self.stopping.is_on() {
-            true if self.node.was_removed() => pb::NodeRole::Removed,
+impl Call for pb::StatusRequest {
+    const RPC: Rpc = rpcs::CLUSTER_STATUS;
+    const IS_SERVED_WHILE_STOPPING: bool = true;
+    type Response = pb::StatusResponse;
+
+    async fn serve(self, pipeline: &Arc<Pipeline>, _: Context) -> Result<Self::Response, Problem> {
+        let status = pipeline.node.status();
+        let role = match pipeline.stopping.is_on() {
+            true if pipeline.node.was_removed() => pb::NodeRole::Removed,
             true => pb::NodeRole::Stopping,
             // A leader that has lost its majority can grant nothing. Its status names no leader, so
             // its role is reported as candidate.
@@ -31,24 +30,18 @@ impl pb::cluster_service_server::ClusterService for Services {
             }
             false => role_to_wire(status.role),
         };
-        Ok(Response::new(self.describe(status, role)))
-    }
-}
-
-impl Services {
-    fn describe(&self, status: NodeStatus, role: pb::NodeRole) -> pb::StatusResponse {
-        let initial = self.node.initial_state();
-        let LatencyReport { sync, round_trips } = self.node.latencies();
+        let initial = pipeline.node.initial_state();
+        let LatencyReport { sync, round_trips } = pipeline.node.latencies();
         let us = |duration: Duration| u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
         let others = status.members.iter().map(Member::node_id).filter(|id| *id != status.node_id);
         // A new member counts as quick until its first probe.
         let took = |id| round_trips.get(&id).copied().unwrap_or(Some(Duration::ZERO));
         let round_trips = others.filter_map(|id| Some((id.0, us(took(id)?))));
-        pb::StatusResponse {
+        Ok(pb::StatusResponse {
             sync_us: us(sync),
             round_trips_us: round_trips.collect(),
             grace_period_ms: initial.map_or(0, |state| state.closed_until().since_ms(status.at)),
-            cluster_id: self.cluster_id(),
+            cluster_id: pipeline.cluster_id(),
             node_id: status.node_id.0,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             role: role.into(),
@@ -60,16 +53,16 @@ impl Services {
             revision: status.revision.0,
             claims: status.claims,
             last_token: status.last_token.map_or(0, FencingToken::get),
-            incarnation: self.incarnation,
+            incarnation: pipeline.incarnation,
             members: status
                 .members
                 .into_iter()
                 .map(|member| member_to_wire(member, &status.voters))
                 .collect(),
-            name: self.node.own().name.to_string(),
-            access_digest: self.protection.access_digest(),
-            accepts_plain_text: self.protection.accepts_plain_text,
-        }
+            name: pipeline.node.own().name.to_string(),
+            access_digest: pipeline.protection.access_digest(),
+            accepts_plain_text: pipeline.protection.accepts_plain_text,
+        })
     }
 }
 

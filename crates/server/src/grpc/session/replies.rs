@@ -10,8 +10,9 @@ use std::task::{Context, Poll};
 use futures_util::Stream;
 use leasehold_api::Problem;
 use leasehold_api::pb::lease::v1 as pb;
+use leasehold_api::pb::lease::v1::session_response::Message;
 use leasehold_net::{CallInfo, HeldBytes};
-use prost::Message;
+use prost::Message as _;
 use tokio::sync::mpsc;
 use tonic::Status;
 
@@ -41,11 +42,12 @@ pub(super) fn replies(call: CallInfo) -> (Replies, ReplyStream) {
 }
 
 impl Replies {
-    /// Adds a reply to the queue.
+    /// Adds a reply to the queue. `attempt` is 0 for a message that answers no request.
     ///
     /// # Errors
     /// The problem to end the stream with, if the client does not read.
-    pub(super) fn push(&self, reply: pb::SessionResponse) -> Result<(), Problem> {
+    pub(super) fn push(&self, attempt: u64, message: Message) -> Result<(), Problem> {
+        let reply = pb::SessionResponse { attempt, message: Some(message) };
         let held = self.call.hold(reply.encoded_len() * BYTES_PER_WIRE_BYTE + OVERHEAD_BYTES)?;
         // Fails if the client is gone, which the session learns from `closed`.
         let _ = self.queue.send((Ok(reply), Some(held)));

@@ -1,0 +1,216 @@
+//! The unary Acquire call. Unlike an Acquire on a session, it waits until its claim is granted. It
+//! succeeds only with a lease.
+
+use std::sync::Arc;
+
+use leasehold_access::rpcs::{self, Rpc};
+use leasehold_api::pb::lease::v1 as pb;
+use leasehold_api::{Problem, lease_from_answer};
+use leasehold_core::{Answer, Command, Outcome};
+use leasehold_host::Context;
+use leasehold_types::{
+    ClaimAnswer, EndReason, Event, EventKind, Fault, LeaseTime, LeaseTtl, Refusal, Renew, Revision,
+    Standing,
+};
+
+use crate::hub::Follower;
+use crate::pipeline::{Call, LeaseCommand, Pipeline, unexpected};
+use crate::waiting::Verdict;
+
+pub(crate) struct AcquireAndWait(pub(crate) pb::AcquireRequest);
+
+impl Call for AcquireAndWait {
+    const RPC: Rpc = <pb::AcquireRequest as Call>::RPC;
+    const IS_COUNTED: bool = <pb::AcquireRequest as Call>::IS_COUNTED;
+    type Response = pb::AcquireResponse;
+
+    fn name(&self) -> &str {
+        Call::name(&self.0)
+    }
+
+    async fn serve(
+        self,
+        pipeline: &Arc<Pipeline>,
+        mut context: Context,
+    ) -> Result<Self::Response, Problem> {
+        let caller = context.caller();
+        let command = self.0.decode(caller)?;
+        let may_wait = matches!(&command, Command::Acquire(acquire) if !acquire.wait.is_none());
+        let permit = may_wait.then(|| pipeline.waiting_calls.take(caller)).transpose()?;
+        let Outcome { answer, at, mut revision } = pipeline.commit(&context, command).await?;
+        let Answer::Claim(mut claim) = answer else { return Err(unexpected(&answer)) };
+        if matches!(claim.standing, Standing::Waiting { .. }) {
+            // A call that did not ask to wait can repeat the request id of one that did.
+            let permit = permit.map_or_else(|| pipeline.waiting_calls.take(caller), Ok);
+            let _permit = permit.map_err(|full| unknown(&full))?;
+            // Boxed, because this future is large and most calls do not need it.
+            let grant = Box::pin(wait_for_grant(pipeline, &mut context, claim, at, revision));
+            (claim, revision) = grant.await?;
+            context.call.protect_connection();
+            pipeline.protection.prove(pipeline.node.cluster_id().as_ref(), &mut claim);
+        }
+        Ok(pb::AcquireResponse {
+            lease: Some(lease_from_answer(&claim).ok_or_else(|| unexpected(&claim))?),
+            revision: revision.0,
+            cluster_id: pipeline.cluster_id(),
+        })
+    }
+}
+
+/// Waits until a claim is granted or ends. The validity of the lease counts from `acquired_at`,
+/// because the client counts from the sending of its request.
+async fn wait_for_grant(
+    pipeline: &Pipeline,
+    context: &mut Context,
+    claim: ClaimAnswer,
+    acquired_at: LeaseTime,
+    after: Revision,
+) -> Result<(ClaimAnswer, Revision), Problem> {
+    let mut verdict = pipeline.waiting_room.keep_alive(context.caller(), claim.clone()).await;
+    let (follower, mut following) = Follower::new();
+    let followed = pipeline.hub.follow(vec![(claim.request, after)], &follower).await;
+    followed.map_err(|fault| unknown(&fault))?;
+    let (held, deadline, revision) = loop {
+        tokio::select! {
+            biased;
+            Some(event) = following.events.recv() => match event.kind {
+                EventKind::Queued { .. } | EventKind::NoteSet { .. } => {}
+                EventKind::Granted { token, ttl, deadline } => {
+                    let renewed = renew_to_whole_ttl(pipeline, context, &event, ttl).await;
+                    let standing = Standing::Held { token };
+                    let held = ClaimAnswer { standing, ttl, slot: event.slot, ..claim };
+                    // If the renewal fails, the earlier deadline is also correct.
+                    break (held, renewed.unwrap_or(deadline), event.revision);
+                }
+                EventKind::Ended { why, .. } => return Err(ended(why).into()),
+            },
+            verdict = &mut verdict => match verdict {
+                Ok(Verdict::Held { claim, deadline, revision }) => {
+                    break (claim, deadline, revision);
+                }
+                Ok(Verdict::Gone(Refusal::Ended { why })) => return Err(ended(why).into()),
+                Ok(Verdict::Gone(refusal)) => return Err(refusal.into()),
+                Ok(Verdict::OutOfReach(fault)) => return Err(unknown(&fault)),
+                Err(_) => return Err(unknown(&Fault::ShuttingDown)),
+            },
+            () = context.rules_changed() => {
+                if let Err(refusal) = context.authorize(&rpcs::ACQUIRE, claim.resource.as_str()) {
+                    // If this fails, the claim expires, because nobody renews it any more.
+                    if let Ok(withdrawal) = pipeline.withdraw(context, claim.request) {
+                        let _ = withdrawal.await;
+                    }
+                    return Err(refusal.into());
+                }
+            }
+            () = pipeline.stopping.begun() => return Err(unknown(&Fault::ShuttingDown)),
+        }
+    };
+    Ok((ClaimAnswer { valid_for_ms: deadline.since_ms(acquired_at), ..held }, revision))
+}
+
+/// Renews a new lease once if its ttl is long, and returns the new deadline. While a claim waits,
+/// its ttl is at most 30 s, and the grant does not extend that deadline.
+async fn renew_to_whole_ttl(
+    pipeline: &Pipeline,
+    context: &Context,
+    grant: &Event,
+    ttl: LeaseTtl,
+) -> Option<LeaseTime> {
+    if ttl <= LeaseTtl::WAITING_MAX {
+        return None;
+    }
+    let (requests, caller) = (vec![grant.request], context.caller());
+    let renew = Command::Renew(Renew { tokens: Vec::new(), requests, caller });
+    let Outcome { at, answer, .. } = pipeline.commit(context, renew).await.ok()?;
+    let Answer::Renewed(items) = answer else { return None };
+    Some(at.plus_ms(items.first()?.as_ref().ok()?.valid_for_ms))
+}
+
+/// The refusal for a claim that ended. A wait that timed out has a refusal of its own.
+fn ended(why: EndReason) -> Refusal {
+    match why {
+        EndReason::WaitOver => Refusal::WaitOver,
+        EndReason::Released | EndReason::Cancelled | EndReason::Expired => Refusal::Ended { why },
+    }
+}
+
+/// Reports any fault as an unknown outcome, because the claim is queued and may still be granted.
+fn unknown(fault: &Fault) -> Problem {
+    let why = format!("the claim may still be granted, but this node cannot wait for it: {fault}");
+    Fault::OutcomeUnknown { why }.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
+    use leasehold_api::{answer_from_lease, duration_from_ms};
+
+    use super::*;
+    use crate::{Config, Machine};
+
+    /// The hub runs only after the renewal has become impossible, so the call learns of its grant
+    /// too late.
+    async fn grant_without_renewal(node_stops: bool) -> ClaimAnswer {
+        let directory = tempfile::tempdir().expect("a directory");
+        let text = format!(
+            "cluster_name = 'test'\nname = 'alone'\ndata_dir = {:?}\nclient_listen = '127.0.0.1:1'\npeer_listen = '127.0.0.1:2'",
+            directory.path()
+        );
+        let config = Config::parse(&text).expect("a good config");
+        let machine = Machine::open(&config).expect("a disk");
+        let node: leasehold_raft::Node =
+            crate::start::start_node(&config, machine).await.expect("started").node;
+        let (_stopper, stopping) = leasehold_host::stopping();
+        let (routes, [hub, _waiting_room, _leadership]) = crate::lease_service(
+            node.clone(),
+            node.applied(),
+            &config,
+            &stopping,
+            Default::default(),
+        );
+        node.init(vec![node.own().clone()]).await.expect("an empty disk");
+
+        let mut client = LeaseServiceClient::new(routes);
+        let acquire = |id: u8| pb::AcquireRequest {
+            resource: "r".into(),
+            request_id: vec![id; 16].into(),
+            ttl: Some(duration_from_ms(3_600_000)),
+            wait: Some(duration_from_ms(3_600_000)),
+            ..Default::default()
+        };
+        let cancel =
+            |id| pb::CancelRequest { request_id: acquire(id).request_id, work_stopped: false };
+        let mut waiter = client.clone();
+        while client.acquire(acquire(1)).await.is_err() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        let grant = async {
+            let queue =
+                |state: &leasehold_core::LeaseState| state.get("r").map(|it| it.queue_length);
+            while node.query(queue).await.expect("a state") != Some(1) {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+            client.cancel(cancel(1)).await.expect("an answer");
+            match node_stops {
+                true => node.shutdown().await,
+                false => drop(client.cancel(cancel(2)).await.expect("an answer")),
+            }
+            tokio::spawn(hub);
+        };
+        let (answer, ()) = tokio::join!(waiter.acquire(acquire(2)), grant);
+        node.shutdown().await;
+        answer_from_lease(&answer.expect("granted").into_inner().lease.expect("a lease"))
+            .expect("valid")
+    }
+
+    #[tokio::test]
+    async fn a_grant_whose_renewal_fails_promises_only_the_deadline_that_it_had_in_the_queue() {
+        for node_stops in [false, true] {
+            let granted =
+                tokio::time::timeout(Duration::from_secs(60), grant_without_renewal(node_stops));
+            assert_eq!(granted.await.expect("in time").valid_for_ms, LeaseTtl::WAITING_MAX.as_ms());
+        }
+    }
+}

@@ -1,0 +1,382 @@
+//! Calls for operators: initialisation a cluster, and changing its members.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use leasehold_access::rpcs::{self, Rpc};
+use leasehold_api::Problem;
+use leasehold_api::pb::admin::v1 as pb;
+use leasehold_clock::first_token_now;
+use leasehold_core::{
+    Answer, Command, FrozenState, LeaseState, LongLease, Settings, SettingsChange, Summary,
+};
+use leasehold_disk::DiskId;
+use leasehold_host::Context;
+use leasehold_raft::{ClusterInit, CommittedMembers, Member, MembersChange, Node, NodeStatus};
+use leasehold_types::{
+    Address, BadField, Fault, FencingToken, Name, NodeId, Refusal, ResourceName, check_text,
+};
+
+use crate::config::{spelled, with_setting, with_settings};
+use crate::pipeline::{Call, Pipeline};
+
+/// How long a transfer of leadership may take.
+const TAKE_OVER: Duration = Duration::from_secs(5);
+/// How many claims a backup names.
+const LONGEST_MAX: usize = 10;
+/// The longest time for which a new cluster may be closed.
+const GRACE_PERIOD_MAX_MS: u64 = 366 * 24 * 3_600_000;
+
+impl Call for pb::NodeInfoRequest {
+    const RPC: Rpc = rpcs::NODE_INFO;
+    const IS_SERVED_WHILE_STOPPING: bool = true;
+    type Response = pb::NodeInfoResponse;
+
+    async fn serve(self, pipeline: &Arc<Pipeline>, _: Context) -> Result<Self::Response, Problem> {
+        let own = pipeline.node.own();
+        let initial = pipeline.node.initial_state();
+        Ok(pb::NodeInfoResponse {
+            cluster_id: pipeline.cluster_id(),
+            node_id: own.node_id().0,
+            cluster_name: pipeline.cluster_name.to_string(),
+            node: Some(node_to_wire(own)),
+            first_token_now: first_token_now().unwrap_or_default(),
+            first_token: initial.as_ref().map_or(0, |state| state.next_token().get()),
+            grace_period_ms: initial.as_ref().map_or(0, |state| state.closed_until().0),
+            first_settings: initial.iter().flat_map(|state| spelled(state.settings())).collect(),
+        })
+    }
+}
+
+impl Call for pb::InitRequest {
+    const RPC: Rpc = rpcs::INIT;
+    type Response = pb::InitResponse;
+
+    async fn serve(
+        self,
+        pipeline: &Arc<Pipeline>,
+        context: Context,
+    ) -> Result<Self::Response, Problem> {
+        let init = init_from_wire(&pipeline.settings, self)?;
+        let members = names(&init.members);
+        let cluster_id = pipeline.node.init(init).await;
+        context.audit_act("initialises the cluster", "", &members, &cluster_id);
+        Ok(pb::InitResponse { cluster_id: cluster_id?.to_string() })
+    }
+}
+
+impl Call for pb::ChangeMembersRequest {
+    const RPC: Rpc = rpcs::CHANGE_MEMBERS;
+    type Response = pb::ChangeMembersResponse;
+
+    async fn serve(
+        self,
+        pipeline: &Arc<Pipeline>,
+        context: Context,
+    ) -> Result<Self::Response, Problem> {
+        let remove: BTreeSet<NodeId> = self.remove_node_ids.into_iter().map(NodeId).collect();
+        let add = nodes_from_wire("add", self.add)?;
+        let reason = format!("adds {}; removes {remove:?}", names(&add));
+        let only_reads = add.is_empty() && remove.is_empty();
+        let changed = pipeline.node.change_members(add, &remove).await;
+        match &changed {
+            _ if only_reads => {}
+            // The command asks again and again until the change is done.
+            Ok(MembersChange::UnderWay(_)) => {
+                context.audit_progress("changes the members", &reason)
+            }
+            _ => context.audit_act("changes the members", "", &reason, &changed),
+        }
+        let MembersChange::UnderWay(lacking) = changed? else {
+            // If another change has begun meanwhile, the client asks again.
+            let members = pipeline.node.committed_members();
+            return Ok(members.as_ref().map(done_to_wire).unwrap_or_default());
+        };
+        let lacking = lacking.into_iter().map(|lacking| pb::CatchingUp {
+            node_id: lacking.member.node_id().0,
+            name: lacking.member.name.to_string(),
+            entries_behind: lacking.entries_behind,
+        });
+        Ok(pb::ChangeMembersResponse { catching_up: lacking.collect(), ..Default::default() })
+    }
+}
+
+impl Call for pb::ReaddressRequest {
+    const RPC: Rpc = rpcs::READDRESS;
+    type Response = pb::ReaddressResponse;
+
+    async fn serve(
+        self,
+        pipeline: &Arc<Pipeline>,
+        context: Context,
+    ) -> Result<Self::Response, Problem> {
+        let nodes = nodes_from_wire("nodes", self.nodes)?;
+        let each = nodes.iter().map(|node| format!("{} at {}", node.name, node.peer_address));
+        context.audit_progress("readdresses members", &each.collect::<Vec<_>>().join(", "));
+        Ok(pb::ReaddressResponse { done: pipeline.node.readdress(&nodes).await? })
+    }
+}
+
+impl Call for pb::PingRequest {
+    const RPC: Rpc = rpcs::PING;
+    type Response = pb::PingResponse;
+
+    async fn serve(
+        self,
+        pipeline: &Arc<Pipeline>,
+        context: Context,
+    ) -> Result<Self::Response, Problem> {
+        let _permit = pipeline.reads.acquire(context.source()).await?;
+        Ok(pb::PingResponse { answered: pipeline.node.ping(NodeId(self.node_id)).await })
+    }
+}
+
+impl Call for pb::ConfigureRequest {
+    const RPC: Rpc = rpcs::CONFIGURE;
+    type Response = pb::ConfigureResponse;
+
+    async fn serve(
+        self,
+        pipeline: &Arc<Pipeline>,
+        context: Context,
+    ) -> Result<Self::Response, Problem> {
+        let Self { setting, value } = &self;
+        let changed = change_setting(pipeline, &context, setting, value).await;
+        if !setting.is_empty() {
+            context.audit_act("changes a setting", "", &format!("{setting} = {value:?}"), &changed);
+        }
+        Ok(pb::ConfigureResponse { settings: spelled(&changed?).into_iter().collect() })
+    }
+}
+
+impl Call for pb::BackupRequest {
+    const RPC: Rpc = rpcs::CLUSTER_BACKUP;
+    type Response = pb::BackupResponse;
+
+    async fn serve(
+        self,
+        pipeline: &Arc<Pipeline>,
+        context: Context,
+    ) -> Result<Self::Response, Problem> {
+        let _permit = pipeline.large_answers.acquire(context.source()).await?;
+        pipeline.node.barrier().await?;
+        let state = pipeline.node.query(LeaseState::freeze).await?;
+        let cluster_id = pipeline.cluster_id();
+        // On another thread, because it reads every claim.
+        let read = tokio::task::spawn_blocking(move || backup_to_wire(cluster_id, &state)).await;
+        Ok(read.map_err(|error| Fault::OutcomeUnknown { why: error.to_string() })?)
+    }
+}
+
+impl Call for pb::TransferLeaderRequest {
+    const RPC: Rpc = rpcs::TRANSFER_LEADER;
+    type Response = pb::TransferLeaderResponse;
+
+    async fn serve(
+        self,
+        pipeline: &Arc<Pipeline>,
+        context: Context,
+    ) -> Result<Self::Response, Problem> {
+        let to = self.to_node_id;
+        let transferred = transfer_leader_to(&pipeline.node, to).await;
+        context.audit_act("transfers the leadership", "", &format!("to node {to}"), &transferred);
+        transferred
+    }
+}
+
+impl Call for pb::ForceReleaseRequest {
+    const RPC: Rpc = rpcs::FORCE_RELEASE;
+    type Response = pb::ForceReleaseResponse;
+
+    fn name(&self) -> &str {
+        &self.resource
+    }
+
+    async fn serve(
+        self,
+        pipeline: &Arc<Pipeline>,
+        context: Context,
+    ) -> Result<Self::Response, Problem> {
+        let Self { resource, token, reason, work_stopped } = self;
+        let (resource, token) = (ResourceName::new(&resource)?, FencingToken::from_wire(token)?);
+        check_text("reason", &reason, 1..=256, "1 to 256 bytes without control characters")?;
+        let (own, (reply, outcome)) = (pipeline.clone(), tokio::sync::oneshot::channel());
+        let release = async move {
+            let released = release_in_steps(&own, &context, &resource, token, work_stopped).await;
+            let act =
+                if work_stopped { "forced release without lock-delay" } else { "forced release" };
+            let reason = format!("token {token}: {reason}");
+            context.audit_act(act, resource.as_str(), &reason, &released);
+            drop(reply.send(released));
+        };
+        // A task of its own, because a cancelled call must not leave half of a group, or an act
+        // without its audit line.
+        pipeline.node.runtime().spawn(release.boxed());
+        outcome.await.map_err(|_| Fault::OutcomeUnknown { why: "the node stopped".to_owned() })?
+    }
+}
+
+/// Commits a forced release. A large group of shared leases needs several log entries.
+async fn release_in_steps(
+    pipeline: &Pipeline,
+    context: &Context,
+    resource: &ResourceName,
+    token: FencingToken,
+    work_stopped: bool,
+) -> Result<pb::ForceReleaseResponse, Problem> {
+    let first = Command::Release { resource: resource.clone(), token, caller: None, work_stopped };
+    let mut outcome = pipeline.commit(context, first).await?;
+    if let Answer::Released { was_held: false } = outcome.answer {
+        return Err(Refusal::NotHolder { token }.into());
+    }
+    while let Answer::ReleasedPart { up_to } = outcome.answer {
+        let next = Command::ReleaseRest { resource: resource.clone(), token, work_stopped, up_to };
+        outcome = pipeline.commit(context, next).await.map_err(|problem| Fault::OutcomeUnknown {
+            why: format!(
+                "some shared leases have ended, but others may remain ({problem}); repeat the call"
+            ),
+        })?;
+    }
+    Ok(pb::ForceReleaseResponse { revision: outcome.revision.0 })
+}
+
+fn init_from_wire(defaults: &Settings, request: pb::InitRequest) -> Result<ClusterInit, BadField> {
+    let pb::InitRequest { members, first_token, grace_period_ms, settings } = request;
+    let members = nodes_from_wire("members", members)?;
+    let values = settings.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+    let settings = with_settings(defaults, values)?;
+    let by_clock = || {
+        let allowed =
+            "a token above those of every earlier cluster, because this node's clock is wrong";
+        first_token_now().ok_or_else(|| BadField::new("first_token", "0", allowed))
+    };
+    let first_token = if first_token == 0 { by_clock()? } else { first_token };
+    let first_token = FencingToken::from_wire(first_token)?;
+    if grace_period_ms > GRACE_PERIOD_MAX_MS {
+        let allowed = format!("at most {GRACE_PERIOD_MAX_MS} (a year)");
+        return Err(BadField::new("grace_period_ms", grace_period_ms.to_string(), allowed));
+    }
+    let state = Some(LeaseState::succeeding(settings, first_token, grace_period_ms));
+    Ok(ClusterInit { members, state })
+}
+
+/// Changes one setting, unless its name is empty. Returns the settings in effect.
+async fn change_setting(
+    pipeline: &Pipeline,
+    context: &Context,
+    setting: &str,
+    value: &str,
+) -> Result<Settings, Problem> {
+    loop {
+        pipeline.node.barrier().await?;
+        let from = pipeline.node.query(|state| state.settings().clone()).await?;
+        let to =
+            if setting.is_empty() { from.clone() } else { with_setting(&from, setting, value)? };
+        if to == from {
+            return Ok(to);
+        }
+        // If another operator has changed the settings meanwhile, this starts again with the new
+        // ones.
+        pipeline.commit(context, Command::Configure(Box::new(SettingsChange { from, to }))).await?;
+    }
+}
+
+async fn transfer_leader_to(node: &Node, to: u64) -> Result<pb::TransferLeaderResponse, Problem> {
+    let status = node.status();
+    let own = node.own().node_id();
+    let leader = status.leader.filter(|leader| leader.node_id() != own);
+    if leader.is_some() || !status.serving {
+        return Err(Fault::NoLeader { leader_address: leader.map(|one| one.client_address) }.into());
+    }
+    let others: BTreeSet<NodeId> = status.voters.into_iter().filter(|id| *id != own).collect();
+    if to != 0 && !others.contains(&NodeId(to)) {
+        let allowed = "0, or the id of another member that votes";
+        return Err(BadField::new("to_node_id", to.to_string(), allowed).into());
+    }
+    if node.hand_over_to(|id| to == 0 || id.0 == to).await {
+        // The status follows a moment later.
+        let mut status = node.watch_status();
+        let is_new = |status: &NodeStatus| {
+            status.leader.as_ref().is_some_and(|leader| leader.node_id() != own)
+        };
+        if let Some(Ok(status)) = node.runtime().timeout(TAKE_OVER, status.wait_for(is_new)).await
+            && let Some(leader) = &status.leader
+        {
+            return Ok(pb::TransferLeaderResponse { leader_id: leader.node_id().0 });
+        }
+    }
+    let why = "no other member has taken over leadership yet".to_owned();
+    Err(Fault::OutcomeUnknown { why }.into())
+}
+
+/// Reads every claim.
+pub(crate) fn backup_to_wire(cluster_id: String, state: &FrozenState) -> pb::BackupResponse {
+    let Summary { settings, next_token, grace_period_ms, claims, longest } =
+        state.summary(LONGEST_MAX);
+    let long_lease = |lease: LongLease| pb::LongLease {
+        resource: lease.resource.to_string(),
+        holder: lease.holder.to_string(),
+        ttl_ms: lease.lasts_ms,
+    };
+    let mut longest: Vec<_> = longest.into_iter().map(long_lease).collect();
+    if grace_period_ms > 0 {
+        // A second restore must wait for the leases of the first lost cluster, too. No claim exists
+        // during a grace period.
+        let (resource, holder) =
+            ("any resource".to_owned(), "clients of the cluster before".to_owned());
+        longest.push(pb::LongLease { resource, holder, ttl_ms: grace_period_ms });
+    }
+    pb::BackupResponse {
+        cluster_id,
+        next_token: next_token.get(),
+        settings: spelled(&settings).into_iter().collect(),
+        claims,
+        longest,
+    }
+}
+
+fn done_to_wire(list: &CommittedMembers) -> pb::ChangeMembersResponse {
+    let listed = |node: &Member| pb::ListedNode {
+        node_id: node.node_id().0,
+        name: node.name.to_string(),
+        client_address: node.client_address.to_string(),
+        is_voter: list.voters.contains(&node.node_id()),
+    };
+    pb::ChangeMembersResponse {
+        done: true,
+        catching_up: Vec::new(),
+        members: list.members.iter().map(listed).collect(),
+        leavers: list.leavers.iter().map(listed).collect(),
+    }
+}
+
+fn names(members: &[Member]) -> String {
+    members.iter().map(|member| member.name.as_str()).collect::<Vec<_>>().join(", ")
+}
+
+fn node_to_wire(member: &Member) -> pb::Node {
+    let Member { disk_id, name, client_address, peer_address } = member;
+    pb::Node {
+        disk_id: disk_id.0.to_vec().into(),
+        name: name.to_string(),
+        client_address: client_address.to_string(),
+        peer_address: peer_address.to_string(),
+    }
+}
+
+fn nodes_from_wire(field: &'static str, nodes: Vec<pb::Node>) -> Result<Vec<Member>, BadField> {
+    let read = |node: pb::Node| {
+        let bytes = node.disk_id.len();
+        let disk_id = node.disk_id[..].try_into().map(DiskId);
+        Ok(Member {
+            disk_id: disk_id
+                .map_err(|_| BadField::new("disk_id", format!("{bytes} bytes"), "16 bytes"))?,
+            name: Name::new("name", &node.name)?,
+            client_address: Address::new("client_address", &node.client_address)?,
+            peer_address: Address::new("peer_address", &node.peer_address)?,
+        })
+    };
+    nodes.into_iter().map(read).collect::<Result<_, BadField>>().map_err(|bad| bad.inside(field))
+}

@@ -1,0 +1,97 @@
+//! The commands that clients send through the log.
+
+use leasehold_access::rpcs::{self, Rpc};
+use leasehold_api::pb::lease::v1 as pb;
+use leasehold_api::pb::lease::v1::renew_result::Result as Renewed;
+use leasehold_api::{
+    CheckedCancel, CheckedRelease, CheckedSetNote, Failure, Problem, acquire_from_wire,
+    claim_from_answer, renew_from_wire,
+};
+use leasehold_core::{Answer, Command};
+use leasehold_types::{BadField, Caller, ClaimAnswer, FencingToken, Refusal, Revision};
+
+use crate::pipeline::LeaseCommand;
+
+impl LeaseCommand for pb::AcquireRequest {
+    const RPC: Rpc = rpcs::ACQUIRE;
+    const IS_COUNTED: bool = true;
+    type Response = pb::SessionAcquired;
+
+    fn name(&self) -> &str {
+        &self.resource
+    }
+
+    fn decode(self, caller: Caller) -> Result<Command, BadField> {
+        acquire_from_wire(self, caller).map(Command::Acquire)
+    }
+
+    fn encode(answer: &Answer, Revision(revision): Revision) -> Option<Self::Response> {
+        let Answer::Claim(claim) = answer else { return None };
+        Some(pb::SessionAcquired { claim: Some(claim_from_answer(claim)), revision })
+    }
+}
+
+impl LeaseCommand for pb::RenewRequest {
+    const RPC: Rpc = rpcs::RENEW;
+    type Response = pb::RenewResponse;
+
+    fn decode(self, caller: Caller) -> Result<Command, BadField> {
+        renew_from_wire(self, caller).map(Command::Renew)
+    }
+
+    fn encode(answer: &Answer, Revision(revision): Revision) -> Option<Self::Response> {
+        let Answer::Renewed(items) = answer else { return None };
+        let result = |item: &Result<ClaimAnswer, Refusal>| match item {
+            Ok(claim) => Renewed::Claim(claim_from_answer(claim)),
+            Err(refusal) => Renewed::Refused(Failure::from(&Problem::from(refusal.clone())).into()),
+        };
+        let results = items.iter().map(|item| pb::RenewResult { result: Some(result(item)) });
+        Some(pb::RenewResponse { results: results.collect(), revision })
+    }
+}
+
+impl LeaseCommand for pb::ReleaseRequest {
+    const RPC: Rpc = rpcs::RELEASE;
+    type Response = pb::ReleaseResponse;
+
+    fn decode(self, caller: Caller) -> Result<Command, BadField> {
+        let CheckedRelease { resource, token, work_stopped } = self.try_into()?;
+        Ok(Command::Release { resource, token, caller: Some(caller), work_stopped })
+    }
+
+    fn encode(answer: &Answer, Revision(revision): Revision) -> Option<Self::Response> {
+        let &Answer::Released { was_held } = answer else { return None };
+        Some(pb::ReleaseResponse { was_held, revision })
+    }
+}
+
+impl LeaseCommand for pb::CancelRequest {
+    const RPC: Rpc = rpcs::CANCEL;
+    type Response = pb::CancelResponse;
+
+    fn decode(self, caller: Caller) -> Result<Command, BadField> {
+        let CheckedCancel { request, work_stopped } = self.try_into()?;
+        Ok(Command::Cancel { request, caller, work_stopped })
+    }
+
+    fn encode(answer: &Answer, Revision(revision): Revision) -> Option<Self::Response> {
+        let Answer::Cancelled { ended } = answer else { return None };
+        let released_token = ended.flatten().map_or(0, FencingToken::get);
+        Some(pb::CancelResponse { was_live: ended.is_some(), released_token, revision })
+    }
+}
+
+impl LeaseCommand for pb::SetNoteRequest {
+    const RPC: Rpc = rpcs::SET_NOTE;
+    const IS_COUNTED: bool = true;
+    type Response = pb::SetNoteResponse;
+
+    fn decode(self, _: Caller) -> Result<Command, BadField> {
+        let CheckedSetNote { request, note, sequence } = self.try_into()?;
+        Ok(Command::SetNote { request, note, sequence })
+    }
+
+    fn encode(answer: &Answer, Revision(revision): Revision) -> Option<Self::Response> {
+        matches!(answer, Answer::Claim(_)).then_some(pb::SetNoteResponse { revision })
+    }
+}

@@ -1,0 +1,10 @@
+//! What each call does, whatever its transport. A call implements
+//! [`Call`](crate::pipeline::Call), and a command for the log implements
+//! [`LeaseCommand`](crate::pipeline::LeaseCommand).
+
+pub(crate) mod acquire;
+pub(crate) mod admin;
+mod commands;
+mod reads;
+mod status;
+pub(crate) mod watch;

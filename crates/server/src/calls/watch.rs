@@ -1,0 +1,151 @@
+//! The Watch call: a stream of all events after a revision, past and future.
+//!
+//! A watch is a cursor into the hub's buffer of recent events, not a queue. It reads on only when
+//! its client has room, so a slow client costs no memory. If events that it still needs were
+//! dropped from the buffer, it ends with `REVISION_NOT_RETAINED`.
+//!
+//! A node that was removed or cut off hears of no event. So a watch ends with `NO_LEADER` if its
+//! node knows no leader for some time, and the client goes on with another node.
+
+use std::sync::Arc;
+
+use futures_util::stream::{self, BoxStream, StreamExt};
+use leasehold_access::rpcs::{self, Rpc};
+use leasehold_api::pb::lease::v1 as pb;
+use leasehold_api::{CheckedWatch, Problem, event_to_wire};
+use leasehold_host::Context;
+use leasehold_limits::QuotaPermit;
+use leasehold_types::{Fault, Revision, WatchRefusal};
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tonic::Status;
+
+use crate::leadership::Cluster;
+use crate::pipeline::{Call, Pipeline};
+
+/// Maximum number of events in one message. With the longest names and notes, they take 1.6 MB.
+const EVENTS_PER_MESSAGE: usize = 1_000;
+
+pub(crate) type WatchStream = BoxStream<'static, Result<pb::WatchResponse, Status>>;
+
+impl Call for pb::WatchRequest {
+    const RPC: Rpc = rpcs::WATCH;
+    const IS_COUNTED: bool = true;
+    type Response = WatchStream;
+
+    fn name(&self) -> &str {
+        &self.prefix
+    }
+
+    /// A watch of one resource needs the same right as a Get.
+    fn rpc(&self) -> Rpc {
+        if self.exact { rpcs::GET } else { Self::RPC }
+    }
+
+    async fn serve(
+        self,
+        pipeline: &Arc<Pipeline>,
+        context: Context,
+    ) -> Result<Self::Response, Problem> {
+        let (node, rpc) = (&pipeline.node, self.rpc());
+        let CheckedWatch { prefix, after, exact } = self.try_into()?;
+        let permit = pipeline.watches.take(context.caller())?;
+        // Makes sure that `current` includes every outcome that any node had returned before this
+        // call.
+        node.barrier().await?;
+        let current = node.query(|state| state.revision()).await?;
+        let start = after.unwrap_or(current);
+        if start > current {
+            return Err(WatchRefusal::InFuture { asked: start.0, current: current.0 }.into());
+        }
+        // Smaller revisions are those of a lost cluster, whose leases end without an event here. 0
+        // is no cluster's revision.
+        let oldest = node.initial_state().map_or(current, |state| state.revision());
+        if (1..oldest.0).contains(&start.0) {
+            return Err(WatchRefusal::NotRetained { asked: start.0, oldest: oldest.0 }.into());
+        }
+        pipeline.hub.read(start).await?;
+        let cursor = Cursor {
+            pipeline: pipeline.clone(),
+            context,
+            rpc,
+            prefix,
+            exact,
+            read: start,
+            sent: start,
+            sent_at: node.runtime().now(),
+            cluster: pipeline.cluster.clone(),
+            gives_up_at: None,
+            reached: pipeline.hub.reached(),
+            _permit: permit,
+        };
+        let first = pb::WatchResponse { events: Vec::new(), revision: start.0 };
+        let others = stream::try_unfold(cursor, |mut cursor| async move {
+            Ok(Some((cursor.next_message().await?, cursor)))
+        });
+        Ok(stream::once(async { Ok(first) }).chain(others).boxed())
+    }
+}
+
+struct Cursor {
+    pipeline: Arc<Pipeline>,
+    context: Context,
+    rpc: Rpc,
+    prefix: String,
+    /// Whether `prefix` is the whole name.
+    exact: bool,
+    /// The watch has read all events up to this revision.
+    read: Revision,
+    /// The last revision that was sent to the client.
+    sent: Revision,
+    sent_at: Instant,
+    cluster: watch::Receiver<Cluster>,
+    /// When the watch ends if no leader is known until then.
+    gives_up_at: Option<Instant>,
+    reached: watch::Receiver<Revision>,
+    _permit: QuotaPermit,
+}
+
+impl Cursor {
+    async fn next_message(&mut self) -> Result<pb::WatchResponse, Problem> {
+        let Pipeline { node, hub, stopping, watch_progress, leaderless_max, .. } = &*self.pipeline;
+        let runtime = node.runtime();
+        let events = loop {
+            if stopping.is_on() {
+                return Err(Fault::ShuttingDown.into());
+            }
+            self.context.authorize(&self.rpc, &self.prefix)?;
+            // Comes before the read, so that a batch that arrives during the read wakes this task.
+            self.reached.borrow_and_update();
+            let chunk = hub.read(self.read).await?;
+            let (mut events, reached) = chunk.matching(&self.prefix, EVENTS_PER_MESSAGE);
+            events.retain(|event| !self.exact || event.resource.as_str() == self.prefix);
+            let advanced = reached > self.read;
+            self.read = reached;
+            if !events.is_empty() {
+                break events.into_iter().map(event_to_wire).collect();
+            }
+            if advanced {
+                continue;
+            }
+            self.gives_up_at = match self.cluster.borrow_and_update().leader.is_some() {
+                true => None,
+                false => self.gives_up_at.or_else(|| Some(runtime.now() + *leaderless_max)),
+            };
+            let progress_at = (self.read > self.sent).then(|| self.sent_at + *watch_progress);
+            tokio::select! {
+                biased;
+                changed = self.reached.changed() => changed.map_err(|_| Fault::ShuttingDown)?,
+                () = runtime.sleep_until_some(progress_at) => break Vec::new(),
+                Ok(()) = self.cluster.changed() => {}
+                () = self.context.rules_changed() => {}
+                () = runtime.sleep_until_some(self.gives_up_at) => {
+                    return Err(Fault::NoLeader { leader_address: None }.into());
+                }
+                () = stopping.begun() => return Err(Fault::ShuttingDown.into()),
+            }
+        };
+        (self.sent, self.sent_at) = (self.read, runtime.now());
+        Ok(pb::WatchResponse { events, revision: self.read.0 })
+    }
+}

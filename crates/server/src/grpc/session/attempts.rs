@@ -1,0 +1,108 @@
+//! The requests of one session that are not answered yet.
+//!
+//! Renewals have a separate limit, so that a client that floods its stream with acquires can still
+//! renew what it holds.
+
+use leasehold_api::Problem;
+use leasehold_api::pb::lease::v1::session_response::Message;
+use leasehold_core::{Command, Outcome};
+use leasehold_limits::{Limit, NodeLimits};
+use leasehold_raft::{Node, Outcomes};
+use leasehold_types::{Fault, Source};
+use slab::Slab;
+
+use crate::pipeline::renewed_by_token;
+
+/// Makes the answer to a request from its outcome.
+pub(super) type Encode = fn(&Outcome) -> Result<Message, Problem>;
+
+/// A request whose command was proposed.
+pub(super) struct Attempt {
+    /// The client's number for the request.
+    pub(super) number: u64,
+    pub(super) encode: Encode,
+    /// See [`renewed_by_token`].
+    pub(super) by_token: usize,
+    is_renewal: bool,
+}
+
+pub(super) type Completion = (Attempt, Result<Outcome, Fault>);
+
+/// The unanswered requests of one session, and their limits.
+pub(super) struct Attempts {
+    /// The slab has keys of its own, because a client may use a number twice.
+    in_flight: Slab<Attempt>,
+    outcomes: Outcomes,
+    renewals: usize,
+    renewals_max: Limit,
+    others_max: Limit,
+}
+
+impl Attempts {
+    pub(super) fn new(limits: &NodeLimits) -> Self {
+        Self {
+            in_flight: Slab::new(),
+            outcomes: Outcomes::new(),
+            renewals: 0,
+            renewals_max: limits.session_renewals_max(),
+            others_max: limits.session_attempts_max(),
+        }
+    }
+
+    /// Proposes a request's command, if the limit for this kind of request allows another one.
+    ///
+    /// # Errors
+    /// [`Fault::QueueFull`], and those of [`Node::propose`].
+    pub(super) fn begin(
+        &mut self,
+        node: &Node,
+        source: Source,
+        number: u64,
+        command: Command,
+        encode: Encode,
+    ) -> Result<(), Fault> {
+        let is_renewal = matches!(command, Command::Renew(_));
+        let by_token = renewed_by_token(&command);
+        self.admit(is_renewal)?;
+        let entry = self.in_flight.vacant_entry();
+        node.propose_into(source, command, &self.outcomes, entry.key())?;
+        entry.insert(Attempt { number, encode, by_token, is_renewal });
+        self.renewals += usize::from(is_renewal);
+        Ok(())
+    }
+
+    fn admit(&self, is_renewal: bool) -> Result<(), Fault> {
+        let (count, limit) = match is_renewal {
+            true => (self.renewals, self.renewals_max),
+            false => (self.in_flight.len() - self.renewals, self.others_max),
+        };
+        if count < limit.value { Ok(()) } else { Err(limit.exceeded()) }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.in_flight.is_empty()
+    }
+
+    /// Waits for the next outcome. Never returns if there are no unanswered requests.
+    pub(super) async fn next(&mut self) -> Completion {
+        let (key, outcome) = self.outcomes.next().await;
+        let attempt = self.in_flight.remove(key);
+        self.renewals -= usize::from(attempt.is_renewal);
+        (attempt, outcome)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_renewal_is_taken_in_beside_as_many_acquires_as_may_be() {
+        let limits = NodeLimits { session_attempts_max: 1, ..NodeLimits::default() };
+        let mut attempts = Attempts::new(&limits);
+        let encode: Encode = |_| unreachable!("it gets no outcome");
+        attempts.in_flight.insert(Attempt { number: 1, encode, by_token: 0, is_renewal: false });
+        assert_eq!(attempts.admit(false), Err(limits.session_attempts_max().exceeded()));
+        assert_eq!(attempts.admit(true), Ok(()));
+    }
+}

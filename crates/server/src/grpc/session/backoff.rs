@@ -1,0 +1,51 @@
+//! A backoff for reading: after it refused a request with `QUEUE_FULL`, a session reads nothing for
+//! a short time.
+//!
+//! Refusing a request costs the node more than sending it costs the client. During the pause,
+//! HTTP/2 flow control stops a client that goes on sending. Answers and pushed events continue.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+pub(super) const SHORTEST: Duration = Duration::from_millis(5);
+/// The longest pause. It is much shorter than the usual interval between renewals (a third of the
+/// ttl), so a pause does not make a renewal late.
+const LONGEST: Duration = Duration::from_millis(200);
+
+/// The pause in reading. Each refusal doubles its length, and each accepted request shortens it a
+/// little. So a client that has every second request refused is slowed down too.
+#[derive(Debug, Default)]
+pub(super) struct Backoff {
+    /// The end of the pause. `None` if there is none.
+    pub(super) until: Option<Instant>,
+    length: Duration,
+}
+
+impl Backoff {
+    pub(super) fn on_refusal(&mut self, now: Instant) {
+        self.length = (self.length * 2).clamp(SHORTEST, LONGEST);
+        self.until = Some(now + self.length);
+    }
+
+    pub(super) fn on_success(&mut self) {
+        self.length = self.length.saturating_sub(SHORTEST);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refusals_lengthen_the_pause_up_to_its_limit_and_accepted_requests_shorten_it() {
+        let (mut backoff, now) = (Backoff::default(), Instant::now());
+        let mut pause_after = |successes| {
+            (0..successes).for_each(|_| backoff.on_success());
+            backoff.on_refusal(now);
+            (backoff.until.expect("a pause") - now).as_millis()
+        };
+        let pauses = [0, 0, 1, 0, 0, 0, 0, 0, 40].map(&mut pause_after);
+        assert_eq!(pauses, [5, 10, 10, 20, 40, 80, 160, 200, 5]);
+    }
+}

@@ -1,0 +1,368 @@
+//! The Session call: all requests, answers and pushed events of one client on one stream.
+//!
+//! Each stream has one task. It never waits for the client or for the log, because renewals must go
+//! on meanwhile.
+//!
+//! The task reads requests even while the client does not read its answers. After it has refused a
+//! request with `QUEUE_FULL`, it reads nothing for a moment ([`Backoff`]). When an error has ended
+//! the session, it discards the remaining requests.
+//!
+//! The client numbers its requests (`attempt`), and each answer has the number of its request. The
+//! node does not check whether a number was used before.
+
+mod attempts;
+mod backoff;
+mod released_tokens;
+mod replies;
+
+use std::sync::Arc;
+
+use futures_util::FutureExt;
+use hashbrown::HashMap;
+use leasehold_access::rpcs::{self, Rpc};
+use leasehold_api::pb::lease::v1 as pb;
+use leasehold_api::pb::lease::v1::session_request::Command as Request;
+use leasehold_api::pb::lease::v1::session_response::Message;
+use leasehold_api::{Failure, Problem, duration_from_ms, event_to_wire, id_to_wire};
+use leasehold_core::{Answer, Command, Outcome};
+use leasehold_host::Context;
+use leasehold_limits::QuotaPermit;
+use leasehold_net::Runtime;
+use leasehold_types::{
+    BadField, Event, EventKind, Fault, RequestId, ResourceName, Revision, Standing,
+};
+use tokio::sync::watch;
+use tonic::{Status, Streaming};
+
+use crate::hub::{Follower, Following, is_end};
+use crate::leadership::Cluster;
+use crate::pipeline::{Call, LeaseCommand, Pipeline, claims_in, encode};
+use attempts::{Attempts, Completion, Encode};
+use backoff::Backoff;
+use released_tokens::ReleasedTokens;
+use replies::Replies;
+pub(crate) use replies::ReplyStream;
+
+/// After this many commands and renewed claims, the session lets other tasks run, because a client
+/// that renews thousands of leases at a time must not delay other clients.
+const TOGETHER: usize = 256;
+
+type Inbound = Streaming<pb::SessionRequest>;
+
+impl Call for Inbound {
+    const RPC: Rpc = rpcs::SESSION;
+    type Response = ReplyStream;
+
+    async fn serve(
+        self,
+        pipeline: &Arc<Pipeline>,
+        context: Context,
+    ) -> Result<Self::Response, Problem> {
+        if pipeline.node.cluster_id().is_none() {
+            return Err(Fault::NoLeader { leader_address: None }.into());
+        }
+        let (replies, stream) = replies::replies(context.call.clone());
+        let (follower, following) = Follower::new();
+        let session = Session {
+            _permit: pipeline.sessions.take(context.caller())?,
+            pipeline: pipeline.clone(),
+            context,
+            is_reading: true,
+            backoff: Backoff::default(),
+            attempts: Attempts::new(&pipeline.limits),
+            follower,
+            following,
+            followed: HashMap::new(),
+            released_tokens: ReleasedTokens::default(),
+            cluster: pipeline.cluster.clone(),
+        };
+        let runtime = pipeline.node.runtime().clone();
+        pipeline.node.runtime().spawn(run(session, self, replies, runtime).boxed());
+        Ok(stream)
+    }
+}
+
+async fn run(session: Session, mut inbound: Inbound, replies: Replies, runtime: Arc<dyn Runtime>) {
+    let Err(problem) = session.serve(&mut inbound, &replies, &*runtime).await else { return };
+    replies.fail(problem);
+    discard(inbound, &replies, &*runtime).await;
+}
+
+struct Session {
+    pipeline: Arc<Pipeline>,
+    context: Context,
+    /// False after the client's last request, and when the node is stopping.
+    is_reading: bool,
+    backoff: Backoff,
+    attempts: Attempts,
+    follower: Follower,
+    following: Following,
+    /// The claims whose events this session has subscribed to.
+    followed: HashMap<RequestId, Followed>,
+    released_tokens: ReleasedTokens,
+    cluster: watch::Receiver<Cluster>,
+    _permit: QuotaPermit,
+}
+
+/// A claim whose events the client gets.
+#[derive(Debug, Default)]
+struct Followed {
+    /// Whether the client has presented the request id on this stream. It has not if it only
+    /// renewed the lease by its token.
+    is_known: bool,
+    /// The resource, as long as the claim waits.
+    waits_for: Option<ResourceName>,
+}
+
+impl Session {
+    async fn serve(
+        mut self,
+        inbound: &mut Inbound,
+        replies: &Replies,
+        runtime: &dyn Runtime,
+    ) -> Result<(), Problem> {
+        self.welcome(replies).await?;
+        while self.is_reading || !self.attempts.is_empty() {
+            let mut items = 0;
+            // Every branch is cancel safe.
+            tokio::select! {
+                biased;
+                first = self.attempts.next() => items = self.on_completions(first, replies).await?,
+                Some(event) = self.following.events.recv() => self.on_event(event, replies)?,
+                first = inbound.message(), if self.is_reading && self.backoff.until.is_none() => {
+                    items = self.on_requests(first, inbound, replies)?;
+                }
+                () = runtime.sleep_until_some(self.backoff.until) => self.backoff.until = None,
+                Ok(()) = self.cluster.changed() => self.welcome(replies).await?,
+                () = self.context.rules_changed() => self.withdraw_forbidden(),
+                () = self.pipeline.stopping.begun(), if self.is_reading => self.is_reading = false,
+                () = replies.closed() => return Ok(()),
+            }
+            if items >= TOGETHER {
+                tokio::task::yield_now().await;
+            }
+        }
+        Ok(self.pipeline.refuse_when_stopping()?)
+    }
+
+    /// Handles this request and others that have arrived, up to [`TOGETHER`] items. Returns their
+    /// number. `first` is an error if the message is too large or the connection broke.
+    fn on_requests(
+        &mut self,
+        first: Result<Option<pb::SessionRequest>, Status>,
+        inbound: &mut Inbound,
+        replies: &Replies,
+    ) -> Result<usize, Problem> {
+        let (mut next, mut items) = (Some(first), 0);
+        while let Some(message) = next.take() {
+            let Some(request) = message.map_err(|status| Problem::from(&status))? else {
+                self.is_reading = false;
+                break;
+            };
+            items += items_in(&request);
+            self.on_request(request, replies)?;
+            if items < TOGETHER && self.backoff.until.is_none() {
+                next = inbound.message().now_or_never();
+            }
+        }
+        Ok(items)
+    }
+
+    fn on_request(
+        &mut self,
+        request: pb::SessionRequest,
+        replies: &Replies,
+    ) -> Result<(), Problem> {
+        use pb::{AcquireRequest, CancelRequest, ReleaseRequest, RenewRequest, SetNoteRequest};
+        let pb::SessionRequest { attempt: number, command } = request;
+        if number == 0 {
+            let allowed = "1 or more, never used before on this stream";
+            return Err(BadField::new("attempt", "0", allowed).into());
+        }
+        let begun = match command {
+            Some(Request::Acquire(it)) => {
+                self.begin(number, it, |it| encode::<AcquireRequest>(it).map(Message::Acquired))
+            }
+            Some(Request::Renew(it)) => {
+                self.begin(number, it, |it| encode::<RenewRequest>(it).map(Message::Renewed))
+            }
+            Some(Request::Release(it)) => {
+                self.begin(number, it, |it| encode::<ReleaseRequest>(it).map(Message::Released))
+            }
+            Some(Request::Cancel(it)) => {
+                self.begin(number, it, |it| encode::<CancelRequest>(it).map(Message::Cancelled))
+            }
+            Some(Request::SetNote(it)) => {
+                self.begin(number, it, |it| encode::<SetNoteRequest>(it).map(Message::NoteSet))
+            }
+            None => {
+                let allowed = "acquire, renew, release, cancel or set_note";
+                Err(BadField::new("command", "nothing", allowed).into())
+            }
+        };
+        let Err(problem) = begun else {
+            self.backoff.on_success();
+            return Ok(());
+        };
+        if matches!(problem, Problem::Fault(Fault::QueueFull { .. })) {
+            self.backoff.on_refusal(self.pipeline.node.runtime().now());
+        }
+        replies.push(number, failed(&problem))
+    }
+
+    fn begin(
+        &mut self,
+        number: u64,
+        request: impl LeaseCommand,
+        encode: Encode,
+    ) -> Result<(), Problem> {
+        self.pipeline.prepare(&self.context, &request)?;
+        let command = request.decode(self.context.caller())?;
+        let released =
+            if let Command::Release { token, .. } = command { Some(token) } else { None };
+        self.attempts.begin(&self.pipeline.node, self.context.source(), number, command, encode)?;
+        if let Some(token) = released {
+            self.released_tokens.insert(token);
+        }
+        Ok(())
+    }
+
+    /// Answers this request and others that are complete, up to [`TOGETHER`] items. Returns their
+    /// number. Subscribes to their claims with one message to the hub.
+    async fn on_completions(
+        &mut self,
+        first: Completion,
+        replies: &Replies,
+    ) -> Result<usize, Problem> {
+        if self.following.take_missed() {
+            self.followed.clear();
+        }
+        let (mut next, mut items, mut new_claims) = (Some(first), 0, Vec::new());
+        while let Some((attempt, outcome)) = next {
+            items += match &outcome {
+                Ok(Outcome { answer: Answer::Renewed(items), .. }) => items.len().max(1),
+                Ok(_) | Err(_) => 1,
+            };
+            let answer = outcome.map_err(Problem::from).and_then(|mut outcome| {
+                self.follow(&mut outcome, attempt.by_token, &mut new_claims);
+                (attempt.encode)(&self.pipeline.finish(&self.context, attempt.by_token, outcome)?)
+            });
+            replies.push(attempt.number, answer.unwrap_or_else(|problem| failed(&problem)))?;
+            next = if items < TOGETHER { self.attempts.next().now_or_never() } else { None };
+        }
+        if !new_claims.is_empty() {
+            self.pipeline.hub.follow(new_claims, &self.follower).await?;
+        }
+        Ok(items)
+    }
+
+    /// Remembers the claims in an outcome. Adds those to `new` that need a subscription.
+    fn follow(
+        &mut self,
+        outcome: &mut Outcome,
+        by_token: usize,
+        new: &mut Vec<(RequestId, Revision)>,
+    ) {
+        for (at, claim) in claims_in(&mut outcome.answer) {
+            let followed = self.followed.entry(claim.request).or_insert_with(|| {
+                new.push((claim.request, outcome.revision));
+                Followed::default()
+            });
+            let is_waiting = matches!(claim.standing, Standing::Waiting { .. });
+            followed.is_known |= at >= by_token;
+            followed.waits_for = is_waiting.then(|| claim.resource.clone());
+        }
+    }
+
+    /// Ends the claims that wait for a resource that the client may not hold any more.
+    fn withdraw_forbidden(&self) {
+        let claims = self.followed.iter();
+        let mut waiting: Vec<_> =
+            claims.filter_map(|(request, it)| Some((*request, it.waits_for.as_ref()?))).collect();
+        // The order of a hash map is random, and a simulation must be repeatable.
+        waiting.sort_unstable_by_key(|(request, _)| *request);
+        for (request, resource) in waiting {
+            self.pipeline.withdraw_if_forbidden(&self.context, resource, request);
+        }
+    }
+
+    fn on_event(&mut self, event: Event, replies: &Replies) -> Result<(), Problem> {
+        let is_known = match is_end(&event) {
+            true => self.followed.remove(&event.request).map(|followed| followed.is_known),
+            false => self.followed.get_mut(&event.request).map(|followed| {
+                if matches!(event.kind, EventKind::Granted { .. }) {
+                    followed.waits_for = None;
+                }
+                followed.is_known
+            }),
+        };
+        if self.released_tokens.take(&event) {
+            return Ok(());
+        }
+        let mut pushed = event_to_wire(&event);
+        if is_known == Some(true) {
+            pushed.request_id = id_to_wire(event.request);
+        }
+        replies.push(0, Message::Pushed(pushed))
+    }
+
+    /// Sends the leader and the members to the client. Ends the session if this node is no member
+    /// any more, so that the client goes to another one at once.
+    async fn welcome(&mut self, replies: &Replies) -> Result<(), Problem> {
+        let Pipeline { node, settings, .. } = &*self.pipeline;
+        let memory_ms = node.query(|state| state.settings().ended_memory_ms).await;
+        let Cluster { leader, members } = self.cluster.borrow_and_update().clone();
+        let own = node.own().node_id();
+        if !members.is_empty() && members.iter().all(|member| member.node_id() != own) {
+            let leader_address = leader.map(|leader| leader.client_address);
+            return Err(Fault::NoLeader { leader_address }.into());
+        }
+        let (leader_id, leader_address) = leader.map_or((0, String::new()), |leader| {
+            (leader.node_id().0, leader.client_address.to_string())
+        });
+        let welcome = pb::SessionWelcome {
+            cluster_id: self.pipeline.cluster_id(),
+            node_id: own.0,
+            leader_id,
+            leader_address,
+            request_memory: Some(duration_from_ms(memory_ms.unwrap_or(settings.ended_memory_ms))),
+            knows_kinds: true,
+            member_addresses: members.iter().map(|one| one.client_address.to_string()).collect(),
+        };
+        replies.push(0, Message::Welcome(welcome))
+    }
+}
+
+/// How much a request counts towards [`TOGETHER`].
+fn items_in(request: &pb::SessionRequest) -> usize {
+    match &request.command {
+        Some(Request::Renew(renew)) => (renew.tokens.len() + renew.request_ids.len()).max(1),
+        _ => 1,
+    }
+}
+
+/// Discards requests until the answer stream is closed, because unread ones would use up the
+/// flow-control window of the whole connection. Pauses after every [`TOGETHER`] items, because
+/// reading them takes time that other clients need.
+async fn discard(mut inbound: Inbound, replies: &Replies, runtime: &dyn Runtime) {
+    let mut items = 0;
+    loop {
+        tokio::select! {
+            biased;
+            message = inbound.message() => match message {
+                Ok(Some(request)) => items += items_in(&request),
+                Ok(None) | Err(_) => return,
+            },
+            () = replies.closed() => return,
+        }
+        if items >= TOGETHER {
+            let pauses = u32::try_from(items / TOGETHER).unwrap_or(u32::MAX);
+            runtime.sleep(backoff::SHORTEST.saturating_mul(pauses)).await;
+            items = 0;
+        }
+    }
+}
+
+fn failed(problem: &Problem) -> Message {
+    Message::Failed(Failure::from(problem).into())
+}

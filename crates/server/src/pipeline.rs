@@ -1,0 +1,275 @@
+//! The one path of every request.
+//!
+//! ```text
+//! transport -> Context -> prepare -> decode -> log -> finish -> encode -> transport
+//!                   (authorize, admit)          (prove, hide, audit)
+//! ```
+//!
+//! A read takes its answer from this node's state, in place of the log and `finish`.
+//!
+//! A transport only moves messages. Every step before and after the log is synchronous, so that
+//! one request of a session cannot make the others wait.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use leasehold_access::rpcs::{self, Rpc};
+use leasehold_api::Problem;
+use leasehold_core::{Answer, Command, Outcome, Settings};
+use leasehold_host::{Context, Protection, Stopping};
+use leasehold_limits::{FairSemaphore, NodeLimits, Quota, Rate};
+use leasehold_raft::{Node, NodeStatus, Proposal};
+use leasehold_types::{
+    BadField, CLUSTER_ID_BYTES_MAX, Caller, ClaimAnswer, Fault, Name, Refusal, RequestId,
+    ResourceName, Revision, Standing,
+};
+use tokio::sync::watch::Receiver;
+
+use crate::hub::Hub;
+use crate::leadership::Cluster;
+use crate::waiting::WaitingRoom;
+
+/// The request message of a call, with the rules for that call.
+pub(crate) trait Call: Send + Sized {
+    /// The right that the call needs.
+    const RPC: Rpc;
+    /// Whether the call counts towards `requests_per_client_max`.
+    const IS_COUNTED: bool = false;
+    /// Whether a node that is stopping, or was removed, still answers.
+    const IS_SERVED_WHILE_STOPPING: bool = false;
+    type Response;
+
+    /// The resource or the prefix for which the right is needed.
+    fn name(&self) -> &str {
+        ""
+    }
+
+    /// For a call whose right depends on its fields.
+    fn rpc(&self) -> Rpc {
+        Self::RPC
+    }
+
+    /// Checks the fields and does the work. [`Pipeline::prepare`] has accepted the request.
+    fn serve(
+        self,
+        pipeline: &Arc<Pipeline>,
+        context: Context,
+    ) -> impl Future<Output = Result<Self::Response, Problem>> + Send;
+}
+
+/// A request that is one command in the log. It is a [`Call`], and a session can carry it too.
+pub(crate) trait LeaseCommand: Send + Sized {
+    /// As [`Call::RPC`].
+    const RPC: Rpc;
+    /// As [`Call::IS_COUNTED`].
+    const IS_COUNTED: bool = false;
+    type Response;
+
+    /// As [`Call::name`].
+    fn name(&self) -> &str {
+        ""
+    }
+
+    /// Checks the fields.
+    fn decode(self, caller: Caller) -> Result<Command, BadField>;
+
+    /// `None` if the answer is one for another command.
+    fn encode(answer: &Answer, revision: Revision) -> Option<Self::Response>;
+}
+
+impl<C: LeaseCommand> Call for C {
+    const RPC: Rpc = <C as LeaseCommand>::RPC;
+    const IS_COUNTED: bool = <C as LeaseCommand>::IS_COUNTED;
+    type Response = <C as LeaseCommand>::Response;
+
+    fn name(&self) -> &str {
+        LeaseCommand::name(self)
+    }
+
+    async fn serve(
+        self,
+        pipeline: &Arc<Pipeline>,
+        context: Context,
+    ) -> Result<Self::Response, Problem> {
+        encode::<C>(&pipeline.commit(&context, self.decode(context.caller())?).await?)
+    }
+}
+
+/// The handles and settings that all calls use.
+pub(crate) struct Pipeline {
+    pub(crate) node: Node,
+    pub(crate) hub: Hub,
+    pub(crate) waiting_room: WaitingRoom,
+    pub(crate) stopping: Stopping,
+    pub(crate) protection: Protection,
+    pub(crate) cluster: Receiver<Cluster>,
+    pub(crate) limits: NodeLimits,
+    pub(crate) sessions: Quota,
+    pub(crate) watches: Quota,
+    pub(crate) waiting_calls: Quota,
+    pub(crate) requests: Rate,
+    pub(crate) reads: FairSemaphore,
+    pub(crate) large_answers: FairSemaphore,
+    pub(crate) watch_progress: Duration,
+    /// A watch ends when this node has known no leader for this long.
+    pub(crate) leaderless_max: Duration,
+    pub(crate) cluster_name: Name,
+    pub(crate) incarnation: u64,
+    /// The settings of a cluster that this node initialises.
+    pub(crate) settings: Settings,
+}
+
+impl Pipeline {
+    /// Takes a request through the whole pipeline.
+    pub(crate) async fn call<C: Call>(
+        self: &Arc<Self>,
+        context: Context,
+        request: C,
+    ) -> Result<C::Response, Problem> {
+        self.prepare(&context, &request)?;
+        request.serve(self, context).await
+    }
+
+    /// Authorizes and admits a request. This comes before the check of its fields, so that a client
+    /// without the right learns nothing from an error.
+    pub(crate) fn prepare<C: Call>(&self, context: &Context, request: &C) -> Result<(), Problem> {
+        context.authorize(&request.rpc(), request.name())?;
+        if !C::IS_SERVED_WHILE_STOPPING {
+            self.refuse_when_stopping()?;
+        }
+        if C::IS_COUNTED {
+            self.requests.count(context.caller(), || self.node.runtime().now())?;
+        }
+        Ok(())
+    }
+
+    /// Sends a command through the log, and finishes its outcome.
+    pub(crate) async fn commit(
+        &self,
+        context: &Context,
+        command: Command,
+    ) -> Result<Outcome, Problem> {
+        let by_token = renewed_by_token(&command);
+        self.finish(context, by_token, self.node.propose(context.source(), command)?.await?)
+    }
+
+    /// Makes an outcome fit for its client, or turns it into its refusal. `by_token` is from
+    /// [`renewed_by_token`].
+    pub(crate) fn finish(
+        &self,
+        context: &Context,
+        by_token: usize,
+        mut outcome: Outcome,
+    ) -> Result<Outcome, Problem> {
+        let cluster_id = self.protection.grant_keys.as_ref().and_then(|_| self.node.cluster_id());
+        let is_renewal = matches!(outcome.answer, Answer::Renewed(_));
+        for (at, claim) in claims_in(&mut outcome.answer) {
+            let is_held = matches!(claim.standing, Standing::Held { .. });
+            if is_held || is_renewal {
+                context.call.protect_connection();
+            }
+            if !is_held {
+                self.withdraw_if_forbidden(context, &claim.resource, claim.request);
+            }
+            if at < by_token {
+                // The client did not present the request id, which is the key to the claim.
+                claim.request = RequestId::HIDDEN;
+            }
+            self.protection.prove(cluster_id.as_ref(), claim);
+        }
+        match outcome.answer {
+            Answer::Refused(refusal @ Refusal::NotOwner { .. }) => {
+                Err(context.audit_refusal(refusal).into())
+            }
+            Answer::Refused(refusal) => Err(refusal.into()),
+            _ => Ok(outcome),
+        }
+    }
+
+    /// Ends a waiting claim if its client may not hold the resource any more. Does not wait for the
+    /// outcome: after a failure, the next renewal tries it again, or the claim expires.
+    pub(crate) fn withdraw_if_forbidden(
+        &self,
+        context: &Context,
+        resource: &ResourceName,
+        request: RequestId,
+    ) {
+        if context.authorize(&rpcs::ACQUIRE, resource.as_str()).is_err() {
+            drop(self.withdraw(context, request));
+        }
+    }
+
+    /// Ends a claim only if it still waits, so that a mistake in the access file ends no lease.
+    pub(crate) fn withdraw(
+        &self,
+        context: &Context,
+        request: RequestId,
+    ) -> Result<Proposal, Fault> {
+        self.node.propose(context.source(), Command::Withdraw { request })
+    }
+
+    /// Fails if the node is shutting down, or was removed from its cluster.
+    pub(crate) fn refuse_when_stopping(&self) -> Result<(), Fault> {
+        if !self.stopping.is_on() {
+            return Ok(());
+        }
+        if !self.node.was_removed() {
+            return Err(Fault::ShuttingDown);
+        }
+        let NodeStatus { node_id, members, .. } = self.node.status();
+        let others = members.iter().filter(|member| member.node_id() != node_id);
+        let others: Vec<&str> = others.map(|member| member.client_address.as_str()).collect();
+        Err(Fault::NodeRemoved { others: others.join(",") })
+    }
+
+    /// Fails if a client expects another cluster than this node's.
+    pub(crate) fn refuse_other_cluster(&self, expected: &[u8]) -> Result<(), Fault> {
+        // Without a cluster, the node could join another one while the call waits for a leader.
+        let own = self.node.cluster_id().ok_or(Fault::NoLeader { leader_address: None })?;
+        if own.as_str().as_bytes() == expected {
+            return Ok(());
+        }
+        Err(Fault::OtherCluster {
+            address: self.node.own().client_address.to_string(),
+            found: own.to_string(),
+            expected: String::from_utf8_lossy(expected)
+                .chars()
+                .take(CLUSTER_ID_BYTES_MAX)
+                .collect(),
+        })
+    }
+
+    /// The id of this node's cluster, as it is sent to clients. Empty before there is one.
+    pub(crate) fn cluster_id(&self) -> String {
+        self.node.cluster_id().map_or_else(String::new, |id| id.to_string())
+    }
+}
+
+/// How many claims a command names by their tokens. They come first in the answer to a renewal.
+pub(crate) fn renewed_by_token(command: &Command) -> usize {
+    match command {
+        Command::Renew(renew) => renew.tokens.len(),
+        _ => 0,
+    }
+}
+
+/// The live claims in an answer, each with its position in the request.
+pub(crate) fn claims_in(answer: &mut Answer) -> impl Iterator<Item = (usize, &mut ClaimAnswer)> {
+    let (one, renewed) = match answer {
+        Answer::Claim(claim) => (Some((0, claim)), &mut [][..]),
+        Answer::Renewed(items) => (None, &mut items[..]),
+        _ => (None, &mut [][..]),
+    };
+    let renewed = renewed.iter_mut().enumerate();
+    one.into_iter().chain(renewed.filter_map(|(at, item)| Some((at, item.as_mut().ok()?))))
+}
+
+/// The response to a command, from its finished outcome.
+pub(crate) fn encode<C: LeaseCommand>(outcome: &Outcome) -> Result<C::Response, Problem> {
+    C::encode(&outcome.answer, outcome.revision).ok_or_else(|| unexpected(&outcome.answer))
+}
+
+/// The error for an answer that does not fit its command. Only a bug causes it.
+pub(crate) fn unexpected(answer: &impl std::fmt::Debug) -> Problem {
+    Fault::OutcomeUnknown { why: format!("the answer does not fit the command: {answer:?}") }.into()
+}
