@@ -1,43 +1,36 @@
 //! gRPC connections: making them, accepting them, and limiting what each may cost.
 //!
 //! Clients and peers make connections with a [`Connector`]. A server passes its incoming
-//! connections to [`mod@serve`]. Both use TCP in production, and a [`Runtime`] for tasks and
+//! connections to [`serve()`]. Both use TCP in production, and a [`Runtime`] for tasks and
 //! timers, which is tokio. A simulator replaces network and runtime, and all other code stays the
 //! same.
 //!
-//! [`mod@serve`] runs every port of both daemons. It keeps room for new connections, closes those
+//! [`serve()`] runs every port of both daemons. It keeps room for new connections, closes those
 //! that make no progress, and limits the bytes held for each. So one client cannot use up a port's
 //! connections or its memory.
 //!
 //! Not in this crate: the choice of the node, and retries.
 
-mod answer;
-mod arriving;
-mod call;
-mod connection;
-mod connector;
+mod accept;
 mod dial;
-mod files;
-mod names;
-mod place;
 mod reloaded;
-mod request;
 mod runtime;
-mod serve;
-mod source;
+mod stream;
 mod tls;
 mod window;
 
-pub use call::{CallInfo, HeldBytes, respond_with};
-pub use connector::{
+pub use accept::call::{CallInfo, HeldBytes, respond_with};
+pub use accept::files::{TooFewFiles, connections_within_files};
+pub use accept::serve::{Incoming, Terms, serve};
+pub use accept::source::{ConnectionInfo, Remote};
+pub use dial::connector::{
     CLUSTER_ID_HEADER, Channel, ChannelError, Connecting, Connector, TcpConnector, TlsConnector,
     channel, endpoint, for_cluster,
 };
-pub use files::{TooFewFiles, connections_within_files};
-pub use names::{no_answer, slow_look_up};
+pub use dial::names::{no_answer, slow_look_up};
 pub use reloaded::{LoadError, Reloaded};
 pub use runtime::{Runtime, Tokio};
-pub use serve::{Incoming, Terms, serve};
-pub use source::{ConnectionInfo, Remote};
-pub use tls::{BadTls, TlsFiles, TlsServer, certificates_from_pem, provider as tls_provider};
+pub use tls::config::{
+    BadTls, TlsFiles, TlsServer, certificates_from_pem, provider as tls_provider,
+};
 pub use window::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES};

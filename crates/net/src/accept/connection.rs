@@ -10,9 +10,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 use tonic::transport::server::Connected;
 
-use crate::place::{Place, SILENCE_MAX};
-use crate::serve::ByteStream;
-use crate::source::ConnectionInfo;
+use crate::accept::slot::{Place, SILENCE_MAX};
+use crate::accept::source::ConnectionInfo;
+use crate::stream::ByteStream;
 
 /// Length of the HTTP/2 preface, which every client sends first (RFC 9113, section 3.4). After it,
 /// pings show whether the client is alive.
@@ -233,8 +233,8 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
-    use crate::place::Places;
-    use crate::place::tests::source;
+    use crate::accept::slot::Places;
+    use crate::accept::slot::tests::source;
 
     const HOUR: Duration = Duration::from_secs(3_600);
 

@@ -144,7 +144,7 @@ fn ask_system(host: &str) -> io::Result<Vec<SocketAddr>> {
 }
 
 #[cfg(test)]
-use crate::dial::tests::ask_system;
+use crate::dial::tcp::tests::ask_system;
 
 /// See [`Connector::addresses`](crate::Connector::addresses).
 pub(crate) async fn addresses(address: Address) -> Vec<Address> {

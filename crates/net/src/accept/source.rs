@@ -8,7 +8,7 @@ use leasehold_access::Principal;
 use leasehold_types::{Caller, Source};
 use tonic::transport::server::TcpConnectInfo;
 
-use crate::place::Place;
+use crate::accept::slot::Place;
 
 /// What a network knows about the other end of a connection.
 pub trait Remote: Clone + Send + Sync + 'static {

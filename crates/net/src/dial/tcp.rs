@@ -14,9 +14,9 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 use tonic::codegen::http::Uri;
 
-use crate::names::Name;
-use crate::serve::ByteStream;
-use crate::tls::TlsClient;
+use crate::dial::names::Name;
+use crate::stream::ByteStream;
+use crate::tls::config::TlsClient;
 
 /// The head start of each address over the next one.
 const HEAD_START: Duration = Duration::from_millis(250);

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use tonic::body::Body;
 use tonic::{Request, Response};
 
-use crate::place::{Full, Holding, Place};
+use crate::accept::slot::{Full, Holding, Place};
 
 /// The part of an answer that was not passed to HTTP/2 yet.
 #[derive(Debug, Default)]
@@ -291,8 +291,8 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
-    use crate::place::Places;
-    use crate::place::tests::source;
+    use crate::accept::slot::Places;
+    use crate::accept::slot::tests::source;
 
     #[tokio::test(start_paused = true)]
     async fn a_large_answer_is_made_once_earlier_ones_were_read_and_unread_ones_end_one_by_one() {

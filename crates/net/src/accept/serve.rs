@@ -24,15 +24,16 @@ use tonic::service::Routes;
 use tonic::transport::Server;
 use tonic::transport::server::Connected;
 
-use crate::answer::AnswerBody;
-use crate::arriving::Arriving;
-use crate::call::{CallInfo, OpenCall};
-use crate::connection::Connection;
-use crate::place::Places;
+use crate::accept::answer::AnswerBody;
+use crate::accept::call::{CallInfo, OpenCall};
+use crate::accept::connection::Connection;
+use crate::accept::request::RequestBody;
+use crate::accept::slot::Places;
+use crate::accept::source::{ConnectionInfo, Remote, source_of_new};
 use crate::reloaded::Reloaded;
-use crate::request::RequestBody;
-use crate::source::{ConnectionInfo, Remote, source_of_new};
-use crate::tls::TlsServer;
+use crate::stream::ByteStream;
+use crate::tls::config::TlsServer;
+use crate::tls::handshake::Arriving;
 use crate::window::{CONNECTION_WINDOW_BYTES, MEMBER_WINDOW_BYTES, STREAM_WINDOW_BYTES};
 
 /// The largest headers of a request. Normal ones have a few hundred bytes.
@@ -53,11 +54,6 @@ struct Accepted {
     address: Option<IpAddr>,
     principal: Arc<OnceLock<Principal>>,
 }
-
-/// The bytes of a connection.
-pub(crate) trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<C: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for C {}
 
 impl Incoming {
     /// Takes the connections from `accepted`.

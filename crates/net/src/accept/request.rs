@@ -13,8 +13,8 @@ use tokio::time::{Instant, Sleep, sleep_until};
 use tonic::Status;
 use tonic::body::Body;
 
-use crate::call::Call;
-use crate::place::{ENDED, Full, Holding as _, SILENCE_MAX};
+use crate::accept::call::Call;
+use crate::accept::slot::{ENDED, Full, Holding as _, SILENCE_MAX};
 
 /// The lowest rate at which a message may arrive. Without this limit, a client could keep a call
 /// open with one byte every four seconds.
@@ -208,9 +208,9 @@ mod tests {
     use tokio::sync::mpsc;
 
     use super::*;
-    use crate::call::OpenCall;
-    use crate::place::Places;
-    use crate::place::tests::source;
+    use crate::accept::call::OpenCall;
+    use crate::accept::slot::Places;
+    use crate::accept::slot::tests::source;
 
     struct Sent(mpsc::UnboundedReceiver<Bytes>);
 

@@ -18,11 +18,11 @@ use tonic::transport::Endpoint;
 use tower::ServiceExt;
 use tower::util::{BoxCloneSyncService, BoxService};
 
-use crate::dial::Dial;
-use crate::names;
+use crate::dial::names;
+use crate::dial::tcp::Dial;
 use crate::reloaded::{LoadError, Reloaded};
-use crate::serve::ByteStream;
-use crate::tls::{TlsClient, TlsFiles};
+use crate::stream::ByteStream;
+use crate::tls::config::{TlsClient, TlsFiles};
 
 /// The endpoint for an address. An attempt to open a TCP connection fails after `connect`, which
 /// grows after each such failure. The look-up of a name does not count. The connection is pinged at

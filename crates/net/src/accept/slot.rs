@@ -442,7 +442,7 @@ impl Counted {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use crate::call::OpenCall;
+    use crate::accept::call::OpenCall;
 
     pub(crate) fn source(caller: u64, connection: u64) -> Source {
         Source { caller: Caller::from_number(caller), connection }

@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 use tokio_rustls::{Accept, TlsAcceptor};
 
-use crate::tls::TlsServer;
+use crate::tls::config::TlsServer;
 
 /// The first byte of a TLS connection. One without TLS begins with `P`, the preface of HTTP/2.
 const HANDSHAKE: u8 = 0x16;

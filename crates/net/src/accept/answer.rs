@@ -10,8 +10,8 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::HeaderMap;
 
-use crate::call::{OpenCall, Unsent, counted, not_read};
-use crate::place::{ENDED, Full, Holding as _};
+use crate::accept::call::{OpenCall, Unsent, counted, not_read};
+use crate::accept::slot::{ENDED, Full, Holding as _};
 
 /// Larger chunks are passed to HTTP/2 in pieces, because HTTP/2 keeps a chunk in memory until all
 /// of it is sent. When the call is ended, the remaining pieces can be dropped.
@@ -125,8 +125,8 @@ mod tests {
     use futures_util::task::noop_waker_ref;
 
     use super::*;
-    use crate::place::tests::source;
-    use crate::place::{Place, Places};
+    use crate::accept::slot::tests::source;
+    use crate::accept::slot::{Place, Places};
 
     /// A body whose chunks are all ready.
     struct Chunks(Vec<Bytes>);

@@ -1,0 +1,10 @@
+//! Serves a port: accepts connections, and limits their number, their memory and their work.
+
+mod answer;
+pub(crate) mod call;
+mod connection;
+pub(crate) mod files;
+mod request;
+pub(crate) mod serve;
+mod slot;
+pub(crate) mod source;
