@@ -10,7 +10,7 @@ pub fn raise_open_files() -> u64 {
     let in_force = match setrlimit(Resource::Nofile, raised) {
         Ok(()) => limit.maximum,
         Err(error) => {
-            tracing::warn!(%error, "the soft limit of open files cannot be raised to the hard limit");
+            tracing::warn!(%error, "the limit of open files cannot be raised to its hard limit");
             limit.current
         }
     };

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use leasehold_net::{Incoming, Terms, TlsServer, serve};
+use leasehold_net::{Incoming, PortOptions, TlsServer, serve};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::task::JoinSet;
 use tonic::service::Routes;
@@ -81,11 +81,16 @@ pub struct Port {
 
 impl Port {
     /// Starts to serve these connections.
-    pub fn open(name: &'static str, routes: Routes, connections: Incoming, terms: Terms) -> Self {
+    pub fn open(
+        name: &'static str,
+        routes: Routes,
+        connections: Incoming,
+        options: PortOptions,
+    ) -> Self {
         let (leave, leaving) = stopping();
         let mut task = JoinSet::new();
         let leaving = async move { leaving.begun().await }.boxed();
-        task.spawn(serve(routes, connections, terms, leaving));
+        task.spawn(serve(routes, connections, options, leaving));
         Self { name, leave, task }
     }
 
@@ -95,7 +100,7 @@ impl Port {
             Some(Ok(Err(source))) => Some(source),
             Some(Ok(Ok(()))) | None => None,
             Some(Err(panicked)) => {
-                tracing::error!(%panicked, port = self.name, "the task that serves a port panicked");
+                tracing::error!(%panicked, port = self.name, "the task of a port panicked");
                 None
             }
         };

@@ -66,7 +66,7 @@ impl Protection {
         }
     }
 
-    /// Checks a write to a store, before it reaches the mark of its resource.
+    /// Checks a write to a store, before it reaches the high-water mark of its resource.
     ///
     /// # Errors
     /// [`AccessRefusal`].

@@ -49,7 +49,8 @@ impl TlsSection {
         let Self { certificate, key, ca, certificate_needed, allowed, plain_text } = self;
         let is_local = listen.ip().to_canonical().is_loopback();
         if certificate.is_none() && !plain_text.unwrap_or(is_local) {
-            let allowed = "a certificate and its key, or `plain_text = true`, because other machines reach this port";
+            let allowed = "a certificate and its key, or `plain_text = true`, \
+                 because other machines reach this port";
             return Err(BadField::new("certificate", "nothing", allowed));
         }
         let pair = [("certificate", &certificate), ("key", &key)];

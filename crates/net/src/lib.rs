@@ -21,7 +21,7 @@ mod window;
 
 pub use accept::call::{CallInfo, HeldBytes, respond_with};
 pub use accept::files::{TooFewFiles, connections_within_files};
-pub use accept::serve::{Incoming, Terms, serve};
+pub use accept::serve::{Incoming, PortOptions, serve};
 pub use accept::source::{ConnectionInfo, Remote};
 pub use dial::connector::{
     CLUSTER_ID_HEADER, Channel, ChannelError, Connecting, Connector, TcpConnector, TlsConnector,

@@ -56,10 +56,10 @@ pub(crate) async fn follow(
 
 fn look(status: &mut Watched<NodeStatus>, cluster: &watch::Sender<Cluster>) -> ServingStatus {
     let status = status.borrow_and_update();
-    cluster.send_if_modified(|told| {
-        let changed = told.leader != status.leader || told.members != status.members;
+    cluster.send_if_modified(|current| {
+        let changed = current.leader != status.leader || current.members != status.members;
         if changed {
-            *told = Cluster::from(&*status);
+            *current = Cluster::from(&*status);
         }
         changed
     });

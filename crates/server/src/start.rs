@@ -8,7 +8,7 @@ use leasehold_disk::Identity;
 use leasehold_host::{Port, Protection, Stopping, TaskFailure, common_services, supervise};
 use leasehold_limits::table::READS_WAITING;
 use leasehold_limits::{FairSemaphore, Quota, Rate};
-use leasehold_net::{Incoming, Terms, connections_within_files};
+use leasehold_net::{Incoming, PortOptions, connections_within_files};
 use leasehold_raft::{Change, Node, NodeConfig, grpc};
 use tokio::sync::{broadcast, watch};
 use tokio::task::JoinSet;
@@ -84,7 +84,7 @@ fn feed_room(config: &Config) -> usize {
 
 pub(crate) fn serve_peers(node: &Node, config: &Config, connections: Incoming) -> Port {
     let keepalive = config.timing.of_raft().keepalive;
-    let terms = Terms {
+    let options = PortOptions {
         connections_max: PEER_CONNECTIONS_MAX,
         streams_per_connection_max: PEER_STREAMS_MAX,
         keepalive,
@@ -93,7 +93,7 @@ pub(crate) fn serve_peers(node: &Node, config: &Config, connections: Incoming) -
         access: None,
     };
     let service = grpc::peer_service(node.peer_handler(), &raft_limits(&config.limits));
-    Port::open("peers", Routes::new(service), connections, terms)
+    Port::open("peers", Routes::new(service), connections, options)
 }
 
 /// The configured limit of client connections, or fewer if the limit of open files requires it.
@@ -132,7 +132,7 @@ pub(crate) fn serve_clients(
         tasks.spawn(supervise(name, task));
     }
     let routes = with_services(routes, pipeline);
-    let terms = Terms {
+    let options = PortOptions {
         connections_max,
         streams_per_connection_max: config.limits.streams_per_connection_max,
         keepalive: config.timing.client_keepalive,
@@ -141,7 +141,7 @@ pub(crate) fn serve_clients(
         access: rules,
     };
     let _entered = threads.enter();
-    (Port::open("clients", routes, connections, terms), tasks)
+    (Port::open("clients", routes, connections, options), tasks)
 }
 
 /// A background task and its name.

@@ -10,7 +10,7 @@ use leasehold_host::{
     CannotListen, Port, PortEnded, Protection, Stopping, common_services, end_health_checks,
     listen, stopping,
 };
-use leasehold_net::{Incoming, LoadError, Terms, TooFewFiles, connections_within_files};
+use leasehold_net::{Incoming, LoadError, PortOptions, TooFewFiles, connections_within_files};
 use leasehold_types::with_causes;
 use tonic::server::NamedService;
 use tonic::service::Routes;
@@ -193,7 +193,7 @@ fn serve_store<'a>(
         health.set_serving::<StoreServiceServer<Service>>().await;
         let access = protection.rules.clone();
         let routes = with_services(routes, Service::new(store.clone(), protection, stopping));
-        let terms = Terms {
+        let options = PortOptions {
             connections_max: connections_within_files()?.min(CONNECTIONS_MAX),
             streams_per_connection_max: STREAMS_PER_CONNECTION_MAX,
             keepalive: KEEPALIVE,
@@ -201,7 +201,7 @@ fn serve_store<'a>(
             members_only: false,
             access,
         };
-        let mut port = Port::open("clients", routes, connections, terms);
+        let mut port = Port::open("clients", routes, connections, options);
         tokio::select! {
             ended = port.ended() => return Err(ended.into()),
             () = shutdown => info!("stopping: finishing the open calls"),

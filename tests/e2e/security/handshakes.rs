@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use leasehold_api::pb::lease::v1::cluster_service_client::ClusterServiceClient;
 use leasehold_api::pb::lease::v1::cluster_service_server::{ClusterService, ClusterServiceServer};
 use leasehold_host::{Port, PortSecurity, Protection, TlsSection, listen};
-use leasehold_net::{CallInfo, TcpConnector, Terms};
+use leasehold_net::{CallInfo, PortOptions, TcpConnector};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use tonic::service::Routes;
 use tonic::{Response, Status};
@@ -120,7 +120,7 @@ async fn each_port_accepts_exactly_the_clients_that_its_section_allows_and_knows
         assert_eq!(is_open, [false, expected.starts_with('?')], "{own} with {keys}");
         let (address, incoming) =
             listen("listen", local, security.server().unwrap()).await.unwrap();
-        let terms = Terms {
+        let options = PortOptions {
             connections_max: 100,
             streams_per_connection_max: 10,
             keepalive: TIMEOUT,
@@ -129,7 +129,7 @@ async fn each_port_accepts_exactly_the_clients_that_its_section_allows_and_knows
             access: access.clone(),
         };
         let _port =
-            Port::open("test", Routes::new(ClusterServiceServer::new(Mirror)), incoming, terms);
+            Port::open("test", Routes::new(ClusterServiceServer::new(Mirror)), incoming, options);
         let mut names = Vec::new();
         for client in &clients {
             let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();

@@ -11,7 +11,7 @@ use tonic::body::Body;
 use tonic::codegen::http::HeaderMap;
 
 use crate::accept::call::{OpenCall, Unsent, counted, not_read};
-use crate::accept::slot::{ENDED, Full, Holding as _};
+use crate::accept::slot::{ENDED, Full, MemoryUser as _};
 
 /// Larger chunks are passed to HTTP/2 in pieces, because HTTP/2 keeps a chunk in memory until all
 /// of it is sent. When the call is ended, the remaining pieces can be dropped.
@@ -126,7 +126,7 @@ mod tests {
 
     use super::*;
     use crate::accept::slot::tests::source;
-    use crate::accept::slot::{Place, Places};
+    use crate::accept::slot::{ConnectionSlot, SlotTable};
 
     /// A body whose chunks are all ready.
     struct Chunks(Vec<Bytes>);
@@ -140,9 +140,9 @@ mod tests {
         }
     }
 
-    fn answer(place: &Arc<Place>, bytes: usize) -> AnswerBody {
+    fn answer(slot: &Arc<ConnectionSlot>, bytes: usize) -> AnswerBody {
         let body = Body::new(Chunks(vec![vec![7; bytes].into()]));
-        AnswerBody::new(OpenCall::new(place), body)
+        AnswerBody::new(OpenCall::new(slot), body)
     }
 
     fn next(answer: &mut AnswerBody) -> Option<Frame<Bytes>> {
@@ -154,40 +154,40 @@ mod tests {
 
     #[test]
     fn an_answer_arrives_whole_and_is_counted_until_its_last_piece_is_dropped() {
-        let place = Places::new(2).take(source(1, 1)).expect("a place");
-        let mut answer = answer(&place, 1_000_000);
+        let slot = SlotTable::new(2).take(source(1, 1)).expect("a slot");
+        let mut answer = answer(&slot, 1_000_000);
         let mut pieces = Vec::new();
         while let Some(frame) = next(&mut answer) {
             pieces.push(frame.into_data().expect("data"));
         }
         assert_eq!(pieces.concat(), vec![7; 1_000_000]);
-        assert_eq!(place.bytes(), 1_000_000);
+        assert_eq!(slot.bytes(), 1_000_000);
         pieces.truncate(1);
-        assert_eq!(place.bytes(), PIECE_BYTES);
+        assert_eq!(slot.bytes(), PIECE_BYTES);
         drop((pieces, answer));
-        assert_eq!(place.bytes(), 0);
+        assert_eq!(slot.bytes(), 0);
     }
 
     #[test]
     fn the_largest_unread_answer_ends_and_a_small_one_beside_it_arrives() {
-        let place = Places::new(2).take(source(1, 1)).expect("a place");
-        let mut unread: Vec<_> = (0..7).map(|_| answer(&place, 4 << 20)).collect();
-        unread.push(answer(&place, 3 << 20));
+        let slot = SlotTable::new(2).take(source(1, 1)).expect("a slot");
+        let mut unread: Vec<_> = (0..7).map(|_| answer(&slot, 4 << 20)).collect();
+        unread.push(answer(&slot, 3 << 20));
         // HTTP/2 takes the first piece of each answer.
         let pieces: Vec<_> = unread.iter_mut().map(next).collect();
-        let mut more = answer(&place, 2 << 20);
+        let mut more = answer(&slot, 2 << 20);
         assert!(next(&mut more).is_some_and(|frame| frame.is_data()));
-        assert!(place.bytes() <= leasehold_limits::table::CONNECTION_BYTES.value);
+        assert!(slot.bytes() <= leasehold_limits::table::CONNECTION_BYTES.value);
         let ended = unread.iter_mut().filter_map(next).filter(Frame::is_trailers).count();
         assert_eq!(ended, 1);
         drop((pieces, unread, more));
-        assert_eq!(place.bytes(), 0);
+        assert_eq!(slot.bytes(), 0);
     }
 
     #[test]
     fn an_answer_that_finds_no_room_ends_with_a_status() {
-        let place = Places::new(2).take(source(1, 1)).expect("a place");
-        let mut answer = answer(&place, leasehold_limits::table::CONNECTION_BYTES.value + 1);
+        let slot = SlotTable::new(2).take(source(1, 1)).expect("a slot");
+        let mut answer = answer(&slot, leasehold_limits::table::CONNECTION_BYTES.value + 1);
         let trailers = next(&mut answer).expect("an end").into_trailers().expect("trailers");
         assert!(trailers["grpc-message"].to_str().expect("text").contains("not%20read"));
         assert!(next(&mut answer).is_none());

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use tonic::body::Body;
 use tonic::{Request, Response};
 
-use crate::accept::slot::{Full, Holding, Place};
+use crate::accept::slot::{ConnectionSlot, Full, MemoryUser};
 
 /// The part of an answer that was not passed to HTTP/2 yet.
 #[derive(Debug, Default)]
@@ -41,7 +41,7 @@ impl Unsent {
 
 #[derive(Debug)]
 pub(crate) struct Call {
-    pub(crate) place: Arc<Place>,
+    pub(crate) slot: Arc<ConnectionSlot>,
     /// Bytes of the request that the service has not taken.
     request: AtomicUsize,
     /// Bytes of answers that the client has not read.
@@ -69,27 +69,27 @@ impl Call {
     pub(crate) fn hold_request(&self, bytes: usize) -> Result<(), Full> {
         let before = self.request.load(Ordering::Relaxed);
         if bytes > before {
-            self.place.hold(self, bytes - before)?;
+            self.slot.hold(self, bytes - before)?;
             self.request.fetch_add(bytes - before, Ordering::Relaxed);
         } else if bytes < before {
             let lower = |now: usize| Some(now.min(bytes));
             let before = self.request.fetch_update(Ordering::Relaxed, Ordering::Relaxed, lower);
             let before = before.unwrap_or_else(|unchanged| unchanged);
-            self.place.release(before - before.min(bytes));
+            self.slot.release(before - before.min(bytes));
         }
         Ok(())
     }
 
     /// Counts bytes of an answer until the returned value is dropped.
     pub(crate) fn hold_answer(self: &Arc<Self>, bytes: usize) -> Result<HeldBytes, Full> {
-        self.place.hold(&**self, bytes)?;
+        self.slot.hold(&**self, bytes)?;
         self.answers.fetch_add(bytes, Ordering::Relaxed);
-        self.place.add_unread(bytes);
+        self.slot.add_unread(bytes);
         Ok(HeldBytes { call: Some(self.clone()), bytes })
     }
 }
 
-impl Holding for Call {
+impl MemoryUser for Call {
     fn bytes(&self) -> usize {
         self.request.load(Ordering::Relaxed) + self.unread()
     }
@@ -123,9 +123,9 @@ pub(crate) struct OpenCall {
 }
 
 impl OpenCall {
-    pub(crate) fn new(place: &Arc<Place>) -> Self {
+    pub(crate) fn new(slot: &Arc<ConnectionSlot>) -> Self {
         let call = Arc::new(Call {
-            place: place.clone(),
+            slot: slot.clone(),
             request: AtomicUsize::new(0),
             answers: AtomicUsize::new(0),
             is_answered: AtomicBool::new(false),
@@ -133,7 +133,7 @@ impl OpenCall {
             reader: AtomicWaker::new(),
             answer: Mutex::default(),
         });
-        let number = place.begin(call.clone());
+        let number = slot.begin(call.clone());
         Self { call, number, held: None }
     }
 
@@ -153,7 +153,7 @@ impl Deref for OpenCall {
 
 impl Drop for OpenCall {
     fn drop(&mut self) {
-        self.call.place.end(self.number);
+        self.call.slot.end(self.number);
         // Frees the rest of the answer now, because the service may still hold a reference to the
         // call.
         drop(self.call.answer.lock().end());
@@ -171,8 +171,8 @@ impl Drop for HeldBytes {
     fn drop(&mut self) {
         if let Some(call) = &self.call {
             call.answers.fetch_sub(self.bytes, Ordering::Relaxed);
-            call.place.remove_unread(self.bytes);
-            call.place.release(self.bytes);
+            call.slot.remove_unread(self.bytes);
+            call.slot.release(self.bytes);
         }
     }
 }
@@ -238,19 +238,19 @@ impl CallInfo {
     pub async fn permit_to_answer(&self, answers: &FairSemaphore) -> Result<Permit, Fault> {
         loop {
             let permit = answers.acquire(self.source).await?;
-            let Some(call) = self.call.as_ref().filter(|call| call.place.has_much_unread()) else {
+            let Some(call) = self.call.as_ref().filter(|call| call.slot.has_much_unread()) else {
                 return Ok(permit);
             };
             drop(permit);
-            call.place.until_read().await;
+            call.slot.until_read().await;
         }
     }
 
-    /// Marks the client's connection as useful, for example because the client holds a lease. When
-    /// the port is full, it closes connections without this mark first.
+    /// Protects the client's connection, for example because the client holds a lease. When
+    /// the port is full, it closes the other connections first.
     pub fn protect_connection(&self) {
         if let Some(call) = &self.call {
-            call.place.earn();
+            call.slot.protect();
         }
     }
 
@@ -291,16 +291,16 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
-    use crate::accept::slot::Places;
+    use crate::accept::slot::SlotTable;
     use crate::accept::slot::tests::source;
 
     #[tokio::test(start_paused = true)]
     async fn a_large_answer_is_made_once_earlier_ones_were_read_and_unread_ones_end_one_by_one() {
-        let place = Places::new(2).take(source(1, 1)).expect("a place");
-        let unread = [OpenCall::new(&place), OpenCall::new(&place)];
+        let slot = SlotTable::new(2).take(source(1, 1)).expect("a slot");
+        let unread = [OpenCall::new(&slot), OpenCall::new(&slot)];
         let answers = unread.each_ref().map(|call| call.hold_answer(3 << 20).expect("room"));
         let next = CallInfo {
-            call: Some(OpenCall::new(&place).clone()),
+            call: Some(OpenCall::new(&slot).clone()),
             ..CallInfo::of(&Request::new(()))
         };
         let semaphore = FairSemaphore::new(1, READS_WAITING);

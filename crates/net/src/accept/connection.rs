@@ -1,5 +1,5 @@
 //! An accepted connection. It is closed if its client is silent at the beginning, if its client
-//! does not read, or if the port gives its place to another one.
+//! does not read, or if the port gives its slot to another one.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -10,7 +10,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 use tonic::transport::server::Connected;
 
-use crate::accept::slot::{Place, SILENCE_MAX};
+use crate::accept::slot::{ConnectionSlot, SILENCE_MAX};
 use crate::accept::source::ConnectionInfo;
 use crate::stream::ByteStream;
 
@@ -28,7 +28,7 @@ const TURN_WITH_CALLS: usize = 1 << 10;
 
 pub(crate) struct Connection {
     stream: Box<dyn ByteStream>,
-    place: Arc<Place>,
+    slot: Arc<ConnectionSlot>,
     info: ConnectionInfo,
     beginning: Option<Beginning>,
     turns: ReadTurns,
@@ -75,20 +75,25 @@ impl ReadTurns {
 #[derive(Debug)]
 struct Beginning {
     preface_missing: usize,
-    must_earn: bool,
+    needs_accepted_call: bool,
     timer: Pin<Box<Sleep>>,
 }
 
 impl Connection {
-    pub(crate) fn new(stream: Box<dyn ByteStream>, info: ConnectionInfo, must_earn: bool) -> Self {
+    pub(crate) fn new(
+        stream: Box<dyn ByteStream>,
+        info: ConnectionInfo,
+        needs_accepted_call: bool,
+    ) -> Self {
         let timer = Box::pin(sleep(SILENCE_MAX));
-        let beginning = Some(Beginning { preface_missing: PREFACE_BYTES, must_earn, timer });
-        let place = info.place.clone();
-        Self { stream, place, info, beginning, turns: ReadTurns::default(), stalled: None }
+        let beginning =
+            Some(Beginning { preface_missing: PREFACE_BYTES, needs_accepted_call, timer });
+        let slot = info.slot.clone();
+        Self { stream, slot, info, beginning, turns: ReadTurns::default(), stalled: None }
     }
 
-    fn check_place(&self, context: &Context<'_>) -> io::Result<()> {
-        match self.place.poll_closed(context) {
+    fn check_slot(&self, context: &Context<'_>) -> io::Result<()> {
+        match self.slot.poll_closed(context) {
             true => Err(io::ErrorKind::ConnectionAborted.into()),
             false => Ok(()),
         }
@@ -100,8 +105,8 @@ impl Connection {
         while let Some(beginning) = &mut self.beginning
             && beginning.timer.as_mut().poll(context).is_ready()
         {
-            let is_late = beginning.preface_missing > 0 || !self.place.has_calls();
-            if self.place.is_earned() {
+            let is_late = beginning.preface_missing > 0 || !self.slot.has_calls();
+            if self.slot.is_protected() {
                 self.beginning = None;
             } else if is_late {
                 return Err(io::ErrorKind::TimedOut.into());
@@ -117,7 +122,7 @@ impl Connection {
     fn on_read(&mut self, bytes: usize) {
         if let Some(beginning) = &mut self.beginning {
             beginning.preface_missing = beginning.preface_missing.saturating_sub(bytes);
-            if beginning.preface_missing == 0 && !beginning.must_earn {
+            if beginning.preface_missing == 0 && !beginning.needs_accepted_call {
                 self.beginning = None;
             }
         }
@@ -140,7 +145,7 @@ impl Connection {
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        self.place.leave();
+        self.slot.leave();
     }
 }
 
@@ -158,9 +163,9 @@ impl AsyncRead for Connection {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.check_place(context)?;
-        if self.place.has_read() {
-            // `Place::end_turn` wakes this task.
+        self.check_slot(context)?;
+        if self.slot.has_read() {
+            // `ConnectionSlot::end_turn` wakes this task.
             return Poll::Pending;
         }
         let before = buffer.filled().len();
@@ -178,9 +183,9 @@ impl AsyncRead for Connection {
         match read {
             Poll::Ready(_) => {
                 let bytes = buffer.filled().len() - before;
-                let calls_begun = self.place.calls_begun();
+                let calls_begun = self.slot.calls_begun();
                 if self.turns.on_read(bytes, calls_begun) {
-                    self.place.end_turn();
+                    self.slot.end_turn();
                 }
                 self.on_read(bytes);
             }
@@ -196,7 +201,7 @@ impl AsyncWrite for Connection {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.check_place(context)?;
+        self.check_slot(context)?;
         let written = Pin::new(&mut self.stream).poll_write(context, bytes);
         self.on_write(written, context)
     }
@@ -206,7 +211,7 @@ impl AsyncWrite for Connection {
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.check_place(context)?;
+        self.check_slot(context)?;
         let written = Pin::new(&mut self.stream).poll_write_vectored(context, slices);
         self.on_write(written, context)
     }
@@ -233,16 +238,16 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
-    use crate::accept::slot::Places;
+    use crate::accept::slot::SlotTable;
     use crate::accept::slot::tests::source;
 
     const HOUR: Duration = Duration::from_secs(3_600);
 
-    fn connection(must_earn: bool) -> (DuplexStream, Connection) {
-        let place = Places::new(2).take(source(1, 1)).expect("a place");
+    fn connection(needs_accepted_call: bool) -> (DuplexStream, Connection) {
+        let slot = SlotTable::new(2).take(source(1, 1)).expect("a slot");
         let (client, stream) = duplex(1_000);
-        let info = ConnectionInfo { place, address: None, principal: Arc::default() };
-        (client, Connection::new(Box::new(stream), info, must_earn))
+        let info = ConnectionInfo { slot, address: None, principal: Arc::default() };
+        (client, Connection::new(Box::new(stream), info, needs_accepted_call))
     }
 
     async fn read(connection: &mut Connection) -> io::Result<usize> {
@@ -260,12 +265,12 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_client_that_has_sent_its_preface_may_be_silent_and_a_stranger_among_members_may_not()
     {
-        for must_earn in [false, true] {
-            let (mut client, mut connection) = connection(must_earn);
+        for needs_accepted_call in [false, true] {
+            let (mut client, mut connection) = connection(needs_accepted_call);
             client.write_all(&[1; PREFACE_BYTES]).await.expect("sent");
             assert!(read(&mut connection).await.is_ok());
             let next = timeout(HOUR, connection.read(&mut [0; 100])).await;
-            assert_eq!(next.is_ok(), must_earn, "{next:?}");
+            assert_eq!(next.is_ok(), needs_accepted_call, "{next:?}");
         }
     }
 
@@ -301,9 +306,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_connection_that_lost_its_place_ends() {
+    async fn a_connection_that_lost_its_slot_ends() {
         let (_client, mut connection) = connection(false);
-        connection.place.close();
+        connection.slot.close();
         let end = read(&mut connection).await.expect_err("closed");
         assert_eq!(end.kind(), io::ErrorKind::ConnectionAborted);
     }

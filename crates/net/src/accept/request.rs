@@ -14,7 +14,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use crate::accept::call::Call;
-use crate::accept::slot::{ENDED, Full, Holding as _, SILENCE_MAX};
+use crate::accept::slot::{ENDED, Full, MemoryUser as _, SILENCE_MAX};
 
 /// The lowest rate at which a message may arrive. Without this limit, a client could keep a call
 /// open with one byte every four seconds.
@@ -83,8 +83,8 @@ impl http_body::Body for RequestBody {
                     return Poll::Ready(Some(Err(full.into())));
                 }
                 ready!(this.idle_timeout.poll_over(context));
-                if !this.call.place.is_earned() {
-                    this.call.place.close();
+                if !this.call.slot.is_protected() {
+                    this.call.slot.close();
                 }
                 return Poll::Ready(Some(Err(too_slow())));
             }
@@ -209,7 +209,7 @@ mod tests {
 
     use super::*;
     use crate::accept::call::OpenCall;
-    use crate::accept::slot::Places;
+    use crate::accept::slot::SlotTable;
     use crate::accept::slot::tests::source;
 
     struct Sent(mpsc::UnboundedReceiver<Bytes>);
@@ -228,7 +228,7 @@ mod tests {
 
     fn request() -> (mpsc::UnboundedSender<Bytes>, OpenCall, RequestBody) {
         let (sender, sent) = mpsc::unbounded_channel();
-        let call = OpenCall::new(&Places::new(2).take(source(1, 1)).expect("a place"));
+        let call = OpenCall::new(&SlotTable::new(2).take(source(1, 1)).expect("a slot"));
         let body = RequestBody::new(call.clone(), Body::new(Sent(sent)));
         (sender, call, body)
     }

@@ -28,12 +28,12 @@ use crate::accept::answer::AnswerBody;
 use crate::accept::call::{CallInfo, OpenCall};
 use crate::accept::connection::Connection;
 use crate::accept::request::RequestBody;
-use crate::accept::slot::Places;
+use crate::accept::slot::SlotTable;
 use crate::accept::source::{ConnectionInfo, Remote, source_of_new};
 use crate::reloaded::Reloaded;
 use crate::stream::ByteStream;
 use crate::tls::config::TlsServer;
-use crate::tls::handshake::Arriving;
+use crate::tls::handshake::TlsHandshake;
 use crate::window::{CONNECTION_WINDOW_BYTES, MEMBER_WINDOW_BYTES, STREAM_WINDOW_BYTES};
 
 /// The largest headers of a request. Normal ones have a few hundred bytes.
@@ -77,7 +77,7 @@ impl Incoming {
             let address = stream.peer_addr().ok().map(|address| address.ip());
             let principal = Arc::new(OnceLock::new());
             let stream =
-                Box::new(Arriving::new(stream, server.clone(), address, principal.clone()));
+                Box::new(TlsHandshake::new(stream, server.clone(), address, principal.clone()));
             Accepted { stream, address, principal }
         };
         Self(accepted.map(move |accepted| accepted.map(&accept)).boxed())
@@ -92,8 +92,8 @@ impl fmt::Debug for Incoming {
 
 /// The limits of a port.
 #[derive(Clone, Debug)]
-pub struct Terms {
-    /// Connections at one time. One client address has at most half of them.
+pub struct PortOptions {
+    /// Connections at one time. One caller has at most half of them.
     pub connections_max: usize,
     /// Calls on one connection at one time. The client learns this limit through HTTP/2 and delays
     /// further calls.
@@ -116,38 +116,41 @@ pub struct Terms {
 pub fn serve(
     routes: Routes,
     connections: Incoming,
-    terms: Terms,
+    options: PortOptions,
     leave: BoxFuture<'static, ()>,
 ) -> BoxFuture<'static, Result<(), tonic::transport::Error>> {
-    let Terms { members_only, access, .. } = terms.clone();
+    let PortOptions { members_only, access, .. } = options.clone();
     let service = Counting { routes: routes.prepare(), members_only, access };
     let window = if members_only { MEMBER_WINDOW_BYTES } else { STREAM_WINDOW_BYTES };
     Server::builder()
-        .max_concurrent_streams(u32::try_from(terms.streams_per_connection_max).ok())
+        .max_concurrent_streams(u32::try_from(options.streams_per_connection_max).ok())
         .initial_stream_window_size(window)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .http2_keepalive_interval(Some(terms.keepalive))
-        .http2_keepalive_timeout(Some(terms.keepalive_timeout))
+        .http2_keepalive_interval(Some(options.keepalive))
+        .http2_keepalive_timeout(Some(options.keepalive_timeout))
         .http2_max_header_list_size(HEADER_BYTES_MAX)
-        .serve_with_incoming_shutdown(service, placed(connections, terms), leave)
+        .serve_with_incoming_shutdown(service, with_slots(connections, options), leave)
         .boxed()
 }
 
 /// Applies the port's limit to new connections. Failed accepts are logged and skipped.
-fn placed(connections: Incoming, terms: Terms) -> impl Stream<Item = io::Result<Connection>> {
-    let places = Places::new(terms.connections_max);
-    let members_only = terms.members_only;
-    stream::unfold((connections, places), move |(mut connections, places)| async move {
+fn with_slots(
+    connections: Incoming,
+    options: PortOptions,
+) -> impl Stream<Item = io::Result<Connection>> {
+    let slots = SlotTable::new(options.connections_max);
+    let members_only = options.members_only;
+    stream::unfold((connections, slots), move |(mut connections, slots)| async move {
         loop {
             let Accepted { stream, address, principal } = next(&mut connections).await?;
             // Other tasks run before the next connection, because a burst of connections must not
-            // delay renewals and heartbeats. Connections that just lost their places can then close
+            // delay renewals and heartbeats. Connections that just lost their slots can then close
             // their files.
             tokio::task::yield_now().await;
-            if let Some(place) = places.take(source_of_new(address)) {
-                let info = ConnectionInfo { place, address, principal };
+            if let Some(slot) = slots.take(source_of_new(address)) {
+                let info = ConnectionInfo { slot, address, principal };
                 let connection = Connection::new(stream, info, members_only);
-                return Some((Ok(connection), (connections, places)));
+                return Some((Ok(connection), (connections, slots)));
             }
         }
     })
@@ -200,7 +203,7 @@ fn authenticate(
             (owner, Some(token))
         }
     };
-    let call = CallInfo::without_port(principal, bearer, connection.place.source);
+    let call = CallInfo::without_port(principal, bearer, connection.slot.source);
     Ok(CallInfo { address: connection.address, ..call })
 }
 
@@ -217,7 +220,7 @@ impl Service<http::Request<Body>> for Counting {
         let connection: &ConnectionInfo =
             request.extensions().get().expect("`Connection` adds its info to each request");
         // Before anything is refused, because each call counts for its connection.
-        let mut call = OpenCall::new(&connection.place);
+        let mut call = OpenCall::new(&connection.slot);
         let info = match authenticate(&request, connection, self.access.as_ref()) {
             Ok(info) => info,
             Err(refusal) => {
@@ -240,8 +243,8 @@ impl Service<http::Request<Body>> for Counting {
             call.set_answered();
             if members_only {
                 match answer.headers().contains_key("grpc-status") {
-                    true => call.place.refuse(),
-                    false => call.place.earn(),
+                    true => call.slot.refuse(),
+                    false => call.slot.protect(),
                 }
             }
             Ok(answer.map(|body| match body.is_end_stream() {

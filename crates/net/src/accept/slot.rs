@@ -1,13 +1,13 @@
 //! The limits of a port: how many connections it keeps open, and how much memory they use.
 //!
-//! Each open connection has a place. When all are taken, the least valuable connection is closed
+//! Each open connection has a slot. When all are taken, the least valuable connection is closed
 //! for a new one. Otherwise, a thousand idle connections could keep everybody else out. A
-//! connection that has *earned* its place ([`crate::CallInfo::protect_connection`]) is closed only
-//! for a client address that has less than half as many connections.
+//! connection that is *protected* ([`crate::CallInfo::protect_connection`]) is closed only
+//! for a caller that has less than half as many connections.
 //!
 //! A connection uses memory for its unfinished requests and unread answers: the bytes *held* for
 //! it. Above the limit of one connection, the call that uses the most memory is ended, so that a
-//! slow watch does not cost the client its renewals. Above the limit of a client address or the
+//! slow watch does not cost the client its renewals. Above the limit of a caller or the
 //! port, the connection with the most bytes is closed.
 
 use std::cmp::Reverse;
@@ -38,7 +38,7 @@ const UNREAD_BYTES_MAX: usize = 4 << 20;
 /// was accepted.
 const REFUSALS_MAX: usize = 8;
 
-/// How many calls a client address may start before other tasks run.
+/// How many calls a caller may start before other tasks run.
 const CALLS_PER_ROUND: usize = 4;
 
 /// How long a new connection counts as busy, so that it has time to start its first call.
@@ -53,7 +53,7 @@ pub(crate) const ENDED: Full = Full(&CONNECTION_BYTES);
 const CALLER_BYTES: Limit = PORT_BYTES.share();
 
 /// A call that holds bytes and can be ended.
-pub(crate) trait Holding: std::fmt::Debug + Send + Sync {
+pub(crate) trait MemoryUser: std::fmt::Debug + Send + Sync {
     fn bytes(&self) -> usize;
     /// The part of [`Self::bytes`] that belongs to unread answers.
     fn unread(&self) -> usize;
@@ -62,7 +62,7 @@ pub(crate) trait Holding: std::fmt::Debug + Send + Sync {
 }
 
 #[derive(Debug)]
-pub(crate) struct Places {
+pub(crate) struct SlotTable {
     max: usize,
     bytes: AtomicUsize,
     taken: Mutex<Taken>,
@@ -70,8 +70,8 @@ pub(crate) struct Places {
 
 #[derive(Debug, Default)]
 struct Taken {
-    /// The places of open connections, by connection number. Newer connections have larger numbers.
-    places: HashMap<u64, Arc<Place>>,
+    /// The slots of open connections, by connection number. Newer connections have larger numbers.
+    slots: HashMap<u64, Arc<ConnectionSlot>>,
     callers: HashMap<Caller, Arc<Usage>>,
 }
 
@@ -86,9 +86,9 @@ struct Usage {
 
 /// An open connection, and what counts towards its limits.
 #[derive(Debug)]
-pub(crate) struct Place {
+pub(crate) struct ConnectionSlot {
     pub(crate) source: Source,
-    port: Arc<Places>,
+    port: Arc<SlotTable>,
     caller: Arc<Usage>,
     since: Instant,
     bytes: Counted,
@@ -99,11 +99,11 @@ pub(crate) struct Place {
     has_been_read: Notify,
     /// Held by the one call that waits for `has_been_read`, while others queue for this lock.
     first_to_answer: tokio::sync::Mutex<()>,
-    is_earned: AtomicBool,
+    is_protected: AtomicBool,
     is_closed: AtomicBool,
     /// The task that reads from and writes to the connection.
     task: AtomicWaker,
-    calls: Mutex<Slab<Arc<dyn Holding>>>,
+    calls: Mutex<Slab<Arc<dyn MemoryUser>>>,
     calls_open: AtomicUsize,
     /// True after the connection's turn to read, until all tasks that were ready at that moment
     /// have run.
@@ -116,19 +116,19 @@ pub(crate) struct Place {
     refusals: AtomicUsize,
 }
 
-impl Places {
+impl SlotTable {
     pub(crate) fn new(max: usize) -> Arc<Self> {
         let (bytes, taken) = (AtomicUsize::new(0), Mutex::default());
         Arc::new(Self { max, bytes, taken })
     }
 
-    /// Takes a place for a new connection. If necessary, closes the least valuable connection.
-    /// Returns `None` if no connection may be closed for this client address.
-    pub(crate) fn take(self: &Arc<Self>, source: Source) -> Option<Arc<Place>> {
+    /// Takes a slot for a new connection. If necessary, closes the least valuable connection.
+    /// Returns `None` if no connection may be closed for this caller.
+    pub(crate) fn take(self: &Arc<Self>, source: Source) -> Option<Arc<ConnectionSlot>> {
         let mut taken = self.taken.lock();
         let own = taken.callers.get(&source.caller).map_or(0, |usage| usage.connections());
         let only_of = (own >= self.max.div_ceil(2)).then_some(source.caller);
-        if only_of.is_some() || taken.places.len() >= self.max {
+        if only_of.is_some() || taken.slots.len() >= self.max {
             let spare = || taken.newest_of_largest(own).filter(|_| only_of.is_none());
             let least = taken.worth_least(only_of).or_else(spare)?;
             taken.remove(&least);
@@ -136,7 +136,7 @@ impl Places {
         }
         let caller = taken.callers.entry(source.caller).or_default().clone();
         caller.connections.fetch_add(1, Ordering::Relaxed);
-        let place = Arc::new(Place {
+        let slot = Arc::new(ConnectionSlot {
             source,
             port: self.clone(),
             caller,
@@ -145,7 +145,7 @@ impl Places {
             unread: AtomicUsize::new(0),
             has_been_read: Notify::new(),
             first_to_answer: tokio::sync::Mutex::default(),
-            is_earned: AtomicBool::new(false),
+            is_protected: AtomicBool::new(false),
             is_closed: AtomicBool::new(false),
             task: AtomicWaker::new(),
             calls: Mutex::default(),
@@ -155,13 +155,13 @@ impl Places {
             calls_paid: AtomicUsize::new(0),
             refusals: AtomicUsize::new(0),
         });
-        taken.places.insert(source.connection, place.clone());
-        Some(place)
+        taken.slots.insert(source.connection, slot.clone());
+        Some(slot)
     }
 
-    /// Closes the largest connections until the client address of `asking` and the port are within
+    /// Closes the largest connections until the caller of `asking` and the port are within
     /// their limits. `Full` if `asking` itself is the largest connection.
-    fn close_largest(&self, asking: &Place) -> Result<(), Full> {
+    fn close_largest(&self, asking: &ConnectionSlot) -> Result<(), Full> {
         loop {
             let only_of = match asking.caller.bytes.load(Ordering::Relaxed) > CALLER_BYTES.value {
                 true => Some(asking.source.caller),
@@ -169,9 +169,10 @@ impl Places {
                 false => return Ok(()),
             };
             let mut taken = self.taken.lock();
-            let places = taken.places.values().filter(|place| place.is_of(only_of));
-            let rank = |place: &&Arc<Place>| (!place.is_earned(), place.bytes(), place.source);
-            let largest = places.max_by_key(rank).cloned();
+            let slots = taken.slots.values().filter(|slot| slot.is_of(only_of));
+            let rank =
+                |slot: &&Arc<ConnectionSlot>| (!slot.is_protected(), slot.bytes(), slot.source);
+            let largest = slots.max_by_key(rank).cloned();
             let Some(largest) = largest.filter(|largest| largest.source != asking.source) else {
                 return Err(Full(if only_of.is_some() { &CALLER_BYTES } else { &PORT_BYTES }));
             };
@@ -186,35 +187,36 @@ impl Places {
 }
 
 impl Taken {
-    /// The least valuable connection: one that has not earned its place, of the client address with
+    /// The least valuable connection: one that is not protected, of the caller with
     /// the most connections. Idle connections are closed before busy ones, and old ones before new
     /// ones.
-    fn worth_least(&self, only_of: Option<Caller>) -> Option<Arc<Place>> {
+    fn worth_least(&self, only_of: Option<Caller>) -> Option<Arc<ConnectionSlot>> {
         let now = Instant::now();
-        let places = self.places.values();
-        let unearned = places.filter(|place| place.is_of(only_of) && !place.is_earned());
-        let least = unearned.max_by_key(|place| {
-            (place.caller.connections(), !place.is_busy(now), Reverse(place.source.connection))
+        let slots = self.slots.values();
+        let unprotected = slots.filter(|slot| slot.is_of(only_of) && !slot.is_protected());
+        let least = unprotected.max_by_key(|slot| {
+            (slot.caller.connections(), !slot.is_busy(now), Reverse(slot.source.connection))
         });
         least.cloned()
     }
 
-    /// The connection to close when all have earned their places: the newest one of the client
+    /// The connection to close when all are protected: the newest one of the client
     /// address with the most connections. Returns `None` unless that address has more than twice as
     /// many as the newcomer's address would have. So two addresses cannot keep all others out.
     /// `own` is the number of connections that the newcomer's address has already.
-    fn newest_of_largest(&self, own: usize) -> Option<Arc<Place>> {
-        let newest = |place: &&Arc<Place>| (place.caller.connections(), place.source.connection);
-        let place = self.places.values().max_by_key(newest)?;
-        (place.caller.connections() > 2 * (own + 1)).then(|| place.clone())
+    fn newest_of_largest(&self, own: usize) -> Option<Arc<ConnectionSlot>> {
+        let newest =
+            |slot: &&Arc<ConnectionSlot>| (slot.caller.connections(), slot.source.connection);
+        let slot = self.slots.values().max_by_key(newest)?;
+        (slot.caller.connections() > 2 * (own + 1)).then(|| slot.clone())
     }
 
-    fn remove(&mut self, place: &Place) {
-        if self.places.remove(&place.source.connection).is_none() {
+    fn remove(&mut self, slot: &ConnectionSlot) {
+        if self.slots.remove(&slot.source.connection).is_none() {
             return;
         }
-        if place.caller.connections.fetch_sub(1, Ordering::Relaxed) == 1 {
-            self.callers.remove(&place.source.caller);
+        if slot.caller.connections.fetch_sub(1, Ordering::Relaxed) == 1 {
+            self.callers.remove(&slot.source.caller);
         }
     }
 }
@@ -225,16 +227,16 @@ impl Usage {
     }
 }
 
-impl Place {
-    /// Marks the connection as useful. A full port closes connections without this mark first.
-    pub(crate) fn earn(&self) {
-        if !self.is_earned() {
-            self.is_earned.store(true, Ordering::Relaxed);
+impl ConnectionSlot {
+    /// Protects the connection. A full port closes the other connections first.
+    pub(crate) fn protect(&self) {
+        if !self.is_protected() {
+            self.is_protected.store(true, Ordering::Relaxed);
         }
     }
 
-    pub(crate) fn is_earned(&self) -> bool {
-        self.is_earned.load(Ordering::Relaxed)
+    pub(crate) fn is_protected(&self) -> bool {
+        self.is_protected.load(Ordering::Relaxed)
     }
 
     /// Ends the connection's turn to read. The next turn begins after other tasks have run.
@@ -244,19 +246,19 @@ impl Place {
     /// new clients would wait for seconds.
     pub(crate) fn end_turn(self: &Arc<Self>) {
         self.has_read.store(true, Ordering::Relaxed);
-        let place = self.clone();
+        let slot = self.clone();
         tokio::spawn(async move {
-            let unpaid = place.calls_begun() - place.calls_paid.load(Ordering::Relaxed);
+            let unpaid = slot.calls_begun() - slot.calls_paid.load(Ordering::Relaxed);
             let rounds = unpaid / CALLS_PER_ROUND;
             if rounds > 0 {
-                let _alone = place.caller.pays_for_calls.lock().await;
+                let _alone = slot.caller.pays_for_calls.lock().await;
                 for _ in 0..rounds {
                     yield_now().await;
                 }
-                place.calls_paid.fetch_add(rounds * CALLS_PER_ROUND, Ordering::Relaxed);
+                slot.calls_paid.fetch_add(rounds * CALLS_PER_ROUND, Ordering::Relaxed);
             }
-            place.has_read.store(false, Ordering::Release);
-            place.task.wake();
+            slot.has_read.store(false, Ordering::Release);
+            slot.task.wake();
         });
     }
 
@@ -269,7 +271,8 @@ impl Place {
     }
 
     pub(crate) fn refuse(&self) {
-        if !self.is_earned() && self.refusals.fetch_add(1, Ordering::Relaxed) + 1 >= REFUSALS_MAX {
+        if !self.is_protected() && self.refusals.fetch_add(1, Ordering::Relaxed) + 1 >= REFUSALS_MAX
+        {
             self.close();
         }
     }
@@ -306,7 +309,7 @@ impl Place {
         self.port.taken.lock().remove(self);
     }
 
-    pub(crate) fn begin(&self, call: Arc<dyn Holding>) -> usize {
+    pub(crate) fn begin(&self, call: Arc<dyn MemoryUser>) -> usize {
         self.calls_begun.fetch_add(1, Ordering::Relaxed);
         self.calls_open.fetch_add(1, Ordering::Relaxed);
         self.calls.lock().insert(call)
@@ -319,7 +322,7 @@ impl Place {
     }
 
     /// Counts further bytes of `call`. If they do not fit, ends the largest call or connection.
-    pub(crate) fn hold(&self, call: &dyn Holding, bytes: usize) -> Result<(), Full> {
+    pub(crate) fn hold(&self, call: &dyn MemoryUser, bytes: usize) -> Result<(), Full> {
         let own = self.bytes.add(bytes).ok_or(Full(&PORT_BYTES))?;
         let caller = self.caller.bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
         let port = self.port.bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
@@ -379,7 +382,7 @@ impl Place {
         }
     }
 
-    fn largest_call(&self, size: impl Fn(&dyn Holding) -> usize) -> Option<Arc<dyn Holding>> {
+    fn largest_call(&self, size: impl Fn(&dyn MemoryUser) -> usize) -> Option<Arc<dyn MemoryUser>> {
         let calls = self.calls.lock();
         let open = calls.iter().map(|(_, call)| call).filter(|call| !call.is_ended());
         open.max_by_key(|call| size(&***call)).cloned()
@@ -448,59 +451,62 @@ pub(crate) mod tests {
         Source { caller: Caller::from_number(caller), connection }
     }
 
-    fn take<const N: usize>(places: &Arc<Places>, taken: [(u64, u64); N]) -> [Arc<Place>; N] {
+    fn take<const N: usize>(
+        slots: &Arc<SlotTable>,
+        taken: [(u64, u64); N],
+    ) -> [Arc<ConnectionSlot>; N] {
         taken.map(|(caller, connection)| {
-            places.take(source(caller, connection)).expect("there is a place")
+            slots.take(source(caller, connection)).expect("there is a slot")
         })
     }
 
-    fn closed(places: &[Arc<Place>]) -> Vec<u64> {
-        let closed = places.iter().filter(|place| place.is_closed.load(Ordering::Relaxed));
-        closed.map(|place| place.source.connection).collect()
+    fn closed(slots: &[Arc<ConnectionSlot>]) -> Vec<u64> {
+        let closed = slots.iter().filter(|slot| slot.is_closed.load(Ordering::Relaxed));
+        closed.map(|slot| slot.source.connection).collect()
     }
 
     #[test]
-    fn a_newcomer_gets_the_place_of_the_oldest_connection_of_the_largest_caller() {
-        let places = Places::new(6);
-        let taken = take(&places, [(1, 1), (2, 2), (3, 3), (2, 4), (2, 5), (3, 6)]);
-        take(&places, [(4, 7)]);
+    fn a_newcomer_gets_the_slot_of_the_oldest_connection_of_the_largest_caller() {
+        let slots = SlotTable::new(6);
+        let taken = take(&slots, [(1, 1), (2, 2), (3, 3), (2, 4), (2, 5), (3, 6)]);
+        take(&slots, [(4, 7)]);
         assert_eq!(closed(&taken), [2]);
     }
 
     #[test]
-    fn one_caller_has_half_of_the_places_and_replaces_its_own_connections() {
-        let places = Places::new(6);
-        let taken = take(&places, [(2, 1), (1, 2), (1, 3), (1, 4), (1, 5), (1, 6)]);
+    fn one_caller_has_half_of_the_slots_and_replaces_its_own_connections() {
+        let slots = SlotTable::new(6);
+        let taken = take(&slots, [(2, 1), (1, 2), (1, 3), (1, 4), (1, 5), (1, 6)]);
         assert_eq!(closed(&taken), [2, 3]);
-        assert_eq!(places.taken.lock().places.len(), 4);
+        assert_eq!(slots.taken.lock().slots.len(), 4);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_connection_with_an_open_call_and_a_new_one_are_ended_after_the_idle_ones() {
-        let places = Places::new(6);
-        let taken = take(&places, [(1, 1), (1, 2)]);
+        let slots = SlotTable::new(6);
+        let taken = take(&slots, [(1, 1), (1, 2)]);
         let _call = OpenCall::new(&taken[0]);
         tokio::time::advance(YOUTH).await;
-        let young = take(&places, [(1, 3), (1, 4)]);
+        let young = take(&slots, [(1, 3), (1, 4)]);
         assert_eq!((closed(&taken), closed(&young)), (vec![2], vec![]));
-        take(&places, [(1, 5)]);
+        take(&slots, [(1, 5)]);
         assert_eq!((closed(&taken), closed(&young)), (vec![1, 2], vec![]));
     }
 
     #[tokio::test]
     async fn the_more_calls_an_address_starts_the_longer_its_connections_wait() {
-        let places = Places::new(6);
-        let [busy, neighbour, other] = take(&places, [(1, 1), (1, 2), (2, 3)]);
-        let _calls = [&busy, &neighbour, &other].map(|place| {
-            let calls = if place.source == other.source { 1 } else { 10 * CALLS_PER_ROUND };
-            (0..calls).map(|_| OpenCall::new(place)).collect::<Vec<_>>()
+        let slots = SlotTable::new(6);
+        let [busy, neighbour, other] = take(&slots, [(1, 1), (1, 2), (2, 3)]);
+        let _calls = [&busy, &neighbour, &other].map(|slot| {
+            let calls = if slot.source == other.source { 1 } else { 10 * CALLS_PER_ROUND };
+            (0..calls).map(|_| OpenCall::new(slot)).collect::<Vec<_>>()
         });
         let all = [&busy, &neighbour, &other];
-        all.iter().for_each(|place| place.end_turn());
+        all.iter().for_each(|slot| slot.end_turn());
         let mut rounds = [0; 3];
-        while all.iter().any(|place| place.has_read()) {
-            for (place, rounds) in all.iter().zip(&mut rounds) {
-                *rounds += usize::from(place.has_read());
+        while all.iter().any(|slot| slot.has_read()) {
+            for (slot, rounds) in all.iter().zip(&mut rounds) {
+                *rounds += usize::from(slot.has_read());
             }
             yield_now().await;
         }
@@ -508,33 +514,33 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_connection_that_earned_its_place_keeps_it_and_the_newcomer_is_refused() {
-        let places = Places::new(2);
-        let taken = take(&places, [(1, 1), (2, 2)]);
-        taken[0].earn();
-        taken[1].earn();
-        assert!(places.take(source(3, 3)).is_none());
-        assert!(places.take(source(1, 4)).is_none());
+    fn a_connection_that_is_protected_keeps_its_slot_and_the_newcomer_is_refused() {
+        let slots = SlotTable::new(2);
+        let taken = take(&slots, [(1, 1), (2, 2)]);
+        taken[0].protect();
+        taken[1].protect();
+        assert!(slots.take(source(3, 3)).is_none());
+        assert!(slots.take(source(1, 4)).is_none());
         assert_eq!(closed(&taken), []);
         taken[0].leave();
-        assert!(places.take(source(3, 5)).is_some());
+        assert!(slots.take(source(3, 5)).is_some());
     }
 
     #[test]
-    fn two_callers_do_not_keep_everybody_else_out_with_places_that_they_earned() {
-        let places = Places::new(8);
-        let taken = take(&places, [1, 2, 3, 4, 5, 6, 7, 8].map(|number| (number % 2, number)));
-        taken.iter().for_each(|place| place.earn());
-        take(&places, [(3, 9)])[0].earn();
+    fn two_callers_do_not_keep_everybody_else_out_with_protected_connections() {
+        let slots = SlotTable::new(8);
+        let taken = take(&slots, [1, 2, 3, 4, 5, 6, 7, 8].map(|number| (number % 2, number)));
+        taken.iter().for_each(|slot| slot.protect());
+        take(&slots, [(3, 9)])[0].protect();
         assert_eq!(closed(&taken).len(), 1, "the largest caller gives one up");
-        assert!(places.take(source(3, 10)).is_none(), "4 and 3 are not twice as many as 2");
+        assert!(slots.take(source(3, 10)).is_none(), "4 and 3 are not twice as many as 2");
     }
 
     #[test]
     fn the_connection_with_the_most_bytes_is_closed_when_its_caller_has_its_half() {
-        let places = Places::new(100);
+        let slots = SlotTable::new(100);
         let taken: Vec<_> =
-            (1..=6).map(|number| places.take(source(1, number)).expect("a place")).collect();
+            (1..=6).map(|number| slots.take(source(1, number)).expect("a slot")).collect();
         let calls: Vec<_> = taken.iter().map(OpenCall::new).collect();
         let held: Vec<_> = calls[..5]
             .iter()
@@ -544,6 +550,6 @@ pub(crate) mod tests {
         let honest = calls[5].hold_answer(2 << 20);
         assert!(honest.is_ok() && closed(&taken) == [2], "{:?}", closed(&taken));
         drop((held, honest));
-        assert_eq!(places.bytes.load(Ordering::Relaxed), 0);
+        assert_eq!(slots.bytes.load(Ordering::Relaxed), 0);
     }
 }

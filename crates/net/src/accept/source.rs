@@ -8,7 +8,7 @@ use leasehold_access::Principal;
 use leasehold_types::{Caller, Source};
 use tonic::transport::server::TcpConnectInfo;
 
-use crate::accept::slot::Place;
+use crate::accept::slot::ConnectionSlot;
 
 /// What a network knows about the other end of a connection.
 pub trait Remote: Clone + Send + Sync + 'static {
@@ -32,7 +32,7 @@ impl Remote for () {
 /// The connection of a request, attached as an extension.
 #[derive(Clone, Debug)]
 pub struct ConnectionInfo {
-    pub(crate) place: Arc<Place>,
+    pub(crate) slot: Arc<ConnectionSlot>,
     pub(crate) address: Option<IpAddr>,
     /// The name in the client's certificate. Unset on a connection without TLS.
     pub(crate) principal: Arc<OnceLock<Principal>>,

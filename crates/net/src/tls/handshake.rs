@@ -24,7 +24,7 @@ const HANDSHAKE: u8 = 0x16;
 /// this limit, many connections with unfinished handshakes would take much memory.
 const HANDSHAKE_BYTES_MAX: usize = 16 << 10;
 
-pub(crate) struct Arriving {
+pub(crate) struct TlsHandshake {
     state: State,
     server: TlsServer,
     address: Option<IpAddr>,
@@ -40,7 +40,7 @@ enum State {
     Refused,
 }
 
-impl Arriving {
+impl TlsHandshake {
     pub(crate) fn new(
         stream: TcpStream,
         server: TlsServer,
@@ -119,7 +119,7 @@ macro_rules! open {
     }};
 }
 
-impl AsyncRead for Arriving {
+impl AsyncRead for TlsHandshake {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -129,7 +129,7 @@ impl AsyncRead for Arriving {
     }
 }
 
-impl AsyncWrite for Arriving {
+impl AsyncWrite for TlsHandshake {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

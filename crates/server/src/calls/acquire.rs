@@ -155,7 +155,8 @@ mod tests {
     async fn grant_without_renewal(node_stops: bool) -> ClaimAnswer {
         let directory = tempfile::tempdir().expect("a directory");
         let text = format!(
-            "cluster_name = 'test'\nname = 'alone'\ndata_dir = {:?}\nclient_listen = '127.0.0.1:1'\npeer_listen = '127.0.0.1:2'",
+            "cluster_name = 'test'\nname = 'alone'\ndata_dir = {:?}\n\
+             client_listen = '127.0.0.1:1'\npeer_listen = '127.0.0.1:2'",
             directory.path()
         );
         let config = Config::parse(&text).expect("a good config");

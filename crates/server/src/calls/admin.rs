@@ -19,7 +19,7 @@ use leasehold_types::{
     Address, BadField, Fault, FencingToken, Name, NodeId, Refusal, ResourceName, check_text,
 };
 
-use crate::config::{spelled, with_setting, with_settings};
+use crate::config::{settings_as_text, with_setting, with_settings};
 use crate::pipeline::{Call, Pipeline};
 
 /// How long a transfer of leadership may take.
@@ -45,7 +45,10 @@ impl Call for pb::NodeInfoRequest {
             first_token_now: first_token_now().unwrap_or_default(),
             first_token: initial.as_ref().map_or(0, |state| state.next_token().get()),
             grace_period_ms: initial.as_ref().map_or(0, |state| state.closed_until().0),
-            first_settings: initial.iter().flat_map(|state| spelled(state.settings())).collect(),
+            first_settings: initial
+                .iter()
+                .flat_map(|state| settings_as_text(state.settings()))
+                .collect(),
         })
     }
 }
@@ -147,7 +150,7 @@ impl Call for pb::ConfigureRequest {
         if !setting.is_empty() {
             context.audit_act("changes a setting", "", &format!("{setting} = {value:?}"), &changed);
         }
-        Ok(pb::ConfigureResponse { settings: spelled(&changed?).into_iter().collect() })
+        Ok(pb::ConfigureResponse { settings: settings_as_text(&changed?).into_iter().collect() })
     }
 }
 
@@ -331,7 +334,7 @@ pub(crate) fn backup_to_wire(cluster_id: String, state: &FrozenState) -> pb::Bac
     pb::BackupResponse {
         cluster_id,
         next_token: next_token.get(),
-        settings: spelled(&settings).into_iter().collect(),
+        settings: settings_as_text(&settings).into_iter().collect(),
         claims,
         longest,
     }

@@ -23,7 +23,7 @@ use leasehold_types::{Address, Name};
 
 pub(crate) use check::raft_limits;
 pub use sections::TimingSection;
-pub(crate) use setting::{spelled, with_setting, with_settings};
+pub(crate) use setting::{settings_as_text, with_setting, with_settings};
 
 /// A node's configuration, every value checked.
 #[derive(Clone, Debug, PartialEq)]

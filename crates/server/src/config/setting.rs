@@ -10,7 +10,7 @@ use super::check::{as_spelled_in_the_file, checked_cluster};
 use super::sections::RawCluster;
 
 /// All settings by name, as in the config file.
-pub(crate) fn spelled(settings: &Settings) -> BTreeMap<String, String> {
+pub(crate) fn settings_as_text(settings: &Settings) -> BTreeMap<String, String> {
     let text = |value: Value| match value {
         Value::String(text) => text,
         other => other.to_string(),
@@ -76,10 +76,10 @@ mod tests {
     #[test]
     fn each_setting_can_be_set_to_the_value_that_it_has() {
         let settings = Settings::default();
-        let spelled = spelled(&settings);
-        assert_eq!(spelled.len(), 10);
-        assert_eq!(spelled["ttl_max"], "1day");
-        for (name, value) in spelled {
+        let settings_as_text = settings_as_text(&settings);
+        assert_eq!(settings_as_text.len(), 10);
+        assert_eq!(settings_as_text["ttl_max"], "1day");
+        for (name, value) in settings_as_text {
             assert_eq!(set(&name, &value).as_ref(), Ok(&settings), "{name}");
         }
     }

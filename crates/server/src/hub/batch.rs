@@ -113,11 +113,11 @@ mod tests {
             for number in 0..=9 {
                 for after in 0..=count {
                     let (request, after) = (request(number), Revision(after));
-                    let told: Vec<&Event> = kept.events_of(&hasher, request, after).collect();
+                    let state: Vec<&Event> = kept.events_of(&hasher, request, after).collect();
                     let happened = kept.batch.events.iter();
                     let happened = happened.filter(|e| e.request == request && e.revision > after);
-                    assert!(told.iter().copied().eq(happened), "{number} {after:?} {count}");
-                    let (may, has) = (kept.may_tell_of(&hasher, request, after), !told.is_empty());
+                    assert!(state.iter().copied().eq(happened), "{number} {after:?} {count}");
+                    let (may, has) = (kept.may_tell_of(&hasher, request, after), !state.is_empty());
                     assert!(may || !has, "claim {number} after {after:?} of {count}");
                     assert!(count <= FEW as u64 || may == has, "{number} {after:?} {count}");
                 }

@@ -8,7 +8,7 @@ use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 
 /// An applied change. `after_gap` is set if changes directly before it were lost.
 #[derive(Debug)]
-pub(super) struct News {
+pub(super) struct Update {
     pub(super) change: Arc<Change>,
     pub(super) after_gap: bool,
 }
@@ -29,34 +29,34 @@ impl Feed {
     }
 
     /// Waits for the next change. `None` when the node has ended. Cancel safe.
-    pub(super) async fn next(&mut self) -> Option<News> {
+    pub(super) async fn next(&mut self) -> Option<Update> {
         loop {
             match self.changes.recv().await {
-                Ok(change) => return Some(self.news(change)),
+                Ok(change) => return Some(self.update(change)),
                 Err(RecvError::Lagged(changes)) => self.miss(changes),
                 Err(RecvError::Closed) => return None,
             }
         }
     }
 
-    pub(super) fn try_next(&mut self) -> Option<News> {
+    pub(super) fn try_next(&mut self) -> Option<Update> {
         loop {
             match self.changes.try_recv() {
-                Ok(change) => return Some(self.news(change)),
+                Ok(change) => return Some(self.update(change)),
                 Err(TryRecvError::Lagged(changes)) => self.miss(changes),
                 Err(TryRecvError::Empty | TryRecvError::Closed) => return None,
             }
         }
     }
 
-    fn news(&mut self, change: Arc<Change>) -> News {
-        News { change, after_gap: std::mem::take(&mut self.missed) }
+    fn update(&mut self, change: Arc<Change>) -> Update {
+        Update { change, after_gap: std::mem::take(&mut self.missed) }
     }
 
     fn miss(&mut self, changes: u64) {
         tracing::warn!(
             changes,
-            "the hub fell behind and lost changes; clients must list again and restart their watches"
+            "the hub fell behind and lost changes; clients must list and watch again"
         );
         self.missed = true;
     }

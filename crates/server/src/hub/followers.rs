@@ -44,7 +44,7 @@ impl Follower {
         (Self { events: sender, missed: missed.clone() }, Following { events, missed })
     }
 
-    pub(super) fn tell(&self, event: &Event) {
+    pub(super) fn send(&self, event: &Event) {
         // A client can change its note any number of times, which would fill the queue.
         if matches!(event.kind, EventKind::NoteSet { .. }) {
             return;
@@ -88,11 +88,11 @@ impl Followers {
         self.sweep_when_due();
     }
 
-    pub(super) fn tell(&mut self, event: &Event) {
+    pub(super) fn send(&mut self, event: &Event) {
         let Some(followers) = self.by_claim.get(&event.request) else { return };
         for (follower, after) in followers {
             if event.revision > *after {
-                follower.tell(event);
+                follower.send(event);
             }
         }
         if matches!(event.kind, EventKind::Ended { .. }) {
@@ -138,9 +138,9 @@ mod tests {
         let (follower, mut following) = Follower::new();
         let mut followers = Followers::new();
         followers.add(request(1), Revision(0), &follower);
-        followers.tell(&ended(1, "a", 2));
-        followers.tell(&ended(2, "a", 1));
-        followers.tell(&ended(3, "a", 1));
+        followers.send(&ended(1, "a", 2));
+        followers.send(&ended(2, "a", 1));
+        followers.send(&ended(3, "a", 1));
         assert_eq!(received(&mut following), [2]);
     }
 
@@ -149,7 +149,7 @@ mod tests {
         let (follower, mut following) = Follower::new();
         let mut followers = Followers::new();
         followers.add(request(1), Revision(5), &follower);
-        followers.tell(&ended(5, "a", 1));
+        followers.send(&ended(5, "a", 1));
         assert_eq!(received(&mut following), Vec::<u64>::new());
     }
 
@@ -161,7 +161,7 @@ mod tests {
         followers.add(request(1), Revision(0), &follower);
         followers.add(request(1), Revision(0), &other);
         followers.add(request(1), Revision(0), &follower.clone());
-        followers.tell(&ended(1, "a", 1));
+        followers.send(&ended(1, "a", 1));
         assert_eq!((received(&mut following), received(&mut others)), (vec![1], vec![1]));
     }
 
@@ -171,7 +171,7 @@ mod tests {
         let mut followers = Followers::new();
         (0..9).for_each(|number| followers.add(request(number), Revision(0), &follower));
         followers.start_over();
-        followers.tell(&ended(1, "a", 1));
+        followers.send(&ended(1, "a", 1));
         assert!(following.take_missed());
         assert_eq!(received(&mut following), Vec::<u64>::new());
     }

@@ -29,7 +29,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use batch::SharedBatch;
 pub(crate) use feed::Feed;
-use feed::News;
+use feed::Update;
 use followers::Followers;
 pub(crate) use followers::{Follower, Following};
 pub(crate) use ring::Chunk;
@@ -50,7 +50,7 @@ impl HubState {
         Self { ring: Ring::new(Revision(0), events_max), followers: Followers::new() }
     }
 
-    fn on_news(&mut self, News { change, after_gap }: News) {
+    fn on_update(&mut self, Update { change, after_gap }: Update) {
         if let (true, Change::Batch(batch)) = (after_gap, &*change) {
             self.start_over(before(batch));
         }
@@ -64,7 +64,7 @@ impl HubState {
         }
         let Some(batch) = SharedBatch::new(change) else { return };
         for event in &batch.events {
-            self.followers.tell(event);
+            self.followers.send(event);
         }
         self.ring.push(batch);
     }
@@ -80,7 +80,7 @@ impl HubState {
         }
         let mut lives = true;
         for event in self.ring.events_of(request, after) {
-            follower.tell(event);
+            follower.send(event);
             lives &= !is_end(event);
         }
         if lives {
@@ -117,14 +117,14 @@ pub(crate) struct Hub {
 impl Hub {
     /// Creates the hub and its task, which the caller must run with [`Task::run`].
     pub(crate) fn new(mut feed: Feed, events_max: usize) -> (Self, Task) {
-        let mut told = HubState::new(events_max);
+        let mut state = HubState::new(events_max);
         // Processes the changes from the replayed log before the first request.
-        while let Some(news) = feed.try_next() {
-            told.on_news(news);
+        while let Some(update) = feed.try_next() {
+            state.on_update(update);
         }
         let (requests, inbox) = mpsc::channel(REQUESTS_MAX);
-        let (progress, reached) = watch::channel(told.ring.reached());
-        (Self { requests, reached }, Task { told, feed, inbox, progress })
+        let (progress, reached) = watch::channel(state.ring.reached());
+        (Self { requests, reached }, Task { state, feed, inbox, progress })
     }
 
     /// Reads the next events after this revision. The chunk is empty if there are none yet.
@@ -157,7 +157,7 @@ impl Hub {
 }
 
 pub(crate) struct Task {
-    told: HubState,
+    state: HubState,
     feed: Feed,
     inbox: mpsc::Receiver<Request>,
     progress: watch::Sender<Revision>,
@@ -169,8 +169,8 @@ impl Task {
         loop {
             tokio::select! {
                 biased;
-                news = self.feed.next() => match news {
-                    Some(news) => self.told.on_news(news),
+                update = self.feed.next() => match update {
+                    Some(update) => self.state.on_update(update),
                     None => return,
                 },
                 request = self.inbox.recv() => match request {
@@ -186,18 +186,18 @@ impl Task {
         match request {
             Request::Read { after, answer } => {
                 // Fails only if the caller has stopped waiting.
-                let _ = answer.send(self.told.ring.read(after));
+                let _ = answer.send(self.state.ring.read(after));
             }
             Request::Follow { claims, follower } => {
                 for (request, after) in claims {
-                    self.told.follow(request, after, &follower);
+                    self.state.follow(request, after, &follower);
                 }
             }
         }
     }
 
     fn publish_progress(&self) {
-        let reached = self.told.ring.reached();
+        let reached = self.state.ring.reached();
         self.progress.send_if_modified(|last| std::mem::replace(last, reached) != reached);
     }
 }
@@ -219,46 +219,46 @@ mod tests {
 
     #[test]
     fn a_claim_that_ended_between_the_answer_and_the_following_is_told() {
-        let mut told = HubState::new(100);
-        told.on_change(batch(2, vec![ended(1, "a", 1), ended(2, "a", 2)]));
+        let mut state = HubState::new(100);
+        state.on_change(batch(2, vec![ended(1, "a", 1), ended(2, "a", 2)]));
         let (follower, mut following) = Follower::new();
-        told.follow(request(2), Revision(1), &follower);
+        state.follow(request(2), Revision(1), &follower);
         assert_eq!(count(&mut following), 1);
-        told.on_change(batch(3, vec![ended(3, "a", 2)]));
+        state.on_change(batch(3, vec![ended(3, "a", 2)]));
         assert_eq!(count(&mut following), 0, "no event follows the end of a claim");
     }
 
     #[test]
     fn a_claim_followed_before_the_feed_caught_up_is_told_when_it_does() {
-        let mut told = HubState::new(100);
+        let mut state = HubState::new(100);
         let (follower, mut following) = Follower::new();
-        told.follow(request(1), Revision(5), &follower);
-        told.on_change(batch(5, vec![ended(5, "a", 1)]));
+        state.follow(request(1), Revision(5), &follower);
+        state.on_change(batch(5, vec![ended(5, "a", 1)]));
         assert_eq!(count(&mut following), 0, "the answer had this event already");
-        told.follow(request(2), Revision(5), &follower);
-        told.on_change(batch(6, vec![ended(6, "a", 2)]));
+        state.follow(request(2), Revision(5), &follower);
+        state.on_change(batch(6, vec![ended(6, "a", 2)]));
         assert_eq!(count(&mut following), 1);
     }
 
     #[test]
     fn following_from_before_the_ring_is_missed_and_not_followed() {
-        let mut told = HubState::new(100);
-        told.start_over(Revision(10));
+        let mut state = HubState::new(100);
+        state.start_over(Revision(10));
         let (follower, mut following) = Follower::new();
-        told.follow(request(1), Revision(9), &follower);
-        told.on_change(batch(11, vec![ended(11, "a", 1)]));
+        state.follow(request(1), Revision(9), &follower);
+        state.on_change(batch(11, vec![ended(11, "a", 1)]));
         assert!(following.take_missed());
         assert_eq!(count(&mut following), 0);
     }
 
     #[test]
     fn a_snapshot_restarts_the_ring_and_the_followers() {
-        let mut told = HubState::new(100);
+        let mut state = HubState::new(100);
         let (follower, following) = Follower::new();
-        told.follow(request(1), Revision(0), &follower);
-        told.on_change(snapshot(50));
+        state.follow(request(1), Revision(0), &follower);
+        state.on_change(snapshot(50));
         assert!(following.take_missed());
-        assert!(told.ring.read(Revision(49)).is_err() && told.ring.read(Revision(50)).is_ok());
+        assert!(state.ring.read(Revision(49)).is_err() && state.ring.read(Revision(50)).is_ok());
     }
 
     /// The state of a new hub after these changes went through a feed with room for `room` of them.
@@ -268,7 +268,7 @@ mod tests {
             feed.send(change).expect("there is a receiver");
         }
         let (_, task) = Hub::new(Feed::new(heard), 100);
-        task.told
+        task.state
     }
 
     fn snapshot(revision: u64) -> Arc<Change> {
@@ -276,31 +276,31 @@ mod tests {
         Arc::new(Change::SnapshotInstalled { log_index: 9, revision, at })
     }
 
-    fn refused(told: &HubState, after: u64) -> bool {
-        told.ring.read(Revision(after)).is_err()
+    fn refused(state: &HubState, after: u64) -> bool {
+        state.ring.read(Revision(after)).is_err()
     }
 
     #[test]
     fn what_the_whole_log_replayed_can_be_watched_from_the_beginning() {
         let changes = vec![batch(2, vec![ended(2, "a", 1)]), batch(9, vec![])];
-        let told = replayed(8, changes);
-        assert!((0..=9).all(|after| !refused(&told, after)));
-        assert_eq!(told.ring.reached(), Revision(9));
+        let state = replayed(8, changes);
+        assert!((0..=9).all(|after| !refused(&state, after)));
+        assert_eq!(state.ring.reached(), Revision(9));
     }
 
     #[test]
     fn what_was_replayed_after_a_snapshot_can_be_watched_from_the_snapshot() {
-        let told =
+        let state =
             replayed(8, vec![snapshot(50), batch(55, vec![]), batch(60, vec![ended(60, "a", 1)])]);
-        assert!(refused(&told, 49) && !refused(&told, 50));
+        assert!(refused(&state, 49) && !refused(&state, 50));
     }
 
     #[test]
     fn after_a_gap_whatever_follows_it_can_be_watched() {
         let changes = |last: Vec<Event>| vec![batch(3, vec![ended(2, "a", 1)]), batch(9, last)];
-        let told = replayed(1, changes(vec![ended(6, "a", 1), ended(8, "a", 2)]));
-        assert!(refused(&told, 4) && !refused(&told, 5));
-        let told = replayed(1, changes(vec![]));
-        assert!(refused(&told, 8) && !refused(&told, 9));
+        let state = replayed(1, changes(vec![ended(6, "a", 1), ended(8, "a", 2)]));
+        assert!(refused(&state, 4) && !refused(&state, 5));
+        let state = replayed(1, changes(vec![]));
+        assert!(refused(&state, 8) && !refused(&state, 9));
     }
 }

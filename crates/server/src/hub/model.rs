@@ -12,7 +12,7 @@ use leasehold_types::{
 use proptest::prelude::*;
 use proptest::sample::Index;
 
-use super::feed::News;
+use super::feed::Update;
 use super::{Follower, Following, HubState, is_end};
 
 /// Claims with events come from this many places. When the claim of a place has ended, another one
@@ -55,7 +55,9 @@ fn step() -> impl Strategy<Value = Step> {
             .prop_map(|(who, places, after)| Step::Follow { who, places, after }),
         1 => who.prop_map(|who| Step::Leave { who }),
         6 => (any::<Index>(), prop::sample::select(vec!["", "a", "b/"]), 1..40_usize, 1..40_usize)
-            .prop_map(|(after, prefix, enough, limit)| Step::Watch { after, prefix, enough, limit }),
+            .prop_map(|(after, prefix, enough, limit)| {
+                Step::Watch { after, prefix, enough, limit }
+            }),
     ]
 }
 
@@ -168,7 +170,7 @@ impl Story {
         self.events.extend(events.iter().cloned());
         let batch =
             AppliedBatch { log_index: 0, revision: self.revision, at: LeaseTime(0), events };
-        self.hub.on_news(News { change: Arc::new(Change::Batch(batch)), after_gap });
+        self.hub.on_update(Update { change: Arc::new(Change::Batch(batch)), after_gap });
     }
 
     fn snapshot(&mut self) {
@@ -177,7 +179,7 @@ impl Story {
         self.has_gap = false;
         self.start_over(revision);
         let change = Change::SnapshotInstalled { log_index: 0, revision, at };
-        self.hub.on_news(News { change: Arc::new(change), after_gap: false });
+        self.hub.on_update(Update { change: Arc::new(change), after_gap: false });
     }
 
     /// One of the last revisions. It can be older than what the hub knows.
@@ -266,7 +268,10 @@ impl Story {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(150) })]
+    #![proptest_config(ProptestConfig {
+        failure_persistence: None,
+        ..ProptestConfig::with_cases(150)
+    })]
 
     #[test]
     fn every_watch_and_follower_gets_each_event_once_or_is_told_that_it_missed_some(

@@ -25,7 +25,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use schedule::Schedule;
 
-/// Maximum number of claims that are renewed together, with one command for each client address.
+/// Maximum number of claims that are renewed together, with one command for each caller.
 /// This many fill about one batch of the leader.
 const CLAIMS_PER_RENEWAL: usize = 4_000;
 /// While this many renewal commands are in flight, no others are sent. The leader proposes only a
@@ -80,10 +80,10 @@ impl WaitingRoom {
         caller: Caller,
         claim: ClaimAnswer,
     ) -> oneshot::Receiver<Verdict> {
-        let (verdict, told) = oneshot::channel();
+        let (verdict, receiver) = oneshot::channel();
         // A failure drops the sender, which closes the returned channel.
         let _ = self.arrivals.send(Arrival { caller, claim, verdict }).await;
-        told
+        receiver
     }
 }
 
@@ -173,19 +173,19 @@ impl Task {
             }
             Err(refusal) => Verdict::Gone(refusal),
         };
-        tell(self.schedule.remove(request), &verdict);
+        send_to_all(self.schedule.remove(request), &verdict);
     }
 
     fn on_failure(&mut self, claims: Vec<RequestId>, fault: &Fault) {
         let now = self.node.runtime().now();
         for request in claims {
             let given_up = self.schedule.failed(now, request);
-            tell(given_up, &Verdict::OutOfReach(fault.clone()));
+            send_to_all(given_up, &Verdict::OutOfReach(fault.clone()));
         }
     }
 }
 
-fn tell(waiters: Vec<oneshot::Sender<Verdict>>, verdict: &Verdict) {
+fn send_to_all(waiters: Vec<oneshot::Sender<Verdict>>, verdict: &Verdict) {
     for waiter in waiters {
         // Fails only if the call has ended meanwhile.
         let _ = waiter.send(verdict.clone());

@@ -29,7 +29,9 @@ fn step() -> impl Strategy<Value = Step> {
     let time = prop_oneof![0..100_u64, 100..5_000_u64, 5_000..100_000_u64];
     prop_oneof![
         4 => (0..6_u8, 1_000..=TTL_MAX_MS, 0..100_u32)
-            .prop_map(|(client, ttl_ms, spent_percent)| Step::Call { client, ttl_ms, spent_percent }),
+            .prop_map(|(client, ttl_ms, spent_percent)| {
+                Step::Call { client, ttl_ms, spent_percent }
+            }),
         2 => any::<prop::sample::Index>().prop_map(Step::Leave),
         4 => (time, prop::bool::weighted(0.7))
             .prop_map(|(time, is_up)| Step::Pass { time: Duration::from_millis(time), is_up }),

@@ -18,7 +18,7 @@ const RETRY_MIN: Duration = Duration::from_millis(20);
 /// A claim and the calls that wait for it.
 #[derive(Debug)]
 struct Timer<W> {
-    /// The client address that the renewals are attributed to, for limits and fair queues.
+    /// The caller that the renewals are attributed to, for limits and fair queues.
     caller: Caller,
     waiters: Vec<W>,
     ttl: Duration,
@@ -71,7 +71,7 @@ impl<W> Schedule<W> {
         self.by_due.first().map(|(due, _)| *due)
     }
 
-    /// Takes up to `limit` due claims, grouped by client address. The result of each renewal must
+    /// Takes up to `limit` due claims, grouped by caller. The result of each renewal must
     /// be reported with [`Self::confirmed`], [`Self::failed`] or [`Self::remove`]. Drops waiting
     /// calls for which `is_wanted` returns false, and claims that no call waits for any more.
     pub(super) fn take_due(

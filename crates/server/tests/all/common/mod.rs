@@ -97,7 +97,8 @@ impl Cluster {
     fn config(&self, at: usize) -> Config {
         let node = &self.nodes[at];
         let mut text = format!(
-            "cluster_name = \"test\"\nname = \"node-{}\"\ndata_dir = {:?}\nclient_listen = \"127.0.0.1:{}\"\npeer_listen = \"127.0.0.1:{}\"\n",
+            "cluster_name = \"test\"\nname = \"node-{}\"\ndata_dir = {:?}\n\
+             client_listen = \"127.0.0.1:{}\"\npeer_listen = \"127.0.0.1:{}\"\n",
             at + 1,
             self.data_dir(at),
             node.client_port,
