@@ -18,8 +18,9 @@ const ACCESS: &str = r#"rule = [
 
 /// Draws from few names, ids and tokens, so that requests meet. Any field can be invalid.
 fn random_request(random: &mut fastrand::Rng, step: u8, last_token: u64) -> Command {
-    let names = ["open/a", "open/b", "open/c", "open/pool", "shut/a", "shut/\n", "open/\n", ""];
-    let resource = random.choice(names).unwrap().to_owned();
+    let folder = if random.u8(..8) == 0 { "shut" } else { "open" };
+    let invalid = if random.u8(..8) == 0 { "\n" } else { "" };
+    let resource = format!("{folder}/{}{invalid}", step / 10 + random.u8(..2));
     let id = |random: &mut fastrand::Rng| {
         vec![step.saturating_sub(random.u8(..8)).max(1); if random.u8(..20) == 0 { 3 } else { 16 }]
     };
@@ -68,13 +69,21 @@ async fn call(client: &mut Lease, request: Command) -> Message {
     answer.map_or_else(failed, Response::into_inner)
 }
 
-/// Removes the durations, because each cluster has its own lease time.
+/// Removes durations and revisions, because each cluster has its own lease time and pulses.
 fn without_times(mut answer: Message) -> Message {
     let of_claim = |claim: &mut pb::Claim| {
         if let Some(Standing::Lease(lease)) = &mut claim.standing {
             lease.valid_for = None;
         }
     };
+    if let Message::Acquired(pb::SessionAcquired { revision, .. })
+    | Message::Renewed(pb::RenewResponse { revision, .. })
+    | Message::Released(pb::ReleaseResponse { revision, .. })
+    | Message::Cancelled(pb::CancelResponse { revision, .. })
+    | Message::NoteSet(pb::SetNoteResponse { revision }) = &mut answer
+    {
+        assert!(std::mem::take(revision) > 0);
+    }
     match &mut answer {
         Message::Acquired(answer) => answer.claim.iter_mut().for_each(of_claim),
         Message::Renewed(answer) => {
