@@ -10,7 +10,7 @@ use crate::commands::{
 };
 use crate::common::Common;
 use crate::connect::use_tls;
-use crate::demo::actor;
+use crate::dev::demo::actor;
 use crate::exit::{self, Exit, Failure};
 use crate::lock::gate::{self, GateArgs};
 use crate::lock::watchdog::{self, WatchdogArgs};

@@ -7,11 +7,9 @@
 
 mod args;
 mod backup;
-mod certs;
 mod commands;
 mod common;
 mod connect;
-mod demo;
 mod dev;
 mod diagnosis;
 mod exit;
@@ -22,7 +20,8 @@ mod lock;
 mod logging;
 mod members;
 mod output;
-mod own_program;
+mod process;
+mod signals;
 mod store_admin;
 mod unanswered;
 
@@ -34,7 +33,7 @@ use leasehold_host::LastWords;
 /// Parses the process's arguments and runs the verb that they name.
 pub fn main() -> ExitCode {
     let _last_words = LastWords;
-    own_program::restore_name();
+    process::restore_name();
     let cli = args::Cli::parse();
     let format = cli.common.output;
     match args::run(cli) {

@@ -7,9 +7,9 @@ use tokio::sync::oneshot;
 
 use super::claim::{ClaimArgs, Claimed, KindArgs, confirm};
 use crate::common::Common;
-use crate::dev::signals::{self, Signals};
 use crate::exit::{Exit, Failure, OTHER};
 use crate::output::{Format, Show, human, ms, say};
+use crate::signals::{self, Signals};
 
 /// Take a lease and print its token
 ///

@@ -18,9 +18,9 @@ use tokio::time::{Instant, sleep};
 use crate::commands::client_on;
 use crate::common::{Common, duration};
 use crate::dev::cluster::Cluster;
-use crate::dev::signals;
 use crate::exit::{Exit, Failure, UNAVAILABLE};
 use crate::output::{Format, print_line, say};
+use crate::signals;
 use crate::unanswered::of_cluster;
 
 use crate::connect::connector;

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use leasehold_types::Name;
 
-use crate::certs;
+use crate::dev::certs;
 use crate::exit::{Exit, Failure};
 use crate::output::{print_line, say};
 

@@ -10,9 +10,9 @@ use leasehold_types::{Fault, LeaseKind, Refusal, SlotCount};
 use rustix::process::Signal;
 
 use crate::common::duration;
-use crate::dev::signals::Signals;
 use crate::exit::{Exit, Failure};
 use crate::output::{human, say};
+use crate::signals::Signals;
 
 /// Time to send the cancellation of a claim before this process ends. A claim that is not cancelled
 /// ends after its ttl, and may delay other clients until then.

@@ -13,10 +13,10 @@ use leasehold_types::with_causes;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
 
-use crate::dev::signals;
 use crate::exit::{Exit, Failure};
 use crate::logging;
 use crate::output::{print_line, say};
+use crate::signals;
 
 /// How long blocking tasks may still run after the daemon has ended.
 const LEFTOVERS_MAX: Duration = Duration::from_secs(1);

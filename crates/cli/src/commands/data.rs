@@ -11,11 +11,11 @@ use serde::Serialize;
 
 use crate::common::Common;
 use crate::connect;
-use crate::dev::signals;
 use crate::exit::{Exit, Failure, OTHER};
 use crate::lock::environment::OuterLease;
 use crate::members::Progress;
 use crate::output::{Format, Show, print_bytes, say};
+use crate::signals;
 use crate::store_admin;
 
 /// Read and write the fenced store

@@ -1,7 +1,7 @@
 //! `leasehold demo`: shows with real processes what fencing tokens are for.
 
 use crate::common::Common;
-use crate::demo::story;
+use crate::dev::demo::story;
 use crate::exit::{Exit, Failure, OTHER};
 
 /// Show what a late write does to a plain file, and to the fenced store

@@ -12,9 +12,9 @@ use tokio::process::{Child, Command};
 
 use crate::common::Common;
 use crate::dev::cluster::{Cluster, Death};
-use crate::dev::signals::{self, Signals};
 use crate::exit::{self, Exit, Failure};
 use crate::output::{Show, say};
+use crate::signals::{self, Signals};
 
 /// Run a development cluster on this machine, and a program that uses it
 ///

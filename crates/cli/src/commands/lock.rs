@@ -10,10 +10,10 @@ use leasehold_types::LeaseKind;
 
 use super::claim::{ClaimArgs, Claimed, KindArgs, confirm};
 use crate::common::Common;
-use crate::dev::signals::{self, Signals};
 use crate::exit::{Exit, Failure, NOT_ACQUIRED, OTHER};
 use crate::lock::supervisor::{Outcome, prepare, supervise};
 use crate::output::{human, say};
+use crate::signals::{self, Signals};
 
 /// How long to wait for the answer to a release after the lease is lost. This release is optional:
 /// it only frees the resource sooner for waiting clients.

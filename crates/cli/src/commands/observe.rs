@@ -3,9 +3,9 @@
 use serde::Serialize;
 
 use crate::common::Common;
-use crate::dev::signals;
 use crate::exit::{Exit, Failure, UNAVAILABLE};
 use crate::output::{Show, human};
+use crate::signals;
 
 /// Print the leader of an election, and each change, until stopped
 ///

@@ -8,10 +8,10 @@ use leasehold_types::{LeaseKind, check_text};
 use super::claim::{Claimed, confirm};
 use super::lock::{JobArgs, conclude};
 use crate::common::Common;
-use crate::dev::signals;
 use crate::exit::{Exit, Failure};
 use crate::lock::supervisor::{Outcome, supervise};
 use crate::output::say;
+use crate::signals;
 
 /// How long to wait for a signal after the command has ended. A service manager signals all
 /// processes, and the command can be the first one that reacts.

@@ -8,9 +8,9 @@ use serde::Serialize;
 
 use super::get::TermColumns;
 use crate::common::Common;
-use crate::dev::signals;
 use crate::exit::{Exit, Failure};
 use crate::output::{Show, ms};
+use crate::signals;
 
 /// Print events of leases and waiting claims until stopped
 ///

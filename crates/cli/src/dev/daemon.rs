@@ -12,7 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, ChildStdin, Command};
 
 use super::layout::{config_file, log_file};
-use crate::own_program;
+use crate::process::own_program;
 
 /// How long a daemon may take to stop after SIGTERM.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -32,7 +32,7 @@ impl Daemon {
     /// `NAME.log` there.
     pub(crate) fn start(folder: &Path, verb: &str, name: &str) -> io::Result<Self> {
         let log = OpenOptions::new().create(true).append(true).open(log_file(folder, name))?;
-        let mut child = Command::from(own_program::command()?)
+        let mut child = Command::from(own_program()?)
             .arg(verb)
             .arg("--config")
             .arg(config_file(folder, name))

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use crate::certs;
+use crate::dev::certs;
 use crate::exit::Failure;
 
 /// The range in which free ports are searched. It is below the range of ephemeral ports, so that no

@@ -4,8 +4,9 @@
 //! all of them. [`node`] asks a node for its status, and [`signals`] catches the signals sent to
 //! this process.
 
+pub(crate) mod certs;
 pub(crate) mod cluster;
 pub(crate) mod daemon;
+pub(crate) mod demo;
 pub(crate) mod layout;
 pub(crate) mod node;
-pub(crate) mod signals;

@@ -15,7 +15,7 @@ use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, getpid, getppid, kill_
 
 use crate::exit::{self, Exit, Failure};
 use crate::output::say;
-use crate::own_program;
+use crate::process::own_program;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct GateArgs {
@@ -29,7 +29,7 @@ pub(crate) struct GateArgs {
 /// Starts the gate in its own process group, and waits until it has suspended itself. The command
 /// will read from `stdin`, and write to the stdout and stderr of this process.
 pub(crate) fn spawn(command: &[OsString], stdin: Stdio) -> io::Result<Pid> {
-    let child = own_program::command()?
+    let child = own_program()?
         .arg("gate")
         .arg("--parent")
         .arg(getpid().as_raw_nonzero().to_string())

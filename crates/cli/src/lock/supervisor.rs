@@ -27,10 +27,10 @@ use super::protocol::{Ended, ToSupervisor, ToWatchdog, WireMoment, line, parse, 
 use super::schedule::{Cause, Schedule};
 use super::terminal::Terminal;
 use super::tree::{Scope, Tree, adopt_orphans, reap};
-use crate::dev::signals::{Signals, is_ending};
 use crate::exit::Exit;
 use crate::output::{human, say};
-use crate::own_program;
+use crate::process::own_program;
+use crate::signals::{Signals, is_ending};
 
 /// How long a new watchdog may take to create the command's process.
 const WATCHDOG_START: Duration = Duration::from_secs(10);
@@ -108,7 +108,7 @@ impl Watchdog {
         send_descriptor(&ours, io::stdin())?;
         ours.set_nonblocking(true)?;
         let ours = UnixStream::from_std(ours)?;
-        let mut watchdog = own_program::command()?;
+        let mut watchdog = own_program()?;
         environment::export(lease, &mut watchdog);
         let process = watchdog
             .arg("watchdog")

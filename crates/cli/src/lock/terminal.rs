@@ -12,7 +12,7 @@ use nix::sys::signal::{SigSet, SigmaskHow, Signal};
 use rustix::process::Pid;
 use rustix::termios::{tcgetpgrp, tcsetpgrp};
 
-use crate::dev::signals;
+use crate::signals;
 
 /// A terminal whose foreground group was this process's group.
 #[derive(Debug)]

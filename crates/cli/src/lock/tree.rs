@@ -16,7 +16,7 @@ use rustix::process::{
 };
 
 use super::process::{Process, descendants};
-use crate::dev::signals;
+use crate::signals;
 
 /// A process that still runs this long after KILL is reported.
 const KILL_TAKES_MAX: Duration = Duration::from_secs(1);

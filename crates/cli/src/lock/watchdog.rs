@@ -34,8 +34,8 @@ use super::gate;
 use super::protocol::{Ended, ToSupervisor, ToWatchdog, line, parse, receive_descriptor};
 use super::schedule::{Act, Cause, Schedule};
 use super::tree::{Scope, Tree, adopt_orphans, reap};
-use crate::dev::signals;
 use crate::exit::{Exit, Failure};
+use crate::signals;
 
 /// Time between the end of the command and TERM for the processes that it has left. In this time a
 /// daemon that was just started can call `setsid`, and a process that got the same signal as the

@@ -10,9 +10,9 @@ use super::actor::{Order, Report};
 use super::cast::Player;
 use super::timeline::{Timeline, Who};
 use crate::dev::cluster::Cluster;
-use crate::dev::signals;
 use crate::exit::Failure;
 use crate::output::Format;
+use crate::signals;
 
 const RESOURCE: &str = "account/42";
 const KEY: &str = "balance";

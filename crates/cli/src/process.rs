@@ -9,7 +9,7 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 /// A command that runs this program.
-pub(crate) fn command() -> io::Result<Command> {
+pub(crate) fn own_program() -> io::Result<Command> {
     let mut command = match cfg!(target_os = "linux") {
         true => Command::new("/proc/self/exe"),
         false => Command::new(std::env::current_exe()?),

@@ -11,7 +11,7 @@ use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use super::actor::{Order, Report};
 use crate::dev::cluster::Cluster;
 use crate::exit::Failure;
-use crate::own_program;
+use crate::process::own_program;
 
 /// Time limit for a report. The slowest order is to acquire a lease that another client holds.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -28,7 +28,7 @@ pub(super) struct Player {
 
 impl Player {
     pub(super) fn start(name: &'static str, cluster: &Cluster) -> Result<Self, Failure> {
-        let mut child = Command::from(own_program::command().map_err(Failure::because)?)
+        let mut child = Command::from(own_program().map_err(Failure::because)?)
             .args(["actor", "--holder", name])
             .env("LEASEHOLD_ENDPOINTS", cluster.endpoints().join(","))
             .env("LEASEHOLD_STORE", cluster.store_address())
