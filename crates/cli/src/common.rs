@@ -1,4 +1,4 @@
-//! Options that every verb accepts.
+//! Options that every command accepts.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -7,48 +7,29 @@ use std::time::Duration;
 
 use crate::output::Format;
 
-/// Options that every verb accepts.
+/// Options that every command accepts.
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Common options")]
 pub(crate) struct Common {
-    /// Whether the verb has got its lease. From then on it runs long because of its job, not
+    /// Whether the command has got its lease. From then on it runs long because of its job, not
     /// because of the cluster.
     #[arg(skip)]
     pub(crate) has_acquired: Arc<AtomicBool>,
 
     /// Addresses of one or more lease nodes; the client finds the leader from any of them
-    #[arg(
-        long,
-        global = true,
-        env = "LEASEHOLD_ENDPOINTS",
-        value_delimiter = ',',
-        value_parser = trimmed,
-        value_name = "HOST:PORT,..."
-    )]
+    #[arg(long, global = true, env = "LEASEHOLD_ENDPOINTS", value_name = "HOST:PORT,...")]
+    #[arg(value_delimiter = ',', value_parser = trimmed)]
     pub(crate) endpoints: Vec<String>,
 
     /// Id of the lease cluster, as `status` shows it; nodes and stores of other clusters are
     /// refused
-    #[arg(
-        long,
-        global = true,
-        env = "LEASEHOLD_CLUSTER_ID",
-        default_value = "",
-        hide_default_value = true,
-        value_parser = trimmed,
-        value_name = "ID"
-    )]
+    #[arg(long, global = true, env = "LEASEHOLD_CLUSTER_ID", value_name = "ID")]
+    #[arg(default_value = "", hide_default_value = true, value_parser = trimmed)]
     pub(crate) cluster_id: String,
 
     /// Address of the store, or of several stores with the same database
-    #[arg(
-        long,
-        global = true,
-        env = "LEASEHOLD_STORE",
-        value_delimiter = ',',
-        value_parser = trimmed,
-        value_name = "HOST:PORT,..."
-    )]
+    #[arg(long, global = true, env = "LEASEHOLD_STORE", value_name = "HOST:PORT,...")]
+    #[arg(value_delimiter = ',', value_parser = trimmed)]
     pub(crate) store: Vec<String>,
 
     #[command(flatten)]
@@ -59,7 +40,8 @@ pub(crate) struct Common {
     pub(crate) output: Format,
 
     /// Request timeout: a request without an answer for this long fails with exit code 69
-    #[arg(long, global = true, default_value = "10s", value_name = "DURATION", value_parser = timeout, allow_hyphen_values = true)]
+    #[arg(long, global = true, default_value = "10s", value_name = "DURATION")]
+    #[arg(value_parser = timeout, allow_hyphen_values = true)]
     pub(crate) timeout: Duration,
 
     /// Log filter, such as "debug" or "info,leasehold_client=trace"; logs go to stderr
@@ -81,13 +63,8 @@ pub(crate) struct Tls {
 
     /// The private key of --cert
     // The id differs from the name, because `data` has an argument `key`.
-    #[arg(
-        id = "private_key",
-        long = "key",
-        global = true,
-        env = "LEASEHOLD_KEY",
-        value_name = "FILE"
-    )]
+    #[arg(id = "private_key", long = "key")]
+    #[arg(global = true, env = "LEASEHOLD_KEY", value_name = "FILE")]
     pub(crate) key: Option<PathBuf>,
 
     /// A file with a bearer token, which shows the servers who you are

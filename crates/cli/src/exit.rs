@@ -96,6 +96,11 @@ impl Failure {
         Self::other(with_causes(&error))
     }
 
+    /// Converts an error about a file to a failure with exit code 1 that names the file.
+    pub(crate) fn at<E: fmt::Display>(path: &std::path::Path) -> impl FnOnce(E) -> Self {
+        move |error| Self::other(format!("{}: {error}", path.display()))
+    }
+
     /// A failure with exit code 2.
     pub(crate) fn usage(message: impl fmt::Display) -> Self {
         Self::new(USAGE, "USAGE", message)
@@ -115,6 +120,12 @@ impl Failure {
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.message)
+    }
+}
+
+impl From<std::io::Error> for Failure {
+    fn from(error: std::io::Error) -> Self {
+        Self::because(error)
     }
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use clap::{CommandFactory, FromArgMatches};
 
-use crate::args::Cli;
+use crate::commands::Cli;
 use crate::common;
 use crate::exit::{Failure, USAGE};
 
@@ -31,8 +31,8 @@ pub struct NotRun {
 
 pub fn parse(words: &[OsString]) -> Result<Understood, NotRun> {
     let parsed = Cli::command().try_get_matches_from(words).and_then(|matches| {
-        let verb = matches.subcommand().map(|(_, verb)| verb);
-        let command = verb.and_then(|verb| verb.try_get_raw("command").ok().flatten());
+        let subcommand = matches.subcommand().map(|(_, it)| it);
+        let command = subcommand.and_then(|it| it.try_get_raw("command").ok().flatten());
         Ok((Cli::from_arg_matches(&matches)?, command.map_or(0, Iterator::count)))
     });
     match parsed {
@@ -50,7 +50,7 @@ pub fn duration(text: &str) -> Result<Duration, String> {
     common::duration(text)
 }
 
-/// Checks a token as the verbs do. The error is the exit code.
+/// Checks a token as the commands do. The error is the exit code.
 pub fn token(value: u64) -> Result<u64, u8> {
     crate::connect::token(value).map(|token| token.get()).map_err(|failure: Failure| failure.code)
 }
@@ -58,8 +58,8 @@ pub fn token(value: u64) -> Result<u64, u8> {
 /// The exit code of wrong usage.
 pub const USAGE_CODE: u8 = USAGE;
 
-/// The names of all verbs.
-pub fn verbs() -> Vec<String> {
+/// The names of all commands.
+pub fn commands() -> Vec<String> {
     let command = Cli::command();
-    command.get_subcommands().map(|verb| verb.get_name().to_owned()).collect()
+    command.get_subcommands().map(|it| it.get_name().to_owned()).collect()
 }

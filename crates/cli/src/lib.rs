@@ -1,11 +1,9 @@
 //! The `leasehold` command: the daemons, a development cluster, a demonstration, a benchmark, and a
 //! command for each request to the lease cluster and the store.
 //!
-//! Reading order: [`args`], [`common`], [`exit`], [`output`], and one file per verb in [`commands`].
-//! Then [`lock`], which runs a command under a lease, [`dev`], which runs a whole cluster,
-//! and [`demo`].
+//! Reading order: [`common`], [`exit`], [`output`], and [`commands`]. Then [`lock`], which runs a
+//! program under a lease, and [`dev`], which runs a whole cluster.
 
-mod args;
 mod backup;
 mod commands;
 mod common;
@@ -17,7 +15,6 @@ mod exit;
 #[doc(hidden)]
 pub mod fuzz;
 mod lock;
-mod logging;
 mod members;
 mod output;
 mod process;
@@ -30,16 +27,15 @@ use std::process::ExitCode;
 use clap::Parser;
 use leasehold_host::LastWords;
 
-/// Parses the process's arguments and runs the verb that they name.
+/// Parses the process's arguments and runs the command that they name.
 pub fn main() -> ExitCode {
     let _last_words = LastWords;
     process::restore_name();
-    let cli = args::Cli::parse();
-    let format = cli.common.output;
-    match args::run(cli) {
+    let cli = commands::Cli::parse();
+    match commands::run(&cli) {
         Ok(exit) => exit.into(),
         Err(failure) => {
-            format.complain(&failure);
+            cli.common.output.complain(&failure);
             ExitCode::from(failure.code)
         }
     }

@@ -2,6 +2,7 @@
 //! Messages for people go to stderr.
 
 use std::io::{self, Write};
+use std::time::Duration;
 
 use serde::Serialize;
 
@@ -63,11 +64,11 @@ pub(crate) fn print_bytes(bytes: &[u8]) -> Result<(), Failure> {
 /// stopped.
 pub(crate) use leasehold_host::say;
 
-pub(crate) fn ms(duration: std::time::Duration) -> u64 {
+pub(crate) fn ms(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Formats a duration for people, rounded down to milliseconds.
-pub(crate) fn human(duration: std::time::Duration) -> String {
-    humantime::format_duration(std::time::Duration::from_millis(ms(duration))).to_string()
+pub(crate) fn human(duration: Duration) -> String {
+    humantime::format_duration(Duration::from_millis(ms(duration))).to_string()
 }

@@ -71,29 +71,21 @@ pub(crate) fn stopping() -> io::Result<Signals> {
             let signal = name(ignored.next().await);
             tracing::info!(
                 signal,
-                "ignoring a signal: certificates, keys and access rules are read again without one, and a changed \
-                 config needs a restart"
+                "ignoring a signal: certificates, keys and access rules are read again without \
+                 one, and a changed config needs a restart"
             );
         }
     });
     Ok(stopping)
 }
 
-/// Catches and drops the signals that `lock` forwards. The watchdog does this, because it must
-/// outlive its command.
-pub(crate) fn shield() -> io::Result<Signals> {
-    Signals::catch(&FORWARDED)
-}
-
 impl Signals {
     /// Catches `wanted`, except the signals that were ignored when this process started.
-    pub(crate) fn catch(wanted: &[Signal]) -> io::Result<Self> {
-        let ignored = ignored_at_start();
+    fn catch(wanted: &[Signal]) -> io::Result<Self> {
+        // Without `/proc`, no signal counts as ignored.
+        let ignored = ignored_in(&std::fs::read_to_string("/proc/self/status").unwrap_or_default());
         let caught = wanted.iter().filter(|wanted| ignored & bit(**wanted) == 0);
-        let streams = caught.map(|wanted| {
-            let stream = signal(SignalKind::from_raw(wanted.as_raw()))?;
-            Ok((*wanted, stream))
-        });
+        let streams = caught.map(|it| Ok((*it, signal(SignalKind::from_raw(it.as_raw()))?)));
         streams.collect::<io::Result<_>>().map(Self)
     }
 
@@ -122,32 +114,15 @@ pub(crate) fn is_ending(signal: Signal) -> bool {
 }
 
 /// The name for people, such as `SIGTERM`.
-pub(crate) fn name(signal: Signal) -> String {
-    let name = match signal {
-        Signal::HUP => "SIGHUP",
-        Signal::INT => "SIGINT",
-        Signal::QUIT => "SIGQUIT",
-        Signal::TERM => "SIGTERM",
-        Signal::USR1 => "SIGUSR1",
-        Signal::USR2 => "SIGUSR2",
-        Signal::CONT => "SIGCONT",
-        Signal::KILL => "SIGKILL",
-        other => return format!("signal {}", other.as_raw()),
-    };
-    name.to_owned()
+pub(crate) fn name(signal: Signal) -> &'static str {
+    nix::sys::signal::Signal::try_from(signal.as_raw()).map_or("a signal", |it| it.as_str())
 }
 
 fn bit(signal: Signal) -> u64 {
     u32::try_from(signal.as_raw() - 1).ok().and_then(|shift| 1_u64.checked_shl(shift)).unwrap_or(0)
 }
 
-/// The signals that were ignored when this process started, one bit per signal. 0 on systems
-/// without `/proc`.
-fn ignored_at_start() -> u64 {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    ignored_in(&status)
-}
-
+/// The ignored signals in the text of `/proc/PID/status`, one bit per signal.
 fn ignored_in(status: &str) -> u64 {
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     mask.and_then(|hex| u64::from_str_radix(hex.trim(), 16).ok()).unwrap_or(0)

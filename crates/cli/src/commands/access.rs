@@ -17,11 +17,11 @@ Examples:
   leasehold access check --file ./access.toml --as anonymous inspect jobs/")]
 pub(crate) struct AccessArgs {
     #[command(subcommand)]
-    verb: AccessVerb,
+    command: AccessCommand,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum AccessVerb {
+enum AccessCommand {
     Check(CheckArgs),
 }
 
@@ -37,12 +37,8 @@ Examples:
   leasehold access check --as cn:operator admin")]
 struct CheckArgs {
     /// The access file
-    #[arg(
-        long,
-        env = "LEASEHOLD_ACCESS",
-        default_value = "/etc/leasehold/access.toml",
-        value_name = "FILE"
-    )]
+    #[arg(long, env = "LEASEHOLD_ACCESS", value_name = "FILE")]
+    #[arg(default_value = "/etc/leasehold/access.toml")]
     file: PathBuf,
     /// The client: uri:..., dns:... or cn:... from its certificate, bearer:NAME, or anonymous
     #[arg(long = "as", value_name = "PRINCIPAL")]
@@ -73,7 +69,7 @@ impl Show for Decision {
 }
 
 pub(crate) fn run(output: Format, args: &AccessArgs) -> Result<Exit, Failure> {
-    let AccessVerb::Check(CheckArgs { file, principal, right, resource }) = &args.verb;
+    let AccessCommand::Check(CheckArgs { file, principal, right, resource }) = &args.command;
     let at = |why: String| Failure::config(format!("{}: {why}", file.display()));
     let bytes = std::fs::read(file).map_err(|error| at(error.to_string()))?;
     let rules = Rules::read(&bytes).map_err(|error| at(with_causes(&error)))?;
@@ -84,15 +80,11 @@ pub(crate) fn run(output: Format, args: &AccessArgs) -> Result<Exit, Failure> {
         true => Scope::Prefix(resource),
         false => Scope::Resource(resource),
     };
-    match rules.deciding(&principal, *right, scope) {
-        Some(rule) => {
-            output.show(&Decision { allowed: true, rule: rule.number }).map(|()| Exit::Done)
-        }
-        None => Err(AccessRefusal::NotAllowed {
-            principal: principal.to_string(),
-            right: right.to_string(),
-            resource: resource.clone(),
-        }
-        .into()),
-    }
+    let Some(rule) = rules.deciding(&principal, *right, scope) else {
+        let (principal, right) = (principal.to_string(), right.to_string());
+        return Err(
+            AccessRefusal::NotAllowed { principal, right, resource: resource.clone() }.into()
+        );
+    };
+    output.show(&Decision { allowed: true, rule: rule.number }).map(|()| Exit::Done)
 }

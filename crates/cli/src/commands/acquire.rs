@@ -4,8 +4,9 @@ use leasehold_clock::{Clock, MachineClock};
 use leasehold_types::LeaseKind;
 use serde::Serialize;
 use tokio::sync::oneshot;
+use tokio::time::sleep;
 
-use super::claim::{ClaimArgs, Claimed, KindArgs, confirm};
+use super::claim::{ClaimArgs, ClaimResult, KindArgs, confirm};
 use crate::common::Common;
 use crate::exit::{Exit, Failure, OTHER};
 use crate::output::{Format, Show, human, ms, say};
@@ -38,7 +39,7 @@ pub(crate) struct AcquireArgs {
 }
 
 #[derive(Clone, Debug, Serialize)]
-struct Acquired {
+struct LeaseLine {
     resource: String,
     token: u64,
     kind: &'static str,
@@ -52,20 +53,20 @@ struct Acquired {
     proof: Option<String>,
 }
 
-impl Show for Acquired {
+impl Show for LeaseLine {
     fn text(&self) -> String {
         self.token.to_string()
     }
 }
 
 pub(crate) async fn run(common: &Common, args: &AcquireArgs) -> Result<Exit, Failure> {
-    let mut signals = signals::ending().map_err(Failure::because)?;
+    let mut signals = signals::ending()?;
     let client = common.client()?;
     let lease = match args.claim.claim(&client, args.kind.kind(), &mut signals).await? {
-        Claimed::Held(lease) => lease,
-        Claimed::GivenUp(exit) => return Ok(exit),
+        ClaimResult::Held(lease) => lease,
+        ClaimResult::GivenUp(exit) => return Ok(exit),
     };
-    let acquired = Acquired {
+    let line = LeaseLine {
         resource: lease.resource().to_owned(),
         token: lease.token().get(),
         kind: lease.kind().name(),
@@ -77,7 +78,7 @@ pub(crate) async fn run(common: &Common, args: &AcquireArgs) -> Result<Exit, Fai
         cluster_id: lease.cluster_id().to_owned(),
         proof: lease.proof().map(|proof| proof.to_string()),
     };
-    if let Err(unwritable) = print(common, acquired.clone(), &mut signals).await {
+    if let Err(unwritable) = print(common, line.clone(), &mut signals).await {
         // Release the lease here, because its token was not printed and nobody else can release it.
         return Err(match confirm(lease.release(), common.timeout).await {
             Ok(()) => unwritable,
@@ -87,7 +88,7 @@ pub(crate) async fn run(common: &Common, args: &AcquireArgs) -> Result<Exit, Fai
             },
         });
     }
-    let Acquired { request_id, fenced_as, .. } = acquired;
+    let LeaseLine { request_id, fenced_as, .. } = line;
     match lease.kind() {
         _ if common.output == Format::Json => {}
         LeaseKind::Exclusive => {}
@@ -103,15 +104,14 @@ pub(crate) async fn run(common: &Common, args: &AcquireArgs) -> Result<Exit, Fai
 }
 
 /// Prints the lease on another thread, because a full pipe blocks the write.
-async fn print(common: &Common, acquired: Acquired, signals: &mut Signals) -> Result<(), Failure> {
+async fn print(common: &Common, line: LeaseLine, signals: &mut Signals) -> Result<(), Failure> {
     let (format, (result, printed)) = (common.output, oneshot::channel());
-    let writer = std::thread::Builder::new().spawn(move || result.send(format.show(&acquired)));
-    writer.map_err(Failure::because)?;
+    std::thread::Builder::new().spawn(move || result.send(format.show(&line)))?;
     let why = tokio::select! {
         biased;
         printed = printed => return printed.map_err(Failure::because)?,
         signal = signals.next() => format!("{} came first", signals::name(signal)),
-        () = tokio::time::sleep(common.timeout) => format!("it was full for {}", human(common.timeout)),
+        () = sleep(common.timeout) => format!("it was full for {}", human(common.timeout)),
     };
     Err(Failure::new(OTHER, "OUTPUT", format!("stdout: the token was not printed, because {why}")))
 }

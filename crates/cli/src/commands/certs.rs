@@ -58,19 +58,20 @@ pub(crate) fn run(args: &CertsArgs) -> Result<Exit, Failure> {
     let written = certs::make(&args.folder, &args.hosts, &clients, certs::YEAR)?;
     let names = written.iter().filter_map(|file| file.file_name()?.to_str());
     let names = names.collect::<Vec<_>>().join(", ");
-    say(&match names.is_empty() {
-        true => "leasehold: the certificates exist, so nothing was written; to renew one, delete its two files".to_owned(),
-        false => format!("leasehold: wrote {names}"),
-    });
-    let folder = args.folder.canonicalize().map_err(Failure::because)?;
+    if names.is_empty() {
+        say("leasehold: the certificates exist, so nothing was written; to renew one, delete its \
+             two files");
+    } else {
+        say(&format!("leasehold: wrote {names}"));
+    }
+    let folder = args.folder.canonicalize()?;
     let (folder, client) = (folder.display(), &args.clients[0]);
     print_line(&format!(
         "export LEASEHOLD_CA={folder}/ca.pem\n\
          export LEASEHOLD_CERT={folder}/{client}.pem\n\
          export LEASEHOLD_KEY={folder}/{client}.key"
     ))?;
-    say(
-        "The sections [tls] and [peer_tls] of config/leasehold.toml say where the servers find their files.",
-    );
+    say("The sections [tls] and [peer_tls] of config/leasehold.toml say where the servers find \
+         their files.");
     Ok(Exit::Done)
 }

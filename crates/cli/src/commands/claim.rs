@@ -16,7 +16,7 @@ use crate::signals::Signals;
 
 /// Time to send the cancellation of a claim before this process ends. A claim that is not cancelled
 /// ends after its ttl, and may delay other clients until then.
-const FAREWELL: Duration = Duration::from_millis(300);
+const CANCEL_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The longest wait that the cluster allows. A longer wait is split into several claims, and each
 /// of them starts at the end of the queue.
@@ -33,7 +33,8 @@ pub(crate) struct ClaimArgs {
     #[arg(long, value_name = "DURATION", value_parser = duration, allow_hyphen_values = true)]
     ttl: Option<Duration>,
     /// How long to wait if another client holds the resource: a duration, or "forever"
-    #[arg(long, default_value = "0s", value_name = "DURATION", value_parser = wait, allow_hyphen_values = true)]
+    #[arg(long, default_value = "0s", value_name = "DURATION")]
+    #[arg(value_parser = wait, allow_hyphen_values = true)]
     wait: Duration,
     /// Name that get, list and watch show for this client [default: host/pid/leasehold]
     #[arg(long, value_name = "TEXT")]
@@ -43,7 +44,8 @@ pub(crate) struct ClaimArgs {
     note: String,
     /// Keep the resource closed for this long after a lease whose work may go on; for data that
     /// cannot check tokens
-    #[arg(long, default_value = "0s", value_name = "DURATION", value_parser = duration, allow_hyphen_values = true)]
+    #[arg(long, default_value = "0s", value_name = "DURATION")]
+    #[arg(value_parser = duration, allow_hyphen_values = true)]
     lock_delay: Duration,
 }
 
@@ -75,7 +77,7 @@ fn slots(text: &str) -> Result<SlotCount, &'static str> {
 }
 
 #[derive(Debug)]
-pub(super) enum Claimed {
+pub(super) enum ClaimResult {
     Held(LeaseGuard),
     /// A signal arrived before the grant. The claim was cancelled, and the process ends with this
     /// exit status.
@@ -89,10 +91,10 @@ impl ClaimArgs {
         client: &Client,
         kind: LeaseKind,
         signals: &mut Signals,
-    ) -> Result<Claimed, Failure> {
+    ) -> Result<ClaimResult, Failure> {
         let mut left = self.wait;
-        let mut notice = pin!(self.tell_who_holds(client));
-        let mut is_told = false;
+        let mut notice = pin!(self.show_holder(client));
+        let mut has_notified = false;
         loop {
             let wait = left.min(WAIT_AT_ONCE_MAX);
             let asked = client.acquire(&self.name).wait(wait);
@@ -113,7 +115,7 @@ impl ClaimArgs {
                 tokio::select! {
                     answer = &mut asked => break Ok(answer),
                     signal = signals.next() => if signal != Signal::CONT { break Err(signal) },
-                    () = &mut notice, if !is_told => is_told = true,
+                    () = &mut notice, if !has_notified => has_notified = true,
                 }
             };
             match answer {
@@ -145,18 +147,18 @@ impl ClaimArgs {
                     let held = Refusal::Held { resource, by };
                     return Err(Failure { message: format!("{why}{held}"), ..held.into() });
                 }
-                Ok(answer) => return Ok(Claimed::Held(answer?)),
+                Ok(answer) => return Ok(ClaimResult::Held(answer?)),
                 Err(signal) => {
                     drop(asked);
-                    tokio::time::sleep(FAREWELL).await;
-                    return Ok(Claimed::GivenUp(Exit::signalled(signal.as_raw())));
+                    tokio::time::sleep(CANCEL_TIMEOUT).await;
+                    return Ok(ClaimResult::GivenUp(Exit::signalled(signal.as_raw())));
                 }
             }
         }
     }
 
     /// If stderr is a terminal, prints after a second who holds the resource.
-    async fn tell_who_holds(&self, client: &Client) {
+    async fn show_holder(&self, client: &Client) {
         tokio::time::sleep(NOTICE_AFTER).await;
         // If there is no answer, the module `unanswered` reports the reason.
         if io::stderr().is_terminal()

@@ -1,21 +1,19 @@
 //! The code that `server` and `store` share: it reads the config, starts the runtime, and shuts
 //! down at a signal or at the end of the parent process.
 
-use std::future::Future;
-use std::io::Read;
+use std::io;
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, FutureExt};
+use futures_util::future::{BoxFuture, FutureExt, OptionFuture};
 use leasehold_host::{ConfigError, LogConfig, raise_open_files};
 use leasehold_types::with_causes;
-use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
 
 use crate::exit::{Exit, Failure};
-use crate::logging;
 use crate::output::{print_line, say};
+use crate::process::{die_with_parent, runtime, start_log};
 use crate::signals;
 
 /// How long blocking tasks may still run after the daemon has ended.
@@ -44,54 +42,46 @@ impl DaemonArgs {
         load: fn(&Path) -> Result<C, ConfigError>,
         log: fn(&C) -> &LogConfig,
     ) -> Result<Option<C>, Failure> {
-        signals::block_hooks().map_err(Failure::because)?;
+        signals::block_hooks()?;
         let config = load(&self.config).map_err(|error| Failure::config(with_causes(&error)))?;
         if self.check {
             print_line(&format!("{}: the config is valid", self.config.display()))?;
             return Ok(None);
         }
-        logging::start(filter, log(&config).clone())?;
+        start_log(filter, log(&config).clone())?;
         let open_files_max = raise_open_files();
         tracing::info!(open_files_max, "the limit of open files of this process");
         Ok(Some(config))
     }
 }
 
-/// Creates a runtime with `threads` threads. With one thread, everything runs on the calling
-/// thread.
-pub(crate) fn runtime(threads: usize) -> Result<Runtime, Failure> {
-    let mut builder = match threads {
-        1 => Builder::new_current_thread(),
-        _ => Builder::new_multi_thread(),
-    };
-    builder.worker_threads(threads).enable_all().build().map_err(Failure::because)
-}
-
-/// Runs `serve`, and passes it a future that completes when the daemon must shut down: at one of
-/// the signals [`signals::stopping`], or with `with_stdin` at the end of standard input. A second
-/// signal ends the process at once.
+/// Runs `serve` on `threads` threads, and passes it a future that completes when the daemon must
+/// shut down: at one of the signals [`signals::stopping`], or with `with_stdin` at the end of
+/// standard input. A second signal ends the process at once.
 ///
 /// `serve` first polls this future when its data is open and its ports listen. So the future also
 /// reports the start.
-pub(crate) fn run<S, F>(runtime: Runtime, with_stdin: bool, serve: S) -> Result<Exit, Failure>
+pub(crate) fn run<S, F>(threads: usize, with_stdin: bool, serve: S) -> Result<Exit, Failure>
 where
     S: FnOnce(BoxFuture<'static, ()>) -> F,
     F: Future<Output = Result<(), Failure>>,
 {
+    let runtime = runtime(threads)?;
     let ended = runtime.block_on(async {
-        let mut stop = signals::stopping().map_err(Failure::because)?;
+        let mut stop = signals::stopping()?;
         let (request_shutdown, shutdown_requested) = oneshot::channel();
-        let parent_gone = with_stdin.then(follow_stdin);
+        let parent_gone = OptionFuture::from(with_stdin.then(follow_stdin));
         let shutdown = async {
             report_start();
             shutdown_requested.map(drop).await;
         };
-        let serving = serve(shutdown.boxed());
-        tokio::pin!(serving);
+        let mut serving = std::pin::pin!(serve(shutdown.boxed()));
         tokio::select! {
             served = &mut serving => return served.map(|()| Exit::Done),
-            signal = stop.next() => say(&format!("leasehold: received {}, stopping", signals::name(signal))),
-            () = ended(parent_gone) => {}
+            signal = stop.next() => {
+                say(&format!("leasehold: received {}, stopping", signals::name(signal)));
+            }
+            Some(_) = parent_gone => {}
         }
         // This fails only if `serve` has just ended by itself.
         let _ = request_shutdown.send(());
@@ -118,28 +108,11 @@ fn report_start() {
 /// Completes at the end of standard input. Reads on its own thread, because a blocking read cannot
 /// be cancelled. On Linux, the kernel also kills this process when the parent dies, even if this
 /// process is suspended.
-fn follow_stdin() -> oneshot::Receiver<()> {
-    #[cfg(target_os = "linux")]
-    if let Err(error) =
-        rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))
-    {
+fn follow_stdin() -> oneshot::Receiver<io::Result<u64>> {
+    if let Err(error) = die_with_parent() {
         tracing::warn!(%error, "cannot request SIGKILL for the death of the parent process");
     }
-    let (request_shutdown, shutdown_requested) = oneshot::channel();
-    std::thread::spawn(move || {
-        let mut nothing = [0_u8; 64];
-        while matches!(std::io::stdin().read(&mut nothing), Ok(bytes) if bytes > 0) {}
-        // The send fails if the daemon has already stopped.
-        let _ = request_shutdown.send(());
-    });
-    shutdown_requested
-}
-
-async fn ended(stdin: Option<oneshot::Receiver<()>>) {
-    match stdin {
-        // This also completes if the sender is dropped, which happens only at the end of standard
-        // input.
-        Some(ended) => drop(ended.await),
-        None => std::future::pending().await,
-    }
+    let (report_end, end) = oneshot::channel();
+    std::thread::spawn(move || report_end.send(io::copy(&mut io::stdin(), &mut io::sink())));
+    end
 }

@@ -220,7 +220,8 @@ pub(crate) async fn run(common: &Common, args: &GetArgs) -> Result<Exit, Failure
         || *in_lock_delay > status.lock_delays.len() as u64;
     if is_cut && common.output == Format::Text {
         say(&format!(
-            "leasehold: these are only the first of {holders} leases, {in_lock_delay} lock-delays and {queue_length} waiting claims"
+            "leasehold: these are only the first of {holders} leases, {in_lock_delay} lock-delays \
+             and {queue_length} waiting claims"
         ));
     }
     Ok(Exit::Done)

@@ -8,7 +8,7 @@ use std::time::Duration;
 use leasehold_client::{LeaseGuard, LeaseState};
 use leasehold_types::LeaseKind;
 
-use super::claim::{ClaimArgs, Claimed, KindArgs, confirm};
+use super::claim::{ClaimArgs, ClaimResult, KindArgs, confirm};
 use crate::common::Common;
 use crate::exit::{Exit, Failure, NOT_ACQUIRED, OTHER};
 use crate::lock::supervisor::{Outcome, prepare, supervise};
@@ -99,10 +99,10 @@ pub(crate) async fn run(common: &Common, args: &LockArgs) -> Result<Exit, Failur
 impl JobArgs {
     /// Acquires the lease, runs the command, and ends the lease.
     pub(super) async fn run(&self, common: &Common, kind: LeaseKind) -> Result<Exit, Failure> {
-        let mut signals = signals::forwarded().map_err(Failure::because)?;
+        let mut signals = signals::forwarded()?;
         let lease = match self.claim(common, kind, &mut signals).await? {
-            Claimed::Held(lease) => lease,
-            Claimed::GivenUp(exit) => return Ok(exit),
+            ClaimResult::Held(lease) => lease,
+            ClaimResult::GivenUp(exit) => return Ok(exit),
         };
         let outcome = supervise(&lease, &self.command, &mut signals).await;
         conclude(common, lease, outcome).await
@@ -113,20 +113,21 @@ impl JobArgs {
         common: &Common,
         kind: LeaseKind,
         signals: &mut Signals,
-    ) -> Result<Claimed, Failure> {
-        prepare().map_err(Failure::because)?;
+    ) -> Result<ClaimResult, Failure> {
+        prepare()?;
         let claimed = self.claim.claim(&common.client()?, kind, signals).await;
         let claimed = claimed.map_err(|failure| match (failure.code, self.conflict_exit_code) {
             (NOT_ACQUIRED, Some(code)) => Failure { code, ..failure },
             _ => failure,
         })?;
         common.has_acquired.store(true, Ordering::Relaxed);
-        if let Claimed::Held(lease) = &claimed
+        if let ClaimResult::Held(lease) = &claimed
             && lease.ttl() < OUTLASTS_A_CHANGE_OF_LEADER
         {
             let (ttl, enough) = (human(lease.ttl()), human(OUTLASTS_A_CHANGE_OF_LEADER));
             say(&format!(
-                "leasehold: with a ttl of {ttl}, a change of leader may stop the command; use {enough} or more"
+                "leasehold: with a ttl of {ttl}, a change of leader may stop the command; use \
+                 {enough} or more"
             ));
         }
         Ok(claimed)

@@ -1,60 +1,178 @@
-//! One file per verb: its arguments, its help, its output, and its code.
+//! The command line. Each command has a file with its arguments, its help, its output and its code.
 
-pub(crate) mod access;
-pub(crate) mod acquire;
-pub(crate) mod bench;
-pub(crate) mod certs;
+mod access;
+mod acquire;
+mod bench;
+mod certs;
 mod claim;
-pub(crate) mod cluster;
-pub(crate) mod completions;
-pub(crate) mod daemon;
-pub(crate) mod data;
-pub(crate) mod demo;
-pub(crate) mod dev;
-pub(crate) mod elect;
-pub(crate) mod force_release;
-pub(crate) mod get;
-pub(crate) mod health;
+mod cluster;
+mod completions;
+mod daemon;
+mod data;
+mod demo;
+mod dev;
+mod elect;
+mod force_release;
+mod get;
+mod health;
 mod lease_key;
-pub(crate) mod list;
-pub(crate) mod lock;
-pub(crate) mod observe;
-pub(crate) mod once;
-pub(crate) mod release;
-pub(crate) mod renew;
-pub(crate) mod server;
-pub(crate) mod set_note;
-pub(crate) mod status;
-pub(crate) mod store;
-pub(crate) mod watch;
+mod list;
+mod lock;
+mod observe;
+mod once;
+mod release;
+mod renew;
+mod server;
+mod set_note;
+mod status;
+mod store;
+mod watch;
 
-use std::future::Future;
-
+use clap::{CommandFactory, Parser, Subcommand};
 use futures_util::FutureExt;
 use leasehold_host::{LogConfig, LogFormat};
 
-use crate::exit::{Exit, Failure};
-use crate::logging;
+use crate::common::Common;
+use crate::connect::use_tls;
+use crate::dev::demo::actor;
+use crate::exit::{self, Exit, Failure};
+use crate::lock::{gate, watchdog};
+use crate::output::Format;
+use crate::process::{runtime, start_log};
+use crate::unanswered::{of_cluster, of_store};
 
-/// The default log filter of all verbs but the daemons.
-const CLIENT_LOG: &str = "error";
-
-/// Runs a verb that is not a daemon, on a runtime with one thread.
-pub(crate) fn client(
-    log: Option<&str>,
-    verb: impl Future<Output = Result<Exit, Failure>>,
-) -> Result<Exit, Failure> {
-    client_on(&mut tokio::runtime::Builder::new_current_thread(), log, verb)
+/// Leases with fencing tokens, and a store that refuses writes with stale tokens.
+#[derive(Debug, Parser)]
+#[command(name = "leasehold", version, max_term_width = 100, after_help = exit::HELP)]
+pub(crate) struct Cli {
+    #[command(flatten)]
+    pub(crate) common: Common,
+    #[command(subcommand)]
+    command: Command,
 }
 
-/// Like [`client`], but on the given runtime.
-fn client_on(
-    runtime: &mut tokio::runtime::Builder,
-    log: Option<&str>,
-    verb: impl Future<Output = Result<Exit, Failure>>,
-) -> Result<Exit, Failure> {
-    let config = LogConfig { format: LogFormat::Text, filter: CLIENT_LOG.to_owned() };
-    logging::start(log, config)?;
-    // Boxed, so that the runtime's code is compiled once and not for each verb.
-    runtime.enable_all().build().map_err(Failure::because)?.block_on(verb.boxed_local())
+#[derive(Debug, Subcommand)]
+enum Command {
+    Acquire(acquire::AcquireArgs),
+    Renew(renew::RenewArgs),
+    Release(release::ReleaseArgs),
+    SetNote(set_note::SetNoteArgs),
+    ForceRelease(force_release::ForceReleaseArgs),
+    Get(get::GetArgs),
+    List(list::ListArgs),
+    Watch(watch::WatchArgs),
+    Lock(lock::LockArgs),
+    Once(once::OnceArgs),
+    Elect(elect::ElectArgs),
+    Observe(observe::ObserveArgs),
+    Data(data::DataArgs),
+    Status(status::StatusArgs),
+    Cluster(cluster::ClusterArgs),
+    Health(health::HealthArgs),
+    Dev(dev::DevArgs),
+    Demo(demo::DemoArgs),
+    Bench(bench::BenchArgs),
+    Server(server::ServerArgs),
+    Store(store::StoreArgs),
+    Certs(certs::CertsArgs),
+    Access(access::AccessArgs),
+    Completions(completions::CompletionsArgs),
+    /// Stops the command of `lock` when the lease ends
+    #[command(hide = true)]
+    Watchdog(watchdog::WatchdogArgs),
+    /// Waits for the start signal of `lock`, then becomes its command (exec)
+    #[command(hide = true)]
+    Gate(gate::GateArgs),
+    /// Runs one client of `demo`
+    #[command(hide = true)]
+    Actor(actor::ActorArgs),
+}
+
+pub(crate) fn run(Cli { common, command }: &Cli) -> Result<Exit, Failure> {
+    if common.output == Format::Csv && !matches!(command, Command::Bench(_)) {
+        return Err(Failure::usage("only bench can print csv: use --output text or json"));
+    }
+    // Daemons have their files in their configs. The others start a cluster of their own.
+    let needs_no_files = match command {
+        Command::Server(_) | Command::Store(_) | Command::Dev(_) | Command::Demo(_) => true,
+        Command::Actor(_) | Command::Certs(_) | Command::Access(_) => true,
+        // The helpers of `lock` connect to nothing, and the files may be gone after a long wait.
+        Command::Watchdog(_) | Command::Gate(_) => true,
+        Command::Bench(_) => common.endpoints.is_empty(),
+        _ => false,
+    };
+    if !needs_no_files {
+        use_tls(&common.tls)?;
+    }
+    let log = common.log.as_deref();
+    // Boxed, so that the runtime's code is compiled once and not for each command.
+    let work = match command {
+        Command::Acquire(args) => of_cluster(common, acquire::run(common, args)).boxed_local(),
+        Command::Renew(args) => of_cluster(common, renew::run(common, args)).boxed_local(),
+        Command::Release(args) => of_cluster(common, release::run(common, args)).boxed_local(),
+        Command::SetNote(args) => of_cluster(common, set_note::run(common, args)).boxed_local(),
+        Command::ForceRelease(args) => {
+            of_cluster(common, force_release::run(common, args)).boxed_local()
+        }
+        Command::Get(args) => of_cluster(common, get::run(common, args)).boxed_local(),
+        Command::List(args) => of_cluster(common, list::run(common, args)).boxed_local(),
+        Command::Watch(args) => of_cluster(common, watch::run(common, args)).boxed_local(),
+        Command::Lock(args) => of_cluster(common, lock::run(common, args)).boxed_local(),
+        Command::Once(args) => of_cluster(common, once::run(common, args)).boxed_local(),
+        Command::Elect(args) => of_cluster(common, elect::run(common, args)).boxed_local(),
+        Command::Observe(args) => of_cluster(common, observe::run(common, args)).boxed_local(),
+        Command::Bench(args) => of_cluster(common, bench::run(common, args)).boxed_local(),
+        Command::Data(args) => of_store(common, data::run(common, args)).boxed_local(),
+        Command::Status(args) => status::run(common, args).boxed_local(),
+        Command::Cluster(args) => cluster::run(common, args).boxed_local(),
+        Command::Health(args) => health::run(common, args).boxed_local(),
+        Command::Dev(args) => dev::run(common, args).boxed_local(),
+        Command::Demo(args) => demo::run(common, args).boxed_local(),
+        Command::Actor(args) => actor::run(common, args).boxed_local(),
+        // These commands start their own log and runtime, or need none.
+        Command::Server(args) => return server::run(args, log),
+        Command::Store(args) => return store::run(args, log),
+        Command::Certs(args) => return certs::run(args),
+        Command::Access(args) => return access::run(common.output, args),
+        Command::Completions(args) => return completions::run(args, &mut Cli::command()),
+        Command::Watchdog(args) => return watchdog::run(args),
+        Command::Gate(args) => return gate::run(args),
+    };
+    start_log(log, LogConfig { format: LogFormat::Text, filter: "error".to_owned() })?;
+    let threads = if let Command::Bench(args) = command { args.threads.into() } else { 1 };
+    runtime(threads)?.block_on(work)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_command_line_contradicts_itself_nowhere() {
+        Cli::command().debug_assert();
+    }
+
+    #[test]
+    fn endpoints_may_be_written_with_spaces() {
+        let cli = Cli::parse_from(["leasehold", "--endpoints", "a:1, b:2 ,c:3", "status"]);
+        assert_eq!(cli.common.endpoints, ["a:1", "b:2", "c:3"]);
+    }
+
+    #[test]
+    fn a_timeout_out_of_its_bounds_is_refused_by_its_own_name() {
+        for timeout in ["0s", "61m"] {
+            let parsed = Cli::try_parse_from(["leasehold", "--timeout", timeout, "status"]);
+            let error = parsed.expect_err("out of bounds").to_string();
+            assert!(error.contains("--timeout") && error.contains("1ms to 1h"), "{error}");
+        }
+    }
+
+    #[test]
+    fn every_command_that_is_shown_has_an_example() {
+        for command in Cli::command().get_subcommands().filter(|command| !command.is_hide_set()) {
+            let help = command.clone().render_long_help().to_string();
+            let example = format!("leasehold {}", command.get_name());
+            assert!(help.contains(&example) && help.contains("Examples:"), "{example}");
+        }
+    }
 }

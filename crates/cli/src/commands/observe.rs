@@ -40,7 +40,7 @@ impl Show for LeaderLine {
 }
 
 pub(crate) async fn run(common: &Common, args: &ObserveArgs) -> Result<Exit, Failure> {
-    let mut stop = signals::ending().map_err(Failure::because)?;
+    let mut stop = signals::ending()?;
     let mut observer = common.client()?.observe(&args.name);
     let deadline = tokio::time::Instant::now() + common.timeout;
     loop {
@@ -48,7 +48,10 @@ pub(crate) async fn run(common: &Common, args: &ObserveArgs) -> Result<Exit, Fai
             leader = observer.next() => leader?,
             () = tokio::time::sleep_until(deadline), if args.first => {
                 let (name, timeout) = (&args.name, human(common.timeout));
-                let why = format!("no leader of {name} was seen within {timeout}; start a candidate, or raise --timeout if `leasehold status` is slow");
+                let why = format!(
+                    "no leader of {name} was seen within {timeout}; start a candidate, or raise \
+                     --timeout if `leasehold status` is slow"
+                );
                 return Err(Failure::new(UNAVAILABLE, "NOT_ELECTED", why));
             }
             signal = stop.next() => return Ok(match args.first {

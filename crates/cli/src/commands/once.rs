@@ -5,7 +5,7 @@ use std::time::Duration;
 use leasehold_client::StoreError;
 use leasehold_types::{LeaseKind, check_text};
 
-use super::claim::{Claimed, confirm};
+use super::claim::{ClaimResult, confirm};
 use super::lock::{JobArgs, conclude};
 use crate::common::Common;
 use crate::exit::{Exit, Failure};
@@ -62,10 +62,10 @@ pub(crate) async fn run(common: &Common, args: &OnceArgs) -> Result<Exit, Failur
         check_text("--run", run, 1..=256, "1 to 256 bytes without control characters")?;
     }
     let store = common.store_client("")?;
-    let mut signals = signals::forwarded().map_err(Failure::because)?;
+    let mut signals = signals::forwarded()?;
     let lease = match args.job.claim(common, LeaseKind::Exclusive, &mut signals).await? {
-        Claimed::Held(lease) => lease,
-        Claimed::GivenUp(exit) => return Ok(exit),
+        ClaimResult::Held(lease) => lease,
+        ClaimResult::GivenUp(exit) => return Ok(exit),
     };
     let mut outcome = None;
     let work = async {
@@ -80,7 +80,8 @@ pub(crate) async fn run(common: &Common, args: &OnceArgs) -> Result<Exit, Failur
         }
         if *was_killed {
             say(
-                "leasehold: the command has left processes behind, and they were stopped; if they belong to the job, let it wait for them",
+                "leasehold: the command has left processes behind, and they were stopped; if they \
+                 belong to the job, let it wait for them",
             );
         }
         Ok(())
@@ -101,7 +102,8 @@ pub(crate) async fn run(common: &Common, args: &OnceArgs) -> Result<Exit, Failur
     };
     match (conclude(common, lease, outcome).await?, done) {
         (_, Err(JobError::Store(error))) => Err(explained(
-            "the command succeeded, but may run again, because the store has not confirmed its record",
+            "the command succeeded, but may run again, because the store has not confirmed its \
+             record",
             error,
         )),
         (Exit::Command(0), Err(JobError::NotCompleted)) => Err(Failure::other(

@@ -29,14 +29,14 @@ pub(crate) struct ReleaseArgs {
 }
 
 #[derive(Debug, Serialize)]
-struct Released<'a> {
+struct Release<'a> {
     resource: &'a str,
     token: Option<u64>,
     was_held: bool,
     revision: u64,
 }
 
-impl Show for Released<'_> {
+impl Show for Release<'_> {
     fn text(&self) -> String {
         if self.was_held { "released" } else { "was not held" }.to_owned()
     }
@@ -57,11 +57,6 @@ pub(crate) async fn run(common: &Common, args: &ReleaseArgs) -> Result<Exit, Fai
             (answer.released_token, answer.was_live, answer.revision)
         }
     };
-    let released = Released {
-        resource,
-        token: token.map(|token| token.get()),
-        was_held,
-        revision: revision.0,
-    };
-    common.output.show(&released).map(|()| Exit::Done)
+    let (token, revision) = (token.map(|token| token.get()), revision.0);
+    common.output.show(&Release { resource, token, was_held, revision }).map(|()| Exit::Done)
 }

@@ -25,7 +25,7 @@ pub(crate) struct RenewArgs {
 }
 
 #[derive(Debug, Serialize)]
-struct Renewed {
+struct Renewal {
     resource: String,
     token: u64,
     holder: String,
@@ -33,7 +33,7 @@ struct Renewed {
     valid_for_ms: u64,
 }
 
-impl Show for Renewed {
+impl Show for Renewal {
     fn text(&self) -> String {
         String::new()
     }
@@ -52,7 +52,8 @@ pub(crate) async fn run(common: &Common, args: &RenewArgs) -> Result<Exit, Failu
             status.lease.iter().chain(status.other_leases.iter().map(|other| &other.lease));
         if shows_all && !leases.any(|lease| lease.standing == Standing::Held { token }) {
             return Err(Failure::lease_lost(format!(
-                "token {token} does not hold {name}: its lease has ended, or the token is for another resource"
+                "token {token} does not hold {name}: its lease has ended, or the token is for \
+                 another resource"
             )));
         }
     }
@@ -62,14 +63,14 @@ pub(crate) async fn run(common: &Common, args: &RenewArgs) -> Result<Exit, Failu
             "this claim does not hold {name}: it still waits in the queue"
         )));
     };
-    let renewed = Renewed {
+    let renewal = Renewal {
         resource: claim.resource.to_string(),
         token: token.get(),
         holder: claim.holder.to_string(),
         ttl_ms: claim.ttl.as_ms(),
         valid_for_ms: claim.valid_for_ms,
     };
-    common.output.show(&renewed).map(|()| Exit::Done)
+    common.output.show(&renewal).map(|()| Exit::Done)
 }
 
 /// Endpoints of two clusters stop a read, but must not stop a renewal. Its answer shows the

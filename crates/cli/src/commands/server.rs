@@ -24,8 +24,7 @@ pub(crate) fn run(args: &ServerArgs, log: Option<&str>) -> Result<Exit, Failure>
     let Some(config) = args.daemon.prepare(log, Config::load, |config| &config.log)? else {
         return Ok(Exit::Done);
     };
-    let runtime = daemon::runtime(1)?;
-    daemon::run(runtime, args.daemon.stop_with_stdin, |stop| async move {
+    daemon::run(1, args.daemon.stop_with_stdin, |stop| async move {
         leasehold_server::serve(config, stop).await.map_err(Failure::because)
     })
 }

@@ -33,7 +33,8 @@ pub(crate) async fn run(common: &Common, args: &SetNoteArgs) -> Result<Exit, Fai
     let outer = OuterLease::from_environment().filter(|lease| lease.resource == *name);
     let Some(request) = request_id.or_else(|| outer?.request_id) else {
         return Err(Failure::usage(format!(
-            "no lease given: run under `leasehold lock {name}`, or pass the --request-id that `acquire --output json` printed"
+            "no lease given: run under `leasehold lock {name}`, or pass the --request-id that \
+             `acquire --output json` printed"
         )));
     };
     let client = common.client()?;

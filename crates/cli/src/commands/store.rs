@@ -34,8 +34,7 @@ pub(crate) fn run(args: &StoreArgs, log: Option<&str>) -> Result<Exit, Failure> 
     if args.verify {
         return verified(&config);
     }
-    let runtime = daemon::runtime(config.runtime_threads)?;
-    daemon::run(runtime, args.daemon.stop_with_stdin, |stop| async move {
+    daemon::run(config.runtime_threads, args.daemon.stop_with_stdin, |stop| async move {
         let served = leasehold_store::serve(config, stop).await;
         served.map_err(|error| match error.is_bad_config() {
             true => Failure::config(with_causes(&error)),

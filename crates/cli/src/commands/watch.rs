@@ -84,7 +84,7 @@ impl Show for EventLine {
 }
 
 pub(crate) async fn run(common: &Common, args: &WatchArgs) -> Result<Exit, Failure> {
-    let mut stop = signals::ending().map_err(Failure::because)?;
+    let mut stop = signals::ending()?;
     let client = common.client()?;
     let mut watch = client.watch(&args.prefix, args.after.map(Revision)).await?;
     loop {

@@ -67,7 +67,7 @@ pub(crate) fn store_config(folder: &Path, listen: u16) -> String {
 /// Records the examples in the help of every verb and in the README.
 fn command_lines(seeds: &Seeds, root: &Path) -> Result<(), Box<dyn Error>> {
     let mut texts = vec![fs::read_to_string(root.join("README.md"))?];
-    for verb in leasehold::fuzz::verbs() {
+    for verb in leasehold::fuzz::commands() {
         let words = ["leasehold", &verb, "--help"].map(Into::into);
         if let Err(help) = leasehold::fuzz::parse(&words) {
             texts.push(help.text);
