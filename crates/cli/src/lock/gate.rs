@@ -13,9 +13,8 @@ use std::process::{Command, Stdio};
 
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, getpid, getppid, kill_process, waitid};
 
-use crate::exit::{self, Exit, Failure};
-use crate::output::say;
-use crate::process::own_program;
+use crate::exit::{Exit, Failure};
+use crate::process::{cannot_run, die_with_parent, own_program};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct GateArgs {
@@ -30,18 +29,14 @@ pub(crate) struct GateArgs {
 /// will read from `stdin`, and write to the stdout and stderr of this process.
 pub(crate) fn spawn(command: &[OsString], stdin: Stdio) -> io::Result<Pid> {
     let child = own_program()?
-        .arg("gate")
-        .arg("--parent")
-        .arg(getpid().as_raw_nonzero().to_string())
-        .arg("--")
+        .args(["gate", "--parent", &getpid().to_string(), "--"])
         .args(command)
         .stdin(stdin)
         .process_group(0)
         .spawn()?;
-    let leader = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
-    let leader = leader.ok_or_else(|| io::Error::other("the child has no valid process id"))?;
-    let news = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
-    match waitid(WaitId::Pid(leader), news)? {
+    let leader = Pid::from_child(&child);
+    let events = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+    match waitid(WaitId::Pid(leader), events)? {
         Some(status) if status.stopped() => {
             // Consume the stop event, which the wait above has only peeked at (NOWAIT).
             waitid(WaitId::Pid(leader), WaitIdOptions::STOPPED | WaitIdOptions::NOHANG)?;
@@ -52,8 +47,7 @@ pub(crate) fn spawn(command: &[OsString], stdin: Stdio) -> io::Result<Pid> {
 }
 
 pub(crate) fn run(args: &GateArgs) -> Result<Exit, Failure> {
-    #[cfg(target_os = "linux")]
-    rustix::process::set_parent_process_death_signal(Some(Signal::KILL)).map_err(|error| {
+    die_with_parent().map_err(|error| {
         Failure::other(format!(
             "cannot arrange that the command is killed when its watchdog dies: {error}"
         ))
@@ -64,11 +58,5 @@ pub(crate) fn run(args: &GateArgs) -> Result<Exit, Failure> {
     kill_process(getpid(), Signal::STOP)
         .map_err(|error| Failure::other(format!("cannot suspend this process: {error}")))?;
     let (program, arguments) = args.command.split_first().expect("clap requires one");
-    let error = Command::new(program).args(arguments).exec();
-    let status = match error.kind() {
-        io::ErrorKind::NotFound => exit::COMMAND_NOT_FOUND,
-        _ => exit::COMMAND_NOT_RUNNABLE,
-    };
-    say(&format!("leasehold: cannot run {}: {error}", program.display()));
-    Ok(Exit::Command(status))
+    Ok(cannot_run(program, &Command::new(program).args(arguments).exec()))
 }

@@ -96,9 +96,9 @@ impl Process {
     /// any byte.
     fn parse(stat: &[u8]) -> Option<Self> {
         let stat = String::from_utf8_lossy(stat);
-        let (id, rest) = stat.split_once(" (")?;
-        let (name, rest) = rest.rsplit_once(')')?;
-        let fields: Vec<&str> = rest.split_ascii_whitespace().collect();
+        let (id, tail) = stat.split_once(" (")?;
+        let (name, tail) = tail.rsplit_once(')')?;
+        let fields: Vec<&str> = tail.split_ascii_whitespace().collect();
         let number = |index: usize| fields.get(index)?.parse::<i32>().ok();
         let threads = number(17)?;
         Some(Self {
@@ -162,8 +162,8 @@ mod tests {
     use super::*;
 
     fn parsed(name: &[u8], state: &str, threads: u32) -> Process {
-        let rest = format!(") {state} 1 42 43 0 -1 0 0 0 0 0 0 0 0 0 20 0 {threads} 0 999 0");
-        Process::parse(&[b"7 (", name, rest.as_bytes()].concat()).unwrap()
+        let tail = format!(") {state} 1 42 43 0 -1 0 0 0 0 0 0 0 0 0 20 0 {threads} 0 999 0");
+        Process::parse(&[b"7 (", name, tail.as_bytes()].concat()).unwrap()
     }
 
     #[test]

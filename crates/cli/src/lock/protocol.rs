@@ -15,14 +15,11 @@ use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
     SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
 };
-use rustix::process::WaitStatus;
 use serde::{Deserialize, Serialize};
 
 use super::schedule::Cause;
-use crate::exit::Exit;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
 pub(crate) enum ToWatchdog {
     /// The lease is guaranteed to be held until this instant.
     Bound(WireMoment),
@@ -35,7 +32,6 @@ pub(crate) enum ToWatchdog {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
 pub(crate) enum ToSupervisor {
     /// The process that will run the command exists, in its own process group. It waits for
     /// [`ToWatchdog::Go`].
@@ -51,83 +47,46 @@ pub(crate) enum ToSupervisor {
     /// All processes of the command have ended, except the daemons of a command that has exited
     /// normally.
     Finished {
-        status: Ended,
+        /// The status of the command, as a shell reports it.
+        status: u8,
         /// Why the watchdog stopped the command. `None` if all its processes ended by themselves.
         stopped: Option<Cause>,
     },
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Ended {
-    Exited(u8),
-    Signalled(i32),
+/// Whether no signal has ended the command. A shell also exits with a status above 128 if a signal
+/// has ended its child.
+pub(crate) fn is_normal(status: u8) -> bool {
+    status <= 128
 }
 
-impl Ended {
-    /// Converts the status of a process that has ended.
-    pub(crate) fn from_wait(status: WaitStatus) -> Self {
-        match status.exit_status() {
-            Some(code) => Self::Exited(u8::try_from(code & 0xff).unwrap_or(u8::MAX)),
-            None => Self::Signalled(status.terminating_signal().unwrap_or(0)),
-        }
-    }
-
-    /// Whether no signal has ended the command. A shell reports a child that a signal has ended by
-    /// a status above 128.
-    pub(crate) fn is_normal(self) -> bool {
-        matches!(self, Self::Exited(..=128))
-    }
-
-    /// The exit status of `lock` for a command that has ended like this.
-    pub(crate) fn as_exit(self) -> Exit {
-        match self {
-            Self::Exited(status) => Exit::Command(status),
-            Self::Signalled(signal) => Exit::signalled(signal),
-        }
-    }
-}
-
-/// A [`Moment`] in a message: nanoseconds after a clock reading of the sender. The time does not
+/// A [`Moment`] in a message: a time after a clock reading of the sender. The time does not
 /// count from the arrival of the message, because the message may wait in the socket while a
 /// process is suspended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct WireMoment {
-    monotonic: u64,
-    raw: u64,
-    boot: u64,
-    after: u64,
+    monotonic: Duration,
+    raw: Duration,
+    boot: Duration,
+    after: Duration,
 }
 
 impl WireMoment {
     /// Expresses `moment` relative to the reading `now`.
     pub(crate) fn seen_from(now: &Reading, moment: &Moment) -> Self {
-        let nanos = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
-        Self {
-            monotonic: nanos(now.monotonic),
-            raw: nanos(now.raw),
-            boot: nanos(now.boot),
-            after: nanos(moment.remaining(now)),
-        }
+        let Reading { monotonic, raw, boot } = *now;
+        Self { monotonic, raw, boot, after: moment.remaining(now) }
     }
 }
 
 impl From<WireMoment> for Moment {
-    fn from(wire: WireMoment) -> Self {
-        let WireMoment { monotonic, raw, boot, after } = wire;
-        let from = Reading {
-            monotonic: Duration::from_nanos(monotonic),
-            raw: Duration::from_nanos(raw),
-            boot: Duration::from_nanos(boot),
-        };
-        Self::new(from, Duration::from_nanos(after))
+    fn from(WireMoment { monotonic, raw, boot, after }: WireMoment) -> Self {
+        Self::new(Reading { monotonic, raw, boot }, after)
     }
 }
 
 pub(crate) fn line<M: Serialize>(message: &M) -> String {
-    let mut text = serde_json::to_string(message).expect("these types always serialize");
-    text.push('\n');
-    text
+    serde_json::to_string(message).expect("these types always serialize") + "\n"
 }
 
 pub(crate) fn parse<M: for<'a> Deserialize<'a>>(line: &str) -> io::Result<M> {
@@ -178,11 +137,5 @@ mod tests {
             let now = at(seconds);
             assert_eq!(Moment::from(wire).remaining(&now), bound.remaining(&now));
         }
-    }
-
-    #[test]
-    fn a_signal_is_told_as_a_shell_tells_it() {
-        assert_eq!(Ended::Signalled(9).as_exit(), Exit::Command(137));
-        assert_eq!(Ended::Exited(7).as_exit(), Exit::Command(7));
     }
 }

@@ -4,7 +4,7 @@
 //! bound, the cluster may grant the resource to another client, so all processes of the command
 //! must be dead by then. TERM is sent a quarter of the ttl before the bound (at most 10 s), and
 //! KILL a tenth of the ttl before it (at most 2 s). A killed process needs only milliseconds to
-//! end; the rest is a reserve for a busy machine.
+//! end; the remainder is a reserve for a busy machine.
 //!
 //! The client library renews every third of the ttl. If a renewal fails, the client still has more
 //! than a third of the ttl to find a new leader before TERM is sent.
@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use leasehold_client::Moment;
 use leasehold_clock::Reading;
+use rustix::process::Signal;
 
 /// TERM is sent at most this long before the bound.
 const TERM_LEAD_MAX: Duration = Duration::from_secs(10);
@@ -33,7 +34,6 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// Why the watchdog stops the command, or the processes that the command left running.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-#[serde(rename_all = "snake_case")]
 pub(crate) enum Cause {
     /// Renewals got no answer until the bound was near.
     BoundNear,
@@ -43,13 +43,6 @@ pub(crate) enum Cause {
     SupervisorGone,
     /// The command has exited, and left processes running.
     CommandExited,
-}
-
-/// A signal to all processes of the command.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Act {
-    Term,
-    Kill,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,27 +82,27 @@ impl Schedule {
     }
 
     /// Begins to stop the command. A stop that has already begun keeps its cause.
-    pub(crate) fn stop(&mut self, cause: Cause, now: &Reading) -> Option<Act> {
+    pub(crate) fn stop(&mut self, cause: Cause, now: &Reading) -> Option<Signal> {
         match self.phase {
             Phase::Guarding | Phase::Stopping { .. } if cause == Cause::LeaseLost => {
                 self.phase = Phase::Killed { cause: self.cause().unwrap_or(cause) };
-                Some(Act::Kill)
+                Some(Signal::KILL)
             }
             Phase::Guarding => {
                 self.phase = Phase::Stopping { cause, since: *now };
-                Some(Act::Term)
+                Some(Signal::TERM)
             }
             Phase::Stopping { .. } | Phase::Killed { .. } => None,
         }
     }
 
     /// Returns the signal that is due at `now`, if any.
-    pub(crate) fn tick(&mut self, now: &Reading) -> Option<Act> {
+    pub(crate) fn tick(&mut self, now: &Reading) -> Option<Signal> {
         match self.phase {
             Phase::Guarding if self.due_for_term(now).is_zero() => self.stop(Cause::BoundNear, now),
             Phase::Stopping { cause, since } if self.due_for_kill(cause, &since, now).is_zero() => {
                 self.phase = Phase::Killed { cause };
-                Some(Act::Kill)
+                Some(Signal::KILL)
             }
             Phase::Guarding | Phase::Stopping { .. } | Phase::Killed { .. } => None,
         }
@@ -170,14 +163,19 @@ mod tests {
     }
 
     /// Ticks every millisecond, and returns each signal with its time.
-    fn acts(schedule: &mut Schedule, from_ms: u64, to_ms: u64) -> Vec<(u64, Act)> {
-        (from_ms..to_ms).filter_map(|ms| schedule.tick(&at(ms)).map(|act| (ms, act))).collect()
+    fn signals(schedule: &mut Schedule, from_ms: u64, to_ms: u64) -> Vec<(u64, Signal)> {
+        (from_ms..to_ms)
+            .filter_map(|ms| schedule.tick(&at(ms)).map(|signal| (ms, signal)))
+            .collect()
     }
 
     #[test]
     fn without_renewals_everything_is_dead_before_the_bound() {
         let mut schedule = Schedule::new(TTL, bound(0));
-        assert_eq!(acts(&mut schedule, 0, 9_000), [(3_000, Act::Term), (3_600, Act::Kill)]);
+        assert_eq!(
+            signals(&mut schedule, 0, 9_000),
+            [(3_000, Signal::TERM), (3_600, Signal::KILL)]
+        );
         assert_eq!(schedule.cause(), Some(Cause::BoundNear));
     }
 
@@ -187,7 +185,7 @@ mod tests {
         for round in 0..20 {
             let now = round * 1_000;
             schedule.extend(bound(now), &at(now));
-            assert_eq!(acts(&mut schedule, now, now + 1_000), []);
+            assert_eq!(signals(&mut schedule, now, now + 1_000), []);
         }
     }
 
@@ -195,28 +193,34 @@ mod tests {
     fn a_bound_that_was_told_late_counts_from_its_own_reading() {
         let mut schedule = Schedule::new(TTL, bound(0));
         schedule.extend(bound(500), &at(2_900));
-        assert_eq!(acts(&mut schedule, 2_900, 9_000), [(3_500, Act::Term), (4_100, Act::Kill)]);
+        assert_eq!(
+            signals(&mut schedule, 2_900, 9_000),
+            [(3_500, Signal::TERM), (4_100, Signal::KILL)]
+        );
     }
 
     #[test]
     fn an_earlier_bound_changes_nothing() {
         let mut schedule = Schedule::new(TTL, bound(1_000));
         schedule.extend(bound(0), &at(1_500));
-        assert_eq!(acts(&mut schedule, 1_500, 9_000), [(4_000, Act::Term), (4_600, Act::Kill)]);
+        assert_eq!(
+            signals(&mut schedule, 1_500, 9_000),
+            [(4_000, Signal::TERM), (4_600, Signal::KILL)]
+        );
     }
 
     #[test]
     fn a_renewal_after_term_gives_time_to_clean_up_but_saves_no_command() {
         let mut schedule = Schedule::new(TTL, bound(0));
-        assert_eq!(acts(&mut schedule, 0, 3_001), [(3_000, Act::Term)]);
+        assert_eq!(signals(&mut schedule, 0, 3_001), [(3_000, Signal::TERM)]);
         schedule.extend(bound(3_000), &at(3_100));
-        assert_eq!(acts(&mut schedule, 3_100, 9_000), [(3_600, Act::Kill)]);
+        assert_eq!(signals(&mut schedule, 3_100, 9_000), [(3_600, Signal::KILL)]);
     }
 
     #[test]
     fn a_lost_lease_is_not_waited_for() {
         let mut schedule = Schedule::new(TTL, bound(0));
-        assert_eq!(schedule.stop(Cause::LeaseLost, &at(100)), Some(Act::Kill));
+        assert_eq!(schedule.stop(Cause::LeaseLost, &at(100)), Some(Signal::KILL));
         assert!(schedule.has_killed());
     }
 
@@ -224,32 +228,38 @@ mod tests {
     fn no_kill_delay_reaches_past_the_bound() {
         for cause in [Cause::SupervisorGone, Cause::CommandExited] {
             let mut schedule = Schedule::new(TTL, bound(0));
-            assert_eq!(schedule.stop(cause, &at(2_999)), Some(Act::Term), "{cause:?}");
-            let killed = acts(&mut schedule, 2_999, 9_000);
-            assert!(matches!(killed[..], [(ms, Act::Kill)] if ms <= 3_600), "{cause:?} {killed:?}");
+            assert_eq!(schedule.stop(cause, &at(2_999)), Some(Signal::TERM), "{cause:?}");
+            let killed = signals(&mut schedule, 2_999, 9_000);
+            assert!(
+                matches!(killed[..], [(ms, Signal::KILL)] if ms <= 3_600),
+                "{cause:?} {killed:?}"
+            );
         }
     }
 
     #[test]
     fn whoever_wakes_up_past_the_bound_kills_at_once() {
         let mut schedule = Schedule::new(TTL, bound(0));
-        assert_eq!(acts(&mut schedule, 60_000, 60_010), [(60_000, Act::Term), (60_001, Act::Kill)]);
+        assert_eq!(
+            signals(&mut schedule, 60_000, 60_010),
+            [(60_000, Signal::TERM), (60_001, Signal::KILL)]
+        );
     }
 
     #[test]
     fn time_suspended_counts() {
         let mut schedule = Schedule::new(TTL, bound(0));
         let resumed = Reading { boot: Duration::from_millis(3_700), ..at(100) };
-        assert_eq!(schedule.tick(&resumed), Some(Act::Term));
-        assert_eq!(schedule.tick(&resumed), Some(Act::Kill));
+        assert_eq!(schedule.tick(&resumed), Some(Signal::TERM));
+        assert_eq!(schedule.tick(&resumed), Some(Signal::KILL));
     }
 
     #[test]
     fn a_stop_that_has_begun_keeps_its_cause() {
         let mut schedule = Schedule::new(TTL, bound(0));
-        assert_eq!(schedule.stop(Cause::CommandExited, &at(0)), Some(Act::Term));
+        assert_eq!(schedule.stop(Cause::CommandExited, &at(0)), Some(Signal::TERM));
         assert_eq!(schedule.stop(Cause::SupervisorGone, &at(1)), None);
-        assert_eq!(schedule.stop(Cause::LeaseLost, &at(2)), Some(Act::Kill));
+        assert_eq!(schedule.stop(Cause::LeaseLost, &at(2)), Some(Signal::KILL));
         assert_eq!(schedule.cause(), Some(Cause::CommandExited));
     }
 

@@ -23,7 +23,9 @@ use tokio::signal::unix::{Signal as SignalStream, SignalKind, signal};
 
 use super::environment;
 use super::process::{Process, descendants};
-use super::protocol::{Ended, ToSupervisor, ToWatchdog, WireMoment, line, parse, send_descriptor};
+use super::protocol::{
+    ToSupervisor, ToWatchdog, WireMoment, is_normal, line, parse, send_descriptor,
+};
 use super::schedule::{Cause, Schedule};
 use super::terminal::Terminal;
 use super::tree::{Scope, Tree, adopt_orphans, reap};
@@ -33,9 +35,9 @@ use crate::process::own_program;
 use crate::signals::{Signals, is_ending};
 
 /// How long a new watchdog may take to create the command's process.
-const WATCHDOG_START: Duration = Duration::from_secs(10);
+const WATCHDOG_START_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait for the report of a watchdog that should have killed the command by now.
-const LAST_WORD: Duration = Duration::from_millis(20);
+const FINAL_REPORT_TIMEOUT: Duration = Duration::from_millis(20);
 /// The shortest and the longest interval between two checks for a new bound.
 const LOOK_EVERY_MIN: Duration = Duration::from_millis(10);
 const LOOK_EVERY_MAX: Duration = Duration::from_secs(1);
@@ -66,10 +68,10 @@ pub(crate) fn prepare() -> io::Result<()> {
         ));
     }
     adopt_orphans()?;
-    let mut child_news = signal(SignalKind::child())?;
+    let mut sigchld = signal(SignalKind::child())?;
     tokio::spawn(async move {
         reap();
-        while child_news.recv().await.is_some() {
+        while sigchld.recv().await.is_some() {
             reap();
         }
     });
@@ -87,14 +89,9 @@ pub(crate) async fn supervise(
     signals: &mut Signals,
 ) -> io::Result<Outcome> {
     let mut supervisor = Supervisor::begin(lease, command).await?;
-    let terminal = Terminal::in_foreground();
-    if let Some(terminal) = &terminal {
-        terminal.give_to(supervisor.tree.group());
-    }
-    let outcome = supervisor.run(lease, signals, terminal.as_ref()).await;
-    if let Some(terminal) = &terminal {
-        terminal.take_back();
-    }
+    supervisor.terminal.give_to(supervisor.tree.group());
+    let outcome = supervisor.run(lease, signals).await;
+    supervisor.terminal.take_back();
     Ok(outcome)
 }
 
@@ -111,10 +108,7 @@ impl Watchdog {
         let mut watchdog = own_program()?;
         environment::export(lease, &mut watchdog);
         let process = watchdog
-            .arg("watchdog")
-            .arg("--ttl-ms")
-            .arg(lease.ttl().as_millis().to_string())
-            .arg("--")
+            .args(["watchdog", "--ttl-ms", &lease.ttl().as_millis().to_string(), "--"])
             .args(command)
             .stdin(Stdio::from(OwnedFd::from(theirs)))
             .process_group(0)
@@ -145,7 +139,8 @@ struct Supervisor {
     reader: Lines<BufReader<OwnedReadHalf>>,
     writer: OwnedWriteHalf,
     tree: Tree,
-    child_news: SignalStream,
+    terminal: Terminal,
+    sigchld: SignalStream,
     bound_sent: Moment,
     was_interrupted: bool,
 }
@@ -155,47 +150,46 @@ impl Supervisor {
     async fn begin(lease: &LeaseGuard, command: &[OsString]) -> io::Result<Self> {
         // A script that ends with `exec leasehold lock` leaves its children to this process.
         let strangers: Vec<Process> = descendants(&[]).unwrap_or_default();
-        let child_news = signal(SignalKind::child())?;
+        let sigchld = signal(SignalKind::child())?;
         let (watchdog, socket) = Watchdog::start(lease, command)?;
         let (reader, mut writer) = socket.into_split();
         let mut reader = BufReader::new(reader).lines();
         let bound_sent = lease.bound();
         let first = ToWatchdog::Bound(WireMoment::seen_from(&MachineClock.read(), &bound_sent));
         writer.write_all(line(&first).as_bytes()).await?;
-        let group = match tokio::time::timeout(WATCHDOG_START, next_message(&mut reader)).await {
-            Ok(Some(ToSupervisor::Ready { group })) => Pid::from_raw(group),
-            Ok(_) | Err(_) => None,
-        };
+        let group =
+            match tokio::time::timeout(WATCHDOG_START_TIMEOUT, next_message(&mut reader)).await {
+                Ok(Some(ToSupervisor::Ready { group })) => Pid::from_raw(group),
+                Ok(_) | Err(_) => None,
+            };
         let group = group.ok_or_else(|| io::Error::other("the watchdog did not start"))?;
-        let tree = Tree::new(group, strangers);
-        Ok(Self { watchdog, reader, writer, tree, child_news, bound_sent, was_interrupted: false })
+        let (tree, terminal, was_interrupted) =
+            (Tree::new(group, strangers), Terminal::new(), false);
+        Ok(Self { watchdog, reader, writer, tree, terminal, sigchld, bound_sent, was_interrupted })
     }
 
-    async fn run(
-        &mut self,
-        lease: &LeaseGuard,
-        signals: &mut Signals,
-        terminal: Option<&Terminal>,
-    ) -> Outcome {
+    async fn run(&mut self, lease: &LeaseGuard, signals: &mut Signals) -> Outcome {
         // Renewals extend the bound every third of the ttl. Check often, so that the watchdog soon
         // gets the new bound.
         let look_every = (lease.ttl() / 20).clamp(LOOK_EVERY_MIN, LOOK_EVERY_MAX);
         let mut changes = lease.changes();
         // The lease can have ended while the watchdog started.
         if lease.check().is_ok() {
-            self.say(&ToWatchdog::Go);
+            self.send(&ToWatchdog::Go);
         }
         loop {
             let now = MachineClock.read();
-            self.tell_bound(lease, &now);
+            self.send_bound(lease, &now);
             let left = until_overdue(lease.ttl(), &self.bound_sent, &now);
             if left.is_zero() {
-                return self.last_word(lease).await;
+                return self.final_report(lease).await;
             }
             tokio::select! {
-                heard = next_message(&mut self.reader) => match heard {
-                    Some(ToSupervisor::Finished { status, stopped }) => return outcome(status, stopped, self.was_interrupted),
-                    Some(ToSupervisor::Suspended) => suspend_this_job(terminal),
+                received = next_message(&mut self.reader) => match received {
+                    Some(ToSupervisor::Finished { status, stopped }) => {
+                        return outcome(status, stopped, self.was_interrupted);
+                    }
+                    Some(ToSupervisor::Suspended) => suspend_this_job(&self.terminal),
                     Some(ToSupervisor::Survivors(survivors)) => report_survivors(lease, &survivors),
                     Some(ToSupervisor::Ready { .. }) => {}
                     None => {
@@ -203,10 +197,10 @@ impl Supervisor {
                         return Outcome::WatchdogDied;
                     }
                 },
-                signal = signals.next() => self.on_signal(signal, terminal),
+                signal = signals.next() => self.on_signal(signal),
                 _ = lease.lost() => {
-                    self.say(&ToWatchdog::Stop);
-                    return self.last_word(lease).await;
+                    self.send(&ToWatchdog::Stop);
+                    return self.final_report(lease).await;
                 }
                 // This cannot fail, because the sender lives as long as the lease.
                 _ = changes.changed() => report(lease.resource(), *changes.borrow_and_update()),
@@ -215,28 +209,28 @@ impl Supervisor {
         }
     }
 
-    fn on_signal(&mut self, signal: Signal, terminal: Option<&Terminal>) {
+    fn on_signal(&mut self, signal: Signal) {
         self.was_interrupted |= is_ending(signal);
-        if let Some(terminal) = terminal.filter(|it| signal == Signal::CONT && it.is_ours()) {
-            terminal.give_to(self.tree.group());
+        if signal == Signal::CONT {
+            self.terminal.give_to(self.tree.group());
         }
-        self.say(&ToWatchdog::Signal(signal.as_raw()));
+        self.send(&ToWatchdog::Signal(signal.as_raw()));
         // A suspended watchdog would not forward the signal.
         self.watchdog.signal(Signal::CONT);
     }
 
     /// Sends the watchdog the bound of the lease, if it has changed since the last one was sent.
-    fn tell_bound(&mut self, lease: &LeaseGuard, now: &Reading) {
+    fn send_bound(&mut self, lease: &LeaseGuard, now: &Reading) {
         let bound = lease.bound();
         let message = ToWatchdog::Bound(WireMoment::seen_from(now, &bound));
-        if bound != self.bound_sent && self.say(&message) {
+        if bound != self.bound_sent && self.send(&message) {
             self.bound_sent = bound;
         }
     }
 
     /// Sends a message without blocking, so that a hung watchdog cannot block its supervisor.
     /// Returns whether the message was sent.
-    fn say(&self, message: &ToWatchdog) -> bool {
+    fn send(&self, message: &ToWatchdog) -> bool {
         let line = line(message);
         // A line is much smaller than the socket's buffer, so it is written completely or not at
         // all.
@@ -247,8 +241,8 @@ impl Supervisor {
     /// Finds out how the command ended, at a time when the watchdog should have killed it. The
     /// watchdog may have done so while this process was suspended. If no report comes, this process
     /// kills the command.
-    async fn last_word(&mut self, lease: &LeaseGuard) -> Outcome {
-        let heard = tokio::time::timeout(LAST_WORD, async {
+    async fn final_report(&mut self, lease: &LeaseGuard) -> Outcome {
+        let received = tokio::time::timeout(FINAL_REPORT_TIMEOUT, async {
             loop {
                 let message = next_message(&mut self.reader).await?;
                 if let ToSupervisor::Finished { status, stopped } = message {
@@ -256,7 +250,7 @@ impl Supervisor {
                 }
             }
         });
-        if let Ok(Some(outcome)) = heard.await {
+        if let Ok(Some(outcome)) = received.await {
             return outcome;
         }
         self.kill_tree(lease).await;
@@ -281,7 +275,7 @@ impl Supervisor {
                 report_survivors(lease, &survivors);
             }
             tokio::select! {
-                _ = self.child_news.recv() => {}
+                _ = self.sigchld.recv() => {}
                 () = tokio::time::sleep(self.tree.poll_interval()) => {}
             }
         }
@@ -294,11 +288,11 @@ async fn next_message(reader: &mut Lines<BufReader<OwnedReadHalf>>) -> Option<To
     parse(&reader.next_line().await.ok()??).ok()
 }
 
-fn outcome(status: Ended, stopped: Option<Cause>, was_interrupted: bool) -> Outcome {
+fn outcome(status: u8, stopped: Option<Cause>, was_interrupted: bool) -> Outcome {
     match stopped {
         None | Some(Cause::CommandExited) => {
-            let was_killed = stopped.is_some() || !status.is_normal();
-            Outcome::Ended { exit: status.as_exit(), was_killed, was_interrupted }
+            let was_killed = stopped.is_some() || !is_normal(status);
+            Outcome::Ended { exit: Exit::Command(status), was_killed, was_interrupted }
         }
         Some(Cause::BoundNear | Cause::LeaseLost | Cause::SupervisorGone) => Outcome::LeaseLost,
     }
@@ -313,10 +307,8 @@ fn until_overdue(ttl: Duration, bound: &Moment, now: &Reading) -> Duration {
 /// Suspends this process after the terminal has suspended the command, so that the shell sees a
 /// stopped job. Nothing renews the lease meanwhile. Unless the job is resumed in time, the watchdog
 /// kills the command before the lease ends.
-fn suspend_this_job(terminal: Option<&Terminal>) {
-    if let Some(terminal) = terminal {
-        terminal.take_back();
-    }
+fn suspend_this_job(terminal: &Terminal) {
+    terminal.take_back();
     if let Err(error) = kill_current_process_group(Signal::TSTP) {
         tracing::warn!(%error, "the command is suspended, but this process could not be suspended");
     }
@@ -337,7 +329,8 @@ fn report(resource: &str, state: LeaseState) {
         LeaseState::Uncertain { remaining } => {
             let left = human(remaining);
             say(&format!(
-                "leasehold: renewals of {resource} get no answer; the lease is valid for another {left}"
+                "leasehold: renewals of {resource} get no answer; the lease is valid for another \
+                 {left}"
             ));
         }
         LeaseState::Held { .. } => {

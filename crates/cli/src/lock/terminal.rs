@@ -10,37 +10,33 @@ use std::io::{self, IsTerminal};
 
 use nix::sys::signal::{SigSet, SigmaskHow, Signal};
 use rustix::process::Pid;
-use rustix::termios::{tcgetpgrp, tcsetpgrp};
+use rustix::termios::tcsetpgrp;
 
 use crate::signals;
 
-/// A terminal whose foreground group was this process's group.
+/// The terminal that this process reads and writes. All methods do nothing if the group of this
+/// process was not in its foreground at the start.
 #[derive(Debug)]
 pub(crate) struct Terminal {
-    ours: Pid,
+    ours: Option<Pid>,
 }
 
 impl Terminal {
-    /// The terminal that this process reads and writes. `None` if the group of this process is not
-    /// in the foreground there.
-    pub(crate) fn in_foreground() -> Option<Self> {
-        if !io::stdin().is_terminal() || !io::stdout().is_terminal() {
-            return None;
-        }
-        signals::own_group_in_foreground().map(|ours| Self { ours })
+    pub(crate) fn new() -> Self {
+        Self { ours: signals::own_group_in_foreground().filter(|_| io::stdout().is_terminal()) }
     }
 
-    /// Whether this process's group is in the foreground now.
-    pub(crate) fn is_ours(&self) -> bool {
-        tcgetpgrp(io::stdin()).is_ok_and(|foreground| foreground == self.ours)
-    }
-
+    /// Puts `group` in the foreground, if the group of this process is there now.
     pub(crate) fn give_to(&self, group: Pid) {
-        set_foreground(group);
+        if self.ours.is_some() && self.ours == signals::own_group_in_foreground() {
+            set_foreground(group);
+        }
     }
 
     pub(crate) fn take_back(&self) {
-        set_foreground(self.ours);
+        if let Some(ours) = self.ours {
+            set_foreground(ours);
+        }
     }
 }
 
@@ -55,8 +51,7 @@ fn set_foreground(group: Pid) {
 /// Sets the foreground group. Blocks SIGTTOU meanwhile, because the kernel sends this signal to a
 /// background process that sets the foreground group, and the process would be suspended.
 fn try_set_foreground(group: Pid) -> io::Result<()> {
-    let mut blocked = SigSet::empty();
-    blocked.add(Signal::SIGTTOU);
+    let blocked = SigSet::from(Signal::SIGTTOU);
     let before = blocked.thread_swap_mask(SigmaskHow::SIG_BLOCK)?;
     let outcome = tcsetpgrp(io::stdin(), group);
     before.thread_set_mask()?;

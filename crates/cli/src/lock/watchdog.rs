@@ -18,7 +18,8 @@ use std::ffi::OsString;
 use std::io;
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream as StdUnixStream;
-use std::process::Stdio;
+use std::os::unix::process::ExitStatusExt;
+use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use leasehold_client::Moment;
@@ -31,10 +32,11 @@ use tokio::net::unix::OwnedWriteHalf;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::gate;
-use super::protocol::{Ended, ToSupervisor, ToWatchdog, line, parse, receive_descriptor};
-use super::schedule::{Act, Cause, Schedule};
+use super::protocol::{ToSupervisor, ToWatchdog, is_normal, line, parse, receive_descriptor};
+use super::schedule::{Cause, Schedule};
 use super::tree::{Scope, Tree, adopt_orphans, reap};
 use crate::exit::{Exit, Failure};
+use crate::process::{runtime, shell_status};
 use crate::signals;
 
 /// Time between the end of the command and TERM for the processes that it has left. In this time a
@@ -51,16 +53,12 @@ pub(crate) struct WatchdogArgs {
 }
 
 pub(crate) fn run(args: &WatchdogArgs) -> Result<Exit, Failure> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(Failure::because)?;
-    runtime
-        .block_on(watch(args))
-        .map(|()| Exit::Done)
-        .map_err(|error| Failure::other(format!("watchdog: {error}")))
+    let watched = runtime(1)?.block_on(watch(args));
+    watched.map(|()| Exit::Done).map_err(|error| Failure::other(format!("watchdog: {error}")))
 }
 
 async fn watch(args: &WatchdogArgs) -> io::Result<()> {
-    let _ignored = signals::shield()?;
+    let _ignored = signals::forwarded()?;
     adopt_orphans()?;
     let socket = StdUnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
     let stdin = receive_descriptor(&socket)?;
@@ -74,29 +72,28 @@ async fn watch(args: &WatchdogArgs) -> io::Result<()> {
             "the first message must be the deadline of the lease, not {first}"
         )));
     };
-    let mut child_news = signal(SignalKind::child())?;
+    let mut sigchld = signal(SignalKind::child())?;
     let group = gate::spawn(&args.command, Stdio::from(stdin))?;
     let mut watchdog = Watchdog {
-        clock: MachineClock,
         schedule: Schedule::new(Duration::from_millis(args.ttl_ms), Moment::from(bound)),
         tree: Tree::new(group, Vec::new()),
         state: State::AtGate,
         was_interrupted: false,
         writer,
     };
-    watchdog.tell(&ToSupervisor::Ready { group: group.as_raw_nonzero().get() }).await;
+    watchdog.send(&ToSupervisor::Ready { group: group.as_raw_nonzero().get() }).await;
 
     let mut supervisor_lives = true;
     while !watchdog.look().await {
         tokio::select! {
-            heard = lines.next_line(), if supervisor_lives => match heard {
+            received = lines.next_line(), if supervisor_lives => match received {
                 Ok(Some(text)) => watchdog.on_message(parse(&text)?).await,
                 Ok(None) | Err(_) => {
                     supervisor_lives = false;
                     watchdog.stop(Cause::SupervisorGone).await;
                 }
             },
-            _ = child_news.recv() => {}
+            _ = sigchld.recv() => {}
             () = tokio::time::sleep(watchdog.next_look()) => {}
         }
     }
@@ -105,7 +102,6 @@ async fn watch(args: &WatchdogArgs) -> io::Result<()> {
 
 #[derive(Debug)]
 struct Watchdog {
-    clock: MachineClock,
     schedule: Schedule,
     tree: Tree,
     state: State,
@@ -119,14 +115,14 @@ struct Watchdog {
 enum State {
     AtGate,
     Running,
-    Reaped { status: Ended, at: Reading },
+    Reaped { status: u8, at: Reading },
 }
 
 impl Watchdog {
     async fn on_message(&mut self, message: ToWatchdog) {
         match message {
             ToWatchdog::Bound(bound) => {
-                self.schedule.extend(Moment::from(bound), &self.clock.read());
+                self.schedule.extend(Moment::from(bound), &MachineClock.read());
             }
             ToWatchdog::Go => self.go().await,
             ToWatchdog::Stop => self.stop(Cause::LeaseLost).await,
@@ -162,7 +158,7 @@ impl Watchdog {
                 if kill_process_group(self.tree.group(), signal) == Err(Errno::PERM) {
                     let name = signals::name(signal);
                     let report = format!("cannot send {name}: the command runs as another user");
-                    self.tell(&ToSupervisor::Survivors(report)).await;
+                    self.send(&ToSupervisor::Survivors(report)).await;
                 }
             }
         }
@@ -170,34 +166,31 @@ impl Watchdog {
 
     async fn stop(&mut self, cause: Cause) {
         self.was_interrupted |= cause != Cause::CommandExited;
-        let act = self.schedule.stop(cause, &self.clock.read());
-        self.perform(act).await;
+        let due = self.schedule.stop(cause, &MachineClock.read());
+        self.perform(due).await;
     }
 
     async fn act_as_scheduled(&mut self) {
-        let act = self.schedule.tick(&self.clock.read());
-        self.perform(act.or(self.schedule.has_killed().then_some(Act::Kill))).await;
+        let due = self.schedule.tick(&MachineClock.read());
+        self.perform(due.or(self.schedule.has_killed().then_some(Signal::KILL))).await;
     }
 
-    async fn perform(&mut self, act: Option<Act>) {
-        let signal = match act {
-            None => return,
-            // TERM comes with CONT, which would open the gate.
-            Some(Act::Term) if self.state != State::AtGate => Signal::TERM,
-            Some(Act::Term | Act::Kill) => Signal::KILL,
-        };
+    async fn perform(&mut self, due: Option<Signal>) {
+        let Some(signal) = due else { return };
+        // TERM comes with CONT, which would open the gate.
+        let signal = if self.state == State::AtGate { Signal::KILL } else { signal };
         self.signal(signal, self.scope()).await;
     }
 
     async fn signal(&mut self, signal: Signal, scope: Scope) {
         if let Some(report) = self.tree.stop(signal, scope) {
-            self.tell(&ToSupervisor::Survivors(report)).await;
+            self.send(&ToSupervisor::Survivors(report)).await;
         }
     }
 
     /// The processes that must end. Daemons may outlive only a normal exit of the command.
     fn scope(&self) -> Scope {
-        let has_exited = matches!(self.state, State::Reaped { status, .. } if status.is_normal());
+        let has_exited = matches!(self.state, State::Reaped { status, .. } if is_normal(status));
         let was_stopped = !matches!(self.schedule.cause(), None | Some(Cause::CommandExited));
         match has_exited && !was_stopped && !self.was_interrupted {
             true => Scope::WithoutDaemons,
@@ -212,10 +205,10 @@ impl Watchdog {
         self.act_as_scheduled().await;
         let State::Reaped { status, at } = self.state else { return false };
         if self.tree.has_ended(self.scope()) {
-            self.tell(&ToSupervisor::Finished { status, stopped: self.schedule.cause() }).await;
+            self.send(&ToSupervisor::Finished { status, stopped: self.schedule.cause() }).await;
             return true;
         }
-        if self.clock.read().holder_elapsed_since(&at) >= LEFTOVERS_SETTLE {
+        if MachineClock.read().holder_elapsed_since(&at) >= LEFTOVERS_SETTLE {
             self.stop(Cause::CommandExited).await;
         }
         false
@@ -229,11 +222,11 @@ impl Watchdog {
             }
             match status.stopping_signal() {
                 None => {
-                    let (status, at) = (Ended::from_wait(status), self.clock.read());
-                    self.state = State::Reaped { status, at };
+                    let status = shell_status(ExitStatus::from_raw(status.as_raw()));
+                    self.state = State::Reaped { status, at: MachineClock.read() };
                 }
                 Some(signal) if from_terminal.contains(&signal) => {
-                    self.tell(&ToSupervisor::Suspended).await;
+                    self.send(&ToSupervisor::Suspended).await;
                 }
                 Some(_) => {}
             }
@@ -241,14 +234,14 @@ impl Watchdog {
     }
 
     fn next_look(&self) -> Duration {
-        let scheduled = self.schedule.next_look(&self.clock.read());
+        let scheduled = self.schedule.next_look(&MachineClock.read());
         let is_ending = self.schedule.has_killed() || matches!(self.state, State::Reaped { .. });
         if is_ending { scheduled.min(self.tree.poll_interval()) } else { scheduled }
     }
 
     /// Sends a message to the supervisor. An error is only logged, because the main loop notices
     /// the supervisor's death by itself.
-    async fn tell(&mut self, message: &ToSupervisor) {
+    async fn send(&mut self, message: &ToSupervisor) {
         if let Err(error) = self.writer.write_all(line(message).as_bytes()).await {
             tracing::debug!(%error, "the supervisor is gone");
         }
