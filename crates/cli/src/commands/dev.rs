@@ -2,19 +2,30 @@
 
 use std::ffi::OsString;
 use std::io::{self, IsTerminal};
-use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
-use std::process::ExitStatus;
 
-use rustix::process::Signal;
+use rustix::process::{Signal, kill_process};
 use serde::Serialize;
-use tokio::process::{Child, Command};
+use tokio::process::Command;
 
-use crate::common::Common;
-use crate::dev::cluster::{Cluster, Death};
-use crate::exit::{self, Exit, Failure};
+use crate::common::{Common, Tls};
+use crate::dev::child::pid_of;
+use crate::dev::cluster::Cluster;
+use crate::exit::{Exit, Failure};
 use crate::output::{Show, say};
+use crate::process::{cannot_run, shell_status};
 use crate::signals::{self, Signals};
+
+const HINTS: &str = "
+The cluster is running. `leasehold dev -- bash` opens a shell with these variables set.
+Or paste the lines above in another terminal. Then try:
+
+  leasehold status
+  token=$(leasehold acquire jobs/nightly --ttl 60s)
+  leasehold data put jobs/nightly greeting hello --token $token
+  leasehold lock deploy -- sh -c 'echo I hold $LEASEHOLD_RESOURCE; sleep 5'
+
+Ctrl-C stops the cluster.";
 
 /// Run a development cluster on this machine, and a program that uses it
 ///
@@ -49,8 +60,9 @@ pub(crate) struct DevArgs {
     command: Vec<OsString>,
 }
 
+/// What a client needs to connect to the cluster.
 #[derive(Debug, Serialize)]
-struct Ready {
+struct Addresses {
     endpoints: String,
     store: String,
     data_dir: PathBuf,
@@ -59,7 +71,7 @@ struct Ready {
     key: Option<PathBuf>,
 }
 
-impl Ready {
+impl Addresses {
     /// The environment of the cluster's clients. `None`: the variable must not be set.
     fn environment(&self) -> [(&'static str, Option<OsString>); 8] {
         let path = |path: &Option<PathBuf>| path.clone().map(OsString::from);
@@ -76,7 +88,7 @@ impl Ready {
     }
 }
 
-impl Show for Ready {
+impl Show for Addresses {
     fn text(&self) -> String {
         let set = self.environment().into_iter().filter_map(|(name, value)| Some((name, value?)));
         let lines = set.map(|(name, value)| format!("export {name}={}", value.display()));
@@ -86,117 +98,65 @@ impl Show for Ready {
 
 pub(crate) async fn run(common: &Common, args: &DevArgs) -> Result<Exit, Failure> {
     // Without a command, `dev` is a daemon. With one, the command decides what a signal means.
-    let signals = if args.command.is_empty() { signals::stopping() } else { signals::ending() };
-    let mut signals = signals.map_err(Failure::because)?;
-    let starting = Cluster::start(args.data_dir.as_deref(), args.nodes, args.tls);
-    let cluster = tokio::select! {
-        started = starting => started?,
+    let mut signals =
+        if args.command.is_empty() { signals::stopping() } else { signals::ending() }?;
+    let mut cluster = tokio::select! {
+        started = Cluster::start(args.data_dir.as_deref(), args.nodes, args.tls) => started?,
         signal = signals.next() => return Ok(Exit::signalled(signal.as_raw())),
     };
-    let ready = Ready {
-        endpoints: cluster.endpoints().join(","),
-        store: cluster.store_address().to_owned(),
-        data_dir: cluster.folder().to_owned(),
-        ca: cluster.tls().ca.clone(),
-        cert: cluster.tls().cert.clone(),
-        key: cluster.tls().key.clone(),
+    let Tls { ca, cert, key, .. } = cluster.tls.clone();
+    let (endpoints, store) = (cluster.endpoints().join(","), cluster.store_address().to_owned());
+    let addresses = Addresses { endpoints, store, data_dir: cluster.folder.clone(), ca, cert, key };
+    let work = async {
+        if let Some((program, arguments)) = args.command.split_first() {
+            return run_command(program, arguments, &addresses, &mut signals).await;
+        }
+        common.output.show(&addresses)?;
+        say(HINTS);
+        signals.next().await;
+        say("stopping");
+        Ok(Exit::Done)
     };
-    match args.command.split_first() {
-        None => {
-            common.output.show(&ready)?;
-            serve(cluster, &mut signals).await;
-            Ok(Exit::Done)
-        }
-        Some((program, arguments)) => {
-            let spawned = command(program, arguments, &ready).spawn();
-            let outcome = match spawned {
-                Ok(child) => wait_for(child, cluster, &mut signals).await,
-                Err(error) => {
-                    cluster.stop().await;
-                    say(&format!("leasehold: cannot run {}: {error}", program.display()));
-                    return Ok(Exit::Command(match error.kind() {
-                        io::ErrorKind::NotFound => exit::COMMAND_NOT_FOUND,
-                        _ => exit::COMMAND_NOT_RUNNABLE,
-                    }));
-                }
-            };
-            outcome.map(exit_of)
-        }
-    }
-}
-
-/// Keeps the cluster running until a signal arrives.
-async fn serve(mut cluster: Cluster, signals: &mut Signals) {
-    say(
-        "\nThe cluster is running. `leasehold dev -- bash` opens a shell with these variables set.",
-    );
-    say("Or paste the lines above in another terminal. Then try:\n");
-    say("  leasehold status");
-    say("  token=$(leasehold acquire jobs/nightly --ttl 60s)");
-    say("  leasehold data put jobs/nightly greeting hello --token $token");
-    say("  leasehold lock deploy -- sh -c 'echo I hold $LEASEHOLD_RESOURCE; sleep 5'\n");
-    say("Ctrl-C stops the cluster.");
-    let mut reported = Vec::new();
-    loop {
+    let mut work = std::pin::pin!(work);
+    let outcome = loop {
         tokio::select! {
-            death = cluster.next_death(&reported) => report(&mut reported, death),
-            _ = signals.next() => break,
+            outcome = &mut work => break outcome,
+            (name, pid, status) = cluster.next_death() => {
+                say(&format!("leasehold: {name} (pid {pid}) has ended: {status}"));
+            }
         }
-    }
-    say("stopping");
+    };
     cluster.stop().await;
+    outcome
 }
 
-/// Keeps the cluster running until the command has ended.
-async fn wait_for(
-    mut child: Child,
-    mut cluster: Cluster,
+/// Runs the command to its end, and forwards signals to it.
+async fn run_command(
+    program: &OsString,
+    arguments: &[OsString],
+    addresses: &Addresses,
     signals: &mut Signals,
-) -> Result<ExitStatus, Failure> {
-    let mut reported = Vec::new();
-    let status = loop {
-        tokio::select! {
-            status = child.wait() => break status,
-            death = cluster.next_death(&reported) => report(&mut reported, death),
-            signal = signals.next() => pass_on(signal, &child),
-        }
-    };
-    cluster.stop().await;
-    status.map_err(Failure::because)
-}
-
-fn command(program: &OsString, arguments: &[OsString], ready: &Ready) -> Command {
+) -> Result<Exit, Failure> {
     let mut command = Command::new(program);
-    command.args(arguments);
-    for (name, value) in ready.environment() {
+    for (name, value) in addresses.environment() {
         match value {
             Some(value) => command.env(name, value),
             None => command.env_remove(name),
         };
     }
-    command
-}
-
-/// Forwards a signal to the command. Skips Ctrl-C, because the terminal sends it to the command as
-/// well.
-fn pass_on(signal: Signal, child: &Child) {
-    let from_keyboard = matches!(signal, Signal::INT | Signal::QUIT) && io::stdin().is_terminal();
-    let id =
-        child.id().and_then(|id| i32::try_from(id).ok()).and_then(rustix::process::Pid::from_raw);
-    if let (false, Some(id)) = (from_keyboard, id) {
-        // The child is not reaped yet, so no other process has its id.
-        let _ = rustix::process::kill_process(id, signal);
-    }
-}
-
-fn report(reported: &mut Vec<i32>, Death { name, pid, status }: Death) {
-    say(&format!("leasehold: {name} (pid {pid}) has ended: {status}"));
-    reported.push(pid);
-}
-
-fn exit_of(status: ExitStatus) -> Exit {
-    match (status.code(), status.signal()) {
-        (Some(code), _) => Exit::Command(u8::try_from(code & 0xff).unwrap_or(u8::MAX)),
-        (None, signal) => Exit::signalled(signal.unwrap_or(0)),
+    let mut child = match command.args(arguments).spawn() {
+        Ok(child) => child,
+        Err(error) => return Ok(cannot_run(program, &error)),
+    };
+    loop {
+        let signal = tokio::select! {
+            status = child.wait() => return Ok(Exit::Command(shell_status(status?))),
+            signal = signals.next() => signal,
+        };
+        // The terminal sends Ctrl-C to the command as well.
+        let is_key = matches!(signal, Signal::INT | Signal::QUIT) && io::stdin().is_terminal();
+        if let Some(pid) = pid_of(&child).filter(|_| !is_key) {
+            let _ = kill_process(pid, signal);
+        }
     }
 }

@@ -1,7 +1,6 @@
 //! Makes certificates for trying TLS out: two CAs, one for clients and servers and one for the
 //! members of a cluster.
 
-use std::fmt::Display;
 use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
@@ -93,7 +92,8 @@ impl Plan<'_> {
 
     fn incomplete(&self, found: &str, missing: &str) -> Failure {
         Failure::usage(format!(
-            "{} has {found}, but not {missing}; put {missing} back, or use an empty folder for a new set",
+            "{} has {found}, but not {missing}; put {missing} back, or use an empty folder for a \
+             new set",
             self.folder.display()
         ))
     }
@@ -134,8 +134,8 @@ impl Plan<'_> {
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         if self.has_pair(name)? {
             let file = self.folder.join(format!("{name}.key"));
-            let pem = fs::read_to_string(&file).map_err(at(&file))?;
-            return Ok(Issuer::new(params, KeyPair::from_pem(&pem).map_err(at(&file))?));
+            let pem = fs::read_to_string(&file).map_err(Failure::at(&file))?;
+            return Ok(Issuer::new(params, KeyPair::from_pem(&pem).map_err(Failure::at(&file))?));
         }
         // A new CA would not fit the certificate of the servers.
         let signed = if name == "ca" { "server.pem" } else { "peer.pem" };
@@ -149,7 +149,7 @@ impl Plan<'_> {
 
     /// Writes the files. Only their owner can read them.
     fn write(self) -> Result<Vec<PathBuf>, Failure> {
-        fs::create_dir_all(self.folder).map_err(at(self.folder))?;
+        fs::create_dir_all(self.folder).map_err(Failure::at(self.folder))?;
         let mut written = Vec::new();
         for (path, text) in &self.files {
             let file = File::options().write(true).create_new(true).mode(0o600).open(path);
@@ -158,8 +158,10 @@ impl Plan<'_> {
                 file.write_all(text.as_bytes())
             });
             if let Err(error) = saved {
-                written.iter().try_for_each(|path| fs::remove_file(path).map_err(at(path)))?;
-                return Err(at(path)(error));
+                written
+                    .iter()
+                    .try_for_each(|path| fs::remove_file(path).map_err(Failure::at(path)))?;
+                return Err(Failure::at(path)(error));
             }
         }
         Ok(written)
@@ -170,20 +172,21 @@ impl Plan<'_> {
 pub(crate) fn server_name(host: &str) -> Result<ServerName<'static>, Failure> {
     ServerName::try_from(host.replacen("*.", "any.", 1)).map_err(|_| {
         Failure::usage(format!(
-            "--host {host} is not allowed; use one name or IP address without a port, and repeat --host for more"
+            "--host {host} is not allowed; use one name or IP address without a port, and repeat \
+             --host for more"
         ))
     })
 }
 
 /// Refuses an existing certificate that lacks one of the hosts.
 fn check_hosts(file: &Path, leaf: &Leaf<'_>) -> Result<(), Failure> {
-    let der = CertificateDer::from_pem_file(file).map_err(at(file))?;
-    let certificate = EndEntityCert::try_from(&der).map_err(at(file))?;
+    let der = CertificateDer::from_pem_file(file).map_err(Failure::at(file))?;
+    let certificate = EndEntityCert::try_from(&der).map_err(Failure::at(file))?;
     for host in leaf.hosts {
         if certificate.verify_is_valid_for_subject_name(&server_name(host)?).is_err() {
             return Err(Failure::usage(format!(
-                "{} exists, and does not name {host}; to replace it, delete server.* and peer.* in its folder, and run \
-                 this command with all hosts",
+                "{} exists, and does not name {host}; to replace it, delete server.* and peer.* \
+                 in its folder, and run this command with all hosts",
                 file.display()
             )));
         }
@@ -200,8 +203,4 @@ fn params(name: &str, hosts: &[String], valid_for: Duration) -> Result<Certifica
     params.not_after = now + valid_for;
     params.use_authority_key_identifier_extension = true;
     Ok(params)
-}
-
-fn at<E: Display>(path: &Path) -> impl FnOnce(E) -> Failure {
-    move |error| Failure::other(format!("{}: {error}", path.display()))
 }

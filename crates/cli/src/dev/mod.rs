@@ -1,12 +1,12 @@
 //! Runs a whole cluster as child processes, for `dev`, `demo` and `bench`.
 //!
-//! [`layout`] writes the files of the cluster, [`daemon`] runs one process, and [`cluster`] runs
-//! all of them. [`node`] asks a node for its status, and [`signals`] catches the signals sent to
-//! this process.
+//! [`layout`] writes the files of the cluster, [`ports`] reserves its ports, [`child`] runs one
+//! process, and [`cluster`] runs all of them. [`certs`] makes certificates for trying TLS out.
 
 pub(crate) mod certs;
+pub(crate) mod child;
 pub(crate) mod cluster;
-pub(crate) mod daemon;
 pub(crate) mod demo;
-pub(crate) mod layout;
+mod layout;
 pub(crate) mod node;
+mod ports;

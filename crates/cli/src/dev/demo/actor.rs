@@ -4,16 +4,30 @@
 //! The client does not check its lease before a write. So it behaves like a program that was paused
 //! just after the check.
 
+use std::path::PathBuf;
+use std::process::Stdio;
 use std::time::Duration;
 
-use leasehold_client::{LeaseGuard, LeaseState, Mutation, StoreClient, StoreError};
-use leasehold_clock::{Clock, MachineClock};
+use leasehold_client::{LeaseGuard, LeaseState, Mutation, StoreError};
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncBufReadExt, BufReader, stdin};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines, stdin};
+use tokio::process::ChildStdout;
 
 use crate::common::Common;
+use crate::dev::child::Child;
+use crate::dev::cluster::Cluster;
 use crate::exit::{Exit, Failure};
 use crate::output::{ms, print_line};
+use crate::process::die_with_parent;
+
+pub(super) const RESOURCE: &str = "account/42";
+pub(super) const KEY: &str = "balance";
+pub(super) const TTL: Duration = Duration::from_secs(2);
+/// How long B waits for the lease at most. A's lease must expire first, and the cluster may have to
+/// elect a new leader.
+const WAIT: Duration = Duration::from_secs(15);
+/// Time limit for a report. It is longer than [`WAIT`].
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ActorArgs {
@@ -21,151 +35,127 @@ pub(crate) struct ActorArgs {
     holder: String,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Order {
-    /// Acquire a lease, and wait if the resource is taken.
-    Acquire {
-        resource: String,
-        ttl_ms: u64,
-        wait_ms: u64,
-    },
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Order {
+    /// Acquire the lease, and wait if the resource is held.
+    Acquire,
     /// Check whether the lease is still valid.
     Check,
-    /// Write a plain file, which does not check any token.
-    WriteFile {
-        path: String,
-        text: String,
-    },
-    /// Write to the fenced store with the lease's token, even if the lease is lost.
-    WriteStore {
-        key: String,
-        text: String,
-    },
+    /// Write a text to a plain file, which does not check any token.
+    WriteFile(PathBuf, String),
+    /// Write a text to the fenced store with the lease's token, even if the lease is lost.
+    WriteStore(String),
     Release,
 }
 
 /// An actor's answer to an order.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Report {
-    Acquired {
-        token: u64,
-        valid_for_ms: u64,
-    },
-    /// The lease is still valid.
-    Held {
-        remaining_ms: u64,
-    },
-    Lost {
-        reason: String,
-    },
-    FileWritten,
-    /// The store accepted the write.
-    Stored {
-        revision: u64,
-    },
-    /// The store refused the write, because it has seen a larger token: `mark_token`.
-    Stale {
-        token: u64,
-        mark_token: u64,
-    },
-    Released {
-        was_held: bool,
-    },
-    Failed {
-        why: String,
-    },
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Report {
+    /// The token of the new lease.
+    Acquired(u64),
+    /// The lease is valid for this many milliseconds.
+    Held(u64),
+    /// Why the lease is lost.
+    Lost(String),
+    Written,
+    /// The store refused the first token, because its high-water mark has the second.
+    Stale(u64, u64),
+    /// Whether the lease was still held.
+    Released(bool),
+    Failed(String),
 }
 
+/// Controls a client process. Dropping it kills the process.
+#[derive(Debug)]
+pub(super) struct Actor {
+    pub(super) child: Child,
+    reports: Lines<BufReader<ChildStdout>>,
+}
+
+impl Actor {
+    pub(super) fn start(name: &str, cluster: &Cluster) -> Result<Self, Failure> {
+        let mut child = Child::start(name, |actor| {
+            actor
+                .args(["actor", "--holder", name])
+                .env("LEASEHOLD_ENDPOINTS", cluster.endpoints().join(","))
+                .env("LEASEHOLD_STORE", cluster.store_address())
+                .env_remove("LEASEHOLD_CLUSTER_ID")
+                .stdout(Stdio::piped())
+        })?;
+        let reports = child.process.stdout.take().expect("the output is a pipe");
+        Ok(Self { child, reports: BufReader::new(reports).lines() })
+    }
+
+    /// Sends an order and does not wait for the report. A paused process reads it after it wakes.
+    pub(super) async fn send(&mut self, order: Order) -> Result<(), Failure> {
+        let line = serde_json::to_string(&order).map_err(Failure::because)? + "\n";
+        Ok(self.child.stdin.write_all(line.as_bytes()).await?)
+    }
+
+    /// Waits for the report about the oldest order that has none yet.
+    pub(super) async fn receive(&mut self) -> Result<Report, Failure> {
+        let failure = |why| Failure::other(format!("client {} {why}", self.child.name));
+        let line = tokio::time::timeout(TIMEOUT, self.reports.next_line()).await;
+        let line = line.map_err(|_| failure("timed out"))??;
+        let line = line.ok_or_else(|| failure("has ended unexpectedly"))?;
+        serde_json::from_str(&line).map_err(Failure::because)
+    }
+
+    pub(super) async fn ask(&mut self, order: Order) -> Result<Report, Failure> {
+        self.send(order).await?;
+        self.receive().await
+    }
+}
+
+/// The code of the client process.
 pub(crate) async fn run(common: &Common, args: &ActorArgs) -> Result<Exit, Failure> {
-    #[cfg(target_os = "linux")]
-    rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))
-        .map_err(Failure::because)?;
-    let mut actor = Actor { common, holder: &args.holder, lease: None };
-    let mut orders = BufReader::new(stdin()).lines();
-    while let Some(line) = orders.next_line().await.map_err(Failure::because)? {
+    die_with_parent()?;
+    let (mut orders, mut lease) = (BufReader::new(stdin()).lines(), None);
+    while let Some(line) = orders.next_line().await? {
         let order = serde_json::from_str(&line).map_err(Failure::because)?;
-        let report = actor
-            .obey(order)
-            .await
-            .unwrap_or_else(|failure| Report::Failed { why: failure.message });
+        let report = execute(common, &args.holder, &mut lease, order).await;
+        let report = report.unwrap_or_else(|failure| Report::Failed(failure.message));
         print_line(&serde_json::to_string(&report).map_err(Failure::because)?)?;
     }
     Ok(Exit::Done)
 }
 
-struct Actor<'a> {
-    common: &'a Common,
-    holder: &'a str,
-    lease: Option<LeaseGuard>,
+async fn execute(
+    common: &Common,
+    holder: &str,
+    lease: &mut Option<LeaseGuard>,
+    order: Order,
+) -> Result<Report, Failure> {
+    let no_lease = || Failure::other("this client holds no lease");
+    Ok(match order {
+        Order::Acquire => {
+            let claim = common.client()?.acquire(RESOURCE).holder(holder).ttl(TTL).wait(WAIT);
+            Report::Acquired(lease.insert(claim.await?).token().get())
+        }
+        Order::Check => match lease.as_ref().ok_or_else(no_lease)?.state() {
+            LeaseState::Held { remaining } | LeaseState::Uncertain { remaining } => {
+                Report::Held(ms(remaining))
+            }
+            LeaseState::Lost { reason } => Report::Lost(reason.to_string()),
+        },
+        Order::WriteFile(path, text) => std::fs::write(path, text).map(|()| Report::Written)?,
+        Order::WriteStore(text) => {
+            write(common, lease.as_ref().ok_or_else(no_lease)?, text).await?
+        }
+        Order::Release => Report::Released(lease.take().ok_or_else(no_lease)?.release().await?),
+    })
 }
 
-impl Actor<'_> {
-    async fn obey(&mut self, order: Order) -> Result<Report, Failure> {
-        match order {
-            Order::Acquire { resource, ttl_ms, wait_ms } => {
-                self.acquire(
-                    &resource,
-                    Duration::from_millis(ttl_ms),
-                    Duration::from_millis(wait_ms),
-                )
-                .await
-            }
-            Order::Check => Ok(match self.lease()?.state() {
-                LeaseState::Held { remaining } | LeaseState::Uncertain { remaining } => {
-                    Report::Held { remaining_ms: ms(remaining) }
-                }
-                LeaseState::Lost { reason } => Report::Lost { reason: reason.to_string() },
-            }),
-            Order::WriteFile { path, text } => {
-                std::fs::write(&path, text).map_err(Failure::because)?;
-                Ok(Report::FileWritten)
-            }
-            Order::WriteStore { key, text } => self.write_store(key, text).await,
-            Order::Release => {
-                let lease = self.lease.take().ok_or_else(no_lease)?;
-                Ok(Report::Released { was_held: lease.release().await? })
-            }
+/// Writes through the plain store client. The fenced store of the client library would not even
+/// send a write after the lease is lost.
+async fn write(common: &Common, lease: &LeaseGuard, text: String) -> Result<Report, Failure> {
+    let store = common.store_client(lease.cluster_id())?;
+    let mutations = vec![Mutation::put(KEY, text)];
+    match store.write_with(lease.resource(), lease.token(), 0, mutations).await {
+        Ok(_) => Ok(Report::Written),
+        Err(StoreError::StaleToken { token, mark_token, .. }) => {
+            Ok(Report::Stale(token, mark_token))
         }
+        Err(error) => Err(error.into()),
     }
-
-    async fn acquire(
-        &mut self,
-        resource: &str,
-        ttl: Duration,
-        wait: Duration,
-    ) -> Result<Report, Failure> {
-        let client = self.common.client()?;
-        let lease = client.acquire(resource).holder(self.holder).ttl(ttl).wait(wait).await?;
-        let report = Report::Acquired {
-            token: lease.token().get(),
-            valid_for_ms: ms(lease.bound().remaining(&MachineClock.read())),
-        };
-        self.lease = Some(lease);
-        Ok(report)
-    }
-
-    /// Writes through the plain store client. The fenced store of the client library would not even
-    /// send a write after the lease is lost.
-    async fn write_store(&self, key: String, text: String) -> Result<Report, Failure> {
-        let lease = self.lease()?;
-        let store: StoreClient = self.common.store_client(lease.cluster_id())?;
-        let mutations = vec![Mutation::put(key, text)];
-        match store.write_with(lease.resource(), lease.token(), 0, mutations).await {
-            Ok(written) => Ok(Report::Stored { revision: written.revision }),
-            Err(StoreError::StaleToken { token, mark_token, .. }) => {
-                Ok(Report::Stale { token, mark_token })
-            }
-            Err(error) => Err(error.into()),
-        }
-    }
-
-    fn lease(&self) -> Result<&LeaseGuard, Failure> {
-        self.lease.as_ref().ok_or_else(no_lease)
-    }
-}
-
-fn no_lease() -> Failure {
-    Failure::other("this client holds no lease")
 }

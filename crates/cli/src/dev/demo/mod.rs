@@ -2,10 +2,9 @@
 //! its lease, wakes up and writes. A lease alone cannot prevent this write, but the fenced store
 //! refuses it.
 //!
-//! [`story`] runs the steps and checks each. [`cast`] controls the two client processes, [`actor`]
-//! is the code that they run, and [`timeline`] prints what happens.
+//! [`story`] runs the steps and checks each. [`actor`] has the two client processes, and
+//! [`timeline`] prints what happens.
 
 pub(crate) mod actor;
-mod cast;
 pub(crate) mod story;
-pub(crate) mod timeline;
+mod timeline;

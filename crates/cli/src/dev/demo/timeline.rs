@@ -7,11 +7,11 @@ use std::time::Instant;
 use serde::Serialize;
 
 use crate::exit::Failure;
-use crate::output::{Format, Show, print_line};
+use crate::output::{Format, ms, print_line};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Who {
+pub(super) enum Who {
     Cluster,
     /// The client that is paused.
     A,
@@ -24,31 +24,21 @@ pub(crate) enum Who {
 }
 
 impl Who {
-    fn name(self) -> &'static str {
+    /// The name in the text output, and its ANSI colour.
+    fn name_and_colour(self) -> (&'static str, u8) {
         match self {
-            Self::Cluster => "cluster",
-            Self::A => "A",
-            Self::B => "B",
-            Self::Store => "store",
-            Self::File => "file",
-            Self::Trouble => "!",
-        }
-    }
-
-    fn colour(self) -> &'static str {
-        match self {
-            Self::Cluster => "36",
-            Self::A => "33",
-            Self::B => "35",
-            Self::Store => "32",
-            Self::File => "34",
-            Self::Trouble => "31",
+            Self::Cluster => ("cluster", 36),
+            Self::A => ("A", 33),
+            Self::B => ("B", 35),
+            Self::Store => ("store", 32),
+            Self::File => ("file", 34),
+            Self::Trouble => ("!", 31),
         }
     }
 }
 
 #[derive(Debug)]
-pub(crate) struct Timeline {
+pub(super) struct Timeline {
     start: Instant,
     format: Format,
     colours: bool,
@@ -61,46 +51,41 @@ struct Line<'a> {
     what: &'a str,
 }
 
-impl Show for Line<'_> {
-    fn text(&self) -> String {
-        let seconds = std::time::Duration::from_millis(self.elapsed_ms).as_secs_f64();
-        format!("{seconds:7.2} s  {:<8} {}", self.who.name(), self.what)
-    }
-}
-
 impl Timeline {
-    pub(crate) fn begin(format: Format) -> Self {
+    pub(super) fn begin(format: Format) -> Self {
         let wanted = std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
             && std::env::var_os("TERM").is_none_or(|term| term != "dumb");
         let colours = format == Format::Text && wanted && stdout().is_terminal();
         Self { start: Instant::now(), format, colours }
     }
 
-    pub(crate) fn chapter(&self, title: &str) -> Result<(), Failure> {
+    pub(super) fn chapter(&self, title: &str) -> Result<(), Failure> {
+        const BOLD: u8 = 1;
         match self.format {
-            Format::Text | Format::Csv => print_line(&format!("\n{}", self.paint("1", title))),
             Format::Json => Ok(()),
+            _ => print_line(&format!("\n{}", self.paint(BOLD, title))),
         }
     }
 
-    pub(crate) fn tell(&self, who: Who, what: &str) -> Result<(), Failure> {
-        let line = Line { elapsed_ms: crate::output::ms(self.start.elapsed()), who, what };
-        match self.format {
-            Format::Text | Format::Csv => print_line(&self.paint(who.colour(), &line.text())),
-            Format::Json => self.format.show(&line),
-        }
-    }
-
-    pub(crate) fn sum_up(&self, shown: &[String]) -> Result<(), Failure> {
-        match self.format {
-            Format::Text | Format::Csv => {
-                shown.iter().try_for_each(|fact| print_line(&format!("  * {fact}")))
+    pub(super) fn show(&self, who: Who, what: &str) -> Result<(), Failure> {
+        let (elapsed_ms, (name, colour)) = (ms(self.start.elapsed()), who.name_and_colour());
+        let seconds = elapsed_ms as f64 / 1e3;
+        print_line(&match self.format {
+            Format::Json => {
+                serde_json::to_string(&Line { elapsed_ms, who, what }).map_err(Failure::because)?
             }
+            _ => self.paint(colour, &format!("{seconds:7.2} s  {name:<8} {what}")),
+        })
+    }
+
+    pub(super) fn sum_up(&self, shown: &[&str]) -> Result<(), Failure> {
+        match self.format {
             Format::Json => print_line(&serde_json::json!({ "shown": shown }).to_string()),
+            _ => shown.iter().try_for_each(|fact| print_line(&format!("  * {fact}"))),
         }
     }
 
-    fn paint(&self, colour: &str, text: &str) -> String {
+    fn paint(&self, colour: u8, text: &str) -> String {
         if self.colours { format!("\x1b[{colour}m{text}\x1b[0m") } else { text.to_owned() }
     }
 }

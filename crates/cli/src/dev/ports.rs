@@ -1,0 +1,58 @@
+//! Reserves ports for daemons, so that clusters that start together never choose the same one.
+//!
+//! A reservation is a socket that is bound and does not listen. It is bound without SO_REUSEADDR,
+//! so it fails for a port that another cluster has reserved. Then it gets this option. Linux lets
+//! a daemon listen beside it, because the daemon has the option too.
+
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+
+use tokio::net::TcpSocket;
+
+/// The range in which free ports are searched. It is below the range of ephemeral ports, so that no
+/// outgoing connection takes a port of a cluster that is stopped.
+const PORTS: std::ops::Range<u32> = 18_000..32_000;
+
+/// Reserved ports. Dropping this frees them.
+#[derive(Debug, Default)]
+pub(super) struct Ports(Vec<(SocketAddr, Option<TcpSocket>)>);
+
+impl Ports {
+    /// Reserves a random free port of 127.0.0.1, and returns its address.
+    pub(super) fn reserve(&mut self) -> io::Result<String> {
+        for _ in 0..100 {
+            let random = getrandom::u32().map_err(io::Error::other)?;
+            let port = PORTS.start + random % (PORTS.end - PORTS.start);
+            let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port as u16));
+            if self.0.iter().all(|(taken, _)| *taken != address)
+                && let Ok(socket) = reserve(address)
+            {
+                self.0.push((address, socket));
+                return Ok(address.to_string());
+            }
+        }
+        Err(io::Error::other("could not find a free port on 127.0.0.1"))
+    }
+}
+
+/// `None` if the port is free, but this system would let no daemon listen beside the reservation.
+fn reserve(address: SocketAddr) -> io::Result<Option<TcpSocket>> {
+    let socket = TcpSocket::new_v4()?;
+    socket.bind(address)?;
+    socket.set_reuseaddr(true)?;
+    Ok(TcpListener::bind(address).is_ok().then_some(socket))
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reserved_port_is_open_to_its_daemon_and_closed_to_another_cluster() {
+        let mut ports = Ports::default();
+        let address = ports.reserve().unwrap().parse().unwrap();
+        assert_eq!(reserve(address).unwrap_err().kind(), io::ErrorKind::AddrInUse);
+        drop(TcpListener::bind(address).expect("the daemon can listen"));
+        reserve(address).expect_err("the port stays reserved while its daemon is down");
+    }
+}
