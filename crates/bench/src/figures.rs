@@ -5,14 +5,14 @@
 //! refusals do not improve the figures of the successes.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::ops::Range;
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
 use parking_lot::Mutex;
 use serde::Serialize;
 
-use crate::load::Window;
+use crate::locks::Failed;
 
 /// The outcome of a successful operation.
 pub const OK: &str = "ok";
@@ -27,16 +27,24 @@ const LONGEST: Duration = Duration::from_secs(3_600);
 /// Precision of the histograms in decimal digits. Percentiles are at most 0.1 % too large.
 const DIGITS: u8 = 3;
 
-/// Counts and latencies. Many clients can record at the same time.
-#[derive(Debug)]
-pub struct Figures {
-    window: Option<Window>,
-    rows: Mutex<BTreeMap<(&'static str, &'static str), Row>>,
-    counted: AtomicU64,
+/// The measured part of a run, from the end of the warm-up. No operation starts after it.
+pub type Window = Range<Duration>;
+
+/// The outcome under which `result` is counted.
+pub(crate) fn outcome<T>(result: &Result<T, Failed>) -> &'static str {
+    result.as_ref().map_or_else(|failed| failed.0, |_| OK)
 }
 
-#[derive(Debug)]
-struct Row {
+/// Counts and latencies. Many clients can record at the same time.
+#[derive(Debug, Default)]
+pub struct Figures {
+    /// Only operations that are due in this window are recorded. `None`: all.
+    pub(crate) window: Option<Window>,
+    counters: Mutex<BTreeMap<(&'static str, &'static str), Counter>>,
+}
+
+#[derive(Debug, Default)]
+struct Counter {
     count: u64,
     latency: Option<Histogram<u64>>,
     first: Duration,
@@ -44,9 +52,9 @@ struct Row {
 }
 
 impl Figures {
-    /// Records only operations that are due within `window`. `None` records all.
-    pub fn new(window: Option<Window>) -> Self {
-        Self { window, rows: Mutex::default(), counted: AtomicU64::new(0) }
+    /// Records only operations that are due within `window`.
+    pub fn within(window: Window) -> Self {
+        Self { window: Some(window), counters: Mutex::default() }
     }
 
     /// Records an operation that was due at `due` and ended `latency` later.
@@ -69,57 +77,42 @@ impl Figures {
         latency: Duration,
         count: u64,
     ) {
-        if count == 0 || self.window.is_some_and(|window| !window.counts(due)) {
+        if count == 0 || self.window.as_ref().is_some_and(|window| !window.contains(&due)) {
             return;
         }
-        self.counted.fetch_add(count, Ordering::Relaxed);
-        let mut rows = self.rows.lock();
-        let row = rows.entry((measure, outcome)).or_insert_with(|| Row::new(due));
-        row.count += count;
-        row.first = row.first.min(due);
-        row.last = row.last.max(due + latency);
+        let mut counters = self.counters.lock();
+        let new = || Counter { first: due, ..Counter::default() };
+        let counter = counters.entry((measure, outcome)).or_insert_with(new);
+        counter.count += count;
+        counter.first = counter.first.min(due);
+        counter.last = counter.last.max(due + latency);
         let nanoseconds = u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX);
-        row.latency.get_or_insert_with(histogram).saturating_record_n(nanoseconds, count);
+        counter.latency.get_or_insert_with(histogram).saturating_record_n(nanoseconds, count);
     }
 
     /// Adds `count` operations without a latency, also outside the measurement window. The row is
     /// shown even if the count is zero.
     pub fn count(&self, measure: &'static str, outcome: &'static str, count: u64) {
-        let mut rows = self.rows.lock();
-        rows.entry((measure, outcome)).or_insert_with(|| Row::new(Duration::ZERO)).count += count;
+        self.counters.lock().entry((measure, outcome)).or_default().count += count;
     }
 
     /// The number of recorded operations that have a latency.
     pub fn counted(&self) -> u64 {
-        self.counted.load(Ordering::Relaxed)
+        self.counters.lock().values().flat_map(|it| &it.latency).map(Histogram::len).sum()
     }
 
     /// All rows, sorted by measure. Within a measure, the successes come first.
-    pub fn read(&self) -> Vec<Measured> {
-        let rows = self.rows.lock();
-        let mut measured: Vec<_> =
-            rows.iter().map(|((measure, outcome), row)| self.one(measure, outcome, row)).collect();
-        measured.sort_by_key(|row| (row.measure, row.outcome != OK, row.outcome));
-        measured
-    }
-
-    fn one(&self, measure: &'static str, outcome: &'static str, row: &Row) -> Measured {
-        let span = self.window.map_or(row.last.saturating_sub(row.first), |it| it.length());
-        let timed = row.latency.is_some() && !span.is_zero();
-        Measured {
-            measure,
-            outcome,
-            count: row.count,
-            per_second: timed.then(|| row.count as f64 / span.as_secs_f64()),
-            latency: row.latency.as_ref().map(Percentiles::of),
-            floors: None,
-        }
-    }
-}
-
-impl Row {
-    fn new(first: Duration) -> Self {
-        Self { count: 0, latency: None, first, last: first }
+    pub fn read(&self) -> Vec<Row> {
+        let row = |(&(measure, outcome), counter): (_, &Counter)| {
+            let Range { start, end } = self.window.clone().unwrap_or(counter.first..counter.last);
+            let (count, seconds) = (counter.count, end.saturating_sub(start).as_secs_f64());
+            let latency = counter.latency.as_ref().map(Percentiles::of);
+            let per_second = (latency.is_some() && seconds > 0.0).then(|| count as f64 / seconds);
+            Row { measure, outcome, count, per_second, latency, floors: None }
+        };
+        let mut rows: Vec<_> = self.counters.lock().iter().map(row).collect();
+        rows.sort_by_key(|row| (row.measure, row.outcome != OK, row.outcome));
+        rows
     }
 }
 
@@ -130,7 +123,7 @@ fn histogram() -> Histogram<u64> {
 
 /// One row of a report.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct Measured {
+pub struct Row {
     /// The measured step, such as `acquire`.
     pub measure: &'static str,
     /// `ok`, or the reason of the failure.
@@ -170,8 +163,7 @@ impl Percentiles {
 
     /// All values, from p50 to the maximum.
     pub fn all(&self) -> [f64; 5] {
-        let Self { p50, p90, p99, p999, max } = *self;
-        [p50, p90, p99, p999, max]
+        [self.p50, self.p90, self.p99, self.p999, self.max]
     }
 
     /// All values as multiples of `floor`.

@@ -6,43 +6,35 @@
 //! threads. The measurement avoids other costs too: the file is already allocated, the threads use
 //! blocking calls instead of an async runtime, and the messages have no framing.
 
-use std::fs::File;
 use std::io::{self, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use crate::figures::{Figures, Measured, OK};
+use crate::figures::{Figures, OK};
+use crate::report::Report;
 
 /// Size of each write and message, about that of a small command.
 const BYTES: usize = 64;
 /// Size of the file. It is filled with zeros first, so that no measured write changes its size.
 const FILE_BYTES: usize = 1 << 20;
+/// The longest measurement. It is enough, because the result varies little.
+const LONGEST: Duration = Duration::from_secs(1);
 
-/// The result of the measurement.
-#[derive(Clone, Debug)]
-pub struct Floor {
-    /// Rows `fdatasync`, `round_trip`, and their sum `commit`.
-    pub rows: Vec<Measured>,
-    /// Median of `commit` in microseconds. Other latencies are shown as multiples of it.
-    pub commit_us: f64,
-}
-
-/// Measures for about `length`, at least once. Uses an unnamed temporary file in `folder`. Blocks
-/// the thread.
-///
-/// # Errors
-/// An error of the disk or of the loopback connection.
-pub fn measure(folder: &Path, length: Duration) -> io::Result<Floor> {
-    let file = prepared(folder)?;
+/// Measures the rows `fdatasync`, `round_trip` and their sum `commit`, for `duration` or a second,
+/// whichever is shorter. Uses an unnamed temporary file in `folder`. Blocks the thread.
+pub fn measure(folder: &Path, duration: Duration) -> io::Result<Report> {
+    let mut file = tempfile::tempfile_in(folder)?;
+    file.write_all(&vec![0; FILE_BYTES])?;
+    file.sync_all()?;
     let mut connection = echo()?;
-    let figures = Figures::new(None);
+    let figures = Figures::default();
     let begun = Instant::now();
     for number in 0_u64.. {
         let at = begun.elapsed();
-        let place = number * BYTES as u64 % FILE_BYTES as u64;
-        file.write_all_at(&[number.to_le_bytes()[0]; BYTES], place)?;
+        let offset = number * BYTES as u64 % FILE_BYTES as u64;
+        file.write_all_at(&[number.to_le_bytes()[0]; BYTES], offset)?;
         file.sync_data()?;
         let synced = begun.elapsed();
         round_trip(&mut connection)?;
@@ -53,21 +45,11 @@ pub fn measure(folder: &Path, length: Duration) -> io::Result<Floor> {
         figures.record("round_trip", OK, synced, once - synced);
         figures.record("round_trip", OK, once, twice - once);
         figures.record("commit", OK, at, twice - at);
-        if twice >= length {
+        if twice >= duration.min(LONGEST) {
             break;
         }
     }
-    let rows = figures.read();
-    let commit = rows.iter().find(|row| row.measure == "commit").and_then(|row| row.latency);
-    let commit_us = commit.map_or(f64::NAN, |latency| latency.p50);
-    Ok(Floor { rows, commit_us })
-}
-
-fn prepared(folder: &Path) -> io::Result<File> {
-    let mut file = tempfile::tempfile_in(folder)?;
-    file.write_all(&vec![0; FILE_BYTES])?;
-    file.sync_all()?;
-    Ok(file)
+    Ok(Report::of_floor(figures.read(), duration))
 }
 
 /// Opens a connection to an echo server, which runs on its own thread until the connection is

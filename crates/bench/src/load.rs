@@ -14,112 +14,71 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 
+use crate::figures::{Figures, MISSED, UNFINISHED, Window};
 use crate::time::Clock;
 
-/// When the next operation is due.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Pace {
-    /// When the client's last operation is answered.
-    Closed,
-    /// At a fixed rate: operations per second of all clients together.
-    Open(f64),
-}
-
-/// The measured part of a run. An operation counts if it is due in `from..until`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Window {
-    /// The end of the warm-up.
-    pub from: Duration,
-    /// The end of the measurement. No operation starts from here on.
-    pub until: Duration,
-}
-
-impl Window {
-    /// The duration of the measurement.
-    pub fn length(&self) -> Duration {
-        self.until.saturating_sub(self.from)
-    }
-
-    /// Whether an operation due at this instant counts.
-    pub fn counts(&self, due: Duration) -> bool {
-        (self.from..self.until).contains(&due)
-    }
-}
-
-/// A client, which executes one operation at a time.
-pub trait Client: Send + 'static {
-    /// Executes one operation that was due at `due`, and records its latency.
-    fn operate(&mut self, due: Duration) -> impl Future<Output = ()> + Send;
-
-    /// Records an operation that was due at `due` and that no client could start before the end of
-    /// the run. `waited` is the time since `due`.
-    fn missed(&mut self, due: Duration, waited: Duration);
-}
-
-/// Runs the clients until the end of `window`. Then waits for the last answers, but at most for
-/// `timeout`. Returns the number of operations without an answer.
-pub async fn drive<C: Clock>(
-    clock: &C,
-    pace: Pace,
-    window: Window,
-    timeout: Duration,
-    clients: impl IntoIterator<Item = impl Client>,
-) -> u64 {
-    let instants = Arc::new(Instants {
-        pace,
-        begun: clock.now(),
-        until: window.until,
-        taken: AtomicU64::new(0),
-    });
-    let mut working = JoinSet::new();
-    for mut client in clients {
-        let (clock, instants) = (clock.clone(), Arc::clone(&instants));
-        working.spawn(async move {
-            loop {
-                let now = clock.now();
-                let Some(due) = instants.take(now) else { break };
-                if now >= window.until {
-                    client.missed(due, now.saturating_sub(due));
-                } else {
-                    clock.until(due).await;
-                    client.operate(due).await;
-                }
-            }
-        });
-    }
-    let too_late = clock.until(window.until.saturating_add(timeout));
-    tokio::pin!(too_late);
-    loop {
-        tokio::select! {
-            ended = working.join_next() => match ended {
-                Some(Ok(())) => {}
-                Some(Err(panic)) => std::panic::resume_unwind(panic.into_panic()),
-                None => return 0,
-            },
-            () = &mut too_late => return u64::try_from(working.len()).unwrap_or(u64::MAX),
-        }
-    }
-}
-
-struct Instants {
-    pace: Pace,
-    begun: Duration,
-    until: Duration,
+/// The schedule that all clients of a run share. Each client repeats [`Load::next`] and an
+/// operation.
+#[derive(Debug)]
+pub struct Load<C> {
+    /// The clients record their operations here.
+    pub figures: Arc<Figures>,
+    /// The measure of missed and unfinished operations.
+    measure: &'static str,
+    clock: C,
+    /// Operations per second of all clients together. `None`: a closed loop.
+    rate: Option<f64>,
+    start: Duration,
+    end: Duration,
     taken: AtomicU64,
 }
 
-impl Instants {
-    /// Returns the instant at which the next operation is due. `None` if that is not before the end
-    /// of the run.
-    fn take(&self, now: Duration) -> Option<Duration> {
-        let due = match self.pace {
-            Pace::Closed => now,
-            Pace::Open(per_second) => {
+impl<C: Clock> Load<C> {
+    /// A load that starts now, and lasts until the end of `window`.
+    pub fn new(measure: &'static str, clock: C, rate: Option<f64>, window: Window) -> Self {
+        let (start, end, figures) = (clock.now(), window.end, Arc::new(Figures::within(window)));
+        Self { figures, measure, clock, rate, start, end, taken: AtomicU64::new(0) }
+    }
+
+    /// Waits until the next operation is due, and returns that instant. `None` at the end of the
+    /// run. A missed operation counts `weight` times, because one message can renew many leases.
+    pub async fn next(&self, weight: u64) -> Option<Duration> {
+        loop {
+            let now = self.clock.now();
+            let due = self.rate.map_or(now, |per_second| {
                 let number = self.taken.fetch_add(1, Ordering::Relaxed);
                 // The conversion is exact up to 2^53 operations.
-                self.begun + Duration::from_secs_f64(number as f64 / per_second)
+                self.start + Duration::from_secs_f64(number as f64 / per_second)
+            });
+            if due >= self.end {
+                return None;
+            } else if now < self.end {
+                self.clock.until(due).await;
+                return Some(due);
+            }
+            self.figures.record_many(self.measure, MISSED, due, now - due, weight);
+        }
+    }
+
+    /// Runs each client as a task until the end of the run. Then waits for the last answers, but at
+    /// most for `timeout`.
+    pub async fn drive(
+        &self,
+        timeout: Duration,
+        clients: impl IntoIterator<Item = impl Future<Output = ()> + Send + 'static>,
+    ) {
+        let mut working = JoinSet::from_iter(clients);
+        let all_end = async {
+            while let Some(ended) = working.join_next().await {
+                ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
             }
         };
-        (due < self.until).then_some(due)
+        tokio::select! {
+            biased;
+            () = all_end => {}
+            () = self.clock.until(self.end.saturating_add(timeout)) => {
+                self.figures.count(self.measure, UNFINISHED, working.len() as u64);
+            }
+        }
     }
 }

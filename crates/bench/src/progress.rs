@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use tokio::task::AbortHandle;
 
-use crate::figures::Figures;
-use crate::load::Window;
+use crate::figures::{Figures, Window};
 use crate::time::{Clock, MachineClock};
 
 const REDRAW_EVERY: Duration = Duration::from_millis(250);
@@ -22,22 +21,17 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    pub(crate) fn show(
-        title: String,
-        clock: MachineClock,
-        window: Option<Window>,
-        figures: &Arc<Figures>,
-    ) -> Self {
+    pub(crate) fn show(title: String, clock: MachineClock, figures: &Arc<Figures>) -> Self {
         if !io::stderr().is_terminal() {
             say(&format!("{title} ...\n"));
             return Self { drawing: None };
         }
-        let figures = Arc::clone(figures);
-        let begun = clock.now();
+        let (figures, begun) = (Arc::clone(figures), clock.now());
         let drawing = tokio::spawn(async move {
             loop {
                 let now = clock.now();
-                let bar = window.map_or_else(String::new, |window| bar(begun, now, window));
+                let bar =
+                    figures.window.as_ref().map_or_else(String::new, |it| bar(begun, now, it));
                 say(&format!("{ANEW}{title}  {bar}{} operations", figures.counted()));
                 tokio::time::sleep(REDRAW_EVERY).await;
             }
@@ -56,13 +50,13 @@ impl Drop for Progress {
 }
 
 /// Formats the progress, such as `[=====     ] 3/12 s  warming up`.
-fn bar(begun: Duration, now: Duration, window: Window) -> String {
-    let whole = window.until.saturating_sub(begun).as_secs_f64().max(f64::MIN_POSITIVE);
+fn bar(begun: Duration, now: Duration, window: &Window) -> String {
+    let whole = window.end.saturating_sub(begun).as_secs_f64().max(f64::MIN_POSITIVE);
     let passed = now.saturating_sub(begun).as_secs_f64().min(whole);
     let full = (passed / whole * WIDTH as f64) as usize;
     let stage = match now {
-        now if now < window.from => "warming up  ",
-        now if now >= window.until => "last answers  ",
+        now if now < window.start => "warming up  ",
+        now if now >= window.end => "last answers  ",
         _ => "",
     };
     format!("[{}{}] {passed:.0}/{whole:.0} s  {stage}", "=".repeat(full), " ".repeat(WIDTH - full))
@@ -81,8 +75,8 @@ mod tests {
     #[test]
     fn a_bar_fills_up_and_stays_full() {
         let second = Duration::from_secs;
-        let window = Window { from: second(2), until: second(10) };
-        let at = |now| bar(Duration::ZERO, second(now), window);
+        let window = second(2)..second(10);
+        let at = |now| bar(Duration::ZERO, second(now), &window);
         assert!(at(0).starts_with("[  ") && at(0).contains("warming up"), "{}", at(0));
         assert!(at(5).starts_with("[=============== ") && at(5).contains("5/10 s"), "{}", at(5));
         assert!(at(60).contains(&"=".repeat(WIDTH)) && at(60).contains("last"), "{}", at(60));

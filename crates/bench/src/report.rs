@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::figures::{Measured, Percentiles};
-use crate::{Floor, Pace, Settings, Workload};
+use crate::figures::{Percentiles, Row};
+use crate::settings::{Settings, Workload};
 
 /// The result of one run.
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -14,14 +14,14 @@ pub struct Report {
     #[serde(flatten)]
     pub setup: Setup,
     /// The measured counts and latencies.
-    pub rows: Vec<Measured>,
+    pub rows: Vec<Row>,
 }
 
 /// The settings of a run, as reports show them.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Setup {
-    /// Name of the workload, or `floor`.
-    pub workload: &'static str,
+    /// The workload.
+    pub workload: Workload,
     /// `session`, `unary`, or a name for another system's connections. Absent for the floor.
     pub over: Option<&'static str>,
     /// Number of clients.
@@ -46,12 +46,12 @@ struct Line<'a> {
     #[serde(flatten)]
     setup: &'a Setup,
     #[serde(flatten)]
-    row: &'a Measured,
+    row: &'a Row,
 }
 
 /// The columns of [`Report::csv`].
-pub const CSV_HEADER: &str = "workload,over,clients,connections,pace,rate,resources,ttl_s,duration_s,\
-measure,outcome,count,per_second,p50_us,p90_us,p99_us,p999_us,max_us,\
+pub const CSV_HEADER: &str = "workload,over,clients,connections,pace,rate,resources,ttl_s,\
+duration_s,measure,outcome,count,per_second,p50_us,p90_us,p99_us,p999_us,max_us,\
 p50_floors,p90_floors,p99_floors,p999_floors,max_floors";
 
 const HEADER: [&str; 9] =
@@ -62,20 +62,20 @@ impl Report {
         workload: Workload,
         way: &'static str,
         settings: &Settings,
-        rows: Vec<Measured>,
+        rows: Vec<Row>,
     ) -> Self {
-        let (pace, rate) = match settings.pace {
-            Pace::Open(per_second) => ("open", Some(per_second)),
-            Pace::Closed if workload.has_own_rhythm() => ("own", None),
-            Pace::Closed => ("closed", None),
+        let pace = match workload {
+            _ if settings.rate.is_some() => "open",
+            Workload::Hold | Workload::Expire | Workload::Failover => "own",
+            _ => "closed",
         };
         let setup = Setup {
-            workload: workload.name(),
+            workload,
             over: Some(way),
             clients: settings.clients,
             connections: settings.connections.min(settings.clients),
             pace,
-            rate,
+            rate: settings.rate,
             resources: settings.resources(workload),
             ttl_s: settings.ttl.as_secs_f64(),
             duration_s: settings.duration.as_secs_f64(),
@@ -83,10 +83,9 @@ impl Report {
         Self { setup, rows }
     }
 
-    /// The floor as a report.
-    pub fn of_floor(floor: &Floor, length: Duration) -> Self {
+    pub(crate) fn of_floor(rows: Vec<Row>, length: Duration) -> Self {
         let setup = Setup {
-            workload: "floor",
+            workload: Workload::Floor,
             over: None,
             clients: 1,
             connections: 1,
@@ -96,16 +95,19 @@ impl Report {
             ttl_s: 0.0,
             duration_s: length.as_secs_f64(),
         };
-        Self { setup, rows: floor.rows.clone() }
+        Self { setup, rows }
     }
 
-    /// Also shows every latency as a multiple of the floor. The floor is the median time of a
-    /// `commit`, see [`crate::floor`].
-    pub fn over_floor(mut self, floor: &Floor) -> Self {
+    /// The floor in microseconds, if this is its report: the median time of a `commit`.
+    pub fn floor_us(&self) -> Option<f64> {
+        Some(self.rows.iter().find(|row| row.measure == "commit")?.latency?.p50)
+    }
+
+    /// Also shows every latency as a multiple of the floor.
+    pub fn compare_with_floor(&mut self, floor_us: f64) {
         for row in &mut self.rows {
-            row.floors = row.latency.map(|latency| latency.over(floor.commit_us));
+            row.floors = row.latency.map(|latency| latency.over(floor_us));
         }
-        self
     }
 
     /// A title and a table, for people.
@@ -120,7 +122,7 @@ impl Report {
 
     fn title(&self) -> String {
         let Setup { workload, over, clients, connections, pace, rate, .. } = &self.setup;
-        let Some(over) = over else { return (*workload).to_owned() };
+        let Some(over) = over else { return workload.to_string() };
         let pace = match rate {
             None if *pace == "own" => String::new(),
             None => format!("{pace} loop, "),
@@ -133,7 +135,7 @@ impl Report {
         let (clients, connections) =
             (plural(*clients, "client"), plural(*connections, "connection"));
         let length = match *workload {
-            "expire" | "failover" => String::new(),
+            Workload::Expire | Workload::Failover => String::new(),
             _ => format!(", {} s", self.setup.duration_s),
         };
         format!("{workload} over {over}: {pace}{clients}, {connections}{length}")
@@ -151,58 +153,28 @@ impl Report {
             Some(some) => some.all().map(|value| format!("{value:.3}")).join(","),
             None => ",".repeat(4),
         };
-        let Setup {
-            workload,
-            over,
-            clients,
-            connections,
-            pace,
-            rate,
-            resources,
-            ttl_s,
-            duration_s,
-        } = &self.setup;
-        let line = |row: &Measured| {
-            [
-                (*workload).to_owned(),
-                over.unwrap_or_default().to_owned(),
-                clients.to_string(),
-                connections.to_string(),
-                (*pace).to_owned(),
-                number(*rate),
-                resources.to_string(),
-                format!("{ttl_s:.3}"),
-                format!("{duration_s:.3}"),
-                row.measure.to_owned(),
-                row.outcome.to_owned(),
-                row.count.to_string(),
-                number(row.per_second),
-                percentiles(row.latency),
-                percentiles(row.floors),
-            ]
-            .join(",")
+        let Setup { workload, clients, connections, pace, resources, ttl_s, duration_s, .. } =
+            &self.setup;
+        let (over, rate) = (self.setup.over.unwrap_or_default(), number(self.setup.rate));
+        let line = |row: &Row| {
+            let Row { measure, outcome, count, .. } = row;
+            let [latency, floors] = [row.latency, row.floors].map(percentiles);
+            format!(
+                "{workload},{over},{clients},{connections},{pace},{rate},{resources},{ttl_s:.3},\
+                 {duration_s:.3},{measure},{outcome},{count},{},{latency},{floors}",
+                number(row.per_second)
+            )
         };
         self.rows.iter().map(line).collect::<Vec<_>>().join("\n")
     }
 }
 
-fn line(row: &Measured) -> [String; 9] {
+fn line(row: &Row) -> [String; 9] {
     let none = || "-".to_owned();
-    let [p50, p90, p99, p999, max] = match row.latency {
-        Some(latency) => latency.all().map(human),
-        None => std::array::from_fn(|_| none()),
-    };
-    [
-        row.measure.to_owned(),
-        row.outcome.to_owned(),
-        row.count.to_string(),
-        row.per_second.map_or_else(none, |rate| format!("{rate:.1}")),
-        p50,
-        p90,
-        p99,
-        p999,
-        max,
-    ]
+    let [p50, p90, p99, p999, max] =
+        row.latency.map_or_else(|| std::array::from_fn(|_| none()), |it| it.all().map(human));
+    let (count, rate) = (row.count, row.per_second.map_or_else(none, |rate| format!("{rate:.1}")));
+    [row.measure.into(), row.outcome.into(), count.to_string(), rate, p50, p90, p99, p999, max]
 }
 
 fn floor_line(floors: &Percentiles) -> [String; 9] {
@@ -261,7 +233,7 @@ mod tests {
     #[test]
     fn every_line_of_csv_has_as_many_fields_as_the_header() {
         let percentiles = Percentiles { p50: 1.0, p90: 2.0, p99: 3.0, p999: 4.0, max: 5.0 };
-        let row = Measured {
+        let row = Row {
             measure: "pair",
             outcome: "ok",
             count: 1,
@@ -269,9 +241,9 @@ mod tests {
             latency: None,
             floors: None,
         };
-        let timed = Measured { latency: Some(percentiles), ..row.clone() };
-        let floor = Floor { rows: vec![row, timed], commit_us: 2.0 };
-        let report = Report::of_floor(&floor, Duration::from_secs(1)).over_floor(&floor);
+        let timed = Row { latency: Some(percentiles), ..row.clone() };
+        let mut report = Report::of_floor(vec![row, timed], Duration::from_secs(1));
+        report.compare_with_floor(2.0);
         let fields = CSV_HEADER.split(',').count();
         for line in report.csv().lines() {
             assert_eq!(line.split(',').count(), fields, "{line}");

@@ -1,20 +1,24 @@
 //! The parts that all workloads share: settings, clock, names and connections.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use leasehold_client::ClientConfig;
 
-use crate::figures::{Figures, UNFINISHED};
-use crate::link::session::Session;
-use crate::link::unary::Unary;
-use crate::link::{HOLDER, Link, LockRequest, RequestIds};
-use crate::load::{Client, Window, drive};
-use crate::locks::Locks;
+use crate::error::Error;
+use crate::figures::{Figures, OK, Row, Window, outcome};
+use crate::link::Link;
+use crate::link::dial::Target;
+use crate::link::wire::HOLDER;
+use crate::load::Load;
+use crate::locks::{Failed, LockRequest, Locks};
 use crate::progress::Progress;
+use crate::report::Report;
+use crate::settings::{Settings, Workload};
 use crate::time::{Clock, MachineClock};
-use crate::{Error, Over, Settings, Target, Workload};
 
 #[derive(Debug)]
 pub(crate) struct Run {
@@ -24,7 +28,7 @@ pub(crate) struct Run {
     pub(crate) settings: Settings,
     pub(crate) target: Target,
     pub(crate) clock: MachineClock,
-    pub(crate) requests: Arc<RequestIds>,
+    pub(crate) requests: Arc<Requests>,
     /// Random prefix of all resource names, so that runs do not share resources.
     pub(crate) prefix: String,
 }
@@ -34,17 +38,21 @@ impl Run {
         workload: Workload,
         way: &'static str,
         settings: &Settings,
-        target: &Target,
+        target: Target,
     ) -> Result<Self, Error> {
-        let other = |why: String| Error::Other(why);
-        let number = getrandom::u64().map_err(|error| other(error.to_string()))?;
+        settings.check(workload)?;
+        let number = getrandom::u64().map_err(|error| Error::Other(error.to_string()))?;
         Ok(Self {
             workload,
             way,
             settings: settings.clone(),
-            target: target.clone(),
-            clock: MachineClock::start().map_err(|error| other(error.to_string()))?,
-            requests: Arc::new(RequestIds::new(number)),
+            target,
+            clock: MachineClock::start().map_err(|error| Error::Other(error.to_string()))?,
+            requests: Arc::new(Requests {
+                run: number,
+                next: AtomicU64::new(1),
+                ttl: settings.ttl,
+            }),
             prefix: format!("bench/{number:016x}/"),
         })
     }
@@ -64,27 +72,15 @@ impl Run {
     }
 
     /// Opens the connections to the cluster.
-    ///
-    /// # Errors
-    /// [`Error::Unavailable`].
     pub(crate) async fn links(&self) -> Result<Vec<Link>, Error> {
-        let Settings { clients, connections, over, ttl, timeout, .. } = self.settings;
         let mut links = Vec::new();
-        for _ in 0..connections.min(clients) {
-            let target = self.target.clone();
-            let link = match over {
-                Over::Session => Session::open(target, ttl, timeout).await.map(Link::Session),
-                Over::Unary => Unary::open(target, timeout).await.map(Link::Unary),
-            };
-            links.push(link.map_err(Error::Unavailable)?);
+        for _ in 0..self.settings.connections.min(self.settings.clients) {
+            links.push(Link::open(&self.target, &self.settings).await.map_err(Error::Unavailable)?);
         }
         Ok(links)
     }
 
     /// Creates a client of the client library.
-    ///
-    /// # Errors
-    /// [`Error::Setting`] if an endpoint is malformed.
     pub(crate) fn library(&self) -> Result<leasehold_client::Client, Error> {
         let config = ClientConfig {
             endpoints: self.target.endpoints.clone(),
@@ -98,53 +94,60 @@ impl Run {
             .map_err(|bad| Error::Setting { flag: "--endpoints", why: bad.to_string() })
     }
 
-    pub(crate) fn asker<L: Locks>(&self, link: &L) -> Asker<L> {
-        Asker {
+    /// Creates the clients, which share the links evenly.
+    pub(crate) fn clients<L: Locks>(&self, links: &[L]) -> impl Iterator<Item = Client<L>> {
+        links.iter().cycle().take(self.settings.clients).map(|link| Client {
             link: link.clone(),
             clock: self.clock.clone(),
             requests: Arc::clone(&self.requests),
-            ttl: self.settings.ttl,
-        }
-    }
-
-    /// Creates an asker for each client. The clients share the links evenly.
-    pub(crate) fn askers<L: Locks>(&self, links: &[L]) -> impl Iterator<Item = Asker<L>> {
-        (0..self.settings.clients).map(|at| self.asker(&links[at % links.len()]))
+        })
     }
 
     /// The measurement window of a run that starts now.
     pub(crate) fn window(&self) -> Window {
-        let from = self.clock.now() + self.settings.warmup;
-        Window { from, until: from + self.settings.duration }
+        let start = self.clock.now() + self.settings.warmup;
+        start..start + self.settings.duration
+    }
+
+    pub(crate) fn load(&self, measure: &'static str, window: Window) -> Arc<Load<MachineClock>> {
+        Arc::new(Load::new(measure, self.clock.clone(), self.settings.rate, window))
     }
 
     /// Shows the progress of the run until the returned value is dropped.
-    pub(crate) fn show(
-        &self,
-        doing: &str,
-        window: Option<Window>,
-        figures: &Arc<Figures>,
-    ) -> Progress {
-        let title = format!("{} over {}{doing}", self.workload.name(), self.way);
-        Progress::show(title, self.clock.clone(), window, figures)
+    pub(crate) fn show(&self, doing: &str, figures: &Arc<Figures>) -> Progress {
+        let title = format!("{} over {}{doing}", self.workload, self.way);
+        Progress::show(title, self.clock.clone(), figures)
     }
 
-    /// Runs `clients` until the end of `window`, and counts the operations that got no answer as
-    /// [`UNFINISHED`].
-    pub(crate) async fn drive<C: Client>(
+    /// Runs `clients` until the end of `load`, and shows the progress.
+    pub(crate) async fn drive(
         &self,
-        measure: &'static str,
-        window: Window,
-        figures: &Arc<Figures>,
-        clients: impl IntoIterator<Item = C>,
+        load: &Load<MachineClock>,
+        clients: impl IntoIterator<Item = impl Future<Output = ()> + Send + 'static>,
     ) {
-        let _shown = self.show("", Some(window), figures);
-        let Settings { pace, timeout, .. } = self.settings;
-        let unfinished = drive(&self.clock, pace, window, timeout, clients).await;
-        if unfinished > 0 {
-            figures.count(measure, UNFINISHED, unfinished);
-        }
+        let _shown = self.show("", &load.figures);
+        load.drive(self.settings.timeout, clients).await;
     }
+
+    /// The report of the run. Fails if no operation has succeeded.
+    pub(crate) fn report(&self, rows: Vec<Row>) -> Result<Report, Error> {
+        if rows.iter().any(|row| row.outcome == OK && row.count > 0) {
+            return Ok(Report::new(self.workload, self.way, &self.settings, rows));
+        }
+        let all = Vec::from_iter(rows.iter().map(|row| format!("{} x {}", row.outcome, row.count)));
+        let (workload, all) = (self.workload, all.join(", "));
+        Err(Error::Unavailable(format!("{workload}: all requests failed: {all}")))
+    }
+}
+
+/// Runs each future as a task, and returns the results in the same order.
+pub(crate) async fn in_parallel<T: Send + 'static>(
+    tasks: impl Iterator<Item = impl Future<Output = T> + Send + 'static>,
+) -> Vec<T> {
+    let ended = join_all(tasks.map(tokio::spawn)).await.into_iter();
+    ended
+        .map(|it| it.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic())))
+        .collect()
 }
 
 /// A resource that one client acquires and releases, again and again.
@@ -155,45 +158,61 @@ impl Run {
 #[derive(Clone, Debug)]
 pub(crate) struct OwnResource {
     base: String,
-    current: String,
+    pub(crate) name: String,
     ghosts: u64,
 }
 
 impl OwnResource {
     pub(crate) fn new(base: String) -> Self {
-        Self { current: base.clone(), base, ghosts: 0 }
-    }
-
-    pub(crate) fn name(&self) -> &str {
-        &self.current
+        Self { name: base.clone(), base, ghosts: 0 }
     }
 
     pub(crate) fn leave_to_its_ghost(&mut self) {
         self.ghosts += 1;
-        self.current = format!("{}.{}", self.base, self.ghosts);
+        self.name = format!("{}.{}", self.base, self.ghosts);
     }
 }
 
-/// Creates the requests of one client.
-#[derive(Clone, Debug)]
-pub(crate) struct Asker<L = Link> {
-    pub(crate) link: L,
-    pub(crate) clock: MachineClock,
-    pub(crate) requests: Arc<RequestIds>,
+/// Creates the requests of one run. An id has the 8 random bytes of the run, and a counter.
+#[derive(Debug)]
+pub(crate) struct Requests {
+    run: u64,
+    next: AtomicU64,
     pub(crate) ttl: Duration,
 }
 
-impl<L> Asker<L> {
-    /// A request with a new request id.
-    pub(crate) fn ask(&self, resource: &str, wait: Duration) -> LockRequest {
-        self.ask_as(self.requests.next(), resource, wait)
-    }
-
-    pub(crate) fn ask_as(&self, request: Bytes, resource: &str, wait: Duration) -> LockRequest {
+impl Requests {
+    pub(crate) fn next(&self, resource: &str, wait: Duration) -> LockRequest {
+        let number = self.next.fetch_add(1, Ordering::Relaxed);
+        let id = [self.run.to_be_bytes(), number.to_be_bytes()];
+        let request = Bytes::copy_from_slice(id.as_flattened());
         LockRequest { resource: resource.to_owned(), request, ttl: self.ttl, wait }
     }
+}
 
-    pub(crate) fn now(&self) -> Duration {
-        self.clock.now()
+/// One of the clients that make the load.
+#[derive(Clone, Debug)]
+pub(crate) struct Client<L = Link> {
+    pub(crate) link: L,
+    pub(crate) clock: MachineClock,
+    pub(crate) requests: Arc<Requests>,
+}
+
+impl<L: Locks> Client<L> {
+    pub(crate) async fn acquire(&self, resource: &str, wait: Duration) -> Result<L::Held, Failed> {
+        self.link.acquire(self.requests.next(resource, wait)).await
+    }
+
+    /// Records an operation that has just ended with `result`. Returns the present time.
+    pub(crate) fn record<T>(
+        &self,
+        figures: &Figures,
+        measure: &'static str,
+        since: Duration,
+        result: &Result<T, Failed>,
+    ) -> Duration {
+        let now = self.clock.now();
+        figures.record(measure, outcome(result), since, now.saturating_sub(since));
+        now
     }
 }

@@ -4,9 +4,7 @@
 //! takes. With them, an open loop would measure the timers instead of the server. Therefore one
 //! thread sleeps on behalf of all clients and wakes them.
 
-use std::cmp::Reverse;
-use std::collections::BinaryHeap;
-use std::collections::binary_heap::PeekMut;
+use std::collections::BTreeMap;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
@@ -28,17 +26,11 @@ pub struct MachineClock {
     alarms: mpsc::Sender<Alarm>,
 }
 
-#[derive(Debug)]
-struct Alarm {
-    at: Duration,
-    ring: oneshot::Sender<()>,
-}
+/// An instant, and the channel that wakes a client then.
+type Alarm = (Duration, oneshot::Sender<()>);
 
 impl MachineClock {
     /// Starts the clock at zero, with a timer thread that ends when the last clone is dropped.
-    ///
-    /// # Errors
-    /// If the thread cannot be created.
     pub fn start() -> std::io::Result<Self> {
         let started = Instant::now();
         let (alarms, set) = mpsc::channel();
@@ -60,51 +52,30 @@ impl Clock for MachineClock {
         }
         let (ring, rings) = oneshot::channel();
         // The send cannot fail, because the thread lives as long as this end of the channel.
-        if self.alarms.send(Alarm { at, ring }).is_ok() {
+        if self.alarms.send((at, ring)).is_ok() {
             let _ = rings.await;
         }
     }
 }
 
 fn ring_in_time(set: &Receiver<Alarm>, started: Instant) {
-    let mut waiting: BinaryHeap<Reverse<Alarm>> = BinaryHeap::new();
-    loop {
+    // The number in the key separates alarms with the same instant.
+    let mut waiting: BTreeMap<(Duration, u64), oneshot::Sender<()>> = BTreeMap::new();
+    for number in 0.. {
         let now = started.elapsed();
-        while let Some(first) = waiting.peek_mut()
-            && first.0.at <= now
-        {
+        while let Some(first) = waiting.first_entry().filter(|first| first.key().0 <= now) {
             // The send fails if the client does not wait any more.
-            let _ = PeekMut::pop(first).0.ring.send(());
+            let _ = first.remove().send(());
         }
-        let next = match waiting.peek() {
-            Some(first) => set.recv_timeout(first.0.at - now),
+        let next = match waiting.keys().next() {
+            Some((at, _)) => set.recv_timeout(*at - now),
             None => set.recv().map_err(|_| RecvTimeoutError::Disconnected),
         };
         match next {
-            Ok(alarm) => waiting.push(Reverse(alarm)),
+            Ok((at, ring)) => drop(waiting.insert((at, number), ring)),
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => return,
         }
-    }
-}
-
-impl PartialEq for Alarm {
-    fn eq(&self, other: &Self) -> bool {
-        self.at == other.at
-    }
-}
-
-impl Eq for Alarm {}
-
-impl PartialOrd for Alarm {
-    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl Ord for Alarm {
-    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-        self.at.cmp(&other.at)
     }
 }
 
@@ -116,9 +87,10 @@ mod tests {
     async fn alarms_ring_in_the_order_of_their_times_and_never_early() {
         let clock = MachineClock::start().expect("a thread");
         let early = clock.now() + Duration::from_millis(4);
+        let late = early + Duration::from_secs(60);
         tokio::select! {
             biased;
-            () = clock.until(early + Duration::from_secs(60)) => panic!("the later alarm rang first"),
+            () = clock.until(late) => panic!("the later alarm rang first"),
             () = clock.until(early) => assert!(clock.now() >= early),
         }
         clock.until(Duration::ZERO).await;

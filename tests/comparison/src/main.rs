@@ -20,7 +20,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
-use leasehold_bench::{Locks, Over, Pace, Report, Settings, Workload, run_over, write_over};
+use leasehold_bench::{Locks, Over, Report, Settings, Workload, run_over, write_over};
 use mimalloc::MiMalloc;
 use tokio::runtime::Builder;
 
@@ -227,7 +227,7 @@ const SETTINGS: Settings = Settings {
     connections: 1,
     // This applies only to Leasehold. The report has the system's own way.
     over: Over::Unary,
-    pace: Pace::Closed,
+    rate: None,
     duration: Duration::from_millis(100),
     warmup: Duration::ZERO,
     resources: None,
@@ -253,7 +253,7 @@ async fn load(args: &LoadArgs) -> Result<(), Failure> {
     let LoadArgs { system: SystemArgs { system, endpoints, .. }, workload, .. } = args;
     let (way, workload, settings) = (system.way(), workload.workload(), args.settings());
     if !system.can(workload) {
-        return Err(format!("{way} does no {}", workload.name()).into());
+        return Err(format!("{way} does no {workload}").into());
     }
     let report = match system {
         System::EtcdLock | System::EtcdTxn => {

@@ -7,20 +7,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use leasehold_api::pb::lease::v1::claim::Standing;
-use leasehold_api::pb::lease::v1::renew_result::Result as Item;
 use leasehold_api::pb::lease::v1::session_request::Command;
 use leasehold_api::pb::lease::v1::session_response::Message;
 use leasehold_api::pb::lease::v1::{
-    Claim, Event, EventKind, ReleaseRequest, RenewRequest, RenewResponse, SessionRequest,
-    SessionResponse,
+    Event, EventKind, RenewRequest, SessionRequest, SessionResponse,
 };
 use leasehold_api::{Failure, RENEW_ITEMS_MAX};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tonic::Streaming;
 
-use super::{BROKEN, Dialled, Failed, LockRequest, NOT_ANSWERED, dial_leader};
-use crate::Target;
+use super::dial::{Stream, Target, dial_leader};
+use super::wire::{BROKEN, NOT_ANSWERED, renewed_lease};
+use crate::locks::{Failed, LockRequest};
 
 /// Pause between attempts to connect.
 const REDIAL_PAUSE: Duration = Duration::from_millis(20);
@@ -56,26 +55,16 @@ struct Waiting {
 }
 
 impl Session {
-    /// Opens a stream to the leader.
-    ///
-    /// # Errors
-    /// Why no node could be reached.
-    pub(crate) async fn open(
-        target: Target,
-        ttl: Duration,
-        timeout: Duration,
-    ) -> Result<Self, String> {
-        let dialled = dial_leader(&target).await?;
+    pub(super) fn new(stream: Stream, target: Target, ttl: Duration, timeout: Duration) -> Self {
         let shared = Arc::new(Shared { next_attempt: AtomicU64::new(1), state: Mutex::default() });
-        shared.state.lock().outgoing = Some(dialled.outgoing);
-        tokio::spawn(read(Arc::downgrade(&shared), dialled.incoming, target));
+        shared.state.lock().outgoing = Some(stream.outgoing);
+        tokio::spawn(read(Arc::downgrade(&shared), stream.incoming, target));
         tokio::spawn(keep_alive(Arc::downgrade(&shared), ttl / 3));
-        Ok(Self { shared, timeout })
+        Self { shared, timeout }
     }
 
-    pub(crate) async fn acquire(&self, ask: LockRequest) -> Result<u64, Failed> {
-        let request = ask.request.clone();
-        let (wait, timeout) = (ask.wait, self.timeout);
+    pub(super) async fn acquire(&self, ask: LockRequest) -> Result<u64, Failed> {
+        let (request, wait) = (ask.request.clone(), ask.wait);
         let (granted, grant) = oneshot::channel();
         if !wait.is_zero() {
             // Register the claim before sending it, because the event with its grant may arrive
@@ -90,7 +79,7 @@ impl Session {
                     if let Some(waiting) = self.shared.state.lock().waiting.get_mut(&request) {
                         waiting.answered = true;
                     }
-                    let granted = tokio::time::timeout(wait + timeout, grant).await;
+                    let granted = tokio::time::timeout(wait + self.timeout, grant).await;
                     granted.map_or(Err(NOT_ANSWERED), |sent| sent.unwrap_or(Err(BROKEN)))
                 }
                 None => Err(BROKEN),
@@ -104,23 +93,7 @@ impl Session {
         outcome
     }
 
-    pub(crate) async fn renew(&self, tokens: &[u64]) -> Result<RenewResponse, Failed> {
-        let request = RenewRequest { tokens: tokens.to_vec(), request_ids: Vec::new() };
-        match self.ask(Command::Renew(request)).await? {
-            Message::Renewed(answer) => Ok(answer),
-            _ => Err(BROKEN),
-        }
-    }
-
-    pub(crate) async fn release(&self, resource: &str, token: u64) -> Result<(), Failed> {
-        let request = ReleaseRequest { resource: resource.to_owned(), token, work_stopped: false };
-        match self.ask(Command::Release(request)).await? {
-            Message::Released(_) => Ok(()),
-            _ => Err(BROKEN),
-        }
-    }
-
-    async fn ask(&self, command: Command) -> Result<Message, Failed> {
+    pub(super) async fn ask(&self, command: Command) -> Result<Message, Failed> {
         let attempt = self.shared.next_attempt.fetch_add(1, Ordering::Relaxed);
         let (answered, answer) = oneshot::channel();
         let outgoing = {
@@ -147,87 +120,65 @@ impl Session {
     }
 }
 
-impl Shared {
-    fn hear(&self, response: SessionResponse) {
-        let SessionResponse { attempt, message } = response;
+impl State {
+    fn receive(&mut self, SessionResponse { attempt, message }: SessionResponse) {
         let Some(message) = message else { return };
-        let mut state = self.state.lock();
-        match (state.answers.remove(&attempt), message) {
-            (_, Message::Pushed(event)) => state.pushed(event),
-            (Some(asked), Message::Failed(raw)) => {
-                let reason = Failure::from(raw).problem().reason();
-                let _ = asked.send(Err(Failed(reason)));
+        // A send fails if the client does not wait any more.
+        match (self.answers.remove(&attempt), message) {
+            (_, Message::Pushed(event)) => self.on_event(&event),
+            (Some(client), Message::Failed(raw)) => {
+                let _ = client.send(Err(Failed(Failure::from(raw).problem().reason())));
             }
-            // The send fails if the client does not wait any more.
-            (Some(asked), message) => drop(asked.send(Ok(message))),
-            (None, Message::Renewed(answer)) => state.kept_alive(answer),
+            (Some(client), message) => drop(client.send(Ok(message))),
+            // The answer to a renewal of waiting claims also shows grants whose event was lost.
+            (None, Message::Renewed(answer)) => {
+                for lease in answer.results.into_iter().filter_map(renewed_lease) {
+                    self.end_wait(&lease.request_id, Ok(lease.token));
+                }
+            }
             (None, _) => {}
         }
     }
 
-    /// Fails all requests in flight, because the stream broke.
-    fn broke(&self) {
-        let mut state = self.state.lock();
-        state.outgoing = None;
-        state.answers.clear();
-        state.waiting.clear();
-    }
-}
-
-impl State {
-    fn pushed(&mut self, event: Event) {
+    fn on_event(&mut self, event: &Event) {
         let outcome = match event.kind() {
             EventKind::Granted => Ok(event.token),
             EventKind::Expired => Err(Failed("WAIT_OVER")),
             EventKind::Released => Err(Failed("ENDED")),
             EventKind::Queued | EventKind::NoteSet | EventKind::Unspecified => return,
         };
-        self.decided(&event.request_id, outcome);
+        self.end_wait(&event.request_id, outcome);
     }
 
-    /// Handles the answer to a renewal of waiting claims. This answer also shows grants whose event
-    /// was lost.
-    fn kept_alive(&mut self, answer: RenewResponse) {
-        for item in answer.results {
-            if let Some(Item::Claim(Claim { standing: Some(Standing::Lease(lease)) })) = item.result
-            {
-                self.decided(&lease.request_id, Ok(lease.token));
-            }
-        }
-    }
-
-    fn decided(&mut self, request: &Bytes, outcome: Result<u64, Failed>) {
+    fn end_wait(&mut self, request: &Bytes, outcome: Result<u64, Failed>) {
         if let Some(waiting) = self.waiting.remove(request) {
             let _ = waiting.granted.send(outcome);
         }
     }
 }
 
-/// Reads messages, and reopens a broken stream, until the last [`Session`] is dropped.
-async fn read(shared: Weak<Shared>, mut incoming: Streaming<SessionResponse>, target: Target) {
+/// Reads messages, and reopens a broken stream, until the last [`Session`] is dropped. That also
+/// drops the sender of the stream, so the stream ends.
+async fn read(
+    shared: Weak<Shared>,
+    mut incoming: Streaming<SessionResponse>,
+    target: Target,
+) -> Option<()> {
     loop {
-        // When the last [`Session`] is dropped, the sender of this stream is dropped too, and the
-        // stream ends.
         while let Ok(Some(response)) = incoming.message().await {
-            let Some(shared) = shared.upgrade() else { return };
-            shared.hear(response);
+            shared.upgrade()?.state.lock().receive(response);
         }
-        let Some(broken) = shared.upgrade() else { return };
-        broken.broke();
-        drop(broken);
-        let dialled = loop {
-            if shared.strong_count() == 0 {
-                return;
-            }
+        // This fails all requests in flight.
+        *shared.upgrade()?.state.lock() = State::default();
+        let stream = loop {
             match dial_leader(&target).await {
-                Ok(dialled) => break dialled,
+                Ok(stream) => break stream,
+                Err(_) if shared.strong_count() == 0 => return None,
                 Err(_) => tokio::time::sleep(REDIAL_PAUSE).await,
             }
         };
-        let Dialled { outgoing, incoming: next, .. } = dialled;
-        incoming = next;
-        let Some(shared) = shared.upgrade() else { return };
-        shared.state.lock().outgoing = Some(outgoing);
+        incoming = stream.incoming;
+        shared.upgrade()?.state.lock().outgoing = Some(stream.outgoing);
     }
 }
 

@@ -15,8 +15,9 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-use super::{BROKEN, Failed, NOT_ANSWERED, OUTGOING_MAX, connect};
-use crate::Target;
+use super::dial::{OUTGOING_MAX, Target, connect};
+use super::wire::{BROKEN, NOT_ANSWERED};
+use crate::locks::Failed;
 
 /// A connection to the store, shared by many clients. Cheap to clone.
 #[derive(Clone, Debug)]

@@ -15,119 +15,92 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use leasehold_api::RENEW_ITEMS_MAX;
-use leasehold_client::{Watch, WatchEventKind};
+use leasehold_client::WatchEventKind;
 
-use super::outcome;
-use super::renew::{Holding, LOST, hold_shares};
-use crate::figures::{Figures, Measured, OK, UNFINISHED};
+use super::renew::{Holder, LOST, hold_shares};
+use crate::error::Error;
+use crate::figures::{Figures, OK, Row, UNFINISHED};
 use crate::locks::Locks;
-use crate::run::{Asker, OwnResource, Run};
+use crate::run::{Client, OwnResource, Run};
 use crate::time::Clock;
-use crate::{Error, workload};
-
-/// The deadline of each lease, by token.
-type Deadlines = HashMap<u64, Duration>;
-
-pub(crate) async fn run(run: &Run) -> Result<Vec<Measured>, Error> {
-    let figures = Arc::new(Figures::new(None));
-    let _shown = run.show("", None, &figures);
-    let holders = hold_shares(run, &run.links().await?, &Arc::new(Figures::new(None))).await?;
-    let client = run.library()?;
-    let watch = client.watch(&run.prefix, None).await.map_err(workload::unavailable)?;
-    let deadlines = renew_once_more(&holders, &figures).await;
-    let (Some(first), Some(last)) = (deadlines.values().min(), deadlines.values().max()) else {
-        return Ok(figures.read());
-    };
-    let (first, last) = (*first, *last);
-    let over = Arc::new(AtomicBool::new(false));
-    let beside = {
-        let (asker, figures, over) = (holders[0].asker.clone(), Arc::clone(&figures), over.clone());
-        let resource = OwnResource::new(format!("{}beside", run.prefix));
-        tokio::spawn(async move { pairs(&asker, resource, first, &over, &figures).await })
-    };
-    let deadline = last + run.settings.timeout;
-    let unseen = tokio::select! {
-        unseen = see_all_end(watch, deadlines.clone(), &run.clock, &figures) => unseen,
-        () = run.clock.until(deadline) => {
-            let seen = seen(&figures);
-            deadlines.len() as u64 - seen
-        }
-    };
-    over.store(true, Ordering::Relaxed);
-    beside.await.map_err(|panic| Error::Other(panic.to_string()))?;
-    if unseen > 0 {
-        figures.count("late", UNFINISHED, unseen);
-    }
-    Ok(figures.read())
-}
-
-fn seen(figures: &Figures) -> u64 {
-    figures.read().iter().filter(|row| row.measure == "late").map(|row| row.count).sum()
-}
 
 /// Maximum number of renewals in flight: the limit of a node for one stream.
 const RENEWALS_AT_ONCE: usize = 64;
 
-/// Renews all leases for the last time. Returns the deadlines of those that were renewed.
-async fn renew_once_more(holders: &[Holding], figures: &Figures) -> Deadlines {
-    let renewing = stream::iter(holders).map(async |holding| {
-        let mut deadlines = Deadlines::new();
-        let tokens: Vec<u64> = holding.leases.iter().map(|(_, token)| *token).collect();
-        for some in tokens.chunks(RENEW_ITEMS_MAX) {
-            let sent = holding.asker.now();
-            let renewed = holding.asker.link.renew(some).await;
-            let took = holding.asker.now() - sent;
-            let count = some.len() as u64;
-            match renewed {
-                Ok(renewed) if renewed.lost == 0 => {
-                    figures.record_many("renew", OK, sent, took, count);
-                    deadlines.extend(some.iter().map(|token| (*token, sent + renewed.valid_for)));
-                }
-                Ok(_) => figures.record_many("renew", LOST, sent, took, count),
-                Err(failed) => figures.record_many("renew", failed.0, sent, took, count),
+pub(super) async fn run(run: &Run) -> Result<Vec<Row>, Error> {
+    let figures = Arc::default();
+    let _shown = run.show("", &figures);
+    let holders = hold_shares(run, &run.links().await?, &Arc::default()).await?;
+    let library = run.library()?;
+    let mut watch = library.watch(&run.prefix, None).await.map_err(Error::unavailable)?;
+    let renewing = stream::iter(&holders).map(|holder| renew_once_more(holder, &figures));
+    let mut deadlines = renewing.buffer_unordered(RENEWALS_AT_ONCE).concat().await;
+    let (Some(&first), Some(&last)) = (deadlines.values().min(), deadlines.values().max()) else {
+        return Ok(figures.read());
+    };
+    let over = Arc::new(AtomicBool::new(false));
+    let (client, resource) = (holders[0].client.clone(), format!("{}beside", run.prefix));
+    let beside = tokio::spawn(pairs(client, resource, first, over.clone(), figures.clone()));
+    let all_expire = async {
+        while !deadlines.is_empty() {
+            let Some(Ok(event)) = watch.next().await else { break };
+            let WatchEventKind::Expired { token: Some(token) } = event.kind else { continue };
+            if let Some(deadline) = deadlines.remove(&token.get()) {
+                figures.record("late", OK, deadline, run.clock.now().saturating_sub(deadline));
             }
         }
-        deadlines
-    });
-    renewing.buffer_unordered(RENEWALS_AT_ONCE).concat().await
+    };
+    tokio::select! {
+        () = all_expire => {}
+        () = run.clock.until(last + run.settings.timeout) => {}
+    }
+    over.store(true, Ordering::Relaxed);
+    beside.await.map_err(|panic| Error::Other(panic.to_string()))?;
+    if !deadlines.is_empty() {
+        figures.count("late", UNFINISHED, deadlines.len() as u64);
+    }
+    Ok(figures.read())
 }
 
-/// Waits until the watch has reported every expiry, or has failed. Returns the number of missing
-/// reports.
-async fn see_all_end(
-    mut watch: Watch,
-    mut deadlines: Deadlines,
-    clock: &impl Clock,
-    figures: &Figures,
-) -> u64 {
-    while !deadlines.is_empty() {
-        let Some(Ok(event)) = watch.next().await else { break };
-        let WatchEventKind::Expired { token: Some(token) } = event.kind else { continue };
-        if let Some(deadline) = deadlines.remove(&token.get()) {
-            figures.record("late", OK, deadline, clock.now().saturating_sub(deadline));
-        }
+/// Renews the leases for the last time. Returns the deadlines of the renewed ones, by token.
+async fn renew_once_more(holder: &Holder, figures: &Figures) -> HashMap<u64, Duration> {
+    let mut deadlines = HashMap::new();
+    for some in holder.held.chunks(RENEW_ITEMS_MAX) {
+        let sent = holder.client.clock.now();
+        let renewed = holder.client.link.renew(some).await;
+        let took = holder.client.clock.now() - sent;
+        let outcome = match renewed {
+            Ok(renewed) if renewed.lost == 0 => {
+                deadlines.extend(some.iter().map(|token| (*token, sent + renewed.valid_for)));
+                OK
+            }
+            Ok(_) => LOST,
+            Err(failed) => failed.0,
+        };
+        figures.record_many("renew", outcome, sent, took, some.len() as u64);
     }
-    deadlines.len() as u64
+    deadlines
 }
 
 /// The other client: acquires and releases in a closed loop until `over` is set.
 async fn pairs(
-    asker: &Asker,
-    mut resource: OwnResource,
+    client: Client,
+    resource: String,
     first_deadline: Duration,
-    over: &AtomicBool,
-    figures: &Figures,
+    over: Arc<AtomicBool>,
+    figures: Arc<Figures>,
 ) {
+    let mut resource = OwnResource::new(resource);
     while !over.load(Ordering::Relaxed) {
-        let sent = asker.now();
-        let acquired = asker.link.acquire(asker.ask(resource.name(), Duration::ZERO)).await;
+        let sent = client.clock.now();
+        let acquired = client.acquire(&resource.name, Duration::ZERO).await;
         let measure = if sent < first_deadline { "acquire_before" } else { "acquire_meanwhile" };
-        figures.record(measure, outcome(&acquired), sent, asker.now() - sent);
+        client.record(&figures, measure, sent, &acquired);
         let Ok(token) = acquired else {
             resource.leave_to_its_ghost();
             continue;
         };
-        if let Err(failed) = asker.link.release(resource.name(), token).await {
+        if let Err(failed) = client.link.release(&resource.name, token).await {
             figures.count("release", failed.0, 1);
             resource.leave_to_its_ghost();
         }

@@ -10,14 +10,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::LocalBoxFuture;
 use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
 use leasehold_client::{AcquireError, Client, LeaseGuard, LeaseState};
 
-use crate::figures::{Figures, Measured, OK, UNFINISHED};
-use crate::link::{Failed, NOT_ANSWERED, connect};
+use crate::error::Error;
+use crate::figures::{Figures, OK, Row, UNFINISHED};
+use crate::link::dial::connect;
+use crate::link::wire::{BROKEN, NOT_ANSWERED};
+use crate::locks::Failed;
 use crate::run::Run;
+use crate::settings::Over;
 use crate::time::Clock;
-use crate::{Error, Over, Victim, workload};
 
 /// Pause between two calls.
 const PAUSE: Duration = Duration::from_millis(5);
@@ -27,21 +31,30 @@ const CALL_TIMEOUT: Duration = Duration::from_millis(200);
 /// The run ends if there is no grant for this long after a kill.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(crate) async fn run(
-    run: &Run,
-    victim: Option<&mut dyn Victim>,
-) -> Result<Vec<Measured>, Error> {
+/// A cluster whose nodes may be killed.
+pub trait Victim {
+    /// Waits until there is a leader, and returns its name.
+    fn leader(&mut self) -> LocalBoxFuture<'_, Result<String, String>>;
+
+    /// Kills a node with SIGKILL, and waits until it has ended.
+    fn kill<'a>(&'a mut self, node: &'a str) -> LocalBoxFuture<'a, Result<(), String>>;
+
+    /// Restarts a killed node, and waits until it has caught up.
+    fn revive<'a>(&'a mut self, node: &'a str) -> LocalBoxFuture<'a, Result<(), String>>;
+}
+
+pub(super) async fn run(run: &Run, victim: Option<&mut dyn Victim>) -> Result<Vec<Row>, Error> {
     let Some(victim) = victim else {
         let why = "failover kills nodes, so it needs its own cluster; omit the flag".to_owned();
         return Err(Error::Setting { flag: "--endpoints", why });
     };
     let client = run.library()?;
-    let figures = Arc::new(Figures::new(None));
-    let _shown = run.show("", None, &figures);
+    let figures = Arc::default();
+    let _shown = run.show("", &figures);
     let mut held = Vec::new();
     for number in 0..run.resources() {
         let lease = client.acquire(&run.resource(number)).ttl(run.settings.ttl).await;
-        held.push(lease.map_err(workload::unavailable)?);
+        held.push(lease.map_err(Error::unavailable)?);
     }
     for kill in 0..run.settings.kills {
         let leader = victim.leader().await.map_err(Error::Unavailable)?;
@@ -93,18 +106,12 @@ async fn next_grant(run: &Run, client: &Client, resource: &str, figures: &Figure
 /// Acquires a lease with unary calls to one node after the other. Failed calls have their own row
 /// `call`, because they are part of the search for the new leader.
 async fn next_answer(run: &Run, resource: &str, figures: &Figures) {
-    let request = run.requests.next();
+    let ask = run.requests.next(resource, Duration::ZERO).into_wire();
     let mut timeout = CALL_TIMEOUT;
     for endpoint in run.target.endpoints.iter().cycle() {
         let call = async {
-            let channel = connect(&run.target, endpoint).await.map_err(|_| crate::link::BROKEN)?;
-            let ask = crate::link::LockRequest {
-                resource: resource.to_owned(),
-                request: request.clone(),
-                ttl: run.settings.ttl,
-                wait: Duration::ZERO,
-            };
-            let answer = LeaseServiceClient::new(channel).acquire(ask.into_wire()).await;
+            let channel = connect(&run.target, endpoint).await.map_err(|_| BROKEN)?;
+            let answer = LeaseServiceClient::new(channel).acquire(ask.clone()).await;
             answer.map(drop).map_err(|status| Failed::from(&status))
         };
         let answer = tokio::time::timeout(timeout, call).await;

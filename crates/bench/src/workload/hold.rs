@@ -6,64 +6,47 @@
 //! leases are still held at the end and how many are `lost`.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use futures_util::future::join_all;
-
-use super::renew::{Holding, LOST, hold_shares, release_all};
-use crate::Error;
-use crate::figures::{Figures, Measured, OK};
-use crate::load::Window;
-use crate::run::Run;
+use super::renew::{LOST, hold_shares, release_all};
+use crate::error::Error;
+use crate::figures::{Figures, Row};
+use crate::run::{Run, in_parallel};
 use crate::time::Clock;
 
-pub(crate) async fn run(run: &Run) -> Result<Vec<Measured>, Error> {
-    let taking = Arc::new(Figures::new(None));
-    let holders = {
-        let _shown = run.show(": acquiring the leases", None, &taking);
-        hold_shares(run, &run.links().await?, &taking).await?
-    };
+pub(super) async fn run(run: &Run) -> Result<Vec<Row>, Error> {
+    let taking = Arc::default();
+    let shown = run.show(": acquiring the leases", &taking);
+    let holders = hold_shares(run, &run.links().await?, &taking).await?;
+    drop(shown);
     let window = run.window();
-    let keeping = Arc::new(Figures::new(Some(window)));
-    let holders = {
-        let _shown = run.show(": renewing the leases", Some(window), &keeping);
-        let kept = holders.into_iter().enumerate().map(|(at, holding)| {
-            // Spread the renewals evenly over time, as if the clients had started at different
-            // times.
-            let phase = run.settings.ttl / 3 * at as u32 / run.settings.clients as u32;
-            let keeping = Arc::clone(&keeping);
-            tokio::spawn(async move { keep(holding, phase, window, &keeping).await })
-        });
-        let kept: Result<Vec<_>, _> = join_all(kept).await.into_iter().collect();
-        kept.map_err(|panic| Error::Other(panic.to_string()))?
-    };
+    let (end, every, clients) = (window.end, run.settings.ttl / 3, holders.len() as u32);
+    let keeping = Arc::new(Figures::within(window));
+    let shown = run.show(": renewing the leases", &keeping);
+    let renewing = holders.into_iter().zip(0..).map(|(holder, at)| {
+        let figures = Arc::clone(&keeping);
+        async move {
+            // Spread the renewals evenly, as if the clients had started at different times.
+            let mut due = holder.client.clock.now() + every * at / clients;
+            while due < end {
+                holder.client.clock.until(due).await;
+                holder.renew("renew", due, &figures).await;
+                due += every;
+            }
+            holder.client.clock.until(end).await;
+            holder
+        }
+    });
+    let holders = in_parallel(renewing).await;
+    drop(shown);
     // Renew once more, to notice leases that were lost since their last renewal.
-    let (asked, now) = (Figures::new(None), run.clock.now());
-    for holding in &holders {
-        holding.renew("lease", now, &asked).await;
+    let (last, now) = (Figures::default(), run.clock.now());
+    for holder in &holders {
+        holder.renew("lease", now, &last).await;
     }
-    for row in asked.read() {
-        let outcome = match row.outcome {
-            OK => "ok",
-            LOST => "lost",
-            unknown => unknown,
-        };
-        keeping.count("lease", outcome, row.count);
+    for Row { outcome, count, .. } in last.read() {
+        keeping.count("lease", if outcome == LOST { "lost" } else { outcome }, count);
     }
     release_all(holders).await;
-    let mut rows: Vec<_> =
-        taking.read().into_iter().filter(|row| row.measure == "acquire").collect();
-    rows.extend(keeping.read());
-    Ok(rows)
-}
-
-async fn keep(holding: Holding, phase: Duration, window: Window, figures: &Figures) -> Holding {
-    let mut due = holding.asker.now() + phase;
-    while due < window.until {
-        holding.asker.clock.until(due).await;
-        holding.renew("renew", due, figures).await;
-        due += holding.asker.ttl / 3;
-    }
-    holding.asker.clock.until(window.until).await;
-    holding
+    let acquires = taking.read().into_iter().filter(|row| row.measure == "acquire");
+    Ok(acquires.chain(keeping.read()).collect())
 }

@@ -7,59 +7,37 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::outcome;
-use crate::Error;
-use crate::figures::{Figures, MISSED, Measured};
-use crate::load::Client;
+use crate::figures::Row;
 use crate::locks::Locks;
-use crate::run::{Asker, OwnResource, Run};
+use crate::run::{OwnResource, Run};
+use crate::time::Clock;
 
-struct Pairs<L> {
-    asker: Asker<L>,
-    figures: Arc<Figures>,
-    resources: Vec<OwnResource>,
-    next: usize,
-}
-
-pub(crate) async fn run<L: Locks>(run: &Run, links: &[L]) -> Result<Vec<Measured>, Error> {
-    let window = run.window();
-    let figures = Arc::new(Figures::new(Some(window)));
-    let clients = run.askers(links).enumerate().map(|(at, asker)| Pairs {
-        asker,
-        figures: Arc::clone(&figures),
-        resources: run.share(at).into_iter().map(OwnResource::new).collect(),
-        next: 0,
-    });
-    run.drive("pair", window, &figures, clients).await;
-    Ok(figures.read())
-}
-
-impl<L: Locks> Client for Pairs<L> {
-    async fn operate(&mut self, due: Duration) {
-        let Self { asker, figures, resources, next } = self;
-        let at = *next % resources.len();
-        *next += 1;
-        let resource = &mut resources[at];
-        let sent = asker.now();
-        let acquired = asker.link.acquire(asker.ask(resource.name(), Duration::ZERO)).await;
-        let answered = asker.now();
-        figures.record("acquire", outcome(&acquired), sent, answered - sent);
-        let released = match acquired {
-            Ok(token) => {
-                let released = asker.link.release(resource.name(), token).await;
-                let end = asker.now();
-                figures.record("release", outcome(&released), answered, end - answered);
-                released
+pub(super) async fn run<L: Locks>(run: &Run, links: &[L]) -> Vec<Row> {
+    let load = run.load("pair", run.window());
+    let clients = run.clients(links).enumerate().map(|(at, client)| {
+        let mut resources: Vec<_> = run.share(at).into_iter().map(OwnResource::new).collect();
+        let load = Arc::clone(&load);
+        async move {
+            for at in (0..resources.len()).cycle() {
+                let Some(due) = load.next(1).await else { break };
+                let (resource, sent) = (&mut resources[at], client.clock.now());
+                let acquired = client.acquire(&resource.name, Duration::ZERO).await;
+                let answered = client.record(&load.figures, "acquire", sent, &acquired);
+                let released = match acquired {
+                    Ok(held) => {
+                        let released = client.link.release(&resource.name, held).await;
+                        client.record(&load.figures, "release", answered, &released);
+                        released
+                    }
+                    Err(failed) => Err(failed),
+                };
+                client.record(&load.figures, "pair", due, &released);
+                if released.is_err() {
+                    resource.leave_to_its_ghost();
+                }
             }
-            Err(failed) => Err(failed),
-        };
-        figures.record("pair", outcome(&released), due, asker.now().saturating_sub(due));
-        if released.is_err() {
-            resource.leave_to_its_ghost();
         }
-    }
-
-    fn missed(&mut self, due: Duration, waited: Duration) {
-        self.figures.record("pair", MISSED, due, waited);
-    }
+    });
+    run.drive(&load, clients).await;
+    load.figures.read()
 }

@@ -8,151 +8,114 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use leasehold_api::RENEW_ITEMS_MAX;
 
-use crate::Error;
-use crate::figures::{Figures, MISSED, Measured, OK};
+use crate::error::Error;
+use crate::figures::{Figures, OK, Row};
 use crate::link::Link;
-use crate::load::Client;
 use crate::locks::Locks;
-use crate::run::{Asker, Run};
+use crate::run::{Client, Run, in_parallel};
+use crate::time::Clock;
 
 /// The outcome of a refused renewal.
-pub(crate) const LOST: &str = "NOT_HOLDER";
+pub(super) const LOST: &str = "NOT_HOLDER";
 
-pub(crate) struct Holding<L: Locks = Link> {
-    pub(crate) asker: Asker<L>,
-    pub(crate) leases: Vec<(String, L::Held)>,
+/// A client with its leases.
+#[derive(Clone)]
+pub(super) struct Holder<L: Locks = Link> {
+    pub(super) client: Client<L>,
+    pub(super) resources: Vec<String>,
+    pub(super) held: Vec<L::Held>,
 }
 
-struct Renewals<L: Locks> {
-    asker: Asker<L>,
-    figures: Arc<Figures>,
-    held: Vec<L::Held>,
-}
-
-pub(crate) async fn run<L: Locks>(run: &Run, links: &[L]) -> Result<Vec<Measured>, Error> {
+pub(super) async fn run<L: Locks>(run: &Run, links: &[L]) -> Result<Vec<Row>, Error> {
     let most = run.resources().div_ceil(run.settings.clients);
     if most > RENEW_ITEMS_MAX {
         let why = format!("renew allows only {RENEW_ITEMS_MAX} resources per client, not {most}");
         return Err(Error::Setting { flag: "--resources", why });
     }
-    let holders = hold_shares(run, links, &Arc::new(Figures::new(None))).await?;
-    let window = run.window();
-    let figures = Arc::new(Figures::new(Some(window)));
-    let clients = holders.iter().map(|holding| Renewals {
-        asker: holding.asker.clone(),
-        figures: Arc::clone(&figures),
-        held: holding.held(),
+    let holders = hold_shares(run, links, &Arc::default()).await?;
+    let copies = holders.clone();
+    let load = run.load("renew", run.window());
+    let clients = copies.into_iter().map(|holder| {
+        let load = Arc::clone(&load);
+        async move {
+            while let Some(due) = load.next(holder.held.len() as u64).await {
+                holder.renew("renew", due, &load.figures).await;
+            }
+        }
     });
-    run.drive("renew", window, &figures, clients).await;
+    run.drive(&load, clients).await;
     release_all(holders).await;
-    Ok(figures.read())
+    Ok(load.figures.read())
 }
 
-/// Lets every client acquire its share of the leases one by one. Meanwhile, the clients renew the
-/// leases that they already have. Records the latency as `acquire`.
-///
-/// # Errors
-/// [`Error::Unavailable`] if a client could not acquire any lease.
-pub(crate) async fn hold_shares<L: Locks>(
+/// Lets every client acquire its share of the leases. Fails if a client gets none.
+pub(super) async fn hold_shares<L: Locks>(
     run: &Run,
     links: &[L],
     figures: &Arc<Figures>,
-) -> Result<Vec<Holding<L>>, Error> {
-    let filling = run.askers(links).enumerate().map(|(at, asker)| {
-        let (share, figures) = (run.share(at), Arc::clone(figures));
-        tokio::spawn(async move { fill(asker, share, &figures).await })
-    });
-    let mut holders = Vec::new();
-    for filled in join_all(filling).await {
-        let holding = filled.map_err(|panic| Error::Other(panic.to_string()))?;
-        if holding.leases.is_empty() {
-            let why = format!("{}: a client could not acquire any lease", run.workload.name());
-            return Err(Error::Unavailable(why));
-        }
-        holders.push(holding);
+) -> Result<Vec<Holder<L>>, Error> {
+    let clients = run.clients(links).enumerate();
+    let holders = clients.map(|(at, client)| hold(client, run.share(at), Arc::clone(figures)));
+    let holders = in_parallel(holders).await;
+    if holders.iter().any(|holder| holder.held.is_empty()) {
+        let why = format!("{}: a client could not acquire any lease", run.workload);
+        return Err(Error::Unavailable(why));
     }
     Ok(holders)
 }
 
-async fn fill<L: Locks>(asker: Asker<L>, share: Vec<String>, figures: &Figures) -> Holding<L> {
-    let mut holding = Holding { asker, leases: Vec::with_capacity(share.len()) };
-    let mut renewed = holding.asker.now();
+/// Acquires the leases one by one, and meanwhile renews those that the client already has.
+async fn hold<L: Locks>(client: Client<L>, share: Vec<String>, figures: Arc<Figures>) -> Holder<L> {
+    let mut renewed = client.clock.now();
+    let mut holder = Holder { client, resources: Vec::new(), held: Vec::new() };
     for resource in share {
-        let sent = holding.asker.now();
-        if sent > renewed + holding.asker.ttl / 3 {
-            holding.renew("renew", sent, figures).await;
+        let sent = holder.client.clock.now();
+        if sent > renewed + holder.client.requests.ttl / 3 {
+            holder.renew("renew", sent, &figures).await;
             renewed = sent;
         }
-        let ask = holding.asker.ask(&resource, Duration::ZERO);
-        let acquired = holding.asker.link.acquire(ask).await;
-        let took = holding.asker.now() - sent;
-        figures.record("acquire", super::outcome(&acquired), sent, took);
+        let acquired = holder.client.acquire(&resource, Duration::ZERO).await;
+        holder.client.record(&figures, "acquire", sent, &acquired);
         if let Ok(held) = acquired {
-            holding.leases.push((resource, held));
+            holder.resources.push(resource);
+            holder.held.push(held);
         }
     }
-    holding
+    holder
 }
 
-impl<L: Locks> Holding<L> {
-    fn held(&self) -> Vec<L::Held> {
-        self.leases.iter().map(|(_, held)| held.clone()).collect()
-    }
-
+impl<L: Locks> Holder<L> {
     /// Renews all leases in as few messages as possible. The latency counts from `due`.
-    pub(crate) async fn renew(&self, measure: &'static str, due: Duration, figures: &Figures) {
-        for some in self.held().chunks(RENEW_ITEMS_MAX) {
-            renew(&self.asker, measure, some, due, figures).await;
-        }
-    }
-}
-
-async fn renew<L: Locks>(
-    asker: &Asker<L>,
-    measure: &'static str,
-    held: &[L::Held],
-    due: Duration,
-    figures: &Figures,
-) {
-    let renewed = asker.link.renew(held).await;
-    let took = asker.now().saturating_sub(due);
-    match renewed {
-        Ok(renewed) => {
-            figures.record_many(measure, OK, due, took, renewed.ok);
-            figures.record_many(measure, LOST, due, took, renewed.lost);
-        }
-        Err(failed) => {
-            let count = u64::try_from(held.len()).unwrap_or(u64::MAX);
-            figures.record_many(measure, failed.0, due, took, count);
-        }
-    }
-}
-
-/// Releases all leases. Nothing is measured. If a release fails, the remaining leases of that
-/// client expire.
-pub(crate) async fn release_all<L: Locks>(holders: Vec<Holding<L>>) {
-    let releasing = holders.into_iter().map(|Holding { asker, leases }| {
-        tokio::spawn(async move {
-            for (resource, held) in leases {
-                if asker.link.release(&resource, held).await.is_err() {
-                    return;
+    pub(super) async fn renew(&self, measure: &'static str, due: Duration, figures: &Figures) {
+        for some in self.held.chunks(RENEW_ITEMS_MAX) {
+            let renewed = self.client.link.renew(some).await;
+            let took = self.client.clock.now().saturating_sub(due);
+            match renewed {
+                Ok(renewed) => {
+                    figures.record_many(measure, OK, due, took, renewed.ok);
+                    figures.record_many(measure, LOST, due, took, renewed.lost);
                 }
+                Err(failed) => figures.record_many(measure, failed.0, due, took, some.len() as u64),
             }
-        })
-    });
-    join_all(releasing).await;
+        }
+    }
+
+    /// Each resource with its token.
+    pub(super) fn leases(&self) -> Vec<(String, L::Held)> {
+        self.resources.iter().cloned().zip(self.held.iter().cloned()).collect()
+    }
 }
 
-impl<L: Locks> Client for Renewals<L> {
-    async fn operate(&mut self, due: Duration) {
-        renew(&self.asker, "renew", &self.held, due, &self.figures).await;
-    }
-
-    fn missed(&mut self, due: Duration, waited: Duration) {
-        let count = u64::try_from(self.held.len()).unwrap_or(u64::MAX);
-        self.figures.record_many("renew", MISSED, due, waited, count);
-    }
+/// Releases all leases. If a release fails, the remaining leases of that client expire.
+pub(super) async fn release_all<L: Locks>(holders: Vec<Holder<L>>) {
+    let releasing = holders.into_iter().map(|holder| async move {
+        for (resource, held) in holder.leases() {
+            if holder.client.link.release(&resource, held).await.is_err() {
+                return;
+            }
+        }
+    });
+    in_parallel(releasing).await;
 }

@@ -6,46 +6,29 @@
 //! shows the latency of the writes.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use leasehold_api::pb::store::v1::mutation::Operation;
 use leasehold_api::pb::store::v1::{Mutation, Put, WriteRequest};
 
-use super::outcome;
-use super::renew::{hold_shares, release_all};
-use crate::figures::{Figures, MISSED, Measured};
+use super::renew::{Holder, hold_shares, release_all};
+use crate::error::Error;
+use crate::figures::{Row, outcome};
 use crate::link::store::StoreLink;
-use crate::load::Client;
 use crate::locks::{Failed, Write, Writes};
 use crate::run::Run;
-use crate::time::{Clock, MachineClock};
-use crate::{Error, Over};
+use crate::settings::Over;
+use crate::time::Clock;
 
-struct Writer<W> {
-    link: W,
-    clock: MachineClock,
-    figures: Arc<Figures>,
-    resources: Vec<Resource>,
-    next: usize,
-    value: Bytes,
-}
-
-struct Resource {
-    name: String,
-    token: u64,
-    sequence: u64,
-}
-
-pub(crate) async fn run(run: &Run) -> Result<Vec<Measured>, Error> {
+pub(crate) async fn run(run: &Run) -> Result<Vec<Row>, Error> {
     let Some(address) = &run.target.store else {
         let why = "the workload store needs a store; pass --store HOST:PORT".to_owned();
         return Err(Error::Setting { flag: "--store", why });
     };
-    let holders = hold_shares(run, &run.links().await?, &Arc::new(Figures::new(None))).await?;
-    let shares: Vec<_> = holders.iter().map(|holding| holding.leases.clone()).collect();
+    let holders = hold_shares(run, &run.links().await?, &Arc::default()).await?;
+    let shares: Vec<_> = holders.iter().map(Holder::leases).collect();
     release_all(holders).await;
-    write_over(run, &links(run, address).await?, shares).await
+    Ok(write_over(run, &links(run, address).await?, shares).await)
 }
 
 /// Lets client n write to the resources in `shares[n]`, each with its token.
@@ -53,23 +36,24 @@ pub(crate) async fn write_over<W: Writes>(
     run: &Run,
     links: &[W],
     shares: Vec<Vec<(String, u64)>>,
-) -> Result<Vec<Measured>, Error> {
-    let window = run.window();
-    let figures = Arc::new(Figures::new(Some(window)));
+) -> Vec<Row> {
     let value = Bytes::from(vec![b'v'; run.settings.value_bytes]);
-    let clients = shares.into_iter().enumerate().map(|(at, share)| Writer {
-        link: links[at % links.len()].clone(),
-        clock: run.clock.clone(),
-        figures: Arc::clone(&figures),
-        resources: share
-            .into_iter()
-            .map(|(name, token)| Resource { name, token, sequence: 0 })
-            .collect(),
-        next: 0,
-        value: value.clone(),
+    let load = run.load("write", run.window());
+    let clients = shares.into_iter().zip(links.iter().cycle().cloned()).map(|(share, link)| {
+        let (load, clock, value) = (Arc::clone(&load), run.clock.clone(), value.clone());
+        async move {
+            for (number, (resource, token)) in (0..).zip(share.iter().cycle()) {
+                let Some(due) = load.next(1).await else { break };
+                let sequence = number / share.len() as u64 + 1;
+                let write = Write { resource, token: *token, sequence, value: &value };
+                let written = link.write(write).await;
+                let took = clock.now().saturating_sub(due);
+                load.figures.record("write", outcome(&written), due, took);
+            }
+        }
     });
-    run.drive("write", window, &figures, clients).await;
-    Ok(figures.read())
+    run.drive(&load, clients).await;
+    load.figures.read()
 }
 
 async fn links(run: &Run, address: &str) -> Result<Vec<StoreLink>, Error> {
@@ -98,23 +82,5 @@ impl Writes for StoreLink {
             database_id: 0,
         })
         .await
-    }
-}
-
-impl<W: Writes> Client for Writer<W> {
-    async fn operate(&mut self, due: Duration) {
-        let Self { link, clock, figures, resources, next, value } = self;
-        let at = *next % resources.len();
-        *next += 1;
-        let resource = &mut resources[at];
-        resource.sequence += 1;
-        let Resource { name, token, sequence } = &*resource;
-        let write = Write { resource: name, token: *token, sequence: *sequence, value };
-        let written = link.write(write).await;
-        figures.record("write", outcome(&written), due, clock.now().saturating_sub(due));
-    }
-
-    fn missed(&mut self, due: Duration, waited: Duration) {
-        self.figures.record("write", MISSED, due, waited);
     }
 }

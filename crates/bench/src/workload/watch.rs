@@ -12,136 +12,81 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use leasehold_api::claim_number;
-use leasehold_client::{Watch, WatchEventKind};
+use leasehold_client::WatchEventKind;
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::outcome;
-use crate::figures::{Figures, MISSED, Measured, OK, UNFINISHED};
-use crate::load::{Client, Window};
+use crate::error::Error;
+use crate::figures::{OK, Row, UNFINISHED};
 use crate::locks::Locks;
-use crate::run::{Asker, OwnResource, Run};
+use crate::run::{OwnResource, Run};
 use crate::time::Clock;
-use crate::{Error, workload};
 
-/// When each acquire was sent, by the number of its claim.
-type Sent = Arc<Mutex<HashMap<u64, Duration>>>;
-
-struct Writer {
-    asker: Asker,
-    figures: Arc<Figures>,
-    resource: OwnResource,
-    sent: Sent,
-    /// Number of grants whose acquire was sent within `window`.
-    granted: Arc<AtomicU64>,
-    window: Window,
-}
-
-/// Number of grants that all watches together have reported.
+/// The grants whose acquire was sent within the window.
 #[derive(Default)]
-struct Told {
-    count: AtomicU64,
-    more: Notify,
+struct Grants {
+    /// When each acquire was sent, by the number of its claim.
+    sent: Mutex<HashMap<u64, Duration>>,
+    granted: AtomicU64,
+    /// The number of reports by all watches together.
+    reported: watch::Sender<u64>,
 }
 
-pub(crate) async fn run(run: &Run) -> Result<Vec<Measured>, Error> {
+pub(super) async fn run(run: &Run) -> Result<Vec<Row>, Error> {
     let links = run.links().await?;
+    let libraries: Vec<_> = links.iter().map(|_| run.library()).collect::<Result<_, _>>()?;
     let mut watches = Vec::new();
-    let mut clients = Vec::new();
-    for at in 0..run.settings.clients {
-        if at < run.settings.connections {
-            clients.push(run.library()?);
-        }
-        let client = &clients[at % clients.len()];
-        watches.push(client.watch(&run.prefix, None).await.map_err(workload::unavailable)?);
+    for library in libraries.iter().cycle().take(run.settings.clients) {
+        watches.push(library.watch(&run.prefix, None).await.map_err(Error::unavailable)?);
     }
     let window = run.window();
-    let figures = Arc::new(Figures::new(Some(window)));
-    let (sent, granted) = (Sent::default(), Arc::new(AtomicU64::new(0)));
-    let told = Arc::new(Told::default());
-    let mut watching = JoinSet::new();
-    let count = watches.len() as u64;
-    for watch in watches {
-        let (clock, figures) = (run.clock.clone(), Arc::clone(&figures));
-        let (sent, told) = (Arc::clone(&sent), Arc::clone(&told));
-        watching.spawn(async move { tell(watch, window, &clock, &sent, &figures, &told).await });
-    }
-    let writer = Writer {
-        asker: run.asker(&links[0]),
-        figures: Arc::clone(&figures),
-        resource: OwnResource::new(run.resource(0)),
-        sent,
-        granted: Arc::clone(&granted),
-        window,
-    };
-    run.drive("acquire", window, &figures, [writer]).await;
-    let expected = granted.load(Ordering::Relaxed) * count;
-    tokio::select! {
-        () = told.at_least(expected) => {}
-        () = run.clock.until(run.clock.now() + run.settings.timeout) => {
-            let missing = expected.saturating_sub(told.count.load(Ordering::Relaxed));
-            figures.count("event", UNFINISHED, missing);
-        }
-    }
-    Ok(figures.read())
-}
-
-impl Client for Writer {
-    async fn operate(&mut self, due: Duration) {
-        let Self { asker, figures, resource, sent, granted, window } = self;
-        let id = asker.requests.next();
-        let claim = claim_number(&id);
-        let begun = asker.now();
-        sent.lock().insert(claim, begun);
-        let acquired = asker.link.acquire(asker.ask_as(id, resource.name(), Duration::ZERO)).await;
-        let answered = asker.now();
-        figures.record("acquire", outcome(&acquired), due, answered.saturating_sub(due));
-        let Ok(token) = acquired else { return resource.leave_to_its_ghost() };
-        granted.fetch_add(u64::from(window.counts(begun)), Ordering::Relaxed);
-        let released = asker.link.release(resource.name(), token).await;
-        figures.record("release", outcome(&released), answered, asker.now() - answered);
-        if released.is_err() {
-            resource.leave_to_its_ghost();
-        }
-    }
-
-    fn missed(&mut self, due: Duration, waited: Duration) {
-        self.figures.record("acquire", MISSED, due, waited);
-    }
-}
-
-async fn tell(
-    mut watch: Watch,
-    window: Window,
-    clock: &impl Clock,
-    sent: &Sent,
-    figures: &Figures,
-    told: &Told,
-) {
-    while let Some(Ok(event)) = watch.next().await {
-        let WatchEventKind::Granted { .. } = event.kind else { continue };
-        let sent = sent.lock();
-        let Some(begun) = sent.get(&event.claim).copied() else { continue };
-        drop(sent);
-        if window.counts(begun) {
-            figures.record("event", OK, begun, clock.now() - begun);
-            told.count.fetch_add(1, Ordering::Relaxed);
-            told.more.notify_waiters();
-        }
-    }
-}
-
-impl Told {
-    async fn at_least(&self, count: u64) {
-        loop {
-            let more = self.more.notified();
-            tokio::pin!(more);
-            more.as_mut().enable();
-            if self.count.load(Ordering::Relaxed) >= count {
-                return;
+    let (load, grants) = (run.load("acquire", window.clone()), Arc::new(Grants::default()));
+    let _watching = JoinSet::from_iter(watches.into_iter().map(|mut watch| {
+        let (clock, figures, grants) = (run.clock.clone(), load.figures.clone(), grants.clone());
+        async move {
+            while let Some(Ok(event)) = watch.next().await {
+                let WatchEventKind::Granted { .. } = event.kind else { continue };
+                let Some(sent) = grants.sent.lock().get(&event.claim).copied() else { continue };
+                figures.record("event", OK, sent, clock.now() - sent);
+                grants.reported.send_modify(|count| *count += 1);
             }
-            more.await;
+        }
+    }));
+    let writer = run.clients(&links).next().map(|client| {
+        let (load, grants) = (Arc::clone(&load), Arc::clone(&grants));
+        let mut resource = OwnResource::new(run.resource(0));
+        async move {
+            while let Some(due) = load.next(1).await {
+                let ask = client.requests.next(&resource.name, Duration::ZERO);
+                let (claim, sent) = (claim_number(&ask.request), client.clock.now());
+                if window.contains(&sent) {
+                    grants.sent.lock().insert(claim, sent);
+                }
+                let acquired = client.link.acquire(ask).await;
+                let answered = client.record(&load.figures, "acquire", due, &acquired);
+                let Ok(token) = acquired else {
+                    resource.leave_to_its_ghost();
+                    continue;
+                };
+                grants.granted.fetch_add(u64::from(window.contains(&sent)), Ordering::Relaxed);
+                let released = client.link.release(&resource.name, token).await;
+                client.record(&load.figures, "release", answered, &released);
+                if released.is_err() {
+                    resource.leave_to_its_ghost();
+                }
+            }
+        }
+    });
+    run.drive(&load, writer).await;
+    let expected = grants.granted.load(Ordering::Relaxed) * run.settings.clients as u64;
+    let mut reported = grants.reported.subscribe();
+    tokio::select! {
+        _ = reported.wait_for(|count| *count >= expected) => {}
+        () = run.clock.until(run.clock.now() + run.settings.timeout) => {
+            let missing = expected.saturating_sub(*grants.reported.borrow());
+            load.figures.count("event", UNFINISHED, missing);
         }
     }
+    Ok(load.figures.read())
 }

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use leasehold_bench::figures::OK;
-use leasehold_bench::{Error, Figures, Over, Pace, Settings, Window, Workload};
+use clap::ValueEnum;
+use leasehold_bench::figures::{Figures, OK};
+use leasehold_bench::{Error, Over, Settings, Workload};
 
 const US: Duration = Duration::from_micros(1);
 
@@ -13,7 +14,7 @@ fn close(got: f64, wanted: f64) -> bool {
 
 #[test]
 fn percentiles_are_those_of_what_was_recorded_to_a_thousandth() {
-    let figures = Figures::new(None);
+    let figures = Figures::default();
     for number in (1..=10_000_u32).rev() {
         figures.record("call", OK, Duration::ZERO, number * US);
     }
@@ -30,7 +31,7 @@ fn percentiles_are_those_of_what_was_recorded_to_a_thousandth() {
 
 #[test]
 fn what_came_of_an_operation_has_percentiles_of_its_own() {
-    let figures = Figures::new(None);
+    let figures = Figures::default();
     figures.record("call", OK, Duration::ZERO, 1_000 * US);
     figures.record("call", "HELD", Duration::ZERO, 10 * US);
     figures.record("call", "HELD", Duration::ZERO, 30 * US);
@@ -45,8 +46,8 @@ fn what_came_of_an_operation_has_percentiles_of_its_own() {
 
 #[test]
 fn only_what_was_due_within_the_window_counts_and_its_length_makes_the_rate() {
-    let window = Window { from: Duration::from_secs(2), until: Duration::from_secs(6) };
-    let figures = Figures::new(Some(window));
+    let window = Duration::from_secs(2)..Duration::from_secs(6);
+    let figures = Figures::within(window);
     for (due, counts) in [(1_999, false), (2_000, true), (5_999, true), (6_000, false)] {
         let before = figures.counted();
         figures.record_many("call", OK, Duration::from_millis(due), 10 * US, 6);
@@ -58,7 +59,7 @@ fn only_what_was_due_within_the_window_counts_and_its_length_makes_the_rate() {
 
 #[test]
 fn without_a_window_the_rate_is_over_the_time_from_the_first_to_the_last() {
-    let figures = Figures::new(None);
+    let figures = Figures::default();
     for second in [10, 11, 12] {
         figures.record("call", OK, Duration::from_secs(second), Duration::from_secs(1));
     }
@@ -67,7 +68,7 @@ fn without_a_window_the_rate_is_over_the_time_from_the_first_to_the_last() {
 
 #[test]
 fn what_takes_longer_than_an_hour_counts_as_an_hour() {
-    let figures = Figures::new(None);
+    let figures = Figures::default();
     figures.record("call", OK, Duration::ZERO, Duration::from_secs(100_000));
     assert!(close(figures.read()[0].latency.expect("timed").max, 3_600e6));
 }
@@ -78,7 +79,7 @@ fn settings_that_a_workload_cannot_have_name_the_flag() {
         clients: 4,
         connections: 1,
         over: Over::Session,
-        pace: Pace::Closed,
+        rate: None,
         duration: Duration::from_secs(1),
         warmup: Duration::ZERO,
         resources: None,
@@ -87,8 +88,8 @@ fn settings_that_a_workload_cannot_have_name_the_flag() {
         value_bytes: 100,
         kills: 1,
     };
-    assert!(Workload::ALL.iter().all(|workload| settings.check(*workload).is_ok()));
-    let open = Settings { pace: Pace::Open(10.0), ..settings.clone() };
+    assert!(Workload::value_variants().iter().all(|workload| settings.check(*workload).is_ok()));
+    let open = Settings { rate: Some(10.0), ..settings.clone() };
     let few = Settings { resources: Some(3), ..settings.clone() };
     let alone = Settings { clients: 1, ..settings };
     let table = [
@@ -101,7 +102,7 @@ fn settings_that_a_workload_cannot_have_name_the_flag() {
         match settings.check(workload) {
             Err(Error::Setting { flag, why }) => {
                 assert_eq!(flag, blamed);
-                assert!(why.contains(workload.name()), "{why}");
+                assert!(why.contains(&workload.to_string()), "{why}");
             }
             other => panic!("{workload:?}: {other:?}"),
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_bench::locks::{Failed, LockRequest, Renewed};
-use leasehold_bench::{Error, Locks, Over, Pace, Report, Settings, Workload, run_over};
+use leasehold_bench::{Error, Locks, Over, Report, Settings, Workload, run_over};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
@@ -29,17 +29,17 @@ impl Locks for InMemory {
         if ask.wait.is_zero() {
             return Ok(());
         }
-        let turn = {
+        let grant = {
             let mut line = self.line.lock();
             if !line.held {
                 line.held = true;
                 return Ok(());
             }
-            let (free, turn) = oneshot::channel();
+            let (free, grant) = oneshot::channel();
             line.waiting.push_back(free);
-            turn
+            grant
         };
-        turn.await.map_err(|_| Failed("GONE"))
+        grant.await.map_err(|_| Failed("GONE"))
     }
 
     async fn renew(&self, held: &[()]) -> Result<Renewed, Failed> {
@@ -60,7 +60,7 @@ fn settings() -> Settings {
         clients: 4,
         connections: 1,
         over: Over::Unary,
-        pace: Pace::Closed,
+        rate: None,
         duration: Duration::from_millis(20),
         warmup: Duration::ZERO,
         resources: None,

@@ -1,0 +1,26 @@
+//! The error of a run.
+
+/// The reason why a run has no report.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// The workload cannot run with these settings.
+    #[error("{flag}: {why}")]
+    Setting {
+        /// The flag that must be changed.
+        flag: &'static str,
+        /// What is wrong with its value.
+        why: String,
+    },
+    /// No server answered, or no operation succeeded.
+    #[error("{0}")]
+    Unavailable(String),
+    /// An error of this machine, not of the servers.
+    #[error("{0}")]
+    Other(String),
+}
+
+impl Error {
+    pub(crate) fn unavailable(why: impl std::fmt::Display) -> Self {
+        Self::Unavailable(why.to_string())
+    }
+}

@@ -1,0 +1,59 @@
+//! Converts requests to gRPC messages, and answers to outcomes.
+
+use std::time::Duration;
+
+use leasehold_api::pb::lease::v1::claim::Standing;
+use leasehold_api::pb::lease::v1::renew_result::Result as Item;
+use leasehold_api::pb::lease::v1::{AcquireRequest, Claim, Lease, RenewResponse, RenewResult};
+use leasehold_api::{Problem, duration_from_std, std_from_duration};
+use tonic::Status;
+
+use crate::locks::{Failed, LockRequest, Renewed};
+
+/// The holder name of all leases.
+pub(crate) const HOLDER: &str = "leasehold-bench";
+
+/// There was no answer within the time limit.
+pub(crate) const NOT_ANSWERED: Failed = Failed("NOT_ANSWERED");
+/// The stream broke before the answer, or there is no stream at the moment.
+pub(crate) const BROKEN: Failed = Failed("OUTCOME_UNKNOWN");
+
+impl From<&Status> for Failed {
+    fn from(status: &Status) -> Self {
+        Self(Problem::from(status).reason())
+    }
+}
+
+impl LockRequest {
+    pub(crate) fn into_wire(self) -> AcquireRequest {
+        let Self { resource, request, ttl, wait } = self;
+        AcquireRequest {
+            resource,
+            holder: HOLDER.to_owned(),
+            request_id: request,
+            ttl: Some(duration_from_std(ttl)),
+            wait: (!wait.is_zero()).then(|| duration_from_std(wait)),
+            ..Default::default()
+        }
+    }
+}
+
+impl From<RenewResponse> for Renewed {
+    fn from(answer: RenewResponse) -> Self {
+        let (mut ok, all, mut valid_for) = (0, answer.results.len() as u64, Duration::MAX);
+        for lease in answer.results.into_iter().filter_map(renewed_lease) {
+            ok += 1;
+            let validity = std_from_duration("valid_for", &lease.valid_for.unwrap_or_default());
+            valid_for = valid_for.min(validity.unwrap_or_default());
+        }
+        Self { ok, lost: all - ok, valid_for }
+    }
+}
+
+/// `None` if the renewal was refused, or if the claim still waits.
+pub(super) fn renewed_lease(item: RenewResult) -> Option<Lease> {
+    match item.result? {
+        Item::Claim(Claim { standing: Some(Standing::Lease(lease)) }) => Some(lease),
+        _ => None,
+    }
+}
