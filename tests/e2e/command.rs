@@ -16,7 +16,7 @@ fn json(output: &Output) -> serde_json::Value {
 }
 
 #[tokio::test]
-async fn every_verb_prints_what_a_script_wants_and_exits_as_documented() {
+async fn every_command_prints_what_a_script_wants_and_exits_as_documented() {
     let cluster = steady_cluster(3).await;
     let run = async |arguments: &[&str]| cluster.cli(arguments).await;
 
@@ -56,7 +56,7 @@ async fn every_verb_prints_what_a_script_wants_and_exits_as_documented() {
 }
 
 #[tokio::test]
-async fn the_data_verbs_are_fenced() {
+async fn the_data_commands_are_fenced() {
     let cluster = Cluster::start(1).await;
     let run = async |arguments: &[&str]| cluster.cli(arguments).await;
     let put = async |token: &str, value: &str| {
@@ -275,7 +275,7 @@ async fn bad_usage_exits_2_and_a_missing_cluster_69() {
         |arguments: &[&str]| std::process::Command::new(binary()).args(arguments).output().unwrap();
     for arguments in [
         &["acquire"][..],
-        &["no-such-verb"],
+        &["no-such-subcommand"],
         &["renew", "r", "--token", "zero"],
         &["acquire", "r", "--ttl", "soon"],
     ] {
@@ -290,10 +290,10 @@ async fn bad_usage_exits_2_and_a_missing_cluster_69() {
 async fn a_bad_config_exits_78_and_names_the_key() {
     let directory = tempfile::tempdir().unwrap();
     let config = directory.path().join("bad.toml");
-    for verb in ["server", "store"] {
+    for subcommand in ["server", "store"] {
         std::fs::write(&config, "no_such_key = 1\n").unwrap();
         let output = std::process::Command::new(binary())
-            .args([verb, "--check", "--config"])
+            .args([subcommand, "--check", "--config"])
             .arg(&config)
             .output()
             .unwrap();

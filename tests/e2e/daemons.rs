@@ -18,11 +18,11 @@ use crate::harness::{Cluster, TIMEOUT, binary, free_ports, wait_for};
 /// The user of the container image.
 const USER: u32 = 65_532;
 
-/// A config for `leasehold VERB`, with the data directory `data` and free ports.
-fn config(verb: &str) -> String {
+/// A config for `leasehold SUBCOMMAND`, with the data directory `data` and free ports.
+fn config(subcommand: &str) -> String {
     let ports = free_ports(2);
     let [one, other] = [0, 1].map(|at: usize| format!("'127.0.0.1:{}'", ports[at]));
-    match verb {
+    match subcommand {
         "store" => format!("data_dir = 'data'\nlisten = {one}\n"),
         _ => format!(
             "data_dir = 'data'\ncluster_name = 'c'\nname = 'n'\nclient_listen = {one}\npeer_listen = {other}\n"
@@ -77,17 +77,17 @@ impl Drop for Process {
 #[test]
 fn the_signals_of_hooks_end_no_daemon_without_a_terminal_even_while_it_starts() {
     const SIGNALS: [Signal; 4] = [Signal::HUP, Signal::USR1, Signal::USR2, Signal::PIPE];
-    for verb in ["server", "store"] {
+    for subcommand in ["server", "store"] {
         let folder = tempfile::tempdir().unwrap();
         // The config is a pipe, so the daemon's start waits until the test has written it.
         let pipe = folder.path().join("config");
         mknodat(CWD, &pipe, FileType::Fifo, Mode::RWXU, 0).unwrap();
         let mut daemon = Process::start(folder.path(), |command| {
-            command.arg(binary()).args([verb, "--config", "config"])
+            command.arg(binary()).args([subcommand, "--config", "config"])
         });
         let mut pipe = fs::File::options().write(true).open(pipe).unwrap();
         SIGNALS.into_iter().for_each(|signal| daemon.signal(signal));
-        pipe.write_all(config(verb).as_bytes()).unwrap();
+        pipe.write_all(config(subcommand).as_bytes()).unwrap();
         drop(pipe);
         daemon.logs("listening", 1);
         daemon.logs("ignoring a signal", 3);
@@ -126,15 +126,18 @@ fn a_daemon_in_the_foreground_stops_in_order_when_its_terminal_closes() {
 
 #[test]
 fn a_daemon_reports_its_start_to_the_service_manager_only_if_it_has_started() {
-    for verb in ["server", "store"] {
+    for subcommand in ["server", "store"] {
         let folder = tempfile::tempdir().unwrap();
-        fs::write(folder.path().join("config"), config(verb)).unwrap();
+        fs::write(folder.path().join("config"), config(subcommand)).unwrap();
         let path = folder.path().join("notify");
         let manager = UnixDatagram::bind(&path).unwrap();
         manager.set_read_timeout(Some(TIMEOUT)).unwrap();
         let start = || {
             Process::start(folder.path(), |command| {
-                command.arg(binary()).args([verb, "--config", "config"]).env("NOTIFY_SOCKET", &path)
+                command
+                    .arg(binary())
+                    .args([subcommand, "--config", "config"])
+                    .env("NOTIFY_SOCKET", &path)
             })
         };
         let _first = start();
@@ -170,11 +173,11 @@ async fn daemons_start_on_a_volume_of_root_also_after_root_has_written_there() {
         ("store", 0, 0o2775, "restore"),
         ("store", USER, 0o700, "restore"),
     ];
-    for (number, (verb, owner, mode, first)) in cases.into_iter().enumerate() {
+    for (number, (subcommand, owner, mode, first)) in cases.into_iter().enumerate() {
         let folder = root.path().join(number.to_string());
         let volume = folder.join("data");
         fs::create_dir_all(volume.join("lost+found")).unwrap();
-        fs::write(folder.join("config"), config(verb)).unwrap();
+        fs::write(folder.join("config"), config(subcommand)).unwrap();
         if is_root {
             chown(&volume, Some(owner), Some(USER)).unwrap();
         }
@@ -186,7 +189,7 @@ async fn daemons_start_on_a_volume_of_root_also_after_root_has_written_there() {
         }
         let start_and_stop = |changes_user: bool| {
             let mut daemon = Process::start(&folder, |command| {
-                command.arg(&program).args([verb, "--config", "config"]);
+                command.arg(&program).args([subcommand, "--config", "config"]);
                 if changes_user { command.uid(USER).gid(USER) } else { command }
             });
             daemon.logs("listening", 1);

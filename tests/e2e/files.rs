@@ -61,24 +61,24 @@ async fn a_backup_replaces_only_an_earlier_one_of_its_kind_and_only_when_it_is_c
     let cluster = Cluster::start(1).await;
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
-    let backup = |verb: &str, file: &str| {
-        let mut command = cluster.command(&[verb, "backup", file, "--timeout", "1m"]);
+    let backup = |subcommand: &str, file: &str| {
+        let mut command = cluster.command(&[subcommand, "backup", file, "--timeout", "1m"]);
         command.current_dir(folder);
         command
     };
     fs::write(folder.join("config"), "mine").unwrap();
-    for verb in ["cluster", "data"] {
+    for subcommand in ["cluster", "data"] {
         for replaces in [false, true] {
-            let output = backup(verb, verb).output().unwrap();
+            let output = backup(subcommand, subcommand).output().unwrap();
             let says_so = String::from_utf8_lossy(&output.stderr).contains("replaced");
             assert!(output.status.success() && says_so == replaces, "{output:?}");
         }
     }
     let before = files(folder);
-    for (verb, file) in
+    for (subcommand, file) in
         [("cluster", "data"), ("data", "cluster"), ("data", "config"), ("cluster", ".")]
     {
-        let output = backup(verb, file).output().unwrap();
+        let output = backup(subcommand, file).output().unwrap();
         assert_eq!(output.status.code(), Some(2), "{output:?}");
     }
     cluster.pause_store();

@@ -281,9 +281,9 @@ async fn a_command_knows_its_slot_and_writes_only_what_its_lease_protects() {
 async fn a_killed_command_leaves_a_lock_delay_and_one_that_exits_does_not() {
     let cluster = Cluster::start(1).await;
     let script = r#"
-        for verb in lock 'lock --shared' 'lock --slots=1' elect once; do
-            leasehold $verb "$verb" --lock-delay 1h -- false || echo $?
-            leasehold $verb "$verb" --lock-delay 1h --wait 0s -- sh -c 'kill -9 $$' || echo $?
+        for subcommand in lock 'lock --shared' 'lock --slots=1' elect once; do
+            leasehold $subcommand "$subcommand" --lock-delay 1h -- false || echo $?
+            leasehold $subcommand "$subcommand" --lock-delay 1h --wait 0s -- sh -c 'kill -9 $$' || echo $?
         done
         leasehold once done --lock-delay 1h -- true
         leasehold once done --lock-delay 1h --wait 0s -- false

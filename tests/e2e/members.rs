@@ -174,8 +174,8 @@ async fn nodes_that_return_on_new_addresses_are_readdressed_and_keep_their_lease
         cluster.start_node(at);
         until(&cluster, at, |status| status.members.len() == 3 && status.leader_id == 0).await;
     }
-    for verb in [&["status"][..], &["cluster", "init", &one, &two, &three, "--timeout=5s"]] {
-        let output = cluster.cli(verb).await;
+    for subcommand in [&["status"][..], &["cluster", "init", &one, &two, &three, "--timeout=5s"]] {
+        let output = cluster.cli(subcommand).await;
         assert!(
             output.status.code() == Some(69) && text(&output).contains("cluster readdress"),
             "{output:?}"

@@ -41,8 +41,8 @@ fn assert_fails(output: &Output, code: i32, names: &[&str]) {
     assert!(names.iter().all(|name| said.contains(name)), "{names:?}: {said}");
 }
 
-/// Each verb that asks the lease cluster, without those that make or adopt one.
-const VERBS: [&str; 19] = [
+/// Each subcommand that asks the lease cluster, without those that make or adopt one.
+const SUBCOMMANDS: [&str; 19] = [
     "acquire r",
     "acquire r --wait forever",
     "lock r -- true",
@@ -65,14 +65,14 @@ const VERBS: [&str; 19] = [
 ];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_verb_uses_endpoints_of_two_clusters_or_of_another_than_the_named_one() {
+async fn no_command_uses_endpoints_of_two_clusters_or_of_another_than_the_named_one() {
     let mut cluster = Cluster::start(1).await;
     let stray = cluster.start_new_node();
     let (own, other) = (id_of(&cluster, 0).await, init_alone(&cluster, stray, &[]).await);
     let (own_node, other_node) = (cluster.address(0), cluster.address(stray));
-    for verb in VERBS {
-        assert_fails(&run(&cluster, verb).await, 1, &[&own, &other]);
-        let pinned = format!("--endpoints {other_node} --cluster-id {own} {verb}");
+    for subcommand in SUBCOMMANDS {
+        assert_fails(&run(&cluster, subcommand).await, 1, &[&own, &other]);
+        let pinned = format!("--endpoints {other_node} --cluster-id {own} {subcommand}");
         assert_fails(&run(&cluster, &pinned).await, 1, &[&own, &other]);
     }
 
@@ -86,7 +86,7 @@ async fn no_verb_uses_endpoints_of_two_clusters_or_of_another_than_the_named_one
 
     let backup = cluster.directory().join("backup");
     let store = cluster.store_address();
-    for verb in [
+    for subcommand in [
         "data get r k".to_owned(),
         "data list r".to_owned(),
         "data put r k v --token 1".to_owned(),
@@ -95,7 +95,7 @@ async fn no_verb_uses_endpoints_of_two_clusters_or_of_another_than_the_named_one
         format!("health {store}"),
     ] {
         assert_fails(
-            &run(&cluster, &format!("--cluster-id {other} {verb}")).await,
+            &run(&cluster, &format!("--cluster-id {other} {subcommand}")).await,
             1,
             &[&own, &other],
         );
@@ -184,8 +184,9 @@ async fn a_restored_cluster_that_grants_nothing_yet_is_not_called_healthy_or_hel
     let mut cluster = Cluster::start(1).await;
     let node = cluster.start_new_node();
     init_alone(&cluster, node, &["--grace-period", "1h"]).await;
-    for verb in ["status", "acquire r", "acquire r --wait 1s", "lock -E 0 r -- true"] {
-        let output = run(&cluster, &format!("--endpoints {} {verb}", cluster.address(node))).await;
+    for subcommand in ["status", "acquire r", "acquire r --wait 1s", "lock -E 0 r -- true"] {
+        let output =
+            run(&cluster, &format!("--endpoints {} {subcommand}", cluster.address(node))).await;
         assert_fails(&output, 69, &["grants nothing for another 3"]);
     }
     // A second restore must not forget the leases for which this cluster waits.
@@ -202,12 +203,13 @@ async fn a_restored_cluster_that_grants_nothing_yet_is_not_called_healthy_or_hel
 async fn a_ttl_above_the_limit_is_refused_and_the_default_is_at_most_the_limit() {
     let node_config = "[cluster]\nttl_max = \"20s\"\n".to_owned();
     let cluster = Cluster::start_with(1, Options { node_config, ..Options::default() }).await;
-    for verb in ["acquire r --ttl 1h", "acquire r --ttl 30s --wait 1h", "lock r --ttl 21s -- true"]
+    for subcommand in
+        ["acquire r --ttl 1h", "acquire r --ttl 30s --wait 1h", "lock r --ttl 21s -- true"]
     {
-        assert_fails(&run(&cluster, verb).await, 2, &["at most 20s", "ttl_max"]);
+        assert_fails(&run(&cluster, subcommand).await, 2, &["at most 20s", "ttl_max"]);
     }
-    for verb in ["data reset-mark r", "elect r -- true", "acquire r"] {
-        let output = run(&cluster, verb).await;
+    for subcommand in ["data reset-mark r", "elect r -- true", "acquire r"] {
+        let output = run(&cluster, subcommand).await;
         assert!(output.status.success(), "{output:?}");
     }
     let client = client(cluster.address(0), "");

@@ -89,7 +89,7 @@ async fn is_free(cluster: &Cluster) -> bool {
 #[tokio::test]
 async fn no_descendant_outlives_a_command_that_is_stopped() {
     let cluster = Cluster::start(1).await;
-    for (verb, how, exit_code) in [
+    for (subcommand, how, exit_code) in [
         ("lock", "TERM", 143),
         ("elect", "INT, which the command handles", 0),
         ("once", "forced release", 76),
@@ -97,7 +97,7 @@ async fn no_descendant_outlives_a_command_that_is_stopped() {
         ("lock", "killed watchdog", 1),
     ] {
         // With this ttl, no deadline does the work.
-        let mut job = Job::start(&cluster, &[verb, "r", "--ttl", "1h"], ESCAPES, STEPS);
+        let mut job = Job::start(&cluster, &[subcommand, "r", "--ttl", "1h"], ESCAPES, STEPS);
         assert_eq!(job.running(), job.steps);
         match how {
             "TERM" => job.signal(Signal::TERM),

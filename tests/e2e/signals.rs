@@ -83,7 +83,7 @@ const REACTIONS: [Reaction; 3] = [Reaction::Dies, Reaction::Exits, Reaction::Con
 
 #[derive(Clone, Debug)]
 struct Series {
-    verb: &'static str,
+    subcommand: &'static str,
     phase: Phase,
     signals: Vec<(Signal, Target)>,
     /// The test does not wait for the effect of a signal before it sends the next one.
@@ -103,7 +103,7 @@ struct Series {
 fn all_series(seed: u64) -> Vec<Series> {
     use Target::{All, Command, Group, Job, Watchdog};
     let plain = |signals: &[Signal], target| Series {
-        verb: "once",
+        subcommand: "once",
         phase: Phase::Running,
         signals: signals.iter().map(|signal| (*signal, target)).collect(),
         is_burst: false,
@@ -138,7 +138,7 @@ fn all_series(seed: u64) -> Vec<Series> {
         let signal = |_| (random.choice(SIGNALS).unwrap(), random.choice(targets).unwrap());
         Series {
             signals: (0..length).map(signal).collect(),
-            verb: random.choice(["lock", "once"]).unwrap(),
+            subcommand: random.choice(["lock", "once"]).unwrap(),
             phase: random.choice(PHASES).unwrap(),
             is_burst: random.bool(),
             stays_suspended: random.bool(),
@@ -226,7 +226,7 @@ impl Series {
             let signals = self.signals.iter().map(|(signal, _)| *signal).filter(fatal);
             codes.extend(signals.map(|signal| 128 + signal as i32));
         }
-        if self.verb == "once" && codes.contains(&0) && self.asks_to_end() {
+        if self.subcommand == "once" && codes.contains(&0) && self.asks_to_end() {
             codes.retain(|code| *code != 0 || !self.interrupts());
             codes.push(1);
         }
@@ -297,7 +297,7 @@ impl<'a> Trial<'a> {
         let mut command = stage.cluster.program("env");
         // The test program may have inherited ignored signals, and the command would keep ignoring
         // them.
-        command.args(["--default-signal", "leasehold", series.verb, &resource, ttl]);
+        command.args(["--default-signal", "leasehold", series.subcommand, &resource, ttl]);
         command.args(["--wait=1h", "--lock-delay=1h", "--timeout=1m", "--holder=command"]);
         command.args(["--", "sh", "-c", JOB]).current_dir(stage.cluster.directory());
         command.env("TRAPPED", trapped).env("EXITS_AFTER", exits_after);
@@ -468,7 +468,7 @@ impl<'a> Trial<'a> {
             self.check(!is_closed, "a normal exit leaves no lock-delay");
         }
 
-        if series.verb == "once" {
+        if series.subcommand == "once" {
             let record = self.stage.store.get(&self.resource, "once/", None).await.unwrap().entry;
             let may_be_done = series.may_exit_undisturbed() && !series.interrupts();
             let has_succeeded = has_exited && series.status == 0 && may_be_done;

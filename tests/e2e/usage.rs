@@ -5,7 +5,7 @@ use std::process::{Command, Output, Stdio};
 
 use crate::harness::{binary, wait_for};
 
-const VERBS: [&str; 16] = [
+const SUBCOMMANDS: [&str; 16] = [
     "acquire",
     "renew",
     "release",
@@ -45,11 +45,11 @@ fn said(output: &Output) -> String {
 }
 
 #[test]
-fn help_names_every_verb_and_every_exit_code() {
+fn help_names_every_command_and_every_exit_code() {
     let output = leasehold(&["--help"]);
     let help = String::from_utf8_lossy(&output.stdout).into_owned();
     assert_eq!(code(&output), Some(0));
-    for word in VERBS.iter().chain(&["69", "71", "73", "75", "76", "78"]) {
+    for word in SUBCOMMANDS.iter().chain(&["69", "71", "73", "75", "76", "78"]) {
         assert!(help.contains(word), "{word} is missing in\n{help}");
     }
     for hidden in ["watchdog", "gate", "actor", "stop-with-stdin"] {
@@ -58,13 +58,13 @@ fn help_names_every_verb_and_every_exit_code() {
 }
 
 #[test]
-fn every_verb_explains_itself_with_an_example() {
-    for verb in VERBS {
-        let output = leasehold(&[verb, "--help"]);
+fn every_command_explains_itself_with_an_example() {
+    for subcommand in SUBCOMMANDS {
+        let output = leasehold(&[subcommand, "--help"]);
         let help = String::from_utf8_lossy(&output.stdout).into_owned();
-        assert_eq!(code(&output), Some(0), "{verb}");
+        assert_eq!(code(&output), Some(0), "{subcommand}");
         assert!(
-            help.contains("Examples:") && help.contains(&format!("leasehold {verb}")),
+            help.contains("Examples:") && help.contains(&format!("leasehold {subcommand}")),
             "{help}"
         );
     }
@@ -74,7 +74,7 @@ fn every_verb_explains_itself_with_an_example() {
 fn bad_usage_exits_2_and_says_what_is_missing() {
     let table: [(&[&str], &str); 27] = [
         (&[], "Usage"),
-        (&["no-such-verb"], "no-such-verb"),
+        (&["no-such-subcommand"], "no-such-subcommand"),
         (&["acquire"], "<NAME>"),
         (&["acquire", "r", "--ttl", "soon"], "30s"),
         (&["renew", "r"], "--token"),
@@ -127,8 +127,8 @@ fn a_value_that_its_field_does_not_allow_exits_2_and_names_the_field() {
 }
 
 #[test]
-fn every_verb_gives_up_on_a_server_that_hangs_is_dead_or_does_not_exist() {
-    let verbs = "acquire r, acquire r --wait 1s, lock r -- true, once r --wait 1s -- true, elect r --wait 1s -- true, \
+fn every_command_gives_up_on_a_server_that_hangs_is_dead_or_does_not_exist() {
+    let subcommands = "acquire r, acquire r --wait 1s, lock r -- true, once r --wait 1s -- true, elect r --wait 1s -- true, \
         renew r --token 1, release r --token 1, set-note r note --request-id 0123456789abcdef0123456789abcdef, \
         force-release r --token 1 --reason test, get r, list, watch, observe r, observe r --first, status, health @, \
         cluster init --single @, cluster add @, cluster remove n, cluster replace n, cluster readdress @, cluster set, \
@@ -137,14 +137,14 @@ fn every_verb_gives_up_on_a_server_that_hangs_is_dead_or_does_not_exist() {
         data reset-mark r, bench pair floor";
     let (folder, hung) = (tempfile::tempdir().unwrap(), TcpListener::bind("127.0.0.1:0").unwrap());
     for server in [&hung.local_addr().unwrap().to_string(), "127.0.0.1:9", "absent.invalid:9"] {
-        let start = |verb: &str| {
-            let line =
-                format!("--endpoints @ --store @ --timeout 300ms {verb}").replace('@', server);
+        let start = |subcommand: &str| {
+            let line = format!("--endpoints @ --store @ --timeout 300ms {subcommand}")
+                .replace('@', server);
             let mut command = Command::new(binary());
             command.args(line.split(' ')).current_dir(&folder).stdin(Stdio::null());
             (line, command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap())
         };
-        for (line, mut child) in verbs.split(", ").map(start).collect::<Vec<_>>() {
+        for (line, mut child) in subcommands.split(", ").map(start).collect::<Vec<_>>() {
             wait_for(&line, || child.try_wait().unwrap());
             let output = child.wait_with_output().unwrap();
             assert!(code(&output) == Some(69) && !output.stderr.is_empty(), "{line}: {output:?}");
@@ -178,13 +178,13 @@ fn a_good_config_is_good_and_binds_nothing() {
         data.display()
     );
     let store = format!("data_dir = \"{}\"\nlisten = \"127.0.0.1:1\"\n", data.display());
-    for (verb, text) in [("server", server), ("store", store)] {
-        let config = folder.path().join(format!("{verb}.toml"));
+    for (subcommand, text) in [("server", server), ("store", store)] {
+        let config = folder.path().join(format!("{subcommand}.toml"));
         std::fs::write(&config, text).unwrap();
         // Only root may bind port 1. For other users, this test fails if `--check` binds the ports.
-        let output = leasehold(&[verb, "--config", config.to_str().unwrap(), "--check"]);
+        let output = leasehold(&[subcommand, "--config", config.to_str().unwrap(), "--check"]);
         assert_eq!(code(&output), Some(0), "{output:?}");
-        assert!(!data.exists(), "{verb} only looked");
+        assert!(!data.exists(), "{subcommand} only looked");
     }
 }
 
@@ -192,20 +192,21 @@ fn a_good_config_is_good_and_binds_nothing() {
 fn a_bad_config_exits_78_and_names_the_key() {
     let folder = tempfile::tempdir().unwrap();
     let config = folder.path().join("bad.toml");
-    for verb in ["server", "store"] {
+    for subcommand in ["server", "store"] {
         for text in ["no_such_key = 1\n", "runtime_threads = 0\n", "[log]\nfilter = 7\n"] {
             std::fs::write(&config, text).unwrap();
             for check in [&["--check"][..], &[]] {
-                let arguments = [&[verb, "--config", config.to_str().unwrap()], check].concat();
+                let arguments =
+                    [&[subcommand, "--config", config.to_str().unwrap()], check].concat();
                 let output = leasehold(&arguments);
-                assert_eq!(code(&output), Some(78), "{verb} {text}: {output:?}");
+                assert_eq!(code(&output), Some(78), "{subcommand} {text}: {output:?}");
             }
         }
         std::fs::write(&config, "no_such_key = 1\n").unwrap();
-        let output = leasehold(&[verb, "--config", config.to_str().unwrap()]);
+        let output = leasehold(&[subcommand, "--config", config.to_str().unwrap()]);
         assert!(said(&output).contains("no_such_key"), "{output:?}");
         assert!(said(&output).contains(config.to_str().unwrap()), "{output:?}");
-        let output = leasehold(&[verb, "--config", "/no/such/file.toml"]);
+        let output = leasehold(&[subcommand, "--config", "/no/such/file.toml"]);
         assert_eq!(code(&output), Some(78), "{output:?}");
         assert!(said(&output).contains("/no/such/file.toml"), "{output:?}");
     }

@@ -51,11 +51,11 @@ Exit codes:
 )]
 struct Arguments {
     #[command(subcommand)]
-    verb: Verb,
+    command: Command,
 }
 
 #[derive(Debug, Subcommand)]
-enum Verb {
+enum Command {
     /// Shows the attacks
     List,
     /// Runs every attack, each on a cluster of its own
@@ -102,12 +102,12 @@ struct RunArgs {
 }
 
 fn main() -> ExitCode {
-    let outcome = match Arguments::parse().verb {
-        Verb::List => {
+    let outcome = match Arguments::parse().command {
+        Command::List => {
             catalogue::ATTACKS.iter().for_each(|attack| println!("{attack}"));
             Ok(true)
         }
-        Verb::Run(args) => run(&args),
+        Command::Run(args) => run(&args),
     };
     match outcome {
         Ok(true) => ExitCode::SUCCESS,

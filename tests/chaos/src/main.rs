@@ -48,11 +48,11 @@ Exit codes:
 )]
 struct Arguments {
     #[command(subcommand)]
-    verb: Verb,
+    command: Command,
 }
 
 #[derive(Debug, Subcommand)]
-enum Verb {
+enum Command {
     /// Runs clusters under faults and checks what clients saw (needs root, iproute2, nftables, a C
     /// compiler)
     Run(run::RunArgs),
@@ -72,7 +72,7 @@ fn main() -> ExitCode {
         Ok(runtime) => runtime,
         Err(error) => return no_verdict(&error),
     };
-    match runtime.block_on(run(arguments.verb)) {
+    match runtime.block_on(run(arguments.command)) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::from(1),
         Err(error) => no_verdict(&*error),
@@ -84,21 +84,21 @@ fn no_verdict(error: &dyn Error) -> ExitCode {
     ExitCode::from(2)
 }
 
-async fn run(verb: Verb) -> Outcome<bool> {
-    match verb {
-        Verb::Run(args) => {
+async fn run(command: Command) -> Outcome<bool> {
+    match command {
+        Command::Run(args) => {
             prerequisites::check(&[NETWORK, COMPILER].concat())?;
             until_interrupted(run::run(args)).await
         }
-        Verb::Eio(args) => {
+        Command::Eio(args) => {
             prerequisites::check(&[NETWORK, STRACE].concat())?;
             until_interrupted(eio::run(args)).await
         }
-        Verb::Power(args) => {
+        Command::Power(args) => {
             prerequisites::check(&[NETWORK, STRACE].concat())?;
             until_interrupted(power::run(args)).await
         }
-        Verb::Client(args) => client::run(args).await.map(|()| true),
+        Command::Client(args) => client::run(args).await.map(|()| true),
     }
 }
 

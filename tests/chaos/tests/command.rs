@@ -9,8 +9,8 @@ fn chaos(arguments: &[&str]) -> Output {
 
 #[test]
 fn without_what_it_needs_there_is_no_verdict_and_it_says_what_is_missing() {
-    for verb in [&["run", "--profile", "ci"][..], &["eio"][..], &["power"][..]] {
-        let arguments = [verb, &["--binary", "/nowhere/leasehold"]].concat();
+    for subcommand in [&["run", "--profile", "ci"][..], &["eio"][..], &["power"][..]] {
+        let arguments = [subcommand, &["--binary", "/nowhere/leasehold"]].concat();
         let output = chaos(&arguments);
         let said = String::from_utf8_lossy(&output.stderr).into_owned();
         assert_eq!(output.status.code(), Some(2), "{said}");

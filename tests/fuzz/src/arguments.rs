@@ -34,7 +34,7 @@ pub fn check(bytes: &[u8]) {
 /// runs are left out.
 fn joined(words: &[OsString], understood: &Understood) {
     const FLAGS: [&str; 5] = ["--timeout", "--ttl", "--wait", "--token", "--endpoints"];
-    // The value of these verbs can look like a flag.
+    // The value of these commands can look like a flag.
     if words.iter().any(|word| word == "put" || word == "append") {
         return;
     }

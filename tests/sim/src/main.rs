@@ -1,6 +1,6 @@
-//! The `leasehold-sim` command: one verb a file in [`verbs`].
+//! The `leasehold-sim` command: one command a file in [`commands`].
 
-mod verbs;
+mod commands;
 
 use std::process::ExitCode;
 
@@ -11,28 +11,28 @@ use clap::{Parser, Subcommand};
 #[command(name = "leasehold-sim", version, max_term_width = 100)]
 struct Cli {
     #[command(subcommand)]
-    verb: Verb,
+    command: Command,
 }
 
 #[derive(Debug, Subcommand)]
-enum Verb {
-    Crowd(verbs::crowd::CrowdArgs),
-    Run(verbs::run::RunArgs),
-    Sweep(verbs::sweep::SweepArgs),
-    Meta(verbs::meta::MetaArgs),
-    Mutations(verbs::mutations::MutationsArgs),
-    Damage(verbs::damage::DamageArgs),
-    Scale(verbs::scale::ScaleArgs),
+enum Command {
+    Crowd(commands::crowd::CrowdArgs),
+    Run(commands::run::RunArgs),
+    Sweep(commands::sweep::SweepArgs),
+    Meta(commands::meta::MetaArgs),
+    Mutations(commands::mutations::MutationsArgs),
+    Damage(commands::damage::DamageArgs),
+    Scale(commands::scale::ScaleArgs),
 }
 
 fn main() -> ExitCode {
-    match Cli::parse().verb {
-        Verb::Crowd(args) => verbs::crowd::run(&args),
-        Verb::Run(args) => verbs::run::run(&args),
-        Verb::Sweep(args) => verbs::sweep::run(&args),
-        Verb::Meta(args) => verbs::meta::run(&args),
-        Verb::Mutations(args) => verbs::mutations::run(&args),
-        Verb::Damage(args) => verbs::damage::run(&args),
-        Verb::Scale(args) => verbs::scale::run(&args),
+    match Cli::parse().command {
+        Command::Crowd(args) => commands::crowd::run(&args),
+        Command::Run(args) => commands::run::run(&args),
+        Command::Sweep(args) => commands::sweep::run(&args),
+        Command::Meta(args) => commands::meta::run(&args),
+        Command::Mutations(args) => commands::mutations::run(&args),
+        Command::Damage(args) => commands::damage::run(&args),
+        Command::Scale(args) => commands::scale::run(&args),
     }
 }

@@ -157,16 +157,16 @@ def temporary_folder(parent=None):
 class Daemon:
     """`leasehold server` or `leasehold store` with its config. `start` after `stop` uses the same ports and data."""
 
-    def __init__(self, folder, name, verb, settings):
-        self.folder, self.name, self.verb, self.process = folder, name, verb, None
+    def __init__(self, folder, name, subcommand, settings):
+        self.folder, self.name, self.subcommand, self.process = folder, name, subcommand, None
         self.address, self.data = f"127.0.0.1:{free_port()}", Path(tempfile.mkdtemp(prefix=f"{name}-", dir=folder))
         self.config = self.data.with_suffix(".toml")
-        listen = "client_listen" if verb == "server" else "listen"
+        listen = "client_listen" if subcommand == "server" else "listen"
         self.config.write_text(f'data_dir = "{self.data}"\n{listen} = "{self.address}"\n{settings}')
 
     def start(self, *command, **variables):
         """`command` is the binary, and may have a prefix such as `nice`."""
-        self.process = Process(self.folder, self.name, [*command, self.verb, "--config", self.config], env=os.environ | variables)
+        self.process = Process(self.folder, self.name, [*command, self.subcommand, "--config", self.config], env=os.environ | variables)
         return self
 
     def stop(self, number=signal.SIGTERM):

@@ -201,8 +201,8 @@ impl Cluster {
         let config = directory.join(format!("{name}.toml"));
         let data: PathBuf = directory.join(name).join(self.setup.data).components().collect();
         fs::write(&config, format!("data_dir = \"{}\"\n{settings}", data.display()))?;
-        let verb = if peer_address.is_some() { "server" } else { "store" };
-        let arguments = [verb.into(), "--config".into(), config.display().to_string()];
+        let subcommand = if peer_address.is_some() { "server" } else { "store" };
+        let arguments = [subcommand.into(), "--config".into(), config.display().to_string()];
         let mut command = (self.setup.command)(name, binary);
         command.args(&arguments);
         let (process, command) = (Process::new(name, logs), Mutex::new(command));

@@ -64,15 +64,15 @@ pub(crate) fn store_config(folder: &Path, listen: u16) -> String {
     )
 }
 
-/// Records the examples in the help of every verb and in the README.
+/// Records the examples in the help of every command and in the README.
 fn command_lines(seeds: &Seeds, root: &Path) -> Result<(), Box<dyn Error>> {
     let mut texts = vec![fs::read_to_string(root.join("README.md"))?];
-    for verb in leasehold::fuzz::commands() {
-        let words = ["leasehold", &verb, "--help"].map(Into::into);
+    for command in leasehold::fuzz::commands() {
+        let words = ["leasehold", &command, "--help"].map(Into::into);
         if let Err(help) = leasehold::fuzz::parse(&words) {
             texts.push(help.text);
         }
-        seeds.take_whole("arguments", verb.into_bytes());
+        seeds.take_whole("arguments", command.into_bytes());
     }
     for line in texts.iter().flat_map(|text| text.lines()) {
         let Some((_, arguments)) = line.split_once("leasehold ") else { continue };

@@ -65,8 +65,8 @@ fn all_tests() -> BTreeMap<String, u32> {
     all
 }
 
-/// The source of the program's main file, which lists its verbs.
-fn verbs_of(program: &str) -> String {
+/// The source of the program's main file, which lists its subcommands.
+fn subcommands_of(program: &str) -> String {
     let source = match program {
         "leasehold-chaos" => "tests/chaos/src/main.rs",
         "leasehold-sim" => "tests/sim/src/main.rs",
@@ -76,13 +76,13 @@ fn verbs_of(program: &str) -> String {
     fs::read_to_string(root().join(source)).expect("the program has a main file")
 }
 
-/// Whether the program has this verb. Its list of verbs then has a variant with the same name in
+/// Whether the program has this subcommand. Its list of subcommands then has a variant with the same name in
 /// camel case.
 fn is_command(named: &str) -> bool {
-    let Some((program, verb)) = named.split_once(' ') else { return false };
-    let verb = verb.split(' ').next().expect("a word").to_owned();
-    let variant = format!("{}{}", verb[..1].to_uppercase(), &verb[1..]);
-    verbs_of(program).lines().any(|line| line.trim().starts_with(&format!("{variant}(")))
+    let Some((program, subcommand)) = named.split_once(' ') else { return false };
+    let subcommand = subcommand.split(' ').next().expect("a word").to_owned();
+    let variant = format!("{}{}", subcommand[..1].to_uppercase(), &subcommand[1..]);
+    subcommands_of(program).lines().any(|line| line.trim().starts_with(&format!("{variant}(")))
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Tests what the verbs of `leasehold-sim` do not show: four directed slow worlds, and the reports
+//! Tests what the commands of `leasehold-sim` do not show: four directed slow worlds, and the reports
 //! of the simulator itself.
 
 use std::env;
