@@ -317,11 +317,11 @@ async fn dev_runs_a_command_against_a_cluster_and_exits_with_its_status() {
         text(&output).lines().last().is_some_and(|line| line.parse::<u64>().is_ok()),
         "{output:?}"
     );
-    let two = run(
-        "first=$(\"$LEASEHOLD\" acquire a) && second=$(\"$LEASEHOLD\" acquire b) && test \"$second\" -gt \"$first\" && \
-         \"$LEASEHOLD\" data put a k v2 --token $second && \"$LEASEHOLD\" data put a k v1 --token $first; \
-         test $? -eq 73 && test \"$(\"$LEASEHOLD\" data get a k)\" = v2",
-    );
+    let two = run("first=$(\"$LEASEHOLD\" acquire a) && second=$(\"$LEASEHOLD\" acquire b) && \
+         test \"$second\" -gt \"$first\" && \
+         \"$LEASEHOLD\" data put a k v2 --token $second && \
+         \"$LEASEHOLD\" data put a k v1 --token $first; \
+         test $? -eq 73 && test \"$(\"$LEASEHOLD\" data get a k)\" = v2");
     assert_eq!(code(&two), 0, "{two:?}");
 }
 

@@ -25,7 +25,8 @@ fn config(subcommand: &str) -> String {
     match subcommand {
         "store" => format!("data_dir = 'data'\nlisten = {one}\n"),
         _ => format!(
-            "data_dir = 'data'\ncluster_name = 'c'\nname = 'n'\nclient_listen = {one}\npeer_listen = {other}\n"
+            "data_dir = 'data'\ncluster_name = 'c'\nname = 'n'\nclient_listen = {one}\n\
+             peer_listen = {other}\n"
         ),
     }
 }

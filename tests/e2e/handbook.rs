@@ -170,7 +170,8 @@ impl Story {
         let variables = disk.join("variables");
         let variables = variables.display();
         let script = format!(
-            "set -euo pipefail\numask 022\n{STATUS}\n[ ! -f {variables} ] || . {variables}\n{commands}\nexport -p > {variables}\n"
+            "set -euo pipefail\numask 022\n{STATUS}\n[ ! -f {variables} ] || . {variables}\n\
+             {commands}\nexport -p > {variables}\n"
         );
         let path = format!(
             "{}:{}:{}",
@@ -297,7 +298,8 @@ fn every_command_of_the_handbook_works_in_its_order() {
     assert!(tokens.is_sorted_by(|one, next| one < next), "{tokens:?}");
     for old in &tokens[..tokens.len() - 1] {
         let write = format!(
-            "code=0; leasehold data put jobs/report status late --token {old} || code=$?; [ $code = 73 ]"
+            "code=0; leasehold data put jobs/report status late --token {old} || code=$?; \
+             [ $code = 73 ]"
         );
         story.run("here", &write);
     }

@@ -283,13 +283,15 @@ async fn a_killed_command_leaves_a_lock_delay_and_one_that_exits_does_not() {
     let script = r#"
         for subcommand in lock 'lock --shared' 'lock --slots=1' elect once; do
             leasehold $subcommand "$subcommand" --lock-delay 1h -- false || echo $?
-            leasehold $subcommand "$subcommand" --lock-delay 1h --wait 0s -- sh -c 'kill -9 $$' || echo $?
+            leasehold $subcommand "$subcommand" --lock-delay 1h --wait 0s -- sh -c 'kill -9 $$' ||
+                echo $?
         done
         leasehold once done --lock-delay 1h -- true
         leasehold once done --lock-delay 1h --wait 0s -- false
         for word in --work-stopped ''; do
             leasehold release b --token $(leasehold acquire b --lock-delay 1h) $word
-            id=$(leasehold --output json acquire c --lock-delay 1h | sed 's/.*"request_id":"//; s/".*//')
+            id=$(leasehold --output json acquire c --lock-delay 1h |
+                sed 's/.*"request_id":"//; s/".*//')
             leasehold release c --request-id $id $word
         done"#;
     assert_eq!(

@@ -122,7 +122,8 @@ async fn what_a_command_leaves_behind_is_stopped_and_what_has_left_its_session_i
     // The first background process cleans up and ends after SIGTERM. The second one has its own
     // session.
     let script = format!(
-        "cd {}; sh -c 'trap \"echo bye > asked; exit\" TERM; echo > ready; while :; do sleep 0.05; done' &
+        "cd {}; sh -c 'trap \"echo bye > asked; exit\" TERM; echo > ready; \
+         while :; do sleep 0.05; done' &
          setsid sh -c 'echo $$ > daemon; exec sleep 60' > /dev/null 2>&1 &
          until [ -e ready ] && [ -s daemon ]; do sleep 0.02; done",
         folder.display()

@@ -79,7 +79,8 @@ async fn no_command_uses_endpoints_of_two_clusters_or_of_another_than_the_named_
     // The job of `lock` has the id in its environment, so it can use its lease in spite of the
     // stray node.
     let job = format!(
-        "export LEASEHOLD_ENDPOINTS={other_node},{own_node}; leasehold renew r && leasehold data put r k v && ! leasehold acquire s"
+        "export LEASEHOLD_ENDPOINTS={other_node},{own_node}; leasehold renew r && \
+         leasehold data put r k v && ! leasehold acquire s"
     );
     let locked = cluster.cli(&["--endpoints", own_node, "lock", "r", "--", "sh", "-c", &job]).await;
     assert!(locked.status.success(), "{locked:?}");

@@ -159,7 +159,8 @@ async fn a_step_in_another_group_gets_term_while_its_shell_waits_for_it() {
 #[tokio::test]
 async fn a_child_from_before_the_lock_is_not_a_part_of_the_command() {
     let cluster = Cluster::start(1).await;
-    let script = "sleep 600 > /dev/null 2>&1 & echo $!; exec leasehold lock r -- sh -c 'kill -9 $PPID; sleep 600'";
+    let script = "sleep 600 > /dev/null 2>&1 & echo $!; \
+        exec leasehold lock r -- sh -c 'kill -9 $PPID; sleep 600'";
     let output = cluster.program("sh").args(["-c", script]).output().unwrap();
     let stranger = text(&output).parse().unwrap();
     assert!(runs(stranger));

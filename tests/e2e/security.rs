@@ -46,7 +46,8 @@ impl Files {
         files.make_certificates("certs", &["ann", "bob"]);
         let rules = format!(
             "[[rule]]\nprincipals = [\"anonymous\", \"cn:ann\"]\n{EVERYTHING}
-             [[rule]]\nprincipals = [\"cn:bob\"]\nresources = [\"jobs/\"]\nmay = [\"hold\", \"inspect\"]\n"
+             [[rule]]\nprincipals = [\"cn:bob\"]\nresources = [\"jobs/\"]\n\
+             may = [\"hold\", \"inspect\"]\n"
         );
         files.write("access.toml", &rules);
         files.write("grant.keys", &"a1".repeat(32));
@@ -209,7 +210,8 @@ async fn rights_and_proofs_cover_slots_and_observers_and_a_reader_cannot_write()
     let files = Files::new();
     let rules = format!(
         "[[rule]]\nprincipals = [\"anonymous\"]\n{EVERYTHING}
-         [[rule]]\nprincipals = [\"cn:bob\"]\nresources = [\"a\"]\nmay = [\"hold\", \"inspect\", \"read\", \"write\"]\n"
+         [[rule]]\nprincipals = [\"cn:bob\"]\nresources = [\"a\"]\n\
+         may = [\"hold\", \"inspect\", \"read\", \"write\"]\n"
     );
     files.write("access.toml", &rules);
     let cluster = Cluster::start_with(1, files.options()).await;
@@ -617,7 +619,8 @@ async fn a_bearer_token_names_its_owner_and_a_list_says_who_may_connect_at_all()
     files.write(
         "access.toml",
         &format!(
-            "{rules}\n[[rule]]\nprincipals = [\"bearer:ci\"]\nresources = [\"jobs/\"]\nmay = [\"hold\", \"inspect\"]\n
+            "{rules}\n[[rule]]\nprincipals = [\"bearer:ci\"]\nresources = [\"jobs/\"]\n\
+             may = [\"hold\", \"inspect\"]\n
              [[bearer]]\nname = \"ci\"\nsha256 = \"{digest}\"\n"
         ),
     );
@@ -803,7 +806,8 @@ async fn each_client_has_limits_of_its_own() {
 
 #[test]
 fn dev_with_tls_gives_its_command_a_certificate_without_which_nobody_gets_in() {
-    let script = "\"$LEASEHOLD\" lock a -- sh -c '\"$LEASEHOLD\" data put a k v --token $LEASEHOLD_TOKEN' && \
+    let script = "\"$LEASEHOLD\" lock a -- \
+         sh -c '\"$LEASEHOLD\" data put a k v --token $LEASEHOLD_TOKEN' && \
          test \"$(\"$LEASEHOLD\" data get a k)\" = v && \"$LEASEHOLD\" status && \
          unset LEASEHOLD_CERT LEASEHOLD_KEY && ! \"$LEASEHOLD\" acquire b --timeout 2s";
     let output = Command::new(binary())

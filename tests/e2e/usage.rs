@@ -128,13 +128,16 @@ fn a_value_that_its_field_does_not_allow_exits_2_and_names_the_field() {
 
 #[test]
 fn every_command_gives_up_on_a_server_that_hangs_is_dead_or_does_not_exist() {
-    let subcommands = "acquire r, acquire r --wait 1s, lock r -- true, once r --wait 1s -- true, elect r --wait 1s -- true, \
-        renew r --token 1, release r --token 1, set-note r note --request-id 0123456789abcdef0123456789abcdef, \
-        force-release r --token 1 --reason test, get r, list, watch, observe r, observe r --first, status, health @, \
-        cluster init --single @, cluster add @, cluster remove n, cluster replace n, cluster readdress @, cluster set, \
-        cluster transfer-leader, cluster backup file, data get r k, data list r, data put r k v --token 1, \
-        data append r k v --token 1, data delete r k --token 1, data fence r --token 1, data backup file, data adopt c, \
-        data reset-mark r, bench pair floor";
+    let subcommands = "\
+        acquire r, acquire r --wait 1s, lock r -- true, once r --wait 1s -- true, \
+        elect r --wait 1s -- true, renew r --token 1, release r --token 1, \
+        set-note r note --request-id 0123456789abcdef0123456789abcdef, \
+        force-release r --token 1 --reason test, get r, list, watch, observe r, observe r --first, \
+        status, health @, cluster init --single @, cluster add @, cluster remove n, \
+        cluster replace n, cluster readdress @, cluster set, cluster transfer-leader, \
+        cluster backup file, data get r k, data list r, data put r k v --token 1, \
+        data append r k v --token 1, data delete r k --token 1, data fence r --token 1, \
+        data backup file, data adopt c, data reset-mark r, bench pair floor";
     let (folder, hung) = (tempfile::tempdir().unwrap(), TcpListener::bind("127.0.0.1:0").unwrap());
     for server in [&hung.local_addr().unwrap().to_string(), "127.0.0.1:9", "absent.invalid:9"] {
         let start = |subcommand: &str| {

@@ -117,7 +117,8 @@ pub(crate) static ATTACKS: &[Attack] = &[
     },
     Attack {
         name: "idle-silent",
-        does: "1,100 connections to each port of each process send nothing, while a follower starts again",
+        does: "1,100 connections to each port of each process send nothing, while a follower \
+            starts again",
         setup: FEW_FILES,
         least: &[("connections opened", 3_000)],
         is_variant: true,
@@ -231,7 +232,8 @@ pub(crate) static ATTACKS: &[Attack] = &[
     Attack {
         name: "quota-ended-ids",
         is_variant: true,
-        does: "15,000 cancels of unknown ids; then an acquire whose lease has ended arrives once more",
+        does: "15,000 cancels of unknown ids; then an acquire whose lease has ended arrives once \
+            more",
         setup: Setup { cluster_settings: "ended_memory_max = 5000", ..Setup::USUAL },
         least: &[("cancels", 6_000)],
         strike: |target| Box::pin(quotas::forget_ended_ids(target)),
@@ -248,7 +250,8 @@ pub(crate) static ATTACKS: &[Attack] = &[
     Attack {
         name: "quota-queue",
         is_variant: true,
-        does: "one client queues 4,000 claims for a day on one resource; then another client queues",
+        does: "one client queues 4,000 claims for a day on one resource; then another client \
+            queues",
         setup: Setup { cluster_settings: "waiters_per_resource_max = 2000", ..Setup::USUAL },
         least: &[("claims queued", 2_100)],
         strike: |target| Box::pin(quotas::fill_a_queue(target)),
@@ -297,7 +300,8 @@ pub(crate) static ATTACKS: &[Attack] = &[
     },
     Attack {
         name: "peers-impersonation",
-        does: "a stranger calls each node in the names of the others, with the ids that refusals contain",
+        does: "a stranger calls each node in the names of the others, with the ids that refusals \
+            contain",
         least: &[("forged calls", 100)],
         is_variant: true,
         strike: |target| Box::pin(peers::impersonate(target)),
@@ -392,7 +396,8 @@ pub(crate) static ATTACKS: &[Attack] = &[
     },
     Attack {
         name: "flood-calls",
-        does: "36 connections call a method that does not exist, with 10,000 calls unanswered on each",
+        does: "36 connections call a method that does not exist, with 10,000 calls unanswered on \
+            each",
         least: &[("requests", 10_000)],
         strike: |target| {
             Box::pin(floods::everywhere(target, |node| node.address, floods::UNKNOWN_METHOD))

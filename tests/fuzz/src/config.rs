@@ -68,7 +68,8 @@ fn spelled_out(config: &Config) -> String {
         ..
     } = config;
     let mut text = format!(
-        "cluster_name = \"{cluster_name}\"\nname = \"{name}\"\nclient_address = \"{client_address}\"\n\
+        "cluster_name = \"{cluster_name}\"\nname = \"{name}\"\n\
+         client_address = \"{client_address}\"\n\
          peer_address = \"{peer_address}\"\ndata_dir = {}\nclient_listen = \"{}\"\n\
          peer_listen = \"{}\"\nruntime_threads = {}\n",
         quoted(&data_dir.display().to_string()),

@@ -210,7 +210,10 @@ mod tests {
     }
 
     fn broken(lines: &[String]) -> Vec<Property> {
-        let watched = r#"{"kind":"watched","client":"w","prefix":"","after_revision":1,"through_revision":9}"#;
+        let watched = concat!(
+            r#"{"kind":"watched","client":"w","prefix":"","#,
+            r#""after_revision":1,"through_revision":9}"#
+        );
         let text = format!("{watched}\n{}", lines.join("\n"));
         let report = check(&History::read(text.as_bytes()).expect("a history"));
         Property::ALL.into_iter().filter(|property| report.breaks(*property)).collect()
@@ -218,16 +221,21 @@ mod tests {
 
     fn event(revision: u64, request: &str, what: &str, token: &str, terms: &str) -> String {
         format!(
-            r#"{{"kind":"event","client":"w","resource":"r","request_id":"{request}","event":"{what}","token":{token},"terms":{terms},"revision":{revision},"received_ns":{revision}0}}"#
+            r#"{{"kind":"event","client":"w","resource":"r","request_id":"{request}",
+            "event":"{what}","token":{token},"terms":{terms},"revision":{revision},
+            "received_ns":{revision}0}}"#
         )
+        .replace('\n', "")
     }
 
     /// Lasts 10 ms.
     fn belief(from_ms: u64, token: &str, terms: &str) -> String {
         let (from, until) = (from_ms * 1_000_000, (from_ms + 10) * 1_000_000);
         format!(
-            r#"{{"kind":"belief","client":"c","resource":"r","token":{token},"terms":{terms},"from_ns":{from},"until_ns":{until}}}"#
+            r#"{{"kind":"belief","client":"c","resource":"r","token":{token},"terms":{terms},
+            "from_ns":{from},"until_ns":{until}}}"#
         )
+        .replace('\n', "")
     }
 
     #[test]
@@ -255,8 +263,10 @@ mod tests {
     fn an_answer_has_the_kind_and_the_slot_of_its_event() {
         let story = |terms: &str, answer: &str| {
             let acquire = format!(
-                r#"{{"kind":"acquire","client":"c","request_id":"a","resource":"r","terms":{terms},"invoked_ns":1,"answered_ns":9,"outcome":{{"ok":{answer}}}}}"#
-            );
+                r#"{{"kind":"acquire","client":"c","request_id":"a","resource":"r",
+                "terms":{terms},"invoked_ns":1,"answered_ns":9,"outcome":{{"ok":{answer}}}}}"#
+            )
+            .replace('\n', "");
             broken(&[acquire, event(2, "a", "granted", "1", &slot(1, 2))])
         };
         assert_eq!(story(r#"{"slots":2}"#, r#"{"token":1,"slot":1}"#), []);
@@ -293,8 +303,10 @@ mod tests {
                 event(2, "a", "granted", "1", READER),
                 event(3, "b", "queued", "null", WRITER),
                 format!(
-                    r#"{{"kind":"acquire","client":"c","request_id":"c","resource":"r","terms":{READER},"invoked_ns":{asked_ns},"outcome":"unknown"}}"#
-                ),
+                    r#"{{"kind":"acquire","client":"c","request_id":"c","resource":"r",
+                    "terms":{READER},"invoked_ns":{asked_ns},"outcome":"unknown"}}"#
+                )
+                .replace('\n', ""),
                 event(4, "c", "granted", "1", READER),
             ]
         };

@@ -113,7 +113,10 @@ mod tests {
         History::read(text.as_bytes()).expect_err("malformed").to_string()
     }
 
-    const GOOD: &str = r#"{"kind":"release","client":"c","resource":"r","token":7,"invoked_ns":1,"answered_ns":2,"outcome":{"ok":{"was_held":true}}}"#;
+    const GOOD: &str = concat!(
+        r#"{"kind":"release","client":"c","resource":"r","token":7,"invoked_ns":1,"#,
+        r#""answered_ns":2,"outcome":{"ok":{"was_held":true}}}"#
+    );
 
     #[test]
     fn a_good_line_is_read_and_an_empty_one_passed_over() {
@@ -150,7 +153,10 @@ mod tests {
 
     #[test]
     fn a_claim_that_is_neither_held_nor_waiting_is_a_contradiction() {
-        let text = r#"{"kind":"acquire","client":"c","request_id":"q","resource":"r","invoked_ns":1,"answered_ns":2,"outcome":{"ok":{"revision":3}}}"#;
+        let text = concat!(
+            r#"{"kind":"acquire","client":"c","request_id":"q","resource":"r","#,
+            r#""invoked_ns":1,"answered_ns":2,"outcome":{"ok":{"revision":3}}}"#
+        );
         assert!(complaint(text).starts_with("line 1: an ok claim has either token"));
     }
 }

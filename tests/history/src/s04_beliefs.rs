@@ -165,10 +165,16 @@ mod tests {
     #[test]
     fn a_promise_must_not_exceed_what_a_later_read_shows_as_left() {
         let is_found = |left_ms: u64| {
-            let text = format!(
-                r#"{{"kind":"acquire","client":"c","request_id":"a","resource":"r","invoked_ns":0,"answered_ns":1,"outcome":{{"ok":{{"token":1,"valid_for_ms":5000}}}}}}
-{{"kind":"get","client":"c","resource":"r","invoked_ns":2,"answered_ns":1000000000,"outcome":{{"ok":{{"token":1,"valid_for_ms":{left_ms}}}}}}}"#
+            let text = concat!(
+                r#"{"kind":"acquire","client":"c","request_id":"a","resource":"r","#,
+                r#""invoked_ns":0,"answered_ns":1,"#,
+                r#""outcome":{"ok":{"token":1,"valid_for_ms":5000}}}"#,
+                "\n",
+                r#"{"kind":"get","client":"c","resource":"r","#,
+                r#""invoked_ns":2,"answered_ns":1000000000,"#,
+                r#""outcome":{"ok":{"token":1,"valid_for_ms":LEFT}}}"#
             );
+            let text = text.replace("LEFT", &left_ms.to_string());
             check(&History::read(text.as_bytes()).expect("a history")).breaks(Property::S4Beliefs)
         };
         assert_eq!([4_000, 3_900].map(is_found), [false, true]);

@@ -199,7 +199,8 @@ fn unseen_effects(evidence: &Evidence<'_>) -> Vec<Violation> {
         if surely_within && !seen.contains_key(&(told.token, told.is_grant)) {
             let what = if told.is_grant { "granted" } else { "released" };
             let story = format!(
-                "token {} on {} was answered as {what} by revision {}, and the watch saw no such event",
+                "token {} on {} was answered as {what} by revision {}, and the watch saw no such \
+                 event",
                 told.token, told.resource, told.revision
             );
             violations.push(violation(&[line.number], story));
@@ -263,8 +264,14 @@ mod tests {
     use crate::{History, Property, check};
 
     /// A waiting claim that was granted, and a watch without an event of the grant.
-    const UNSEEN_GRANT: &str = r#"{"kind":"acquire","client":"c","request_id":"01","resource":"r","wait_ms":1500,"invoked_ns":200,"answered_ns":900,"outcome":{"ok":{"token":7,"valid_for_ms":10,"revision":12}}}
-{"kind":"watched","client":"w","prefix":"","after_revision":10,"through_revision":20}"#;
+    const UNSEEN_GRANT: &str = concat!(
+        r#"{"kind":"acquire","client":"c","request_id":"01","resource":"r","#,
+        r#""wait_ms":1500,"invoked_ns":200,"answered_ns":900,"outcome":{"ok":{"token":7,"#,
+        r#""valid_for_ms":10,"revision":12}}}"#,
+        "\n",
+        r#"{"kind":"watched","client":"w","prefix":"","after_revision":10,"#,
+        r#""through_revision":20}"#
+    );
 
     fn breaks_s8(text: &str) -> bool {
         let history = History::read(text.as_bytes()).expect("a history");
@@ -278,7 +285,10 @@ mod tests {
 
     #[test]
     fn a_grant_that_was_asked_for_during_the_watch_must_be_in_it() {
-        let get = r#"{"kind":"get","client":"c","resource":"r","invoked_ns":100,"answered_ns":150,"outcome":{"ok":{"revision":10}}}"#;
+        let get = concat!(
+            r#"{"kind":"get","client":"c","resource":"r","invoked_ns":100,"answered_ns":150,"#,
+            r#""outcome":{"ok":{"revision":10}}}"#
+        );
         assert!(breaks_s8(&format!("{get}\n{UNSEEN_GRANT}")));
     }
 }

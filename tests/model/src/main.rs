@@ -96,7 +96,8 @@ fn write_figures(file: &Path, found: &[Found]) -> bool {
     let seconds: f64 = found.iter().map(|found| found.took.as_secs_f64()).sum();
     let broken: usize = found.iter().map(|found| found.broken.len()).sum();
     let figures = format!(
-        "{{\"configurations\":{},\"model_states\":{states},\"seconds\":{seconds:.1},\"failures\":{broken}}}\n",
+        "{{\"configurations\":{},\"model_states\":{states},\"seconds\":{seconds:.1},\
+         \"failures\":{broken}}}\n",
         found.len()
     );
     write(file, &figures)

@@ -36,7 +36,8 @@ const LATE_SIGNAL: Duration = Duration::from_millis(20);
 Examples:
   leasehold once migrations/42 -- ./migrate.sh
   leasehold once jobs/nightly --run \"$(date +%F)\" --wait 8h -- ./backup.sh
-  leasehold lock migrations/42 -- leasehold data delete migrations/42 once/    # forget the record")]
+  leasehold lock migrations/42 -- leasehold data delete migrations/42 once/    # forget the record\
+")]
 pub(crate) struct OnceArgs {
     #[command(flatten)]
     job: JobArgs,

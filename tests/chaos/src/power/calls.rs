@@ -19,9 +19,10 @@ pub(super) const OPTIONS: &[&str] = &[
     "-s",
     "67108864",
     "-e",
-    "trace=open,openat,openat2,creat,read,write,writev,pwrite64,pwritev,pwritev2,truncate,ftruncate,\
-     fallocate,lseek,fsync,fdatasync,sync_file_range,copy_file_range,sendfile,splice,rename,renameat,\
-     renameat2,mkdir,mkdirat,link,linkat,symlink,symlinkat,unlink,unlinkat,mmap,io_uring_setup",
+    "trace=open,openat,openat2,creat,read,write,writev,pwrite64,pwritev,pwritev2,truncate,\
+     ftruncate,fallocate,lseek,fsync,fdatasync,sync_file_range,copy_file_range,sendfile,splice,\
+     rename,renameat,renameat2,mkdir,mkdirat,link,linkat,symlink,symlinkat,unlink,unlinkat,mmap,\
+     io_uring_setup",
 ];
 
 /// A successful call.
@@ -197,7 +198,10 @@ impl Line<'_> {
             _ => return Err(self.unknown()),
         };
         // Ignores lock files, whose names start with a dot, because they contain no data.
-        let hidden = |what: &What| matches!(what, What::Open { name, .. } | What::Sync { name } if name.starts_with('.'));
+        let hidden = |what: &What| match what {
+            What::Open { name, .. } | What::Sync { name } => name.starts_with('.'),
+            _ => false,
+        };
         Ok(what.filter(|what| !hidden(what)).map(|what| Call { at: self.at, what }))
     }
 

@@ -163,7 +163,8 @@ fn out_of_token_order(
     }
     let (version, written) = fenced_off.filter(|(version, _)| *version > entry.version)?;
     let story = format!(
-        "a read with token {token} found version {} of {title}, but a smaller token wrote version {version}",
+        "a read with token {token} found version {} of {title}, but a smaller token wrote version \
+         {version}",
         entry.version
     );
     Some(violation(&[written, line], story))

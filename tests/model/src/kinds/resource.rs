@@ -364,7 +364,9 @@ impl Searchable for Resource {
     fn properties() -> Vec<Property<ProtocolModel<Self>>> {
         macro_rules! always {
             ($($name:ident),*) => {
-                vec![$(Property::<ProtocolModel<Self>>::always($name, |_, state| !state.broken.contains(&$name))),*]
+                vec![$(Property::<ProtocolModel<Self>>::always($name, |_, state| {
+                    !state.broken.contains(&$name)
+                })),*]
             };
         }
         always!(I2, I6, I7, I8, L1, F3, S5)

@@ -76,8 +76,8 @@ fn subcommands_of(program: &str) -> String {
     fs::read_to_string(root().join(source)).expect("the program has a main file")
 }
 
-/// Whether the program has this subcommand. Its list of subcommands then has a variant with the same name in
-/// camel case.
+/// Whether the program has this subcommand. Its list of subcommands then has a variant with the
+/// same name in camel case.
 fn is_command(named: &str) -> bool {
     let Some((program, subcommand)) = named.split_once(' ') else { return false };
     let subcommand = subcommand.split(' ').next().expect("a word").to_owned();

@@ -15,7 +15,8 @@ use leasehold_sim::damage::{self, Depth, Mutation, Options};
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Exit codes:
-  0  every case was detected or harmless, there were enough of each kind, and every planted bug was noticed
+  0  every case was detected or harmless, there were enough of each kind, and every planted bug
+     was noticed
   1  one of these is not true
 
 Examples:

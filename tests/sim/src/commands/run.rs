@@ -35,7 +35,8 @@ pub(crate) struct RunArgs {
     mutation: Option<Mutation>,
 
     /// Run a slow world, which checks that the cluster serves during slowness
-    #[arg(long, value_name = "WORLD", num_args = 0..=1, default_missing_value = "random", conflicts_with = "mutation")]
+    #[arg(long, value_name = "WORLD", num_args = 0..=1, default_missing_value = "random")]
+    #[arg(conflicts_with = "mutation")]
     slow: Option<SlowWorld>,
 
     /// Classes of faults to leave out

@@ -13,8 +13,8 @@ use super::figures;
 /// Measures clusters without faults in virtual time, for docs/scale.md
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-No instruction costs anything here: what is measured is round trips, syncs and waiting, not processors.
-The same arguments give the same figures on every machine.
+No instruction costs anything here: what is measured is round trips, syncs and waiting, not
+processors. The same arguments give the same figures on every machine.
 
 Exit codes:
   0  measured
@@ -46,7 +46,8 @@ const SIZES: [(u64, u64); 7] = [(3, 1), (3, 16), (3, 64), (3, 256), (5, 64), (7,
 
 pub(crate) fn run(args: &ScaleArgs) -> ExitCode {
     println!(
-        "| round trip | nodes | clients | acquire p50 | p99 | in round trips | grants/s | grants an entry | node messages a grant |"
+        "| round trip | nodes | clients | acquire p50 | p99 | in round trips | grants/s | \
+         grants an entry | node messages a grant |"
     );
     println!("|---|---|---|---|---|---|---|---|---|");
     let mut rows = Vec::new();

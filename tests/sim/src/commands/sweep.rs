@@ -37,7 +37,8 @@ pub(crate) struct SweepArgs {
     mutation: Option<Mutation>,
 
     /// Run slow worlds, which check that the cluster serves during slowness
-    #[arg(long, value_name = "WORLD", num_args = 0..=1, default_missing_value = "random", conflicts_with = "mutation")]
+    #[arg(long, value_name = "WORLD", num_args = 0..=1, default_missing_value = "random")]
+    #[arg(conflicts_with = "mutation")]
     slow: Option<SlowWorld>,
 
     /// Stop after this many failures

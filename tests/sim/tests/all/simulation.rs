@@ -1,5 +1,5 @@
-//! Tests what the commands of `leasehold-sim` do not show: four directed slow worlds, and the reports
-//! of the simulator itself.
+//! Tests what the commands of `leasehold-sim` do not show: four directed slow worlds, and the
+//! reports of the simulator itself.
 
 use std::env;
 use std::process::Command;
