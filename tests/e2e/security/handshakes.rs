@@ -2,16 +2,22 @@
 //! answer with the client's name.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
+use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::cluster_service_client::ClusterServiceClient;
 use leasehold_api::pb::lease::v1::cluster_service_server::{ClusterService, ClusterServiceServer};
+use leasehold_client::{Connector, TlsConnector, TlsFiles};
 use leasehold_host::{Port, PortSecurity, Protection, TlsSection, listen};
 use leasehold_net::{CallInfo, PortOptions, TcpConnector};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
+use tonic::Request;
 use tonic::service::Routes;
+use tonic::transport::Endpoint;
 use tonic::{Response, Status};
 
-use super::*;
+use super::{EVERYTHING, Files, connector, sha256};
+use crate::harness::TIMEOUT;
 
 struct Mirror;
 
