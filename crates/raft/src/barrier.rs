@@ -20,19 +20,20 @@ use openraft::{LinearizerOption, Raft, ReadPolicy};
 use openraft_rt::{AsyncRuntime, Instant, Select2};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::Timing;
-use crate::latency::Latencies;
-use crate::leader_view::{LeaderView, LeaderWatch};
-use crate::peers::Peers;
-use crate::progress::Progress;
-use crate::proposal::Proposal;
-use crate::proposer::{Intake, Origin};
+use crate::config::Member;
+use crate::config::timing::Timing;
+use crate::library::types::{LogId, Types};
+use crate::library::wire::{self, fault_from_wire};
+use crate::peer::calls::Peers;
+use crate::peer::latency::Latencies;
+use crate::peer::leader_view::{LeaderView, LeaderWatch};
+use crate::peer::transport::{Lane, rpc};
+use crate::propose::Intake;
+use crate::propose::proposal::Proposal;
+use crate::propose::queued::Origin;
 use crate::state_machine::StateMachine;
-use crate::transport::{Lane, rpc};
-use crate::type_config::{LogId, Types};
+use crate::state_machine::progress::Progress;
 use crate::watched::Watched;
-use crate::wire;
-use crate::wire::fault_from_wire;
 
 /// Gets read points: from this node if it leads, otherwise from the leader.
 pub(crate) struct ReadPoints<RT: AsyncRuntime> {
@@ -96,7 +97,7 @@ impl<RT: AsyncRuntime> ReadPoints<RT> {
         self.progress.borrow().applied.ok_or_else(|| self.no_leader())
     }
 
-    async fn ask_leader(&self, leader: &crate::Member) -> Result<LogId, Fault> {
+    async fn ask_leader(&self, leader: &Member) -> Result<LogId, Fault> {
         use pb::read_index_reply::Outcome;
         let (rpc, within) = (rpc::ReadIndex(pb::ReadIndexRequest {}), self.timing.answer_max);
         let asked = self.peers.call(leader, Lane::Urgent, rpc, within);

@@ -1,10 +1,14 @@
 //! The configuration of a node.
 
+pub(crate) mod execution;
+pub(crate) mod timing;
+
 use leasehold_core::{LeaseState, Settings};
 use leasehold_disk::{DiskId, StreamOptions};
 use leasehold_types::{Address, BadField, Name, NodeId};
 
-use crate::{Execution, Timing};
+use self::execution::Execution;
+use self::timing::Timing;
 
 /// A member of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]

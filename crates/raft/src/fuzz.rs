@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, stream};
+use leasehold_api::pb::peer::v1 as pb;
 use leasehold_core::LeaseState;
 use leasehold_disk::{Disk, OwnedRecord, StreamOptions};
 use leasehold_types::Fault;
@@ -16,11 +17,9 @@ use openraft::LogIdOptionExt;
 use openraft_rt_tokio::TokioRuntime as RT;
 use prost::Message;
 
-use crate::log::fuzz::{LogRecord, recover as recover_log};
-use crate::peers::fuzz::gather as gather_chunks;
-use crate::snapshot::{self, Document};
-use crate::wire::{fault_from_wire, fault_to_wire};
-use crate::{pb, wire};
+use crate::library::wire::{self, fault_from_wire, fault_to_wire};
+use crate::log::record::LogRecord;
+use crate::state_machine::snapshot::{self, Document};
 
 pub fn append_request(message: pb::AppendRequest) -> Result<pb::AppendRequest, String> {
     wire::append_from_wire::<RT>(message).map(wire::append_to_wire::<RT>).map_err(told)
@@ -62,7 +61,8 @@ pub fn forward_fault(message: pb::ForwardFault) -> (Fault, pb::ForwardFault) {
 /// Joins the chunks of a snapshot.
 pub fn gather(chunks: Vec<pb::SnapshotChunk>, size_max: u64) -> Result<(pb::Vote, Bytes), String> {
     let chunks = stream::iter(chunks.into_iter().map(Ok)).boxed();
-    let gathered = gather_chunks(chunks, size_max).now_or_never().expect("nothing to wait for");
+    let gathered =
+        crate::node::handler::gather(chunks, size_max).now_or_never().expect("nothing to wait for");
     gathered.map(|(vote, bytes)| (wire::vote_to_wire(&vote), bytes)).map_err(told)
 }
 
@@ -82,8 +82,9 @@ pub struct RecoveredLog {
 }
 
 pub fn recover(disk: Arc<dyn Disk>, options: StreamOptions) -> Result<RecoveredLog, String> {
-    let memory =
-        recover_log(disk, options).map_err(|error| leasehold_types::with_causes(&error))?.memory;
+    let memory = crate::log::recover::recover(disk, options)
+        .map_err(|error| leasehold_types::with_causes(&error))?
+        .memory;
     Ok(RecoveredLog {
         vote: memory.vote.as_ref().map(wire::vote_to_wire),
         committed: memory.committed.map(wire::log_id_to_wire),

@@ -11,9 +11,9 @@
 //!           (proposer: one task)      (library)  (log, peers)  (state machine: one task)
 //! ```
 //!
-//! Reading order: `lease_clock` (what a stamp is), `proposer` (from a command to a log entry),
-//! `state_machine`, `log`, `belonging`, `peers`, `latency`, `election`, `barrier`, then `start`
-//! (how they are put together) and `members`.
+//! Reading order: `propose` (from a command to a stamped log entry), `state_machine`, `log`, `peer`
+//! (calls between nodes), `leadership`, `barrier`, `membership`, then `node` (how they are put
+//! together). `library` has the types that openraft works with.
 //!
 //! Invariants:
 //! * **Only the leader stamps entries with lease time.** The log accepts an entry only in the term
@@ -30,58 +30,38 @@
 //! Deliberately absent: leader leases for reads, and decisions about leases, which
 //! `leasehold-core` makes. Clients, not nodes, retry commands whose outcome is unknown.
 
-pub mod grpc;
-pub mod transport;
-
 mod barrier;
-mod belonging;
-mod change;
 mod config;
-mod consensus;
-mod directory;
-mod election;
-mod execution;
-mod failure;
-mod failure_detector;
 #[cfg(feature = "fuzz")]
 #[doc(hidden)]
 pub mod fuzz;
-mod latency;
-mod leader_view;
-mod lease_clock;
+mod identity;
+mod leadership;
+mod library;
 mod log;
-mod members;
+mod membership;
 mod node;
-mod observer;
 mod offline;
-mod peers;
-mod progress;
-mod proposal;
-mod proposer;
-mod runtime;
+mod peer;
+mod propose;
 mod secret;
-mod snapshot;
-mod start;
 mod state_machine;
 mod status;
-mod supervisor;
-mod timing;
-mod type_config;
 mod watched;
-mod wire;
 
-pub use change::{AppliedBatch, Change};
+pub use config::execution::Execution;
+pub use config::timing::{TURN_ADDS_AT_MOST, TURN_MAX, Timing};
 pub use config::{ClusterInit, Limits, Member, NodeConfig, SnapshotPolicy};
-pub use execution::Execution;
-pub use latency::LatencyReport;
 pub use leasehold_api::pb::peer::v1 as pb;
-pub use members::{CatchingUp, CommittedMembers, MembersChange};
+pub use membership::{CatchingUp, CommittedMembers, MembersChange};
 pub use node::Node;
+pub use node::start::{Runtime, StartError};
 pub use offline::read_stopped;
 pub use openraft_rt::AsyncRuntime;
 pub use openraft_rt_tokio::TokioRuntime;
-pub use proposal::{Outcomes, Proposal};
-pub use start::{Runtime, StartError};
+pub use peer::latency::LatencyReport;
+pub use peer::{grpc, transport};
+pub use propose::proposal::{Outcomes, Proposal};
+pub use state_machine::change::{AppliedBatch, Change};
 pub use status::{NodeFailure, NodeStatus, Role};
-pub use timing::{TURN_ADDS_AT_MOST, TURN_MAX, Timing};
 pub use watched::{SenderGone, Watched};

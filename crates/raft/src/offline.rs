@@ -8,12 +8,11 @@ use leasehold_types::ClusterId;
 use openraft::LogIdOptionExt;
 use openraft::entry::EntryPayload;
 
-use crate::belonging::ClusterKey;
-use crate::snapshot::SnapshotFile;
-use crate::start::{misfit, storage};
+use crate::library::types::{ClusterKey, LogData, Membership};
+use crate::log::recover;
+use crate::node::start::{StartError, misfit, storage};
 use crate::state_machine::initial_state;
-use crate::type_config::{LogData, Membership};
-use crate::{StartError, log};
+use crate::state_machine::snapshot::SnapshotFile;
 
 /// The snapshot and the log lack the entries between them.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
@@ -38,7 +37,7 @@ pub fn read_stopped(disk: &Arc<dyn Disk>) -> Result<Option<(ClusterId, LeaseStat
         members = document.meta.last_membership.membership().clone();
         applied = document.meta.last_log_id;
     }
-    let log = log::read(&**disk, disk_id).map_err(storage)?;
+    let log = recover::read(&**disk, disk_id).map_err(storage)?;
     if let Some(purged) = log.purged().filter(|purged| Some(*purged) > applied) {
         return Err(misfit(&EntriesMissing { purged: purged.index }));
     }

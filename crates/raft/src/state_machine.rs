@@ -5,6 +5,10 @@
 //! * the feed of [`Change`]s, a bounded broadcast channel with every applied batch;
 //! * queries that the owning task runs ([`crate::Node::query`]).
 
+pub(crate) mod change;
+pub(crate) mod progress;
+pub(crate) mod snapshot;
+
 use std::io;
 use std::sync::Arc;
 
@@ -19,16 +23,16 @@ use openraft::{OptionalSend, RaftSnapshotBuilder};
 use openraft_rt::AsyncRuntime;
 use tokio::sync::broadcast;
 
-use crate::belonging::{Belonging, ClusterKey};
-use crate::lease_clock::Note;
-use crate::progress::{Figures, Progress};
-use crate::snapshot::{self, LoadError, SnapshotFile};
-use crate::type_config::{
-    Entry, Leadership, LogData, LogId, MemberRecord, Membership, Outcomes, SnapshotMeta,
-    StoredMembership, Types,
+use self::change::{AppliedBatch, Change};
+use self::progress::{Figures, Note, Progress};
+use self::snapshot::{LoadError, SnapshotFile};
+use crate::config::execution::Execution;
+use crate::identity::Belonging;
+use crate::library::types::{
+    ClusterKey, Entry, EntryOutcomes, Leadership, LogData, LogId, MemberRecord, Membership,
+    SnapshotMeta, StoredMembership, Types,
 };
 use crate::watched::Publisher;
-use crate::{AppliedBatch, Change, Execution};
 
 pub(crate) type Snapshot = openraft::Snapshot<Leadership, NodeId, MemberRecord, Bytes>;
 
@@ -90,9 +94,9 @@ impl<RT: AsyncRuntime> StateMachine<RT> {
         self.state.as_ref()
     }
 
-    fn apply_entry(&mut self, entry: Entry) -> io::Result<Outcomes> {
+    fn apply_entry(&mut self, entry: Entry) -> io::Result<EntryOutcomes> {
         let Entry { log_id, payload } = entry;
-        let mut outcomes = Outcomes::default();
+        let mut outcomes = EntryOutcomes::default();
         let mut change = None;
         match payload {
             EntryPayload::Blank => {}
@@ -117,7 +121,11 @@ impl<RT: AsyncRuntime> StateMachine<RT> {
         Ok(outcomes)
     }
 
-    fn apply_batch(&mut self, log_id: LogId, bytes: &[u8]) -> io::Result<(Outcomes, AppliedBatch)> {
+    fn apply_batch(
+        &mut self,
+        log_id: LogId,
+        bytes: &[u8],
+    ) -> io::Result<(EntryOutcomes, AppliedBatch)> {
         let unreadable =
             |why: String| io::Error::other(format!("entry {log_id} cannot be applied: {why}"));
         let batch = Batch::decode(bytes)
@@ -136,7 +144,7 @@ impl<RT: AsyncRuntime> StateMachine<RT> {
             at: state.now(),
             events: applied.events,
         };
-        Ok((Outcomes(applied.outcomes), change))
+        Ok((EntryOutcomes(applied.outcomes), change))
     }
 
     /// At the first entry of a leadership, notes the lease time and this node's clock. The clock is

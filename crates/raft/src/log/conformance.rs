@@ -11,14 +11,15 @@ use openraft_rt::AsyncRuntime;
 use openraft_rt_tokio::TokioRuntime;
 use tokio::sync::broadcast;
 
-use super::{LogStore, recover};
-use crate::Execution;
-use crate::belonging::Belonging;
-use crate::progress::Progress;
-use crate::snapshot::{BadSnapshot, SnapshotFile};
+use super::recover::recover;
+use super::store::LogStore;
+use crate::config::execution::Execution;
+use crate::identity::Belonging;
+use crate::library::supervisor::Supervisor;
+use crate::library::types::{MemberRecord, Types};
+use crate::state_machine::progress::Progress;
+use crate::state_machine::snapshot::{BadSnapshot, SnapshotFile};
 use crate::state_machine::{Outlets, StateMachine};
-use crate::supervisor::Supervisor;
-use crate::type_config::{MemberRecord, Types};
 use crate::watched::watched;
 
 type Store = LogStore<TokioRuntime>;

@@ -13,12 +13,12 @@ use openraft_rt::{AsyncRuntime, Oneshot};
 use openraft_rt_sim::SimRuntime;
 
 use super::memory::{MemoryLog, log_id};
-use super::recover::{RecoverError, Recovered};
-use super::{LogStore, recover};
-use crate::Execution;
-use crate::belonging::Belonging;
-use crate::supervisor::Supervisor;
-use crate::type_config::{Entry, LogData, LogId, Vote};
+use super::recover::{RecoverError, Recovered, recover};
+use super::store::LogStore;
+use crate::config::execution::Execution;
+use crate::identity::Belonging;
+use crate::library::supervisor::Supervisor;
+use crate::library::types::{Entry, LogData, LogId, Vote};
 
 /// Runs in virtual time. So the same records always form one group, even on a busy machine.
 type Store = LogStore<SimRuntime>;

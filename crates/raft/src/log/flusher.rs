@@ -18,10 +18,10 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::record::LogRecord;
 use super::recover::{Segments, Summary};
-use crate::Execution;
-use crate::latency::SyncTimer;
-use crate::supervisor::{Supervised, Supervisor};
-use crate::type_config::Types;
+use super::sync_timer::SyncTimer;
+use crate::config::execution::Execution;
+use crate::library::supervisor::{Supervised, Supervisor};
+use crate::library::types::Types;
 
 /// Records to write, and where to report the result.
 pub(crate) struct Job<RT: AsyncRuntime> {

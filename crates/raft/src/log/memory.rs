@@ -7,7 +7,7 @@ use openraft::entry::{EntryPayload, RaftEntry};
 use openraft::storage::LogState;
 use openraft::{LogIdOptionExt, RaftTypeConfig};
 
-use crate::type_config::{Entry, Leadership, LogId, Vote};
+use crate::library::types::{Entry, LeaderId, Leadership, LogId, Vote};
 
 /// The log. There is no gap between its entries, nor between the purged part and the first entry.
 #[derive(Debug, Default)]
@@ -30,7 +30,7 @@ pub(crate) struct Hole {
 impl MemoryLog {
     pub(crate) fn state<C>(&self) -> LogState<C>
     where
-        C: RaftTypeConfig<Entry = Entry, LeaderId = crate::type_config::LeaderId>,
+        C: RaftTypeConfig<Entry = Entry, LeaderId = LeaderId>,
     {
         LogState { last_purged_log_id: self.purged, last_log_id: self.last() }
     }
@@ -154,7 +154,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::type_config::LogData;
+    use crate::library::types::LogData;
 
     fn entry(index: u64) -> Entry {
         let data = LogData(Bytes::from(vec![0; 36]));

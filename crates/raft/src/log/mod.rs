@@ -5,22 +5,15 @@
 //! order. All entries that are not purged are also in memory, so that replication and `apply` never
 //! wait for the disk.
 //!
-//! Reading order: [`memory`], [`record`], [`mod@recover`], [`flusher`], [`store`].
+//! Reading order: [`memory`], [`record`], [`recover`], [`flusher`], [`store`].
 
 #[cfg(test)]
 mod conformance;
 #[cfg(test)]
 mod crash_tests;
 mod flusher;
-#[cfg(feature = "fuzz")]
-pub(crate) mod fuzz {
-    pub(crate) use super::record::LogRecord;
-    pub(crate) use super::recover::recover;
-}
 mod memory;
-mod record;
-mod recover;
-mod store;
-
-pub(crate) use recover::{read, recover};
-pub(crate) use store::{LogReader, LogStore, Sealer};
+pub(crate) mod record;
+pub(crate) mod recover;
+pub(crate) mod store;
+pub(crate) mod sync_timer;

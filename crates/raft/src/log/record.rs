@@ -13,15 +13,15 @@
 //! | 5    | committed       | optional log id                                               |
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use leasehold_api::pb::peer::v1 as pb;
 use leasehold_disk::OwnedRecord;
 use leasehold_types::NodeId;
 use openraft::entry::EntryPayload;
 use prost::Message;
 
 use super::memory::log_id;
-use crate::pb;
-use crate::type_config::{Entry, LogData, LogId, Vote};
-use crate::wire;
+use crate::library::types::{Entry, LogData, LogId, Vote};
+use crate::library::wire;
 
 /// One change of the log.
 #[derive(Clone, Debug, PartialEq)]
@@ -193,7 +193,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::type_config::{MemberRecord, Membership};
+    use crate::library::types::{MemberRecord, Membership};
 
     fn normal(data: LogData) -> LogRecord {
         LogRecord::Entry(Entry { log_id: log_id(3, 9), payload: EntryPayload::Normal(data) })

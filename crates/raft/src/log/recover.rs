@@ -11,7 +11,7 @@ use openraft::LogIdOptionExt;
 
 use super::memory::{Hole, MemoryLog};
 use super::record::{BadRecord, LogRecord};
-use crate::type_config::{LogId, Vote};
+use crate::library::types::{LogId, Vote};
 
 /// A recovered log, and the stream to which new records are appended.
 #[derive(Debug)]

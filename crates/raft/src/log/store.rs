@@ -17,11 +17,11 @@ use super::flusher::{self, Done, Job};
 use super::memory::MemoryLog;
 use super::record::LogRecord;
 use super::recover::Recovered;
-use crate::Execution;
-use crate::belonging::Belonging;
-use crate::latency::SyncTimer;
-use crate::supervisor::Supervisor;
-use crate::type_config::{Entry, LogId, Types, Vote};
+use super::sync_timer::SyncTimer;
+use crate::config::execution::Execution;
+use crate::identity::Belonging;
+use crate::library::supervisor::Supervisor;
+use crate::library::types::{Entry, LogId, Types, Vote};
 
 /// Reads the log. Cheap to clone; never waits for the disk.
 ///

@@ -1,0 +1,53 @@
+//! Says which cluster this node belongs to.
+//!
+//! The cluster's id and secret are in every log entry that lists the members. The first of these
+//! entries is the first entry of the log. So a node belongs to a cluster from the moment when it
+//! stores this entry, committed or not, until an operator empties its disk.
+
+use std::sync::Arc;
+
+use leasehold_types::ClusterId;
+use tokio::sync::watch;
+
+use crate::library::types::{ClusterKey, Membership};
+
+/// This node belongs to another cluster than a list of members. That can only happen if two
+/// clusters took it in at the same moment.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error(
+    "this node belongs to cluster {own:?}, but was made a member of {listed:?}; empty its data directory"
+)]
+pub(crate) struct OtherCluster {
+    own: ClusterId,
+    listed: ClusterId,
+}
+
+/// The cluster of this node, shared by all clones. The log and the state machine set it before they
+/// confirm an entry or a snapshot.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Belonging {
+    cluster: watch::Sender<Option<Arc<ClusterKey>>>,
+}
+
+impl Belonging {
+    /// Takes the cluster from a list of members.
+    ///
+    /// # Errors
+    /// [`OtherCluster`].
+    pub(crate) fn note(&self, members: &Membership) -> Result<(), OtherCluster> {
+        let Some(listed) = ClusterKey::of(members) else { return Ok(()) };
+        match self.cluster() {
+            Some(own) if own == *listed => Ok(()),
+            Some(own) => Err(OtherCluster { own: own.id.clone(), listed: listed.id.clone() }),
+            None => {
+                self.cluster.send_replace(Some(listed.clone()));
+                Ok(())
+            }
+        }
+    }
+
+    /// `None` on a node that belongs to no cluster yet.
+    pub(crate) fn cluster(&self) -> Option<Arc<ClusterKey>> {
+        self.cluster.borrow().clone()
+    }
+}

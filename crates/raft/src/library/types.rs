@@ -1,0 +1,168 @@
+//! The types that the consensus library works with. There is one leader per term, as in Raft
+//! (Ongaro and Ousterhout, 2014), so the term alone identifies a leadership.
+
+use std::fmt;
+use std::marker::PhantomData;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use leasehold_core::Outcome;
+use leasehold_types::{ClusterId, NodeId};
+use openraft::RaftTypeConfig;
+use openraft::entry::EntryPayload;
+use openraft::impls::{InlineBatch, ProgressResponder};
+use openraft::vote::leader_id_std;
+use openraft_rt::AsyncRuntime;
+
+use super::supervisor::Supervised;
+use crate::config::Member;
+use crate::secret::ClusterSecret;
+
+/// The consensus library's type configuration, for the runtime `RT`.
+pub(crate) struct Types<RT>(PhantomData<fn() -> RT>);
+
+/// A term and a candidate of that term. The candidate may not have won the election.
+pub(crate) type LeaderId = leader_id_std::LeaderId<u64, NodeId>;
+/// The term of an elected leader.
+pub(crate) type Leadership = leader_id_std::CommittedLeaderId<u64>;
+/// The term and index of a log entry.
+pub(crate) type LogId = openraft::LogId<Leadership>;
+/// A vote for a candidate, and whether a majority has granted it.
+pub(crate) type Vote = openraft::Vote<LeaderId>;
+pub(crate) type Payload = EntryPayload<LogData, NodeId, MemberRecord>;
+pub(crate) type Entry = openraft::Entry<Leadership, Payload>;
+/// The members of the cluster, and which of them vote.
+pub(crate) type Membership = openraft::Membership<NodeId, MemberRecord>;
+/// The members, and the id of the log entry that lists them.
+pub(crate) type StoredMembership = openraft::StoredMembership<Leadership, NodeId, MemberRecord>;
+/// The last log entry that a snapshot covers, and the members at that point.
+pub(crate) type SnapshotMeta = openraft::SnapshotMeta<Leadership, NodeId, MemberRecord>;
+
+impl<RT: AsyncRuntime> RaftTypeConfig for Types<RT> {
+    type D = LogData;
+    type R = EntryOutcomes;
+    type NodeId = NodeId;
+    type Node = MemberRecord;
+    type Term = u64;
+    type LeaderId = LeaderId;
+    type Vote = Vote;
+    type Payload = Payload;
+    type Entry = Entry;
+    type AsyncRuntime = Supervised<RT>;
+    type Responder<T>
+        = ProgressResponder<Self, T>
+    where
+        T: Send + 'static;
+    type Batch<T>
+        = InlineBatch<T>
+    where
+        T: Send + 'static;
+    type ErrorSource = openraft::AnyError;
+}
+
+/// What was decided at the initialisation of a cluster, and never changes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ClusterKey {
+    pub(crate) id: ClusterId,
+    pub(crate) secret: ClusterSecret,
+    /// The encoded [`LeaseState`](leasehold_core::LeaseState) with which the cluster began.
+    pub(crate) initial_state: Bytes,
+}
+
+impl ClusterKey {
+    /// Returns `None` if there are no members, as in a log without entries.
+    pub(crate) fn of(members: &Membership) -> Option<&Arc<Self>> {
+        members.nodes().next().map(|(_, member)| &member.cluster)
+    }
+}
+
+/// A member in the replicated list. Every record also contains the cluster's key and the leavers,
+/// because the library's list has no other place for them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct MemberRecord {
+    pub(crate) member: Member,
+    pub(crate) cluster: Arc<ClusterKey>,
+    pub(crate) leavers: Arc<[Member]>,
+}
+
+/// The last nodes whose removal was begun, the oldest first. A leaver that is no member has been
+/// removed.
+pub(crate) fn leavers(members: &Membership) -> Arc<[Member]> {
+    members.nodes().next().map(|(_, record)| record.leavers.clone()).unwrap_or_default()
+}
+
+#[cfg(test)]
+impl MemberRecord {
+    pub(crate) fn example(id: u8) -> Self {
+        let id_of_cluster = leasehold_types::ClusterId::new("test").expect("a good id");
+        let secret = crate::secret::ClusterSecret::read(&[9; 16]).expect("16 bytes");
+        let initial_state = leasehold_core::LeaseState::new(Default::default()).snapshot().into();
+        let cluster = Arc::new(ClusterKey { id: id_of_cluster, secret, initial_state });
+        Self { member: Member::example(id), cluster, leavers: Arc::default() }
+    }
+}
+
+/// The data of a log entry: an encoded [`leasehold_core::Batch`]. The leader encodes it once, and
+/// the same bytes go to the disk, to the peers and into `apply`.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct LogData(pub(crate) Bytes);
+
+impl fmt::Display for LogData {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "batch of {} bytes", self.0.len())
+    }
+}
+
+impl fmt::Debug for LogData {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+/// The outcomes of an entry's commands, in the same order. Empty for an entry without commands.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct EntryOutcomes(pub(crate) Vec<Outcome>);
+
+// Written by hand, because a derive would require the same traits of `RT`.
+impl<RT> Clone for Types<RT> {
+    fn clone(&self) -> Self {
+        *self
+    }
+}
+impl<RT> Copy for Types<RT> {}
+impl<RT> Default for Types<RT> {
+    fn default() -> Self {
+        Self(PhantomData)
+    }
+}
+impl<RT> fmt::Debug for Types<RT> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Types")
+    }
+}
+impl<RT> PartialEq for Types<RT> {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+impl<RT> Eq for Types<RT> {}
+impl<RT> PartialOrd for Types<RT> {
+    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
+        Some(self.cmp(other))
+    }
+}
+impl<RT> Ord for Types<RT> {
+    fn cmp(&self, _: &Self) -> std::cmp::Ordering {
+        std::cmp::Ordering::Equal
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_goes_into_the_log_shows_its_size_and_not_its_bytes() {
+        assert_eq!(LogData(Bytes::from_static(b"abc")).to_string(), "batch of 3 bytes");
+    }
+}

@@ -1,0 +1,591 @@
+//! Initialises a cluster, and changes its members.
+//!
+//! An operator asks for a change, and repeats the request until it is done ([`Members::change`]).
+//! Each request takes the next step that is possible, and the log alone says which steps are
+//! behind. So a change can be interrupted anywhere, and any leader can complete it:
+//!
+//! 1. The new members get the log, but do not vote (learners).
+//! 2. When they have caught up, they become voters, and the removed members leave. Both is one
+//!    joint change (Ongaro and Ousterhout, 2014, section 6): first, decisions need a majority of
+//!    the old members and one of the new.
+//!
+//! If the leader dies within the joint change, the next leader completes it ([`Members::run`]).
+//!
+//! The entry that begins a removal also adds the node to the leavers. By this list, a node knows
+//! for certain that it was removed, and a repeated command tells a removed member from a misspelt
+//! name.
+
+mod replace;
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future;
+use leasehold_api::Problem;
+use leasehold_api::pb::peer::v1 as pb;
+use leasehold_core::{DataVersion, LeaseState, Settings};
+use leasehold_types::{BadField, ClusterId, Fault, MembersRefusal, Name, NodeId};
+use openraft::async_runtime::WatchReceiver;
+use openraft::errors::{ChangeMembershipError, ClientWriteError, InitializeError, RaftError};
+use openraft::metrics::RaftMetrics;
+use openraft::raft::Precondition;
+use openraft::{ChangeMembers, Instant, Raft, ServerState};
+use openraft_rt::AsyncRuntime;
+use rand::Rng;
+
+use crate::barrier::ReadPoints;
+use crate::config::timing::Timing;
+use crate::config::{ClusterInit, Member};
+use crate::library::types::{ClusterKey, LogId, MemberRecord, Membership, Types, leavers};
+use crate::peer::auth::Gatekeeper;
+use crate::peer::calls::Peers;
+use crate::peer::latency::Latencies;
+use crate::peer::leader_view::{LeaderView, LeaderWatch};
+use crate::peer::quorum_gate::QuorumGate;
+use crate::peer::transport::{Lane, PeerFault, rpc};
+use crate::secret::ClusterSecret;
+use crate::state_machine::StateMachine;
+use crate::state_machine::progress::Progress;
+use crate::status::Failure;
+use crate::watched::Watched;
+
+/// The largest number of voters. More would make every write slower, and no cluster safer.
+const VOTERS_MAX: u64 = 9;
+
+/// A new member may vote when it lacks at most this many log entries. One message brings it up to
+/// date then, so it delays nobody.
+const ENTRIES_BEHIND_MAX: u64 = 16;
+
+/// How many leavers the list of members remembers.
+const LEAVERS_MAX: usize = 32;
+
+/// The state of a change of members after a request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum MembersChange {
+    /// All members are as requested. The list is committed, and a majority has confirmed that it is
+    /// the newest.
+    Done,
+    /// Repeat the request. The listed members do not have the whole log yet.
+    UnderWay(Vec<CatchingUp>),
+}
+
+/// A new member that does not have the whole log yet.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CatchingUp {
+    /// The member.
+    pub member: Member,
+    /// The log entries that it still lacks.
+    pub entries_behind: u64,
+}
+
+/// A committed list of members.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CommittedMembers {
+    /// Voters and learners.
+    pub members: Vec<Member>,
+    /// The members that vote.
+    pub voters: BTreeSet<NodeId>,
+    /// The last nodes whose removal was begun. A leaver that is no member has been removed.
+    pub leavers: Vec<Member>,
+    /// The log entry that contains the list.
+    pub(crate) set_by: LogId,
+}
+
+impl CommittedMembers {
+    pub(crate) fn removed(&self) -> impl Iterator<Item = NodeId> {
+        let is_gone = |id: &NodeId| self.members.iter().all(|member| member.node_id() != *id);
+        self.leavers.iter().map(Member::node_id).filter(is_gone)
+    }
+}
+
+/// Initialises the cluster and changes its members, one change at a time.
+pub(crate) struct Members<RT: AsyncRuntime> {
+    pub(crate) raft: Raft<Types<RT>, StateMachine<RT>>,
+    pub(crate) peers: Arc<Peers<RT>>,
+    pub(crate) gatekeeper: Arc<Gatekeeper>,
+    pub(crate) leader_view: LeaderWatch<RT>,
+    pub(crate) progress: Watched<Progress>,
+    pub(crate) read_points: ReadPoints<RT>,
+    pub(crate) quorum: Arc<QuorumGate<RT>>,
+    pub(crate) latencies: Arc<Latencies<RT>>,
+    pub(crate) cluster_name: Name,
+    /// The settings of a cluster that this node initialises.
+    pub(crate) settings: Settings,
+    pub(crate) timing: Timing,
+    pub(crate) failure: Failure,
+    pub(crate) turn: tokio::sync::Mutex<()>,
+}
+
+type Metrics<RT> = RaftMetrics<Types<RT>>;
+
+impl<RT: AsyncRuntime> Members<RT> {
+    /// Initialises a cluster. This node must be one of its members, and all must be up and belong
+    /// to no cluster.
+    pub(crate) async fn init(&self, cluster_init: ClusterInit) -> Result<ClusterId, Problem> {
+        let ClusterInit { members, state } = cluster_init;
+        let _turn = self.turn.lock().await;
+        if let Some(cluster) = self.gatekeeper.cluster() {
+            let cluster_id = cluster.id.to_string();
+            return Err(MembersRefusal::AlreadyInitialised { cluster_id }.into());
+        }
+        let own = self.gatekeeper.own();
+        if !members.contains(own) {
+            let allowed =
+                format!("a list with the node that initialises the cluster, {}", own.name);
+            return Err(BadField::new("members", "other nodes", allowed).into());
+        }
+        check_size(members.len())?;
+        check_names(&members, &members)?;
+        let secret = ClusterSecret::draw::<RT>();
+        let id = ClusterId::generate(&self.cluster_name, RT::thread_rng().next_u64());
+        self.gatekeeper.adopt(secret);
+        self.introduce_to_all(members.iter().filter(|member| *member != own)).await?;
+        let state = state.unwrap_or_else(|| LeaseState::new(self.settings.clone()));
+        // All members are up now. Later, a member that is down would keep the log at the oldest
+        // version.
+        let directory = self.leader_view.directory();
+        let version = members.iter().map(|member| directory.version(member.node_id())).min();
+        let initial_state =
+            state.with_version(version.unwrap_or(DataVersion::OLDEST)).snapshot().into();
+        let cluster = Arc::new(ClusterKey { id: id.clone(), secret, initial_state });
+        let names = names(&members);
+        match self.raft.initialize(records(members, &cluster, &Arc::default())).await {
+            Ok(()) => {
+                tracing::info!(cluster = %id, members = names, "this node has initialised a cluster");
+                Ok(id)
+            }
+            Err(RaftError::Fatal(_)) => Err(Fault::ShuttingDown.into()),
+            Err(RaftError::APIError(
+                InitializeError::NotAllowed(_) | InitializeError::NotInMembers(_),
+            )) => Err(MembersRefusal::HasVoted.into()),
+        }
+    }
+
+    /// Asks a node which members it knows. A node of another cluster refuses the call.
+    pub(crate) async fn introduce_to(
+        &self,
+        node: &Member,
+    ) -> Result<pb::IntroduceReply, PeerFault> {
+        let call = rpc::Introduce(pb::IntroduceRequest {});
+        self.peers.call(node, Lane::Urgent, call, self.timing.answer_max).await
+    }
+
+    /// Calls all nodes that are to become members.
+    async fn introduce_to_all(&self, nodes: impl Iterator<Item = &Member>) -> Result<(), Problem> {
+        let calls = nodes.map(|node| async move {
+            self.introduce_to(node).await.map_err(|fault| MembersRefusal::CannotJoin {
+                name: node.name.to_string(),
+                address: node.peer_address.to_string(),
+                why: fault.to_string(),
+            })
+        });
+        future::join_all(calls).await.into_iter().collect::<Result<Vec<_>, _>>()?;
+        Ok(())
+    }
+
+    /// Calls members at new addresses. Both sides of such a call verify each other, and then put
+    /// the other's addresses into their directories. So they can elect a leader, which writes the
+    /// addresses to the log ([`Self::tidy`]).
+    pub(crate) async fn readdress(&self, nodes: &[Member]) -> Result<bool, Problem> {
+        let listed = self.raft.metrics().borrow_watched().membership_config.clone();
+        let logged = |node: &Member| Some(&listed.membership().get_node(&node.node_id())?.member);
+        let left = leavers(listed.membership());
+        let has_left = |node: &Member| left.iter().any(|old| old.disk_id == node.disk_id);
+        if let Some(removed) = nodes.iter().find(|node| logged(node).is_none() && has_left(node)) {
+            return Err(MembersRefusal::WasRemoved { name: removed.name.to_string() }.into());
+        }
+        // A node that knows only a member's id gets no call, because the call carries the cluster's
+        // secret.
+        let is_member =
+            |node: &&Member| logged(node).is_some_and(|old| old.disk_id == node.disk_id);
+        let (members, own) = (nodes.iter().filter(is_member), self.gatekeeper.own());
+        let reached = self.introduce_to_all(members.clone().filter(|node| *node != own)).await;
+        if members.into_iter().all(|node| logged(node) == Some(node)) {
+            return Ok(true);
+        }
+        self.tidy().await;
+        reached.map(|()| false)
+    }
+
+    /// Takes the next steps of a change. Members in `add` and other nodes in `remove` change
+    /// nothing.
+    pub(crate) async fn change(
+        &self,
+        add: Vec<Member>,
+        remove: &BTreeSet<NodeId>,
+    ) -> Result<MembersChange, Problem> {
+        let _turn = self.turn.lock().await;
+        let cluster = self.gatekeeper.cluster().ok_or_else(|| self.no_leader())?;
+        let metrics = self.as_leader()?;
+        let known = metrics.membership_config.membership().clone();
+        if let [_, goal] = known.get_joint_config().as_slice() {
+            self.complete(&metrics, goal).await?;
+            return Ok(MembersChange::UnderWay(Vec::new()));
+        }
+        let new = |member: &&Member| known.get_node(&member.node_id()).is_none();
+        let new: Vec<Member> = add.iter().filter(new).cloned().collect();
+        let left = leavers(&known);
+        let was_removed = |node: &&Member| left.iter().any(|old| old.node_id() == node.node_id());
+        if let Some(removed) = new.iter().find(was_removed) {
+            return Err(MembersRefusal::WasRemoved { name: removed.name.to_string() }.into());
+        }
+        let voters: BTreeSet<NodeId> = known.voter_ids().collect();
+        let added: BTreeSet<NodeId> = add.iter().map(Member::node_id).collect();
+        let after: BTreeSet<NodeId> = voters.union(&added).copied().collect();
+        let mut after: BTreeSet<NodeId> = after.difference(remove).copied().collect();
+        check_size(after.len())?;
+        let stay = known.nodes().filter(|(id, _)| !remove.contains(id));
+        let stay = stay.map(|(_, record)| record.member.clone());
+        let stay: Vec<Member> = stay.collect();
+        check_names(&add, &[&stay[..], &new].concat())?;
+        for node in &new {
+            let is_there = |old: &&Member| {
+                self.leader_view.directory().member(old).peer_address == node.peer_address
+            };
+            if let Some(old) = stay.iter().find(is_there) {
+                let allowed = format!(
+                    "an address that no member has; to take the place of {0}, run `leasehold cluster replace {0}`",
+                    old.name
+                );
+                return Err(
+                    BadField::new("peer_address", node.peer_address.to_string(), allowed).into()
+                );
+            }
+        }
+
+        let leaves = |id: &&NodeId| known.get_node(id).is_some() && !voters.contains(id);
+        let learners: BTreeSet<NodeId> = remove.iter().filter(leaves).copied().collect();
+        if !learners.is_empty() {
+            let noted = self.note_leavers(&known, &cluster, &learners);
+            let change = ChangeMembers::Batch(vec![noted, ChangeMembers::RemoveNodes(learners)]);
+            self.propose(&metrics, change).await?;
+            return Ok(MembersChange::UnderWay(Vec::new()));
+        }
+        if !new.is_empty() {
+            self.introduce_to_all(new.iter()).await?;
+            self.check_versions(&new)?;
+            tracing::info!(members = names(&new), "new members get the log");
+            self.propose(&metrics, ChangeMembers::AddNodes(records(new, &cluster, &left))).await?;
+            return Ok(MembersChange::UnderWay(Vec::new()));
+        }
+        let behind = self.catching_up(&metrics, &add, &voters);
+        if !behind.is_empty() {
+            return Ok(MembersChange::UnderWay(behind));
+        }
+        if after != voters {
+            self.check_majority(&after).await?;
+            if remove.contains(&metrics.id) {
+                let has_heir = self.successor(&metrics, |id| after.contains(&id)).is_some();
+                if has_heir || after.is_subset(&voters) {
+                    self.hand_over_to_one_of(&metrics, &after).await;
+                    return Err(self.no_leader());
+                }
+                // Only a voter can take over, so this leader stays until the new members vote.
+                after.insert(metrics.id);
+            }
+            let voters = after.iter().filter_map(|id| Some(known.get_node(id)?.member.clone()));
+            tracing::info!(voters = names(&voters.collect::<Vec<_>>()), "the voters change");
+            let noted = self.note_leavers(&known, &cluster, remove);
+            let change = ChangeMembers::Batch(vec![noted, ChangeMembers::ReplaceAllVoters(after)]);
+            self.propose(&metrics, change).await?;
+            return Ok(MembersChange::UnderWay(Vec::new()));
+        }
+        self.confirm(&metrics).await
+    }
+
+    /// Checks that the members in `metrics` are committed and the newest. A leader uses a list as
+    /// soon as it has appended it, but the next leader may drop that entry, or may have changed the
+    /// members already.
+    async fn confirm(&self, metrics: &Metrics<RT>) -> Result<MembersChange, Problem> {
+        let caught_up = async {
+            let point = self.read_points.as_leader().await?;
+            let mut newer = self.raft.metrics();
+            let applied = newer.wait_until(|now| now.last_applied >= Some(point)).await;
+            applied.map(drop).map_err(|_| Fault::ShuttingDown)
+        };
+        let deadline = RT::Instant::now() + self.timing.barrier_deadline;
+        self.latencies.timeout_at(deadline, caught_up).await.ok_or_else(|| self.no_leader())??;
+        let committed = self.committed().map(|list| list.set_by);
+        Ok(match committed == *metrics.membership_config.log_id() {
+            true => MembersChange::Done,
+            false => MembersChange::UnderWay(Vec::new()),
+        })
+    }
+
+    /// The change that adds the members in `leave` to the leavers.
+    fn note_leavers(
+        &self,
+        known: &Membership,
+        cluster: &Arc<ClusterKey>,
+        leave: &BTreeSet<NodeId>,
+    ) -> ChangeMembers<NodeId, MemberRecord> {
+        let members = || known.nodes().map(|(_, record)| &record.member);
+        let mut left = leavers(known).to_vec();
+        for member in members().filter(|member| leave.contains(&member.node_id())) {
+            left.retain(|old| old.node_id() != member.node_id());
+            left.push(self.leader_view.directory().member(member));
+        }
+        let newest = left[left.len().saturating_sub(LEAVERS_MAX)..].into();
+        ChangeMembers::SetNodes(records(members().cloned(), cluster, &newest))
+    }
+
+    /// Refuses a node whose program is too old for the log.
+    fn check_versions(&self, new: &[Member]) -> Result<(), MembersRefusal> {
+        let used = self.progress.borrow().figures.map_or(DataVersion::OLDEST, |now| now.version);
+        let directory = self.leader_view.directory();
+        match new.iter().find(|node| directory.version(node.node_id()) < used) {
+            None => Ok(()),
+            Some(old) => Err(MembersRefusal::CannotJoin {
+                name: old.name.to_string(),
+                address: old.peer_address.to_string(),
+                why:
+                    "an older version of leasehold runs, which cannot read the log of this cluster"
+                        .to_owned(),
+            }),
+        }
+    }
+
+    /// The members in `add` that cannot vote yet, because they lack too much of the log.
+    fn catching_up(
+        &self,
+        metrics: &Metrics<RT>,
+        add: &[Member],
+        voters: &BTreeSet<NodeId>,
+    ) -> Vec<CatchingUp> {
+        let last = metrics.last_log_index.map_or(0, |last| last + 1);
+        let reached = |id| metrics.replication.as_ref()?.get(&id).copied().flatten();
+        let learners = add.iter().filter(|member| !voters.contains(&member.node_id()));
+        let lacking = learners.filter_map(|member| {
+            let reached = reached(member.node_id()).map(|reached| reached.index + 1);
+            let entries_behind = last.saturating_sub(reached.unwrap_or(0));
+            // A member without any entry may need a large snapshot first, even if the log is short.
+            (reached.is_none() || entries_behind > ENTRIES_BEHIND_MAX)
+                .then(|| CatchingUp { member: member.clone(), entries_behind })
+        });
+        lacking.collect()
+    }
+
+    /// Refuses a change after which no majority would store entries. It tests that with a new
+    /// entry, because a member may have died just now, or may answer calls while its disk hangs.
+    async fn check_majority(&self, after: &BTreeSet<NodeId>) -> Result<(), Problem> {
+        let pulse = Some(self.read_points.through_the_log().await?);
+        let deadline = RT::Instant::now() + self.timing.quorum_timeout;
+        let (voters, needed) = (after.len() as u64, after.len() as u64 / 2 + 1);
+        loop {
+            let reached = self.as_leader()?.replication.unwrap_or_default();
+            let has_it = |id: &&NodeId| reached.get(id).is_some_and(|last| *last >= pulse);
+            let answering = after.iter().filter(has_it).count() as u64;
+            if answering >= needed {
+                return Ok(());
+            }
+            let hangs = after.iter().any(|id| self.latencies.disk_hangs(*id));
+            let allowance = if hangs { Duration::ZERO } else { self.latencies.allowance() };
+            if RT::Instant::now() > deadline + allowance {
+                return Err(
+                    MembersRefusal::MajorityWouldBeLost { voters, needed, answering }.into()
+                );
+            }
+            RT::sleep(self.timing.heartbeat / 10).await;
+        }
+    }
+
+    /// The other members, at their current addresses.
+    pub(crate) fn others(&self) -> Vec<Member> {
+        let listed = self.raft.metrics().borrow_watched().membership_config.clone();
+        let others = listed.nodes().filter(|(id, _)| **id != self.gatekeeper.own().node_id());
+        others.map(|(_, record)| self.leader_view.directory().member(&record.member)).collect()
+    }
+
+    /// The voter with the longest log, among those that answer this leader and that are `fit`.
+    pub(crate) fn successor(
+        &self,
+        metrics: &Metrics<RT>,
+        fit: impl Fn(NodeId) -> bool,
+    ) -> Option<NodeId> {
+        let reached = metrics.replication.as_ref()?;
+        let trust = self.timing.election_max + self.latencies.allowance();
+        let voters =
+            metrics.membership_config.voter_ids().filter(|id| *id != metrics.id && fit(*id));
+        let voters =
+            voters.filter(|id| self.quorum.silence(*id) < trust && !self.latencies.disk_hangs(*id));
+        let logs = voters.filter_map(|id| Some((reached.get(&id).copied().flatten()?, id)));
+        logs.max_by_key(|(log, id)| (*log, Reverse(self.quorum.silence(*id)))).map(|(_, id)| id)
+    }
+
+    /// Called on a leader that is to be removed. One of the members that stay completes the change,
+    /// so that the cluster is not without a leader afterwards. So no node ever stores a list that
+    /// removes it.
+    async fn hand_over_to_one_of(&self, metrics: &Metrics<RT>, stay: &BTreeSet<NodeId>) {
+        if let Some(heir) = self.successor(metrics, |id| stay.contains(&id)) {
+            // Fails only if this node is stopping.
+            let _ = self.raft.trigger().transfer_leader(heir).await;
+        }
+    }
+
+    /// Takes the second step of a joint change. No other change may begin before, because the
+    /// library lets a leader take the first step back. If an earlier leader has already taken the
+    /// second step, and only some nodes know it, then two groups of nodes without a common member
+    /// can decide.
+    async fn complete(
+        &self,
+        metrics: &Metrics<RT>,
+        goal: &BTreeSet<NodeId>,
+    ) -> Result<(), Problem> {
+        if !goal.contains(&metrics.id) {
+            self.hand_over_to_one_of(metrics, goal).await;
+            return Err(self.no_leader());
+        }
+        self.propose(metrics, ChangeMembers::ReplaceAllVoters(goal.clone())).await
+    }
+
+    /// Proposes a change of the members that are known from `metrics`, and waits until it is
+    /// committed.
+    async fn propose(
+        &self,
+        metrics: &Metrics<RT>,
+        change: ChangeMembers<NodeId, MemberRecord>,
+    ) -> Result<(), Problem> {
+        let last_membership_log_id = *metrics.membership_config.log_id();
+        let known = Precondition::LastMembershipLogId { last_membership_log_id };
+        let changed = self.raft.change_membership_if(change, false, [known]);
+        let unknown = |why: String| Problem::from(Fault::OutcomeUnknown { why });
+        let deadline = RT::Instant::now() + self.timing.proposal_deadline;
+        match self.latencies.timeout_at(deadline, changed).await {
+            Some(Ok(_)) => Ok(()),
+            Some(Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(
+                ChangeMembershipError::InProgress(_),
+            )))) => {
+                Err(unknown("an earlier change of the members is not committed yet".to_owned()))
+            }
+            // The members have changed, or this leadership has only begun. The caller tries again.
+            Some(Err(RaftError::APIError(
+                ClientWriteError::ChangeMembershipError(
+                    ChangeMembershipError::UncommittedLeaderLog(_),
+                )
+                | ClientWriteError::PreconditionFailed(_),
+            ))) => Ok(()),
+            Some(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => {
+                Err(self.no_leader())
+            }
+            Some(Err(error)) => Err(unknown(error.to_string())),
+            None => {
+                Err(unknown(self.latencies.explain("no majority confirmed the change in time")))
+            }
+        }
+    }
+
+    fn as_leader(&self) -> Result<Metrics<RT>, Problem> {
+        let metrics = self.raft.metrics().borrow_watched().clone();
+        match metrics.state == ServerState::Leader {
+            true => Ok(metrics),
+            false => Err(self.no_leader()),
+        }
+    }
+
+    fn no_leader(&self) -> Problem {
+        Fault::NoLeader { leader_address: self.leader_view.now().leader_address() }.into()
+    }
+
+    /// As leader, completes a joint change that an earlier leader began, and keeps names and
+    /// addresses in the log up to date. Runs until the node stops.
+    pub(crate) async fn run(self: Arc<Self>, mut stop: Watched<bool>) {
+        loop {
+            let stopped = async { drop(stop.wait_for(|stop| *stop).await) };
+            tokio::select! {
+                biased;
+                () = stopped => return,
+                () = RT::sleep(self.timing.leaderless_timeout) => {}
+            }
+            match self.leader_view.now() {
+                LeaderView::Leading { .. } => {
+                    self.tidy().await;
+                    self.replace_emptied().await;
+                }
+                LeaderView::Following { .. } => self.forget_removed(),
+                LeaderView::Leaderless => {}
+            }
+        }
+    }
+
+    async fn tidy(&self) {
+        let (Ok(_turn), Ok(metrics)) = (self.turn.try_lock(), self.as_leader()) else { return };
+        let Some(cluster) = self.gatekeeper.cluster() else { return };
+        self.forget_removed();
+        let members = metrics.membership_config.membership();
+        let moved = members.nodes().filter_map(|(_, record)| {
+            let member = self.leader_view.directory().member(&record.member);
+            (member != record.member).then_some(member)
+        });
+        let moved = records(moved, &cluster, &leavers(members));
+        let changed = match members.get_joint_config().as_slice() {
+            [_, goal] => self.complete(&metrics, goal).await,
+            _ if !moved.is_empty() => self.propose(&metrics, ChangeMembers::SetNodes(moved)).await,
+            _ => return,
+        };
+        if let Err(problem) = changed {
+            tracing::info!(%problem, "a change of the members is not complete yet");
+        }
+    }
+
+    /// Forgets the starts of nodes that are no longer members.
+    fn forget_removed(&self) {
+        if let Some(list) = self.committed() {
+            self.gatekeeper.forget_all_but(&list.members.iter().map(Member::node_id).collect());
+        }
+    }
+
+    /// The newest list of members, if it is committed.
+    pub(crate) fn committed(&self) -> Option<CommittedMembers> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let listed = &metrics.membership_config;
+        let set_by = listed.log_id().filter(|set_by| metrics.last_applied >= Some(*set_by))?;
+        let directory = self.leader_view.directory();
+        Some(CommittedMembers {
+            members: listed.nodes().map(|(_, record)| directory.member(&record.member)).collect(),
+            voters: listed.voter_ids().collect(),
+            leavers: leavers(listed.membership()).to_vec(),
+            set_by,
+        })
+    }
+}
+
+/// The members of a cluster, as they are written into its log.
+fn records(
+    members: impl IntoIterator<Item = Member>,
+    cluster: &Arc<ClusterKey>,
+    leavers: &Arc<[Member]>,
+) -> BTreeMap<NodeId, MemberRecord> {
+    let record = |member: Member| {
+        let (cluster, leavers) = (cluster.clone(), leavers.clone());
+        (member.node_id(), MemberRecord { member, cluster, leavers })
+    };
+    members.into_iter().map(record).collect()
+}
+
+fn check_size(voters: usize) -> Result<(), MembersRefusal> {
+    let voters = voters as u64;
+    match (1..=VOTERS_MAX).contains(&voters) {
+        true => Ok(()),
+        false => Err(MembersRefusal::MembersOutOfBounds { voters, limit: VOTERS_MAX }),
+    }
+}
+
+/// Refuses a node in `add` whose name occurs twice in `all`, because operators could not tell the
+/// two apart. Other names may occur twice, because a member and its successor are both listed until
+/// a replacement is complete.
+fn check_names(add: &[Member], all: &[Member]) -> Result<(), MembersRefusal> {
+    let mut seen = BTreeSet::new();
+    let twice: BTreeSet<&Name> =
+        all.iter().map(|node| &node.name).filter(|name| !seen.insert(*name)).collect();
+    match add.iter().find(|node| twice.contains(&node.name)) {
+        Some(second) => Err(MembersRefusal::NameTaken { name: second.name.to_string() }),
+        None => Ok(()),
+    }
+}
+
+fn names(members: &[Member]) -> String {
+    members.iter().map(|member| member.name.as_str()).collect::<Vec<_>>().join(", ")
+}

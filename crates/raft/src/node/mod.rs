@@ -1,0 +1,272 @@
+//! The handle through which the rest of the program uses a Raft node.
+
+mod consensus;
+pub(crate) mod handler;
+mod observer;
+pub(crate) mod start;
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::sync::Arc;
+
+use futures_util::future::{BoxFuture, Shared};
+use leasehold_api::Problem;
+use leasehold_core::{Command, LeaseState};
+use leasehold_limits::table::READS_WAITING;
+use leasehold_types::{ClusterId, Fault, NodeId, Source};
+use tokio::sync::mpsc::error::TrySendError;
+use tokio::sync::{broadcast, mpsc, oneshot};
+
+use self::consensus::Consensus;
+use crate::barrier::BarrierWaiter;
+use crate::config::{ClusterInit, Member};
+use crate::membership::{CommittedMembers, MembersChange};
+use crate::peer::auth::Gatekeeper;
+use crate::peer::latency::LatencyReport;
+use crate::peer::transport::PeerHandler;
+use crate::propose::proposal::{Outcomes, Proposal, Reply};
+use crate::state_machine::change::Change;
+use crate::status::{Failure, NodeFailure, NodeStatus, Role};
+use crate::watched::{Publisher, Watched};
+
+/// Resolves when a background task or thread has ended.
+pub(crate) type Ended = Shared<BoxFuture<'static, ()>>;
+
+/// A handle to one member of a cluster. Clones share the node. Call [`Node::shutdown`] before you
+/// drop the last clone.
+#[derive(Clone)]
+pub struct Node {
+    pub(crate) inner: Arc<Inner>,
+}
+
+pub(crate) struct Inner {
+    pub(crate) runtime: Arc<dyn leasehold_net::Runtime>,
+    pub(crate) consensus: Arc<dyn Consensus>,
+    pub(crate) barriers: mpsc::Sender<BarrierWaiter>,
+    pub(crate) status: Watched<NodeStatus>,
+    pub(crate) feed: broadcast::Sender<Arc<Change>>,
+    pub(crate) stop: Publisher<bool>,
+    pub(crate) handler: Arc<dyn PeerHandler>,
+    pub(crate) gatekeeper: Arc<Gatekeeper>,
+    pub(crate) proposer: Ended,
+    pub(crate) log_ended: Ended,
+    pub(crate) failure: Failure,
+}
+
+impl fmt::Debug for Node {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Node({})", self.own().name)
+    }
+}
+
+impl Node {
+    /// Queues a command, or fails at once if the queue is full. A follower forwards its queued
+    /// commands to the leader. The queue serves callers round-robin, and each caller's connections
+    /// round-robin.
+    ///
+    /// # Errors
+    /// [`Fault::QueueFull`], or [`Fault::ShuttingDown`] if the node is stopping or has failed. The
+    /// [`Proposal`] returns all other faults.
+    pub fn propose(&self, source: Source, command: Command) -> Result<Proposal, Fault> {
+        let (reply, proposal) = Proposal::promised();
+        self.take_in(source, command, reply)?;
+        Ok(proposal)
+    }
+
+    /// Like [`Node::propose`], but sends the outcome to `outcomes`, labelled with `number`.
+    /// Commands that are in flight at the same time must have different numbers. After an error,
+    /// `number` may be used again.
+    ///
+    /// # Errors
+    /// Those of [`Node::propose`].
+    pub fn propose_into(
+        &self,
+        source: Source,
+        command: Command,
+        outcomes: &Outcomes,
+        number: usize,
+    ) -> Result<(), Fault> {
+        self.take_in(source, command, outcomes.promise(number))
+    }
+
+    fn take_in(&self, source: Source, command: Command, reply: Reply) -> Result<(), Fault> {
+        if self.inner.failure.get().is_some() {
+            reply.dismiss();
+            return Err(Fault::ShuttingDown);
+        }
+        self.inner.consensus.propose(source, command, reply)
+    }
+
+    /// Waits until this node's state includes every outcome that any node had returned before the
+    /// call. A [`Node::query`] after it is a linearizable read (ReadIndex; Ongaro, PhD thesis,
+    /// 6.4). Calls that wait at the same time share one request to the leader.
+    ///
+    /// # Errors
+    /// [`Fault::NoLeader`] if no leader confirmed its majority in time, [`Fault::QueueFull`],
+    /// [`Fault::ShuttingDown`].
+    pub async fn barrier(&self) -> Result<(), Fault> {
+        let (waiter, passed) = oneshot::channel();
+        self.inner.barriers.try_send(waiter).map_err(|refused| match refused {
+            TrySendError::Full(_) => READS_WAITING.exceeded(),
+            TrySendError::Closed(_) => Fault::ShuttingDown,
+        })?;
+        self.inner.consensus.barrier(passed).await.ok_or_else(|| self.no_leader())?
+    }
+
+    /// Runs `read` on this node's state, which may lag behind the leader's. After a
+    /// [`Node::barrier`] the read is linearizable. Keep `read` short, because no batch is applied
+    /// while it runs.
+    ///
+    /// # Errors
+    /// [`Fault::NoLeader`] before the cluster is initialised, [`Fault::ShuttingDown`].
+    pub async fn query<T, F>(&self, read: F) -> Result<T, Fault>
+    where
+        F: FnOnce(&LeaseState) -> T + Send + 'static,
+        T: Send + 'static,
+    {
+        let (reply, answer) = oneshot::channel();
+        self.inner.consensus.query(Box::new(|state| drop(reply.send(state.map(read))))).await;
+        answer.await.map_err(|_| Fault::ShuttingDown)?.ok_or_else(|| self.no_leader())
+    }
+
+    fn no_leader(&self) -> Fault {
+        let status = self.inner.status.borrow();
+        let leader = status.leader.as_ref().filter(|leader| leader.node_id() != status.node_id);
+        Fault::NoLeader { leader_address: leader.map(|leader| leader.client_address.clone()) }
+    }
+
+    /// Subscribes to all changes of this node's state from now on. A receiver that is too slow gets
+    /// [`broadcast::error::RecvError::Lagged`] and must then read the state anew.
+    pub fn applied(&self) -> broadcast::Receiver<Arc<Change>> {
+        self.inner.feed.subscribe()
+    }
+
+    /// Tasks and timers on the runtime of this node. Compare its instants only with each other.
+    pub fn runtime(&self) -> &Arc<dyn leasehold_net::Runtime> {
+        &self.inner.runtime
+    }
+
+    /// This node's status. It may be outdated.
+    pub fn status(&self) -> NodeStatus {
+        self.inner.status.borrow().clone()
+    }
+
+    /// How slow this node's disk and its links to the other members are.
+    pub fn latencies(&self) -> LatencyReport {
+        self.inner.consensus.latencies()
+    }
+
+    /// Watches [`Node::status`] for changes.
+    pub fn watch_status(&self) -> Watched<NodeStatus> {
+        self.inner.status.clone()
+    }
+
+    /// Waits until the node has failed permanently. The process should then exit with a non-zero
+    /// status, unless the node was removed. Never returns if [`Node::shutdown`] stops a node that
+    /// has not failed.
+    pub async fn failed(&self) -> NodeFailure {
+        self.inner.failure.noted().await
+    }
+
+    /// Whether this node has stopped because it was removed from its cluster.
+    pub fn was_removed(&self) -> bool {
+        self.inner.failure.get() == Some(NodeFailure::Removed)
+    }
+
+    /// This node, as other members know it.
+    pub fn own(&self) -> &Member {
+        self.inner.gatekeeper.own()
+    }
+
+    /// The cluster that this node belongs to. `None` before it is initialised, or before it has
+    /// taken this node in.
+    pub fn cluster_id(&self) -> Option<ClusterId> {
+        self.inner.gatekeeper.cluster().map(|cluster| cluster.id.clone())
+    }
+
+    /// The state with which the cluster of this node began. `None` if it belongs to no cluster.
+    pub fn initial_state(&self) -> Option<LeaseState> {
+        let cluster = self.inner.gatekeeper.cluster()?;
+        let state = LeaseState::restore(&cluster.initial_state);
+        Some(state.expect("it was checked when the list of members was read"))
+    }
+
+    /// Initialises a cluster. This node must be one of its members, and all must be up and belong
+    /// to no cluster.
+    ///
+    /// # Errors
+    /// [`Problem::Members`], [`Problem::BadField`], or [`Fault::ShuttingDown`].
+    pub async fn init(&self, cluster_init: impl Into<ClusterInit>) -> Result<ClusterId, Problem> {
+        self.inner.consensus.init(cluster_init.into()).await
+    }
+
+    /// Takes the next step of a change of members, if this node leads. Repeat the call until it
+    /// returns [`MembersChange::Done`]. Members in `add` change nothing, and neither do other nodes
+    /// in `remove`.
+    ///
+    /// # Errors
+    /// [`Problem::Members`], or a [`Fault`].
+    pub async fn change_members(
+        &self,
+        add: Vec<Member>,
+        remove: &BTreeSet<NodeId>,
+    ) -> Result<MembersChange, Problem> {
+        self.inner.consensus.change_members(add, remove).await
+    }
+
+    /// Calls members at new addresses. Returns true if the log had these addresses already.
+    ///
+    /// # Errors
+    /// [`Problem::Members`], if a node does not answer there or was removed.
+    pub async fn readdress(&self, nodes: &[Member]) -> Result<bool, Problem> {
+        self.inner.consensus.readdress(nodes).await
+    }
+
+    /// Whether another member answers a call of this node now.
+    pub async fn ping(&self, node_id: NodeId) -> bool {
+        self.inner.consensus.ping(node_id).await
+    }
+
+    /// The members as this node knows them. `None` while its newest list is not known to be
+    /// committed.
+    pub fn committed_members(&self) -> Option<CommittedMembers> {
+        self.inner.consensus.committed_members()
+    }
+
+    /// If this node leads, hands leadership to the follower with the longest log. Waits until
+    /// another node leads, but at most [`crate::Timing::hand_over`]. Returns true if this node no
+    /// longer leads.
+    pub async fn hand_over_leadership(&self) -> bool {
+        self.hand_over_to(|_| true).await
+    }
+
+    /// Like [`Node::hand_over_leadership`], but only to a node that is `fit`.
+    pub async fn hand_over_to(&self, fit: impl Fn(NodeId) -> bool) -> bool {
+        let handed_over = self.inner.consensus.hand_over_to(&fit);
+        handed_over.await
+    }
+
+    /// Starts a snapshot in the background, even if none is due.
+    pub async fn take_snapshot(&self) {
+        self.inner.consensus.take_snapshot().await;
+    }
+
+    /// Stops the node. Queued commands fail with [`Fault::ShuttingDown`], commands in flight with
+    /// [`Fault::OutcomeUnknown`]. Returns when all tasks have ended and everything written is on
+    /// disk.
+    pub async fn shutdown(&self) {
+        self.inner.stop.send_replace(true);
+        self.inner.proposer.clone().await;
+        self.inner.consensus.shutdown().await;
+        let mut status = self.inner.status.clone();
+        // The wait fails only if the observer has already ended.
+        let _ = status.wait_for(|status| status.role == Role::Stopped).await;
+        self.inner.log_ended.clone().await;
+    }
+
+    /// The handler for calls from peers. Pass it to [`crate::grpc::peer_service`] or to another
+    /// transport.
+    pub fn peer_handler(&self) -> Arc<dyn PeerHandler> {
+        self.inner.handler.clone()
+    }
+}

@@ -1,0 +1,51 @@
+//! Calls between nodes over gRPC: an implementation of [`crate::transport`].
+//!
+//! There is one long-lived connection for each peer and [lane](crate::transport::Lane), a class of
+//! messages. Every call has a deadline, and every message a size limit. Caller and callee identify
+//! themselves in gRPC metadata, which is verified before the message is read.
+//!
+//! This is the only module that needs tokio's timers. A [`Connector`](leasehold_net::Connector)
+//! opens the outgoing connections.
+
+mod client;
+mod server;
+
+use bytes::Bytes;
+use leasehold_api::pb::peer::v1 as pb;
+use prost::Message;
+use tonic::metadata::{MetadataMap, MetadataValue};
+
+use super::transport::PeerFault;
+
+pub use client::transport;
+pub use server::{Gate, GrpcPeers, PeerPort, peer_service};
+
+/// Metadata key: the identity of the caller, and the id of the node that it wants to reach.
+const CALL: &str = "leasehold-call-bin";
+/// Metadata key: the identity of the answering node.
+const FACTS: &str = "leasehold-facts-bin";
+/// Metadata key: the fault that the peer's handler returned. Errors of the gRPC library itself do
+/// not have it.
+const FAULT: &str = "leasehold-peer-fault";
+
+/// The error message for every caller without the cluster's secret. It gives no reason, because a
+/// reason would help an attacker.
+const REFUSAL: &str = "the call was refused; the reason is in the log of the node that was called";
+const NOT_BELIEVED: &str = "NOT_BELIEVED";
+const MALFORMED: &str = "MALFORMED";
+const STOPPING: &str = "STOPPING";
+
+fn put(metadata: &mut MetadataMap, key: &'static str, message: &impl Message) {
+    metadata.insert_bin(key, MetadataValue::from_bytes(&leasehold_api::seal(message)));
+}
+
+fn get<M: Message + Default>(metadata: &MetadataMap, key: &'static str) -> Result<M, PeerFault> {
+    let malformed = |what: &str| PeerFault::Malformed { why: format!("metadata {key} {what}") };
+    let value = metadata.get_bin(key).ok_or_else(|| malformed("is missing"))?;
+    let bytes: Bytes = value.to_bytes().map_err(|_| malformed("is not base64"))?;
+    leasehold_api::unseal(bytes).ok_or_else(|| malformed("does not match its checksum"))
+}
+
+fn facts(metadata: &MetadataMap) -> Result<pb::Facts, PeerFault> {
+    get(metadata, FACTS)
+}

@@ -1,0 +1,266 @@
+//! The measured latencies of disks and links, which the timeouts of a node follow.
+//!
+//! The log writer times its syncs, and the prober times its calls to the other members. The latency
+//! of a peer is the round trip to it plus the sync of its disk: the time in which it acknowledges
+//! an entry. Only liveness depends on these values.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use leasehold_types::{Name, NodeId};
+use openraft_rt::{AsyncRuntime, Instant};
+use parking_lot::Mutex;
+
+use super::failure_detector::Silence;
+use crate::config::Member;
+use crate::config::timing::Timing;
+use crate::log::sync_timer::{Samples, SyncTimer};
+
+/// No larger latency counts, so that a disk that hangs does not make timeouts endless.
+const LATENCY_MAX: Duration = Duration::from_secs(5);
+
+/// A disk or a link is reported as slow from this latency on.
+const SLOW: Duration = Duration::from_millis(50);
+
+/// A single sync of this length is reported, even if the others are quick.
+const STALL: Duration = Duration::from_secs(1);
+
+/// The end of a slowness is logged at the earliest after this time, so that a value near [`SLOW`]
+/// does not fill the log.
+const LOGGED_FOR: Duration = Duration::from_secs(30);
+
+/// A request may take this many latencies. A read on a follower needs the most: it waits for the
+/// read before it, and each of them for a call to the leader, a commit, and the news of that
+/// commit.
+const LATENCIES_PER_REQUEST: u32 = 8;
+
+/// What a node has measured.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LatencyReport {
+    /// How long its recent writes to the log took, with their syncs. Zero if it wrote nothing for
+    /// 20 s.
+    pub sync: Duration,
+    /// The round trip to each other member. `None` if that member does not answer this node's
+    /// calls.
+    pub round_trips: BTreeMap<NodeId, Option<Duration>>,
+}
+
+/// Logs when a disk or link becomes slow, each time its latency has doubled, and when it is quick
+/// again.
+#[derive(Debug)]
+struct SlownessLog<I>(Option<(Duration, I)>);
+
+impl<I: Instant> SlownessLog<I> {
+    fn note(&mut self, latency: Duration, what: std::fmt::Arguments<'_>) {
+        if latency >= self.0.map_or(SLOW, |(logged, _)| logged * 2) {
+            tracing::warn!("{what} is slow: {} ms", latency.as_millis());
+            self.0 = Some((latency, I::now()));
+        } else if latency < SLOW / 2 && self.0.is_some_and(|(_, at)| at.elapsed() >= LOGGED_FOR) {
+            tracing::info!("{what} is quick again: {} ms", latency.as_millis());
+            self.0 = None;
+        }
+    }
+}
+
+/// What the probes found out about a peer.
+#[derive(Debug)]
+struct Peer<I> {
+    name: Name,
+    /// Only their median counts, because a call that waited for the end of an outage says nothing
+    /// about the link.
+    round_trips: Samples,
+    sync: Duration,
+    /// The members that do not answer this peer. `None` before its first answer.
+    unreachable: Option<BTreeSet<NodeId>>,
+    silence: Silence<I>,
+    answers: bool,
+    /// Why the last probe failed.
+    fault: Option<String>,
+    log: SlownessLog<I>,
+}
+
+impl<I> Peer<I> {
+    fn round_trip(&self) -> Duration {
+        self.round_trips.median_and_max().0
+    }
+}
+
+#[derive(Debug)]
+struct State<I> {
+    peers: BTreeMap<NodeId, Peer<I>>,
+    majority: Duration,
+    slowest: Duration,
+    log: SlownessLog<I>,
+}
+
+/// The latencies of this node's disk and of its peers.
+#[derive(Debug)]
+pub(crate) struct Latencies<RT: AsyncRuntime> {
+    own: NodeId,
+    syncs: Arc<SyncTimer<RT::Instant>>,
+    state: Mutex<State<RT::Instant>>,
+    timing: Timing,
+}
+
+impl<RT: AsyncRuntime> Latencies<RT> {
+    pub(crate) fn new(own: NodeId, syncs: Arc<SyncTimer<RT::Instant>>, timing: Timing) -> Self {
+        let (majority, slowest) = (Duration::ZERO, Duration::ZERO);
+        let state = State { peers: BTreeMap::new(), majority, slowest, log: SlownessLog(None) };
+        Self { own, syncs, state: Mutex::new(state), timing }
+    }
+
+    /// Sets the peers that are probed from now on.
+    pub(crate) fn track(&self, members: &[Member]) {
+        let peers = &mut self.state.lock().peers;
+        peers.retain(|id, _| members.iter().any(|member| member.node_id() == *id));
+        for member in members {
+            peers.entry(member.node_id()).or_insert_with(|| Peer {
+                name: member.name.clone(),
+                round_trips: Samples::default(),
+                sync: Duration::ZERO,
+                unreachable: None,
+                silence: Silence::since(RT::Instant::now()),
+                answers: true,
+                fault: None,
+                log: SlownessLog(None),
+            });
+        }
+    }
+
+    /// Records the answer to a probe: the peer's sync time, and the members that do not answer that
+    /// peer.
+    pub(crate) fn answered(
+        &self,
+        id: NodeId,
+        round_trip: Duration,
+        sync: Duration,
+        unreachable: BTreeSet<NodeId>,
+    ) {
+        let mut state = self.state.lock();
+        let Some(peer) = state.peers.get_mut(&id) else { return };
+        let now = RT::Instant::now();
+        if !peer.answers {
+            let silence = peer.silence.lasted(now, self.timing.heartbeat);
+            tracing::info!(peer = %peer.name, ?silence, "a peer answers again");
+        }
+        peer.round_trips.push(round_trip);
+        (peer.sync, peer.unreachable) = (sync, Some(unreachable));
+        (peer.silence, peer.answers, peer.fault) = (Silence::since(now), true, None);
+    }
+
+    pub(crate) fn failed(&self, id: NodeId, fault: String) {
+        if let Some(peer) = self.state.lock().peers.get_mut(&id) {
+            peer.fault = Some(fault);
+        }
+    }
+
+    /// Counts the silence of the peers, computes the latencies anew, and logs what has changed.
+    pub(crate) fn tick(&self, voters: &BTreeSet<NodeId>) {
+        let (now, tick) = (RT::Instant::now(), self.timing.heartbeat);
+        let own = self.own_sync();
+        let mut state = self.state.lock();
+        state.log.note(self.reported_sync(), format_args!("syncing this node's disk"));
+        let (mut of_voters, mut slowest) = (vec![own], own);
+        for (id, peer) in &mut state.peers {
+            peer.silence.tick(now, tick);
+            let (silence, round_trip) = (peer.silence.lasted(now, tick), peer.round_trip());
+            if peer.answers && silence > self.timing.quorum_timeout + round_trip * 2 {
+                let fault = peer.fault.as_deref().unwrap_or("no answer");
+                tracing::warn!(peer = %peer.name, ?silence, fault, "a peer does not answer");
+                peer.answers = false;
+            }
+            if peer.answers {
+                peer.log.note(round_trip, format_args!("the round trip to {}", peer.name));
+                let latency = round_trip.saturating_add(peer.sync).min(LATENCY_MAX);
+                slowest = slowest.max(latency);
+                of_voters.extend(voters.contains(id).then_some(latency));
+            }
+        }
+        of_voters.sort_unstable();
+        state.majority = of_voters[(voters.len() / 2).min(of_voters.len() - 1)];
+        state.slowest = slowest;
+    }
+
+    /// The longest of the last writes to this node's log.
+    pub(crate) fn own_sync(&self) -> Duration {
+        self.syncs.median_and_max().1.min(LATENCY_MAX)
+    }
+
+    fn reported_sync(&self) -> Duration {
+        let (median, max) = self.syncs.median_and_max();
+        if max >= STALL { max } else { median }
+    }
+
+    /// The latency within which a majority of the voters acknowledges an entry. A slow minority
+    /// does not change it, so one slow node cannot delay a failover.
+    pub(crate) fn majority(&self) -> Duration {
+        self.state.lock().majority
+    }
+
+    /// How much longer than on a quick cluster a request may take. It follows the slowest member
+    /// that answers, because this member may be the leader.
+    pub(crate) fn allowance(&self) -> Duration {
+        self.state.lock().slowest * LATENCIES_PER_REQUEST
+    }
+
+    /// Waits for `work` until `deadline` plus the [allowance](Self::allowance), which may grow
+    /// meanwhile.
+    pub(crate) async fn timeout_at<F>(&self, deadline: RT::Instant, work: F) -> Option<F::Output>
+    where
+        F: Future + Send,
+    {
+        tokio::pin!(work);
+        let mut until = deadline;
+        loop {
+            if let Ok(output) = RT::timeout_at(until, &mut work).await {
+                return Some(output);
+            }
+            let extended = deadline + self.allowance();
+            until = Some(extended).filter(|extended| *extended > until)?;
+        }
+    }
+
+    /// Whether `from` can call `to`, as far as this node knows.
+    pub(crate) fn can_call(&self, from: NodeId, to: NodeId) -> bool {
+        let state = self.state.lock();
+        let answering = |id| state.peers.get(&id).filter(|peer| peer.answers);
+        if from == self.own {
+            return to == from || answering(to).is_some();
+        }
+        let unreachable = answering(from).and_then(|peer| peer.unreachable.as_ref());
+        unreachable.is_some_and(|unreachable| !unreachable.contains(&to))
+    }
+
+    /// Whether `from` has reported that it cannot call this node.
+    pub(crate) fn misses_this_node(&self, from: NodeId) -> bool {
+        self.can_call(from, from) && !self.can_call(from, self.own)
+    }
+
+    /// Whether a write to this member's log has lately taken [`LATENCY_MAX`] or more.
+    pub(crate) fn disk_hangs(&self, id: NodeId) -> bool {
+        let of_peer = self.state.lock().peers.get(&id).map(|peer| peer.sync);
+        of_peer.or_else(|| (id == self.own).then(|| self.own_sync())) >= Some(LATENCY_MAX)
+    }
+
+    pub(crate) fn report(&self) -> LatencyReport {
+        let state = self.state.lock();
+        let peers = state.peers.iter();
+        let round_trips = peers.map(|(id, peer)| (*id, peer.answers.then(|| peer.round_trip())));
+        LatencyReport { sync: self.reported_sync(), round_trips: round_trips.collect() }
+    }
+
+    /// Adds the slowest disk or link to the text of an error, if one is slow.
+    pub(crate) fn explain(&self, error: &str) -> String {
+        let state = self.state.lock();
+        let of_peers = state.peers.values().filter(|peer| peer.answers).flat_map(|peer| {
+            let link = (peer.round_trip(), format!("the round trip to {}", peer.name));
+            [link, (peer.sync, format!("syncing the disk of {}", peer.name))]
+        });
+        let own = (self.reported_sync(), "syncing this node's disk".to_owned());
+        match of_peers.chain([own]).max().filter(|(latency, _)| *latency >= SLOW) {
+            Some((latency, what)) => format!("{error}; {what} is slow: {} ms", latency.as_millis()),
+            None => error.to_owned(),
+        }
+    }
+}

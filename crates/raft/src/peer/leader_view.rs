@@ -1,0 +1,121 @@
+//! This node's view of the leadership: the node leads, follows another leader, or knows no leader.
+//!
+//! The view may be outdated. That is safe, because proposals are bound to the term in this view,
+//! and the consensus library refuses them once that term is over.
+
+use std::fmt;
+use std::sync::Arc;
+
+use leasehold_types::Address;
+use openraft::ServerState;
+use openraft::async_runtime::WatchReceiver;
+use openraft::metrics::RaftServerMetrics;
+use openraft::type_config::alias::WatchReceiverOf;
+use openraft_rt::AsyncRuntime;
+
+use super::directory::Directory;
+use super::failure_detector::LeaderDetector;
+use crate::config::Member;
+use crate::library::types::{Types, Vote};
+
+/// The leadership, as one node sees it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum LeaderView {
+    /// This node leads, in this term.
+    Leading { term: u64 },
+    /// Another node leads, and this node heard from it recently.
+    Following { leader: Member },
+    /// This node knows no leader.
+    Leaderless,
+}
+
+impl LeaderView {
+    /// The address of the leader for clients, if it is another node.
+    pub(crate) fn leader_address(&self) -> Option<Address> {
+        match self {
+            Self::Following { leader } => Some(leader.client_address.clone()),
+            Self::Leading { .. } | Self::Leaderless => None,
+        }
+    }
+}
+
+/// A watch on this node's [`LeaderView`].
+pub(crate) struct LeaderWatch<RT: AsyncRuntime> {
+    metrics: WatchReceiverOf<Types<RT>, RaftServerMetrics<Types<RT>>>,
+    leader: Arc<LeaderDetector<RT>>,
+    directory: Directory,
+}
+
+impl<RT: AsyncRuntime> Clone for LeaderWatch<RT> {
+    fn clone(&self) -> Self {
+        let Self { metrics, leader, directory } = self;
+        Self { metrics: metrics.clone(), leader: leader.clone(), directory: directory.clone() }
+    }
+}
+
+impl<RT: AsyncRuntime> fmt::Debug for LeaderWatch<RT> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("LeaderWatch")
+    }
+}
+
+impl<RT: AsyncRuntime> LeaderWatch<RT> {
+    pub(crate) fn new(
+        metrics: WatchReceiverOf<Types<RT>, RaftServerMetrics<Types<RT>>>,
+        leader: Arc<LeaderDetector<RT>>,
+        directory: Directory,
+    ) -> Self {
+        Self { metrics, leader, directory }
+    }
+
+    /// Records that an append from the leader named in `vote` has arrived. Ignores leaders of
+    /// earlier terms.
+    pub(crate) fn heard_leader_of(&self, vote: &Vote) {
+        if vote.leader_id.term >= self.metrics.borrow_watched().vote.leader_id.term {
+            self.leader.heard();
+        }
+    }
+
+    pub(crate) fn now(&self) -> LeaderView {
+        let metrics = self.metrics.borrow_watched();
+        let vote = metrics.vote;
+        if metrics.state == ServerState::Leader
+            && vote.committed
+            && vote.leader_id.voted_for == metrics.id
+        {
+            return LeaderView::Leading { term: vote.leader_id.term };
+        }
+        let leader = metrics
+            .current_leader
+            .filter(|leader| *leader != metrics.id && self.leader.trusts())
+            .and_then(|leader| {
+                let logged = metrics.membership_config.get_node(&leader)?;
+                Some(self.directory.member(&logged.member))
+            });
+        leader.map_or(LeaderView::Leaderless, |leader| LeaderView::Following { leader })
+    }
+
+    pub(crate) fn directory(&self) -> &Directory {
+        &self.directory
+    }
+
+    /// Waits until this node knows a new leader in place of `leader`. The new leader may be this
+    /// node itself.
+    pub(crate) async fn superseded(&mut self, leader: &Member) {
+        loop {
+            match self.now() {
+                LeaderView::Leaderless => {}
+                LeaderView::Following { leader: now } if now == *leader => {}
+                LeaderView::Following { .. } | LeaderView::Leading { .. } => return,
+            }
+            self.changed().await;
+        }
+    }
+
+    /// Waits until the view may have changed. Never resolves after the node has stopped.
+    pub(crate) async fn changed(&mut self) {
+        if self.metrics.changed().await.is_err() {
+            std::future::pending().await
+        }
+    }
+}

@@ -1,0 +1,16 @@
+//! Calls to the other nodes, and what this node learns from them.
+//!
+//! Reading order: [`transport`] is the interface, and [`grpc`] implements it. [`auth`] verifies the
+//! other node. [`calls`] sends calls, and [`network`] lets the consensus library use it.
+
+pub(crate) mod auth;
+pub(crate) mod calls;
+pub(crate) mod directory;
+pub(crate) mod failure_detector;
+pub mod grpc;
+pub(crate) mod latency;
+pub(crate) mod leader_view;
+pub(crate) mod network;
+mod piggyback;
+pub(crate) mod quorum_gate;
+pub mod transport;

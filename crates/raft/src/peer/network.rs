@@ -1,0 +1,431 @@
+//! The consensus library's network interface, implemented with [`Peers`].
+
+use std::collections::BTreeMap;
+use std::future::Future;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::{self, BoxFuture};
+use futures_util::stream::{self, BoxStream};
+use futures_util::{Stream, StreamExt};
+use leasehold_api::pb::peer::v1 as pb;
+use leasehold_types::NodeId;
+use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
+    StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+};
+use openraft::{LogIdOptionExt, OptionalSend};
+use openraft_rt::{AsyncRuntime, Instant, Select2};
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+use super::calls::Peers;
+use super::directory::Directory;
+use super::latency::Latencies;
+use super::piggyback::ride_on_entries;
+use super::quorum_gate::QuorumGate;
+use super::transport::{Lane, Messages, PeerFault, Replies, Rpc, rpc};
+use crate::config::timing::Timing;
+use crate::config::{Limits, Member, NodeConfig};
+use crate::library::types::{MemberRecord, Types, Vote};
+use crate::library::wire::{self, BadMessage};
+use crate::log::store::LogReader;
+use crate::state_machine::Snapshot;
+
+type RpcResult<T, RT> = Result<T, RPCError<Types<RT>>>;
+
+/// Makes a [`Network`] for each peer.
+#[derive(Debug)]
+pub(crate) struct NetworkFactory<RT: AsyncRuntime> {
+    shared: Arc<Shared<RT>>,
+}
+
+#[derive(Debug)]
+struct Shared<RT: AsyncRuntime> {
+    peers: Arc<Peers<RT>>,
+    gate: Arc<QuorumGate<RT>>,
+    latencies: Arc<Latencies<RT>>,
+    directory: Directory,
+    log: LogReader,
+    timing: Timing,
+    limits: Limits,
+    /// How many transfers to a peer have timed out since the last one that succeeded. A new term
+    /// does not reset it.
+    timeouts: Mutex<BTreeMap<(NodeId, Lane), u32>>,
+}
+
+impl<RT: AsyncRuntime> NetworkFactory<RT> {
+    pub(crate) fn new(
+        peers: Arc<Peers<RT>>,
+        gate: Arc<QuorumGate<RT>>,
+        latencies: Arc<Latencies<RT>>,
+        directory: Directory,
+        log: LogReader,
+        config: &NodeConfig,
+    ) -> Self {
+        let (timing, limits) = (config.timing.clone(), config.limits.clone());
+        let timeouts = Mutex::default();
+        let shared = Shared { peers, gate, latencies, directory, log, timing, limits, timeouts };
+        Self { shared: Arc::new(shared) }
+    }
+
+    fn network(&self, node: &MemberRecord, pipelined: bool) -> Network<RT> {
+        let (target, shared) = (node.member.clone(), self.shared.clone());
+        Network {
+            target,
+            shared,
+            pipelined,
+            heartbeats: Arc::default(),
+            acknowledged: Arc::default(),
+        }
+    }
+}
+
+/// The timeout of a transfer doubles at most this often.
+const DOUBLINGS_MAX: u32 = 4;
+
+impl<RT: AsyncRuntime> Shared<RT> {
+    async fn heartbeat(
+        &self,
+        target: &Member,
+        heartbeats: &Heartbeats,
+        request: AppendEntriesRequest<Types<RT>>,
+    ) -> RpcResult<StreamAppendResult<Types<RT>>, RT> {
+        let edition = heartbeats.edition.load(Ordering::Relaxed);
+        let news = self.peers.news(target.node_id(), edition);
+        let (edition, known) = news.unwrap_or((edition, Vec::new()));
+        let others = self.peers.reach(target.node_id());
+        let request = pb::AppendRequest { known, others, ..wire::append_to_wire(request) };
+        let within = self.timing.quorum_timeout + self.latencies.allowance();
+        let within = within.min(self.timing.answer_max);
+        let reply = self.peers.call(target, Lane::Urgent, rpc::Append(request), within).await;
+        let reply = wire::append_reply_from_wire(reply.map_err(rpc_error)?).map_err(bad_reply)?;
+        heartbeats.edition.store(edition, Ordering::Relaxed);
+        match &reply {
+            Err(StreamAppendError::HigherVote(vote)) => drop(heartbeats.higher_vote.set(*vote)),
+            _ => self.gate.answered_heartbeat(target.node_id()),
+        }
+        Ok(reply)
+    }
+
+    /// The timeout for a transfer of entries or of a snapshot. It doubles with each timeout,
+    /// because the latencies say nothing about the bandwidth.
+    fn timeout(&self, peer: NodeId, lane: Lane, first: Duration) -> Duration {
+        let doublings = self.timeouts.lock().get(&(peer, lane)).copied().unwrap_or(0);
+        first * (1 << doublings.min(DOUBLINGS_MAX))
+    }
+
+    /// Records the result of a transfer for [`Self::timeout`].
+    fn note<T>(&self, peer: NodeId, lane: Lane, result: Result<T, PeerFault>) -> RpcResult<T, RT> {
+        match &result {
+            Ok(_) => drop(self.timeouts.lock().remove(&(peer, lane))),
+            Err(PeerFault::NoAnswer { .. }) => {
+                *self.timeouts.lock().entry((peer, lane)).or_default() += 1
+            }
+            Err(_) => {}
+        }
+        result.map_err(rpc_error)
+    }
+}
+
+impl<RT: AsyncRuntime> RaftNetworkFactory<Types<RT>> for NetworkFactory<RT> {
+    type Network = Network<RT>;
+
+    async fn new_client(&mut self, _: NodeId, node: &MemberRecord) -> Network<RT> {
+        self.network(node, true)
+    }
+
+    async fn new_heartbeat_client(&mut self, _: NodeId, node: &MemberRecord) -> Network<RT> {
+        self.network(node, false)
+    }
+}
+
+/// The consensus library's interface to one peer.
+#[derive(Debug)]
+pub(crate) struct Network<RT: AsyncRuntime> {
+    /// The peer as it is in the log.
+    target: Member,
+    shared: Arc<Shared<RT>>,
+    /// Whether all appends are sent on one stream. True for replication. Heartbeats are single
+    /// calls.
+    pipelined: bool,
+    heartbeats: Arc<Heartbeats>,
+    /// How many entries the peer has acknowledged.
+    acknowledged: Arc<AtomicU64>,
+}
+
+#[derive(Debug, Default)]
+struct Heartbeats {
+    /// The version of [`Peers::news`] that the peer received last. Only a newer version is sent.
+    edition: AtomicU64,
+    /// A later vote that the peer has reported. It answers the next heartbeat too, because the
+    /// library drops late answers.
+    higher_vote: OnceLock<Vote>,
+}
+
+impl<RT: AsyncRuntime> Network<RT> {
+    /// The peer at its current address.
+    fn target(&self) -> Member {
+        self.shared.directory.member(&self.target)
+    }
+
+    async fn call<R: Rpc>(&self, lane: Lane, rpc: R) -> RpcResult<R::Reply, RT> {
+        let within = self.shared.timing.answer_max;
+        self.shared.peers.call(&self.target(), lane, rpc, within).await.map_err(rpc_error)
+    }
+
+    /// Fails while the [`QuorumGate`] is closed.
+    fn pass_gate(&self) -> RpcResult<(), RT> {
+        if self.shared.gate.is_open() {
+            return Ok(());
+        }
+        Err(Unreachable::from_string("no majority answers: the leader pauses to allow an election")
+            .into())
+    }
+
+    async fn append_one(
+        &self,
+        request: AppendEntriesRequest<Types<RT>>,
+    ) -> RpcResult<StreamAppendResult<Types<RT>>, RT> {
+        if let Some(vote) = self.heartbeats.higher_vote.get() {
+            return Ok(Err(StreamAppendError::HigherVote(*vote)));
+        }
+        self.pass_gate()?;
+        let (shared, target) = (self.shared.clone(), self.target());
+        let heartbeats = self.heartbeats.clone();
+        let (give, answer) = oneshot::channel();
+        // The call runs in its own task. The library stops waiting after one heartbeat interval,
+        // but the call must go on, because a late answer still shows that the peer is alive.
+        drop(RT::spawn(async move {
+            let answered = shared.heartbeat(&target, &heartbeats, request).await;
+            // The library may have stopped waiting.
+            let _ = give.send(answered);
+        }));
+        answer.await.map_err(|_| Unreachable::from_string("this node is stopping"))?
+    }
+
+    /// Sends appends on one stream. Three properties of the consensus library shape this function:
+    ///
+    /// * The library opens one stream after another to the same peer, and all of them read their
+    ///   requests from one queue. So a stream must stop reading when its replies are dropped.
+    ///   Otherwise the old stream would take requests that belong to the next one.
+    /// * If the entries that the peer needs were purged, the library sends empty appends for ever.
+    ///   So this function returns an error, which makes the library send a snapshot instead.
+    /// * After an error, the library waits (backoff) only when it produces the next request. So
+    ///   this function must take one request before it may fail. Otherwise the library would retry
+    ///   without a pause.
+    async fn append_stream(
+        &self,
+        mut requests: Messages<AppendEntriesRequest<Types<RT>>>,
+    ) -> RpcResult<BoxStream<'static, RpcResult<StreamAppendResult<Types<RT>>, RT>>, RT> {
+        let Some(first) = requests.next().await else {
+            return Ok(stream::empty().boxed());
+        };
+        self.pass_gate()?;
+        let sent = Arc::new(AtomicU64::new(0));
+        let counter = sent.clone();
+        let (session, over) = oneshot::channel::<()>();
+        let requests = requests.take_until(over);
+        let shared = self.shared.clone();
+        let gone = Arc::new(AtomicBool::new(false));
+        let noticed = gone.clone();
+        let requests = stream::once(future::ready(first)).chain(requests);
+        let requests = ride_on_entries::<RT>(requests.boxed());
+        let requests = requests.take_while(move |request| {
+            let there = !request.entries.is_empty()
+                || shared.log.reaches_back_to(request.prev_log_id.as_ref());
+            noticed.store(!there, Ordering::Relaxed);
+            future::ready(there)
+        });
+        let peers = self.shared.peers.clone();
+        let requests = requests.map(move |request| {
+            counter.fetch_add(1, Ordering::Relaxed);
+            let reached = peers.own_reached();
+            pb::AppendRequest { reached, ..wire::append_to_wire(request) }
+        });
+        let (shared, target) = (self.shared.clone(), self.target());
+        let id = target.node_id();
+        let within = shared.timeout(id, Lane::Log, shared.timing.quorum_timeout);
+        let call = rpc::StreamAppend(requests.boxed());
+        let opens_within = within + shared.latencies.allowance();
+        let opened = shared.peers.call(&target, Lane::Log, call, opens_within).await;
+        let replies = opened.or_else(|fault| shared.note(id, Lane::Log, Err(fault)))?;
+        let (follower, acknowledged) = (shared.peers.reached_by(id), self.acknowledged.clone());
+        let replies = bounded_silence(replies, sent, within, shared.latencies.clone());
+        let replies = replies.map(move |reply| {
+            let reply = reply.or_else(|fault| shared.note(id, Lane::Log, Err(fault)))?;
+            follower.raise(reply.reached);
+            let reply = wire::append_reply_from_wire(reply).map_err(bad_reply)?;
+            // An append without entries proves no more than a heartbeat, because it passes where
+            // large packets are lost.
+            let next = reply.as_ref().map(LogIdOptionExt::next_index);
+            if next.is_ok_and(|next| acknowledged.fetch_max(next, Ordering::Relaxed) >= next) {
+                shared.gate.answered_heartbeat(id);
+                return Ok(reply);
+            }
+            shared.gate.answered_append(id);
+            shared.note(id, Lane::Log, Ok(reply))
+        });
+        // If the entries were purged, this error follows the replies to all earlier requests.
+        let end = stream::once(async move { gone.load(Ordering::Relaxed) });
+        let end = end.filter(|gone| future::ready(*gone)).map(|_| Err(purged()));
+        let replies = replies.chain(end).inspect(move |_| {
+            let _lives_as_long = &session;
+        });
+        Ok(replies.boxed())
+    }
+
+    fn snapshot_chunks(&self, vote: &Vote, document: &Bytes) -> Replies<pb::SnapshotChunk> {
+        let size = self.shared.limits.snapshot_chunk_bytes.max(1);
+        let (vote, whole, document) = (wire::vote_to_wire(vote), document.len(), document.clone());
+        let chunk = move |offset: usize| pb::SnapshotChunk {
+            vote: (offset == 0).then_some(vote),
+            size: if offset == 0 { whole as u64 } else { 0 },
+            offset: offset as u64,
+            data: document.slice(offset..document.len().min(offset + size)),
+        };
+        stream::iter((0..whole.max(1)).step_by(size).map(chunk).map(Ok)).boxed()
+    }
+
+    async fn send_snapshot(
+        &self,
+        vote: Vote,
+        snapshot: Snapshot,
+    ) -> Result<SnapshotResponse<Types<RT>>, StreamingError<Types<RT>>> {
+        let chunks = self.snapshot_chunks(&vote, &snapshot.snapshot);
+        let (shared, target) = (&self.shared, self.target());
+        let (id, call) = (target.node_id(), rpc::InstallSnapshot(chunks));
+        let _under_way = shared.gate.sends_snapshot(id);
+        let within = shared.timeout(id, Lane::Snapshot, shared.timing.snapshot_whole);
+        let reply = shared.peers.call(&target, Lane::Snapshot, call, within).await;
+        let reply = shared.note(id, Lane::Snapshot, reply)?;
+        let vote = wire::vote_from_wire(reply.vote).map_err(bad_reply)?;
+        Ok(SnapshotResponse::new(vote))
+    }
+}
+
+impl<RT: AsyncRuntime> RaftNetworkV2<Types<RT>> for Network<RT> {
+    type SnapshotData = Bytes;
+
+    async fn append_entries(
+        &mut self,
+        request: AppendEntriesRequest<Types<RT>>,
+        _: RPCOption,
+    ) -> RpcResult<AppendEntriesResponse<Types<RT>>, RT> {
+        let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
+        Ok(match self.append_one(request).await? {
+            Ok(matched) if matched.next_index() >= last.next_index() => {
+                AppendEntriesResponse::Success
+            }
+            Ok(matched) => AppendEntriesResponse::PartialSuccess(matched),
+            Err(StreamAppendError::Conflict(_)) => AppendEntriesResponse::Conflict,
+            Err(StreamAppendError::HigherVote(vote)) => AppendEntriesResponse::HigherVote(vote),
+        })
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        input: S,
+        _: RPCOption,
+    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<StreamAppendResult<Types<RT>>, RT>>, RT>>
+    where
+        S: Stream<Item = AppendEntriesRequest<Types<RT>>> + OptionalSend + Unpin + 'static,
+    {
+        let this: &'s Self = self;
+        if this.pipelined {
+            return Box::pin(async move { this.append_stream(input.boxed()).await });
+        }
+        let one_by_one = input.then(move |request| this.append_one(request));
+        Box::pin(async move { Ok(one_by_one.boxed()) })
+    }
+
+    async fn vote(
+        &mut self,
+        request: VoteRequest<Types<RT>>,
+        _: RPCOption,
+    ) -> RpcResult<VoteResponse<Types<RT>>, RT> {
+        let reply =
+            self.call(Lane::Urgent, rpc::Vote(wire::vote_request_to_wire(&request))).await?;
+        wire::vote_reply_from_wire(reply).map_err(bad_reply)
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        snapshot: Snapshot,
+        cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
+        _: RPCOption,
+    ) -> Result<SnapshotResponse<Types<RT>>, StreamingError<Types<RT>>> {
+        match RT::select2(cancel, self.send_snapshot(vote, snapshot)).await {
+            Select2::First(closed) => Err(StreamingError::Closed(closed)),
+            Select2::Second(sent) => sent,
+        }
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        request: TransferLeaderRequest<Types<RT>>,
+        _: RPCOption,
+    ) -> RpcResult<TransferLeaderResponse<Types<RT>>, RT> {
+        let request = rpc::TransferLeader(wire::transfer_to_wire(&request));
+        let reply = self.call(Lane::Urgent, request).await?;
+        wire::transfer_reply_from_wire(reply).map_err(bad_reply)
+    }
+}
+
+fn purged<RT: AsyncRuntime>() -> RPCError<Types<RT>> {
+    Unreachable::from_string("the entries for this peer were purged; it needs a snapshot").into()
+}
+
+/// Ends the replies with a fault if a request is unanswered, and no reply comes for `silence` plus
+/// the allowance for slow disks and links. The check runs only every half `silence`, so the fault
+/// may come half of that time earlier.
+fn bounded_silence<RT: AsyncRuntime>(
+    replies: Replies<pb::AppendReply>,
+    sent: Arc<AtomicU64>,
+    silence: Duration,
+    latencies: Arc<Latencies<RT>>,
+) -> Replies<pb::AppendReply> {
+    let state = Some((replies, 0_u64, sent, latencies));
+    stream::unfold(state, move |state| async move {
+        let (mut replies, answered, sent, latencies) = state?;
+        let next = loop {
+            if let Ok(next) = RT::timeout(silence / 2, replies.next()).await {
+                break Some(next);
+            }
+            if sent.load(Ordering::Relaxed) > answered {
+                break latencies.timeout_at(RT::Instant::now() + silence / 2, replies.next()).await;
+            }
+        };
+        let late = || PeerFault::NoAnswer { why: "an append was not answered in time".to_owned() };
+        let reply = next.unwrap_or_else(|| Some(Err(late())))?;
+        let state = reply.is_ok().then_some((replies, answered + 1, sent, latencies));
+        Some((reply, state))
+    })
+    .boxed()
+}
+
+/// `Unreachable` makes the library back off before the next attempt. After a `NetworkError` it
+/// retries at once.
+fn rpc_error<RT: AsyncRuntime>(fault: PeerFault) -> RPCError<Types<RT>> {
+    match fault {
+        PeerFault::NoAnswer { .. } => NetworkError::new(&fault).into(),
+        PeerFault::NotDelivered { .. } | PeerFault::Stopping { .. } => {
+            Unreachable::new(&fault).into()
+        }
+        PeerFault::NotBelieved { .. }
+        | PeerFault::AnswerNotBelieved { .. }
+        | PeerFault::Malformed { .. } => {
+            tracing::warn!(%fault, "a peer refused a call, or its answer is ignored");
+            Unreachable::new(&fault).into()
+        }
+    }
+}
+
+fn bad_reply<RT: AsyncRuntime>(bad: BadMessage) -> RPCError<Types<RT>> {
+    rpc_error(PeerFault::Malformed { why: bad.to_string() })
+}

@@ -1,0 +1,230 @@
+//! The interface for calls between nodes, without sockets. The messages are those of `peer.proto`.
+//!
+//! A [`Transport`] makes a [`PeerLink`] to a member. The [`PeerHandler`] of that member answers the
+//! calls. [`crate::grpc`] connects links and handlers over the network; tests and the simulator
+//! connect them in memory.
+//!
+//! Every call and every answer carries the identity of its sender ([`pb::Facts`]). The receiver
+//! verifies this identity first.
+
+use std::fmt::Debug;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use futures_util::stream::BoxStream;
+use leasehold_api::pb::peer::v1 as pb;
+
+use crate::config::Member;
+use crate::propose::proposal::Reply;
+
+/// Makes links to peers.
+pub trait Transport: Send + Sync + Debug + 'static {
+    /// Makes a link to `member`. The link connects at its first use, and reconnects after a
+    /// failure.
+    fn link(&self, member: &Member, lane: Lane) -> Arc<dyn PeerLink>;
+}
+
+/// A class of messages between nodes. Each lane has its own connection, so that no lane delays
+/// another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Lane {
+    /// Log replication.
+    Log,
+    /// Heartbeats, votes and read points: small and urgent.
+    Urgent,
+    /// Whole snapshots.
+    Snapshot,
+    /// Client commands that a follower passes to the leader.
+    Forward,
+}
+
+/// An answer with the identity of the node that gave it.
+#[derive(Clone, Debug)]
+pub struct Answered<T> {
+    /// The answering node. Verify it before using `reply`.
+    pub by: pb::Facts,
+    /// The reply message.
+    pub reply: T,
+}
+
+/// The future result of a call.
+pub type Answering<T> = BoxFuture<'static, Result<Answered<T>, PeerFault>>;
+
+/// A stream of messages.
+pub type Messages<T> = BoxStream<'static, T>;
+
+/// A stream of replies. It ends after the first fault.
+pub type Replies<T> = BoxStream<'static, Result<T, PeerFault>>;
+
+/// A type of call between nodes. The type of the request determines that of the reply.
+pub trait Rpc: Send + 'static {
+    /// The reply to this call.
+    type Reply: Send + 'static;
+    /// Wraps the request in the enum that links carry.
+    fn into_request(self) -> PeerRequest;
+    /// Unwraps the reply. `None` if `reply` answers another type of call.
+    fn from_reply(reply: PeerReply) -> Option<Self::Reply>;
+}
+
+macro_rules! rpcs {
+    ($($(#[$about:meta])* $name:ident($request:ty) -> $reply:ty;)*) => {
+        /// A request of any type, as links carry it.
+        #[expect(missing_debug_implementations, reason = "some are streams")]
+        pub enum PeerRequest {
+            $($(#[$about])* $name($request),)*
+        }
+
+        /// A reply of any type, as links carry it.
+        #[expect(missing_debug_implementations, reason = "some are streams")]
+        pub enum PeerReply {
+            $(#[doc = concat!("Answers [`PeerRequest::", stringify!($name), "`].")] $name($reply),)*
+        }
+
+        /// One type for each call between nodes.
+        pub mod rpc {
+            use super::*;
+
+            $(
+                $(#[$about])*
+                #[expect(missing_debug_implementations, reason = "some are streams")]
+                pub struct $name(pub $request);
+
+                impl Rpc for $name {
+                    type Reply = $reply;
+
+                    fn into_request(self) -> PeerRequest {
+                        PeerRequest::$name(self.0)
+                    }
+
+                    fn from_reply(reply: PeerReply) -> Option<Self::Reply> {
+                        match reply {
+                            PeerReply::$name(reply) => Some(reply),
+                            _ => None,
+                        }
+                    }
+                }
+            )*
+        }
+    };
+}
+
+rpcs! {
+    /// Asks whether the peer can take part in this node's cluster, and which members it knows.
+    Introduce(pb::IntroduceRequest) -> pb::IntroduceReply;
+    /// Appends entries in a single call. Heartbeats use it.
+    Append(pb::AppendRequest) -> pb::AppendReply;
+    /// A stream of appends, answered in order. It ends when the caller disconnects.
+    StreamAppend(Messages<pb::AppendRequest>) -> Replies<pb::AppendReply>;
+    /// Asks for a vote.
+    Vote(pb::VoteRequest) -> pb::VoteReply;
+    /// Asks whether a vote would be granted.
+    PreVote(pb::VoteRequest) -> pb::VoteReply;
+    /// Sends a snapshot in chunks. An `Err` among the chunks means that the transfer was
+    /// interrupted.
+    InstallSnapshot(Replies<pb::SnapshotChunk>) -> pb::SnapshotReply;
+    /// Announces that the leader hands leadership over, and to which node.
+    TransferLeader(pb::TransferLeaderRequest) -> pb::TransferLeaderReply;
+    /// Passes client commands to the leader, which answers each when its outcome is known.
+    Forward(pb::ForwardRequest) -> Replies<pb::ForwardReply>;
+    /// Asks the leader for a read point: the log position that a node must apply before a
+    /// linearizable read.
+    ReadIndex(pb::ReadIndexRequest) -> pb::ReadIndexReply;
+}
+
+/// Sends calls to one peer.
+pub trait PeerLink: Send + Sync + Debug + 'static {
+    /// Sends a request. `within` limits the time until the reply arrives, or until a reply stream
+    /// opens.
+    fn send(&self, call: pb::Call, request: PeerRequest, within: Duration) -> Answering<PeerReply>;
+}
+
+impl dyn PeerLink {
+    /// Sends a call and returns the reply to it.
+    pub async fn call<R: Rpc>(
+        &self,
+        call: pb::Call,
+        rpc: R,
+        within: Duration,
+    ) -> Result<Answered<R::Reply>, PeerFault> {
+        let Answered { by, reply } = self.send(call, rpc.into_request(), within).await?;
+        Ok(Answered { by, reply: expected::<R>(reply)? })
+    }
+}
+
+/// Answers calls from peers; see [`crate::Node::peer_handler`].
+///
+/// The receiving end of a transport passes each call to this handler, and sends
+/// [`PeerHandler::facts`] with each answer. It must read the facts when the answer is ready,
+/// because they say how far the log is synced.
+pub trait PeerHandler: Send + Sync + 'static {
+    /// This node's identity, and how far its log is synced.
+    fn facts(&self) -> pb::Facts;
+
+    /// Refuses a caller without the cluster's secret before its message is read. `None` does not
+    /// mean that the caller is accepted: [`PeerHandler::handle`] still checks it.
+    fn refuses(&self, _: &pb::Call) -> Option<PeerFault> {
+        None
+    }
+
+    /// Answers a request.
+    fn handle(&self, call: pb::Call, request: PeerRequest) -> Handled<PeerReply>;
+}
+
+impl dyn PeerHandler {
+    /// Answers a call with the reply of its type.
+    pub async fn answer<R: Rpc>(&self, call: pb::Call, rpc: R) -> Result<R::Reply, PeerFault> {
+        expected::<R>(self.handle(call, rpc.into_request()).await?)
+    }
+}
+
+fn expected<R: Rpc>(reply: PeerReply) -> Result<R::Reply, PeerFault> {
+    let other = || PeerFault::Malformed { why: "the reply does not fit the call".to_owned() };
+    R::from_reply(reply).ok_or_else(other)
+}
+
+/// The future result of answering a call.
+pub type Handled<T> = BoxFuture<'static, Result<T, PeerFault>>;
+
+/// Why a call between nodes failed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum PeerFault {
+    /// The peer could not be reached, so the request was not sent.
+    #[error("not delivered: {why}")]
+    NotDelivered {
+        /// What went wrong.
+        why: String,
+    },
+    /// No answer came. The request may have taken effect.
+    #[error("no answer: {why}")]
+    NoAnswer {
+        /// What went wrong.
+        why: String,
+    },
+    /// The peer refused the call, for example because of a wrong secret, or a wiped or copied disk
+    /// on one side. The request had no effect.
+    #[error("{why}")]
+    NotBelieved {
+        /// The reason.
+        why: String,
+    },
+    /// The answering node failed the identity check, so its answer is ignored. The request may have
+    /// taken effect.
+    #[error("the answer is ignored: {why}")]
+    AnswerNotBelieved {
+        /// Why the check failed.
+        why: String,
+    },
+    /// A message violates the protocol. The request had no effect.
+    #[error("malformed message: {why}")]
+    Malformed {
+        /// The violation.
+        why: String,
+    },
+    /// The peer is stopping or has failed.
+    #[error("the node is stopping: {why}")]
+    Stopping {
+        /// The reason.
+        why: String,
+    },
+}

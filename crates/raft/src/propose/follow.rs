@@ -1,0 +1,199 @@
+//! The proposer on a follower: forwards commands to the leader.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use leasehold_api::pb::peer::v1 as pb;
+use leasehold_core::{DataVersion, Outcome, decode_outcomes, encode_commands};
+use leasehold_types::Fault;
+use openraft_rt::{AsyncRuntime, Instant, Select2};
+
+use super::Proposer;
+use super::in_flight::{Cargo, FlightResult, Purpose};
+use super::queued::Queued;
+use crate::config::Member;
+use crate::library::wire::fault_from_wire;
+use crate::peer::calls::Peers;
+use crate::peer::latency::Latencies;
+use crate::peer::leader_view::LeaderWatch;
+use crate::peer::transport::{Lane, PeerFault, rpc};
+
+impl<RT: AsyncRuntime> Proposer<RT> {
+    /// Forwards the queued commands to `leader`.
+    pub(super) fn follow(&mut self, leader: &Member) {
+        while self.state.forwarding < self.limits.forwards_in_flight_max && !self.held_back() {
+            let batch = self.queue.take();
+            if batch.is_empty() {
+                return;
+            }
+            let version = self.read_by(leader);
+            let (commands, waiters) = readable(batch, version);
+            if commands.is_empty() {
+                continue;
+            }
+            let cargo = Cargo { commands, waiters };
+            let route = Route {
+                peers: self.peers.clone(),
+                latencies: self.latencies.clone(),
+                answer_max: self.timing.answer_max,
+                leader: leader.clone(),
+                leader_view: self.leader_view.clone(),
+            };
+            let flight = forward::<RT>(route, version, cargo, self.timing.proposal_deadline);
+            self.state.forwarding += 1;
+            self.state.flights.push(Box::pin(flight));
+        }
+    }
+
+    /// The newest version of the data that this leader is known to read. The log may still use an
+    /// older one.
+    fn read_by(&self, leader: &Member) -> DataVersion {
+        let logged = self.progress.borrow().figures.map(|figures| figures.version);
+        let heard = self.leader_view.directory().version(leader.node_id());
+        logged.map_or(heard, |logged| logged.max(heard))
+    }
+}
+
+/// The leader, and a watch that shows when another node has taken over.
+struct Route<RT: AsyncRuntime> {
+    peers: Arc<Peers<RT>>,
+    latencies: Arc<Latencies<RT>>,
+    answer_max: Duration,
+    leader: Member,
+    leader_view: LeaderWatch<RT>,
+}
+
+/// How the call to the leader ended.
+enum Ended {
+    /// The leader has sent its last answer.
+    Answered,
+    /// The leader surely did not accept the commands.
+    NotTaken(PeerFault),
+    /// The leader may have accepted the commands.
+    Unknown(String),
+}
+
+/// Forwards a batch to the leader, and answers each caller as soon as the leader has answered its
+/// command. Stops waiting when another node becomes the leader.
+async fn forward<RT: AsyncRuntime>(
+    route: Route<RT>,
+    version: DataVersion,
+    cargo: Cargo<RT::Instant>,
+    timeout: Duration,
+) -> FlightResult<RT::Instant> {
+    let deadline = cargo.deadline(timeout);
+    let left = deadline.saturating_duration_since(RT::Instant::now());
+    let sources = || cargo.waiters.iter().map(|waiter| waiter.source);
+    let request = pb::ForwardRequest {
+        commands: encode_commands(version, &cargo.commands).into(),
+        waited_ms: u64::try_from((timeout - left.min(timeout)).as_millis()).unwrap_or(u64::MAX),
+        callers: sources().map(|source| source.caller.number()).collect(),
+        connections: sources().map(|source| source.connection).collect(),
+    };
+    let Route { peers, latencies, answer_max, leader, mut leader_view } = route;
+    let mut forwarded = Forwarded::new(cargo);
+    let answered = latencies.timeout_at(deadline, async {
+        let sent = peers.call(&leader, Lane::Forward, rpc::Forward(request), answer_max);
+        let mut replies = match sent.await {
+            Ok(replies) => replies,
+            Err(fault) if is_not_taken(&fault) => return Ended::NotTaken(fault),
+            Err(fault) => return Ended::Unknown(fault.to_string()),
+        };
+        while let Some(reply) = replies.next().await {
+            match reply {
+                Ok(reply) => forwarded.answer(reply),
+                Err(fault) => return Ended::Unknown(fault.to_string()),
+            }
+        }
+        Ended::Answered
+    });
+    let ended = match RT::select2(answered, leader_view.superseded(&leader)).await {
+        Select2::First(answered) => {
+            answered.unwrap_or_else(|| Ended::Unknown(latencies.explain("timed out")))
+        }
+        Select2::Second(()) => Ended::Unknown("another node leads now".to_owned()),
+    };
+    match ended {
+        Ended::Answered => forwarded.land("the leader left this command unanswered"),
+        Ended::Unknown(why) => forwarded.land(&format!("the leader did not answer: {why}")),
+        Ended::NotTaken(fault) => {
+            tracing::debug!(%fault, leader = %leader.name, "commands could not be forwarded");
+            forwarded.return_all()
+        }
+    }
+}
+
+fn is_not_taken(fault: &PeerFault) -> bool {
+    match fault {
+        PeerFault::NotDelivered { .. }
+        | PeerFault::NotBelieved { .. }
+        | PeerFault::Malformed { .. } => true,
+        PeerFault::NoAnswer { .. }
+        | PeerFault::AnswerNotBelieved { .. }
+        | PeerFault::Stopping { .. } => false,
+    }
+}
+
+/// The commands of a forwarded batch, by their position in it.
+struct Forwarded<I> {
+    unanswered: Vec<Option<Queued<I>>>,
+    /// Commands that the other node refused because it no longer led. They are sent again.
+    unsent: BTreeMap<usize, Queued<I>>,
+}
+
+impl<I> Forwarded<I> {
+    fn new(cargo: Cargo<I>) -> Self {
+        let unanswered = cargo.unload().into_iter().map(Some).collect();
+        Self { unanswered, unsent: BTreeMap::new() }
+    }
+
+    fn answer(&mut self, reply: pb::ForwardReply) {
+        for outcome in reply.outcomes {
+            let position = outcome.position as usize;
+            let Some(queued) = self.unanswered.get_mut(position).and_then(Option::take) else {
+                tracing::warn!(position, "the leader sent an answer that matches no open command");
+                continue;
+            };
+            match outcome_from_wire(outcome) {
+                Err(Fault::NoLeader { .. }) => drop(self.unsent.insert(position, queued)),
+                outcome => queued.waiter.answer(outcome),
+            }
+        }
+    }
+
+    /// Ends the call. Commands without an answer get [`Fault::OutcomeUnknown`] with the reason
+    /// `why`.
+    fn land(self, why: &str) -> FlightResult<I> {
+        let mut refused = !self.unsent.is_empty();
+        for queued in self.unanswered.into_iter().flatten() {
+            refused = true;
+            queued.waiter.answer(Err(Fault::OutcomeUnknown { why: why.to_owned() }));
+        }
+        let unsent = self.unsent.into_values().collect();
+        FlightResult { purpose: Purpose::Forward, refused, unsent }
+    }
+
+    fn return_all(self) -> FlightResult<I> {
+        let unsent = self.unanswered.into_iter().flatten().collect();
+        FlightResult::refused(Purpose::Forward, unsent)
+    }
+}
+
+fn outcome_from_wire(outcome: pb::ForwardedOutcome) -> Result<Outcome, Fault> {
+    use pb::forwarded_outcome::Outcome as Wire;
+    match outcome.outcome {
+        Some(Wire::Fault(fault)) => Err(fault_from_wire(&fault)),
+        Some(Wire::Applied(bytes)) => {
+            let decoded =
+                decode_outcomes(&bytes).ok().and_then(|outcomes| outcomes.into_iter().next());
+            decoded.map_or_else(missing, Ok)
+        }
+        None => missing(),
+    }
+}
+
+fn missing() -> Result<Outcome, Fault> {
+    Err(Fault::OutcomeUnknown { why: "the leader's answer cannot be read".to_owned() })
+}

@@ -1,0 +1,112 @@
+//! The leader's side of forwarding: queues the commands of a follower, and answers each when its
+//! outcome is known.
+
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::stream::{self, StreamExt};
+use leasehold_api::pb::peer::v1 as pb;
+use leasehold_core::{DataVersion, Outcome, decode_commands, encode_outcomes};
+use leasehold_types::{Caller, Fault, NodeId, Source};
+use openraft_rt::AsyncRuntime;
+
+use super::Intake;
+use super::proposal::Outcomes;
+use super::queued::Origin;
+use crate::library::wire::fault_to_wire;
+use crate::peer::transport::{PeerFault, Replies};
+
+/// How many low bits of a connection's number the follower chooses. The leader writes the
+/// follower's node id into the bits above, so that connections to different nodes never have the
+/// same number.
+const CONNECTION_BITS: u32 = 48;
+
+/// Queues the commands of a follower. Each command keeps the caller and the connection that it had
+/// there.
+pub(crate) fn propose<RT: AsyncRuntime>(
+    intake: &Intake<RT>,
+    follower: NodeId,
+    request: pb::ForwardRequest,
+) -> Result<Replies<pb::ForwardReply>, PeerFault> {
+    let pb::ForwardRequest { commands, waited_ms, callers, connections } = request;
+    // The follower reads what it writes, so the answers have the same version.
+    let (version, commands) = decode_commands(&commands)
+        .map_err(|error| PeerFault::Malformed { why: leasehold_types::with_causes(&error) })?;
+    if callers.len() != commands.len() || connections.len() != commands.len() {
+        let (sent, callers) = (commands.len(), callers.len().min(connections.len()));
+        let why = format!(
+            "{sent} commands with {callers} callers and connections; the numbers must be equal"
+        );
+        return Err(PeerFault::Malformed { why });
+    }
+    let waited = Duration::from_millis(waited_ms);
+    let outcomes = Outcomes::new();
+    let unanswered = commands.len();
+    let mut refused = Vec::new();
+    let sources = callers.into_iter().zip(connections);
+    for (position, (command, (caller, connection))) in commands.into_iter().zip(sources).enumerate()
+    {
+        let connection = connection | follower.0 << CONNECTION_BITS;
+        let source = Source { caller: Caller::from_number(caller), connection };
+        let reply = outcomes.promise(position);
+        if let Err(fault) = intake.take_in(command, source, Origin::Peer, waited, reply) {
+            refused.push(to_wire(version, position, Err(fault)));
+        }
+    }
+    let replies =
+        stream::unfold((outcomes, unanswered, refused), move |state| next_reply(version, state));
+    Ok(replies.map(Ok).boxed())
+}
+
+/// Once a reply has this size, the remaining outcomes go into the next reply. The outcome of one
+/// large renewal may have 3 MB, and a follower refuses a reply above its message size limit.
+const REPLY_BYTES: usize = 256 << 10;
+
+/// Waits for at least one outcome, and returns the outcomes known by then as one reply. Returns
+/// `None` after the last outcome.
+async fn next_reply(
+    version: DataVersion,
+    (mut outcomes, mut unanswered, mut known): (Outcomes, usize, Vec<pb::ForwardedOutcome>),
+) -> Option<(pb::ForwardReply, (Outcomes, usize, Vec<pb::ForwardedOutcome>))> {
+    if known.is_empty() && unanswered > 0 {
+        let (position, outcome) = outcomes.next().await;
+        known.push(to_wire(version, position, outcome));
+    }
+    let mut bytes: usize = known.iter().map(bytes_of).sum();
+    while known.len() < unanswered
+        && bytes < REPLY_BYTES
+        && let Some((position, outcome)) = outcomes.next().now_or_never()
+    {
+        known.push(to_wire(version, position, outcome));
+        bytes += known.last().map_or(0, bytes_of);
+    }
+    unanswered -= known.len();
+    let is_over = known.is_empty();
+    let reply = pb::ForwardReply { outcomes: known };
+    (!is_over).then_some((reply, (outcomes, unanswered, Vec::new())))
+}
+
+fn bytes_of(outcome: &pb::ForwardedOutcome) -> usize {
+    match &outcome.outcome {
+        Some(pb::forwarded_outcome::Outcome::Applied(outcome)) => outcome.len(),
+        Some(pb::forwarded_outcome::Outcome::Fault(_)) | None => 0,
+    }
+}
+
+fn to_wire(
+    version: DataVersion,
+    position: usize,
+    outcome: Result<Outcome, Fault>,
+) -> pb::ForwardedOutcome {
+    use pb::forwarded_outcome::Outcome as Wire;
+    let outcome = match outcome {
+        // A follower that has just started can ask in an older version than the log's. The answer
+        // must not lose its slot.
+        Ok(outcome) => {
+            Wire::Applied(encode_outcomes(version.max(outcome.version()), &[outcome]).into())
+        }
+        Err(fault) => Wire::Fault(fault_to_wire(&fault)),
+    };
+    let position = u32::try_from(position).expect("a message has fewer than 4 billion commands");
+    pb::ForwardedOutcome { position, outcome: Some(outcome) }
+}

@@ -1,0 +1,153 @@
+//! A batch in flight: it was sent to the log or to the leader, and its outcomes are not known yet.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use leasehold_core::{Command, Outcome};
+use leasehold_types::Fault;
+use openraft::errors::{ClientWriteError, Fatal};
+use openraft::raft::ClientWriteResult;
+use openraft::type_config::alias::OneshotReceiverOf;
+use openraft_rt::{AsyncRuntime, Instant};
+
+use super::queued::{Queued, Waiter};
+use crate::library::types::Types;
+use crate::peer::latency::Latencies;
+
+pub(super) type Flight<I> = Pin<Box<dyn Future<Output = FlightResult<I>> + Send>>;
+
+/// Where a batch was sent: to the log, or to the leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Purpose {
+    Propose,
+    Forward,
+}
+
+/// The commands of a batch, and the callers that wait for them, in the same order.
+#[derive(Debug)]
+pub(super) struct Cargo<I> {
+    pub(super) commands: Vec<Command>,
+    pub(super) waiters: Vec<Waiter<I>>,
+}
+
+impl<I> Default for Cargo<I> {
+    fn default() -> Self {
+        Self { commands: Vec::new(), waiters: Vec::new() }
+    }
+}
+
+/// The result of a batch that was in flight.
+#[derive(Debug)]
+pub(super) struct FlightResult<I> {
+    pub(super) purpose: Purpose,
+    /// Whether the batch was refused or lost. The proposer then pauses, because the next batch
+    /// would probably fail too.
+    pub(super) refused: bool,
+    /// Commands that surely had no effect and may be sent again.
+    pub(super) unsent: Vec<Queued<I>>,
+}
+
+impl<I> FlightResult<I> {
+    pub(super) fn done(purpose: Purpose) -> Self {
+        Self { purpose, refused: false, unsent: Vec::new() }
+    }
+
+    pub(super) fn refused(purpose: Purpose, unsent: Vec<Queued<I>>) -> Self {
+        Self { purpose, refused: true, unsent }
+    }
+}
+
+impl<I: Instant> Cargo<I> {
+    /// The deadline for answering all callers: the earliest deadline of any caller, but at least
+    /// half of `timeout` from now. Otherwise one old command would leave the others too little
+    /// time.
+    pub(super) fn deadline(&self, timeout: Duration) -> I {
+        let first = self.waiters.iter().map(|waiter| waiter.deadline(timeout)).min();
+        let least = I::now() + timeout / 2;
+        first.map_or_else(|| I::now() + timeout, |first| first.max(least))
+    }
+}
+
+impl<I> Cargo<I> {
+    /// Answers every caller with [`Fault::OutcomeUnknown`].
+    pub(super) fn unknown(self, why: &str) {
+        for waiter in self.waiters {
+            waiter.answer(Err(Fault::OutcomeUnknown { why: why.to_owned() }));
+        }
+    }
+
+    /// Turns the batch back into queued commands.
+    pub(super) fn unload(self) -> Vec<Queued<I>> {
+        let pairs = self.commands.into_iter().zip(self.waiters);
+        pairs.map(|(command, waiter)| Queued { command, waiter }).collect()
+    }
+
+    fn deliver(self, outcomes: Vec<Outcome>) {
+        let mut outcomes = outcomes.into_iter();
+        for waiter in self.waiters {
+            let missing =
+                || Fault::OutcomeUnknown { why: "its batch got too few outcomes".to_owned() };
+            waiter.answer(outcomes.next().ok_or_else(missing));
+        }
+    }
+}
+
+/// Waits for the outcome of a proposed entry. The callers get an answer by `deadline`, or later if
+/// disks or links are slow.
+pub(super) async fn propose<RT: AsyncRuntime>(
+    taken: Result<(), Fatal<Types<RT>>>,
+    mut outcome: OneshotReceiverOf<Types<RT>, ClientWriteResult<Types<RT>>>,
+    cargo: Cargo<RT::Instant>,
+    deadline: RT::Instant,
+    latencies: Arc<Latencies<RT>>,
+) -> FlightResult<RT::Instant> {
+    if taken.is_err() {
+        return FlightResult::refused(Purpose::Propose, cargo.unload());
+    }
+    match latencies.timeout_at(deadline, &mut outcome).await {
+        Some(Ok(result)) => settle::<RT>(result, cargo),
+        Some(Err(_)) => {
+            cargo.unknown("the node stopped");
+            FlightResult::refused(Purpose::Propose, Vec::new())
+        }
+        None => {
+            cargo.unknown(&latencies.explain("no majority confirmed the command in time"));
+            // The entry counts as in flight until the library reports its result.
+            let _ = outcome.await;
+            FlightResult::done(Purpose::Propose)
+        }
+    }
+}
+
+fn settle<RT: AsyncRuntime>(
+    result: ClientWriteResult<Types<RT>>,
+    cargo: Cargo<RT::Instant>,
+) -> FlightResult<RT::Instant> {
+    match result {
+        Ok(response) => {
+            cargo.deliver(response.data.0);
+            FlightResult::done(Purpose::Propose)
+        }
+        // The entry was never appended, so it had no effect.
+        Err(ClientWriteError::ForwardToLeader(_)) => {
+            FlightResult::refused(Purpose::Propose, cargo.unload())
+        }
+        // This node has discarded the entry, because it follows a new leader. The new leader may
+        // still commit the entry.
+        Err(ClientWriteError::LogEntryDiscarded(_)) => {
+            cargo.unknown("another node took over the lead");
+            FlightResult::refused(Purpose::Propose, Vec::new())
+        }
+        // The library returns these errors only for other calls. If one comes, the outcome is
+        // unknown.
+        Err(
+            error @ (ClientWriteError::ChangeMembershipError(_)
+            | ClientWriteError::PreconditionFailed(_)),
+        ) => {
+            tracing::error!(%error, "unexpected error from the consensus library");
+            cargo.unknown("the consensus library gave an unexpected answer");
+            FlightResult::refused(Purpose::Propose, Vec::new())
+        }
+    }
+}

@@ -1,0 +1,283 @@
+//! The proposer on the leader: stamps batches and proposes them.
+
+use std::time::Duration;
+
+use leasehold_core::{Batch, Command, DataVersion};
+use leasehold_types::LeaseTime;
+use openraft::Raft;
+use openraft::async_runtime::WatchReceiver;
+use openraft::errors::Fatal;
+use openraft::raft::ClientWriteResult;
+use openraft::type_config::alias::OneshotReceiverOf;
+use openraft_rt::{AsyncRuntime, Instant};
+
+use super::Proposer;
+use super::in_flight::Cargo;
+use super::lease_clock::LeaseClock;
+use super::queued::Queued;
+use crate::library::types::{Leadership, LogData, Types};
+use crate::state_machine::StateMachine;
+use crate::state_machine::progress::{Figures, Note};
+
+impl<RT: AsyncRuntime> Proposer<RT> {
+    /// Runs one turn as the leader of `term`. Does nothing until this node has applied the first
+    /// entry of that term, because its lease clock starts there.
+    pub(super) async fn lead(&mut self, term: u64) {
+        let progress = *self.progress.borrow_and_update();
+        let Some(note) = progress.note.filter(|note| note.term == term) else {
+            self.state.lease_clock = None;
+            return;
+        };
+        self.enter_leadership(note);
+        if self.held_back() {
+            return;
+        }
+        // The first entry of the log makes the state.
+        let Some(figures) = progress.figures else { return };
+        self.turn_clock(figures.at);
+        while self.until_next_batch().is_zero() {
+            let batch = self.queue.take();
+            if batch.is_empty() {
+                return self.pulse(term, &figures).await;
+            }
+            // The stamp must not be older than any command, so the clock is read after the batch
+            // was taken.
+            let at = self.turn_clock(figures.at);
+            self.propose(term, self.version(&figures), at, batch).await;
+        }
+    }
+
+    fn enter_leadership(&mut self, note: Note) {
+        let entered =
+            self.state.lease_clock.as_ref().is_some_and(|clock| clock.term() == note.term);
+        if !entered {
+            self.state.lease_clock = Some(LeaseClock::from_note(note));
+            self.state.last_stamp = LeaseTime::default();
+            tracing::info!(term = note.term, lease_time = note.at.0, "this node is now the leader");
+        }
+    }
+
+    fn turn_clock(&mut self, applied: LeaseTime) -> LeaseTime {
+        let clock =
+            self.state.lease_clock.as_mut().expect("the clock was set when leadership was entered");
+        clock.turn(self.clock.read(), applied);
+        clock.stamp()
+    }
+
+    /// The version of the next entry: the newest one that all members read.
+    fn version(&self, figures: &Figures) -> DataVersion {
+        if figures.version == DataVersion::NEWEST {
+            return figures.version;
+        }
+        let (metrics, directory) = (self.raft.metrics(), self.leader_view.directory());
+        let metrics = metrics.borrow_watched();
+        let read = metrics.membership_config.nodes().map(|(id, _)| directory.version(*id)).min();
+        read.map_or(figures.version, |read| read.max(figures.version))
+    }
+
+    async fn propose(
+        &mut self,
+        term: u64,
+        version: DataVersion,
+        at: LeaseTime,
+        queued: Vec<Queued<RT::Instant>>,
+    ) {
+        let (commands, waiters) = readable(queued, version);
+        if commands.is_empty() {
+            return;
+        }
+        let batch = Batch { version, at, commands };
+        let data = LogData(batch.encode().into());
+        self.state.last_stamp = self.state.last_stamp.max(at);
+        self.state.proposing += 1;
+        self.state.proposed = Some(RT::Instant::now());
+        let cargo = Cargo { commands: batch.commands, waiters };
+        self.send(term, data, cargo).await;
+    }
+
+    async fn send(&mut self, term: u64, data: LogData, cargo: Cargo<RT::Instant>) {
+        let (taken, outcome) = hand_in(&self.raft, term, data).await;
+        let deadline = cargo.deadline(self.timing.proposal_deadline);
+        let flight = super::in_flight::propose::<RT>(
+            taken,
+            outcome,
+            cargo,
+            deadline,
+            self.latencies.clone(),
+        );
+        self.state.flights.push(Box::pin(flight));
+    }
+
+    /// Proposes a pulse if one is due. A pulse is an entry with a stamp but without client
+    /// commands. It expires claims, and saves the lease time that has passed.
+    async fn pulse(&mut self, term: u64, figures: &Figures) {
+        let at = self.turn_clock(figures.at);
+        if at >= self.pulse_due(figures) {
+            let version = self.version(figures);
+            let batch = Batch { version, at, commands: vec![Command::Pulse] };
+            self.state.last_stamp = at;
+            self.state.proposing += 1;
+            let data = LogData(batch.encode().into());
+            self.send(term, data, Cargo::default()).await;
+        }
+    }
+
+    /// The lease time at which a pulse is due, unless another batch is stamped before then.
+    fn pulse_due(&self, figures: &Figures) -> LeaseTime {
+        if figures.ends_are_left && self.state.proposing == 0 {
+            // One entry expires a limited number of claims. If overdue claims are left and no other
+            // entry is in flight, a pulse must expire them at once.
+            return figures.at;
+        }
+        let newest = self.state.last_stamp.max(figures.at);
+        // A deadline needs no pulse if a proposed stamp has already passed it.
+        let deadline = figures.next_deadline.filter(|deadline| *deadline > newest);
+        let interval = figures.time_matters.then(|| newest.plus_ms(figures.stamp_interval_ms));
+        deadline.into_iter().chain(interval).min().unwrap_or(LeaseTime(u64::MAX))
+    }
+
+    pub(super) fn until_pulse(&self) -> Duration {
+        let figures = self.progress.borrow().figures;
+        match (&self.state.lease_clock, figures) {
+            (Some(clock), Some(figures)) => clock.until(self.pulse_due(&figures)),
+            _ => Duration::MAX,
+        }
+    }
+}
+
+/// Gives an entry to the consensus library, which refuses it unless this node still leads in
+/// `term`. A refused entry surely had no effect.
+async fn hand_in<RT: AsyncRuntime>(
+    raft: &Raft<Types<RT>, StateMachine<RT>>,
+    term: u64,
+    data: LogData,
+) -> (Result<(), Fatal<Types<RT>>>, OneshotReceiverOf<Types<RT>, ClientWriteResult<Types<RT>>>) {
+    let (responder, outcome) = openraft::impls::ProgressResponder::complete_only();
+    let write = raft.write(data).with_leader(Leadership::new(term)).responder(responder);
+    (write.await, outcome)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+    use std::sync::Arc;
+
+    use leasehold_clock::{Clock, Reading};
+    use leasehold_core::{Renew, Settings};
+    use leasehold_disk::fake::FakeDisk;
+    use leasehold_disk::{BootId, Identity};
+    use leasehold_types::{Caller, RequestId, Source};
+    use openraft::errors::ClientWriteError;
+    use openraft_rt_sim::{SimInstant, SimRuntime};
+
+    use super::*;
+    use crate::config::execution::Execution;
+    use crate::config::timing::Timing;
+    use crate::config::{Limits, Member, NodeConfig, SnapshotPolicy};
+    use crate::membership::Members;
+    use crate::node::Node;
+    use crate::node::start::Runtime;
+    use crate::peer::transport::{Lane, PeerLink, Transport};
+
+    /// The transport of a single-node cluster, which has no peers.
+    #[derive(Debug)]
+    struct Nobody;
+
+    impl Transport for Nobody {
+        fn link(&self, member: &Member, _: Lane) -> Arc<dyn PeerLink> {
+            unreachable!("{member:?}")
+        }
+    }
+
+    /// A clock that shows the simulator's time.
+    #[derive(Debug)]
+    struct VirtualClock;
+
+    impl Clock for VirtualClock {
+        fn read(&self) -> Reading {
+            let now = SimInstant::try_now().map(SimInstant::elapsed_since_start);
+            let now = now.unwrap_or_default();
+            Reading { monotonic: now, raw: now, boot: now }
+        }
+    }
+
+    async fn alone(sync: Duration) -> Node {
+        let Member { disk_id, name, client_address, peer_address } = Member::example(1);
+        let config = NodeConfig {
+            cluster_name: name.clone(),
+            name,
+            client_address,
+            peer_address,
+            timing: Timing::quick(),
+            limits: Limits::default(),
+            snapshots: SnapshotPolicy::default(),
+            execution: Execution::Tasks { sync },
+            settings: Settings::default(),
+        };
+        let disk = FakeDisk::new(1).mount();
+        let identity = Identity::claim(&*disk, disk_id, BootId([1; 16])).expect("an empty disk");
+        let node = Node::start(
+            Runtime::of::<SimRuntime>(),
+            config,
+            identity,
+            disk,
+            Arc::new(VirtualClock),
+            Arc::new(Nobody),
+        );
+        let node = node.await;
+        let node = node.expect("the node starts");
+        node.init(vec![node.own().clone()]).await.expect("it is up");
+        node.watch_status().wait_for(|status| status.serving).await.expect("it leads");
+        node
+    }
+
+    #[test]
+    fn commands_that_come_while_a_batch_is_under_way_share_the_next_ones() {
+        SimRuntime::with_seed(1).block_on(async {
+            let node = alone(Duration::from_millis(10)).await;
+            let mut proposals = Vec::new();
+            for _ in 0..40 {
+                let renew = Renew {
+                    tokens: Vec::new(),
+                    requests: vec![RequestId::from_bytes([1; 16])],
+                    caller: Caller::NODE,
+                };
+                proposals.push(node.propose(Source::NODE, Command::Renew(renew)).expect("room"));
+                SimRuntime::sleep(Duration::from_micros(100)).await;
+            }
+            let mut batches = BTreeMap::new();
+            for proposal in proposals {
+                *batches.entry(proposal.await.expect("an outcome").at).or_insert(0) += 1;
+            }
+            // If every command had a batch of its own, the first few commands would reach the limit
+            // of batches in flight. Most of the others would then wait for a sync and share one
+            // large batch.
+            let waited = batches.values().last();
+            assert!(waited.is_some_and(|waited| *waited <= 20), "{batches:?}");
+            node.shutdown().await;
+        });
+    }
+
+    #[test]
+    fn an_entry_stamped_under_another_leadership_is_refused_and_surely_not_applied() {
+        SimRuntime::with_seed(1).block_on(async {
+            let node = alone(Duration::from_micros(150)).await;
+            let consensus: &dyn std::any::Any = &*node.inner.consensus;
+            let members: &Members<SimRuntime> = consensus.downcast_ref().expect("its runtime");
+            let term = node.status().term;
+            let (version, at) = (DataVersion::NEWEST, LeaseTime(1));
+            let pulse = Batch { version, at, commands: vec![Command::Pulse] };
+            for (under, is_taken) in [(term - 1, false), (term + 1, false), (term, true)] {
+                let data = LogData(pulse.encode().into());
+                let (taken, outcome) = hand_in(&members.raft, under, data).await;
+                taken.expect("the node runs");
+                match outcome.await.expect("the node answers") {
+                    Ok(_) => assert!(is_taken, "stamped under {under}, taken under {term}"),
+                    Err(ClientWriteError::ForwardToLeader(_)) => assert!(!is_taken),
+                    Err(error) => panic!("{error}"),
+                }
+            }
+            node.shutdown().await;
+        });
+    }
+}

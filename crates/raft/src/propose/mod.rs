@@ -1,0 +1,323 @@
+//! The proposer: one task that takes commands from a queue and brings them into the log.
+//!
+//! On the leader it collects commands into a batch, stamps the batch with lease time and proposes
+//! it as one log entry. On a follower it forwards batches to the leader. Without a leader, commands
+//! wait in the queue for a limited time. Several batches are in flight at once.
+//!
+//! The task is a loop, and each iteration is a *turn*: [`Proposer::wait`] waits for the next event,
+//! and [`Proposer::turn`] reacts to it.
+//!
+//! Two rules make stamps safe:
+//! * A batch is stamped *after* its last command was taken from the queue, because a stamp that is
+//!   older than a request would end the lease too early.
+//! * The log accepts an entry only in the term in which it was stamped. So a deposed leader can
+//!   neither expire nor renew leases. In etcd, a deposed leader could do both (etcd#12528,
+//!   etcd#15247).
+
+mod follow;
+pub(crate) mod forwarded;
+mod in_flight;
+mod lead;
+mod lease_clock;
+pub(crate) mod proposal;
+pub(crate) mod queue;
+pub(crate) mod queued;
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use leasehold_clock::Clock;
+use leasehold_core::{Command, DataVersion};
+use leasehold_limits::table::QUEUE_WAIT;
+use leasehold_types::{Fault, LeaseTime, Source};
+use openraft::Raft;
+use openraft_rt::{AsyncRuntime, Instant};
+
+use self::in_flight::{Flight, FlightResult, Purpose};
+use self::lease_clock::LeaseClock;
+use self::proposal::Reply;
+use self::queue::Queue;
+use self::queued::{Origin, Queued, Waiter};
+use crate::config::Limits;
+use crate::config::timing::Timing;
+use crate::library::types::Types;
+use crate::peer::calls::Peers;
+use crate::peer::latency::Latencies;
+use crate::peer::leader_view::{LeaderView, LeaderWatch};
+use crate::peer::quorum_gate::{Majority, QuorumGate};
+use crate::state_machine::StateMachine;
+use crate::state_machine::progress::Progress;
+use crate::watched::Watched;
+
+/// Puts commands into the proposer's queue.
+pub(crate) struct Intake<RT: AsyncRuntime> {
+    pub(crate) queue: Arc<Queue<RT::Instant>>,
+}
+
+impl<RT: AsyncRuntime> Clone for Intake<RT> {
+    fn clone(&self) -> Self {
+        Self { queue: self.queue.clone() }
+    }
+}
+
+impl<RT: AsyncRuntime> fmt::Debug for Intake<RT> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Intake")
+    }
+}
+
+impl<RT: AsyncRuntime> Intake<RT> {
+    /// Queues a command, or fails immediately. `waited` is how long the command has waited on
+    /// another node.
+    pub(crate) fn take_in(
+        &self,
+        command: Command,
+        source: Source,
+        origin: Origin,
+        waited: Duration,
+        reply: Reply,
+    ) -> Result<(), Fault> {
+        self.queue.put(Queued::new(command, source, origin, RT::Instant::now(), waited, reply))
+    }
+}
+
+pub(crate) struct Proposer<RT: AsyncRuntime> {
+    pub(crate) raft: Raft<Types<RT>, StateMachine<RT>>,
+    pub(crate) queue: Arc<Queue<RT::Instant>>,
+    pub(crate) leader_view: LeaderWatch<RT>,
+    pub(crate) quorum: Arc<QuorumGate<RT>>,
+    pub(crate) progress: Watched<Progress>,
+    pub(crate) stop: Watched<bool>,
+    pub(crate) peers: Arc<Peers<RT>>,
+    pub(crate) latencies: Arc<Latencies<RT>>,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) timing: Timing,
+    pub(crate) limits: Limits,
+    pub(crate) state: TurnState<RT>,
+}
+
+/// The state that the proposer keeps from one turn to the next.
+pub(crate) struct TurnState<RT: AsyncRuntime> {
+    flights: FuturesUnordered<Flight<RT::Instant>>,
+    proposing: usize,
+    /// When the last batch was proposed.
+    proposed: Option<RT::Instant>,
+    forwarding: usize,
+    /// `None` until this node leads and has applied the first entry of its term.
+    lease_clock: Option<LeaseClock>,
+    /// The largest stamp proposed in this leadership. Reset after a refusal, because a refused
+    /// entry expires nothing.
+    last_stamp: LeaseTime,
+    /// After a refusal, nothing is sent until this instant.
+    hold_until: Option<RT::Instant>,
+    /// When the queue was last searched for overdue commands.
+    searched: Option<RT::Instant>,
+}
+
+impl<RT: AsyncRuntime> Default for TurnState<RT> {
+    fn default() -> Self {
+        Self {
+            flights: FuturesUnordered::new(),
+            proposing: 0,
+            proposed: None,
+            forwarding: 0,
+            lease_clock: None,
+            last_stamp: LeaseTime::default(),
+            hold_until: None,
+            searched: None,
+        }
+    }
+}
+
+/// The commands of a batch that this version of the data can contain. The others are refused,
+/// because a member that runs an older program could not read them.
+fn readable<I>(batch: Vec<Queued<I>>, version: DataVersion) -> (Vec<Command>, Vec<Waiter<I>>) {
+    let readable = |queued: Queued<I>| {
+        if queued.command.version() <= version {
+            return Some((queued.command, queued.waiter));
+        }
+        queued.waiter.answer(Err(Fault::OldMember));
+        None
+    };
+    batch.into_iter().filter_map(readable).unzip()
+}
+
+enum Wake<I> {
+    Stop,
+    FlightResult(FlightResult<I>),
+    Arrived,
+    Changed,
+}
+
+impl<RT: AsyncRuntime> Proposer<RT> {
+    /// Runs until the node stops, then refuses the commands that are left in the queue.
+    pub(crate) async fn run(mut self) {
+        loop {
+            match self.wait().await {
+                Wake::Stop => break,
+                Wake::FlightResult(landed) => self.land(landed),
+                Wake::Arrived => let_others_arrive().await,
+                Wake::Changed => {}
+            }
+            self.turn().await;
+        }
+        for queued in self.queue.close() {
+            queued.waiter.answer(Err(Fault::ShuttingDown));
+        }
+    }
+
+    /// Waits for the next event. Events that come at the same time are not lost: the next call
+    /// returns them.
+    async fn wait(&mut self) -> Wake<RT::Instant> {
+        let leader_view = self.leader_view.now();
+        let idle = RT::sleep(self.idle_for(&leader_view));
+        let may_send = self.may_send(&leader_view);
+        let awaits_note =
+            matches!(leader_view, LeaderView::Leading { .. }) && self.state.lease_clock.is_none();
+        tokio::select! {
+            biased;
+            _ = self.stop.wait_for(|stop| *stop) => Wake::Stop,
+            Some(landed) = self.state.flights.next(), if !self.state.flights.is_empty() => Wake::FlightResult(landed),
+            () = self.leader_view.changed() => Wake::Changed,
+            Ok(()) = self.progress.changed(), if awaits_note => Wake::Changed,
+            () = self.queue.arrived(), if may_send => Wake::Arrived,
+            () = idle => Wake::Changed,
+        }
+    }
+
+    /// Proposes or forwards what is due. Waits only for room in the consensus library's queue,
+    /// never for an outcome.
+    async fn turn(&mut self) {
+        let leader_view = self.leader_view.now();
+        match &leader_view {
+            LeaderView::Leading { term } => self.lead(*term).await,
+            LeaderView::Following { leader } => {
+                self.leave_leadership();
+                self.follow(leader);
+            }
+            LeaderView::Leaderless => self.leave_leadership(),
+        }
+        self.answer_overdue(&leader_view);
+    }
+
+    fn leave_leadership(&mut self) {
+        if let Some(clock) = self.state.lease_clock.take() {
+            tracing::info!(term = clock.term(), "this node is no longer the leader");
+        }
+        let fault = Fault::NoLeader { leader_address: self.leader_view.now().leader_address() };
+        for queued in self.queue.take_from_peers() {
+            queued.waiter.answer(Err(fault.clone()));
+        }
+    }
+
+    /// Refuses commands that have waited too long. They were never sent, so they had no effect.
+    fn answer_overdue(&mut self, leader_view: &LeaderView) {
+        let now = RT::Instant::now();
+        let is_early = |searched| now.saturating_duration_since(searched) < self.timing.turn;
+        if self.state.searched.is_some_and(is_early) {
+            return;
+        }
+        self.state.searched = Some(now);
+        let (timeout, fault) = if self.held_back() || *leader_view == LeaderView::Leaderless {
+            let leader_address = leader_view.leader_address();
+            (self.timing.leaderless_timeout, Fault::NoLeader { leader_address })
+        } else {
+            let ms =
+                usize::try_from(self.timing.proposal_deadline.as_millis()).unwrap_or(usize::MAX);
+            (self.timing.proposal_deadline, QUEUE_WAIT.with(ms).exceeded())
+        };
+        let timeout = timeout + self.latencies.allowance();
+        for queued in self.queue.overdue(|waiter| waiter.waited(now), timeout) {
+            queued.waiter.answer(Err(fault.clone()));
+        }
+    }
+
+    /// Handles the result of a batch that was in flight.
+    fn land(&mut self, landed: FlightResult<RT::Instant>) {
+        match landed.purpose {
+            Purpose::Propose => self.state.proposing -= 1,
+            Purpose::Forward => self.state.forwarding -= 1,
+        }
+        if landed.refused {
+            self.state.hold_until = Some(RT::Instant::now() + self.timing.heartbeat / 2);
+            self.state.last_stamp = LeaseTime::default();
+        }
+        self.queue.give_back(landed.unsent);
+    }
+
+    /// Whether sending is paused: shortly after a refusal, and while this leader has lost its
+    /// majority. Commands that wait too long meanwhile fail with `NO_LEADER`, so that clients ask
+    /// another node.
+    fn held_back(&self) -> bool {
+        self.state.hold_until.is_some_and(|until| RT::Instant::now() < until)
+            || matches!(self.leader_view.now(), LeaderView::Leading { .. })
+                && self.quorum.majority() == Majority::Lost
+    }
+
+    /// Whether the next turn could send queued commands.
+    fn may_send(&self, leader_view: &LeaderView) -> bool {
+        !self.held_back()
+            && match leader_view {
+                LeaderView::Leading { .. } => {
+                    self.state.lease_clock.is_some() && self.until_next_batch().is_zero()
+                }
+                LeaderView::Following { .. } => {
+                    self.state.forwarding < self.limits.forwards_in_flight_max
+                }
+                LeaderView::Leaderless => false,
+            }
+    }
+
+    /// How long the next batch must wait. While other batches are in flight, new ones start a
+    /// millisecond apart. The pause lets more commands collect, because a small batch costs every
+    /// node about as much as a large one.
+    fn until_next_batch(&self) -> Duration {
+        match (self.state.proposing, self.state.proposed) {
+            (0, _) | (_, None) => Duration::ZERO,
+            (others, _) if others >= self.limits.batches_in_flight_max => Duration::MAX,
+            (_, Some(last)) => {
+                BETWEEN_BATCHES.saturating_sub(RT::Instant::now().saturating_duration_since(last))
+            }
+        }
+    }
+
+    /// How long to sleep if no event comes.
+    fn idle_for(&self, leader_view: &LeaderView) -> Duration {
+        let mut idle = self.timing.turn;
+        if matches!(leader_view, LeaderView::Leading { .. }) {
+            let next = self.until_next_batch();
+            idle = if next.is_zero() { idle } else { idle.min(next) };
+        }
+        if let Some(until) = self.state.hold_until {
+            let left = until.saturating_duration_since(RT::Instant::now());
+            idle = if left.is_zero() { idle } else { idle.min(left) };
+        }
+        if matches!(leader_view, LeaderView::Leading { .. }) && self.may_send(leader_view) {
+            idle = idle.min(self.until_pulse());
+        }
+        idle.max(SHORTEST_SLEEP)
+    }
+}
+
+/// Shortest interval between two batches while others are in flight.
+const BETWEEN_BATCHES: Duration = Duration::from_millis(1);
+
+/// Waking up more often is useless, because lease time counts whole milliseconds.
+const SHORTEST_SLEEP: Duration = Duration::from_millis(1);
+
+/// Yields once to the other ready tasks, so that their commands get into the same batch.
+async fn let_others_arrive() {
+    let mut yielded = false;
+    std::future::poll_fn(|context| {
+        if yielded {
+            return std::task::Poll::Ready(());
+        }
+        yielded = true;
+        context.waker().wake_by_ref();
+        std::task::Poll::Pending
+    })
+    .await;
+}

@@ -1,0 +1,457 @@
+//! The bounded queue in front of the proposer.
+//!
+//! Renewals have a queue of their own. A batch takes them first, so that a flood of acquires cannot
+//! delay a renewal until its lease has expired. A quarter of the batch is reserved for other
+//! commands, if any wait.
+//!
+//! Each of the two queues serves callers round-robin, and the connections of a caller too
+//! ([`FairQueue`]). While other connections wait, a renewal of many leases is split into parts,
+//! because as a whole it could fill a batch and delay them.
+
+use std::time::Duration;
+
+use leasehold_core::Command;
+use leasehold_limits::table::{QUEUE_BYTES, QUEUE_COMMANDS};
+use leasehold_limits::{FairQueue, TURN_BYTES};
+use leasehold_types::Fault;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use super::queued::{Origin, Queued, Waiter};
+use crate::config::Limits;
+
+/// The most bytes of renewals in one batch while clients also send other commands. A renewal has
+/// few bytes but much work: a full batch of them occupies every node for tens of milliseconds, and
+/// the next batch waits.
+const RENEWAL_BYTES_MAX: usize = 16 << 10;
+/// The limit holds for this many batches after the last one for which other commands waited.
+const LIMITED_BATCHES: u32 = 64;
+
+type Line<I> = FairQueue<Queued<I>>;
+
+#[derive(Clone, Copy, Debug)]
+struct Left {
+    commands: usize,
+    bytes: usize,
+    empty: bool,
+}
+
+impl Left {
+    /// Reserves room for one more command, if there is enough. The first command of a batch may
+    /// have any size.
+    fn fits(&mut self, bytes: usize) -> bool {
+        let fits = self.commands > 0 && (bytes <= self.bytes || self.empty);
+        if fits {
+            self.commands -= 1;
+            self.bytes = self.bytes.saturating_sub(bytes);
+            self.empty = false;
+        }
+        fits
+    }
+}
+
+/// Moves commands from `line` into `batch`, round-robin, while they fit into `left`.
+fn move_to<I: Copy>(line: &mut Line<I>, batch: &mut Vec<Queued<I>>, left: &mut Left) {
+    loop {
+        let is_alone = line.is_of_one_source();
+        let Some(next) = line.front() else { return };
+        let turn = if is_alone { left.bytes } else { left.bytes.min(TURN_BYTES) };
+        let is_large = next.waiter.bytes > turn.max(TURN_BYTES);
+        if is_large
+            && left.commands > 0
+            && let Some(part) = next.split_off(turn)
+        {
+            let bytes = part.waiter.bytes;
+            left.fits(bytes);
+            batch.push(part);
+            line.serve_part(bytes);
+        } else if left.fits(next.waiter.bytes) {
+            batch.extend(line.take_next());
+        } else {
+            return;
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Lanes<I> {
+    renewals: Line<I>,
+    others: Line<I>,
+    /// The number of batches for which [`RENEWAL_BYTES_MAX`] still holds.
+    limited: u32,
+    /// Whether the queues may hold commands that peers forwarded.
+    has_peers: bool,
+    open: bool,
+}
+
+impl<I: Copy> Lanes<I> {
+    fn lane_of(&mut self, command: &Command) -> &mut Line<I> {
+        match command {
+            Command::Renew(_) => &mut self.renewals,
+            Command::Acquire(_)
+            | Command::Release { .. }
+            | Command::ReleaseRest { .. }
+            | Command::Cancel { .. }
+            | Command::Withdraw { .. }
+            | Command::SetNote { .. }
+            | Command::Configure(_)
+            | Command::Pulse => &mut self.others,
+        }
+    }
+
+    fn take(&mut self, limits: &Limits) -> Vec<Queued<I>> {
+        let waiting = self.renewals.len() + self.others.len();
+        let mut batch = Vec::with_capacity(waiting.min(limits.batch_commands_max));
+        let others_wait = !self.others.is_empty();
+        self.limited = if others_wait { LIMITED_BATCHES } else { self.limited.saturating_sub(1) };
+        let bytes_max = if self.limited > 0 { RENEWAL_BYTES_MAX } else { usize::MAX };
+        let without_reserve = |all: usize| if others_wait { all - all / 4 } else { all };
+        let commands = without_reserve(limits.batch_commands_max);
+        let bytes = without_reserve(limits.batch_bytes_max).min(bytes_max);
+        let mut left = Left { commands, bytes, empty: true };
+        move_to(&mut self.renewals, &mut batch, &mut left);
+        left.commands += limits.batch_commands_max - commands;
+        left.bytes += limits.batch_bytes_max - bytes;
+        move_to(&mut self.others, &mut batch, &mut left);
+        batch
+    }
+
+    fn take_out(&mut self, take: impl Fn(&mut Line<I>) -> Vec<Queued<I>>) -> Vec<Queued<I>> {
+        let mut out = take(&mut self.renewals);
+        out.extend(take(&mut self.others));
+        out
+    }
+}
+
+fn is_from_peer<I>(queued: &Queued<I>) -> bool {
+    queued.waiter.origin == Origin::Peer
+}
+
+/// Two bounded queues: one for renewals, one for all other commands.
+#[derive(Debug)]
+pub(crate) struct Queue<I> {
+    lines: Mutex<Lanes<I>>,
+    arrived: Notify,
+    limits: Limits,
+}
+
+impl<I: Copy> Queue<I> {
+    pub(crate) fn new(limits: Limits) -> Self {
+        let commands = QUEUE_COMMANDS.with(limits.queue_commands_max);
+        let lane = || FairQueue::new(commands, QUEUE_BYTES.with(limits.queue_bytes_max));
+        let (renewals, others) = (lane(), lane());
+        let lines =
+            Mutex::new(Lanes { renewals, others, limited: 0, has_peers: false, open: true });
+        Self { lines, arrived: Notify::new(), limits }
+    }
+
+    /// Queues a command, or fails immediately. If the queue is full but another connection has more
+    /// in it, that connection loses its newest command, and the new command takes its place.
+    pub(crate) fn put(&self, queued: Queued<I>) -> Result<(), Fault> {
+        let (source, bytes) = (queued.waiter.source, queued.waiter.bytes);
+        let from_peer = is_from_peer(&queued);
+        let mut displaced = Vec::new();
+        let mut lines = self.lines.lock();
+        if !lines.open {
+            queued.waiter.dismiss();
+            return Err(Fault::ShuttingDown);
+        }
+        let line = lines.lane_of(&queued.command);
+        let refused = line.push(source, bytes, queued, &mut displaced).err();
+        for (loser, full) in displaced {
+            loser.waiter.answer(Err(full));
+        }
+        if let Some((queued, full)) = refused {
+            queued.waiter.dismiss();
+            return Err(full);
+        }
+        lines.has_peers |= from_peer;
+        drop(lines);
+        self.arrived.notify_one();
+        Ok(())
+    }
+
+    /// Waits until a command has been queued since the last call returned.
+    pub(crate) async fn arrived(&self) {
+        self.arrived.notified().await;
+    }
+
+    /// Takes the next batch out of the queue. Empty if no command waits.
+    pub(crate) fn take(&self) -> Vec<Queued<I>> {
+        self.lines.lock().take(&self.limits)
+    }
+
+    /// Returns unsent commands to the front of the queue, in their old order. Ignores the limits,
+    /// because the queue had accepted these commands before.
+    pub(crate) fn give_back(&self, batch: Vec<Queued<I>>) {
+        let mut lines = self.lines.lock();
+        lines.has_peers |= batch.iter().any(is_from_peer);
+        for queued in batch.into_iter().rev() {
+            let (source, bytes) = (queued.waiter.source, queued.waiter.bytes);
+            lines.lane_of(&queued.command).give_back(source, bytes, queued);
+        }
+    }
+
+    /// Takes out the commands that have waited for `timeout` or longer.
+    pub(crate) fn overdue(
+        &self,
+        waited: impl Fn(&Waiter<I>) -> Duration,
+        timeout: Duration,
+    ) -> Vec<Queued<I>> {
+        let is_overdue = |queued: &Queued<I>| waited(&queued.waiter) >= timeout;
+        self.lines.lock().take_out(|line| line.take_from_fronts(is_overdue))
+    }
+
+    pub(crate) fn take_from_peers(&self) -> Vec<Queued<I>> {
+        let mut lines = self.lines.lock();
+        match std::mem::take(&mut lines.has_peers) {
+            true => lines.take_out(|line| line.take_all(is_from_peer)),
+            false => Vec::new(),
+        }
+    }
+
+    /// Closes the queue for new commands, and returns those that still wait.
+    pub(crate) fn close(&self) -> Vec<Queued<I>> {
+        let mut lines = self.lines.lock();
+        lines.open = false;
+        lines.take_out(|line| line.take_all(|_| true))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+    use leasehold_core::{Acquire, Renew};
+    use leasehold_types::{
+        Caller, FencingToken, Holder, LeaseTtl, RequestId, ResourceName, Source, WaitLimit,
+    };
+
+    use super::*;
+    use crate::propose::proposal::{Outcomes, Proposal};
+
+    fn acquire(name: &str) -> Command {
+        Command::Acquire(Acquire {
+            resource: ResourceName::new(name).expect("a name"),
+            holder: Holder::new("h").expect("a holder"),
+            request: RequestId::from_bytes([1; 16]),
+            ttl: LeaseTtl::MIN,
+            wait: WaitLimit::NONE,
+            terms: leasehold_types::Terms::default(),
+            caller: Caller::NODE,
+        })
+    }
+
+    fn renew(token: u64) -> Command {
+        let tokens = FencingToken::new(token).into_iter().collect();
+        Command::Renew(Renew { tokens, requests: Vec::new(), caller: Caller::NODE })
+    }
+
+    /// A renewal of leases that do not exist.
+    fn renew_many(items: u64) -> Command {
+        let tokens = (1..=items).filter_map(FencingToken::new).collect();
+        Command::Renew(Renew { tokens, requests: Vec::new(), caller: Caller::NODE })
+    }
+
+    fn source(connection: u64) -> Source {
+        Source { caller: Caller::from_number(7), connection }
+    }
+
+    fn queued(command: Command, origin: Origin, since: u64) -> Queued<u64> {
+        let reply = Proposal::promised().0;
+        Queued::new(command, Source::NODE, origin, since, Duration::ZERO, reply)
+    }
+
+    fn put(queue: &Queue<u64>, command: Command) -> Result<(), Fault> {
+        queue.put(queued(command, Origin::Client, 0))
+    }
+
+    /// A queue in which one caller has room for this many `commands`.
+    fn queue(commands: usize, batch: usize) -> Queue<u64> {
+        Queue::new(Limits {
+            queue_commands_max: 2 * commands,
+            batch_commands_max: batch,
+            ..Limits::default()
+        })
+    }
+
+    fn commands(batch: &[Queued<u64>]) -> Vec<Command> {
+        batch.iter().map(|queued| queued.command.clone()).collect()
+    }
+
+    #[test]
+    fn a_full_lane_answers_at_once_and_the_other_lane_still_takes() {
+        let queue = queue(2, 10);
+        assert_eq!((put(&queue, acquire("a")), put(&queue, acquire("b"))), (Ok(()), Ok(())));
+        assert_eq!(put(&queue, acquire("c")), Err(QUEUE_COMMANDS.with(4).share().exceeded()));
+        assert_eq!(put(&queue, renew(1)), Ok(()));
+    }
+
+    #[test]
+    fn a_command_that_was_refused_is_not_answered_a_second_time() {
+        let (queue, mut outcomes) = (queue(1, 10), Outcomes::new());
+        for (number, taken) in [(1, Ok(())), (2, Err(QUEUE_COMMANDS.with(2).share().exceeded()))] {
+            let (command, reply) = (acquire("a"), outcomes.promise(number));
+            let queued =
+                Queued::new(command, Source::NODE, Origin::Client, 0, Duration::ZERO, reply);
+            assert_eq!(queue.put(queued), taken);
+        }
+        assert!(outcomes.next().now_or_never().is_none());
+        drop(queue);
+        assert_eq!(outcomes.next().now_or_never().map(|(number, _)| number), Some(1));
+        assert!(outcomes.next().now_or_never().is_none());
+    }
+
+    #[test]
+    fn renewals_go_first_but_leave_a_quarter_to_the_others() {
+        let queue = queue(100, 4);
+        for name in ["a", "b", "c"] {
+            put(&queue, acquire(name)).expect("there is room");
+        }
+        for token in 1..=5 {
+            put(&queue, renew(token)).expect("there is room");
+        }
+        assert_eq!(commands(&queue.take()), [renew(1), renew(2), renew(3), acquire("a")]);
+        assert_eq!(commands(&queue.take()), [renew(4), renew(5), acquire("b"), acquire("c")]);
+        assert!(queue.take().is_empty());
+    }
+
+    /// How many renewal items leave the queue before the command of `connection` does.
+    fn items_before(queue: &Queue<u64>, connection: u64) -> usize {
+        let mut items = 0;
+        loop {
+            let batch = queue.take();
+            assert!(!batch.is_empty(), "the renewal is lost");
+            for queued in batch {
+                if queued.waiter.source == source(connection) {
+                    return items;
+                }
+                let Command::Renew(renew) = queued.command else {
+                    panic!("only renewals are there")
+                };
+                items += renew.tokens.len();
+            }
+        }
+    }
+
+    #[test]
+    fn a_renewal_overtakes_a_flood_of_large_ones_from_its_own_address() {
+        let queue = Queue::new(Limits::default());
+        let put = |connection, command| {
+            let (reply, proposal) = Proposal::promised();
+            let source = source(connection);
+            queue
+                .put(Queued::new(command, source, Origin::Client, 0, Duration::ZERO, reply))
+                .map(|()| proposal)
+        };
+        let flood: Vec<_> =
+            (0..6 * 64).map(|number| put(1 + number % 6, renew_many(5_000))).collect();
+        assert!(flood.iter().any(Result::is_err), "the flood does not fill its share");
+        let _answer = put(99, renew(1)).expect("a connection with less in the queue has room");
+        let one_turn = TURN_BYTES / 64;
+        assert!(items_before(&queue, 99) <= 6 * one_turn);
+    }
+
+    #[test]
+    fn renewals_fill_a_batch_only_while_no_other_commands_come() {
+        let queue = Queue::new(Limits::default());
+        for connection in 1..=8 {
+            let reply = Proposal::promised().0;
+            let large = renew_many(5_000);
+            let source = source(connection);
+            let large = Queued::new(large, source, Origin::Client, 0, Duration::ZERO, reply);
+            queue.put(large).expect("there is room");
+        }
+        let renewals_in_next_batch = || {
+            let batch = queue.take();
+            let bytes = batch.iter().filter(|queued| matches!(queued.command, Command::Renew(_)));
+            bytes.map(|queued| queued.waiter.bytes).sum::<usize>()
+        };
+        assert!(renewals_in_next_batch() > RENEWAL_BYTES_MAX);
+        put(&queue, acquire("a")).expect("there is room");
+        for _ in 0..LIMITED_BATCHES {
+            assert!((1..=RENEWAL_BYTES_MAX).contains(&renewals_in_next_batch()));
+        }
+        assert!(renewals_in_next_batch() > RENEWAL_BYTES_MAX);
+    }
+
+    #[test]
+    fn a_large_renewal_is_answered_once_for_all_its_parts() {
+        let queue = Queue::new(Limits::default());
+        let (reply, proposal) = Proposal::promised();
+        let large =
+            Queued::new(renew_many(1_000), source(1), Origin::Client, 0, Duration::ZERO, reply);
+        queue.put(large).expect("there is room");
+        put(&queue, renew(1)).expect("there is room");
+        let mut items = Vec::new();
+        for queued in
+            std::iter::from_fn(|| Some(queue.take()).filter(|batch| !batch.is_empty())).flatten()
+        {
+            let Command::Renew(renew) = queued.command else { panic!("only renewals are there") };
+            if queued.waiter.source == source(1) {
+                items.extend(renew.tokens);
+            }
+            queued.waiter.answer(Err(Fault::ShuttingDown));
+        }
+        assert_eq!(items, (1..=1_000).filter_map(FencingToken::new).collect::<Vec<_>>());
+        assert_eq!(proposal.now_or_never(), Some(Err(Fault::ShuttingDown)));
+    }
+
+    #[test]
+    fn a_batch_is_bounded_by_bytes_but_never_empty() {
+        let limits = Limits { batch_bytes_max: 200, ..Limits::default() };
+        let queue = Queue::new(limits);
+        put(&queue, acquire(&"x".repeat(250))).expect("there is room");
+        for name in ["a", "b", "c"] {
+            put(&queue, acquire(name)).expect("there is room");
+        }
+        assert_eq!(queue.take().len(), 1);
+        assert_eq!(commands(&queue.take()), [acquire("a"), acquire("b"), acquire("c")]);
+    }
+
+    #[test]
+    fn bytes_are_bounded_and_given_free_again() {
+        let limits = Limits { queue_bytes_max: 400, ..Limits::default() };
+        let queue = Queue::new(limits.clone());
+        put(&queue, acquire(&"x".repeat(100))).expect("there is room");
+        assert_eq!(
+            put(&queue, acquire(&"y".repeat(100))),
+            Err(QUEUE_BYTES.with(400).share().exceeded())
+        );
+        let batch = queue.take();
+        queue.give_back(batch);
+        assert!(put(&queue, acquire(&"y".repeat(100))).is_err());
+        assert_eq!(queue.take().len(), 1);
+        assert_eq!(put(&queue, acquire(&"y".repeat(100))), Ok(()));
+    }
+
+    #[test]
+    fn what_is_given_back_goes_first_again_and_in_order() {
+        let queue = queue(100, 2);
+        for name in ["a", "b", "c"] {
+            put(&queue, acquire(name)).expect("there is room");
+        }
+        let batch = queue.take();
+        queue.give_back(batch);
+        assert_eq!(commands(&queue.take()), [acquire("a"), acquire("b")]);
+    }
+
+    #[test]
+    fn what_waited_too_long_and_what_peers_sent_is_taken_out() {
+        let queue = queue(100, 10);
+        for (since, origin) in [(0, Origin::Client), (50, Origin::Peer), (90, Origin::Client)] {
+            queue.put(queued(acquire("a"), origin, since)).expect("there is room");
+        }
+        let waited = |waiter: &Waiter<u64>| Duration::from_millis(100 - waiter.since);
+        assert_eq!(queue.overdue(waited, Duration::from_millis(60)).len(), 1);
+        assert_eq!(queue.take_from_peers().len(), 1);
+        assert_eq!(queue.take().len(), 1);
+    }
+
+    #[test]
+    fn a_closed_queue_hands_out_what_waits_and_takes_nothing() {
+        let queue = queue(100, 10);
+        put(&queue, renew(1)).expect("there is room");
+        assert_eq!(queue.close().len(), 1);
+        assert_eq!(put(&queue, renew(2)), Err(Fault::ShuttingDown));
+    }
+}

@@ -1,0 +1,115 @@
+//! A queued command, and the caller that waits for its outcome.
+
+use std::time::Duration;
+
+use leasehold_core::{Command, Outcome};
+use leasehold_types::{Acquire, Fault, Renew, Source};
+use openraft_rt::Instant;
+
+use super::proposal::Reply;
+
+/// A queued command. `I` is the runtime's type for instants.
+#[derive(Debug)]
+pub(crate) struct Queued<I> {
+    pub(crate) command: Command,
+    pub(crate) waiter: Waiter<I>,
+}
+
+/// The caller that waits for the outcome of a command.
+#[derive(Debug)]
+pub(crate) struct Waiter<I> {
+    /// The client connection that the command came from, on this node or on the one that forwarded
+    /// it.
+    pub(crate) source: Source,
+    pub(crate) origin: Origin,
+    /// When the command arrived on this node.
+    pub(crate) since: I,
+    /// How long the command had waited on another node before it arrived here.
+    pub(crate) before: Duration,
+    reply: Reply,
+    /// Upper bound of the command's size in a batch.
+    pub(super) bytes: usize,
+}
+
+impl<I: Instant> Waiter<I> {
+    pub(crate) fn waited(&self, now: I) -> Duration {
+        now.saturating_duration_since(self.since) + self.before
+    }
+
+    /// When the command will have waited for `timeout` in total.
+    pub(crate) fn deadline(&self, timeout: Duration) -> I {
+        self.since + timeout.saturating_sub(self.before)
+    }
+}
+
+impl<I> Waiter<I> {
+    pub(crate) fn answer(self, outcome: Result<Outcome, Fault>) {
+        self.reply.send(outcome);
+    }
+
+    /// Sends no answer, because [`super::queue::Queue::put`] returns the refusal to the caller.
+    pub(super) fn dismiss(self) {
+        self.reply.dismiss();
+    }
+}
+
+/// Where a command came from. A command that a peer forwarded is never forwarded again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Origin {
+    Client,
+    Peer,
+}
+
+impl<I: Copy> Queued<I> {
+    pub(crate) fn new(
+        command: Command,
+        source: Source,
+        origin: Origin,
+        since: I,
+        before: Duration,
+        reply: Reply,
+    ) -> Self {
+        let bytes = bytes_at_most(&command);
+        Self { command, waiter: Waiter { source, origin, since, before, reply, bytes } }
+    }
+
+    /// Splits off the first items of a renewal, as many as fit into `bytes`. The caller gets one
+    /// answer for all parts. `None` for other commands, and if one of the two parts would be empty.
+    pub(super) fn split_off(&mut self, bytes: usize) -> Option<Self> {
+        let Command::Renew(renew) = &mut self.command else { return None };
+        let items = (bytes / FRAME).saturating_sub(1);
+        if items == 0 || items >= renew.tokens.len() + renew.requests.len() {
+            return None;
+        }
+        let tokens: Vec<_> = renew.tokens.drain(..items.min(renew.tokens.len())).collect();
+        let requests = renew.requests.drain(..items - tokens.len()).collect();
+        self.waiter.bytes -= FRAME * items;
+        let Waiter { source, origin, since, before, .. } = self.waiter;
+        let reply = self.waiter.reply.split_off(items);
+        let command = Command::Renew(Renew { tokens, requests, caller: renew.caller });
+        Some(Self::new(command, source, origin, since, before, reply))
+    }
+}
+
+/// Upper bound of a command's size in a batch, without the names of the resource and the holder.
+const FRAME: usize = 64;
+
+/// Upper bound of a command's size in a batch. Each item of a renewal counts like a command of its
+/// own, because its answer is as large as that of a command.
+fn bytes_at_most(command: &Command) -> usize {
+    let variable = match command {
+        Command::Acquire(acquire) => {
+            let Acquire { resource, holder, terms, .. } = acquire;
+            resource.as_str().len() + holder.as_str().len() + terms.note.as_str().len()
+        }
+        Command::Renew(renew) => FRAME * (renew.tokens.len() + renew.requests.len()),
+        Command::Release { resource, .. } | Command::ReleaseRest { resource, .. } => {
+            resource.as_str().len()
+        }
+        Command::SetNote { note, .. } => note.as_str().len(),
+        // Sixteen numbers.
+        Command::Configure(_) => 2 * FRAME,
+        Command::Cancel { .. } | Command::Withdraw { .. } | Command::Pulse => 0,
+    };
+    FRAME + variable
+}

@@ -1,0 +1,63 @@
+//! How far the state machine has applied the log, published to the other parts of the node.
+
+use leasehold_clock::Reading;
+use leasehold_core::{DataVersion, LeaseState};
+use leasehold_types::{FencingToken, LeaseTime, Revision};
+
+use crate::library::types::LogId;
+
+/// The state machine publishes this after every applied entry.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Progress {
+    pub(crate) applied: Option<LogId>,
+    /// Lease time and clock reading when the newest term's first entry was applied.
+    pub(crate) note: Option<Note>,
+    /// A summary of the state. `None` until the cluster is initialised.
+    pub(crate) figures: Option<Figures>,
+}
+
+/// The lease time and this node's clock when it applied the first entry of a leadership.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Note {
+    /// The term of the leadership.
+    pub(crate) term: u64,
+    pub(crate) at: LeaseTime,
+    /// Read after the entry was applied. An earlier reading could count time twice and end leases
+    /// too early.
+    pub(crate) clock: Reading,
+}
+
+/// The parts of the lease state that the proposer and the node's status use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Figures {
+    /// New entries must not have an older version.
+    pub(crate) version: DataVersion,
+    pub(crate) revision: Revision,
+    pub(crate) at: LeaseTime,
+    pub(crate) next_deadline: Option<LeaseTime>,
+    /// Whether expired claims are left over, because one entry ends only a limited number of them.
+    pub(crate) ends_are_left: bool,
+    /// Whether the leader must commit lease time regularly, even without commands. It must while a
+    /// claim, a remembered request id or a grace period exists, because each of them ends by lease
+    /// time.
+    pub(crate) time_matters: bool,
+    pub(crate) claims: u64,
+    pub(crate) last_token: Option<FencingToken>,
+    pub(crate) stamp_interval_ms: u64,
+}
+
+impl Figures {
+    pub(crate) fn of(state: &LeaseState) -> Self {
+        Self {
+            version: state.version(),
+            revision: state.revision(),
+            at: state.now(),
+            next_deadline: state.next_deadline(),
+            ends_are_left: state.ends_are_left(),
+            time_matters: state.has_live_claims_or_memory(),
+            claims: state.claims_len() as u64,
+            last_token: FencingToken::new(state.next_token().get() - 1),
+            stamp_interval_ms: state.settings().stamp_interval_ms,
+        }
+    }
+}

@@ -1,0 +1,282 @@
+//! Snapshots of the whole state: their format, and the file on disk.
+//!
+//! The same bytes are stored on disk and sent to peers. They contain a checksum, because the
+//! checksum of the file does not protect them on the way to a peer:
+//!
+//! ```text
+//! 0   CRC-32C of all bytes after it       u32
+//! 4   format                              u8    (1)
+//! 5   initialised                         u8    (0: not initialised yet, so no state follows the head)
+//! 6   length of the head                  u32
+//! 10  head: last log entry, members       (`SnapshotHead` of peer.proto)
+//! ..  the encoded state, to the end
+//! ```
+//!
+//! There is one snapshot file, which is replaced atomically. A restored state is checked against
+//! the invariants before it is used, also in release builds.
+
+use std::sync::Arc;
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use leasehold_api::pb::peer::v1 as pb;
+use leasehold_core::{DecodeError, FrozenState, LeaseState};
+use leasehold_disk::{ADVICE, Disk, DiskFault, ReadError, read_checked, replace_atomically};
+use parking_lot::Mutex;
+use prost::Message;
+
+use crate::identity::OtherCluster;
+use crate::library::types::{LogId, SnapshotMeta, StoredMembership};
+use crate::library::wire;
+
+const FILE: &str = "snapshot";
+
+const FORMAT: u8 = 1;
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum BadSnapshot {
+    #[error("the snapshot is damaged: its checksum is {found:08x}, its bytes give {computed:08x}")]
+    Checksum { found: u32, computed: u32 },
+    /// Another version of this program wrote the snapshot.
+    #[error("the snapshot has format {found}, but this version of the program reads only {FORMAT}")]
+    Format { found: u8 },
+    #[error("the head of the snapshot is incomplete or malformed")]
+    Head,
+    #[error("the state in the snapshot cannot be restored")]
+    State(#[from] DecodeError),
+}
+
+/// A decoded snapshot.
+#[derive(Clone, Debug)]
+pub(crate) struct Document {
+    /// The last log entry that the snapshot covers, and the members at that point.
+    pub(crate) meta: SnapshotMeta,
+    /// The encoded state; `None` before the cluster is initialised.
+    state: Option<Bytes>,
+}
+
+impl Document {
+    /// Verifies the checksum and decodes the head.
+    pub(crate) fn open(mut bytes: Bytes) -> Result<Self, BadSnapshot> {
+        let found = bytes.try_get_u32_le().map_err(|_| BadSnapshot::Head)?;
+        let computed = crc32c::crc32c(&bytes);
+        if found != computed {
+            return Err(BadSnapshot::Checksum { found, computed });
+        }
+        let format = bytes.try_get_u8().map_err(|_| BadSnapshot::Head)?;
+        if format != FORMAT {
+            return Err(BadSnapshot::Format { found: format });
+        }
+        let initialised = bytes.try_get_u8().map_err(|_| BadSnapshot::Head)? != 0;
+        let head_len = bytes.try_get_u32_le().map_err(|_| BadSnapshot::Head)? as usize;
+        if head_len > bytes.len() {
+            return Err(BadSnapshot::Head);
+        }
+        let head = bytes.split_to(head_len);
+        let meta = read_head(head).ok_or(BadSnapshot::Head)?;
+        Ok(Self { meta, state: initialised.then_some(bytes) })
+    }
+
+    /// Decodes the state and checks its invariants.
+    pub(crate) fn restore(&self) -> Result<Option<LeaseState>, BadSnapshot> {
+        self.state
+            .as_ref()
+            .map(|bytes| LeaseState::restore(bytes))
+            .transpose()
+            .map_err(BadSnapshot::State)
+    }
+}
+
+/// Decodes and checks a snapshot. Slow if the state is large.
+fn restore(bytes: &Bytes) -> Result<Restored, BadSnapshot> {
+    let document = Document::open(bytes.clone())?;
+    let state = document.restore()?;
+    Ok((document.meta, state))
+}
+
+/// What a snapshot covers, and its state.
+type Restored = (SnapshotMeta, Option<LeaseState>);
+
+/// Encodes a snapshot. Slow if the state is large.
+pub(crate) fn encode(meta: &SnapshotMeta, frozen: Option<&FrozenState>) -> Bytes {
+    let head = head_of(meta).encode_to_vec();
+    let state = frozen.map(FrozenState::encode);
+    let mut out = BytesMut::with_capacity(10 + head.len() + state.as_ref().map_or(0, Vec::len));
+    out.put_u32_le(0);
+    out.put_u8(FORMAT);
+    out.put_u8(u8::from(state.is_some()));
+    out.put_u32_le(u32::try_from(head.len()).expect("the members of a cluster fit into 4 GiB"));
+    out.put_slice(&head);
+    out.put_slice(state.as_deref().unwrap_or_default());
+    let checksum = crc32c::crc32c(&out[4..]);
+    out[..4].copy_from_slice(&checksum.to_le_bytes());
+    out.freeze()
+}
+
+pub(crate) fn head_of(meta: &SnapshotMeta) -> pb::SnapshotHead {
+    pb::SnapshotHead {
+        last_log_id: meta.last_log_id.map(wire::log_id_to_wire),
+        membership: Some(wire::membership_to_wire(meta.last_membership.membership())),
+        membership_log_id: meta.last_membership.log_id().map(wire::log_id_to_wire),
+    }
+}
+
+pub(crate) fn read_head(bytes: Bytes) -> Option<SnapshotMeta> {
+    let head = pb::SnapshotHead::decode(bytes).ok()?;
+    let membership = wire::membership_from_wire(head.membership?).ok()?;
+    let log_id = |id: Option<pb::LogId>| id.map(wire::log_id_from_wire).transpose().ok();
+    Some(SnapshotMeta {
+        last_log_id: log_id(head.last_log_id)?,
+        last_membership: StoredMembership::new(log_id(head.membership_log_id)?, membership),
+    })
+}
+
+#[derive(Clone, Debug, thiserror::Error)]
+pub(crate) enum LoadError {
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    #[error("the file {FILE} cannot be used ({ADVICE})")]
+    Bad(#[from] BadSnapshot),
+    #[error(transparent)]
+    OtherCluster(#[from] OtherCluster),
+}
+
+/// The snapshot file, shared by several tasks. An older snapshot never replaces a newer one.
+#[derive(Clone, Debug)]
+pub(crate) struct SnapshotFile {
+    disk: Arc<dyn Disk>,
+    newest: Arc<Mutex<Option<LogId>>>,
+    /// A snapshot from a peer that was decoded, and is not installed yet.
+    received: Arc<Mutex<Option<(Bytes, Restored)>>>,
+}
+
+/// A snapshot from a peer that can be restored. The decoded state is forgotten when this is
+/// dropped.
+#[derive(Debug)]
+pub(crate) struct Received {
+    pub(crate) meta: SnapshotMeta,
+    file: SnapshotFile,
+}
+
+impl Drop for Received {
+    fn drop(&mut self) {
+        self.file.take_received();
+    }
+}
+
+impl SnapshotFile {
+    pub(crate) fn new(disk: Arc<dyn Disk>) -> Self {
+        Self { disk, newest: Arc::default(), received: Arc::default() }
+    }
+
+    /// Decodes a snapshot from a peer, and keeps the result until the state machine installs it.
+    pub(crate) fn receive(&self, bytes: &Bytes) -> Result<Received, BadSnapshot> {
+        let restored = restore(bytes)?;
+        let meta = restored.0.clone();
+        let mut received = self.received.lock();
+        *received = Some((bytes.clone(), restored));
+        Ok(Received { meta, file: self.clone() })
+    }
+
+    fn take_received(&self) -> Option<(Bytes, Restored)> {
+        self.received.lock().take()
+    }
+
+    /// Returns the content of a snapshot. Decodes it only if it is not the one that was received
+    /// last.
+    pub(crate) fn restore(&self, bytes: &Bytes) -> Result<Restored, BadSnapshot> {
+        let place = |bytes: &Bytes| (bytes.as_ptr(), bytes.len());
+        match self.take_received() {
+            Some((received, restored)) if place(&received) == place(bytes) => Ok(restored),
+            _ => restore(bytes),
+        }
+    }
+
+    /// Reads and checks the snapshot on disk. Returns it decoded, and as bytes.
+    pub(crate) fn load(&self) -> Result<Option<(Document, Bytes)>, LoadError> {
+        let mut newest = self.newest.lock();
+        let Some(bytes) = read_checked(&*self.disk, FILE)? else {
+            return Ok(None);
+        };
+        let bytes = Bytes::from(bytes);
+        let document = Document::open(bytes.clone())?;
+        *newest = document.meta.last_log_id;
+        Ok(Some((document, bytes)))
+    }
+
+    /// Durably replaces the snapshot on disk by `document`, unless the one on disk is newer.
+    pub(crate) fn store(&self, covers: Option<LogId>, document: &[u8]) -> Result<(), DiskFault> {
+        let mut newest = self.newest.lock();
+        if newest.is_some() && covers <= *newest {
+            return Ok(());
+        }
+        replace_atomically(&*self.disk, FILE, document)?;
+        *newest = covers;
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use leasehold_core::Settings;
+    use leasehold_disk::fake::FakeDisk;
+    use leasehold_types::NodeId;
+
+    use super::*;
+    use crate::library::types::{Leadership, MemberRecord, Membership};
+
+    fn log_id(index: u64) -> LogId {
+        LogId::new(Leadership::new(2), index)
+    }
+
+    fn meta(index: u64) -> SnapshotMeta {
+        let members = [1, 2].map(|id| (NodeId(id.into()), MemberRecord::example(id)));
+        let members = Membership::new(vec![[1, 2].map(NodeId).into()], BTreeMap::from(members));
+        let members = members.expect("voters are members");
+        let last_membership = StoredMembership::new(Some(log_id(0)), members);
+        SnapshotMeta { last_log_id: Some(log_id(index)), last_membership }
+    }
+
+    fn document(index: u64) -> Bytes {
+        encode(&meta(index), Some(&LeaseState::new(Settings::default()).freeze()))
+    }
+
+    #[test]
+    fn a_snapshot_says_what_it_covers_and_restores_the_state() {
+        let opened = Document::open(document(7)).expect("as written");
+        assert_eq!(opened.meta, meta(7));
+        let state = opened.restore().expect("as written").expect("initialised");
+        assert_eq!(state.snapshot(), LeaseState::new(Settings::default()).snapshot());
+        let uninitialised = Document::open(encode(&meta(1), None)).expect("as written");
+        assert!(uninitialised.restore().expect("as written").is_none());
+    }
+
+    #[test]
+    fn every_flipped_bit_and_every_cut_is_noticed() {
+        let whole = document(7);
+        for bit in 0..whole.len() * 8 {
+            let mut damaged = whole.to_vec();
+            damaged[bit / 8] ^= 1 << (bit % 8);
+            assert!(Document::open(damaged.into()).is_err(), "bit {bit}");
+        }
+        for len in 0..whole.len() {
+            assert!(Document::open(whole.slice(..len)).is_err(), "cut to {len}");
+        }
+    }
+
+    #[test]
+    fn an_older_snapshot_never_replaces_a_newer_one() {
+        let disk = FakeDisk::new(1);
+        let file = SnapshotFile::new(disk.mount());
+        for index in [5, 9, 7] {
+            file.store(Some(log_id(index)), &document(index)).expect("the disk works");
+        }
+        let again = SnapshotFile::new(disk.mount());
+        let (loaded, _) = again.load().expect("as written").expect("there is one");
+        assert_eq!(loaded.meta.last_log_id, Some(log_id(9)));
+        again.store(Some(log_id(8)), &document(8)).expect("the disk works");
+        let (loaded, _) = again.load().expect("as written").expect("there is one");
+        assert_eq!(loaded.meta.last_log_id, Some(log_id(9)));
+    }
+}
