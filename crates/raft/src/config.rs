@@ -101,7 +101,7 @@ pub struct Limits {
     /// one disk sync writes. After a restart of this node, a copy that is fewer groups old can go
     /// unnoticed. At a thousand groups a second, the default saves one small file every four
     /// seconds.
-    pub groups_unnoted_max: u64,
+    pub groups_unsaved_max: u64,
 }
 
 impl Default for Limits {
@@ -120,7 +120,7 @@ impl Default for Limits {
             feed_lag_max: 4096,
             segment_bytes: DISK_DEFAULTS.segment_bytes,
             segment_step_bytes: DISK_DEFAULTS.step_bytes,
-            groups_unnoted_max: 4096,
+            groups_unsaved_max: 4096,
         }
     }
 }
@@ -219,7 +219,7 @@ impl Limits {
         let least = [
             ("segment_step_bytes", step, 4 * KIB as u64),
             ("segment_bytes", segment, step),
-            ("groups_unnoted_max", self.groups_unnoted_max, 1),
+            ("groups_unsaved_max", self.groups_unsaved_max, 1),
         ];
         for (field, got, least) in least {
             if got < least {

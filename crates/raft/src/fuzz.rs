@@ -22,32 +22,32 @@ use crate::log::record::LogRecord;
 use crate::state_machine::snapshot::{self, Document};
 
 pub fn append_request(message: pb::AppendRequest) -> Result<pb::AppendRequest, String> {
-    wire::append_from_wire::<RT>(message).map(wire::append_to_wire::<RT>).map_err(told)
+    wire::append_from_wire::<RT>(message).map(wire::append_to_wire::<RT>).map_err(text)
 }
 
 pub fn append_reply(message: pb::AppendReply) -> Result<pb::AppendReply, String> {
-    wire::append_reply_from_wire::<RT>(message).map(wire::append_reply_to_wire::<RT>).map_err(told)
+    wire::append_reply_from_wire::<RT>(message).map(wire::append_reply_to_wire::<RT>).map_err(text)
 }
 
 pub fn vote_request(message: pb::VoteRequest) -> Result<pb::VoteRequest, String> {
-    let read = wire::vote_request_from_wire::<RT>(message).map_err(told)?;
+    let read = wire::vote_request_from_wire::<RT>(message).map_err(text)?;
     Ok(wire::vote_request_to_wire::<RT>(&read))
 }
 
 pub fn vote_reply(message: pb::VoteReply) -> Result<pb::VoteReply, String> {
-    let read = wire::vote_reply_from_wire::<RT>(message).map_err(told)?;
+    let read = wire::vote_reply_from_wire::<RT>(message).map_err(text)?;
     Ok(wire::vote_reply_to_wire::<RT>(&read))
 }
 
 pub fn transfer_request(
     message: pb::TransferLeaderRequest,
 ) -> Result<pb::TransferLeaderRequest, String> {
-    let read = wire::transfer_from_wire::<RT>(message).map_err(told)?;
+    let read = wire::transfer_from_wire::<RT>(message).map_err(text)?;
     Ok(wire::transfer_to_wire::<RT>(&read))
 }
 
 pub fn transfer_reply(message: pb::TransferLeaderReply) -> Result<pb::TransferLeaderReply, String> {
-    let read = wire::transfer_reply_from_wire::<RT>(message).map_err(told)?;
+    let read = wire::transfer_reply_from_wire::<RT>(message).map_err(text)?;
     Ok(wire::transfer_reply_to_wire::<RT>(read))
 }
 
@@ -63,12 +63,12 @@ pub fn gather(chunks: Vec<pb::SnapshotChunk>, size_max: u64) -> Result<(pb::Vote
     let chunks = stream::iter(chunks.into_iter().map(Ok)).boxed();
     let gathered =
         crate::node::handler::gather(chunks, size_max).now_or_never().expect("nothing to wait for");
-    gathered.map(|(vote, bytes)| (wire::vote_to_wire(&vote), bytes)).map_err(told)
+    gathered.map(|(vote, bytes)| (wire::vote_to_wire(&vote), bytes)).map_err(text)
 }
 
 /// Decodes a log record and encodes it again.
 pub fn log_record(kind: u8, payload: Bytes) -> Result<OwnedRecord, String> {
-    LogRecord::decode(kind, payload).map(|record| record.encode()).map_err(told)
+    LogRecord::decode(kind, payload).map(|record| record.encode()).map_err(text)
 }
 
 /// The contents of a recovered log.
@@ -108,6 +108,6 @@ pub fn make_snapshot(head: pb::SnapshotHead, state: Option<&LeaseState>) -> Resu
     Ok(snapshot::encode(&meta, state.map(LeaseState::freeze).as_ref()))
 }
 
-fn told(error: impl std::fmt::Display) -> String {
+fn text(error: impl std::fmt::Display) -> String {
     error.to_string()
 }

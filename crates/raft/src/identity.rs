@@ -25,16 +25,16 @@ pub(crate) struct OtherCluster {
 /// The cluster of this node, shared by all clones. The log and the state machine set it before they
 /// confirm an entry or a snapshot.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Belonging {
+pub(crate) struct ClusterIdentity {
     cluster: watch::Sender<Option<Arc<ClusterKey>>>,
 }
 
-impl Belonging {
+impl ClusterIdentity {
     /// Takes the cluster from a list of members.
     ///
     /// # Errors
     /// [`OtherCluster`].
-    pub(crate) fn note(&self, members: &Membership) -> Result<(), OtherCluster> {
+    pub(crate) fn learn(&self, members: &Membership) -> Result<(), OtherCluster> {
         let Some(listed) = ClusterKey::of(members) else { return Ok(()) };
         match self.cluster() {
             Some(own) if own == *listed => Ok(()),

@@ -1,7 +1,7 @@
 //! Applies committed log entries to the lease state, and publishes the result.
 //!
 //! One task of the consensus library owns the state. Other tasks have three ways to see it:
-//! * [`Progress`], a watch channel with the newest figures;
+//! * [`Progress`], a watch channel with the newest summary of the state;
 //! * the feed of [`Change`]s, a bounded broadcast channel with every applied batch;
 //! * queries that the owning task runs ([`crate::Node::query`]).
 
@@ -24,10 +24,10 @@ use openraft_rt::AsyncRuntime;
 use tokio::sync::broadcast;
 
 use self::change::{AppliedBatch, Change};
-use self::progress::{Figures, Note, Progress};
+use self::progress::{Anchor, Progress, StateSummary};
 use self::snapshot::{LoadError, SnapshotFile};
 use crate::config::execution::Execution;
-use crate::identity::Belonging;
+use crate::identity::ClusterIdentity;
 use crate::library::types::{
     ClusterKey, Entry, EntryOutcomes, Leadership, LogData, LogId, MemberRecord, Membership,
     SnapshotMeta, StoredMembership, Types,
@@ -43,8 +43,8 @@ pub(crate) struct StateMachine<RT: AsyncRuntime> {
     state: Option<LeaseState>,
     applied: Option<LogId>,
     membership: StoredMembership,
-    note: Option<Note>,
-    outlets: Outlets,
+    anchor: Option<Anchor>,
+    outputs: Outputs,
     clock: Arc<dyn Clock>,
     file: SnapshotFile,
     execution: Execution,
@@ -53,17 +53,17 @@ pub(crate) struct StateMachine<RT: AsyncRuntime> {
 
 /// Publishes what the state machine has applied.
 #[derive(Debug)]
-pub(crate) struct Outlets {
+pub(crate) struct Outputs {
     pub(crate) progress: Publisher<Progress>,
     pub(crate) feed: broadcast::Sender<Arc<Change>>,
-    pub(crate) belonging: Belonging,
+    pub(crate) identity: ClusterIdentity,
 }
 
 impl<RT: AsyncRuntime> StateMachine<RT> {
     /// Starts from the snapshot on disk, if there is one.
     pub(crate) fn open(
         file: SnapshotFile,
-        outlets: Outlets,
+        outputs: Outputs,
         clock: Arc<dyn Clock>,
         execution: Execution,
     ) -> Result<Self, LoadError> {
@@ -71,8 +71,8 @@ impl<RT: AsyncRuntime> StateMachine<RT> {
             state: None,
             applied: None,
             membership: StoredMembership::default(),
-            note: None,
-            outlets,
+            anchor: None,
+            outputs,
             clock,
             file,
             execution,
@@ -82,9 +82,9 @@ impl<RT: AsyncRuntime> StateMachine<RT> {
             machine.state = document.restore()?;
             machine.applied = document.meta.last_log_id;
             machine.membership = document.meta.last_membership;
-            machine.outlets.belonging.note(machine.membership.membership())?;
+            machine.outputs.identity.learn(machine.membership.membership())?;
             machine.publish();
-            machine.tell_snapshot();
+            machine.publish_snapshot();
         }
         Ok(machine)
     }
@@ -113,10 +113,10 @@ impl<RT: AsyncRuntime> StateMachine<RT> {
             }
         }
         self.applied = Some(log_id);
-        self.take_note(log_id.leader_id.term);
+        self.set_anchor(log_id.leader_id.term);
         self.publish();
         if let Some(change) = change {
-            self.tell(change);
+            self.send_change(change);
         }
         Ok(outcomes)
     }
@@ -147,34 +147,34 @@ impl<RT: AsyncRuntime> StateMachine<RT> {
         Ok((EntryOutcomes(applied.outcomes), change))
     }
 
-    /// At the first entry of a leadership, notes the lease time and this node's clock. The clock is
+    /// At the first entry of a leadership, records the lease time and this node's clock. The clock is
     /// read after the entry was applied, because a late reading can only make leases longer, but an
     /// early one could end them too early.
-    fn take_note(&mut self, term: u64) {
-        if self.note.is_none_or(|note| note.term < term) {
+    fn set_anchor(&mut self, term: u64) {
+        if self.anchor.is_none_or(|anchor| anchor.term < term) {
             let at = self.state.as_ref().map(LeaseState::now).unwrap_or_default();
-            self.note = Some(Note { term, at, clock: self.clock.read() });
+            self.anchor = Some(Anchor { term, at, clock: self.clock.read() });
         }
     }
 
     fn publish(&self) {
-        self.outlets.progress.send_replace(Progress {
+        self.outputs.progress.send_replace(Progress {
             applied: self.applied,
-            note: self.note,
-            figures: self.state.as_ref().map(Figures::of),
+            anchor: self.anchor,
+            summary: self.state.as_ref().map(StateSummary::of),
         });
     }
 
-    fn tell(&self, change: Change) {
+    fn send_change(&self, change: Change) {
         // An error only means that there is no receiver.
-        let _ = self.outlets.feed.send(Arc::new(change));
+        let _ = self.outputs.feed.send(Arc::new(change));
     }
 
     /// Publishes that a snapshot has replaced the state. Receivers never get the changes that it
     /// covers.
-    fn tell_snapshot(&self) {
+    fn publish_snapshot(&self) {
         if let (Some(log_id), Some(state)) = (self.applied, &self.state) {
-            self.tell(Change::SnapshotInstalled {
+            self.send_change(Change::SnapshotInstalled {
                 log_index: log_id.index,
                 revision: state.revision(),
                 at: state.now(),
@@ -226,10 +226,10 @@ impl<RT: AsyncRuntime> RaftStateMachine<Types<RT>> for StateMachine<RT> {
         _: &SnapshotMeta,
         document: Bytes,
     ) -> Result<(), io::Error> {
-        let (file, belonging) = (self.file.clone(), self.outlets.belonging.clone());
+        let (file, identity) = (self.file.clone(), self.outputs.identity.clone());
         let install = move || -> io::Result<(SnapshotMeta, Option<LeaseState>)> {
             let (meta, state) = file.restore(&document).map_err(broken)?;
-            belonging.note(meta.last_membership.membership()).map_err(broken)?;
+            identity.learn(meta.last_membership.membership()).map_err(broken)?;
             file.store(meta.last_log_id, &document).map_err(broken)?;
             Ok((meta, state))
         };
@@ -238,7 +238,7 @@ impl<RT: AsyncRuntime> RaftStateMachine<Types<RT>> for StateMachine<RT> {
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership;
         self.publish();
-        self.tell_snapshot();
+        self.publish_snapshot();
         Ok(())
     }
 

@@ -99,7 +99,7 @@ impl Failure {
 
     /// Records a failure. Only the first one is kept, because later ones are often its
     /// consequences.
-    pub(crate) fn note(&self, failure: NodeFailure) {
+    pub(crate) fn record(&self, failure: NodeFailure) {
         self.publisher.send_if_modified(|first| {
             let changes = first.is_none();
             first.get_or_insert(failure);
@@ -111,7 +111,7 @@ impl Failure {
         self.watched.borrow().clone()
     }
 
-    pub(crate) async fn noted(&self) -> NodeFailure {
+    pub(crate) async fn wait(&self) -> NodeFailure {
         match self.watched.clone().wait_for(Option::is_some).await {
             Ok(Some(failure)) => failure,
             // Cannot happen: `self` keeps the sender, so the channel stays open.

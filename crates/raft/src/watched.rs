@@ -9,6 +9,8 @@ use std::sync::Arc;
 use parking_lot::{RwLock, RwLockReadGuard};
 use tokio::sync::Notify;
 
+use crate::propose::in_flight::Target;
+
 /// The sender is gone, so the value cannot change any more.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the value cannot change any more, because its sender is gone")]

@@ -69,7 +69,7 @@ pub(crate) async fn start_node(config: &Config, machine: Machine) -> Result<Star
         settings: config.cluster.clone(),
     };
     let (feed, heard) = broadcast::channel(feed_room(config));
-    let node = Node::start_telling(runtime, feed, node_config, identity, disk, clock, transport)
+    let node = Node::start_with_feed(runtime, feed, node_config, identity, disk, clock, transport)
         .await
         .map_err(ServeError::Start)?;
     Ok(Started { node, incarnation, feed: Feed::new(heard) })

@@ -25,7 +25,7 @@ pub fn check(bytes: &[u8]) {
     let Some((kind, body)) = bytes.split_first() else { return };
     match kind % 9 {
         0 => read(body, append),
-        // Only the gatekeeper reads `reached`, so the conversion drops this field.
+        // Only `PeerAuth` reads `reached`, so the conversion drops this field.
         1 => read(body, |raw| back(pb::AppendReply { reached: 0, ..raw }, fuzz::append_reply)),
         2 => read(body, |raw| back(raw, fuzz::vote_request)),
         3 => read(body, |raw| back(raw, fuzz::vote_reply)),
@@ -125,7 +125,7 @@ fn every_voter_is_a_member(members: &pb::Membership) {
     voters.for_each(|id| assert!(ids.contains(id), "{id} votes and is no member"));
 }
 
-/// Removes memberships, which have several encodings, and the fields that only the gatekeeper
+/// Removes memberships, which have several encodings, and the fields that only `PeerAuth`
 /// reads.
 fn without_spelling(mut request: pb::AppendRequest) -> pb::AppendRequest {
     request.known.clear();

@@ -62,12 +62,12 @@ pub struct Timing {
 /// The most that one iteration (turn) of the proposer's loop adds to lease time. The rest of a
 /// longer pause is dropped: a leader that was frozen must not expire leases whose renewals still
 /// wait in its sockets.
-pub const TURN_ADDS_AT_MOST: Duration = Duration::from_secs(1);
+pub const ADVANCE_MAX: Duration = Duration::from_secs(1);
 
-/// The longest allowed [`Timing::turn`]. A quarter of [`TURN_ADDS_AT_MOST`], so that no time is
+/// The longest allowed [`Timing::turn`]. A quarter of [`ADVANCE_MAX`], so that no time is
 /// dropped while the loop runs normally.
 pub const TURN_MAX: Duration = Duration::from_millis(250);
-const _: () = assert!(TURN_MAX.as_millis() * 4 <= TURN_ADDS_AT_MOST.as_millis());
+const _: () = assert!(TURN_MAX.as_millis() * 4 <= ADVANCE_MAX.as_millis());
 
 impl Timing {
     /// Derives the other durations from these three.

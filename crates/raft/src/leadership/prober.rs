@@ -84,7 +84,7 @@ async fn probe<RT: AsyncRuntime>(members: &Members<RT>, peer: Member) {
         Ok(reply) => reply,
         Err(fault) => {
             // Another node may answer at an address that the peer's name no longer has.
-            if let PeerFault::NotBelieved { .. } | PeerFault::AnswerNotBelieved { .. } = fault {
+            if let PeerFault::Rejected { .. } | PeerFault::AnswerRejected { .. } = fault {
                 members.peers.reconnect(id);
             }
             return members.latencies.failed(id, fault.to_string());
@@ -95,10 +95,10 @@ async fn probe<RT: AsyncRuntime>(members: &Members<RT>, peer: Member) {
     members.latencies.answered(id, sent.elapsed(), sync, unreachable);
     // A list that only lacks this node proves nothing, because the entry that adds this node may be
     // lost or still to come.
-    let own = members.gatekeeper.own().node_id();
+    let own = members.auth.own().node_id();
     let was_removed = reply.members.is_some_and(|list| list.removed_node_ids.contains(&own.0));
     if was_removed && members.leader_view.now() == LeaderView::Leaderless {
-        members.failure.note(NodeFailure::Removed);
+        members.failure.record(NodeFailure::Removed);
     }
 }
 

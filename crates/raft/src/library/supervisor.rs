@@ -2,7 +2,7 @@
 //!
 //! Without this, a node whose proposer has died could still win elections, but would grant no
 //! leases. The consensus library has core tasks too, for example those that replicate to a peer,
-//! and drops most of their join handles. So the library runs on [`Supervised`], a wrapper of the
+//! and drops most of their join handles. So the library runs on [`SupervisedRuntime`], a wrapper of the
 //! runtime. It gives each task the supervisor of the task that spawned it, and reports panics to
 //! that supervisor.
 
@@ -41,7 +41,7 @@ impl Supervisor {
         Self { task: "node", report: Arc::new(report) }
     }
 
-    /// Runs `start`, and supervises the tasks that `start` spawns on [`Supervised`], directly or
+    /// Runs `start`, and supervises the tasks that `start` spawns on [`SupervisedRuntime`], directly or
     /// through other tasks. Their failures are reported under the name `task`.
     pub(crate) fn start<T>(&self, task: &'static str, start: impl FnOnce() -> T) -> T {
         SUPERVISOR.sync_scope(Self { task, report: self.report.clone() }, start)
@@ -58,7 +58,7 @@ impl Supervisor {
             run.await;
             report(TaskFailure::returned(task));
         };
-        self.start(task, || Supervised::<RT>::spawn(run))
+        self.start(task, || SupervisedRuntime::<RT>::spawn(run))
     }
 
     /// Runs a core task on the current thread, and reports a panic.
@@ -83,9 +83,9 @@ impl Supervisor {
 /// The runtime `RT`, with tasks that report panics to the [`Supervisor`] of the task that spawned
 /// them.
 #[derive(Debug)]
-pub(crate) struct Supervised<RT>(PhantomData<fn() -> RT>);
+pub(crate) struct SupervisedRuntime<RT>(PhantomData<fn() -> RT>);
 
-impl<RT: AsyncRuntime> AsyncRuntime for Supervised<RT> {
+impl<RT: AsyncRuntime> AsyncRuntime for SupervisedRuntime<RT> {
     type JoinError = RT::JoinError;
     type JoinHandle<T: OptionalSend + 'static> = RT::JoinHandle<T>;
     type Sleep = RT::Sleep;

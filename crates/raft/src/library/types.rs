@@ -14,7 +14,7 @@ use openraft::impls::{InlineBatch, ProgressResponder};
 use openraft::vote::leader_id_std;
 use openraft_rt::AsyncRuntime;
 
-use super::supervisor::Supervised;
+use super::supervisor::SupervisedRuntime;
 use crate::config::Member;
 use crate::secret::ClusterSecret;
 
@@ -48,7 +48,7 @@ impl<RT: AsyncRuntime> RaftTypeConfig for Types<RT> {
     type Vote = Vote;
     type Payload = Payload;
     type Entry = Entry;
-    type AsyncRuntime = Supervised<RT>;
+    type AsyncRuntime = SupervisedRuntime<RT>;
     type Responder<T>
         = ProgressResponder<Self, T>
     where

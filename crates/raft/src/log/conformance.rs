@@ -14,12 +14,12 @@ use tokio::sync::broadcast;
 use super::recover::recover;
 use super::store::LogStore;
 use crate::config::execution::Execution;
-use crate::identity::Belonging;
+use crate::identity::ClusterIdentity;
 use crate::library::supervisor::Supervisor;
 use crate::library::types::{MemberRecord, Types};
 use crate::state_machine::progress::Progress;
 use crate::state_machine::snapshot::{BadSnapshot, SnapshotFile};
-use crate::state_machine::{Outlets, StateMachine};
+use crate::state_machine::{Outputs, StateMachine};
 use crate::watched::watched;
 
 type Store = LogStore<TokioRuntime>;
@@ -29,15 +29,14 @@ type Built<G> = Result<(G, Store, Machine), StorageError<Types<TokioRuntime>>>;
 fn build_on(disk: Arc<dyn Disk>, execution: Execution) -> (Store, Machine) {
     let recovered =
         recover(disk.clone(), StreamOptions::new(DiskId([7; 16]))).expect("an empty disk");
-    let (belonging, reached) = (Belonging::default(), Reached::default());
+    let (identity, reached) = (ClusterIdentity::default(), Reached::default());
     let supervisor = Supervisor::new(|failure| panic!("{failure}"));
-    let (store, _) =
-        LogStore::start(recovered, 1 << 20, execution, belonging, reached, &supervisor)
-            .expect("a writer");
+    let (store, _) = LogStore::start(recovered, 1 << 20, execution, identity, reached, &supervisor)
+        .expect("a writer");
     let (progress, feed) = (watched(Progress::default()).0, broadcast::channel(16).0);
-    let outlets = Outlets { progress, feed, belonging: Belonging::default() };
+    let outputs = Outputs { progress, feed, identity: ClusterIdentity::default() };
     let machine =
-        StateMachine::open(SnapshotFile::new(disk), outlets, Arc::new(MachineClock), execution);
+        StateMachine::open(SnapshotFile::new(disk), outputs, Arc::new(MachineClock), execution);
     (store, machine.expect("an empty disk"))
 }
 

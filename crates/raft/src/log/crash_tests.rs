@@ -13,10 +13,10 @@ use openraft_rt::{AsyncRuntime, Oneshot};
 use openraft_rt_sim::SimRuntime;
 
 use super::memory::{MemoryLog, log_id};
-use super::recover::{RecoverError, Recovered, recover};
+use super::recover::{OpenLog, RecoverError, recover};
 use super::store::LogStore;
 use crate::config::execution::Execution;
-use crate::identity::Belonging;
+use crate::identity::ClusterIdentity;
 use crate::library::supervisor::Supervisor;
 use crate::library::types::{Entry, LogData, LogId, Vote};
 
@@ -96,7 +96,7 @@ fn history() -> (Vec<Seen>, Vec<usize>) {
     (moments, complete)
 }
 
-fn open(disk: &FakeDisk) -> Result<Recovered, RecoverError> {
+fn open(disk: &FakeDisk) -> Result<OpenLog, RecoverError> {
     let options = StreamOptions {
         segment_bytes: 2048,
         step_bytes: 1024,
@@ -135,7 +135,7 @@ async fn run_steps(disk: &FakeDisk, steps: &[Step]) -> usize {
         recovered,
         1 << 20,
         execution,
-        Belonging::default(),
+        ClusterIdentity::default(),
         Reached::default(),
         &Supervisor::new(|failure| panic!("{failure}")),
     )
@@ -314,7 +314,7 @@ fn after_a_failed_sync_nothing_is_acknowledged_any_more() {
             open(&disk).expect("an empty disk"),
             1 << 20,
             execution,
-            Belonging::default(),
+            ClusterIdentity::default(),
             Reached::default(),
             &Supervisor::new(|failure| panic!("{failure}")),
         )

@@ -20,7 +20,7 @@ use super::record::LogRecord;
 use super::recover::{Segments, Summary};
 use super::sync_timer::SyncTimer;
 use crate::config::execution::Execution;
-use crate::library::supervisor::{Supervised, Supervisor};
+use crate::library::supervisor::{SupervisedRuntime, Supervisor};
 use crate::library::types::Types;
 
 /// Records to write, and where to report the result.
@@ -29,11 +29,11 @@ pub(crate) struct Job<RT: AsyncRuntime> {
     /// Whether to write a seal after the group. Recovery never drops a sealed group as an
     /// unfinished write.
     pub(crate) seal: bool,
-    pub(crate) done: Done<RT>,
+    pub(crate) done: Completion<RT>,
 }
 
 /// Where to report the result of a job.
-pub(crate) enum Done<RT: AsyncRuntime> {
+pub(crate) enum Completion<RT: AsyncRuntime> {
     /// Report to a callback of the consensus library. The library does not wait for the result.
     Flushed(IOFlushed<Types<RT>>),
     /// Report to a task that waits for the result.
@@ -43,8 +43,8 @@ pub(crate) enum Done<RT: AsyncRuntime> {
     Nobody,
 }
 
-impl<RT: AsyncRuntime> Done<RT> {
-    fn tell(self, result: Result<(), &StopReason>) {
+impl<RT: AsyncRuntime> Completion<RT> {
+    fn report(self, result: Result<(), &StopReason>) {
         let result = result.map_err(|reason| io::Error::other(reason.to_string()));
         match self {
             Self::Flushed(callback) => callback.io_completed(result),
@@ -93,7 +93,7 @@ pub(crate) fn start<RT: AsyncRuntime>(
                 write_on_a_task(writer, queue, &syncs, sync).await;
                 drop(ended);
             };
-            drop(supervisor.start(TASK, || Supervised::<RT>::spawn(run)));
+            drop(supervisor.start(TASK, || SupervisedRuntime::<RT>::spawn(run)));
         }
     }
     Ok((jobs, end))
@@ -151,7 +151,7 @@ impl Writer {
         let result = self.write_group(&records, seal);
         let result = result.as_ref().map(|_| ());
         for job in jobs {
-            job.done.tell(result);
+            job.done.report(result);
         }
     }
 
@@ -176,9 +176,9 @@ impl Writer {
             self.stream.append_group(&group, || summary.records(), seal).map_err(stop_reason)?;
         self.reached.raise(self.stream.synced_group());
         for record in records {
-            self.summary.note(record);
+            self.summary.add(record);
         }
-        self.segments.note(position, records.iter().copied());
+        self.segments.add(position, records.iter().copied());
         let purged = records.iter().rev().find_map(|record| match record {
             LogRecord::Purged(upto) => Some(upto.index),
             _ => None,

@@ -15,7 +15,7 @@ use crate::library::types::{LogId, Vote};
 
 /// A recovered log, and the stream to which new records are appended.
 #[derive(Debug)]
-pub(crate) struct Recovered {
+pub(crate) struct OpenLog {
     pub(crate) memory: MemoryLog,
     pub(crate) stream: RecordStream,
     pub(crate) segments: Segments,
@@ -46,10 +46,10 @@ pub(crate) enum RecoverError {
 pub(crate) fn recover(
     disk: Arc<dyn Disk>,
     options: StreamOptions,
-) -> Result<Recovered, RecoverError> {
+) -> Result<OpenLog, RecoverError> {
     let (stream, records, report) = RecordStream::open(disk, options)?;
     let (memory, segments) = replay(records)?;
-    Ok(Recovered { memory, stream, segments, report })
+    Ok(OpenLog { memory, stream, segments, report })
 }
 
 /// Reads the log of a stopped node without changing its disk.
@@ -67,7 +67,7 @@ fn replay(records: Vec<Record>) -> Result<(MemoryLog, Segments), RecoverError> {
         position = record.position;
         let decoded = LogRecord::decode(record.kind, record.payload)
             .map_err(|record| RecoverError::Record { position, record })?;
-        segments.note(position, [&decoded]);
+        segments.add(position, [&decoded]);
         replay_one(&mut memory, decoded).map_err(|hole| RecoverError::Gap { position, hole })?;
     }
     let (expected, found) = (memory.purged().next_index(), memory.first_index());
@@ -98,7 +98,7 @@ pub(crate) struct Segments {
 }
 
 impl Segments {
-    pub(crate) fn note<'a>(
+    pub(crate) fn add<'a>(
         &mut self,
         position: GroupPosition,
         records: impl IntoIterator<Item = &'a LogRecord>,
@@ -108,8 +108,8 @@ impl Segments {
             _ => None,
         });
         if let Some(largest) = indexes.max() {
-            let noted = self.by_number.entry(position.segment).or_insert((position, largest));
-            noted.1 = noted.1.max(largest);
+            let known = self.by_number.entry(position.segment).or_insert((position, largest));
+            known.1 = known.1.max(largest);
         }
     }
 
@@ -137,7 +137,7 @@ pub(crate) struct Summary {
 }
 
 impl Summary {
-    pub(crate) fn note(&mut self, record: &LogRecord) {
+    pub(crate) fn add(&mut self, record: &LogRecord) {
         match record {
             LogRecord::Vote(vote) => self.vote = Some(*vote),
             LogRecord::Purged(upto) => self.purged = Some(*upto),

@@ -13,13 +13,13 @@ use openraft_rt::AsyncRuntime;
 use parking_lot::RwLock;
 use tokio::sync::{mpsc, oneshot};
 
-use super::flusher::{self, Done, Job};
+use super::flusher::{self, Completion, Job};
 use super::memory::MemoryLog;
 use super::record::LogRecord;
-use super::recover::Recovered;
+use super::recover::OpenLog;
 use super::sync_timer::SyncTimer;
 use crate::config::execution::Execution;
-use crate::identity::Belonging;
+use crate::identity::ClusterIdentity;
 use crate::library::supervisor::Supervisor;
 use crate::library::types::{Entry, LogId, Types, Vote};
 
@@ -68,7 +68,7 @@ impl<RT: AsyncRuntime> Sealer<RT> {
     /// Writes one more group, and returns when the group is synced.
     pub(crate) async fn seal(&self) -> io::Result<()> {
         let (waiter, sealed) = oneshot::channel();
-        let job = Job { records: Vec::new(), seal: true, done: Done::Waiter(waiter) };
+        let job = Job { records: Vec::new(), seal: true, done: Completion::Waiter(waiter) };
         let ended = || io::Error::other("the log's writer has ended");
         let jobs = self.jobs.upgrade().ok_or_else(ended)?;
         jobs.send(job).await.map_err(|_| ended())?;
@@ -82,7 +82,7 @@ impl<RT: AsyncRuntime> Sealer<RT> {
 pub(crate) struct LogStore<RT: AsyncRuntime> {
     reader: LogReader,
     jobs: mpsc::Sender<Job<RT>>,
-    belonging: Belonging,
+    identity: ClusterIdentity,
     /// The commit index, if it changed since the last write. It is written with the next records,
     /// not by itself, because a restarted node can learn it again from the leader.
     committed: Option<Option<LogId>>,
@@ -96,15 +96,15 @@ impl<RT: AsyncRuntime> LogStore<RT> {
     /// Continues a recovered log. The log writer raises `reached` after each sync. The returned
     /// receiver resolves when the store has been dropped and all its records are on disk.
     pub(crate) fn start(
-        recovered: Recovered,
+        recovered: OpenLog,
         append_bytes_max: usize,
         execution: Execution,
-        belonging: Belonging,
+        identity: ClusterIdentity,
         reached: Reached,
         supervisor: &Supervisor,
     ) -> io::Result<(Self, oneshot::Receiver<()>)> {
-        let Recovered { memory, stream, segments, report: _ } = recovered;
-        memory.range(..).try_for_each(|entry| belong(&belonging, entry))?;
+        let OpenLog { memory, stream, segments, report: _ } = recovered;
+        memory.range(..).try_for_each(|entry| learn_cluster(&identity, entry))?;
         let summary = memory.summary();
         let syncs = Arc::new(SyncTimer::new());
         let (jobs, ended) = flusher::start(
@@ -120,7 +120,7 @@ impl<RT: AsyncRuntime> LogStore<RT> {
             memory: Arc::new(RwLock::new(memory)),
             append_bytes_max: append_bytes_max as u64,
         };
-        Ok((Self { reader, jobs, belonging, committed: None, won: None, syncs }, ended))
+        Ok((Self { reader, jobs, identity, committed: None, won: None, syncs }, ended))
     }
 
     pub(crate) fn reader(&self) -> LogReader {
@@ -139,7 +139,7 @@ impl<RT: AsyncRuntime> LogStore<RT> {
         &mut self,
         mut records: Vec<LogRecord>,
         seal: bool,
-        done: Done<RT>,
+        done: Completion<RT>,
     ) -> io::Result<()> {
         records.splice(..0, self.won.take().map(LogRecord::Vote));
         records.extend(self.committed.take().map(LogRecord::Committed));
@@ -148,9 +148,9 @@ impl<RT: AsyncRuntime> LogStore<RT> {
     }
 }
 
-fn belong(belonging: &Belonging, entry: &Entry) -> io::Result<()> {
+fn learn_cluster(identity: &ClusterIdentity, entry: &Entry) -> io::Result<()> {
     match &entry.payload {
-        EntryPayload::Membership(members) => belonging.note(members).map_err(io::Error::other),
+        EntryPayload::Membership(members) => identity.learn(members).map_err(io::Error::other),
         EntryPayload::Blank | EntryPayload::Normal(_) => Ok(()),
     }
 }
@@ -175,7 +175,7 @@ impl<RT: AsyncRuntime> RaftLogStorage<Types<RT>> for LogStore<RT> {
             return Ok(());
         }
         let (waiter, sealed) = oneshot::channel();
-        self.submit(vec![LogRecord::Vote(*vote)], true, Done::Waiter(waiter)).await?;
+        self.submit(vec![LogRecord::Vote(*vote)], true, Completion::Waiter(waiter)).await?;
         sealed.await.map_err(|_| io::Error::other("the log's writer has ended"))??;
         self.reader.memory.write().vote = Some(*vote);
         Ok(())
@@ -204,22 +204,22 @@ impl<RT: AsyncRuntime> RaftLogStorage<Types<RT>> for LogStore<RT> {
         {
             let mut memory = self.reader.memory.write();
             for entry in &entries {
-                belong(&self.belonging, entry)?;
+                learn_cluster(&self.identity, entry)?;
                 memory.append(entry.clone()).map_err(io::Error::other)?;
             }
         }
         let records = entries.into_iter().map(LogRecord::Entry).collect();
-        self.submit(records, false, Done::Flushed(callback)).await
+        self.submit(records, false, Completion::Flushed(callback)).await
     }
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {
         self.reader.memory.write().truncate_after(last_log_id);
-        self.submit(vec![LogRecord::TruncatedAfter(last_log_id)], false, Done::Nobody).await
+        self.submit(vec![LogRecord::TruncatedAfter(last_log_id)], false, Completion::Nobody).await
     }
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), io::Error> {
         self.reader.memory.write().purge(log_id);
-        self.submit(vec![LogRecord::Purged(log_id)], false, Done::Nobody).await
+        self.submit(vec![LogRecord::Purged(log_id)], false, Completion::Nobody).await
     }
 }
 

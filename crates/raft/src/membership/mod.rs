@@ -39,7 +39,7 @@ use crate::barrier::ReadPoints;
 use crate::config::timing::Timing;
 use crate::config::{ClusterInit, Member};
 use crate::library::types::{ClusterKey, LogId, MemberRecord, Membership, Types, leavers};
-use crate::peer::auth::Gatekeeper;
+use crate::peer::auth::PeerAuth;
 use crate::peer::calls::Peers;
 use crate::peer::latency::Latencies;
 use crate::peer::leader_view::{LeaderView, LeaderWatch};
@@ -104,7 +104,7 @@ impl CommittedMembers {
 pub(crate) struct Members<RT: AsyncRuntime> {
     pub(crate) raft: Raft<Types<RT>, StateMachine<RT>>,
     pub(crate) peers: Arc<Peers<RT>>,
-    pub(crate) gatekeeper: Arc<Gatekeeper>,
+    pub(crate) auth: Arc<PeerAuth>,
     pub(crate) leader_view: LeaderWatch<RT>,
     pub(crate) progress: Watched<Progress>,
     pub(crate) read_points: ReadPoints<RT>,
@@ -115,7 +115,7 @@ pub(crate) struct Members<RT: AsyncRuntime> {
     pub(crate) settings: Settings,
     pub(crate) timing: Timing,
     pub(crate) failure: Failure,
-    pub(crate) turn: tokio::sync::Mutex<()>,
+    pub(crate) changing: tokio::sync::Mutex<()>,
 }
 
 type Metrics<RT> = RaftMetrics<Types<RT>>;
@@ -125,12 +125,12 @@ impl<RT: AsyncRuntime> Members<RT> {
     /// to no cluster.
     pub(crate) async fn init(&self, cluster_init: ClusterInit) -> Result<ClusterId, Problem> {
         let ClusterInit { members, state } = cluster_init;
-        let _turn = self.turn.lock().await;
-        if let Some(cluster) = self.gatekeeper.cluster() {
+        let _changing = self.changing.lock().await;
+        if let Some(cluster) = self.auth.cluster() {
             let cluster_id = cluster.id.to_string();
             return Err(MembersRefusal::AlreadyInitialised { cluster_id }.into());
         }
-        let own = self.gatekeeper.own();
+        let own = self.auth.own();
         if !members.contains(own) {
             let allowed =
                 format!("a list with the node that initialises the cluster, {}", own.name);
@@ -140,7 +140,7 @@ impl<RT: AsyncRuntime> Members<RT> {
         check_names(&members, &members)?;
         let secret = ClusterSecret::draw::<RT>();
         let id = ClusterId::generate(&self.cluster_name, RT::thread_rng().next_u64());
-        self.gatekeeper.adopt(secret);
+        self.auth.adopt(secret);
         self.introduce_to_all(members.iter().filter(|member| *member != own)).await?;
         let state = state.unwrap_or_else(|| LeaseState::new(self.settings.clone()));
         // All members are up now. Later, a member that is down would keep the log at the oldest
@@ -187,7 +187,7 @@ impl<RT: AsyncRuntime> Members<RT> {
 
     /// Calls members at new addresses. Both sides of such a call verify each other, and then put
     /// the other's addresses into their directories. So they can elect a leader, which writes the
-    /// addresses to the log ([`Self::tidy`]).
+    /// addresses to the log ([`Self::reconcile`]).
     pub(crate) async fn readdress(&self, nodes: &[Member]) -> Result<bool, Problem> {
         let listed = self.raft.metrics().borrow_watched().membership_config.clone();
         let logged = |node: &Member| Some(&listed.membership().get_node(&node.node_id())?.member);
@@ -200,12 +200,12 @@ impl<RT: AsyncRuntime> Members<RT> {
         // secret.
         let is_member =
             |node: &&Member| logged(node).is_some_and(|old| old.disk_id == node.disk_id);
-        let (members, own) = (nodes.iter().filter(is_member), self.gatekeeper.own());
+        let (members, own) = (nodes.iter().filter(is_member), self.auth.own());
         let reached = self.introduce_to_all(members.clone().filter(|node| *node != own)).await;
         if members.into_iter().all(|node| logged(node) == Some(node)) {
             return Ok(true);
         }
-        self.tidy().await;
+        self.reconcile().await;
         reached.map(|()| false)
     }
 
@@ -216,8 +216,8 @@ impl<RT: AsyncRuntime> Members<RT> {
         add: Vec<Member>,
         remove: &BTreeSet<NodeId>,
     ) -> Result<MembersChange, Problem> {
-        let _turn = self.turn.lock().await;
-        let cluster = self.gatekeeper.cluster().ok_or_else(|| self.no_leader())?;
+        let _changing = self.changing.lock().await;
+        let cluster = self.auth.cluster().ok_or_else(|| self.no_leader())?;
         let metrics = self.as_leader()?;
         let known = metrics.membership_config.membership().clone();
         if let [_, goal] = known.get_joint_config().as_slice() {
@@ -258,8 +258,8 @@ impl<RT: AsyncRuntime> Members<RT> {
         let leaves = |id: &&NodeId| known.get_node(id).is_some() && !voters.contains(id);
         let learners: BTreeSet<NodeId> = remove.iter().filter(leaves).copied().collect();
         if !learners.is_empty() {
-            let noted = self.note_leavers(&known, &cluster, &learners);
-            let change = ChangeMembers::Batch(vec![noted, ChangeMembers::RemoveNodes(learners)]);
+            let listed = self.with_leavers(&known, &cluster, &learners);
+            let change = ChangeMembers::Batch(vec![listed, ChangeMembers::RemoveNodes(learners)]);
             self.propose(&metrics, change).await?;
             return Ok(MembersChange::UnderWay(Vec::new()));
         }
@@ -277,8 +277,8 @@ impl<RT: AsyncRuntime> Members<RT> {
         if after != voters {
             self.check_majority(&after).await?;
             if remove.contains(&metrics.id) {
-                let has_heir = self.successor(&metrics, |id| after.contains(&id)).is_some();
-                if has_heir || after.is_subset(&voters) {
+                let has_successor = self.successor(&metrics, |id| after.contains(&id)).is_some();
+                if has_successor || after.is_subset(&voters) {
                     self.hand_over_to_one_of(&metrics, &after).await;
                     return Err(self.no_leader());
                 }
@@ -287,8 +287,8 @@ impl<RT: AsyncRuntime> Members<RT> {
             }
             let voters = after.iter().filter_map(|id| Some(known.get_node(id)?.member.clone()));
             tracing::info!(voters = names(&voters.collect::<Vec<_>>()), "the voters change");
-            let noted = self.note_leavers(&known, &cluster, remove);
-            let change = ChangeMembers::Batch(vec![noted, ChangeMembers::ReplaceAllVoters(after)]);
+            let listed = self.with_leavers(&known, &cluster, remove);
+            let change = ChangeMembers::Batch(vec![listed, ChangeMembers::ReplaceAllVoters(after)]);
             self.propose(&metrics, change).await?;
             return Ok(MembersChange::UnderWay(Vec::new()));
         }
@@ -315,7 +315,7 @@ impl<RT: AsyncRuntime> Members<RT> {
     }
 
     /// The change that adds the members in `leave` to the leavers.
-    fn note_leavers(
+    fn with_leavers(
         &self,
         known: &Membership,
         cluster: &Arc<ClusterKey>,
@@ -333,7 +333,7 @@ impl<RT: AsyncRuntime> Members<RT> {
 
     /// Refuses a node whose program is too old for the log.
     fn check_versions(&self, new: &[Member]) -> Result<(), MembersRefusal> {
-        let used = self.progress.borrow().figures.map_or(DataVersion::OLDEST, |now| now.version);
+        let used = self.progress.borrow().summary.map_or(DataVersion::OLDEST, |now| now.version);
         let directory = self.leader_view.directory();
         match new.iter().find(|node| directory.version(node.node_id()) < used) {
             None => Ok(()),
@@ -394,7 +394,7 @@ impl<RT: AsyncRuntime> Members<RT> {
     /// The other members, at their current addresses.
     pub(crate) fn others(&self) -> Vec<Member> {
         let listed = self.raft.metrics().borrow_watched().membership_config.clone();
-        let others = listed.nodes().filter(|(id, _)| **id != self.gatekeeper.own().node_id());
+        let others = listed.nodes().filter(|(id, _)| **id != self.auth.own().node_id());
         others.map(|(_, record)| self.leader_view.directory().member(&record.member)).collect()
     }
 
@@ -418,9 +418,9 @@ impl<RT: AsyncRuntime> Members<RT> {
     /// so that the cluster is not without a leader afterwards. So no node ever stores a list that
     /// removes it.
     async fn hand_over_to_one_of(&self, metrics: &Metrics<RT>, stay: &BTreeSet<NodeId>) {
-        if let Some(heir) = self.successor(metrics, |id| stay.contains(&id)) {
+        if let Some(successor) = self.successor(metrics, |id| stay.contains(&id)) {
             // Fails only if this node is stopping.
-            let _ = self.raft.trigger().transfer_leader(heir).await;
+            let _ = self.raft.trigger().transfer_leader(successor).await;
         }
     }
 
@@ -500,7 +500,7 @@ impl<RT: AsyncRuntime> Members<RT> {
             }
             match self.leader_view.now() {
                 LeaderView::Leading { .. } => {
-                    self.tidy().await;
+                    self.reconcile().await;
                     self.replace_emptied().await;
                 }
                 LeaderView::Following { .. } => self.forget_removed(),
@@ -509,9 +509,11 @@ impl<RT: AsyncRuntime> Members<RT> {
         }
     }
 
-    async fn tidy(&self) {
-        let (Ok(_turn), Ok(metrics)) = (self.turn.try_lock(), self.as_leader()) else { return };
-        let Some(cluster) = self.gatekeeper.cluster() else { return };
+    async fn reconcile(&self) {
+        let (Ok(_changing), Ok(metrics)) = (self.changing.try_lock(), self.as_leader()) else {
+            return;
+        };
+        let Some(cluster) = self.auth.cluster() else { return };
         self.forget_removed();
         let members = metrics.membership_config.membership();
         let moved = members.nodes().filter_map(|(_, record)| {
@@ -532,7 +534,7 @@ impl<RT: AsyncRuntime> Members<RT> {
     /// Forgets the starts of nodes that are no longer members.
     fn forget_removed(&self) {
         if let Some(list) = self.committed() {
-            self.gatekeeper.forget_all_but(&list.members.iter().map(Member::node_id).collect());
+            self.auth.forget_all_but(&list.members.iter().map(Member::node_id).collect());
         }
     }
 

@@ -105,7 +105,7 @@ impl<RT: AsyncRuntime> Consensus for Members<RT> {
             if self.raft.trigger().transfer_leader(successor).await.is_err() {
                 return true;
             }
-            let id = self.gatekeeper.own().node_id();
+            let id = self.auth.own().node_id();
             let mut metrics = self.raft.server_metrics();
             let taken =
                 metrics.wait_until(|now| now.current_leader.is_some_and(|leader| leader != id));

@@ -25,9 +25,9 @@ use crate::library::types::{Types, Vote};
 use crate::library::wire::{self, BadMessage};
 use crate::log::store::Sealer;
 use crate::membership::Members;
-use crate::peer::auth::Gatekeeper;
+use crate::peer::auth::PeerAuth;
 use crate::peer::transport::{
-    Handled, Messages, PeerFault, PeerHandler, PeerReply, PeerRequest, Replies,
+    Messages, PeerFault, PeerHandler, PeerReply, PeerRequest, Replies, ReplyFuture,
 };
 use crate::propose::{Intake, forwarded};
 use crate::state_machine::snapshot::SnapshotFile;
@@ -35,7 +35,7 @@ use crate::state_machine::{Snapshot, StateMachine};
 
 pub(crate) struct Handler<RT: AsyncRuntime> {
     pub(crate) raft: Raft<Types<RT>, StateMachine<RT>>,
-    pub(crate) gatekeeper: Arc<Gatekeeper>,
+    pub(crate) auth: Arc<PeerAuth>,
     pub(crate) members: Arc<Members<RT>>,
     pub(crate) elections: Arc<Elections<RT>>,
     pub(crate) sealer: Sealer<RT>,
@@ -57,20 +57,20 @@ impl<RT: AsyncRuntime> Handler<RT> {
     /// id of its disk. Everybody who knows this id can take the node into a cluster.
     fn may_say_who_answers(&self, call: &pb::Call) -> bool {
         let may_replace = !self.members.timing.replace_emptied.is_zero();
-        may_replace && *call == pb::Call::default() && self.gatekeeper.cluster().is_none()
+        may_replace && *call == pb::Call::default() && self.auth.cluster().is_none()
     }
 
     /// Runs `answer` if the caller's identity is valid.
-    fn answer<T, F>(&self, call: &pb::Call, answer: F) -> Handled<T>
+    fn answer<T, F>(&self, call: &pb::Call, answer: F) -> ReplyFuture<T>
     where
         T: Send + 'static,
         F: Future<Output = Result<T, PeerFault>> + Send + 'static,
     {
-        let (admitted, peers) = (self.gatekeeper.admit(call), self.members.peers.clone());
+        let (admitted, peers) = (self.auth.admit(call), self.members.peers.clone());
         let (from, call) = (call.from.clone().unwrap_or_default(), call.clone());
         Box::pin(async move {
             admitted?;
-            peers.verify(&from, move |gatekeeper| gatekeeper.believe_call(&call)).await?;
+            peers.verify(&from, move |auth| auth.verify_call(&call)).await?;
             answer.await
         })
     }
@@ -78,14 +78,14 @@ impl<RT: AsyncRuntime> Handler<RT> {
 
 impl<RT: AsyncRuntime> PeerHandler for Handler<RT> {
     fn facts(&self) -> pb::Facts {
-        self.gatekeeper.facts()
+        self.auth.facts()
     }
 
     fn refuses(&self, call: &pb::Call) -> Option<PeerFault> {
-        if self.may_say_who_answers(call) { None } else { self.gatekeeper.admit(call).err() }
+        if self.may_say_who_answers(call) { None } else { self.auth.admit(call).err() }
     }
 
-    fn handle(&self, call: pb::Call, request: PeerRequest) -> Handled<PeerReply> {
+    fn handle(&self, call: pb::Call, request: PeerRequest) -> ReplyFuture<PeerReply> {
         match request {
             PeerRequest::Introduce(_) => self.introduce(call).map_ok(PeerReply::Introduce).boxed(),
             PeerRequest::Append(request) => {
@@ -113,9 +113,9 @@ impl<RT: AsyncRuntime> PeerHandler for Handler<RT> {
 }
 
 impl<RT: AsyncRuntime> Handler<RT> {
-    fn introduce(&self, call: pb::Call) -> Handled<pb::IntroduceReply> {
+    fn introduce(&self, call: pb::Call) -> ReplyFuture<pb::IntroduceReply> {
         if self.may_say_who_answers(&call) {
-            let node = Some(wire::member_to_wire(self.gatekeeper.own()));
+            let node = Some(wire::member_to_wire(self.auth.own()));
             return ready(Ok(pb::IntroduceReply { node, ..Default::default() })).boxed();
         }
         let members = self.members.clone();
@@ -133,17 +133,21 @@ impl<RT: AsyncRuntime> Handler<RT> {
         })
     }
 
-    fn append(&self, call: pb::Call, mut request: pb::AppendRequest) -> Handled<pb::AppendReply> {
+    fn append(
+        &self,
+        call: pb::Call,
+        mut request: pb::AppendRequest,
+    ) -> ReplyFuture<pb::AppendReply> {
         let (raft, leader_view) = (self.raft.clone(), self.read_points.leader_view.clone());
-        let (gatekeeper, peers) = (self.gatekeeper.clone(), self.members.peers.clone());
+        let (auth, peers) = (self.auth.clone(), self.members.peers.clone());
         self.answer(&call, async move {
             let (known, others) = (take(&mut request.known), take(&mut request.others));
-            let request = read_append::<RT>(&gatekeeper, request)?;
+            let request = read_append::<RT>(&auth, request)?;
             leader_view.heard_leader_of(&request.vote);
             let told = known.clone();
-            let hear = move |gatekeeper: &Gatekeeper| gatekeeper.hear(&told);
-            peers.with_gatekeeper(|gatekeeper| gatekeeper.is_news(&known), hear).await?;
-            gatekeeper.hear_reach(&others);
+            let hear = move |auth: &PeerAuth| auth.hear(&told);
+            peers.with_auth(|auth| auth.is_news(&known), hear).await?;
+            auth.hear_reach(&others);
             peers.note_if_due().await?;
             let previous = request.prev_log_id;
             let last = request.entries.last().map(|entry| entry.log_id).or(previous);
@@ -163,12 +167,12 @@ impl<RT: AsyncRuntime> Handler<RT> {
         &self,
         call: pb::Call,
         requests: Messages<pb::AppendRequest>,
-    ) -> Handled<Replies<pb::AppendReply>> {
+    ) -> ReplyFuture<Replies<pb::AppendReply>> {
         let (raft, leader_view) = (self.raft.clone(), self.read_points.leader_view.clone());
-        let gatekeeper = self.gatekeeper.clone();
+        let auth = self.auth.clone();
         let caller = NodeId(call.from.as_ref().map_or(0, |from| from.node_id));
         self.answer(&call, async move {
-            let (leader, reader) = (gatekeeper.reached_by(caller), gatekeeper.clone());
+            let (leader, reader) = (auth.reached_by(caller), auth.clone());
             let requests = requests.map(move |request| {
                 let reached = request.reached;
                 let read = read_append::<RT>(&reader, request)?;
@@ -187,13 +191,13 @@ impl<RT: AsyncRuntime> Handler<RT> {
             let replies = raft.stream_append(requests.boxed());
             let replies = replies.map(move |reply| {
                 let reply = wire::append_reply_to_wire::<RT>(reply?);
-                Ok(pb::AppendReply { reached: gatekeeper.own_reached(), ..reply })
+                Ok(pb::AppendReply { reached: auth.own_reached(), ..reply })
             });
             Ok(replies.boxed())
         })
     }
 
-    fn vote(&self, call: pb::Call, request: pb::VoteRequest) -> Handled<pb::VoteReply> {
+    fn vote(&self, call: pb::Call, request: pb::VoteRequest) -> ReplyFuture<pb::VoteReply> {
         let elections = self.elections.clone();
         self.answer(&call, async move {
             let mut request = wire::vote_request_from_wire(request)?;
@@ -202,7 +206,7 @@ impl<RT: AsyncRuntime> Handler<RT> {
         })
     }
 
-    fn pre_vote(&self, call: pb::Call, request: pb::VoteRequest) -> Handled<pb::VoteReply> {
+    fn pre_vote(&self, call: pb::Call, request: pb::VoteRequest) -> ReplyFuture<pb::VoteReply> {
         let elections = self.elections.clone();
         self.answer(&call, async move {
             let reply = elections.answer_pre_vote(&wire::vote_request_from_wire(request)?);
@@ -214,9 +218,9 @@ impl<RT: AsyncRuntime> Handler<RT> {
         &self,
         call: pb::Call,
         chunks: Replies<pb::SnapshotChunk>,
-    ) -> Handled<pb::SnapshotReply> {
+    ) -> ReplyFuture<pb::SnapshotReply> {
         let (raft, sealer) = (self.raft.clone(), self.sealer.clone());
-        let (gatekeeper, snapshots) = (self.gatekeeper.clone(), self.snapshots.clone());
+        let (auth, snapshots) = (self.auth.clone(), self.snapshots.clone());
         let (execution, size_max) = (self.execution, self.limits.snapshot_bytes_max);
         self.answer(&call, async move {
             let (vote, document) = gather(chunks, size_max).await?;
@@ -229,14 +233,14 @@ impl<RT: AsyncRuntime> Handler<RT> {
             let received = received
                 .map_err(|bad| PeerFault::Malformed { why: leasehold_types::with_causes(&bad) })?;
             let meta = received.meta.clone();
-            gatekeeper.check_members(meta.last_membership.membership())?;
+            auth.check_members(meta.last_membership.membership())?;
             let reply =
                 raft.install_full_snapshot(vote, Snapshot { meta, snapshot: document }).await?;
             drop(received);
             if let Err(error) = sealer.seal().await {
                 // Recorded here, because the consensus library does not see this error.
                 let why = format!("could not sync the log after installing a snapshot: {error}");
-                gatekeeper.cannot_store(&why);
+                auth.cannot_store(&why);
                 return Err(PeerFault::Stopping { why });
             }
             Ok(pb::SnapshotReply { vote: Some(wire::vote_to_wire(&reply.vote)) })
@@ -247,7 +251,7 @@ impl<RT: AsyncRuntime> Handler<RT> {
         &self,
         call: pb::Call,
         request: pb::TransferLeaderRequest,
-    ) -> Handled<pb::TransferLeaderReply> {
+    ) -> ReplyFuture<pb::TransferLeaderReply> {
         let elections = self.elections.clone();
         self.answer(&call, async move {
             let request = wire::transfer_from_wire(request)?;
@@ -261,13 +265,13 @@ impl<RT: AsyncRuntime> Handler<RT> {
         &self,
         call: pb::Call,
         request: pb::ForwardRequest,
-    ) -> Handled<Replies<pb::ForwardReply>> {
+    ) -> ReplyFuture<Replies<pb::ForwardReply>> {
         let intake = self.intake.clone();
         let follower = NodeId(call.from.as_ref().map_or(0, |from| from.node_id));
         self.answer(&call, async move { forwarded::propose(&intake, follower, request) })
     }
 
-    fn read_index(&self, call: pb::Call) -> Handled<pb::ReadIndexReply> {
+    fn read_index(&self, call: pb::Call) -> ReplyFuture<pb::ReadIndexReply> {
         use pb::read_index_reply::Outcome;
         let read_points = self.read_points.clone();
         self.answer(&call, async move {
@@ -282,13 +286,13 @@ impl<RT: AsyncRuntime> Handler<RT> {
 
 /// Converts an append, and checks its member lists before they are stored.
 fn read_append<RT: AsyncRuntime>(
-    gatekeeper: &Gatekeeper,
+    auth: &PeerAuth,
     request: pb::AppendRequest,
 ) -> Result<AppendEntriesRequest<Types<RT>>, PeerFault> {
     let request = wire::append_from_wire::<RT>(request)?;
     for entry in &request.entries {
         if let EntryPayload::Membership(members) = &entry.payload {
-            gatekeeper.check_members(members)?;
+            auth.check_members(members)?;
         }
     }
     Ok(request)

@@ -21,7 +21,7 @@ use self::consensus::Consensus;
 use crate::barrier::BarrierWaiter;
 use crate::config::{ClusterInit, Member};
 use crate::membership::{CommittedMembers, MembersChange};
-use crate::peer::auth::Gatekeeper;
+use crate::peer::auth::PeerAuth;
 use crate::peer::latency::LatencyReport;
 use crate::peer::transport::PeerHandler;
 use crate::propose::proposal::{Outcomes, Proposal, Reply};
@@ -30,7 +30,7 @@ use crate::status::{Failure, NodeFailure, NodeStatus, Role};
 use crate::watched::{Publisher, Watched};
 
 /// Resolves when a background task or thread has ended.
-pub(crate) type Ended = Shared<BoxFuture<'static, ()>>;
+pub(crate) type TaskEnd = Shared<BoxFuture<'static, ()>>;
 
 /// A handle to one member of a cluster. Clones share the node. Call [`Node::shutdown`] before you
 /// drop the last clone.
@@ -47,9 +47,9 @@ pub(crate) struct Inner {
     pub(crate) feed: broadcast::Sender<Arc<Change>>,
     pub(crate) stop: Publisher<bool>,
     pub(crate) handler: Arc<dyn PeerHandler>,
-    pub(crate) gatekeeper: Arc<Gatekeeper>,
-    pub(crate) proposer: Ended,
-    pub(crate) log_ended: Ended,
+    pub(crate) auth: Arc<PeerAuth>,
+    pub(crate) proposer: TaskEnd,
+    pub(crate) log_ended: TaskEnd,
     pub(crate) failure: Failure,
 }
 
@@ -165,7 +165,7 @@ impl Node {
     /// status, unless the node was removed. Never returns if [`Node::shutdown`] stops a node that
     /// has not failed.
     pub async fn failed(&self) -> NodeFailure {
-        self.inner.failure.noted().await
+        self.inner.failure.wait().await
     }
 
     /// Whether this node has stopped because it was removed from its cluster.
@@ -175,18 +175,18 @@ impl Node {
 
     /// This node, as other members know it.
     pub fn own(&self) -> &Member {
-        self.inner.gatekeeper.own()
+        self.inner.auth.own()
     }
 
     /// The cluster that this node belongs to. `None` before it is initialised, or before it has
     /// taken this node in.
     pub fn cluster_id(&self) -> Option<ClusterId> {
-        self.inner.gatekeeper.cluster().map(|cluster| cluster.id.clone())
+        self.inner.auth.cluster().map(|cluster| cluster.id.clone())
     }
 
     /// The state with which the cluster of this node began. `None` if it belongs to no cluster.
     pub fn initial_state(&self) -> Option<LeaseState> {
-        let cluster = self.inner.gatekeeper.cluster()?;
+        let cluster = self.inner.auth.cluster()?;
         let state = LeaseState::restore(&cluster.initial_state);
         Some(state.expect("it was checked when the list of members was read"))
     }

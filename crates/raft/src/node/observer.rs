@@ -17,7 +17,7 @@ use crate::config::timing::Timing;
 use crate::config::{Member, NodeConfig, SnapshotPolicy};
 use crate::library::types::Types;
 use crate::log::store::LogReader;
-use crate::peer::auth::Gatekeeper;
+use crate::peer::auth::PeerAuth;
 use crate::peer::leader_view::{LeaderView, LeaderWatch};
 use crate::peer::quorum_gate::{Majority, QuorumGate};
 use crate::state_machine::StateMachine;
@@ -31,7 +31,7 @@ pub(crate) struct Observer<RT: AsyncRuntime> {
     quorum: Arc<QuorumGate<RT>>,
     metrics: WatchReceiverOf<Types<RT>, RaftMetrics<Types<RT>>>,
     log: LogReader,
-    gatekeeper: Arc<Gatekeeper>,
+    auth: Arc<PeerAuth>,
     progress: Watched<Progress>,
     stop: Watched<bool>,
     status: Publisher<NodeStatus>,
@@ -61,7 +61,7 @@ impl<RT: AsyncRuntime> Observer<RT> {
         leader_view: LeaderWatch<RT>,
         quorum: Arc<QuorumGate<RT>>,
         log: LogReader,
-        gatekeeper: Arc<Gatekeeper>,
+        auth: Arc<PeerAuth>,
         progress: Watched<Progress>,
         stop: Watched<bool>,
         failure: Failure,
@@ -81,7 +81,7 @@ impl<RT: AsyncRuntime> Observer<RT> {
             quorum,
             metrics,
             log,
-            gatekeeper,
+            auth,
             progress,
             stop,
             status,
@@ -141,7 +141,7 @@ impl<RT: AsyncRuntime> Observer<RT> {
         let now = RT::Instant::now();
         let since = *self.orphaned.get_or_insert(now);
         if now.saturating_duration_since(since) > self.timing.election_max {
-            self.failure.note(TaskFailure::returned("consensus").into());
+            self.failure.record(TaskFailure::returned("consensus").into());
         }
     }
 
@@ -155,11 +155,11 @@ impl<RT: AsyncRuntime> Observer<RT> {
         );
         self.log_outage(&now);
         let forgets = || {
-            let why = self.gatekeeper.storage_fault()?.to_owned();
+            let why = self.auth.storage_fault()?.to_owned();
             Some(NodeFailure::Storage { why })
         };
         if let Some(failure) = now.failed.take().or_else(forgets) {
-            self.failure.note(failure);
+            self.failure.record(failure);
         }
         now.failed = self.failure.get();
         self.status.send_if_modified(|status| {
@@ -206,8 +206,8 @@ impl<RT: AsyncRuntime> Observer<RT> {
     /// `keep` new entries.
     async fn keep_log_small(&mut self) {
         let applied = self.progress.borrow().applied.map_or(0, |at| at.index);
-        let news = applied.saturating_sub(self.snapshot_asked);
-        if self.log.bytes() > self.snapshots.bytes && news > self.snapshots.keep {
+        let entries = applied.saturating_sub(self.snapshot_asked);
+        if self.log.bytes() > self.snapshots.bytes && entries > self.snapshots.keep {
             self.snapshot_asked = applied;
             if let Err(error) = self.raft.trigger().snapshot().await {
                 tracing::debug!(%error, "no snapshot was taken, because the node is stopping");
@@ -230,7 +230,7 @@ fn status_of<RT: AsyncRuntime>(
         .map(|(id, record)| (*id, directory.member(&record.member)))
         .collect();
     let role = role_of(metrics);
-    let noted = progress.note.is_some_and(|note| note.term == metrics.current_term);
+    let is_anchored = progress.anchor.is_some_and(|anchor| anchor.term == metrics.current_term);
     let has_majority = majority == Majority::Answers;
     let leads = role == Role::Leader;
     let leader_view = leader_view.now();
@@ -242,7 +242,7 @@ fn status_of<RT: AsyncRuntime>(
         LeaderView::Following { leader } => Some(leader),
         LeaderView::Leaderless => None,
     };
-    let figures = progress.figures;
+    let summary = progress.summary;
     NodeStatus {
         node_id: metrics.id,
         role,
@@ -250,12 +250,12 @@ fn status_of<RT: AsyncRuntime>(
         last_log_index: metrics.last_log_index,
         applied_index: progress.applied.map(|at| at.index),
         snapshot_index: metrics.snapshot.map(|at| at.index),
-        revision: figures.map(|figures| figures.revision).unwrap_or_default(),
-        at: figures.map(|figures| figures.at).unwrap_or_default(),
-        claims: figures.map_or(0, |figures| figures.claims),
-        last_token: figures.and_then(|figures| figures.last_token),
+        revision: summary.map(|summary| summary.revision).unwrap_or_default(),
+        at: summary.map(|summary| summary.at).unwrap_or_default(),
+        claims: summary.map_or(0, |summary| summary.claims),
+        last_token: summary.and_then(|summary| summary.last_token),
         has_quorum: if leads { has_majority } else { follows },
-        serving: if leads { noted && figures.is_some() && has_majority } else { follows },
+        serving: if leads { is_anchored && summary.is_some() && has_majority } else { follows },
         members: members.into_values().collect(),
         voters: metrics.membership_config.voter_ids().collect(),
         leader,

@@ -18,11 +18,11 @@ use tokio::sync::{broadcast, mpsc};
 
 use super::handler::Handler;
 use super::observer::Observer;
-use super::{Ended, Inner, Node};
+use super::{Inner, Node, TaskEnd};
 use crate::barrier::{self, ReadPoints};
 use crate::config::timing::Timing;
 use crate::config::{Member, NodeConfig, SnapshotPolicy};
-use crate::identity::Belonging;
+use crate::identity::ClusterIdentity;
 use crate::leadership::election::{Candidacy, Elections};
 use crate::leadership::prober;
 use crate::library::adapter::Adapter;
@@ -31,7 +31,7 @@ use crate::library::types::Types;
 use crate::log::recover::recover;
 use crate::log::store::{LogReader, LogStore, Sealer};
 use crate::membership::Members;
-use crate::peer::auth::Gatekeeper;
+use crate::peer::auth::PeerAuth;
 use crate::peer::calls::Peers;
 use crate::peer::directory::Directory;
 use crate::peer::failure_detector::LeaderDetector;
@@ -45,7 +45,7 @@ use crate::propose::{Intake, Proposer, TurnState};
 use crate::state_machine::change::Change;
 use crate::state_machine::progress::Progress;
 use crate::state_machine::snapshot::SnapshotFile;
-use crate::state_machine::{Outlets, StateMachine};
+use crate::state_machine::{Outputs, StateMachine};
 use crate::status::Failure;
 use crate::watched::{Publisher, Watched, watched};
 
@@ -100,7 +100,7 @@ impl Runtime {
     }
 }
 
-/// The arguments of [`Node::start_telling`].
+/// The arguments of [`Node::start_with_feed`].
 struct Startup {
     feed: broadcast::Sender<Arc<Change>>,
     config: NodeConfig,
@@ -128,7 +128,7 @@ impl Node {
         transport: Arc<dyn Transport>,
     ) -> Result<Self, StartError> {
         let (feed, _) = broadcast::channel(config.limits.feed_lag_max);
-        Self::start_telling(runtime, feed, config, identity, disk, clock, transport).await
+        Self::start_with_feed(runtime, feed, config, identity, disk, clock, transport).await
     }
 
     /// Like [`Node::start`], but sends changes to an existing channel. A receiver that subscribes
@@ -138,7 +138,7 @@ impl Node {
     ///
     /// # Errors
     /// [`StartError`].
-    pub async fn start_telling(
+    pub async fn start_with_feed(
         runtime: Runtime,
         feed: broadcast::Sender<Arc<Change>>,
         config: NodeConfig,
@@ -159,7 +159,7 @@ async fn start<RT: AsyncRuntime>(
     config.check()?;
     remove_temporaries(&*disk).map_err(storage)?;
     let memory = PeerMemory::open(disk.clone()).map_err(storage)?;
-    let belonging = Belonging::default();
+    let cluster = ClusterIdentity::default();
     let own = Member {
         disk_id: identity.disk_id,
         name: config.name.clone(),
@@ -171,9 +171,9 @@ async fn start<RT: AsyncRuntime>(
     let supervisor = supervisor(&failure, &stopped);
 
     let (progress, told) = watched(Progress::default());
-    let outlets = Outlets { progress, feed: feed.clone(), belonging: belonging.clone() };
+    let outputs = Outputs { progress, feed: feed.clone(), identity: cluster.clone() };
     let snapshots = SnapshotFile::new(disk.clone());
-    let machine = StateMachine::open(snapshots.clone(), outlets, clock.clone(), config.execution);
+    let machine = StateMachine::open(snapshots.clone(), outputs, clock.clone(), config.execution);
     let machine = machine.map_err(storage)?;
 
     let options = StreamOptions {
@@ -185,14 +185,14 @@ async fn start<RT: AsyncRuntime>(
     tracing::info!(report = ?recovered.report, "the log was recovered");
     let reached = Reached::new(recovered.stream.synced_group());
     identity.opened(&*disk, reached.get()).map_err(storage)?;
-    let note_every = config.limits.groups_unnoted_max;
+    let note_every = config.limits.groups_unsaved_max;
     let directory = Directory::default();
-    let gatekeeper = Arc::new(Gatekeeper::new(
+    let auth = Arc::new(PeerAuth::new(
         own.clone(),
         &identity.start,
         reached.clone(),
         memory,
-        belonging.clone(),
+        cluster.clone(),
         directory.clone(),
         note_every,
     ));
@@ -201,14 +201,14 @@ async fn start<RT: AsyncRuntime>(
         recovered,
         append_bytes_max,
         execution,
-        belonging,
+        cluster,
         reached,
         &supervisor,
     )
     .map_err(storage)?;
     let (log, sealer) = (store.reader(), store.sealer());
 
-    let peers = Arc::new(Peers::new(transport, gatekeeper.clone(), execution));
+    let peers = Arc::new(Peers::new(transport, auth.clone(), execution));
     let gate = Arc::new(QuorumGate::new(config.timing.clone()));
     let latencies = Arc::new(Latencies::new(own.node_id(), store.syncs(), config.timing.clone()));
     let network = NetworkFactory::new(
@@ -233,7 +233,7 @@ async fn start<RT: AsyncRuntime>(
         peers,
         gate,
         latencies,
-        gatekeeper,
+        auth,
         clock,
         progress: told,
         feed,
@@ -255,7 +255,7 @@ struct Parts<RT: AsyncRuntime> {
     peers: Arc<Peers<RT>>,
     gate: Arc<QuorumGate<RT>>,
     latencies: Arc<Latencies<RT>>,
-    gatekeeper: Arc<Gatekeeper>,
+    auth: Arc<PeerAuth>,
     clock: Arc<dyn Clock>,
     progress: Watched<Progress>,
     feed: broadcast::Sender<Arc<Change>>,
@@ -267,9 +267,9 @@ struct Parts<RT: AsyncRuntime> {
 
 impl<RT: AsyncRuntime> Parts<RT> {
     /// Connects the components and starts the node's tasks.
-    fn assemble(self, runtime: Arc<dyn leasehold_net::Runtime>, log_ended: Ended) -> Node {
+    fn assemble(self, runtime: Arc<dyn leasehold_net::Runtime>, log_ended: TaskEnd) -> Node {
         let Self { config, directory, raft, log, sealer, snapshots, .. } = self;
-        let Self { peers, gate, latencies, gatekeeper, .. } = self;
+        let Self { peers, gate, latencies, auth, .. } = self;
         let Self { clock, progress, feed, .. } = self;
         let Self { stop, stopped, failure, supervisor, .. } = self;
         let leader = Arc::new(LeaderDetector::new(config.timing.heartbeat));
@@ -299,7 +299,7 @@ impl<RT: AsyncRuntime> Parts<RT> {
         let members = Arc::new(Members {
             raft: raft.clone(),
             peers: peers.clone(),
-            gatekeeper: gatekeeper.clone(),
+            auth: auth.clone(),
             leader_view: leader_view.clone(),
             progress: progress.clone(),
             read_points: read_points.clone(),
@@ -313,7 +313,7 @@ impl<RT: AsyncRuntime> Parts<RT> {
         });
         let handler = Handler {
             raft: raft.clone(),
-            gatekeeper: gatekeeper.clone(),
+            auth: auth.clone(),
             members: members.clone(),
             elections: elections.clone(),
             sealer,
@@ -328,13 +328,13 @@ impl<RT: AsyncRuntime> Parts<RT> {
             leader_view.clone(),
             gate.clone(),
             log.clone(),
-            gatekeeper.clone(),
+            auth.clone(),
             progress.clone(),
             stopped.clone(),
             failure.clone(),
             &config,
         );
-        match gatekeeper.cluster() {
+        match auth.cluster() {
             Some(cluster) => {
                 tracing::info!(cluster = %cluster.id, "this node belongs to a cluster")
             }
@@ -380,7 +380,7 @@ impl<RT: AsyncRuntime> Parts<RT> {
             feed,
             stop,
             handler,
-            gatekeeper,
+            auth,
             proposer,
             log_ended,
             failure,
@@ -395,7 +395,7 @@ fn supervisor(failure: &Failure, stopped: &Watched<bool>) -> Supervisor {
     let (failure, stopped) = (failure.clone(), stopped.clone());
     Supervisor::new(move |task| {
         if !*stopped.borrow() {
-            failure.note(task.into());
+            failure.record(task.into());
         }
     })
 }

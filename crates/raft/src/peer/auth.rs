@@ -4,7 +4,7 @@
 //!
 //! * **Does the caller know the cluster's secret?** Without it, a caller learns nothing, and
 //!   nothing that it sends is stored. A node that belongs to no cluster yet does not know the
-//!   secret. It accepts a caller that knows the id of its disk ([`Gatekeeper::admit`]). The node
+//!   secret. It accepts a caller that knows the id of its disk ([`PeerAuth::admit`]). The node
 //!   tells this id only at its port for clients, in `AdminService.NodeInfo`.
 //! * **Is its disk an old copy of itself?** Such a node may have lost votes and log entries. It
 //!   must not vote, and its log must not count towards a majority. So every call and every answer
@@ -24,7 +24,7 @@
 //!
 //! The comparison ignores how far a node's log is synced, because this number grows with every
 //! sync. An atomic counter for each peer holds the number. It is written to disk each time it has
-//! grown by [`Limits::groups_unnoted_max`](crate::Limits::groups_unnoted_max).
+//! grown by [`Limits::groups_unsaved_max`](crate::Limits::groups_unsaved_max).
 //!
 //! Functions that may write to the disk say so. [`Peers`](super::Peers) runs them on another
 //! thread, and the other functions never wait for them, because a slow disk must not stop the
@@ -43,18 +43,18 @@ use parking_lot::Mutex;
 use super::directory::Directory;
 use super::transport::PeerFault;
 use crate::config::Member;
-use crate::identity::Belonging;
+use crate::identity::ClusterIdentity;
 use crate::library::types::{ClusterKey, Membership};
 use crate::secret::{ClusterSecret, same_key};
 
 /// Verifies other nodes, and provides this node's own identity.
 #[derive(Debug)]
-pub(crate) struct Gatekeeper {
+pub(crate) struct PeerAuth {
     own: Member,
     /// What this node tells of itself. `reached` and `secret` are added for each message.
     facts: pb::Facts,
     reached: Reached,
-    belonging: Belonging,
+    identity: ClusterIdentity,
     /// The secret of the future cluster, while this node belongs to no cluster.
     early_secret: Mutex<Option<ClusterSecret>>,
     directory: Directory,
@@ -81,13 +81,13 @@ struct Believed {
     reached: Reached,
 }
 
-impl Gatekeeper {
+impl PeerAuth {
     pub(crate) fn new(
         own: Member,
         start: &Start,
         reached: Reached,
         memory: PeerMemory,
-        belonging: Belonging,
+        identity: ClusterIdentity,
         directory: Directory,
         note_every: u64,
     ) -> Self {
@@ -104,7 +104,7 @@ impl Gatekeeper {
             own,
             facts,
             reached,
-            belonging,
+            identity,
             early_secret: Mutex::default(),
             directory,
             known,
@@ -132,12 +132,12 @@ impl Gatekeeper {
 
     /// `None` if this node belongs to no cluster yet.
     pub(crate) fn cluster(&self) -> Option<Arc<ClusterKey>> {
-        self.belonging.cluster()
+        self.identity.cluster()
     }
 
     fn secret(&self) -> Option<ClusterSecret> {
         let early = || *self.early_secret.lock();
-        self.belonging.cluster().map(|cluster| cluster.secret).or_else(early)
+        self.identity.cluster().map(|cluster| cluster.secret).or_else(early)
     }
 
     /// Sets the secret of the future cluster, while this node belongs to no cluster.
@@ -151,7 +151,7 @@ impl Gatekeeper {
     /// entry it stores.
     pub(crate) fn admit(&self, call: &pb::Call) -> Result<(), PeerFault> {
         let presented = call.from.as_ref().map_or(&[][..], |from| &from.secret);
-        match self.belonging.cluster() {
+        match self.identity.cluster() {
             Some(cluster) if cluster.secret.is(presented) => Ok(()),
             None if same_key(&self.own.disk_id.0, &call.to_disk_id) => {
                 let secret = ClusterSecret::read(presented);
@@ -160,7 +160,7 @@ impl Gatekeeper {
             }
             Some(_) | None => {
                 let why = "a caller does not know this cluster's secret".to_owned();
-                Err(PeerFault::NotBelieved { why })
+                Err(PeerFault::Rejected { why })
             }
         }
     }
@@ -168,7 +168,7 @@ impl Gatekeeper {
     /// Checks that a list of members from a peer is that of this cluster.
     pub(crate) fn check_members(&self, members: &Membership) -> Result<(), PeerFault> {
         let listed = ClusterKey::of(members);
-        let fits = listed.is_some_and(|listed| match self.belonging.cluster() {
+        let fits = listed.is_some_and(|listed| match self.identity.cluster() {
             Some(own) => own == *listed,
             None => self.secret() == Some(listed.secret),
         });
@@ -204,7 +204,7 @@ impl Gatekeeper {
 
     /// Verifies a caller that [`Self::admit`] has accepted. May write to the disk, unless
     /// [`Self::recognises`] the caller.
-    pub(crate) fn believe_call(&self, call: &pb::Call) -> Result<(), PeerFault> {
+    pub(crate) fn verify_call(&self, call: &pb::Call) -> Result<(), PeerFault> {
         let from = call.from.as_ref().ok_or_else(|| malformed("call.from", "missing"))?;
         // First, because the caller may have moved to the address of the node that it wants to
         // reach.
@@ -212,29 +212,25 @@ impl Gatekeeper {
         if !same_key(&self.own.disk_id.0, &call.to_disk_id) {
             let why =
                 format!("another node was called, but {} answers at this address", self.own.name);
-            return Err(PeerFault::NotBelieved { why });
+            return Err(PeerFault::Rejected { why });
         }
         Ok(())
     }
 
     /// Verifies the node that answered a call to `expected`. May write to the disk, unless
     /// [`Self::recognises`] that node.
-    pub(crate) fn believe_answer(
-        &self,
-        expected: &Member,
-        by: &pb::Facts,
-    ) -> Result<(), PeerFault> {
+    pub(crate) fn verify_answer(&self, expected: &Member, by: &pb::Facts) -> Result<(), PeerFault> {
         let (expected_id, name) = (expected.node_id().0, &expected.name);
         if by.node_id != expected_id {
             let why = format!(
                 "{name} (node {expected_id}) was called, but {} (node {}) answered; if {name} lost its disk, replace it",
                 by.name, by.node_id
             );
-            return Err(PeerFault::NotBelieved { why });
+            return Err(PeerFault::Rejected { why });
         }
         if !self.secret().is_some_and(|secret| secret.is(&by.secret)) {
             let why = format!("{name} does not know this cluster's secret");
-            return Err(PeerFault::NotBelieved { why });
+            return Err(PeerFault::Rejected { why });
         }
         self.believe(by)
     }
@@ -249,7 +245,7 @@ impl Gatekeeper {
     fn believe(&self, facts: &pb::Facts) -> Result<(), PeerFault> {
         if facts.node_id == self.facts.node_id {
             let why = "two nodes run on copies of one disk; stop the one that runs on the copy";
-            return Err(PeerFault::NotBelieved { why: why.to_owned() });
+            return Err(PeerFault::Rejected { why: why.to_owned() });
         }
         if self.recognises(facts) {
             return Ok(());
@@ -263,7 +259,7 @@ impl Gatekeeper {
             if matches!(error, AdmitError::Fault(_)) {
                 self.cannot_store(&why);
             }
-            PeerFault::NotBelieved { why }
+            PeerFault::Rejected { why }
         })?;
         known.edition += u64::from(admitted == Admitted::Remembered);
         if let Some(reached) = known.memory.reached(node_id).cloned() {
@@ -445,28 +441,28 @@ mod tests {
     const NOTE_EVERY: u64 = 10;
 
     /// Starts a node whose log is synced up to the group `recovered`.
-    fn start(disk: &FakeDisk, node_id: u8, boot: u8, recovered: u64) -> (Gatekeeper, Reached) {
+    fn start(disk: &FakeDisk, node_id: u8, boot: u8, recovered: u64) -> (PeerAuth, Reached) {
         let (mount, own) = (disk.mount(), Member::example(node_id));
         let claimed = Identity::claim(&*mount, own.disk_id, BootId([boot; 16]));
         let mut identity = claimed.expect("the disk is well");
         identity.opened(&*mount, recovered).expect("the disk is well");
         let memory = PeerMemory::open(mount).expect("it was made");
-        let (reached, belonging) = (Reached::new(recovered), Belonging::default());
+        let (reached, identity) = (Reached::new(recovered), ClusterIdentity::default());
         let directory = Directory::default();
-        let gatekeeper = Gatekeeper::new(
+        let auth = PeerAuth::new(
             own,
             &identity.start,
             reached.clone(),
             memory,
-            belonging,
+            identity,
             directory,
             NOTE_EVERY,
         );
-        (gatekeeper, reached)
+        (auth, reached)
     }
 
-    fn says(from: &Gatekeeper, to: &Gatekeeper) -> Result<(), PeerFault> {
-        to.believe_call(&from.call_to(&to.own))
+    fn says(from: &PeerAuth, to: &PeerAuth) -> Result<(), PeerFault> {
+        to.verify_call(&from.call_to(&to.own))
     }
 
     #[test]
@@ -479,7 +475,7 @@ mod tests {
         let guessed = pb::Call { to_disk_id: Bytes::from_static(&[1; 16]), ..call.clone() };
         assert!(node.admit(&guessed).is_err() && node.secret().is_none());
         assert_eq!(node.admit(&call), Ok(()));
-        assert_eq!(caller.believe_answer(&node.own, &node.facts()), Ok(()));
+        assert_eq!(caller.verify_answer(&node.own, &node.facts()), Ok(()));
     }
 
     #[test]
@@ -490,12 +486,12 @@ mod tests {
         };
         let (record, disk) = (MemberRecord::example(1), FakeDisk::new(2));
         let (node, _) = start(&FakeDisk::new(1), 1, 1, 0);
-        node.belonging.note(&list(record.clone())).expect("its first cluster");
+        node.identity.learn(&list(record.clone())).expect("its first cluster");
         let (earlier, _) = start(&disk, 2, 2, 7);
         let (peer, _) = start(&disk, 2, 3, 7);
         peer.adopt(record.cluster.secret);
         let good = peer.call_to(&node.own);
-        let called = |call: &pb::Call| node.admit(call).and_then(|()| node.believe_call(call));
+        let called = |call: &pb::Call| node.admit(call).and_then(|()| node.verify_call(call));
         let old = pb::Facts { secret: peer.facts().secret, ..earlier.facts() };
         for wrong in [
             pb::Facts { secret: Bytes::new(), ..peer.facts() },
@@ -512,22 +508,22 @@ mod tests {
         ] {
             assert_eq!(called(&good), Ok(()));
             node.forget_all_but(&[NodeId(1), NodeId(2)].into());
-            assert!(node.believe_answer(&peer.own, &wrong).is_err(), "{wrong:?}");
+            assert!(node.verify_answer(&peer.own, &wrong).is_err(), "{wrong:?}");
             let call = pb::Call { from: Some(wrong), ..good.clone() };
             assert!(called(&call).is_err(), "{call:?}");
         }
         assert!(called(&peer.call_to(&Member::example(3))).is_err(), "meant for another node");
-        assert!(node.believe_answer(&Member::example(3), &peer.facts()).is_err());
+        assert!(node.verify_answer(&Member::example(3), &peer.facts()).is_err());
 
         let secret = ClusterSecret::read(&[1; 16]).expect("16 bytes");
         let cluster = Arc::new(ClusterKey { secret, ..(*record.cluster).clone() });
         let foreign = list(MemberRecord { cluster, ..record.clone() });
-        for gatekeeper in [&node, &peer] {
-            assert_eq!(gatekeeper.check_members(&list(record.clone())), Ok(()));
-            assert!(gatekeeper.check_members(&foreign).is_err());
-            assert!(gatekeeper.check_members(&Membership::default()).is_err());
+        for auth in [&node, &peer] {
+            assert_eq!(auth.check_members(&list(record.clone())), Ok(()));
+            assert!(auth.check_members(&foreign).is_err());
+            assert!(auth.check_members(&Membership::default()).is_err());
         }
-        assert!(node.belonging.note(&foreign).is_err());
+        assert!(node.identity.learn(&foreign).is_err());
 
         // After a restart of which this node has only heard, the peer may run an older program.
         assert_eq!(node.directory.version(NodeId(2)), DataVersion::NEWEST);
@@ -550,7 +546,7 @@ mod tests {
 
         let old = says(&start(&copy, 2, 3, 11).0, &peer);
         assert!(
-            matches!(&old, Err(PeerFault::NotBelieved { why })
+            matches!(&old, Err(PeerFault::Rejected { why })
                 if why.contains("up to group 12") && why.contains("old copy")),
             "{old:?}"
         );
@@ -607,7 +603,7 @@ mod tests {
         let (node, _) = start(&FakeDisk::new(2), 2, 2, 7);
         for (recovered, reached) in [(8, 7), (Start::UNOPENED, Start::UNOPENED)] {
             let from = Some(pb::Facts { recovered, reached, ..node.facts() });
-            let answer = peer.believe_call(&pb::Call { from, ..node.call_to(&peer.own) });
+            let answer = peer.verify_call(&pb::Call { from, ..node.call_to(&peer.own) });
             assert!(matches!(answer, Err(PeerFault::Malformed { .. })), "{answer:?}");
         }
     }

@@ -12,7 +12,7 @@ use leasehold_types::{Address, NodeId};
 use openraft_rt::AsyncRuntime;
 use parking_lot::Mutex;
 
-use super::auth::Gatekeeper;
+use super::auth::PeerAuth;
 use super::transport::{Lane, PeerFault, PeerLink, Rpc, Transport, rpc};
 use crate::config::Member;
 use crate::config::execution::Execution;
@@ -22,10 +22,10 @@ use crate::library::wire;
 #[derive(Debug)]
 pub(crate) struct Peers<RT> {
     transport: Arc<dyn Transport>,
-    gatekeeper: Arc<Gatekeeper>,
+    auth: Arc<PeerAuth>,
     links: Mutex<BTreeMap<(NodeId, Lane), Link>>,
     execution: Execution,
-    /// Held while the gatekeeper writes, so that a disk that hangs blocks only one thread.
+    /// Held while the auth writes, so that a disk that hangs blocks only one thread.
     writing: Arc<tokio::sync::Mutex<()>>,
     runtime: PhantomData<fn() -> RT>,
 }
@@ -44,29 +44,29 @@ impl Debug for Link {
 impl<RT: AsyncRuntime> Peers<RT> {
     pub(crate) fn new(
         transport: Arc<dyn Transport>,
-        gatekeeper: Arc<Gatekeeper>,
+        auth: Arc<PeerAuth>,
         execution: Execution,
     ) -> Self {
         let (links, writing, runtime) = Default::default();
-        Self { transport, gatekeeper, links, execution, writing, runtime }
+        Self { transport, auth, links, execution, writing, runtime }
     }
 
-    /// Runs a function of the gatekeeper. If it `writes` to the disk, it runs on another thread.
-    pub(crate) async fn with_gatekeeper(
+    /// Runs a function of the auth. If it `writes` to the disk, it runs on another thread.
+    pub(crate) async fn with_auth(
         &self,
-        writes: impl Fn(&Gatekeeper) -> bool,
-        work: impl FnOnce(&Gatekeeper) -> Result<(), PeerFault> + Send + 'static,
+        writes: impl Fn(&PeerAuth) -> bool,
+        work: impl FnOnce(&PeerAuth) -> Result<(), PeerFault> + Send + 'static,
     ) -> Result<(), PeerFault> {
-        if writes(&self.gatekeeper) {
+        if writes(&self.auth) {
             let writing = self.writing.clone().lock_owned().await;
             // The call before this one may have written the same.
-            if writes(&self.gatekeeper) {
-                let held = (self.gatekeeper.clone(), writing);
+            if writes(&self.auth) {
+                let held = (self.auth.clone(), writing);
                 let done = self.execution.run::<RT, _, _>(move || work(&{ held }.0)).await;
                 return done.map_err(|error| PeerFault::Stopping { why: error.to_string() })?;
             }
         }
-        work(&self.gatekeeper)
+        work(&self.auth)
     }
 
     /// Runs `check` for a peer that presents `facts`, and saves how far the peers are if that is
@@ -74,15 +74,15 @@ impl<RT: AsyncRuntime> Peers<RT> {
     pub(crate) async fn verify(
         &self,
         facts: &pb::Facts,
-        check: impl FnOnce(&Gatekeeper) -> Result<(), PeerFault> + Send + 'static,
+        check: impl FnOnce(&PeerAuth) -> Result<(), PeerFault> + Send + 'static,
     ) -> Result<(), PeerFault> {
-        self.with_gatekeeper(|gatekeeper| !gatekeeper.recognises(facts), check).await?;
+        self.with_auth(|auth| !auth.recognises(facts), check).await?;
         self.note_if_due().await
     }
 
     pub(crate) async fn note_if_due(&self) -> Result<(), PeerFault> {
-        match self.gatekeeper.is_note_due() && self.writing.try_lock().is_ok() {
-            true => self.with_gatekeeper(|_| true, Gatekeeper::note).await,
+        match self.auth.is_note_due() && self.writing.try_lock().is_ok() {
+            true => self.with_auth(|_| true, PeerAuth::note).await,
             false => Ok(()),
         }
     }
@@ -115,12 +115,12 @@ impl<RT: AsyncRuntime> Peers<RT> {
         rpc: R,
         within: Duration,
     ) -> Result<R::Reply, PeerFault> {
-        let call = self.gatekeeper.call_to(member);
+        let call = self.auth.call_to(member);
         let answered = self.link(member, lane).call(call, rpc, within).await?;
         let (expected, by) = (member.clone(), answered.by.clone());
-        let check = move |gatekeeper: &Gatekeeper| gatekeeper.believe_answer(&expected, &by);
+        let check = move |auth: &PeerAuth| auth.verify_answer(&expected, &by);
         let believed = self.verify(&answered.by, check).await;
-        believed.map_err(|fault| PeerFault::AnswerNotBelieved { why: fault.to_string() })?;
+        believed.map_err(|fault| PeerFault::AnswerRejected { why: fault.to_string() })?;
         Ok(answered.reply)
     }
 
@@ -136,23 +136,23 @@ impl<RT: AsyncRuntime> Peers<RT> {
         wire::member_from_wire(answered.ok()?.reply.node?).ok()
     }
 
-    /// See [`Gatekeeper::news`].
+    /// See [`PeerAuth::news`].
     pub(crate) fn news(&self, to: NodeId, told: u64) -> Option<(u64, Vec<pb::Facts>)> {
-        self.gatekeeper.news(to, told)
+        self.auth.news(to, told)
     }
 
-    /// See [`Gatekeeper::reach`].
+    /// See [`PeerAuth::reach`].
     pub(crate) fn reach(&self, to: NodeId) -> Vec<pb::PeerReach> {
-        self.gatekeeper.reach(to)
+        self.auth.reach(to)
     }
 
-    /// See [`Gatekeeper::reached_by`].
+    /// See [`PeerAuth::reached_by`].
     pub(crate) fn reached_by(&self, peer: NodeId) -> Reached {
-        self.gatekeeper.reached_by(peer)
+        self.auth.reached_by(peer)
     }
 
-    /// See [`Gatekeeper::own_reached`].
+    /// See [`PeerAuth::own_reached`].
     pub(crate) fn own_reached(&self) -> u64 {
-        self.gatekeeper.own_reached()
+        self.auth.own_reached()
     }
 }

@@ -31,8 +31,8 @@ const STALL: Duration = Duration::from_secs(1);
 const LOGGED_FOR: Duration = Duration::from_secs(30);
 
 /// A request may take this many latencies. A read on a follower needs the most: it waits for the
-/// read before it, and each of them for a call to the leader, a commit, and the news of that
-/// commit.
+/// read before it, and each of them for a call to the leader, a commit, and the message that
+/// reports this commit.
 const LATENCIES_PER_REQUEST: u32 = 8;
 
 /// What a node has measured.
@@ -52,7 +52,7 @@ pub struct LatencyReport {
 struct SlownessLog<I>(Option<(Duration, I)>);
 
 impl<I: Instant> SlownessLog<I> {
-    fn note(&mut self, latency: Duration, what: std::fmt::Arguments<'_>) {
+    fn observe(&mut self, latency: Duration, what: std::fmt::Arguments<'_>) {
         if latency >= self.0.map_or(SLOW, |(logged, _)| logged * 2) {
             tracing::warn!("{what} is slow: {} ms", latency.as_millis());
             self.0 = Some((latency, I::now()));
@@ -160,7 +160,7 @@ impl<RT: AsyncRuntime> Latencies<RT> {
         let (now, tick) = (RT::Instant::now(), self.timing.heartbeat);
         let own = self.own_sync();
         let mut state = self.state.lock();
-        state.log.note(self.reported_sync(), format_args!("syncing this node's disk"));
+        state.log.observe(self.reported_sync(), format_args!("syncing this node's disk"));
         let (mut of_voters, mut slowest) = (vec![own], own);
         for (id, peer) in &mut state.peers {
             peer.silence.tick(now, tick);
@@ -171,7 +171,7 @@ impl<RT: AsyncRuntime> Latencies<RT> {
                 peer.answers = false;
             }
             if peer.answers {
-                peer.log.note(round_trip, format_args!("the round trip to {}", peer.name));
+                peer.log.observe(round_trip, format_args!("the round trip to {}", peer.name));
                 let latency = round_trip.saturating_add(peer.sync).min(LATENCY_MAX);
                 slowest = slowest.max(latency);
                 of_voters.extend(voters.contains(id).then_some(latency));

@@ -26,7 +26,7 @@ use tokio::sync::oneshot;
 use super::calls::Peers;
 use super::directory::Directory;
 use super::latency::Latencies;
-use super::piggyback::ride_on_entries;
+use super::piggyback::piggyback;
 use super::quorum_gate::QuorumGate;
 use super::transport::{Lane, Messages, PeerFault, Replies, Rpc, rpc};
 use crate::config::timing::Timing;
@@ -120,7 +120,12 @@ impl<RT: AsyncRuntime> Shared<RT> {
     }
 
     /// Records the result of a transfer for [`Self::timeout`].
-    fn note<T>(&self, peer: NodeId, lane: Lane, result: Result<T, PeerFault>) -> RpcResult<T, RT> {
+    fn record<T>(
+        &self,
+        peer: NodeId,
+        lane: Lane,
+        result: Result<T, PeerFault>,
+    ) -> RpcResult<T, RT> {
         match &result {
             Ok(_) => drop(self.timeouts.lock().remove(&(peer, lane))),
             Err(PeerFault::NoAnswer { .. }) => {
@@ -234,7 +239,7 @@ impl<RT: AsyncRuntime> Network<RT> {
         let gone = Arc::new(AtomicBool::new(false));
         let noticed = gone.clone();
         let requests = stream::once(future::ready(first)).chain(requests);
-        let requests = ride_on_entries::<RT>(requests.boxed());
+        let requests = piggyback::<RT>(requests.boxed());
         let requests = requests.take_while(move |request| {
             let there = !request.entries.is_empty()
                 || shared.log.reaches_back_to(request.prev_log_id.as_ref());
@@ -253,11 +258,11 @@ impl<RT: AsyncRuntime> Network<RT> {
         let call = rpc::StreamAppend(requests.boxed());
         let opens_within = within + shared.latencies.allowance();
         let opened = shared.peers.call(&target, Lane::Log, call, opens_within).await;
-        let replies = opened.or_else(|fault| shared.note(id, Lane::Log, Err(fault)))?;
+        let replies = opened.or_else(|fault| shared.record(id, Lane::Log, Err(fault)))?;
         let (follower, acknowledged) = (shared.peers.reached_by(id), self.acknowledged.clone());
         let replies = bounded_silence(replies, sent, within, shared.latencies.clone());
         let replies = replies.map(move |reply| {
-            let reply = reply.or_else(|fault| shared.note(id, Lane::Log, Err(fault)))?;
+            let reply = reply.or_else(|fault| shared.record(id, Lane::Log, Err(fault)))?;
             follower.raise(reply.reached);
             let reply = wire::append_reply_from_wire(reply).map_err(bad_reply)?;
             // An append without entries proves no more than a heartbeat, because it passes where
@@ -268,7 +273,7 @@ impl<RT: AsyncRuntime> Network<RT> {
                 return Ok(reply);
             }
             shared.gate.answered_append(id);
-            shared.note(id, Lane::Log, Ok(reply))
+            shared.record(id, Lane::Log, Ok(reply))
         });
         // If the entries were purged, this error follows the replies to all earlier requests.
         let end = stream::once(async move { gone.load(Ordering::Relaxed) });
@@ -302,7 +307,7 @@ impl<RT: AsyncRuntime> Network<RT> {
         let _under_way = shared.gate.sends_snapshot(id);
         let within = shared.timeout(id, Lane::Snapshot, shared.timing.snapshot_whole);
         let reply = shared.peers.call(&target, Lane::Snapshot, call, within).await;
-        let reply = shared.note(id, Lane::Snapshot, reply)?;
+        let reply = shared.record(id, Lane::Snapshot, reply)?;
         let vote = wire::vote_from_wire(reply.vote).map_err(bad_reply)?;
         Ok(SnapshotResponse::new(vote))
     }
@@ -417,8 +422,8 @@ fn rpc_error<RT: AsyncRuntime>(fault: PeerFault) -> RPCError<Types<RT>> {
         PeerFault::NotDelivered { .. } | PeerFault::Stopping { .. } => {
             Unreachable::new(&fault).into()
         }
-        PeerFault::NotBelieved { .. }
-        | PeerFault::AnswerNotBelieved { .. }
+        PeerFault::Rejected { .. }
+        | PeerFault::AnswerRejected { .. }
         | PeerFault::Malformed { .. } => {
             tracing::warn!(%fault, "a peer refused a call, or its answer is ignored");
             Unreachable::new(&fault).into()

@@ -30,14 +30,18 @@ type Request<RT> = AppendEntriesRequest<Types<RT>>;
 /// later append also carries the commit index. A probe is never held back, because the leader needs
 /// the answer to it. A probe is the first append, or one that does not continue the append before
 /// it.
-pub(super) fn ride_on_entries<RT: AsyncRuntime>(
+pub(super) fn piggyback<RT: AsyncRuntime>(
     requests: Messages<Request<RT>>,
 ) -> Messages<Request<RT>> {
-    let riding = Riding { requests, end: None, held: None };
-    stream::unfold(riding, |mut riding| async move { Some((riding.next().await?, riding)) }).boxed()
+    let piggyback = Piggyback { requests, end: None, held: None };
+    stream::unfold(
+        piggyback,
+        |mut piggyback| async move { Some((piggyback.next().await?, piggyback)) },
+    )
+    .boxed()
 }
 
-struct Riding<RT: AsyncRuntime> {
+struct Piggyback<RT: AsyncRuntime> {
     requests: Messages<Request<RT>>,
     /// Where the follower's log ends once the follower has accepted all appends sent so far.
     end: Option<LogId>,
@@ -45,7 +49,7 @@ struct Riding<RT: AsyncRuntime> {
     held: Option<(Request<RT>, RT::Instant)>,
 }
 
-impl<RT: AsyncRuntime> Riding<RT> {
+impl<RT: AsyncRuntime> Piggyback<RT> {
     async fn next(&mut self) -> Option<Request<RT>> {
         loop {
             let next = match &self.held {
@@ -56,7 +60,7 @@ impl<RT: AsyncRuntime> Riding<RT> {
                 }
             };
             let Some(request) = next else {
-                return self.held.take().map(|(news, _)| news);
+                return self.held.take().map(|(request, _)| request);
             };
             let held = self.held.take();
             if request.entries.is_empty() && self.end.is_some() && self.end == request.prev_log_id {
@@ -110,12 +114,12 @@ mod tests {
                 let committed = request.leader_commit.map_or(0, |at| at.index);
                 (began.elapsed().as_micros(), request.entries.len(), committed)
             };
-            ride_on_entries::<Sim>(requests.boxed()).map(told).collect().await
+            piggyback::<Sim>(requests.boxed()).map(told).collect().await
         })
     }
 
     #[test]
-    fn news_rides_on_entries_that_come_within_its_time() {
+    fn a_commit_index_is_piggybacked_on_entries_that_come_in_time() {
         let through = let_through(vec![
             (0, append(0, 1, 0)),
             (300, append(1, 0, 1)),
@@ -127,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn news_that_nothing_follows_is_sent_when_its_time_is_over_and_later_news_adds_none() {
+    fn a_commit_index_without_entries_is_sent_after_one_delay() {
         let through = let_through(vec![
             (0, append(0, 3, 0)),
             (300, append(3, 0, 1)),
@@ -138,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_news_is_sent_when_the_requests_end() {
+    fn the_last_commit_index_is_sent_when_the_requests_end() {
         let through = let_through(vec![(0, append(0, 1, 0)), (300, append(1, 0, 1))]);
         assert_eq!(through, [(0, 1, 0), (300, 0, 1)]);
     }

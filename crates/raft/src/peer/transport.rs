@@ -41,7 +41,7 @@ pub enum Lane {
 
 /// An answer with the identity of the node that gave it.
 #[derive(Clone, Debug)]
-pub struct Answered<T> {
+pub struct PeerAnswer<T> {
     /// The answering node. Verify it before using `reply`.
     pub by: pb::Facts,
     /// The reply message.
@@ -49,7 +49,7 @@ pub struct Answered<T> {
 }
 
 /// The future result of a call.
-pub type Answering<T> = BoxFuture<'static, Result<Answered<T>, PeerFault>>;
+pub type AnswerFuture<T> = BoxFuture<'static, Result<PeerAnswer<T>, PeerFault>>;
 
 /// A stream of messages.
 pub type Messages<T> = BoxStream<'static, T>;
@@ -136,7 +136,12 @@ rpcs! {
 pub trait PeerLink: Send + Sync + Debug + 'static {
     /// Sends a request. `within` limits the time until the reply arrives, or until a reply stream
     /// opens.
-    fn send(&self, call: pb::Call, request: PeerRequest, within: Duration) -> Answering<PeerReply>;
+    fn send(
+        &self,
+        call: pb::Call,
+        request: PeerRequest,
+        within: Duration,
+    ) -> AnswerFuture<PeerReply>;
 }
 
 impl dyn PeerLink {
@@ -146,9 +151,9 @@ impl dyn PeerLink {
         call: pb::Call,
         rpc: R,
         within: Duration,
-    ) -> Result<Answered<R::Reply>, PeerFault> {
-        let Answered { by, reply } = self.send(call, rpc.into_request(), within).await?;
-        Ok(Answered { by, reply: expected::<R>(reply)? })
+    ) -> Result<PeerAnswer<R::Reply>, PeerFault> {
+        let PeerAnswer { by, reply } = self.send(call, rpc.into_request(), within).await?;
+        Ok(PeerAnswer { by, reply: expected::<R>(reply)? })
     }
 }
 
@@ -168,7 +173,7 @@ pub trait PeerHandler: Send + Sync + 'static {
     }
 
     /// Answers a request.
-    fn handle(&self, call: pb::Call, request: PeerRequest) -> Handled<PeerReply>;
+    fn handle(&self, call: pb::Call, request: PeerRequest) -> ReplyFuture<PeerReply>;
 }
 
 impl dyn PeerHandler {
@@ -184,7 +189,7 @@ fn expected<R: Rpc>(reply: PeerReply) -> Result<R::Reply, PeerFault> {
 }
 
 /// The future result of answering a call.
-pub type Handled<T> = BoxFuture<'static, Result<T, PeerFault>>;
+pub type ReplyFuture<T> = BoxFuture<'static, Result<T, PeerFault>>;
 
 /// Why a call between nodes failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -204,14 +209,14 @@ pub enum PeerFault {
     /// The peer refused the call, for example because of a wrong secret, or a wiped or copied disk
     /// on one side. The request had no effect.
     #[error("{why}")]
-    NotBelieved {
+    Rejected {
         /// The reason.
         why: String,
     },
     /// The answering node failed the identity check, so its answer is ignored. The request may have
     /// taken effect.
     #[error("the answer is ignored: {why}")]
-    AnswerNotBelieved {
+    AnswerRejected {
         /// Why the check failed.
         why: String,
     },

@@ -11,7 +11,7 @@ use leasehold_types::Fault;
 use openraft_rt::{AsyncRuntime, Instant, Select2};
 
 use super::Proposer;
-use super::in_flight::{Cargo, FlightResult, Purpose};
+use super::in_flight::{BatchResult, PendingBatch, Target};
 use super::queued::Queued;
 use crate::config::Member;
 use crate::library::wire::fault_from_wire;
@@ -33,7 +33,7 @@ impl<RT: AsyncRuntime> Proposer<RT> {
             if commands.is_empty() {
                 continue;
             }
-            let cargo = Cargo { commands, waiters };
+            let pending = PendingBatch { commands, waiters };
             let route = Route {
                 peers: self.peers.clone(),
                 latencies: self.latencies.clone(),
@@ -41,16 +41,16 @@ impl<RT: AsyncRuntime> Proposer<RT> {
                 leader: leader.clone(),
                 leader_view: self.leader_view.clone(),
             };
-            let flight = forward::<RT>(route, version, cargo, self.timing.proposal_deadline);
+            let batch = forward::<RT>(route, version, pending, self.timing.proposal_deadline);
             self.state.forwarding += 1;
-            self.state.flights.push(Box::pin(flight));
+            self.state.in_flight.push(Box::pin(batch));
         }
     }
 
     /// The newest version of the data that this leader is known to read. The log may still use an
     /// older one.
     fn read_by(&self, leader: &Member) -> DataVersion {
-        let logged = self.progress.borrow().figures.map(|figures| figures.version);
+        let logged = self.progress.borrow().summary.map(|summary| summary.version);
         let heard = self.leader_view.directory().version(leader.node_id());
         logged.map_or(heard, |logged| logged.max(heard))
     }
@@ -66,7 +66,7 @@ struct Route<RT: AsyncRuntime> {
 }
 
 /// How the call to the leader ended.
-enum Ended {
+enum CallEnd {
     /// The leader has sent its last answer.
     Answered,
     /// The leader surely did not accept the commands.
@@ -80,45 +80,45 @@ enum Ended {
 async fn forward<RT: AsyncRuntime>(
     route: Route<RT>,
     version: DataVersion,
-    cargo: Cargo<RT::Instant>,
+    pending: PendingBatch<RT::Instant>,
     timeout: Duration,
-) -> FlightResult<RT::Instant> {
-    let deadline = cargo.deadline(timeout);
+) -> BatchResult<RT::Instant> {
+    let deadline = pending.deadline(timeout);
     let left = deadline.saturating_duration_since(RT::Instant::now());
-    let sources = || cargo.waiters.iter().map(|waiter| waiter.source);
+    let sources = || pending.waiters.iter().map(|waiter| waiter.source);
     let request = pb::ForwardRequest {
-        commands: encode_commands(version, &cargo.commands).into(),
+        commands: encode_commands(version, &pending.commands).into(),
         waited_ms: u64::try_from((timeout - left.min(timeout)).as_millis()).unwrap_or(u64::MAX),
         callers: sources().map(|source| source.caller.number()).collect(),
         connections: sources().map(|source| source.connection).collect(),
     };
     let Route { peers, latencies, answer_max, leader, mut leader_view } = route;
-    let mut forwarded = Forwarded::new(cargo);
+    let mut forwarded = ForwardedBatch::new(pending);
     let answered = latencies.timeout_at(deadline, async {
         let sent = peers.call(&leader, Lane::Forward, rpc::Forward(request), answer_max);
         let mut replies = match sent.await {
             Ok(replies) => replies,
-            Err(fault) if is_not_taken(&fault) => return Ended::NotTaken(fault),
-            Err(fault) => return Ended::Unknown(fault.to_string()),
+            Err(fault) if is_not_taken(&fault) => return CallEnd::NotTaken(fault),
+            Err(fault) => return CallEnd::Unknown(fault.to_string()),
         };
         while let Some(reply) = replies.next().await {
             match reply {
                 Ok(reply) => forwarded.answer(reply),
-                Err(fault) => return Ended::Unknown(fault.to_string()),
+                Err(fault) => return CallEnd::Unknown(fault.to_string()),
             }
         }
-        Ended::Answered
+        CallEnd::Answered
     });
     let ended = match RT::select2(answered, leader_view.superseded(&leader)).await {
         Select2::First(answered) => {
-            answered.unwrap_or_else(|| Ended::Unknown(latencies.explain("timed out")))
+            answered.unwrap_or_else(|| CallEnd::Unknown(latencies.explain("timed out")))
         }
-        Select2::Second(()) => Ended::Unknown("another node leads now".to_owned()),
+        Select2::Second(()) => CallEnd::Unknown("another node leads now".to_owned()),
     };
     match ended {
-        Ended::Answered => forwarded.land("the leader left this command unanswered"),
-        Ended::Unknown(why) => forwarded.land(&format!("the leader did not answer: {why}")),
-        Ended::NotTaken(fault) => {
+        CallEnd::Answered => forwarded.finish("the leader left this command unanswered"),
+        CallEnd::Unknown(why) => forwarded.finish(&format!("the leader did not answer: {why}")),
+        CallEnd::NotTaken(fault) => {
             tracing::debug!(%fault, leader = %leader.name, "commands could not be forwarded");
             forwarded.return_all()
         }
@@ -128,24 +128,24 @@ async fn forward<RT: AsyncRuntime>(
 fn is_not_taken(fault: &PeerFault) -> bool {
     match fault {
         PeerFault::NotDelivered { .. }
-        | PeerFault::NotBelieved { .. }
+        | PeerFault::Rejected { .. }
         | PeerFault::Malformed { .. } => true,
         PeerFault::NoAnswer { .. }
-        | PeerFault::AnswerNotBelieved { .. }
+        | PeerFault::AnswerRejected { .. }
         | PeerFault::Stopping { .. } => false,
     }
 }
 
 /// The commands of a forwarded batch, by their position in it.
-struct Forwarded<I> {
+struct ForwardedBatch<I> {
     unanswered: Vec<Option<Queued<I>>>,
     /// Commands that the other node refused because it no longer led. They are sent again.
     unsent: BTreeMap<usize, Queued<I>>,
 }
 
-impl<I> Forwarded<I> {
-    fn new(cargo: Cargo<I>) -> Self {
-        let unanswered = cargo.unload().into_iter().map(Some).collect();
+impl<I> ForwardedBatch<I> {
+    fn new(pending: PendingBatch<I>) -> Self {
+        let unanswered = pending.into_queued().into_iter().map(Some).collect();
         Self { unanswered, unsent: BTreeMap::new() }
     }
 
@@ -165,19 +165,19 @@ impl<I> Forwarded<I> {
 
     /// Ends the call. Commands without an answer get [`Fault::OutcomeUnknown`] with the reason
     /// `why`.
-    fn land(self, why: &str) -> FlightResult<I> {
+    fn finish(self, why: &str) -> BatchResult<I> {
         let mut refused = !self.unsent.is_empty();
         for queued in self.unanswered.into_iter().flatten() {
             refused = true;
             queued.waiter.answer(Err(Fault::OutcomeUnknown { why: why.to_owned() }));
         }
         let unsent = self.unsent.into_values().collect();
-        FlightResult { purpose: Purpose::Forward, refused, unsent }
+        BatchResult { target: Target::Leader, refused, unsent }
     }
 
-    fn return_all(self) -> FlightResult<I> {
+    fn return_all(self) -> BatchResult<I> {
         let unsent = self.unanswered.into_iter().flatten().collect();
-        FlightResult::refused(Purpose::Forward, unsent)
+        BatchResult::refused(Target::Leader, unsent)
     }
 }
 

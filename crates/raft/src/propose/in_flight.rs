@@ -15,23 +15,23 @@ use super::queued::{Queued, Waiter};
 use crate::library::types::Types;
 use crate::peer::latency::Latencies;
 
-pub(super) type Flight<I> = Pin<Box<dyn Future<Output = FlightResult<I>> + Send>>;
+pub(super) type InFlight<I> = Pin<Box<dyn Future<Output = BatchResult<I>> + Send>>;
 
 /// Where a batch was sent: to the log, or to the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Purpose {
-    Propose,
-    Forward,
+pub(super) enum Target {
+    Log,
+    Leader,
 }
 
 /// The commands of a batch, and the callers that wait for them, in the same order.
 #[derive(Debug)]
-pub(super) struct Cargo<I> {
+pub(super) struct PendingBatch<I> {
     pub(super) commands: Vec<Command>,
     pub(super) waiters: Vec<Waiter<I>>,
 }
 
-impl<I> Default for Cargo<I> {
+impl<I> Default for PendingBatch<I> {
     fn default() -> Self {
         Self { commands: Vec::new(), waiters: Vec::new() }
     }
@@ -39,8 +39,8 @@ impl<I> Default for Cargo<I> {
 
 /// The result of a batch that was in flight.
 #[derive(Debug)]
-pub(super) struct FlightResult<I> {
-    pub(super) purpose: Purpose,
+pub(super) struct BatchResult<I> {
+    pub(super) target: Target,
     /// Whether the batch was refused or lost. The proposer then pauses, because the next batch
     /// would probably fail too.
     pub(super) refused: bool,
@@ -48,17 +48,17 @@ pub(super) struct FlightResult<I> {
     pub(super) unsent: Vec<Queued<I>>,
 }
 
-impl<I> FlightResult<I> {
-    pub(super) fn done(purpose: Purpose) -> Self {
-        Self { purpose, refused: false, unsent: Vec::new() }
+impl<I> BatchResult<I> {
+    pub(super) fn done(target: Target) -> Self {
+        Self { target, refused: false, unsent: Vec::new() }
     }
 
-    pub(super) fn refused(purpose: Purpose, unsent: Vec<Queued<I>>) -> Self {
-        Self { purpose, refused: true, unsent }
+    pub(super) fn refused(target: Target, unsent: Vec<Queued<I>>) -> Self {
+        Self { target, refused: true, unsent }
     }
 }
 
-impl<I: Instant> Cargo<I> {
+impl<I: Instant> PendingBatch<I> {
     /// The deadline for answering all callers: the earliest deadline of any caller, but at least
     /// half of `timeout` from now. Otherwise one old command would leave the others too little
     /// time.
@@ -69,7 +69,7 @@ impl<I: Instant> Cargo<I> {
     }
 }
 
-impl<I> Cargo<I> {
+impl<I> PendingBatch<I> {
     /// Answers every caller with [`Fault::OutcomeUnknown`].
     pub(super) fn unknown(self, why: &str) {
         for waiter in self.waiters {
@@ -78,7 +78,7 @@ impl<I> Cargo<I> {
     }
 
     /// Turns the batch back into queued commands.
-    pub(super) fn unload(self) -> Vec<Queued<I>> {
+    pub(super) fn into_queued(self) -> Vec<Queued<I>> {
         let pairs = self.commands.into_iter().zip(self.waiters);
         pairs.map(|(command, waiter)| Queued { command, waiter }).collect()
     }
@@ -98,46 +98,46 @@ impl<I> Cargo<I> {
 pub(super) async fn propose<RT: AsyncRuntime>(
     taken: Result<(), Fatal<Types<RT>>>,
     mut outcome: OneshotReceiverOf<Types<RT>, ClientWriteResult<Types<RT>>>,
-    cargo: Cargo<RT::Instant>,
+    pending: PendingBatch<RT::Instant>,
     deadline: RT::Instant,
     latencies: Arc<Latencies<RT>>,
-) -> FlightResult<RT::Instant> {
+) -> BatchResult<RT::Instant> {
     if taken.is_err() {
-        return FlightResult::refused(Purpose::Propose, cargo.unload());
+        return BatchResult::refused(Target::Log, pending.into_queued());
     }
     match latencies.timeout_at(deadline, &mut outcome).await {
-        Some(Ok(result)) => settle::<RT>(result, cargo),
+        Some(Ok(result)) => settle::<RT>(result, pending),
         Some(Err(_)) => {
-            cargo.unknown("the node stopped");
-            FlightResult::refused(Purpose::Propose, Vec::new())
+            pending.unknown("the node stopped");
+            BatchResult::refused(Target::Log, Vec::new())
         }
         None => {
-            cargo.unknown(&latencies.explain("no majority confirmed the command in time"));
+            pending.unknown(&latencies.explain("no majority confirmed the command in time"));
             // The entry counts as in flight until the library reports its result.
             let _ = outcome.await;
-            FlightResult::done(Purpose::Propose)
+            BatchResult::done(Target::Log)
         }
     }
 }
 
 fn settle<RT: AsyncRuntime>(
     result: ClientWriteResult<Types<RT>>,
-    cargo: Cargo<RT::Instant>,
-) -> FlightResult<RT::Instant> {
+    pending: PendingBatch<RT::Instant>,
+) -> BatchResult<RT::Instant> {
     match result {
         Ok(response) => {
-            cargo.deliver(response.data.0);
-            FlightResult::done(Purpose::Propose)
+            pending.deliver(response.data.0);
+            BatchResult::done(Target::Log)
         }
         // The entry was never appended, so it had no effect.
         Err(ClientWriteError::ForwardToLeader(_)) => {
-            FlightResult::refused(Purpose::Propose, cargo.unload())
+            BatchResult::refused(Target::Log, pending.into_queued())
         }
         // This node has discarded the entry, because it follows a new leader. The new leader may
         // still commit the entry.
         Err(ClientWriteError::LogEntryDiscarded(_)) => {
-            cargo.unknown("another node took over the lead");
-            FlightResult::refused(Purpose::Propose, Vec::new())
+            pending.unknown("another node took over the lead");
+            BatchResult::refused(Target::Log, Vec::new())
         }
         // The library returns these errors only for other calls. If one comes, the outcome is
         // unknown.
@@ -146,8 +146,8 @@ fn settle<RT: AsyncRuntime>(
             | ClientWriteError::PreconditionFailed(_)),
         ) => {
             tracing::error!(%error, "unexpected error from the consensus library");
-            cargo.unknown("the consensus library gave an unexpected answer");
-            FlightResult::refused(Purpose::Propose, Vec::new())
+            pending.unknown("the consensus library gave an unexpected answer");
+            BatchResult::refused(Target::Log, Vec::new())
         }
     }
 }

@@ -12,67 +12,71 @@ use openraft::type_config::alias::OneshotReceiverOf;
 use openraft_rt::{AsyncRuntime, Instant};
 
 use super::Proposer;
-use super::in_flight::Cargo;
+use super::in_flight::PendingBatch;
 use super::lease_clock::LeaseClock;
 use super::queued::Queued;
 use crate::library::types::{Leadership, LogData, Types};
 use crate::state_machine::StateMachine;
-use crate::state_machine::progress::{Figures, Note};
+use crate::state_machine::progress::{Anchor, StateSummary};
 
 impl<RT: AsyncRuntime> Proposer<RT> {
-    /// Runs one turn as the leader of `term`. Does nothing until this node has applied the first
+    /// Runs one step as the leader of `term`. Does nothing until this node has applied the first
     /// entry of that term, because its lease clock starts there.
     pub(super) async fn lead(&mut self, term: u64) {
         let progress = *self.progress.borrow_and_update();
-        let Some(note) = progress.note.filter(|note| note.term == term) else {
+        let Some(anchor) = progress.anchor.filter(|anchor| anchor.term == term) else {
             self.state.lease_clock = None;
             return;
         };
-        self.enter_leadership(note);
+        self.enter_leadership(anchor);
         if self.held_back() {
             return;
         }
         // The first entry of the log makes the state.
-        let Some(figures) = progress.figures else { return };
-        self.turn_clock(figures.at);
+        let Some(summary) = progress.summary else { return };
+        self.advance_clock(summary.at);
         while self.until_next_batch().is_zero() {
             let batch = self.queue.take();
             if batch.is_empty() {
-                return self.pulse(term, &figures).await;
+                return self.pulse(term, &summary).await;
             }
             // The stamp must not be older than any command, so the clock is read after the batch
             // was taken.
-            let at = self.turn_clock(figures.at);
-            self.propose(term, self.version(&figures), at, batch).await;
+            let at = self.advance_clock(summary.at);
+            self.propose(term, self.version(&summary), at, batch).await;
         }
     }
 
-    fn enter_leadership(&mut self, note: Note) {
+    fn enter_leadership(&mut self, anchor: Anchor) {
         let entered =
-            self.state.lease_clock.as_ref().is_some_and(|clock| clock.term() == note.term);
+            self.state.lease_clock.as_ref().is_some_and(|clock| clock.term() == anchor.term);
         if !entered {
-            self.state.lease_clock = Some(LeaseClock::from_note(note));
+            self.state.lease_clock = Some(LeaseClock::from_anchor(anchor));
             self.state.last_stamp = LeaseTime::default();
-            tracing::info!(term = note.term, lease_time = note.at.0, "this node is now the leader");
+            tracing::info!(
+                term = anchor.term,
+                lease_time = anchor.at.0,
+                "this node is now the leader"
+            );
         }
     }
 
-    fn turn_clock(&mut self, applied: LeaseTime) -> LeaseTime {
+    fn advance_clock(&mut self, applied: LeaseTime) -> LeaseTime {
         let clock =
             self.state.lease_clock.as_mut().expect("the clock was set when leadership was entered");
-        clock.turn(self.clock.read(), applied);
+        clock.advance(self.clock.read(), applied);
         clock.stamp()
     }
 
     /// The version of the next entry: the newest one that all members read.
-    fn version(&self, figures: &Figures) -> DataVersion {
-        if figures.version == DataVersion::NEWEST {
-            return figures.version;
+    fn version(&self, summary: &StateSummary) -> DataVersion {
+        if summary.version == DataVersion::NEWEST {
+            return summary.version;
         }
         let (metrics, directory) = (self.raft.metrics(), self.leader_view.directory());
         let metrics = metrics.borrow_watched();
         let read = metrics.membership_config.nodes().map(|(id, _)| directory.version(*id)).min();
-        read.map_or(figures.version, |read| read.max(figures.version))
+        read.map_or(summary.version, |read| read.max(summary.version))
     }
 
     async fn propose(
@@ -91,55 +95,55 @@ impl<RT: AsyncRuntime> Proposer<RT> {
         self.state.last_stamp = self.state.last_stamp.max(at);
         self.state.proposing += 1;
         self.state.proposed = Some(RT::Instant::now());
-        let cargo = Cargo { commands: batch.commands, waiters };
-        self.send(term, data, cargo).await;
+        let pending = PendingBatch { commands: batch.commands, waiters };
+        self.send(term, data, pending).await;
     }
 
-    async fn send(&mut self, term: u64, data: LogData, cargo: Cargo<RT::Instant>) {
-        let (taken, outcome) = hand_in(&self.raft, term, data).await;
-        let deadline = cargo.deadline(self.timing.proposal_deadline);
-        let flight = super::in_flight::propose::<RT>(
+    async fn send(&mut self, term: u64, data: LogData, pending: PendingBatch<RT::Instant>) {
+        let (taken, outcome) = submit(&self.raft, term, data).await;
+        let deadline = pending.deadline(self.timing.proposal_deadline);
+        let batch = super::in_flight::propose::<RT>(
             taken,
             outcome,
-            cargo,
+            pending,
             deadline,
             self.latencies.clone(),
         );
-        self.state.flights.push(Box::pin(flight));
+        self.state.in_flight.push(Box::pin(batch));
     }
 
     /// Proposes a pulse if one is due. A pulse is an entry with a stamp but without client
     /// commands. It expires claims, and saves the lease time that has passed.
-    async fn pulse(&mut self, term: u64, figures: &Figures) {
-        let at = self.turn_clock(figures.at);
-        if at >= self.pulse_due(figures) {
-            let version = self.version(figures);
+    async fn pulse(&mut self, term: u64, summary: &StateSummary) {
+        let at = self.advance_clock(summary.at);
+        if at >= self.pulse_due(summary) {
+            let version = self.version(summary);
             let batch = Batch { version, at, commands: vec![Command::Pulse] };
             self.state.last_stamp = at;
             self.state.proposing += 1;
             let data = LogData(batch.encode().into());
-            self.send(term, data, Cargo::default()).await;
+            self.send(term, data, PendingBatch::default()).await;
         }
     }
 
     /// The lease time at which a pulse is due, unless another batch is stamped before then.
-    fn pulse_due(&self, figures: &Figures) -> LeaseTime {
-        if figures.ends_are_left && self.state.proposing == 0 {
+    fn pulse_due(&self, summary: &StateSummary) -> LeaseTime {
+        if summary.ends_are_left && self.state.proposing == 0 {
             // One entry expires a limited number of claims. If overdue claims are left and no other
             // entry is in flight, a pulse must expire them at once.
-            return figures.at;
+            return summary.at;
         }
-        let newest = self.state.last_stamp.max(figures.at);
+        let newest = self.state.last_stamp.max(summary.at);
         // A deadline needs no pulse if a proposed stamp has already passed it.
-        let deadline = figures.next_deadline.filter(|deadline| *deadline > newest);
-        let interval = figures.time_matters.then(|| newest.plus_ms(figures.stamp_interval_ms));
+        let deadline = summary.next_deadline.filter(|deadline| *deadline > newest);
+        let interval = summary.time_matters.then(|| newest.plus_ms(summary.stamp_interval_ms));
         deadline.into_iter().chain(interval).min().unwrap_or(LeaseTime(u64::MAX))
     }
 
     pub(super) fn until_pulse(&self) -> Duration {
-        let figures = self.progress.borrow().figures;
-        match (&self.state.lease_clock, figures) {
-            (Some(clock), Some(figures)) => clock.until(self.pulse_due(&figures)),
+        let summary = self.progress.borrow().summary;
+        match (&self.state.lease_clock, summary) {
+            (Some(clock), Some(summary)) => clock.until(self.pulse_due(&summary)),
             _ => Duration::MAX,
         }
     }
@@ -147,7 +151,7 @@ impl<RT: AsyncRuntime> Proposer<RT> {
 
 /// Gives an entry to the consensus library, which refuses it unless this node still leads in
 /// `term`. A refused entry surely had no effect.
-async fn hand_in<RT: AsyncRuntime>(
+async fn submit<RT: AsyncRuntime>(
     raft: &Raft<Types<RT>, StateMachine<RT>>,
     term: u64,
     data: LogData,
@@ -269,7 +273,7 @@ mod tests {
             let pulse = Batch { version, at, commands: vec![Command::Pulse] };
             for (under, is_taken) in [(term - 1, false), (term + 1, false), (term, true)] {
                 let data = LogData(pulse.encode().into());
-                let (taken, outcome) = hand_in(&members.raft, under, data).await;
+                let (taken, outcome) = submit(&members.raft, under, data).await;
                 taken.expect("the node runs");
                 match outcome.await.expect("the node answers") {
                     Ok(_) => assert!(is_taken, "stamped under {under}, taken under {term}"),

@@ -1,12 +1,12 @@
 //! Computes lease time on the leader, from clock readings that the caller passes in.
 //!
 //! Lease time is a replicated counter of milliseconds that advances only while a leader runs. When
-//! a node applies the first entry of a new leadership, it takes a [`Note`] of the lease time and of
-//! its own clock. The new leader continues from this note. It never adds more time than has really
+//! a node applies the first entry of a new leadership, it takes an [`Anchor`] of the lease time and of
+//! its own clock. The new leader continues from this anchor. It never adds more time than has really
 //! passed, apart from the drift of its clock. So lease time never advances faster than real time,
 //! and never goes back.
 //!
-//! One iteration (turn) of the proposer's loop adds at most [`TURN_ADDS_AT_MOST`]. After a longer
+//! One iteration of the proposer's loop adds at most [`ADVANCE_MAX`]. After a longer
 //! pause the rest is dropped, because a leader that was frozen must not expire leases whose
 //! renewals still wait in its sockets.
 
@@ -15,8 +15,8 @@ use std::time::Duration;
 use leasehold_clock::Reading;
 use leasehold_types::LeaseTime;
 
-use crate::config::timing::TURN_ADDS_AT_MOST;
-use crate::state_machine::progress::Note;
+use crate::config::timing::ADVANCE_MAX;
+use crate::state_machine::progress::Anchor;
 
 /// The leader's lease clock. Each leadership has its own.
 #[derive(Clone, Debug)]
@@ -25,14 +25,14 @@ pub(crate) struct LeaseClock {
     /// Lease time in nanoseconds. Only stamps are rounded down to milliseconds, so that no fraction
     /// is lost.
     now: u128,
-    turned: Reading,
+    last_reading: Reading,
 }
 
 const NANOS_PER_MS: u128 = 1_000_000;
 
 impl LeaseClock {
-    pub(crate) fn from_note(note: Note) -> Self {
-        Self { term: note.term, now: nanos(note.at), turned: note.clock }
+    pub(crate) fn from_anchor(anchor: Anchor) -> Self {
+        Self { term: anchor.term, now: nanos(anchor.at), last_reading: anchor.clock }
     }
 
     /// The only term in which stamps of this clock are valid.
@@ -42,16 +42,16 @@ impl LeaseClock {
 
     /// Adds the time since the last call, but at most one second. If the result is below `applied`,
     /// the lease time of the state machine, the clock is set to `applied`.
-    pub(crate) fn turn(&mut self, clock: Reading, applied: LeaseTime) {
-        let passed = clock.leader_elapsed_since(&self.turned).min(TURN_ADDS_AT_MOST);
+    pub(crate) fn advance(&mut self, clock: Reading, applied: LeaseTime) {
+        let passed = clock.leader_elapsed_since(&self.last_reading).min(ADVANCE_MAX);
         self.now = (self.now + passed.as_nanos()).max(nanos(applied));
         // If the machine's clock goes back, no time is added until it has passed its old value
         // again.
-        self.turned.monotonic = self.turned.monotonic.max(clock.monotonic);
-        self.turned.raw = self.turned.raw.max(clock.raw);
+        self.last_reading.monotonic = self.last_reading.monotonic.max(clock.monotonic);
+        self.last_reading.raw = self.last_reading.raw.max(clock.raw);
     }
 
-    /// Lease time at the last call of [`Self::turn`], in whole milliseconds.
+    /// Lease time at the last call of [`Self::advance`], in whole milliseconds.
     pub(crate) fn stamp(&self) -> LeaseTime {
         LeaseTime(u64::try_from(self.now / NANOS_PER_MS).unwrap_or(u64::MAX))
     }
@@ -77,7 +77,7 @@ mod tests {
     }
 
     fn clock_at(at: u64) -> LeaseClock {
-        LeaseClock::from_note(Note { term: 7, at: LeaseTime(at), clock: at_micros(0) })
+        LeaseClock::from_anchor(Anchor { term: 7, at: LeaseTime(at), clock: at_micros(0) })
     }
 
     const NOTHING: LeaseTime = LeaseTime(0);
@@ -86,25 +86,25 @@ mod tests {
     fn a_new_leader_goes_on_where_lease_time_stood() {
         let mut clock = clock_at(5_000);
         assert_eq!((clock.term(), clock.stamp()), (7, LeaseTime(5_000)));
-        clock.turn(at_micros(20_000), NOTHING);
+        clock.advance(at_micros(20_000), NOTHING);
         assert_eq!(clock.stamp(), LeaseTime(5_020));
     }
 
     #[test]
-    fn fractions_of_a_millisecond_are_kept_from_turn_to_turn() {
+    fn fractions_of_a_millisecond_are_kept_between_advances() {
         let mut clock = clock_at(0);
-        for turn in 1..=1_000 {
-            clock.turn(at_micros(turn * 900), NOTHING);
+        for step in 1..=1_000 {
+            clock.advance(at_micros(step * 900), NOTHING);
         }
         assert_eq!(clock.stamp(), LeaseTime(900));
     }
 
     #[test]
-    fn a_turn_adds_one_second_at_most_and_the_rest_is_dropped_for_good() {
+    fn one_advance_adds_one_second_at_most_and_the_rest_is_dropped_for_good() {
         let mut clock = clock_at(0);
-        clock.turn(at_micros(60_000_000), NOTHING);
+        clock.advance(at_micros(60_000_000), NOTHING);
         assert_eq!(clock.stamp(), LeaseTime(1_000));
-        clock.turn(at_micros(60_010_000), NOTHING);
+        clock.advance(at_micros(60_010_000), NOTHING);
         assert_eq!(clock.stamp(), LeaseTime(1_010));
     }
 
@@ -112,40 +112,40 @@ mod tests {
     fn the_slower_of_the_two_clocks_counts() {
         let mut clock = clock_at(0);
         let ms = Duration::from_millis;
-        clock.turn(Reading { monotonic: ms(108), raw: ms(100), boot: ms(108) }, NOTHING);
+        clock.advance(Reading { monotonic: ms(108), raw: ms(100), boot: ms(108) }, NOTHING);
         assert_eq!(clock.stamp(), LeaseTime(100));
-        clock.turn(Reading { monotonic: ms(200), raw: ms(200), boot: ms(200) }, NOTHING);
+        clock.advance(Reading { monotonic: ms(200), raw: ms(200), boot: ms(200) }, NOTHING);
         assert_eq!(clock.stamp(), LeaseTime(192));
     }
 
     #[test]
     fn a_clock_that_runs_back_counts_nothing_twice() {
         let mut clock = clock_at(100);
-        clock.turn(at_micros(50_000), NOTHING);
-        clock.turn(at_micros(10_000), NOTHING);
+        clock.advance(at_micros(50_000), NOTHING);
+        clock.advance(at_micros(10_000), NOTHING);
         assert_eq!(clock.stamp(), LeaseTime(150));
-        clock.turn(at_micros(49_000), NOTHING);
+        clock.advance(at_micros(49_000), NOTHING);
         assert_eq!(clock.stamp(), LeaseTime(150));
-        clock.turn(at_micros(60_000), NOTHING);
+        clock.advance(at_micros(60_000), NOTHING);
         assert_eq!(clock.stamp(), LeaseTime(160));
     }
 
     #[test]
     fn it_moves_up_to_what_is_applied_and_never_down_to_it() {
         let mut clock = clock_at(100);
-        clock.turn(at_micros(1_000), LeaseTime(900));
+        clock.advance(at_micros(1_000), LeaseTime(900));
         assert_eq!(clock.stamp(), LeaseTime(900));
-        clock.turn(at_micros(2_500), LeaseTime(300));
+        clock.advance(at_micros(2_500), LeaseTime(300));
         assert_eq!(clock.stamp(), LeaseTime(901));
     }
 
     #[test]
     fn a_deadline_is_reached_when_the_stamp_shows_it_and_not_before() {
         let mut clock = clock_at(10);
-        clock.turn(at_micros(999), NOTHING);
+        clock.advance(at_micros(999), NOTHING);
         assert_eq!(clock.until(LeaseTime(11)), Duration::from_micros(1));
         assert!(clock.stamp() < LeaseTime(11));
-        clock.turn(at_micros(1_000), NOTHING);
+        clock.advance(at_micros(1_000), NOTHING);
         assert_eq!(clock.until(LeaseTime(11)), Duration::ZERO);
         assert_eq!(clock.stamp(), LeaseTime(11));
     }
@@ -153,7 +153,7 @@ mod tests {
     #[test]
     fn the_end_of_u64_is_a_standstill() {
         let mut clock = clock_at(u64::MAX);
-        clock.turn(at_micros(900_000), NOTHING);
+        clock.advance(at_micros(900_000), NOTHING);
         assert_eq!(clock.stamp(), LeaseTime(u64::MAX));
     }
 }

@@ -4,8 +4,8 @@
 //! it as one log entry. On a follower it forwards batches to the leader. Without a leader, commands
 //! wait in the queue for a limited time. Several batches are in flight at once.
 //!
-//! The task is a loop, and each iteration is a *turn*: [`Proposer::wait`] waits for the next event,
-//! and [`Proposer::turn`] reacts to it.
+//! The task is a loop, and in each iteration [`Proposer::wait`] waits for the next event,
+//! and [`Proposer::step`] reacts to it.
 //!
 //! Two rules make stamps safe:
 //! * A batch is stamped *after* its last command was taken from the queue, because a stamp that is
@@ -36,7 +36,7 @@ use leasehold_types::{Fault, LeaseTime, Source};
 use openraft::Raft;
 use openraft_rt::{AsyncRuntime, Instant};
 
-use self::in_flight::{Flight, FlightResult, Purpose};
+use self::in_flight::{BatchResult, InFlight, Target};
 use self::lease_clock::LeaseClock;
 use self::proposal::Reply;
 use self::queue::Queue;
@@ -99,9 +99,9 @@ pub(crate) struct Proposer<RT: AsyncRuntime> {
     pub(crate) state: TurnState<RT>,
 }
 
-/// The state that the proposer keeps from one turn to the next.
+/// The state that the proposer keeps from one iteration to the next.
 pub(crate) struct TurnState<RT: AsyncRuntime> {
-    flights: FuturesUnordered<Flight<RT::Instant>>,
+    in_flight: FuturesUnordered<InFlight<RT::Instant>>,
     proposing: usize,
     /// When the last batch was proposed.
     proposed: Option<RT::Instant>,
@@ -120,7 +120,7 @@ pub(crate) struct TurnState<RT: AsyncRuntime> {
 impl<RT: AsyncRuntime> Default for TurnState<RT> {
     fn default() -> Self {
         Self {
-            flights: FuturesUnordered::new(),
+            in_flight: FuturesUnordered::new(),
             proposing: 0,
             proposed: None,
             forwarding: 0,
@@ -147,7 +147,7 @@ fn readable<I>(batch: Vec<Queued<I>>, version: DataVersion) -> (Vec<Command>, Ve
 
 enum Wake<I> {
     Stop,
-    FlightResult(FlightResult<I>),
+    BatchResult(BatchResult<I>),
     Arrived,
     Changed,
 }
@@ -158,11 +158,11 @@ impl<RT: AsyncRuntime> Proposer<RT> {
         loop {
             match self.wait().await {
                 Wake::Stop => break,
-                Wake::FlightResult(landed) => self.land(landed),
+                Wake::BatchResult(result) => self.finish(result),
                 Wake::Arrived => let_others_arrive().await,
                 Wake::Changed => {}
             }
-            self.turn().await;
+            self.step().await;
         }
         for queued in self.queue.close() {
             queued.waiter.answer(Err(Fault::ShuttingDown));
@@ -175,14 +175,14 @@ impl<RT: AsyncRuntime> Proposer<RT> {
         let leader_view = self.leader_view.now();
         let idle = RT::sleep(self.idle_for(&leader_view));
         let may_send = self.may_send(&leader_view);
-        let awaits_note =
+        let awaits_anchor =
             matches!(leader_view, LeaderView::Leading { .. }) && self.state.lease_clock.is_none();
         tokio::select! {
             biased;
             _ = self.stop.wait_for(|stop| *stop) => Wake::Stop,
-            Some(landed) = self.state.flights.next(), if !self.state.flights.is_empty() => Wake::FlightResult(landed),
+            Some(result) = self.state.in_flight.next(), if !self.state.in_flight.is_empty() => Wake::BatchResult(result),
             () = self.leader_view.changed() => Wake::Changed,
-            Ok(()) = self.progress.changed(), if awaits_note => Wake::Changed,
+            Ok(()) = self.progress.changed(), if awaits_anchor => Wake::Changed,
             () = self.queue.arrived(), if may_send => Wake::Arrived,
             () = idle => Wake::Changed,
         }
@@ -190,7 +190,7 @@ impl<RT: AsyncRuntime> Proposer<RT> {
 
     /// Proposes or forwards what is due. Waits only for room in the consensus library's queue,
     /// never for an outcome.
-    async fn turn(&mut self) {
+    async fn step(&mut self) {
         let leader_view = self.leader_view.now();
         match &leader_view {
             LeaderView::Leading { term } => self.lead(*term).await,
@@ -236,16 +236,16 @@ impl<RT: AsyncRuntime> Proposer<RT> {
     }
 
     /// Handles the result of a batch that was in flight.
-    fn land(&mut self, landed: FlightResult<RT::Instant>) {
-        match landed.purpose {
-            Purpose::Propose => self.state.proposing -= 1,
-            Purpose::Forward => self.state.forwarding -= 1,
+    fn finish(&mut self, result: BatchResult<RT::Instant>) {
+        match result.target {
+            Target::Log => self.state.proposing -= 1,
+            Target::Leader => self.state.forwarding -= 1,
         }
-        if landed.refused {
+        if result.refused {
             self.state.hold_until = Some(RT::Instant::now() + self.timing.heartbeat / 2);
             self.state.last_stamp = LeaseTime::default();
         }
-        self.queue.give_back(landed.unsent);
+        self.queue.give_back(result.unsent);
     }
 
     /// Whether sending is paused: shortly after a refusal, and while this leader has lost its
@@ -257,7 +257,7 @@ impl<RT: AsyncRuntime> Proposer<RT> {
                 && self.quorum.majority() == Majority::Lost
     }
 
-    /// Whether the next turn could send queued commands.
+    /// Whether the next step could send queued commands.
     fn may_send(&self, leader_view: &LeaderView) -> bool {
         !self.held_back()
             && match leader_view {

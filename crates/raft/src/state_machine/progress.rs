@@ -11,14 +11,14 @@ use crate::library::types::LogId;
 pub(crate) struct Progress {
     pub(crate) applied: Option<LogId>,
     /// Lease time and clock reading when the newest term's first entry was applied.
-    pub(crate) note: Option<Note>,
+    pub(crate) anchor: Option<Anchor>,
     /// A summary of the state. `None` until the cluster is initialised.
-    pub(crate) figures: Option<Figures>,
+    pub(crate) summary: Option<StateSummary>,
 }
 
 /// The lease time and this node's clock when it applied the first entry of a leadership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Note {
+pub(crate) struct Anchor {
     /// The term of the leadership.
     pub(crate) term: u64,
     pub(crate) at: LeaseTime,
@@ -29,7 +29,7 @@ pub(crate) struct Note {
 
 /// The parts of the lease state that the proposer and the node's status use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Figures {
+pub(crate) struct StateSummary {
     /// New entries must not have an older version.
     pub(crate) version: DataVersion,
     pub(crate) revision: Revision,
@@ -46,7 +46,7 @@ pub(crate) struct Figures {
     pub(crate) stamp_interval_ms: u64,
 }
 
-impl Figures {
+impl StateSummary {
     pub(crate) fn of(state: &LeaseState) -> Self {
         Self {
             version: state.version(),

@@ -87,14 +87,14 @@ impl Document {
 }
 
 /// Decodes and checks a snapshot. Slow if the state is large.
-fn restore(bytes: &Bytes) -> Result<Restored, BadSnapshot> {
+fn restore(bytes: &Bytes) -> Result<Content, BadSnapshot> {
     let document = Document::open(bytes.clone())?;
     let state = document.restore()?;
     Ok((document.meta, state))
 }
 
 /// What a snapshot covers, and its state.
-type Restored = (SnapshotMeta, Option<LeaseState>);
+type Content = (SnapshotMeta, Option<LeaseState>);
 
 /// Encodes a snapshot. Slow if the state is large.
 pub(crate) fn encode(meta: &SnapshotMeta, frozen: Option<&FrozenState>) -> Bytes {
@@ -146,18 +146,18 @@ pub(crate) struct SnapshotFile {
     disk: Arc<dyn Disk>,
     newest: Arc<Mutex<Option<LogId>>>,
     /// A snapshot from a peer that was decoded, and is not installed yet.
-    received: Arc<Mutex<Option<(Bytes, Restored)>>>,
+    received: Arc<Mutex<Option<(Bytes, Content)>>>,
 }
 
 /// A snapshot from a peer that can be restored. The decoded state is forgotten when this is
 /// dropped.
 #[derive(Debug)]
-pub(crate) struct Received {
+pub(crate) struct ReceivedSnapshot {
     pub(crate) meta: SnapshotMeta,
     file: SnapshotFile,
 }
 
-impl Drop for Received {
+impl Drop for ReceivedSnapshot {
     fn drop(&mut self) {
         self.file.take_received();
     }
@@ -169,21 +169,21 @@ impl SnapshotFile {
     }
 
     /// Decodes a snapshot from a peer, and keeps the result until the state machine installs it.
-    pub(crate) fn receive(&self, bytes: &Bytes) -> Result<Received, BadSnapshot> {
+    pub(crate) fn receive(&self, bytes: &Bytes) -> Result<ReceivedSnapshot, BadSnapshot> {
         let restored = restore(bytes)?;
         let meta = restored.0.clone();
         let mut received = self.received.lock();
         *received = Some((bytes.clone(), restored));
-        Ok(Received { meta, file: self.clone() })
+        Ok(ReceivedSnapshot { meta, file: self.clone() })
     }
 
-    fn take_received(&self) -> Option<(Bytes, Restored)> {
+    fn take_received(&self) -> Option<(Bytes, Content)> {
         self.received.lock().take()
     }
 
     /// Returns the content of a snapshot. Decodes it only if it is not the one that was received
     /// last.
-    pub(crate) fn restore(&self, bytes: &Bytes) -> Result<Restored, BadSnapshot> {
+    pub(crate) fn restore(&self, bytes: &Bytes) -> Result<Content, BadSnapshot> {
         let place = |bytes: &Bytes| (bytes.as_ptr(), bytes.len());
         match self.take_received() {
             Some((received, restored)) if place(&received) == place(bytes) => Ok(restored),

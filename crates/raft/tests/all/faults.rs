@@ -96,7 +96,7 @@ async fn a_wiped_node_is_not_believed_and_does_not_count() {
         pb::VoteRequest { vote: Some(vote), last_log_id: None, leadership_transfer: false };
     let asked = cluster.node(leader).peer_handler().answer(call, rpc::Vote(request)).await;
     assert!(
-        matches!(&asked, Err(PeerFault::NotBelieved { why }) if why.contains("secret")),
+        matches!(&asked, Err(PeerFault::Rejected { why }) if why.contains("secret")),
         "{asked:?}"
     );
     let called = cluster.net.answers(wiped);

@@ -238,8 +238,7 @@ async fn an_old_copy_of_a_disk_that_is_started_again_and_again_is_refused_all_th
         .peer_handler()
         .answer(cluster.call(copied, away), rpc::Introduce(pb::IntroduceRequest {}))
         .await;
-    let refused =
-        matches!(&answer, Err(PeerFault::NotBelieved { why }) if why.contains("old copy"));
+    let refused = matches!(&answer, Err(PeerFault::Rejected { why }) if why.contains("old copy"));
     assert!(refused, "{answer:?}");
     serves_again_with(cluster, leader).await;
 }
@@ -274,8 +273,7 @@ async fn a_copy_made_while_the_node_ran_is_refused_by_the_leader_it_acknowledged
         .peer_handler()
         .answer(cluster.call(copied, leader), rpc::ReadIndex(pb::ReadIndexRequest {}))
         .await;
-    let refused =
-        matches!(&answer, Err(PeerFault::NotBelieved { why }) if why.contains("old copy"));
+    let refused = matches!(&answer, Err(PeerFault::Rejected { why }) if why.contains("old copy"));
     assert!(refused, "{answer:?}");
     // The node is accepted again when it has its original disk.
     cluster.kill(copied).await;
@@ -289,7 +287,7 @@ async fn a_copy_made_while_the_node_ran_is_refused_by_the_leader_it_acknowledged
 #[tokio::test]
 async fn a_copy_made_while_the_node_ran_is_refused_by_a_peer_that_was_only_told_and_started_again()
 {
-    let limits = Limits { groups_unnoted_max: 1, ..Limits::default() };
+    let limits = Limits { groups_unsaved_max: 1, ..Limits::default() };
     let mut cluster = Cluster::start(Options { limits, ..Options::default() }).await;
     let leader = cluster.leader().await;
     cluster.settle().await;
@@ -322,7 +320,7 @@ async fn a_copy_made_while_the_node_ran_is_refused_by_a_peer_that_was_only_told_
 
 #[tokio::test]
 async fn a_node_whose_power_is_cut_is_believed_however_much_it_had_acknowledged() {
-    let limits = Limits { groups_unnoted_max: 1, ..Limits::default() };
+    let limits = Limits { groups_unsaved_max: 1, ..Limits::default() };
     let mut cluster = Cluster::start(Options { limits, ..Options::default() }).await;
     for round in 0..4 {
         let leader = cluster.leader().await;

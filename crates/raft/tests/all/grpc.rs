@@ -79,10 +79,10 @@ async fn a_caller_of_another_cluster_a_misled_one_and_a_peer_that_is_not_there_a
     let mut other = good.clone();
     other.from.as_mut().expect("itself").secret = vec![9; 16].into();
     let other = ask(first, other).await;
-    assert!(matches!(&other, Err(PeerFault::NotBelieved { .. })), "{other:?}");
+    assert!(matches!(&other, Err(PeerFault::Rejected { .. })), "{other:?}");
     let misled = ask(first, call(cluster.node(2), third)).await;
     assert!(
-        matches!(&misled, Err(PeerFault::NotBelieved { why }) if why.contains("node-1 answers")),
+        matches!(&misled, Err(PeerFault::Rejected { why }) if why.contains("node-1 answers")),
         "{misled:?}"
     );
 

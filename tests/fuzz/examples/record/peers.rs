@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures_util::{FutureExt, StreamExt};
 use leasehold_api::seal;
 use leasehold_raft::pb;
-use leasehold_raft::transport::{Handled, PeerHandler, PeerReply, PeerRequest};
+use leasehold_raft::transport::{PeerHandler, PeerReply, PeerRequest, ReplyFuture};
 use prost::Message;
 
 use crate::seeds::{Seeds, pieces};
@@ -106,7 +106,7 @@ impl PeerHandler for Notebook {
         self.node.facts()
     }
 
-    fn handle(&self, call: pb::Call, request: PeerRequest) -> Handled<PeerReply> {
+    fn handle(&self, call: pb::Call, request: PeerRequest) -> ReplyFuture<PeerReply> {
         let seeds = self.seeds.clone();
         let handled = self.node.handle(call, asked(seeds.clone(), request));
         async move { Ok(answered(seeds, handled.await?)) }.boxed()

@@ -268,8 +268,7 @@ impl Cluster {
             let to_disk_id = node.own().disk_id.0.to_vec().into();
             let call = pb::Call { from: Some(facts.clone()), to_disk_id };
             let asked = rpc::ReadIndex(pb::ReadIndexRequest {});
-            if let Err(PeerFault::NotBelieved { why }) =
-                node.peer_handler().answer(call, asked).await
+            if let Err(PeerFault::Rejected { why }) = node.peer_handler().answer(call, asked).await
             {
                 return Some(why);
             }
@@ -321,7 +320,7 @@ fn config(id: u64) -> NodeConfig {
         limits: Limits {
             segment_bytes: 96 << 10,
             segment_step_bytes: 16 << 10,
-            groups_unnoted_max: 2,
+            groups_unsaved_max: 2,
             ..Limits::default()
         },
         snapshots: SnapshotPolicy { entries: 40, keep: 30, ..SnapshotPolicy::default() },

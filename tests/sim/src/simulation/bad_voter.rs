@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures_util::future::ready;
 use futures_util::{FutureExt, StreamExt};
 use leasehold_raft::pb;
-use leasehold_raft::transport::{Handled, PeerFault, PeerHandler, PeerReply, PeerRequest, rpc};
+use leasehold_raft::transport::{PeerFault, PeerHandler, PeerReply, PeerRequest, ReplyFuture, rpc};
 use parking_lot::Mutex;
 
 /// What the node does wrong.
@@ -64,7 +64,7 @@ impl PeerHandler for BadVoter {
         self.node.facts()
     }
 
-    fn handle(&self, call: pb::Call, request: PeerRequest) -> Handled<PeerReply> {
+    fn handle(&self, call: pb::Call, request: PeerRequest) -> ReplyFuture<PeerReply> {
         match (self.wrong, request) {
             (Wrong::Silent, PeerRequest::Vote(_) | PeerRequest::PreVote(_)) => {
                 let why = "it gives no votes".to_owned();

@@ -200,7 +200,7 @@ async fn start(boot: Boot, feed: broadcast::Sender<Arc<Change>>) -> Result<Node,
     let Boot { machine, config, boot, fresh_disk, disk, clocks, network, .. } = boot;
     let identity = Identity::claim(&*disk, fresh_disk, boot).map_err(|error| error.to_string())?;
     let port = Arc::new(Port { network, node: machine });
-    let node = Node::start_telling(
+    let node = Node::start_with_feed(
         Runtime::of::<SimProcesses>(),
         feed,
         config,

@@ -323,7 +323,7 @@ impl Plan {
             limits: Limits {
                 segment_step_bytes,
                 segment_bytes: segment_step_bytes * chance.u64(1..=24),
-                groups_unnoted_max: 1 + seed % 60,
+                groups_unsaved_max: 1 + seed % 60,
                 ..few
             },
             services,

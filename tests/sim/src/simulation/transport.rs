@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use futures_util::{FutureExt, StreamExt, stream};
 use leasehold_raft::transport::{
-    Answered, Answering, Lane, Messages, PeerFault, PeerLink, PeerReply, PeerRequest, Transport,
+    AnswerFuture, Lane, Messages, PeerAnswer, PeerFault, PeerLink, PeerReply, PeerRequest,
+    Transport,
 };
 use leasehold_raft::{AsyncRuntime, Member, pb};
 use tokio::sync::{mpsc, oneshot};
@@ -121,7 +122,12 @@ fn repeated(request: &PeerRequest) -> Option<PeerRequest> {
 
 impl PeerLink for Link {
     /// Runs the call in the process of the called node, and returns its reply.
-    fn send(&self, call: pb::Call, request: PeerRequest, within: Duration) -> Answering<PeerReply> {
+    fn send(
+        &self,
+        call: pb::Call,
+        request: PeerRequest,
+        within: Duration,
+    ) -> AnswerFuture<PeerReply> {
         let link = self.clone();
         let (here, there) = (Place::Node(self.from), Place::Node(self.to));
         let again = self.repeats.then(|| repeated(&request)).flatten();
@@ -154,7 +160,7 @@ impl PeerLink for Link {
                     let reply = reply.map(|reply| far.returns(reply));
                     let by = handler.facts();
                     if let Some(asker) = asker {
-                        let reply = reply.map(|reply| Answered { by, reply });
+                        let reply = reply.map(|reply| PeerAnswer { by, reply });
                         far.network.reply(there, here, asker, reply);
                     }
                 });

@@ -19,7 +19,7 @@ use super::{CALL, FAULT, MALFORMED, NOT_BELIEVED, STOPPING, facts, put};
 use crate::config::timing::Timing;
 use crate::config::{Limits, Member};
 use crate::peer::transport::{
-    Answered, Answering, Lane, Messages, PeerFault, PeerLink, PeerReply, PeerRequest, Replies,
+    AnswerFuture, Lane, Messages, PeerAnswer, PeerFault, PeerLink, PeerReply, PeerRequest, Replies,
     Transport,
 };
 
@@ -84,7 +84,7 @@ impl GrpcLink {
         message: M,
         within: Duration,
         make: impl FnOnce(Client, Request<M>) -> F,
-    ) -> Answering<T>
+    ) -> AnswerFuture<T>
     where
         T: Send + 'static,
         F: Future<Output = Result<Response<T>, Status>> + Send + 'static,
@@ -100,8 +100,8 @@ impl GrpcLink {
                 }
             };
             let by = facts(response.metadata())
-                .map_err(|fault| PeerFault::AnswerNotBelieved { why: fault.to_string() })?;
-            Ok(Answered { by, reply: response.into_inner() })
+                .map_err(|fault| PeerFault::AnswerRejected { why: fault.to_string() })?;
+            Ok(PeerAnswer { by, reply: response.into_inner() })
         }
         .boxed()
     }
@@ -120,7 +120,12 @@ impl<T> Stream for Outgoing<T> {
 }
 
 impl PeerLink for GrpcLink {
-    fn send(&self, call: pb::Call, request: PeerRequest, within: Duration) -> Answering<PeerReply> {
+    fn send(
+        &self,
+        call: pb::Call,
+        request: PeerRequest,
+        within: Duration,
+    ) -> AnswerFuture<PeerReply> {
         /// Calls a method of the generated client, and wraps its reply in a [`PeerReply`].
         macro_rules! call {
             ($method:ident($message:expr) -> $reply:expr) => {
@@ -162,7 +167,7 @@ fn replies<T: Send + 'static>(replies: Streaming<T>) -> Replies<T> {
 fn fault_of(status: &Status) -> PeerFault {
     let why = status.message().to_owned();
     match status.metadata().get(FAULT).and_then(|word| word.to_str().ok()) {
-        Some(NOT_BELIEVED) => PeerFault::NotBelieved { why },
+        Some(NOT_BELIEVED) => PeerFault::Rejected { why },
         Some(MALFORMED) => PeerFault::Malformed { why },
         Some(STOPPING) => PeerFault::Stopping { why },
         _ if could_not_connect(status) => PeerFault::NotDelivered { why },

@@ -46,7 +46,7 @@ impl Interceptor for Gate {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         let caller = CallInfo::of(&request).source.caller;
         let stranger = |fault| {
-            note(caller, &fault);
+            log_refusal(caller, &fault);
             Err(refusal())
         };
         match get::<pb::Call>(request.metadata(), CALL) {
@@ -54,7 +54,7 @@ impl Interceptor for Gate {
             Ok(call) => match self.handler.refuses(&call) {
                 Some(fault) => stranger(fault),
                 None => {
-                    request.extensions_mut().insert(Asker { caller, call });
+                    request.extensions_mut().insert(PeerCall { caller, call });
                     Ok(request)
                 }
             },
@@ -64,7 +64,7 @@ impl Interceptor for Gate {
 
 /// The caller, as [`Gate`] attaches it to each request.
 #[derive(Clone)]
-struct Asker {
+struct PeerCall {
     caller: Caller,
     call: pb::Call,
 }
@@ -86,22 +86,26 @@ impl GrpcPeers {
         request: Request<M>,
         rpc: impl FnOnce(M) -> R,
     ) -> Result<Response<R::Reply>, Status> {
-        let (asker, message) = Self::open(request)?;
-        let answer = self.handler.answer(asker.call.clone(), rpc(message)).await;
-        self.sign(&asker, answer)
+        let (peer, message) = Self::open(request)?;
+        let answer = self.handler.answer(peer.call.clone(), rpc(message)).await;
+        self.sign(&peer, answer)
     }
 
-    fn open<M>(request: Request<M>) -> Result<(Asker, M), Status> {
+    fn open<M>(request: Request<M>) -> Result<(PeerCall, M), Status> {
         let (_, mut extensions, message) = request.into_parts();
-        let asker = extensions.remove::<Asker>().ok_or_else(refusal)?;
-        Ok((asker, message))
+        let peer = extensions.remove::<PeerCall>().ok_or_else(refusal)?;
+        Ok((peer, message))
     }
 
     /// Adds this node's identity to an answer. Only members get the secret, and the reason for a
     /// failure.
-    fn sign<T>(&self, asker: &Asker, answer: Result<T, PeerFault>) -> Result<Response<T>, Status> {
+    fn sign<T>(
+        &self,
+        peer: &PeerCall,
+        answer: Result<T, PeerFault>,
+    ) -> Result<Response<T>, Status> {
         let mut own = self.handler.facts();
-        let presented = asker.call.from.as_ref().map_or(&[][..], |from| &from.secret);
+        let presented = peer.call.from.as_ref().map_or(&[][..], |from| &from.secret);
         let is_member = ClusterSecret::read(&own.secret).is_some_and(|own| own.is(presented));
         if !is_member {
             own.secret = Bytes::new();
@@ -114,7 +118,7 @@ impl GrpcPeers {
             }
             Err(fault) => fault,
         };
-        note(asker.caller, &fault);
+        log_refusal(peer.caller, &fault);
         match is_member {
             true => Err(status_of(fault)),
             false => Err(refusal()),
@@ -122,7 +126,7 @@ impl GrpcPeers {
     }
 }
 
-fn note(caller: Caller, fault: &PeerFault) {
+fn log_refusal(caller: Caller, fault: &PeerFault) {
     tracing::warn!(%caller, %fault, "a call on the peer port was refused");
 }
 
@@ -133,14 +137,14 @@ fn refusal() -> Status {
 fn status_of(fault: PeerFault) -> Status {
     let why = fault.to_string();
     let (code, word) = match fault {
-        PeerFault::NotBelieved { .. } => (Code::FailedPrecondition, NOT_BELIEVED),
+        PeerFault::Rejected { .. } => (Code::FailedPrecondition, NOT_BELIEVED),
         PeerFault::Malformed { .. } => (Code::InvalidArgument, MALFORMED),
         PeerFault::Stopping { .. } => (Code::Unavailable, STOPPING),
         // Handlers do not return these faults, which describe calls that this node makes itself. If
         // one did, the outcome of the call would be unknown.
         PeerFault::NotDelivered { .. }
         | PeerFault::NoAnswer { .. }
-        | PeerFault::AnswerNotBelieved { .. } => {
+        | PeerFault::AnswerRejected { .. } => {
             return Status::unknown(why);
         }
     };

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use futures_util::{FutureExt, StreamExt};
 use leasehold_raft::transport::{
-    Answered, Answering, Lane, Messages, PeerFault, PeerHandler, PeerLink, PeerReply, PeerRequest,
-    Transport,
+    AnswerFuture, Lane, Messages, PeerAnswer, PeerFault, PeerHandler, PeerLink, PeerReply,
+    PeerRequest, Transport,
 };
 use leasehold_raft::{AsyncRuntime, Member, TokioRuntime, pb};
 use parking_lot::Mutex;
@@ -167,7 +167,7 @@ impl<RT: AsyncRuntime> Link<RT> {
         &self,
         call: pb::Call,
         request: PeerRequest,
-    ) -> Result<Answered<PeerReply>, PeerFault> {
+    ) -> Result<PeerAnswer<PeerReply>, PeerFault> {
         let (net, from, to) = (&self.net, self.from, self.to);
         self.travel(from, to).await;
         let handler = net.handler(to)?;
@@ -177,7 +177,7 @@ impl<RT: AsyncRuntime> Link<RT> {
         self.travel(to, from).await;
         net.handler(to)?;
         *net.answers.lock().entry(to).or_default() += 1;
-        reply.map(|reply| Answered { by, reply })
+        reply.map(|reply| PeerAnswer { by, reply })
     }
 
     /// Delivers the items of a stream, each when the path is open.
@@ -195,7 +195,12 @@ impl<RT: AsyncRuntime> Link<RT> {
 }
 
 impl<RT: AsyncRuntime> PeerLink for Link<RT> {
-    fn send(&self, call: pb::Call, request: PeerRequest, within: Duration) -> Answering<PeerReply> {
+    fn send(
+        &self,
+        call: pb::Call,
+        request: PeerRequest,
+        within: Duration,
+    ) -> AnswerFuture<PeerReply> {
         let link = self.clone();
         let (here, there) = (self.from, self.to);
         let request = match request {
@@ -212,7 +217,7 @@ impl<RT: AsyncRuntime> PeerLink for Link<RT> {
         async move {
             let answer = RT::timeout(within, link.ask(call, request)).await;
             let lost = |_| Err(PeerFault::NoAnswer { why: "lost".to_owned() });
-            let Answered { by, reply } = answer.unwrap_or_else(lost)?;
+            let PeerAnswer { by, reply } = answer.unwrap_or_else(lost)?;
             let reply = match reply {
                 PeerReply::StreamAppend(replies) => {
                     PeerReply::StreamAppend(link.carry(replies, there, here))
@@ -220,7 +225,7 @@ impl<RT: AsyncRuntime> PeerLink for Link<RT> {
                 PeerReply::Forward(replies) => PeerReply::Forward(link.carry(replies, there, here)),
                 single => single,
             };
-            Ok(Answered { by, reply })
+            Ok(PeerAnswer { by, reply })
         }
         .boxed()
     }
