@@ -37,7 +37,7 @@ use crate::watched::Watched;
 
 /// Gets read points: from this node if it leads, otherwise from the leader.
 pub(crate) struct ReadPoints<RT: AsyncRuntime> {
-    pub(crate) raft: Raft<Types<RT>, StateMachine<RT>>,
+    pub(crate) raft: Raft<Types<RT>, StateMachine>,
     pub(crate) leader_view: LeaderWatch<RT>,
     pub(crate) peers: Arc<Peers<RT>>,
     pub(crate) latencies: Arc<Latencies<RT>>,

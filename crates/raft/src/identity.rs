@@ -4,10 +4,9 @@
 //! entries is the first entry of the log. So a node belongs to a cluster from the moment when it
 //! stores this entry, committed or not, until an operator empties its disk.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use leasehold_types::ClusterId;
-use tokio::sync::watch;
 
 use crate::library::types::{ClusterKey, Membership};
 
@@ -25,29 +24,20 @@ pub(crate) struct OtherCluster {
 /// The cluster of this node, shared by all clones. The log and the state machine set it before they
 /// confirm an entry or a snapshot.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ClusterIdentity {
-    cluster: watch::Sender<Option<Arc<ClusterKey>>>,
-}
+pub(crate) struct ClusterIdentity(Arc<OnceLock<Arc<ClusterKey>>>);
 
 impl ClusterIdentity {
     /// Takes the cluster from a list of members.
-    ///
-    /// # Errors
-    /// [`OtherCluster`].
     pub(crate) fn learn(&self, members: &Membership) -> Result<(), OtherCluster> {
         let Some(listed) = ClusterKey::of(members) else { return Ok(()) };
-        match self.cluster() {
-            Some(own) if own == *listed => Ok(()),
-            Some(own) => Err(OtherCluster { own: own.id.clone(), listed: listed.id.clone() }),
-            None => {
-                self.cluster.send_replace(Some(listed.clone()));
-                Ok(())
-            }
+        match self.0.get_or_init(|| listed.clone()) {
+            own if own == listed => Ok(()),
+            own => Err(OtherCluster { own: own.id.clone(), listed: listed.id.clone() }),
         }
     }
 
     /// `None` on a node that belongs to no cluster yet.
     pub(crate) fn cluster(&self) -> Option<Arc<ClusterKey>> {
-        self.cluster.borrow().clone()
+        self.0.get().cloned()
     }
 }

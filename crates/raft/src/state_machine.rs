@@ -38,7 +38,7 @@ pub(crate) type Snapshot = openraft::Snapshot<Leadership, NodeId, MemberRecord, 
 
 /// The lease state, and its position in the log.
 #[derive(Debug)]
-pub(crate) struct StateMachine<RT: AsyncRuntime> {
+pub(crate) struct StateMachine {
     /// `None` until the cluster is initialised.
     state: Option<LeaseState>,
     applied: Option<LogId>,
@@ -48,7 +48,6 @@ pub(crate) struct StateMachine<RT: AsyncRuntime> {
     clock: Arc<dyn Clock>,
     file: SnapshotFile,
     execution: Execution,
-    _runtime: std::marker::PhantomData<fn() -> RT>,
 }
 
 /// Publishes what the state machine has applied.
@@ -59,7 +58,7 @@ pub(crate) struct Outputs {
     pub(crate) identity: ClusterIdentity,
 }
 
-impl<RT: AsyncRuntime> StateMachine<RT> {
+impl StateMachine {
     /// Starts from the snapshot on disk, if there is one.
     pub(crate) fn open(
         file: SnapshotFile,
@@ -76,7 +75,6 @@ impl<RT: AsyncRuntime> StateMachine<RT> {
             clock,
             file,
             execution,
-            _runtime: std::marker::PhantomData,
         };
         if let Some((document, _)) = machine.file.load()? {
             machine.state = document.restore()?;
@@ -96,8 +94,7 @@ impl<RT: AsyncRuntime> StateMachine<RT> {
 
     fn apply_entry(&mut self, entry: Entry) -> io::Result<EntryOutcomes> {
         let Entry { log_id, payload } = entry;
-        let mut outcomes = EntryOutcomes::default();
-        let mut change = None;
+        let (mut outcomes, mut change) = (EntryOutcomes::default(), None);
         match payload {
             EntryPayload::Blank => {}
             EntryPayload::Membership(members) => {
@@ -187,9 +184,9 @@ impl<RT: AsyncRuntime> StateMachine<RT> {
     }
 }
 
-impl<RT: AsyncRuntime> RaftStateMachine<Types<RT>> for StateMachine<RT> {
+impl<RT: AsyncRuntime> RaftStateMachine<Types<RT>> for StateMachine {
     type SnapshotData = Bytes;
-    type SnapshotBuilder = SnapshotBuilder<RT>;
+    type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
         Ok((self.applied, self.membership.clone()))
@@ -209,13 +206,12 @@ impl<RT: AsyncRuntime> RaftStateMachine<Types<RT>> for StateMachine<RT> {
         Ok(())
     }
 
-    async fn get_snapshot_builder(&mut self) -> Self::SnapshotBuilder {
+    async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
         SnapshotBuilder {
             frozen: self.state.as_ref().map(LeaseState::freeze),
             meta: self.meta(),
             file: self.file.clone(),
             execution: self.execution,
-            _runtime: std::marker::PhantomData,
         }
     }
 
@@ -252,15 +248,14 @@ impl<RT: AsyncRuntime> RaftStateMachine<Types<RT>> for StateMachine<RT> {
 /// Writes a snapshot of the state as it was when the builder was created. `apply` may go on
 /// meanwhile.
 #[derive(Debug)]
-pub(crate) struct SnapshotBuilder<RT> {
+pub(crate) struct SnapshotBuilder {
     frozen: Option<FrozenState>,
     meta: SnapshotMeta,
     file: SnapshotFile,
     execution: Execution,
-    _runtime: std::marker::PhantomData<fn() -> RT>,
 }
 
-impl<RT: AsyncRuntime> RaftSnapshotBuilder<Types<RT>> for SnapshotBuilder<RT> {
+impl<RT: AsyncRuntime> RaftSnapshotBuilder<Types<RT>> for SnapshotBuilder {
     type SnapshotData = Bytes;
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {

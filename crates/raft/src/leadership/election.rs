@@ -22,13 +22,12 @@ use futures_util::stream::FuturesUnordered;
 use leasehold_types::NodeId;
 use openraft::Raft;
 use openraft::async_runtime::WatchReceiver;
-use openraft::raft::{VoteRequest, VoteResponse};
 use openraft_rt::{AsyncRuntime, Instant};
 use parking_lot::Mutex;
 use rand::RngExt;
 
 use crate::config::timing::Timing;
-use crate::library::types::{Membership, Types, Vote};
+use crate::library::types::{Membership, Types, Vote, VoteRequest, VoteResponse};
 use crate::library::wire;
 use crate::log::store::LogReader;
 use crate::peer::calls::Peers;
@@ -52,7 +51,7 @@ pub(crate) fn is_majority(members: &Membership, agrees: impl Fn(NodeId) -> bool)
 }
 
 pub(crate) struct Elections<RT: AsyncRuntime> {
-    pub(crate) raft: Raft<Types<RT>, StateMachine<RT>>,
+    pub(crate) raft: Raft<Types<RT>, StateMachine>,
     pub(crate) leader: Arc<LeaderDetector<RT>>,
     pub(crate) leader_view: LeaderWatch<RT>,
     pub(crate) quorum: Arc<QuorumGate<RT>>,
@@ -210,10 +209,7 @@ impl<RT: AsyncRuntime> Elections<RT> {
 
     /// Answers a pre-vote. Terms do not matter here, because a candidate learns a higher one from
     /// the real votes.
-    pub(crate) fn answer_pre_vote(
-        &self,
-        request: &VoteRequest<Types<RT>>,
-    ) -> VoteResponse<Types<RT>> {
+    pub(crate) fn answer_pre_vote(&self, request: &VoteRequest<RT>) -> VoteResponse<RT> {
         let now = self.raft.server_metrics().borrow_watched().clone();
         let (last, has_leader) = (self.log.last(), self.has_leader());
         let mut candidacy = self.candidacy.lock();
@@ -229,7 +225,7 @@ impl<RT: AsyncRuntime> Elections<RT> {
     /// Prepares a request for a vote for the consensus library. The library refuses it while its
     /// own, endless trust in the leader lasts, unless the request is marked as a transfer. So this
     /// function marks it if this node has no leader.
-    pub(crate) fn admit_vote(&self, request: &mut VoteRequest<Types<RT>>) {
+    pub(crate) fn admit_vote(&self, request: &mut VoteRequest<RT>) {
         request.leadership_transfer |= !self.has_leader();
         if request.leadership_transfer {
             self.expect_election();

@@ -1,7 +1,5 @@
 //! Tasks and timers of the consensus library's runtime, for code that has no type parameter for it.
 
-use std::fmt;
-
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use leasehold_net::Runtime;
@@ -9,6 +7,7 @@ use openraft_rt::{AsyncRuntime, Instant as _};
 use tokio::time::Instant;
 
 /// `RT` as a [`Runtime`].
+#[derive(Debug)]
 pub(crate) struct Adapter<RT: AsyncRuntime> {
     /// One moment on both time scales. Only differences of instants have a meaning.
     origin: (RT::Instant, Instant),
@@ -17,12 +16,6 @@ pub(crate) struct Adapter<RT: AsyncRuntime> {
 impl<RT: AsyncRuntime> Adapter<RT> {
     pub(crate) fn new() -> Self {
         Self { origin: (RT::Instant::now(), Instant::now()) }
-    }
-}
-
-impl<RT: AsyncRuntime> fmt::Debug for Adapter<RT> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(std::any::type_name::<RT>())
     }
 }
 

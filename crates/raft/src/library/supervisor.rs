@@ -7,11 +7,11 @@
 //! that supervisor.
 
 use std::future::Future;
+use std::io;
 use std::marker::PhantomData;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::time::Duration;
-use std::{fmt, io};
 
 use futures_util::FutureExt;
 use leasehold_host::TaskFailure;
@@ -27,12 +27,6 @@ task_local! {
 pub(crate) struct Supervisor {
     task: &'static str,
     report: Arc<dyn Fn(TaskFailure) + Send + Sync>,
-}
-
-impl fmt::Debug for Supervisor {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Supervisor({})", self.task)
-    }
 }
 
 impl Supervisor {

@@ -1,6 +1,7 @@
 //! The types that the consensus library works with. There is one leader per term, as in Raft
 //! (Ongaro and Ousterhout, 2014), so the term alone identifies a leadership.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::marker::PhantomData;
 use std::sync::Arc;
@@ -19,7 +20,12 @@ use crate::config::Member;
 use crate::secret::ClusterSecret;
 
 /// The consensus library's type configuration, for the runtime `RT`.
-pub(crate) struct Types<RT>(PhantomData<fn() -> RT>);
+pub(crate) type Types<RT> = TypeConfig<PhantomData<fn() -> RT>>;
+
+/// The parameter is a `PhantomData`, because the derives require these traits of it, and a runtime
+/// does not have them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct TypeConfig<P>(P);
 
 /// A term and a candidate of that term. The candidate may not have won the election.
 pub(crate) type LeaderId = leader_id_std::LeaderId<u64, NodeId>;
@@ -37,6 +43,11 @@ pub(crate) type Membership = openraft::Membership<NodeId, MemberRecord>;
 pub(crate) type StoredMembership = openraft::StoredMembership<Leadership, NodeId, MemberRecord>;
 /// The last log entry that a snapshot covers, and the members at that point.
 pub(crate) type SnapshotMeta = openraft::SnapshotMeta<Leadership, NodeId, MemberRecord>;
+pub(crate) type Metrics<RT> = openraft::metrics::RaftMetrics<Types<RT>>;
+pub(crate) type AppendRequest<RT> = openraft::raft::AppendEntriesRequest<Types<RT>>;
+pub(crate) type AppendResult<RT> = openraft::raft::StreamAppendResult<Types<RT>>;
+pub(crate) type VoteRequest<RT> = openraft::raft::VoteRequest<Types<RT>>;
+pub(crate) type VoteResponse<RT> = openraft::raft::VoteResponse<Types<RT>>;
 
 impl<RT: AsyncRuntime> RaftTypeConfig for Types<RT> {
     type D = LogData;
@@ -91,6 +102,19 @@ pub(crate) fn leavers(members: &Membership) -> Arc<[Member]> {
     members.nodes().next().map(|(_, record)| record.leavers.clone()).unwrap_or_default()
 }
 
+/// The members of a cluster, as they are written into its log.
+pub(crate) fn records(
+    members: impl IntoIterator<Item = Member>,
+    cluster: &Arc<ClusterKey>,
+    leavers: &Arc<[Member]>,
+) -> BTreeMap<NodeId, MemberRecord> {
+    let record = |member: Member| {
+        let (cluster, leavers) = (cluster.clone(), leavers.clone());
+        (member.node_id(), MemberRecord { member, cluster, leavers })
+    };
+    members.into_iter().map(record).collect()
+}
+
 #[cfg(test)]
 impl MemberRecord {
     pub(crate) fn example(id: u8) -> Self {
@@ -122,40 +146,6 @@ impl fmt::Debug for LogData {
 /// The outcomes of an entry's commands, in the same order. Empty for an entry without commands.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct EntryOutcomes(pub(crate) Vec<Outcome>);
-
-// Written by hand, because a derive would require the same traits of `RT`.
-impl<RT> Clone for Types<RT> {
-    fn clone(&self) -> Self {
-        *self
-    }
-}
-impl<RT> Copy for Types<RT> {}
-impl<RT> Default for Types<RT> {
-    fn default() -> Self {
-        Self(PhantomData)
-    }
-}
-impl<RT> fmt::Debug for Types<RT> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Types")
-    }
-}
-impl<RT> PartialEq for Types<RT> {
-    fn eq(&self, _: &Self) -> bool {
-        true
-    }
-}
-impl<RT> Eq for Types<RT> {}
-impl<RT> PartialOrd for Types<RT> {
-    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
-        Some(self.cmp(other))
-    }
-}
-impl<RT> Ord for Types<RT> {
-    fn cmp(&self, _: &Self) -> std::cmp::Ordering {
-        std::cmp::Ordering::Equal
-    }
-}
 
 #[cfg(test)]
 mod tests {

@@ -1,6 +1,6 @@
 //! Converts between the types of the consensus library and the messages of `peer.proto`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -10,13 +10,13 @@ use leasehold_disk::DiskId;
 use leasehold_types::{Address, ClusterId, Fault, Name, NodeId};
 use openraft::entry::EntryPayload;
 use openraft::raft::{
-    AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderError,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    StreamAppendError, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse,
 };
 use openraft_rt::AsyncRuntime;
 
 use super::types::{
-    ClusterKey, Entry, Leadership, LogData, LogId, MemberRecord, Membership, Types, Vote, leavers,
+    AppendRequest, AppendResult, ClusterKey, Entry, Leadership, LogData, LogId, Membership, Types,
+    Vote, VoteRequest, VoteResponse, leavers, records,
 };
 use crate::config::Member;
 use crate::secret::ClusterSecret;
@@ -46,7 +46,7 @@ pub(crate) fn log_id_from_wire(id: pb::LogId) -> Result<LogId, BadMessage> {
     Ok(LogId::new(Leadership::new(id.term), id.index))
 }
 
-fn optional_log_id(id: Option<pb::LogId>) -> Result<Option<LogId>, BadMessage> {
+pub(crate) fn optional_log_id(id: Option<pb::LogId>) -> Result<Option<LogId>, BadMessage> {
     id.map(log_id_from_wire).transpose()
 }
 
@@ -92,15 +92,10 @@ pub(crate) fn member_to_wire(member: &Member) -> pb::Member {
 }
 
 pub(crate) fn member_from_wire(member: pb::Member) -> Result<Member, BadMessage> {
-    let address = |text: &str| {
-        Address::new("member", text).map_err(|_| BadMessage { field: "member's address" })
-    };
+    let address = |text| present(Address::new("member", text).ok(), "member's address");
     Ok(Member {
-        disk_id: member.disk_id[..]
-            .try_into()
-            .map(DiskId)
-            .map_err(|_| BadMessage { field: "member.disk_id" })?,
-        name: Name::new("name", &member.name).map_err(|_| BadMessage { field: "member.name" })?,
+        disk_id: DiskId(present(member.disk_id[..].try_into().ok(), "member.disk_id")?),
+        name: present(Name::new("name", &member.name).ok(), "member.name")?,
         client_address: address(&member.client_address)?,
         peer_address: address(&member.peer_address)?,
     })
@@ -114,23 +109,15 @@ pub(crate) fn membership_from_wire(message: pb::Membership) -> Result<Membership
     if voter_sets.is_empty() && members.is_empty() {
         return Ok(Membership::default());
     }
-    let id = ClusterId::new(&cluster_id).ok();
-    let id = present(id, "membership.cluster_id")?;
+    let id = present(ClusterId::new(&cluster_id).ok(), "membership.cluster_id")?;
     let secret = present(ClusterSecret::read(&secret), "membership.secret")?;
     // A state that cannot be restored would stop this node now and at every restart.
-    LeaseState::restore(&initial_state)
-        .map_err(|_| BadMessage { field: "membership.initial_state" })?;
+    present(LeaseState::restore(&initial_state).ok(), "membership.initial_state")?;
     let cluster = Arc::new(ClusterKey { id, secret, initial_state });
     let leavers: Arc<[Member]> =
         leavers.into_iter().map(member_from_wire).collect::<Result<_, _>>()?;
-    let record = |member| {
-        let member = member_from_wire(member)?;
-        let (cluster, leavers) = (cluster.clone(), leavers.clone());
-        Ok((member.node_id(), MemberRecord { member, cluster, leavers }))
-    };
-    let members: BTreeMap<NodeId, MemberRecord> =
-        members.into_iter().map(record).collect::<Result<_, BadMessage>>()?;
-    Membership::new(voter_sets, members).map_err(|_| BadMessage { field: "membership" })
+    let members: Vec<_> = members.into_iter().map(member_from_wire).collect::<Result<_, _>>()?;
+    present(Membership::new(voter_sets, records(members, &cluster, &leavers)).ok(), "membership")
 }
 
 pub(crate) fn entry_to_wire(entry: Entry) -> pb::Entry {
@@ -172,23 +159,19 @@ fn check_batch(bytes: &[u8]) -> Result<(), BadMessage> {
     })
 }
 
-pub(crate) fn append_to_wire<RT: AsyncRuntime>(
-    request: AppendEntriesRequest<Types<RT>>,
-) -> pb::AppendRequest {
+pub(crate) fn append_to_wire<RT: AsyncRuntime>(request: AppendRequest<RT>) -> pb::AppendRequest {
     pb::AppendRequest {
         vote: Some(vote_to_wire(&request.vote)),
         previous: request.prev_log_id.map(log_id_to_wire),
         entries: request.entries.into_iter().map(entry_to_wire).collect(),
         committed: request.leader_commit.map(log_id_to_wire),
-        known: Vec::new(),
-        reached: 0,
-        others: Vec::new(),
+        ..pb::AppendRequest::default()
     }
 }
 
 pub(crate) fn append_from_wire<RT: AsyncRuntime>(
     request: pb::AppendRequest,
-) -> Result<AppendEntriesRequest<Types<RT>>, BadMessage> {
+) -> Result<AppendRequest<RT>, BadMessage> {
     let prev_log_id = optional_log_id(request.previous)?;
     let entries: Vec<Entry> =
         request.entries.into_iter().map(entry_from_wire).collect::<Result<_, _>>()?;
@@ -197,7 +180,7 @@ pub(crate) fn append_from_wire<RT: AsyncRuntime>(
     if !(0..).zip(&entries).all(|(at, entry)| due(at) == Some(entry.log_id.index)) {
         return Err(BadMessage { field: "entries" });
     }
-    Ok(AppendEntriesRequest {
+    Ok(AppendRequest {
         vote: vote_from_wire(request.vote)?,
         prev_log_id,
         entries,
@@ -205,9 +188,7 @@ pub(crate) fn append_from_wire<RT: AsyncRuntime>(
     })
 }
 
-pub(crate) fn append_reply_to_wire<RT: AsyncRuntime>(
-    reply: StreamAppendResult<Types<RT>>,
-) -> pb::AppendReply {
+pub(crate) fn append_reply_to_wire<RT: AsyncRuntime>(reply: AppendResult<RT>) -> pb::AppendReply {
     use pb::append_reply::Outcome;
     let outcome = match reply {
         Ok(matched) => Outcome::Matched(pb::Matched { log_id: matched.map(log_id_to_wire) }),
@@ -219,7 +200,7 @@ pub(crate) fn append_reply_to_wire<RT: AsyncRuntime>(
 
 pub(crate) fn append_reply_from_wire<RT: AsyncRuntime>(
     reply: pb::AppendReply,
-) -> Result<StreamAppendResult<Types<RT>>, BadMessage> {
+) -> Result<AppendResult<RT>, BadMessage> {
     use pb::append_reply::Outcome;
     Ok(match present(reply.outcome, "outcome")? {
         Outcome::Matched(matched) => Ok(optional_log_id(matched.log_id)?),
@@ -230,9 +211,7 @@ pub(crate) fn append_reply_from_wire<RT: AsyncRuntime>(
     })
 }
 
-pub(crate) fn vote_request_to_wire<RT: AsyncRuntime>(
-    request: &VoteRequest<Types<RT>>,
-) -> pb::VoteRequest {
+pub(crate) fn vote_request_to_wire<RT: AsyncRuntime>(request: &VoteRequest<RT>) -> pb::VoteRequest {
     pb::VoteRequest {
         vote: Some(vote_to_wire(&request.vote)),
         last_log_id: request.last_log_id.map(log_id_to_wire),
@@ -242,16 +221,14 @@ pub(crate) fn vote_request_to_wire<RT: AsyncRuntime>(
 
 pub(crate) fn vote_request_from_wire<RT: AsyncRuntime>(
     request: pb::VoteRequest,
-) -> Result<VoteRequest<Types<RT>>, BadMessage> {
+) -> Result<VoteRequest<RT>, BadMessage> {
     let vote = vote_from_wire(request.vote)?;
     let mut checked = VoteRequest::new(vote, optional_log_id(request.last_log_id)?);
     checked.leadership_transfer = request.leadership_transfer;
     Ok(checked)
 }
 
-pub(crate) fn vote_reply_to_wire<RT: AsyncRuntime>(
-    reply: &VoteResponse<Types<RT>>,
-) -> pb::VoteReply {
+pub(crate) fn vote_reply_to_wire<RT: AsyncRuntime>(reply: &VoteResponse<RT>) -> pb::VoteReply {
     pb::VoteReply {
         vote: Some(vote_to_wire(&reply.vote)),
         granted: reply.vote_granted,
@@ -261,7 +238,7 @@ pub(crate) fn vote_reply_to_wire<RT: AsyncRuntime>(
 
 pub(crate) fn vote_reply_from_wire<RT: AsyncRuntime>(
     reply: pb::VoteReply,
-) -> Result<VoteResponse<Types<RT>>, BadMessage> {
+) -> Result<VoteResponse<RT>, BadMessage> {
     let vote = vote_from_wire(reply.vote)?;
     Ok(VoteResponse::new(vote, optional_log_id(reply.last_log_id)?, reply.granted))
 }
@@ -280,11 +257,8 @@ pub(crate) fn transfer_from_wire<RT: AsyncRuntime>(
     request: pb::TransferLeaderRequest,
 ) -> Result<TransferLeaderRequest<Types<RT>>, BadMessage> {
     let from = vote_from_wire(request.from_leader)?;
-    Ok(TransferLeaderRequest::new(
-        from,
-        NodeId(request.to_node_id),
-        optional_log_id(request.last_log_id)?,
-    ))
+    let last = optional_log_id(request.last_log_id)?;
+    Ok(TransferLeaderRequest::new(from, NodeId(request.to_node_id), last))
 }
 
 pub(crate) fn transfer_reply_to_wire<RT: AsyncRuntime>(
@@ -356,7 +330,7 @@ mod tests {
             log_id: LogId::new(Leadership::new(3), *index),
             payload: EntryPayload::Blank,
         };
-        append_to_wire(AppendEntriesRequest::<Types<TokioRuntime>> {
+        append_to_wire(AppendRequest::<TokioRuntime> {
             vote: Vote::new_committed(3, NodeId(1)),
             prev_log_id: previous.map(|index| LogId::new(Leadership::new(3), index)),
             entries: indexes.iter().map(entry).collect(),

@@ -23,7 +23,7 @@ use crate::state_machine::{Outputs, StateMachine};
 use crate::watched::watched;
 
 type Store = LogStore<TokioRuntime>;
-type Machine = StateMachine<TokioRuntime>;
+type Machine = StateMachine;
 type Built<G> = Result<(G, Store, Machine), StorageError<Types<TokioRuntime>>>;
 
 fn build_on(disk: Arc<dyn Disk>, execution: Execution) -> (Store, Machine) {

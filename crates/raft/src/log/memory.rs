@@ -3,11 +3,10 @@
 use std::collections::VecDeque;
 use std::ops::{Bound, RangeBounds};
 
+use openraft::LogIdOptionExt;
 use openraft::entry::{EntryPayload, RaftEntry};
-use openraft::storage::LogState;
-use openraft::{LogIdOptionExt, RaftTypeConfig};
 
-use crate::library::types::{Entry, LeaderId, Leadership, LogId, Vote};
+use crate::library::types::{Entry, Leadership, LogId, Vote};
 
 /// The log. There is no gap between its entries, nor between the purged part and the first entry.
 #[derive(Debug, Default)]
@@ -28,13 +27,6 @@ pub(crate) struct Hole {
 }
 
 impl MemoryLog {
-    pub(crate) fn state<C>(&self) -> LogState<C>
-    where
-        C: RaftTypeConfig<Entry = Entry, LeaderId = LeaderId>,
-    {
-        LogState { last_purged_log_id: self.purged, last_log_id: self.last() }
-    }
-
     pub(crate) fn purged(&self) -> Option<LogId> {
         self.purged
     }

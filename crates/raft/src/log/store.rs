@@ -159,7 +159,8 @@ impl<RT: AsyncRuntime> RaftLogStorage<Types<RT>> for LogStore<RT> {
     type LogReader = LogReader;
 
     async fn get_log_state(&mut self) -> Result<LogState<Types<RT>>, io::Error> {
-        Ok(self.reader.memory.read().state())
+        let memory = self.reader.memory.read();
+        Ok(LogState { last_purged_log_id: memory.purged(), last_log_id: memory.last() })
     }
 
     async fn get_log_reader(&mut self) -> Self::LogReader {

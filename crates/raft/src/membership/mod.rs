@@ -18,7 +18,7 @@
 mod replace;
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,7 +29,6 @@ use leasehold_core::{DataVersion, LeaseState, Settings};
 use leasehold_types::{BadField, ClusterId, Fault, MembersRefusal, Name, NodeId};
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, InitializeError, RaftError};
-use openraft::metrics::RaftMetrics;
 use openraft::raft::Precondition;
 use openraft::{ChangeMembers, Instant, Raft, ServerState};
 use openraft_rt::AsyncRuntime;
@@ -38,7 +37,9 @@ use rand::Rng;
 use crate::barrier::ReadPoints;
 use crate::config::timing::Timing;
 use crate::config::{ClusterInit, Member};
-use crate::library::types::{ClusterKey, LogId, MemberRecord, Membership, Types, leavers};
+use crate::library::types::{
+    ClusterKey, LogId, MemberRecord, Membership, Metrics, Types, leavers, records,
+};
 use crate::peer::auth::PeerAuth;
 use crate::peer::calls::Peers;
 use crate::peer::latency::Latencies;
@@ -102,7 +103,7 @@ impl CommittedMembers {
 
 /// Initialises the cluster and changes its members, one change at a time.
 pub(crate) struct Members<RT: AsyncRuntime> {
-    pub(crate) raft: Raft<Types<RT>, StateMachine<RT>>,
+    pub(crate) raft: Raft<Types<RT>, StateMachine>,
     pub(crate) peers: Arc<Peers<RT>>,
     pub(crate) auth: Arc<PeerAuth>,
     pub(crate) leader_view: LeaderWatch<RT>,
@@ -117,8 +118,6 @@ pub(crate) struct Members<RT: AsyncRuntime> {
     pub(crate) failure: Failure,
     pub(crate) changing: tokio::sync::Mutex<()>,
 }
-
-type Metrics<RT> = RaftMetrics<Types<RT>>;
 
 impl<RT: AsyncRuntime> Members<RT> {
     /// Initialises a cluster. This node must be one of its members, and all must be up and belong
@@ -552,19 +551,6 @@ impl<RT: AsyncRuntime> Members<RT> {
             set_by,
         })
     }
-}
-
-/// The members of a cluster, as they are written into its log.
-fn records(
-    members: impl IntoIterator<Item = Member>,
-    cluster: &Arc<ClusterKey>,
-    leavers: &Arc<[Member]>,
-) -> BTreeMap<NodeId, MemberRecord> {
-    let record = |member: Member| {
-        let (cluster, leavers) = (cluster.clone(), leavers.clone());
-        (member.node_id(), MemberRecord { member, cluster, leavers })
-    };
-    members.into_iter().map(record).collect()
 }
 
 fn check_size(voters: usize) -> Result<(), MembersRefusal> {

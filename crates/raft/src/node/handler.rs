@@ -14,14 +14,14 @@ use leasehold_types::NodeId;
 use openraft::Raft;
 use openraft::entry::EntryPayload;
 use openraft::errors::{Fatal, RaftError};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendError};
+use openraft::raft::{AppendEntriesResponse, StreamAppendError};
 use openraft_rt::AsyncRuntime;
 
 use crate::barrier::ReadPoints;
 use crate::config::Limits;
 use crate::config::execution::Execution;
 use crate::leadership::election::Elections;
-use crate::library::types::{Types, Vote};
+use crate::library::types::{AppendRequest, Types, Vote};
 use crate::library::wire::{self, BadMessage};
 use crate::log::store::Sealer;
 use crate::membership::Members;
@@ -34,7 +34,7 @@ use crate::state_machine::snapshot::SnapshotFile;
 use crate::state_machine::{Snapshot, StateMachine};
 
 pub(crate) struct Handler<RT: AsyncRuntime> {
-    pub(crate) raft: Raft<Types<RT>, StateMachine<RT>>,
+    pub(crate) raft: Raft<Types<RT>, StateMachine>,
     pub(crate) auth: Arc<PeerAuth>,
     pub(crate) members: Arc<Members<RT>>,
     pub(crate) elections: Arc<Elections<RT>>,
@@ -288,7 +288,7 @@ impl<RT: AsyncRuntime> Handler<RT> {
 fn read_append<RT: AsyncRuntime>(
     auth: &PeerAuth,
     request: pb::AppendRequest,
-) -> Result<AppendEntriesRequest<Types<RT>>, PeerFault> {
+) -> Result<AppendRequest<RT>, PeerFault> {
     let request = wire::append_from_wire::<RT>(request)?;
     for entry in &request.entries {
         if let EntryPayload::Membership(members) = &entry.payload {

@@ -8,14 +8,13 @@ use leasehold_host::TaskFailure;
 use leasehold_types::NodeId;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::Fatal;
-use openraft::metrics::RaftMetrics;
 use openraft::type_config::alias::WatchReceiverOf;
 use openraft::{Instant, Raft, ServerState};
 use openraft_rt::AsyncRuntime;
 
 use crate::config::timing::Timing;
 use crate::config::{Member, NodeConfig, SnapshotPolicy};
-use crate::library::types::Types;
+use crate::library::types::{Metrics, Types};
 use crate::log::store::LogReader;
 use crate::peer::auth::PeerAuth;
 use crate::peer::leader_view::{LeaderView, LeaderWatch};
@@ -26,10 +25,10 @@ use crate::status::{Failure, NodeFailure, NodeStatus, Role};
 use crate::watched::{Publisher, Watched, watched};
 
 pub(crate) struct Observer<RT: AsyncRuntime> {
-    raft: Raft<Types<RT>, StateMachine<RT>>,
+    raft: Raft<Types<RT>, StateMachine>,
     leader_view: LeaderWatch<RT>,
     quorum: Arc<QuorumGate<RT>>,
-    metrics: WatchReceiverOf<Types<RT>, RaftMetrics<Types<RT>>>,
+    metrics: WatchReceiverOf<Types<RT>, Metrics<RT>>,
     log: LogReader,
     auth: Arc<PeerAuth>,
     progress: Watched<Progress>,
@@ -57,7 +56,7 @@ enum Outage<I> {
 impl<RT: AsyncRuntime> Observer<RT> {
     #[expect(clippy::too_many_arguments, reason = "the observer reads every part of the node")]
     pub(crate) fn new(
-        raft: &Raft<Types<RT>, StateMachine<RT>>,
+        raft: &Raft<Types<RT>, StateMachine>,
         leader_view: LeaderWatch<RT>,
         quorum: Arc<QuorumGate<RT>>,
         log: LogReader,
@@ -218,7 +217,7 @@ impl<RT: AsyncRuntime> Observer<RT> {
 
 /// Builds the status from the consensus library's metrics and the state machine's progress.
 fn status_of<RT: AsyncRuntime>(
-    metrics: &RaftMetrics<Types<RT>>,
+    metrics: &Metrics<RT>,
     progress: &Progress,
     leader_view: &LeaderWatch<RT>,
     majority: Majority,
@@ -263,7 +262,7 @@ fn status_of<RT: AsyncRuntime>(
     }
 }
 
-fn role_of<RT: AsyncRuntime>(metrics: &RaftMetrics<Types<RT>>) -> Role {
+fn role_of<RT: AsyncRuntime>(metrics: &Metrics<RT>) -> Role {
     if metrics.running_state.is_err() {
         return Role::Stopped;
     }
@@ -276,7 +275,7 @@ fn role_of<RT: AsyncRuntime>(metrics: &RaftMetrics<Types<RT>>) -> Role {
     }
 }
 
-fn failure_of<RT: AsyncRuntime>(metrics: &RaftMetrics<Types<RT>>) -> Option<NodeFailure> {
+fn failure_of<RT: AsyncRuntime>(metrics: &Metrics<RT>) -> Option<NodeFailure> {
     match metrics.running_state.as_ref().err()? {
         Fatal::StorageError(error) => Some(NodeFailure::Storage { why: error.to_string() }),
         Fatal::Panicked => Some(TaskFailure::returned("consensus").into()),

@@ -248,7 +248,7 @@ async fn start<RT: AsyncRuntime>(
 struct Parts<RT: AsyncRuntime> {
     config: NodeConfig,
     directory: Directory,
-    raft: Raft<Types<RT>, StateMachine<RT>>,
+    raft: Raft<Types<RT>, StateMachine>,
     log: LogReader,
     sealer: Sealer<RT>,
     snapshots: SnapshotFile,

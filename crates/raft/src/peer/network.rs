@@ -15,8 +15,8 @@ use leasehold_types::NodeId;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
-    StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesResponse, SnapshotResponse, StreamAppendError, TransferLeaderRequest,
+    TransferLeaderResponse,
 };
 use openraft::{LogIdOptionExt, OptionalSend};
 use openraft_rt::{AsyncRuntime, Instant, Select2};
@@ -31,7 +31,9 @@ use super::quorum_gate::QuorumGate;
 use super::transport::{Lane, Messages, PeerFault, Replies, Rpc, rpc};
 use crate::config::timing::Timing;
 use crate::config::{Limits, Member, NodeConfig};
-use crate::library::types::{MemberRecord, Types, Vote};
+use crate::library::types::{
+    AppendRequest, AppendResult, MemberRecord, Types, Vote, VoteRequest, VoteResponse,
+};
 use crate::library::wire::{self, BadMessage};
 use crate::log::store::LogReader;
 use crate::state_machine::Snapshot;
@@ -93,8 +95,8 @@ impl<RT: AsyncRuntime> Shared<RT> {
         &self,
         target: &Member,
         heartbeats: &Heartbeats,
-        request: AppendEntriesRequest<Types<RT>>,
-    ) -> RpcResult<StreamAppendResult<Types<RT>>, RT> {
+        request: AppendRequest<RT>,
+    ) -> RpcResult<AppendResult<RT>, RT> {
         let edition = heartbeats.edition.load(Ordering::Relaxed);
         let news = self.peers.news(target.node_id(), edition);
         let (edition, known) = news.unwrap_or((edition, Vec::new()));
@@ -192,10 +194,7 @@ impl<RT: AsyncRuntime> Network<RT> {
             .into())
     }
 
-    async fn append_one(
-        &self,
-        request: AppendEntriesRequest<Types<RT>>,
-    ) -> RpcResult<StreamAppendResult<Types<RT>>, RT> {
+    async fn append_one(&self, request: AppendRequest<RT>) -> RpcResult<AppendResult<RT>, RT> {
         if let Some(vote) = self.heartbeats.higher_vote.get() {
             return Ok(Err(StreamAppendError::HigherVote(*vote)));
         }
@@ -225,8 +224,8 @@ impl<RT: AsyncRuntime> Network<RT> {
     ///   without a pause.
     async fn append_stream(
         &self,
-        mut requests: Messages<AppendEntriesRequest<Types<RT>>>,
-    ) -> RpcResult<BoxStream<'static, RpcResult<StreamAppendResult<Types<RT>>, RT>>, RT> {
+        mut requests: Messages<AppendRequest<RT>>,
+    ) -> RpcResult<BoxStream<'static, RpcResult<AppendResult<RT>, RT>>, RT> {
         let Some(first) = requests.next().await else {
             return Ok(stream::empty().boxed());
         };
@@ -318,7 +317,7 @@ impl<RT: AsyncRuntime> RaftNetworkV2<Types<RT>> for Network<RT> {
 
     async fn append_entries(
         &mut self,
-        request: AppendEntriesRequest<Types<RT>>,
+        request: AppendRequest<RT>,
         _: RPCOption,
     ) -> RpcResult<AppendEntriesResponse<Types<RT>>, RT> {
         let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
@@ -336,9 +335,9 @@ impl<RT: AsyncRuntime> RaftNetworkV2<Types<RT>> for Network<RT> {
         &'s mut self,
         input: S,
         _: RPCOption,
-    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<StreamAppendResult<Types<RT>>, RT>>, RT>>
+    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<AppendResult<RT>, RT>>, RT>>
     where
-        S: Stream<Item = AppendEntriesRequest<Types<RT>>> + OptionalSend + Unpin + 'static,
+        S: Stream<Item = AppendRequest<RT>> + OptionalSend + Unpin + 'static,
     {
         let this: &'s Self = self;
         if this.pipelined {
@@ -350,9 +349,9 @@ impl<RT: AsyncRuntime> RaftNetworkV2<Types<RT>> for Network<RT> {
 
     async fn vote(
         &mut self,
-        request: VoteRequest<Types<RT>>,
+        request: VoteRequest<RT>,
         _: RPCOption,
-    ) -> RpcResult<VoteResponse<Types<RT>>, RT> {
+    ) -> RpcResult<VoteResponse<RT>, RT> {
         let reply =
             self.call(Lane::Urgent, rpc::Vote(wire::vote_request_to_wire(&request))).await?;
         wire::vote_reply_from_wire(reply).map_err(bad_reply)

@@ -14,25 +14,22 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use openraft::Instant;
-use openraft::raft::AppendEntriesRequest;
 use openraft_rt::AsyncRuntime;
 
 use super::transport::Messages;
-use crate::library::types::{LogId, Types};
+use crate::library::types::{AppendRequest, LogId};
 
 /// How long an append without entries waits for one with entries. The timers have no finer
 /// resolution.
 const HELD_BACK: Duration = Duration::from_millis(1);
-
-type Request<RT> = AppendEntriesRequest<Types<RT>>;
 
 /// Drops an append without entries if another append follows within [`HELD_BACK`], because the
 /// later append also carries the commit index. A probe is never held back, because the leader needs
 /// the answer to it. A probe is the first append, or one that does not continue the append before
 /// it.
 pub(super) fn piggyback<RT: AsyncRuntime>(
-    requests: Messages<Request<RT>>,
-) -> Messages<Request<RT>> {
+    requests: Messages<AppendRequest<RT>>,
+) -> Messages<AppendRequest<RT>> {
     let piggyback = Piggyback { requests, end: None, held: None };
     stream::unfold(
         piggyback,
@@ -42,15 +39,15 @@ pub(super) fn piggyback<RT: AsyncRuntime>(
 }
 
 struct Piggyback<RT: AsyncRuntime> {
-    requests: Messages<Request<RT>>,
+    requests: Messages<AppendRequest<RT>>,
     /// Where the follower's log ends once the follower has accepted all appends sent so far.
     end: Option<LogId>,
     /// An append without entries that is held back, and the latest time to send it.
-    held: Option<(Request<RT>, RT::Instant)>,
+    held: Option<(AppendRequest<RT>, RT::Instant)>,
 }
 
 impl<RT: AsyncRuntime> Piggyback<RT> {
-    async fn next(&mut self) -> Option<Request<RT>> {
+    async fn next(&mut self) -> Option<AppendRequest<RT>> {
         loop {
             let next = match &self.held {
                 None => self.requests.next().await,
@@ -91,9 +88,9 @@ mod tests {
     }
 
     /// An append of this many entries after index `behind`, with the commit index `committed`.
-    fn append(behind: u64, entries: u64, committed: u64) -> Request<Sim> {
+    fn append(behind: u64, entries: u64, committed: u64) -> AppendRequest<Sim> {
         let entry = |index| Entry { log_id: at(index), payload: Payload::Blank };
-        AppendEntriesRequest {
+        AppendRequest {
             vote: Vote::new_committed(1, NodeId(1)),
             prev_log_id: Some(at(behind)),
             entries: (behind + 1..=behind + entries).map(entry).collect(),
@@ -103,14 +100,14 @@ mod tests {
 
     /// Sends each request at its time in microseconds. Returns the time at which each request is
     /// let through, its number of entries, and its commit index.
-    fn let_through(requests: Vec<(u64, Request<Sim>)>) -> Vec<(u128, usize, u64)> {
+    fn let_through(requests: Vec<(u64, AppendRequest<Sim>)>) -> Vec<(u128, usize, u64)> {
         Sim::with_seed(1).block_on(async {
             let began = At::now();
             let requests = stream::iter(requests).then(move |(micros, request)| async move {
                 Sim::sleep_until(began + Duration::from_micros(micros)).await;
                 request
             });
-            let told = |request: Request<Sim>| {
+            let told = |request: AppendRequest<Sim>| {
                 let committed = request.leader_commit.map_or(0, |at| at.index);
                 (began.elapsed().as_micros(), request.entries.len(), committed)
             };

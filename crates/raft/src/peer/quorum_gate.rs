@@ -19,13 +19,12 @@ use std::time::Duration;
 
 use leasehold_types::NodeId;
 use openraft::ServerState;
-use openraft::metrics::RaftMetrics;
 use openraft_rt::{AsyncRuntime, Instant};
 use parking_lot::Mutex;
 
 use super::failure_detector::Silence;
 use crate::config::timing::Timing;
-use crate::library::types::Types;
+use crate::library::types::Metrics;
 
 /// Measures how long the leader has had no answers from a majority, and decides whether it may
 /// send.
@@ -102,7 +101,7 @@ impl<RT: AsyncRuntime> QuorumGate<RT> {
 
     /// Counts the silence of the followers. `latency` is that of the majority, and `is_heard` says
     /// whether a majority answers the probes.
-    pub(crate) fn tick(&self, metrics: &RaftMetrics<Types<RT>>, latency: Duration, is_heard: bool) {
+    pub(crate) fn tick(&self, metrics: &Metrics<RT>, latency: Duration, is_heard: bool) {
         let (now, tick) = (RT::Instant::now(), self.timing.heartbeat);
         let mut leadership = self.leadership.lock();
         let matched = metrics.replication.as_ref().filter(|_| metrics.state == ServerState::Leader);

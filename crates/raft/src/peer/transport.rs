@@ -70,13 +70,11 @@ pub trait Rpc: Send + 'static {
 macro_rules! rpcs {
     ($($(#[$about:meta])* $name:ident($request:ty) -> $reply:ty;)*) => {
         /// A request of any type, as links carry it.
-        #[expect(missing_debug_implementations, reason = "some are streams")]
         pub enum PeerRequest {
             $($(#[$about])* $name($request),)*
         }
 
         /// A reply of any type, as links carry it.
-        #[expect(missing_debug_implementations, reason = "some are streams")]
         pub enum PeerReply {
             $(#[doc = concat!("Answers [`PeerRequest::", stringify!($name), "`].")] $name($reply),)*
         }
@@ -87,7 +85,6 @@ macro_rules! rpcs {
 
             $(
                 $(#[$about])*
-                #[expect(missing_debug_implementations, reason = "some are streams")]
                 pub struct $name(pub $request);
 
                 impl Rpc for $name {

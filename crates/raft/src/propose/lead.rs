@@ -152,7 +152,7 @@ impl<RT: AsyncRuntime> Proposer<RT> {
 /// Gives an entry to the consensus library, which refuses it unless this node still leads in
 /// `term`. A refused entry surely had no effect.
 async fn submit<RT: AsyncRuntime>(
-    raft: &Raft<Types<RT>, StateMachine<RT>>,
+    raft: &Raft<Types<RT>, StateMachine>,
     term: u64,
     data: LogData,
 ) -> (Result<(), Fatal<Types<RT>>>, OneshotReceiverOf<Types<RT>, ClientWriteResult<Types<RT>>>) {

@@ -85,7 +85,7 @@ impl<RT: AsyncRuntime> Intake<RT> {
 }
 
 pub(crate) struct Proposer<RT: AsyncRuntime> {
-    pub(crate) raft: Raft<Types<RT>, StateMachine<RT>>,
+    pub(crate) raft: Raft<Types<RT>, StateMachine>,
     pub(crate) queue: Arc<Queue<RT::Instant>>,
     pub(crate) leader_view: LeaderWatch<RT>,
     pub(crate) quorum: Arc<QuorumGate<RT>>,

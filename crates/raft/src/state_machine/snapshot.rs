@@ -78,11 +78,7 @@ impl Document {
 
     /// Decodes the state and checks its invariants.
     pub(crate) fn restore(&self) -> Result<Option<LeaseState>, BadSnapshot> {
-        self.state
-            .as_ref()
-            .map(|bytes| LeaseState::restore(bytes))
-            .transpose()
-            .map_err(BadSnapshot::State)
+        Ok(self.state.as_deref().map(LeaseState::restore).transpose()?)
     }
 }
 
@@ -123,7 +119,7 @@ pub(crate) fn head_of(meta: &SnapshotMeta) -> pb::SnapshotHead {
 pub(crate) fn read_head(bytes: Bytes) -> Option<SnapshotMeta> {
     let head = pb::SnapshotHead::decode(bytes).ok()?;
     let membership = wire::membership_from_wire(head.membership?).ok()?;
-    let log_id = |id: Option<pb::LogId>| id.map(wire::log_id_from_wire).transpose().ok();
+    let log_id = |id| wire::optional_log_id(id).ok();
     Some(SnapshotMeta {
         last_log_id: log_id(head.last_log_id)?,
         last_membership: StoredMembership::new(log_id(head.membership_log_id)?, membership),
@@ -172,8 +168,7 @@ impl SnapshotFile {
     pub(crate) fn receive(&self, bytes: &Bytes) -> Result<ReceivedSnapshot, BadSnapshot> {
         let restored = restore(bytes)?;
         let meta = restored.0.clone();
-        let mut received = self.received.lock();
-        *received = Some((bytes.clone(), restored));
+        *self.received.lock() = Some((bytes.clone(), restored));
         Ok(ReceivedSnapshot { meta, file: self.clone() })
     }
 
@@ -194,9 +189,7 @@ impl SnapshotFile {
     /// Reads and checks the snapshot on disk. Returns it decoded, and as bytes.
     pub(crate) fn load(&self) -> Result<Option<(Document, Bytes)>, LoadError> {
         let mut newest = self.newest.lock();
-        let Some(bytes) = read_checked(&*self.disk, FILE)? else {
-            return Ok(None);
-        };
+        let Some(bytes) = read_checked(&*self.disk, FILE)? else { return Ok(None) };
         let bytes = Bytes::from(bytes);
         let document = Document::open(bytes.clone())?;
         *newest = document.meta.last_log_id;
