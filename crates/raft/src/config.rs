@@ -79,16 +79,11 @@ pub struct Limits {
     pub queue_bytes_max: usize,
     /// On a follower: batches that are forwarded to the leader and not yet answered.
     pub forwards_in_flight_max: usize,
-    /// Bytes of entries in one append message.
-    pub append_bytes_max: usize,
     /// Bytes of one snapshot chunk.
     pub snapshot_chunk_bytes: usize,
-    /// Bytes of the largest message that a peer may send. At least `append_bytes_max` plus one
+    /// Bytes of the largest message that a peer may send. At least one append of 1 MiB plus one
     /// batch. The answers to a batch of renewals must fit too, and they are larger than the batch.
     pub message_bytes_max: usize,
-    /// Bytes of the largest snapshot that a peer may send. It is collected in memory before it is
-    /// installed.
-    pub snapshot_bytes_max: u64,
     /// Changes buffered for a slow receiver of [`crate::Node::applied`]. A receiver that lags
     /// further gets an error.
     pub feed_lag_max: usize,
@@ -113,10 +108,8 @@ impl Default for Limits {
             queue_commands_max: 65_536,
             queue_bytes_max: 16 * MIB,
             forwards_in_flight_max: 4,
-            append_bytes_max: MIB,
             snapshot_chunk_bytes: 256 * KIB,
             message_bytes_max: 8 * MIB,
-            snapshot_bytes_max: 4 << 30,
             feed_lag_max: 4096,
             segment_bytes: DISK_DEFAULTS.segment_bytes,
             segment_step_bytes: DISK_DEFAULTS.step_bytes,
@@ -188,45 +181,16 @@ impl NodeConfig {
 }
 
 impl Limits {
-    /// Checks that the limits are allowed and consistent.
+    /// Checks that a queue holds a whole batch. The table of `leasehold-limits` has the range of
+    /// each value that an operator can set.
     ///
     /// # Errors
-    /// [`BadField`] names the first invalid limit.
+    /// [`BadField`].
     pub fn check(&self) -> Result<(), BadField> {
-        let least = [
-            ("batch_commands_max", self.batch_commands_max, 1),
-            ("batch_bytes_max", self.batch_bytes_max, 4 * KIB),
-            ("batches_in_flight_max", self.batches_in_flight_max, 1),
-            ("queue_commands_max", self.queue_commands_max, 1),
-            ("queue_bytes_max", self.queue_bytes_max, self.batch_bytes_max),
-            ("forwards_in_flight_max", self.forwards_in_flight_max, 1),
-            ("append_bytes_max", self.append_bytes_max, self.batch_bytes_max),
-            ("snapshot_chunk_bytes", self.snapshot_chunk_bytes, KIB),
-            (
-                "message_bytes_max",
-                self.message_bytes_max,
-                self.append_bytes_max + self.batch_bytes_max,
-            ),
-            ("feed_lag_max", self.feed_lag_max, 1),
-        ];
-        for (field, got, least) in least {
-            if got < least {
-                let allowed = format!("{least} or more");
-                return Err(BadField::new(field, got.to_string(), allowed).inside("limits"));
-            }
+        if self.queue_bytes_max >= self.batch_bytes_max {
+            return Ok(());
         }
-        let (segment, step) = (self.segment_bytes, self.segment_step_bytes);
-        let least = [
-            ("segment_step_bytes", step, 4 * KIB as u64),
-            ("segment_bytes", segment, step),
-            ("groups_unsaved_max", self.groups_unsaved_max, 1),
-        ];
-        for (field, got, least) in least {
-            if got < least {
-                let allowed = format!("{least} or more");
-                return Err(BadField::new(field, got.to_string(), allowed).inside("limits"));
-            }
-        }
-        Ok(())
+        let allowed = format!("{} or more", self.batch_bytes_max);
+        Err(BadField::new("limits.queue_bytes_max", self.queue_bytes_max.to_string(), allowed))
     }
 }

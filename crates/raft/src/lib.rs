@@ -50,7 +50,7 @@ mod status;
 mod watched;
 
 pub use config::execution::Execution;
-pub use config::timing::{ADVANCE_MAX, TURN_MAX, Timing};
+pub use config::timing::Timing;
 pub use config::{ClusterInit, Limits, Member, NodeConfig, SnapshotPolicy};
 pub use leasehold_api::pb::peer::v1 as pb;
 pub use membership::{CatchingUp, CommittedMembers, MembersChange};

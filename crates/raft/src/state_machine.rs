@@ -188,11 +188,11 @@ impl<RT: AsyncRuntime> RaftStateMachine<Types<RT>> for StateMachine {
     type SnapshotData = Bytes;
     type SnapshotBuilder = SnapshotBuilder;
 
-    async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
         Ok((self.applied, self.membership.clone()))
     }
 
-    async fn apply<Strm>(&mut self, mut entries: Strm) -> Result<(), io::Error>
+    async fn apply<Strm>(&mut self, mut entries: Strm) -> io::Result<()>
     where
         Strm: Stream<Item = Result<EntryResponder<Types<RT>>, io::Error>> + Unpin + OptionalSend,
     {
@@ -217,11 +217,7 @@ impl<RT: AsyncRuntime> RaftStateMachine<Types<RT>> for StateMachine {
 
     /// Checks the snapshot, stores it durably and replaces the state. The document contains the
     /// metadata, so the first argument is not needed.
-    async fn install_snapshot(
-        &mut self,
-        _: &SnapshotMeta,
-        document: Bytes,
-    ) -> Result<(), io::Error> {
+    async fn install_snapshot(&mut self, _: &SnapshotMeta, document: Bytes) -> io::Result<()> {
         let (file, identity) = (self.file.clone(), self.outputs.identity.clone());
         let install = move || -> io::Result<(SnapshotMeta, Option<LeaseState>)> {
             let (meta, state) = file.restore(&document).map_err(broken)?;
@@ -238,7 +234,7 @@ impl<RT: AsyncRuntime> RaftStateMachine<Types<RT>> for StateMachine {
         Ok(())
     }
 
-    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         let file = self.file.clone();
         let loaded = self.execution.run::<RT, _, _>(move || file.load()).await?.map_err(broken)?;
         Ok(loaded.map(|(document, bytes)| Snapshot { meta: document.meta, snapshot: bytes }))
@@ -258,7 +254,7 @@ pub(crate) struct SnapshotBuilder {
 impl<RT: AsyncRuntime> RaftSnapshotBuilder<Types<RT>> for SnapshotBuilder {
     type SnapshotData = Bytes;
 
-    async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let (frozen, meta, file) = (self.frozen.take(), self.meta.clone(), self.file.clone());
         let build = move || {
             let document = snapshot::encode(&meta, frozen.as_ref());

@@ -50,8 +50,6 @@ pub struct Timing {
     /// How long a linearizable read may wait until the leader is confirmed and this node has caught
     /// up.
     pub barrier_deadline: Duration,
-    /// Longest pause between two iterations (turns) of the proposer's loop. At most [`TURN_MAX`].
-    pub turn: Duration,
     /// How long a node that gives up leadership waits for another leader.
     pub hand_over: Duration,
     /// How long a member must be silent before the leader replaces it by a node on an empty disk
@@ -59,15 +57,8 @@ pub struct Timing {
     pub replace_emptied: Duration,
 }
 
-/// The most that one iteration (turn) of the proposer's loop adds to lease time. The rest of a
-/// longer pause is dropped: a leader that was frozen must not expire leases whose renewals still
-/// wait in its sockets.
-pub const ADVANCE_MAX: Duration = Duration::from_secs(1);
-
-/// The longest allowed [`Timing::turn`]. A quarter of [`ADVANCE_MAX`], so that no time is
-/// dropped while the loop runs normally.
-pub const TURN_MAX: Duration = Duration::from_millis(250);
-const _: () = assert!(TURN_MAX.as_millis() * 4 <= ADVANCE_MAX.as_millis());
+/// The longest sleep of the proposer and of the observer while nothing happens.
+pub(crate) const IDLE_MAX: Duration = Duration::from_millis(100);
 
 impl Timing {
     /// Derives the other durations from these three.
@@ -85,7 +76,6 @@ impl Timing {
             leaderless_timeout: election_max * 3,
             proposal_deadline: (election_max * 6).max(Duration::from_secs(2)),
             barrier_deadline: election_max * 3,
-            turn: Duration::from_millis(100),
             hand_over: election_max * 3,
             replace_emptied: Duration::ZERO,
         }
@@ -96,12 +86,6 @@ impl Timing {
     /// (docs/performance.md). An unnecessary election would cost half a second, but no lease.
     pub fn quick() -> Self {
         Self::new(Duration::from_millis(50), Duration::from_millis(150), Duration::from_millis(300))
-    }
-
-    /// Timing for networks or machines that sometimes stall: `heartbeat` is 100 ms, `election_min`
-    /// 500 ms, and `election_max` 1000 ms.
-    pub fn steady() -> Self {
-        Self::new(Duration::from_millis(100), Duration::from_millis(500), Duration::from_secs(1))
     }
 
     /// How long a silent leader, or a leader's silent majority, is trusted at this latency of the
@@ -121,16 +105,11 @@ impl Timing {
     /// # Errors
     /// [`BadField`] names the first invalid duration.
     pub fn check(&self) -> Result<(), BadField> {
+        let ms = Duration::from_millis;
         let bounds = [
-            ("heartbeat", self.heartbeat, Duration::from_millis(5), self.election_min / 3),
-            (
-                "election_min",
-                self.election_min,
-                Duration::from_millis(15),
-                self.election_max - ONE_MS.min(self.election_max),
-            ),
-            ("election_max", self.election_max, Duration::from_millis(16), Duration::from_secs(60)),
-            ("turn", self.turn, ONE_MS, TURN_MAX),
+            ("heartbeat", self.heartbeat, ms(5), self.election_min / 3),
+            ("election_min", self.election_min, ms(15), self.election_max.saturating_sub(ms(1))),
+            ("election_max", self.election_max, ms(16), ms(60_000)),
         ];
         for (field, got, least, most) in bounds {
             if got < least || got > most {
@@ -141,8 +120,6 @@ impl Timing {
         Ok(())
     }
 }
-
-const ONE_MS: Duration = Duration::from_millis(1);
 
 impl Default for Timing {
     fn default() -> Self {
@@ -155,9 +132,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_ready_made_timings_fit_together() {
+    fn the_default_timing_is_allowed() {
         assert_eq!(Timing::quick().check(), Ok(()));
-        assert_eq!(Timing::steady().check(), Ok(()));
     }
 
     #[test]
@@ -171,11 +147,5 @@ mod tests {
         let ms = Duration::from_millis;
         let narrow = Timing::new(ms(50), ms(300), ms(300));
         assert_eq!(narrow.check().expect_err("no room").field, "timing.election_min");
-    }
-
-    #[test]
-    fn a_turn_longer_than_a_quarter_of_a_second_is_refused() {
-        let slow = Timing { turn: Duration::from_millis(251), ..Timing::quick() };
-        assert_eq!(slow.check().expect_err("too slow").field, "timing.turn");
     }
 }

@@ -31,8 +31,8 @@ fn build_on(disk: Arc<dyn Disk>, execution: Execution) -> (Store, Machine) {
         recover(disk.clone(), StreamOptions::new(DiskId([7; 16]))).expect("an empty disk");
     let (identity, reached) = (ClusterIdentity::default(), Reached::default());
     let supervisor = Supervisor::new(|failure| panic!("{failure}"));
-    let (store, _) = LogStore::start(recovered, 1 << 20, execution, identity, reached, &supervisor)
-        .expect("a writer");
+    let (store, _) =
+        LogStore::start(recovered, execution, identity, reached, &supervisor).expect("a writer");
     let (progress, feed) = (watched(Progress::default()).0, broadcast::channel(16).0);
     let outputs = Outputs { progress, feed, identity: ClusterIdentity::default() };
     let machine =

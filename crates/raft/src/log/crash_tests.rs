@@ -133,7 +133,6 @@ async fn run_steps(disk: &FakeDisk, steps: &[Step]) -> usize {
     let execution = Execution::Tasks { sync: Duration::from_micros(1) };
     let (mut store, ended) = Store::start(
         recovered,
-        1 << 20,
         execution,
         ClusterIdentity::default(),
         Reached::default(),
@@ -312,7 +311,6 @@ fn after_a_failed_sync_nothing_is_acknowledged_any_more() {
         let execution = Execution::Tasks { sync: Duration::from_micros(1) };
         let (mut store, _) = Store::start(
             open(&disk).expect("an empty disk"),
-            1 << 20,
             execution,
             ClusterIdentity::default(),
             Reached::default(),

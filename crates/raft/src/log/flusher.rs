@@ -7,7 +7,6 @@
 //! In production the writer has a thread of its own. In a simulator, which has no threads, it is a
 //! task.
 
-use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 
@@ -44,8 +43,8 @@ pub(crate) enum Completion<RT: AsyncRuntime> {
 }
 
 impl<RT: AsyncRuntime> Completion<RT> {
-    fn report(self, result: Result<(), &StopReason>) {
-        let result = result.map_err(|reason| io::Error::other(reason.to_string()));
+    fn report(self, result: &Result<(), StopReason>) {
+        let result = result.clone().map_err(|reason| io::Error::other(reason.to_string()));
         match self {
             Self::Flushed(callback) => callback.io_completed(result),
             // An error only means that the task has stopped waiting.
@@ -64,41 +63,6 @@ const GROUP_JOBS_MAX: usize = 256;
 
 const TASK: &str = "log writer";
 
-/// Starts the writer. It ends when every sender is dropped and all jobs are written. Then the
-/// returned receiver resolves. The writer raises `reached` after each sync, before it reports the
-/// results.
-pub(crate) fn start<RT: AsyncRuntime>(
-    stream: RecordStream,
-    segments: Segments,
-    summary: Summary,
-    reached: Reached,
-    syncs: Arc<SyncTimer<RT::Instant>>,
-    execution: Execution,
-    supervisor: &Supervisor,
-) -> io::Result<(mpsc::Sender<Job<RT>>, oneshot::Receiver<()>)> {
-    let (jobs, queue) = mpsc::channel(JOBS_MAX);
-    let (ended, end) = oneshot::channel();
-    let writer = Writer { stream, segments, summary, reached, stopped: None };
-    match execution {
-        Execution::Threads => {
-            let supervisor = supervisor.clone();
-            let run = move || {
-                supervisor.run(TASK, || write_on_a_thread(writer, queue, &syncs));
-                drop(ended);
-            };
-            std::thread::Builder::new().name("leasehold-log".to_owned()).spawn(run)?;
-        }
-        Execution::Tasks { sync } => {
-            let run = async move {
-                write_on_a_task(writer, queue, &syncs, sync).await;
-                drop(ended);
-            };
-            drop(supervisor.start(TASK, || SupervisedRuntime::<RT>::spawn(run)));
-        }
-    }
-    Ok((jobs, end))
-}
-
 fn write_on_a_thread<RT: AsyncRuntime>(
     mut writer: Writer,
     mut queue: mpsc::Receiver<Job<RT>>,
@@ -107,7 +71,7 @@ fn write_on_a_thread<RT: AsyncRuntime>(
     let mut jobs = Vec::new();
     while queue.blocking_recv_many(&mut jobs, GROUP_JOBS_MAX) > 0 {
         syncs.begin();
-        writer.write(jobs.drain(..).collect());
+        writer.write(&mut jobs);
         syncs.end();
         if queue.is_empty() {
             writer.prepare();
@@ -129,29 +93,59 @@ async fn write_on_a_task<RT: AsyncRuntime>(
         if jobs.iter().any(|job| job.seal) && jobs.iter().any(|job| !job.records.is_empty()) {
             RT::sleep(sync).await;
         }
-        writer.write(jobs.drain(..).collect());
+        writer.write(&mut jobs);
         syncs.end();
     }
 }
 
 /// The writer without its queue and thread.
-struct Writer {
-    stream: RecordStream,
-    segments: Segments,
-    summary: Summary,
-    reached: Reached,
-    stopped: Option<StopReason>,
+pub(super) struct Writer {
+    pub(super) stream: RecordStream,
+    pub(super) segments: Segments,
+    pub(super) summary: Summary,
+    pub(super) reached: Reached,
+    pub(super) stopped: Option<StopReason>,
 }
 
 impl Writer {
+    /// Starts the writer. It ends when every sender is dropped and all jobs are written. Then the
+    /// returned receiver resolves. The writer raises `reached` after each sync, before it reports the
+    /// results.
+    pub(super) fn start<RT: AsyncRuntime>(
+        self,
+        syncs: Arc<SyncTimer<RT::Instant>>,
+        execution: Execution,
+        supervisor: &Supervisor,
+    ) -> io::Result<(mpsc::Sender<Job<RT>>, oneshot::Receiver<()>)> {
+        let (jobs, queue) = mpsc::channel(JOBS_MAX);
+        let (ended, end) = oneshot::channel();
+        match execution {
+            Execution::Threads => {
+                let supervisor = supervisor.clone();
+                let run = move || {
+                    supervisor.run(TASK, || write_on_a_thread(self, queue, &syncs));
+                    drop(ended);
+                };
+                std::thread::Builder::new().name("leasehold-log".to_owned()).spawn(run)?;
+            }
+            Execution::Tasks { sync } => {
+                let run = async move {
+                    write_on_a_task(self, queue, &syncs, sync).await;
+                    drop(ended);
+                };
+                drop(supervisor.start(TASK, || SupervisedRuntime::<RT>::spawn(run)));
+            }
+        }
+        Ok((jobs, end))
+    }
+
     /// Writes all jobs as one group, then reports the results in order.
-    fn write<RT: AsyncRuntime>(&mut self, jobs: VecDeque<Job<RT>>) {
+    fn write<RT: AsyncRuntime>(&mut self, jobs: &mut Vec<Job<RT>>) {
         let records: Vec<&LogRecord> = jobs.iter().flat_map(|job| &job.records).collect();
         let seal = jobs.iter().any(|job| job.seal);
         let result = self.write_group(&records, seal);
-        let result = result.as_ref().map(|_| ());
-        for job in jobs {
-            job.done.report(result);
+        for job in jobs.drain(..) {
+            job.done.report(&result);
         }
     }
 

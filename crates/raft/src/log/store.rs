@@ -13,7 +13,7 @@ use openraft_rt::AsyncRuntime;
 use parking_lot::RwLock;
 use tokio::sync::{mpsc, oneshot};
 
-use super::flusher::{self, Completion, Job};
+use super::flusher::{Completion, Job, Writer};
 use super::memory::MemoryLog;
 use super::record::LogRecord;
 use super::recover::OpenLog;
@@ -23,6 +23,9 @@ use crate::identity::ClusterIdentity;
 use crate::library::supervisor::Supervisor;
 use crate::library::types::{Entry, LogId, Types, Vote};
 
+/// Bytes of entries in one append message.
+const APPEND_BYTES_MAX: u64 = 1 << 20;
+
 /// Reads the log. Cheap to clone; never waits for the disk.
 ///
 /// One writer (the consensus task) and several readers (one for each follower, one for `apply`)
@@ -30,7 +33,6 @@ use crate::library::types::{Entry, LogId, Types, Vote};
 #[derive(Clone, Debug)]
 pub(crate) struct LogReader {
     memory: Arc<RwLock<MemoryLog>>,
-    append_bytes_max: u64,
 }
 
 impl LogReader {
@@ -58,22 +60,15 @@ pub(crate) struct Sealer<RT: AsyncRuntime> {
     jobs: mpsc::WeakSender<Job<RT>>,
 }
 
-impl<RT: AsyncRuntime> Clone for Sealer<RT> {
-    fn clone(&self) -> Self {
-        Self { jobs: self.jobs.clone() }
-    }
-}
-
 impl<RT: AsyncRuntime> Sealer<RT> {
     /// Writes one more group, and returns when the group is synced.
     pub(crate) async fn seal(&self) -> io::Result<()> {
         let (waiter, sealed) = oneshot::channel();
         let job = Job { records: Vec::new(), seal: true, done: Completion::Waiter(waiter) };
-        let ended = || io::Error::other("the log's writer has ended");
-        let jobs = self.jobs.upgrade().ok_or_else(ended)?;
-        jobs.send(job).await.map_err(|_| ended())?;
+        let jobs = self.jobs.upgrade().ok_or_else(writer_ended)?;
+        jobs.send(job).await.map_err(|_| writer_ended())?;
         drop(jobs);
-        sealed.await.map_err(|_| ended())?
+        sealed.await.map_err(|_| writer_ended())?
     }
 }
 
@@ -97,7 +92,6 @@ impl<RT: AsyncRuntime> LogStore<RT> {
     /// receiver resolves when the store has been dropped and all its records are on disk.
     pub(crate) fn start(
         recovered: OpenLog,
-        append_bytes_max: usize,
         execution: Execution,
         identity: ClusterIdentity,
         reached: Reached,
@@ -107,19 +101,9 @@ impl<RT: AsyncRuntime> LogStore<RT> {
         memory.range(..).try_for_each(|entry| learn_cluster(&identity, entry))?;
         let summary = memory.summary();
         let syncs = Arc::new(SyncTimer::new());
-        let (jobs, ended) = flusher::start(
-            stream,
-            segments,
-            summary,
-            reached,
-            syncs.clone(),
-            execution,
-            supervisor,
-        )?;
-        let reader = LogReader {
-            memory: Arc::new(RwLock::new(memory)),
-            append_bytes_max: append_bytes_max as u64,
-        };
+        let writer = Writer { stream, segments, summary, reached, stopped: None };
+        let (jobs, ended) = writer.start(syncs.clone(), execution, supervisor)?;
+        let reader = LogReader { memory: Arc::new(RwLock::new(memory)) };
         Ok((Self { reader, jobs, identity, committed: None, won: None, syncs }, ended))
     }
 
@@ -144,8 +128,12 @@ impl<RT: AsyncRuntime> LogStore<RT> {
         records.splice(..0, self.won.take().map(LogRecord::Vote));
         records.extend(self.committed.take().map(LogRecord::Committed));
         let job = Job { records, seal, done };
-        self.jobs.send(job).await.map_err(|_| io::Error::other("the log's writer has ended"))
+        self.jobs.send(job).await.map_err(|_| writer_ended())
     }
+}
+
+fn writer_ended() -> io::Error {
+    io::Error::other("the log's writer has ended")
 }
 
 fn learn_cluster(identity: &ClusterIdentity, entry: &Entry) -> io::Result<()> {
@@ -158,7 +146,7 @@ fn learn_cluster(identity: &ClusterIdentity, entry: &Entry) -> io::Result<()> {
 impl<RT: AsyncRuntime> RaftLogStorage<Types<RT>> for LogStore<RT> {
     type LogReader = LogReader;
 
-    async fn get_log_state(&mut self) -> Result<LogState<Types<RT>>, io::Error> {
+    async fn get_log_state(&mut self) -> io::Result<LogState<Types<RT>>> {
         let memory = self.reader.memory.read();
         Ok(LogState { last_purged_log_id: memory.purged(), last_log_id: memory.last() })
     }
@@ -169,7 +157,7 @@ impl<RT: AsyncRuntime> RaftLogStorage<Types<RT>> for LogStore<RT> {
 
     /// Returns when the vote is synced and a seal is written after it. Recovery never drops a
     /// sealed vote as an unfinished write.
-    async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
+    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let stored = self.reader.memory.read().vote;
         if vote.committed && stored.is_some_and(|stored| stored.leader_id == vote.leader_id) {
             (self.won, self.reader.memory.write().vote) = (Some(*vote), Some(*vote));
@@ -177,26 +165,22 @@ impl<RT: AsyncRuntime> RaftLogStorage<Types<RT>> for LogStore<RT> {
         }
         let (waiter, sealed) = oneshot::channel();
         self.submit(vec![LogRecord::Vote(*vote)], true, Completion::Waiter(waiter)).await?;
-        sealed.await.map_err(|_| io::Error::other("the log's writer has ended"))??;
+        sealed.await.map_err(|_| writer_ended())??;
         self.reader.memory.write().vote = Some(*vote);
         Ok(())
     }
 
-    async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
+    async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         self.reader.memory.write().committed = committed;
         self.committed = Some(committed);
         Ok(())
     }
 
-    async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
+    async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
         Ok(self.reader.memory.read().committed)
     }
 
-    async fn append<I>(
-        &mut self,
-        entries: I,
-        callback: IOFlushed<Types<RT>>,
-    ) -> Result<(), io::Error>
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types<RT>>) -> io::Result<()>
     where
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
@@ -213,12 +197,12 @@ impl<RT: AsyncRuntime> RaftLogStorage<Types<RT>> for LogStore<RT> {
         self.submit(records, false, Completion::Flushed(callback)).await
     }
 
-    async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {
+    async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> io::Result<()> {
         self.reader.memory.write().truncate_after(last_log_id);
         self.submit(vec![LogRecord::TruncatedAfter(last_log_id)], false, Completion::Nobody).await
     }
 
-    async fn purge(&mut self, log_id: LogId) -> Result<(), io::Error> {
+    async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
         self.reader.memory.write().purge(log_id);
         self.submit(vec![LogRecord::Purged(log_id)], false, Completion::Nobody).await
     }
@@ -228,20 +212,16 @@ impl<RT: AsyncRuntime> RaftLogReader<Types<RT>> for LogReader {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
-    ) -> Result<Vec<Entry>, io::Error> {
+    ) -> io::Result<Vec<Entry>> {
         Ok(self.memory.read().range(range).cloned().collect())
     }
 
-    async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
+    async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
         Ok(self.memory.read().vote)
     }
 
     /// Returns no more entries than fit into one message to a peer.
-    async fn limited_get_log_entries(
-        &mut self,
-        start: u64,
-        end: u64,
-    ) -> Result<Vec<Entry>, io::Error> {
-        Ok(self.memory.read().limited(start, end, self.append_bytes_max))
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
+        Ok(self.memory.read().limited(start, end, APPEND_BYTES_MAX))
     }
 }

@@ -18,7 +18,6 @@ use openraft::raft::{AppendEntriesResponse, StreamAppendError};
 use openraft_rt::AsyncRuntime;
 
 use crate::barrier::ReadPoints;
-use crate::config::Limits;
 use crate::config::execution::Execution;
 use crate::leadership::election::Elections;
 use crate::library::types::{AppendRequest, Types, Vote};
@@ -33,6 +32,10 @@ use crate::propose::{Intake, forwarded};
 use crate::state_machine::snapshot::SnapshotFile;
 use crate::state_machine::{Snapshot, StateMachine};
 
+/// Bytes of the largest snapshot that a peer may send. It is collected in memory before it is
+/// installed.
+const SNAPSHOT_BYTES_MAX: u64 = 4 << 30;
+
 pub(crate) struct Handler<RT: AsyncRuntime> {
     pub(crate) raft: Raft<Types<RT>, StateMachine>,
     pub(crate) auth: Arc<PeerAuth>,
@@ -42,7 +45,6 @@ pub(crate) struct Handler<RT: AsyncRuntime> {
     pub(crate) snapshots: SnapshotFile,
     pub(crate) intake: Intake<RT>,
     pub(crate) read_points: ReadPoints<RT>,
-    pub(crate) limits: Limits,
     pub(crate) execution: Execution,
 }
 
@@ -221,7 +223,7 @@ impl<RT: AsyncRuntime> Handler<RT> {
     ) -> ReplyFuture<pb::SnapshotReply> {
         let (raft, sealer) = (self.raft.clone(), self.sealer.clone());
         let (auth, snapshots) = (self.auth.clone(), self.snapshots.clone());
-        let (execution, size_max) = (self.execution, self.limits.snapshot_bytes_max);
+        let (execution, size_max) = (self.execution, SNAPSHOT_BYTES_MAX);
         self.answer(&call, async move {
             let (vote, document) = gather(chunks, size_max).await?;
             let bytes = document.clone();

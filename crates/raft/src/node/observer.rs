@@ -12,7 +12,7 @@ use openraft::type_config::alias::WatchReceiverOf;
 use openraft::{Instant, Raft, ServerState};
 use openraft_rt::AsyncRuntime;
 
-use crate::config::timing::Timing;
+use crate::config::timing::{IDLE_MAX, Timing};
 use crate::config::{Member, NodeConfig, SnapshotPolicy};
 use crate::library::types::{Metrics, Types};
 use crate::log::store::LogReader;
@@ -125,7 +125,7 @@ impl<RT: AsyncRuntime> Observer<RT> {
             () = stopped => return false,
             changed = self.metrics.changed() => changed.is_ok(),
             changed = self.progress.changed() => changed.is_ok(),
-            () = RT::sleep(self.timing.turn) => true,
+            () = RT::sleep(IDLE_MAX) => true,
         };
         if !watched {
             self.notice_a_death();

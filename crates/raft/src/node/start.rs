@@ -196,16 +196,9 @@ async fn start<RT: AsyncRuntime>(
         directory.clone(),
         note_every,
     ));
-    let (append_bytes_max, execution) = (config.limits.append_bytes_max, config.execution);
-    let (store, ended) = LogStore::<RT>::start(
-        recovered,
-        append_bytes_max,
-        execution,
-        cluster,
-        reached,
-        &supervisor,
-    )
-    .map_err(storage)?;
+    let execution = config.execution;
+    let (store, ended) = LogStore::<RT>::start(recovered, execution, cluster, reached, &supervisor)
+        .map_err(storage)?;
     let (log, sealer) = (store.reader(), store.sealer());
 
     let peers = Arc::new(Peers::new(transport, auth.clone(), execution));
@@ -320,7 +313,6 @@ impl<RT: AsyncRuntime> Parts<RT> {
             snapshots,
             intake: intake.clone(),
             read_points: read_points.clone(),
-            limits: config.limits.clone(),
             execution: config.execution,
         };
         let (observer, status) = Observer::new(

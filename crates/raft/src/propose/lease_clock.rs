@@ -5,18 +5,21 @@
 //! its own clock. The new leader continues from this anchor. It never adds more time than has really
 //! passed, apart from the drift of its clock. So lease time never advances faster than real time,
 //! and never goes back.
-//!
-//! One iteration of the proposer's loop adds at most [`ADVANCE_MAX`]. After a longer
-//! pause the rest is dropped, because a leader that was frozen must not expire leases whose
-//! renewals still wait in its sockets.
 
 use std::time::Duration;
 
 use leasehold_clock::Reading;
 use leasehold_types::LeaseTime;
 
-use crate::config::timing::ADVANCE_MAX;
+use crate::config::timing::{ADVANCE_MAX, IDLE_MAX};
 use crate::state_machine::progress::Anchor;
+
+/// The most that one iteration of the proposer's loop adds to lease time. The rest of a longer
+/// pause is dropped, because a leader that was frozen must not expire leases whose renewals still
+/// wait in its sockets.
+const ADVANCE_MAX: Duration = Duration::from_secs(1);
+// No time is dropped while the loop runs normally.
+const _: () = assert!(IDLE_MAX.as_millis() * 4 <= ADVANCE_MAX.as_millis());
 
 /// The leader's lease clock. Each leadership has its own.
 #[derive(Clone, Debug)]

@@ -42,7 +42,7 @@ use self::proposal::Reply;
 use self::queue::Queue;
 use self::queued::{Origin, Queued, Waiter};
 use crate::config::Limits;
-use crate::config::timing::Timing;
+use crate::config::timing::{IDLE_MAX, Timing};
 use crate::library::types::Types;
 use crate::peer::calls::Peers;
 use crate::peer::latency::Latencies;
@@ -216,7 +216,7 @@ impl<RT: AsyncRuntime> Proposer<RT> {
     /// Refuses commands that have waited too long. They were never sent, so they had no effect.
     fn answer_overdue(&mut self, leader_view: &LeaderView) {
         let now = RT::Instant::now();
-        let is_early = |searched| now.saturating_duration_since(searched) < self.timing.turn;
+        let is_early = |searched| now.saturating_duration_since(searched) < IDLE_MAX;
         if self.state.searched.is_some_and(is_early) {
             return;
         }
@@ -286,7 +286,7 @@ impl<RT: AsyncRuntime> Proposer<RT> {
 
     /// How long to sleep if no event comes.
     fn idle_for(&self, leader_view: &LeaderView) -> Duration {
-        let mut idle = self.timing.turn;
+        let mut idle = IDLE_MAX;
         if matches!(leader_view, LeaderView::Leading { .. }) {
             let next = self.until_next_batch();
             idle = if next.is_zero() { idle } else { idle.min(next) };

@@ -306,7 +306,7 @@ impl Plan {
             ttl_ms: (ttl_least, ttl_least + chance.u64(200..3_000)),
             timing: Timing {
                 replace_emptied,
-                ..if chance.bool() { Timing::quick() } else { Timing::steady() }
+                ..if chance.bool() { Timing::quick() } else { steady_timing() }
             },
             settings: Settings {
                 ttl_min: LeaseTtl::from_ms(1_000).expect("a second is a ttl"),
@@ -457,4 +457,9 @@ impl fmt::Display for Mutation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&word(self))
     }
+}
+
+/// The timing for networks or machines that sometimes stall.
+fn steady_timing() -> Timing {
+    Timing::new(Duration::from_millis(100), Duration::from_millis(500), Duration::from_secs(1))
 }
