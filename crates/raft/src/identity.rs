@@ -14,7 +14,8 @@ use crate::library::types::{ClusterKey, Membership};
 /// clusters took it in at the same moment.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error(
-    "this node belongs to cluster {own:?}, but was made a member of {listed:?}; empty its data directory"
+    "this node belongs to cluster {own:?}, but was made a member of {listed:?}; empty its \
+     data directory"
 )]
 pub(crate) struct OtherCluster {
     own: ClusterId,

@@ -44,6 +44,7 @@ mod node;
 mod offline;
 mod peer;
 mod propose;
+mod replica;
 mod secret;
 mod state_machine;
 mod status;

@@ -132,7 +132,10 @@ impl StateMachine {
             .as_mut()
             .ok_or_else(|| unreadable("the cluster is not initialised".to_owned()))?;
         if batch.version > state.version() {
-            tracing::info!(version = %batch.version, "all members read a new version of the data, so the log uses it now");
+            tracing::info!(
+                version = %batch.version,
+                "all members read a new version of the data, so the log uses it now"
+            );
         }
         let applied = state.apply_batch(&batch);
         let change = AppliedBatch {
@@ -144,9 +147,9 @@ impl StateMachine {
         Ok((EntryOutcomes(applied.outcomes), change))
     }
 
-    /// At the first entry of a leadership, records the lease time and this node's clock. The clock is
-    /// read after the entry was applied, because a late reading can only make leases longer, but an
-    /// early one could end them too early.
+    /// At the first entry of a leadership, records the lease time and this node's clock. The clock
+    /// is read after the entry was applied, because a late reading can only make leases longer, but
+    /// an early one could end them too early.
     fn set_anchor(&mut self, term: u64) {
         if self.anchor.is_none_or(|anchor| anchor.term < term) {
             let at = self.state.as_ref().map(LeaseState::now).unwrap_or_default();

@@ -7,7 +7,7 @@ use leasehold_host::TaskFailure;
 use leasehold_types::{FencingToken, LeaseTime, NodeId, Revision};
 
 use crate::config::Member;
-use crate::watched::{Publisher, Watched, watched};
+use crate::watched::{Publisher, watched};
 
 /// The status of a node, as of its last update.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,7 +76,8 @@ pub enum NodeFailure {
     },
     /// The cluster goes on without this node.
     #[error(
-        "this node was removed from its cluster; to add it again, stop it, empty its data directory, start it, and run `leasehold cluster add`"
+        "this node was removed from its cluster; to add it again, stop it, empty its data \
+         directory, start it, and run `leasehold cluster add`"
     )]
     Removed,
     /// An essential background task has ended.
@@ -85,37 +86,30 @@ pub enum NodeFailure {
 }
 
 /// The first failure of a node, if there was one. All clones share one value.
-#[derive(Clone)]
-pub(crate) struct Failure {
-    publisher: Arc<Publisher<Option<NodeFailure>>>,
-    watched: Watched<Option<NodeFailure>>,
-}
+#[derive(Clone, Debug)]
+pub(crate) struct Failure(Arc<Publisher<Option<NodeFailure>>>);
 
 impl Failure {
     pub(crate) fn none() -> Self {
-        let (publisher, watched) = watched(None);
-        Self { publisher: Arc::new(publisher), watched }
+        Self(Arc::new(watched(None).0))
     }
 
     /// Records a failure. Only the first one is kept, because later ones are often its
     /// consequences.
     pub(crate) fn record(&self, failure: NodeFailure) {
-        self.publisher.send_if_modified(|first| {
-            let changes = first.is_none();
+        self.0.send_if_modified(|first| {
+            let is_first = first.is_none();
             first.get_or_insert(failure);
-            changes
+            is_first
         });
     }
 
     pub(crate) fn get(&self) -> Option<NodeFailure> {
-        self.watched.borrow().clone()
+        self.0.borrow().clone()
     }
 
     pub(crate) async fn wait(&self) -> NodeFailure {
-        match self.watched.clone().wait_for(Option::is_some).await {
-            Ok(Some(failure)) => failure,
-            // Cannot happen: `self` keeps the sender, so the channel stays open.
-            Ok(None) | Err(_) => std::future::pending().await,
-        }
+        let failure = self.0.subscribe().wait_for(Option::is_some).await;
+        failure.ok().flatten().expect("`self` keeps the channel open")
     }
 }

@@ -9,8 +9,6 @@ use std::sync::Arc;
 use parking_lot::{RwLock, RwLockReadGuard};
 use tokio::sync::Notify;
 
-use crate::propose::in_flight::Target;
-
 /// The sender is gone, so the value cannot change any more.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the value cannot change any more, because its sender is gone")]
@@ -48,6 +46,10 @@ pub(crate) fn watched<T>(value: T) -> (Publisher<T>, Watched<T>) {
 }
 
 impl<T> Publisher<T> {
+    pub(crate) fn subscribe(&self) -> Watched<T> {
+        Watched { channel: self.0.clone(), seen: self.0.state.read().version }
+    }
+
     /// Replaces the value and wakes the receivers.
     pub(crate) fn send_replace(&self, value: T) {
         self.send_if_modified(|current| {

@@ -2,9 +2,9 @@
 //!
 //! Without this, a node whose proposer has died could still win elections, but would grant no
 //! leases. The consensus library has core tasks too, for example those that replicate to a peer,
-//! and drops most of their join handles. So the library runs on [`SupervisedRuntime`], a wrapper of the
-//! runtime. It gives each task the supervisor of the task that spawned it, and reports panics to
-//! that supervisor.
+//! and drops most of their join handles. So the library runs on [`SupervisedRuntime`], a wrapper of
+//! the runtime. It gives each task the supervisor of the task that spawned it, and reports panics
+//! to that supervisor.
 
 use std::future::Future;
 use std::io;
@@ -16,7 +16,6 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use leasehold_host::TaskFailure;
 use openraft_rt::{AsyncRuntime, OptionalSend, task_local};
-use parking_lot::Mutex;
 
 task_local! {
     static SUPERVISOR: Supervisor;
@@ -35,8 +34,8 @@ impl Supervisor {
         Self { task: "node", report: Arc::new(report) }
     }
 
-    /// Runs `start`, and supervises the tasks that `start` spawns on [`SupervisedRuntime`], directly or
-    /// through other tasks. Their failures are reported under the name `task`.
+    /// Runs `start`, and supervises the tasks that `start` spawns on [`SupervisedRuntime`],
+    /// directly or through other tasks. Their failures are reported under the name `task`.
     pub(crate) fn start<T>(&self, task: &'static str, start: impl FnOnce() -> T) -> T {
         SUPERVISOR.sync_scope(Self { task, report: self.report.clone() }, start)
     }

@@ -109,8 +109,8 @@ pub(super) struct Writer {
 
 impl Writer {
     /// Starts the writer. It ends when every sender is dropped and all jobs are written. Then the
-    /// returned receiver resolves. The writer raises `reached` after each sync, before it reports the
-    /// results.
+    /// returned receiver resolves. The writer raises `reached` after each sync, before it reports
+    /// the results.
     pub(super) fn start<RT: AsyncRuntime>(
         self,
         syncs: Arc<SyncTimer<RT::Instant>>,

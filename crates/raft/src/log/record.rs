@@ -7,7 +7,7 @@
 //! | kind | record          | layout                                                        |
 //! |------|-----------------|---------------------------------------------------------------|
 //! | 1    | vote            | `term u64, node u64, committed u8`                            |
-//! | 2    | entry           | `log id, what u8, bytes`; what: 0 blank, 1 batch, 2 members     |
+//! | 2    | entry           | `log id, what u8, bytes`; what: 0 blank, 1 batch, 2 members   |
 //! | 3    | truncated after | optional log id                                               |
 //! | 4    | purged          | log id                                                        |
 //! | 5    | committed       | optional log id                                               |

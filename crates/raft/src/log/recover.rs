@@ -27,7 +27,10 @@ pub(crate) enum RecoverError {
     #[error(transparent)]
     Stream(#[from] OpenError),
     /// A record has the right checksum, but cannot be decoded.
-    #[error("the log cannot be read in segment {}, byte {}: {record}; {ADVICE}", .position.segment, .position.offset)]
+    #[error(
+        "the log cannot be read in segment {}, byte {}: {record}; {ADVICE}",
+        .position.segment, .position.offset
+    )]
     Record {
         /// The start of the record's group.
         position: GroupPosition,

@@ -17,40 +17,34 @@
 
 mod replace;
 
-use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future;
 use leasehold_api::Problem;
-use leasehold_api::pb::peer::v1 as pb;
 use leasehold_core::{DataVersion, LeaseState, Settings};
 use leasehold_types::{BadField, ClusterId, Fault, MembersRefusal, Name, NodeId};
 use openraft::async_runtime::WatchReceiver;
-use openraft::errors::{ChangeMembershipError, ClientWriteError, InitializeError, RaftError};
+use openraft::errors::ChangeMembershipError::{InProgress, UncommittedLeaderLog};
+use openraft::errors::ClientWriteError::{
+    ChangeMembershipError, ForwardToLeader, PreconditionFailed,
+};
+use openraft::errors::RaftError;
 use openraft::raft::Precondition;
-use openraft::{ChangeMembers, Instant, Raft, ServerState};
+use openraft::{ChangeMembers, Instant, ServerState};
 use openraft_rt::AsyncRuntime;
 use rand::Rng;
 
 use crate::barrier::ReadPoints;
-use crate::config::timing::Timing;
 use crate::config::{ClusterInit, Member};
 use crate::library::types::{
-    ClusterKey, LogId, MemberRecord, Membership, Metrics, Types, leavers, records,
+    ClusterKey, LogId, MemberRecord, Membership, Metrics, leavers, records,
 };
-use crate::peer::auth::PeerAuth;
-use crate::peer::calls::Peers;
-use crate::peer::latency::Latencies;
-use crate::peer::leader_view::{LeaderView, LeaderWatch};
-use crate::peer::quorum_gate::QuorumGate;
-use crate::peer::transport::{Lane, PeerFault, rpc};
+use crate::peer::leader_view::LeaderView;
+use crate::peer::transport::Lane;
+use crate::replica::Replica;
 use crate::secret::ClusterSecret;
-use crate::state_machine::StateMachine;
-use crate::state_machine::progress::Progress;
-use crate::status::Failure;
-use crate::watched::Watched;
 
 /// The largest number of voters. More would make every write slower, and no cluster safer.
 const VOTERS_MAX: u64 = 9;
@@ -103,19 +97,11 @@ impl CommittedMembers {
 
 /// Initialises the cluster and changes its members, one change at a time.
 pub(crate) struct Members<RT: AsyncRuntime> {
-    pub(crate) raft: Raft<Types<RT>, StateMachine>,
-    pub(crate) peers: Arc<Peers<RT>>,
-    pub(crate) auth: Arc<PeerAuth>,
-    pub(crate) leader_view: LeaderWatch<RT>,
-    pub(crate) progress: Watched<Progress>,
-    pub(crate) read_points: ReadPoints<RT>,
-    pub(crate) quorum: Arc<QuorumGate<RT>>,
-    pub(crate) latencies: Arc<Latencies<RT>>,
+    pub(crate) replica: Arc<Replica<RT>>,
+    pub(crate) read_points: Arc<ReadPoints<RT>>,
     pub(crate) cluster_name: Name,
     /// The settings of a cluster that this node initialises.
     pub(crate) settings: Settings,
-    pub(crate) timing: Timing,
-    pub(crate) failure: Failure,
     pub(crate) changing: tokio::sync::Mutex<()>,
 }
 
@@ -125,11 +111,11 @@ impl<RT: AsyncRuntime> Members<RT> {
     pub(crate) async fn init(&self, cluster_init: ClusterInit) -> Result<ClusterId, Problem> {
         let ClusterInit { members, state } = cluster_init;
         let _changing = self.changing.lock().await;
-        if let Some(cluster) = self.auth.cluster() {
+        if let Some(cluster) = self.replica.peers.auth.cluster() {
             let cluster_id = cluster.id.to_string();
             return Err(MembersRefusal::AlreadyInitialised { cluster_id }.into());
         }
-        let own = self.auth.own();
+        let own = self.replica.own();
         if !members.contains(own) {
             let allowed =
                 format!("a list with the node that initialises the cluster, {}", own.name);
@@ -139,56 +125,41 @@ impl<RT: AsyncRuntime> Members<RT> {
         check_names(&members, &members)?;
         let secret = ClusterSecret::draw::<RT>();
         let id = ClusterId::generate(&self.cluster_name, RT::thread_rng().next_u64());
-        self.auth.adopt(secret);
+        self.replica.peers.auth.adopt(secret);
         self.introduce_to_all(members.iter().filter(|member| *member != own)).await?;
         let state = state.unwrap_or_else(|| LeaseState::new(self.settings.clone()));
         // All members are up now. Later, a member that is down would keep the log at the oldest
         // version.
-        let directory = self.leader_view.directory();
+        let directory = &self.replica.directory;
         let version = members.iter().map(|member| directory.version(member.node_id())).min();
         let initial_state =
             state.with_version(version.unwrap_or(DataVersion::OLDEST)).snapshot().into();
         let cluster = Arc::new(ClusterKey { id: id.clone(), secret, initial_state });
-        let names = names(&members);
-        match self.raft.initialize(records(members, &cluster, &Arc::default())).await {
+        let (members, records) = (names(&members), records(members, &cluster, &Arc::default()));
+        match self.replica.raft.initialize(records).await {
             Ok(()) => {
-                tracing::info!(cluster = %id, members = names, "this node has initialised a cluster");
+                tracing::info!(cluster = %id, members, "this node has initialised a cluster");
                 Ok(id)
             }
             Err(RaftError::Fatal(_)) => Err(Fault::ShuttingDown.into()),
-            Err(RaftError::APIError(
-                InitializeError::NotAllowed(_) | InitializeError::NotInMembers(_),
-            )) => Err(MembersRefusal::HasVoted.into()),
+            Err(RaftError::APIError(_)) => Err(MembersRefusal::HasVoted.into()),
         }
-    }
-
-    /// Asks a node which members it knows. A node of another cluster refuses the call.
-    pub(crate) async fn introduce_to(
-        &self,
-        node: &Member,
-    ) -> Result<pb::IntroduceReply, PeerFault> {
-        let call = rpc::Introduce(pb::IntroduceRequest {});
-        self.peers.call(node, Lane::Urgent, call, self.timing.answer_max).await
     }
 
     /// Calls all nodes that are to become members.
     async fn introduce_to_all(&self, nodes: impl Iterator<Item = &Member>) -> Result<(), Problem> {
         let calls = nodes.map(|node| async move {
-            self.introduce_to(node).await.map_err(|fault| MembersRefusal::CannotJoin {
-                name: node.name.to_string(),
-                address: node.peer_address.to_string(),
-                why: fault.to_string(),
-            })
+            let reply = self.replica.introduce_to(node, Lane::Urgent).await;
+            reply.map_err(|fault| cannot_join(node, fault))
         });
-        future::join_all(calls).await.into_iter().collect::<Result<Vec<_>, _>>()?;
-        Ok(())
+        future::join_all(calls).await.into_iter().try_for_each(|reply| Ok(reply.map(drop)?))
     }
 
     /// Calls members at new addresses. Both sides of such a call verify each other, and then put
     /// the other's addresses into their directories. So they can elect a leader, which writes the
     /// addresses to the log ([`Self::reconcile`]).
     pub(crate) async fn readdress(&self, nodes: &[Member]) -> Result<bool, Problem> {
-        let listed = self.raft.metrics().borrow_watched().membership_config.clone();
+        let listed = self.replica.metrics().membership_config;
         let logged = |node: &Member| Some(&listed.membership().get_node(&node.node_id())?.member);
         let left = leavers(listed.membership());
         let has_left = |node: &Member| left.iter().any(|old| old.disk_id == node.disk_id);
@@ -199,7 +170,7 @@ impl<RT: AsyncRuntime> Members<RT> {
         // secret.
         let is_member =
             |node: &&Member| logged(node).is_some_and(|old| old.disk_id == node.disk_id);
-        let (members, own) = (nodes.iter().filter(is_member), self.auth.own());
+        let (members, own) = (nodes.iter().filter(is_member), self.replica.own());
         let reached = self.introduce_to_all(members.clone().filter(|node| *node != own)).await;
         if members.into_iter().all(|node| logged(node) == Some(node)) {
             return Ok(true);
@@ -216,7 +187,7 @@ impl<RT: AsyncRuntime> Members<RT> {
         remove: &BTreeSet<NodeId>,
     ) -> Result<MembersChange, Problem> {
         let _changing = self.changing.lock().await;
-        let cluster = self.auth.cluster().ok_or_else(|| self.no_leader())?;
+        let cluster = self.replica.peers.auth.cluster().ok_or_else(|| self.no_leader())?;
         let metrics = self.as_leader()?;
         let known = metrics.membership_config.membership().clone();
         if let [_, goal] = known.get_joint_config().as_slice() {
@@ -232,27 +203,12 @@ impl<RT: AsyncRuntime> Members<RT> {
         }
         let voters: BTreeSet<NodeId> = known.voter_ids().collect();
         let added: BTreeSet<NodeId> = add.iter().map(Member::node_id).collect();
-        let after: BTreeSet<NodeId> = voters.union(&added).copied().collect();
-        let mut after: BTreeSet<NodeId> = after.difference(remove).copied().collect();
+        let mut after = &(&voters | &added) - remove;
         check_size(after.len())?;
         let stay = known.nodes().filter(|(id, _)| !remove.contains(id));
-        let stay = stay.map(|(_, record)| record.member.clone());
-        let stay: Vec<Member> = stay.collect();
+        let stay: Vec<Member> = stay.map(|(_, record)| record.member.clone()).collect();
         check_names(&add, &[&stay[..], &new].concat())?;
-        for node in &new {
-            let is_there = |old: &&Member| {
-                self.leader_view.directory().member(old).peer_address == node.peer_address
-            };
-            if let Some(old) = stay.iter().find(is_there) {
-                let allowed = format!(
-                    "an address that no member has; to take the place of {0}, run `leasehold cluster replace {0}`",
-                    old.name
-                );
-                return Err(
-                    BadField::new("peer_address", node.peer_address.to_string(), allowed).into()
-                );
-            }
-        }
+        self.check_addresses(&new, &stay)?;
 
         let leaves = |id: &&NodeId| known.get_node(id).is_some() && !voters.contains(id);
         let learners: BTreeSet<NodeId> = remove.iter().filter(leaves).copied().collect();
@@ -276,7 +232,8 @@ impl<RT: AsyncRuntime> Members<RT> {
         if after != voters {
             self.check_majority(&after).await?;
             if remove.contains(&metrics.id) {
-                let has_successor = self.successor(&metrics, |id| after.contains(&id)).is_some();
+                let has_successor =
+                    self.replica.successor(&metrics, |id| after.contains(&id)).is_some();
                 if has_successor || after.is_subset(&voters) {
                     self.hand_over_to_one_of(&metrics, &after).await;
                     return Err(self.no_leader());
@@ -300,12 +257,12 @@ impl<RT: AsyncRuntime> Members<RT> {
     async fn confirm(&self, metrics: &Metrics<RT>) -> Result<MembersChange, Problem> {
         let caught_up = async {
             let point = self.read_points.as_leader().await?;
-            let mut newer = self.raft.metrics();
+            let mut newer = self.replica.raft.metrics();
             let applied = newer.wait_until(|now| now.last_applied >= Some(point)).await;
             applied.map(drop).map_err(|_| Fault::ShuttingDown)
         };
-        let deadline = RT::Instant::now() + self.timing.barrier_deadline;
-        self.latencies.timeout_at(deadline, caught_up).await.ok_or_else(|| self.no_leader())??;
+        let caught_up = self.replica.timeout(self.replica.timing.barrier_deadline, caught_up).await;
+        caught_up.ok_or_else(|| self.no_leader())??;
         let committed = self.committed().map(|list| list.set_by);
         Ok(match committed == *metrics.membership_config.log_id() {
             true => MembersChange::Done,
@@ -324,26 +281,36 @@ impl<RT: AsyncRuntime> Members<RT> {
         let mut left = leavers(known).to_vec();
         for member in members().filter(|member| leave.contains(&member.node_id())) {
             left.retain(|old| old.node_id() != member.node_id());
-            left.push(self.leader_view.directory().member(member));
+            left.push(self.replica.directory.member(member));
         }
         let newest = left[left.len().saturating_sub(LEAVERS_MAX)..].into();
         ChangeMembers::SetNodes(records(members().cloned(), cluster, &newest))
     }
 
+    /// Refuses a new node at the address of a member that stays.
+    fn check_addresses(&self, new: &[Member], stay: &[Member]) -> Result<(), BadField> {
+        let address_of = |old| self.replica.directory.member(old).peer_address;
+        for Member { peer_address, .. } in new {
+            if let Some(old) = stay.iter().find(|old| address_of(*old) == *peer_address) {
+                let allowed = format!(
+                    "an address that no member has; to take the place of {0}, run `leasehold \
+                     cluster replace {0}`",
+                    old.name
+                );
+                return Err(BadField::new("peer_address", peer_address.to_string(), allowed));
+            }
+        }
+        Ok(())
+    }
+
     /// Refuses a node whose program is too old for the log.
     fn check_versions(&self, new: &[Member]) -> Result<(), MembersRefusal> {
-        let used = self.progress.borrow().summary.map_or(DataVersion::OLDEST, |now| now.version);
-        let directory = self.leader_view.directory();
-        match new.iter().find(|node| directory.version(node.node_id()) < used) {
-            None => Ok(()),
-            Some(old) => Err(MembersRefusal::CannotJoin {
-                name: old.name.to_string(),
-                address: old.peer_address.to_string(),
-                why:
-                    "an older version of leasehold runs, which cannot read the log of this cluster"
-                        .to_owned(),
-            }),
-        }
+        let summary = self.replica.progress.borrow().summary;
+        let used = summary.map_or(DataVersion::OLDEST, |now| now.version);
+        let directory = &self.replica.directory;
+        let why = "an older version of leasehold runs, which cannot read the log of this cluster";
+        let old = new.iter().find(|node| directory.version(node.node_id()) < used);
+        old.map_or(Ok(()), |old| Err(cannot_join(old, why)))
     }
 
     /// The members in `add` that cannot vote yet, because they lack too much of the log.
@@ -370,7 +337,7 @@ impl<RT: AsyncRuntime> Members<RT> {
     /// entry, because a member may have died just now, or may answer calls while its disk hangs.
     async fn check_majority(&self, after: &BTreeSet<NodeId>) -> Result<(), Problem> {
         let pulse = Some(self.read_points.through_the_log().await?);
-        let deadline = RT::Instant::now() + self.timing.quorum_timeout;
+        let deadline = RT::Instant::now() + self.replica.timing.quorum_timeout;
         let (voters, needed) = (after.len() as u64, after.len() as u64 / 2 + 1);
         loop {
             let reached = self.as_leader()?.replication.unwrap_or_default();
@@ -379,47 +346,23 @@ impl<RT: AsyncRuntime> Members<RT> {
             if answering >= needed {
                 return Ok(());
             }
-            let hangs = after.iter().any(|id| self.latencies.disk_hangs(*id));
-            let allowance = if hangs { Duration::ZERO } else { self.latencies.allowance() };
+            let hangs = after.iter().any(|id| self.replica.latencies.disk_hangs(*id));
+            let allowance = if hangs { Duration::ZERO } else { self.replica.latencies.allowance() };
             if RT::Instant::now() > deadline + allowance {
-                return Err(
-                    MembersRefusal::MajorityWouldBeLost { voters, needed, answering }.into()
-                );
+                let refusal = MembersRefusal::MajorityWouldBeLost { voters, needed, answering };
+                return Err(refusal.into());
             }
-            RT::sleep(self.timing.heartbeat / 10).await;
+            RT::sleep(self.replica.timing.heartbeat / 10).await;
         }
-    }
-
-    /// The other members, at their current addresses.
-    pub(crate) fn others(&self) -> Vec<Member> {
-        let listed = self.raft.metrics().borrow_watched().membership_config.clone();
-        let others = listed.nodes().filter(|(id, _)| **id != self.auth.own().node_id());
-        others.map(|(_, record)| self.leader_view.directory().member(&record.member)).collect()
-    }
-
-    /// The voter with the longest log, among those that answer this leader and that are `fit`.
-    pub(crate) fn successor(
-        &self,
-        metrics: &Metrics<RT>,
-        fit: impl Fn(NodeId) -> bool,
-    ) -> Option<NodeId> {
-        let reached = metrics.replication.as_ref()?;
-        let trust = self.timing.election_max + self.latencies.allowance();
-        let voters =
-            metrics.membership_config.voter_ids().filter(|id| *id != metrics.id && fit(*id));
-        let voters =
-            voters.filter(|id| self.quorum.silence(*id) < trust && !self.latencies.disk_hangs(*id));
-        let logs = voters.filter_map(|id| Some((reached.get(&id).copied().flatten()?, id)));
-        logs.max_by_key(|(log, id)| (*log, Reverse(self.quorum.silence(*id)))).map(|(_, id)| id)
     }
 
     /// Called on a leader that is to be removed. One of the members that stay completes the change,
     /// so that the cluster is not without a leader afterwards. So no node ever stores a list that
     /// removes it.
     async fn hand_over_to_one_of(&self, metrics: &Metrics<RT>, stay: &BTreeSet<NodeId>) {
-        if let Some(successor) = self.successor(metrics, |id| stay.contains(&id)) {
+        if let Some(successor) = self.replica.successor(metrics, |id| stay.contains(&id)) {
             // Fails only if this node is stopping.
-            let _ = self.raft.trigger().transfer_leader(successor).await;
+            let _ = self.replica.raft.trigger().transfer_leader(successor).await;
         }
     }
 
@@ -448,56 +391,43 @@ impl<RT: AsyncRuntime> Members<RT> {
     ) -> Result<(), Problem> {
         let last_membership_log_id = *metrics.membership_config.log_id();
         let known = Precondition::LastMembershipLogId { last_membership_log_id };
-        let changed = self.raft.change_membership_if(change, false, [known]);
-        let unknown = |why: String| Problem::from(Fault::OutcomeUnknown { why });
-        let deadline = RT::Instant::now() + self.timing.proposal_deadline;
-        match self.latencies.timeout_at(deadline, changed).await {
-            Some(Ok(_)) => Ok(()),
-            Some(Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(
-                ChangeMembershipError::InProgress(_),
-            )))) => {
-                Err(unknown("an earlier change of the members is not committed yet".to_owned()))
+        let changed = self.replica.raft.change_membership_if(change, false, [known]);
+        let unknown = |why: String| Err(Fault::OutcomeUnknown { why }.into());
+        let Replica { latencies, timing, .. } = &*self.replica;
+        let Some(changed) = self.replica.timeout(timing.proposal_deadline, changed).await else {
+            return unknown(latencies.explain("no majority confirmed the change in time"));
+        };
+        let Err(error) = changed else { return Ok(()) };
+        match error.api_error() {
+            Some(ChangeMembershipError(InProgress(_))) => {
+                unknown("an earlier change of the members is not committed yet".to_owned())
             }
-            // The members have changed, or this leadership has only begun. The caller tries again.
-            Some(Err(RaftError::APIError(
-                ClientWriteError::ChangeMembershipError(
-                    ChangeMembershipError::UncommittedLeaderLog(_),
-                )
-                | ClientWriteError::PreconditionFailed(_),
-            ))) => Ok(()),
-            Some(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) => {
-                Err(self.no_leader())
-            }
-            Some(Err(error)) => Err(unknown(error.to_string())),
-            None => {
-                Err(unknown(self.latencies.explain("no majority confirmed the change in time")))
-            }
+            // The members have changed, or this leadership has only begun. The operator retries.
+            Some(ChangeMembershipError(UncommittedLeaderLog(_)) | PreconditionFailed(_)) => Ok(()),
+            Some(ForwardToLeader(_)) => Err(self.no_leader()),
+            _ => unknown(error.to_string()),
         }
     }
 
     fn as_leader(&self) -> Result<Metrics<RT>, Problem> {
-        let metrics = self.raft.metrics().borrow_watched().clone();
-        match metrics.state == ServerState::Leader {
-            true => Ok(metrics),
-            false => Err(self.no_leader()),
-        }
+        let metrics = self.replica.metrics();
+        if metrics.state == ServerState::Leader { Ok(metrics) } else { Err(self.no_leader()) }
     }
 
     fn no_leader(&self) -> Problem {
-        Fault::NoLeader { leader_address: self.leader_view.now().leader_address() }.into()
+        self.replica.no_leader().into()
     }
 
     /// As leader, completes a joint change that an earlier leader began, and keeps names and
     /// addresses in the log up to date. Runs until the node stops.
-    pub(crate) async fn run(self: Arc<Self>, mut stop: Watched<bool>) {
+    pub(crate) async fn run(self: Arc<Self>) {
         loop {
-            let stopped = async { drop(stop.wait_for(|stop| *stop).await) };
             tokio::select! {
                 biased;
-                () = stopped => return,
-                () = RT::sleep(self.timing.leaderless_timeout) => {}
+                () = self.replica.stopped() => return,
+                () = RT::sleep(self.replica.timing.leaderless_timeout) => {}
             }
-            match self.leader_view.now() {
+            match self.replica.leader_view.now() {
                 LeaderView::Leading { .. } => {
                     self.reconcile().await;
                     self.replace_emptied().await;
@@ -512,11 +442,11 @@ impl<RT: AsyncRuntime> Members<RT> {
         let (Ok(_changing), Ok(metrics)) = (self.changing.try_lock(), self.as_leader()) else {
             return;
         };
-        let Some(cluster) = self.auth.cluster() else { return };
+        let Some(cluster) = self.replica.peers.auth.cluster() else { return };
         self.forget_removed();
         let members = metrics.membership_config.membership();
         let moved = members.nodes().filter_map(|(_, record)| {
-            let member = self.leader_view.directory().member(&record.member);
+            let member = self.replica.member(record);
             (member != record.member).then_some(member)
         });
         let moved = records(moved, &cluster, &leavers(members));
@@ -533,24 +463,31 @@ impl<RT: AsyncRuntime> Members<RT> {
     /// Forgets the starts of nodes that are no longer members.
     fn forget_removed(&self) {
         if let Some(list) = self.committed() {
-            self.auth.forget_all_but(&list.members.iter().map(Member::node_id).collect());
+            self.replica
+                .peers
+                .auth
+                .rollback
+                .forget_all_but(&list.members.iter().map(Member::node_id).collect());
         }
     }
 
     /// The newest list of members, if it is committed.
     pub(crate) fn committed(&self) -> Option<CommittedMembers> {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
+        let metrics = self.replica.metrics();
         let listed = &metrics.membership_config;
         let set_by = listed.log_id().filter(|set_by| metrics.last_applied >= Some(*set_by))?;
-        let directory = self.leader_view.directory();
         Some(CommittedMembers {
-            members: listed.nodes().map(|(_, record)| directory.member(&record.member)).collect(),
+            members: listed.nodes().map(|(_, record)| self.replica.member(record)).collect(),
             voters: listed.voter_ids().collect(),
             leavers: leavers(listed.membership()).to_vec(),
             set_by,
         })
     }
+}
+
+fn cannot_join(node: &Member, why: impl ToString) -> MembersRefusal {
+    let (name, address) = (node.name.to_string(), node.peer_address.to_string());
+    MembersRefusal::CannotJoin { name, address, why: why.to_string() }
 }
 
 fn check_size(voters: usize) -> Result<(), MembersRefusal> {

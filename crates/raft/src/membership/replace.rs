@@ -14,29 +14,31 @@ use crate::config::Member;
 impl<RT: AsyncRuntime> Members<RT> {
     /// Takes the next step of such a replacement, if this node leads.
     pub(super) async fn replace_emptied(&self) {
-        let timeout = self.timing.replace_emptied;
+        let timeout = self.replica.timing.replace_emptied;
         let Some(metrics) = self.as_leader().ok().filter(|_| !timeout.is_zero()) else { return };
         let members = metrics.membership_config.membership();
         let voters: BTreeSet<_> = members.voter_ids().collect();
         let learners = || members.nodes().filter(|(id, _)| !voters.contains(id));
         for old in voters.iter().filter(|id| **id != metrics.id) {
-            let silent = self.quorum.silence(*old);
+            let silent = self.replica.quorum.silence(*old);
             let Some(record) = members.get_node(old).filter(|_| silent >= timeout) else {
                 continue;
             };
-            let record = self.leader_view.directory().member(&record.member);
+            let record = self.replica.member(record);
             let has_its_name =
                 |node: &Member| node.name == record.name && node.disk_id != record.disk_id;
-            let waiting = self.peers.who_answers_for(&record, self.timing.connect).await;
+            let waiting =
+                self.replica.peers.who_answers_for(&record, self.replica.timing.connect).await;
             // After the first step, the new node is a learner. If its disk was emptied too, there
             // are several.
             let learners = learners().filter(|(_, learner)| has_its_name(&learner.member));
-            let learner = learners.min_by_key(|(id, _)| self.quorum.silence(**id));
+            let learner = learners.min_by_key(|(id, _)| self.replica.quorum.silence(**id));
             let new = waiting.filter(has_its_name);
             let Some(new) = new.or_else(|| Some(learner?.1.member.clone())) else { continue };
             let same_name = members.nodes().filter(|(_, node)| node.member.name == record.name);
             let leave = same_name.map(|(id, _)| *id).filter(|id| *id != new.node_id()).collect();
-            tracing::info!(name = %record.name, ?silent, "a node on an empty disk replaces a member");
+            let name = &record.name;
+            tracing::info!(%name, ?silent, "a node on an empty disk replaces a member");
             match self.change(vec![new], &leave).await {
                 Ok(_) => return,
                 Err(problem) => tracing::info!(%problem, "the member cannot be replaced yet"),

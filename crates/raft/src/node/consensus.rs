@@ -6,127 +6,114 @@ use std::any::Any;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
 use leasehold_api::Problem;
 use leasehold_core::{Command, LeaseState};
 use leasehold_types::{ClusterId, Fault, NodeId, Source};
+use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
-use openraft_rt::{AsyncRuntime, Instant};
+use openraft_rt::AsyncRuntime;
 
 use crate::barrier::BarrierPassed;
 use crate::config::{ClusterInit, Member};
 use crate::membership::{CommittedMembers, Members, MembersChange};
 use crate::peer::latency::LatencyReport;
+use crate::peer::transport::Lane;
 use crate::propose::proposal::Reply;
 use crate::propose::queued::Origin;
+use crate::replica::Replica;
+
+type NodeIds = BTreeSet<NodeId>;
 
 /// Reads the state, which is `None` before the cluster is initialised.
 pub(crate) type Read = Box<dyn FnOnce(Option<&LeaseState>) + Send>;
 
 /// The methods of [`Node`](crate::Node) with the same names have the documentation.
+#[tonic::async_trait]
 pub(crate) trait Consensus: Any + Send + Sync {
     fn propose(&self, source: Source, command: Command, reply: Reply) -> Result<(), Fault>;
-    fn barrier(&self, passed: BarrierPassed) -> BoxFuture<'_, Option<Result<(), Fault>>>;
     fn latencies(&self) -> LatencyReport;
-    /// Drops `read` if the node is stopping.
-    fn query(&self, read: Read) -> BoxFuture<'_, ()>;
-    fn init(&self, cluster_init: ClusterInit) -> BoxFuture<'_, Result<ClusterId, Problem>>;
-    fn change_members<'a>(
-        &'a self,
-        add: Vec<Member>,
-        remove: &'a BTreeSet<NodeId>,
-    ) -> BoxFuture<'a, Result<MembersChange, Problem>>;
-    fn readdress<'a>(&'a self, nodes: &'a [Member]) -> BoxFuture<'a, Result<bool, Problem>>;
-    fn ping(&self, node_id: NodeId) -> BoxFuture<'_, bool>;
     fn committed_members(&self) -> Option<CommittedMembers>;
-    fn hand_over_to(&self, fit: &dyn Fn(NodeId) -> bool) -> BoxFuture<'_, bool>;
-    fn take_snapshot(&self) -> BoxFuture<'_, ()>;
-    fn shutdown(&self) -> BoxFuture<'_, ()>;
+    fn successor(&self, fit: &dyn Fn(NodeId) -> bool) -> Option<NodeId>;
+    /// `None` after the timeout.
+    async fn barrier(&self, passed: BarrierPassed) -> Option<Result<(), Fault>>;
+    /// Drops `read` if the node is stopping.
+    async fn query(&self, read: Read);
+    async fn init(&self, cluster_init: ClusterInit) -> Result<ClusterId, Problem>;
+    async fn change(&self, add: Vec<Member>, remove: &NodeIds) -> Result<MembersChange, Problem>;
+    async fn readdress(&self, nodes: &[Member]) -> Result<bool, Problem>;
+    async fn ping(&self, node_id: NodeId) -> bool;
+    async fn hand_over_to(&self, successor: Option<NodeId>) -> bool;
+    async fn take_snapshot(&self);
+    async fn shutdown(&self);
 }
 
+#[tonic::async_trait]
 impl<RT: AsyncRuntime> Consensus for Members<RT> {
     fn propose(&self, source: Source, command: Command, reply: Reply) -> Result<(), Fault> {
-        self.read_points.intake.take_in(command, source, Origin::Client, Duration::ZERO, reply)
-    }
-
-    fn barrier(&self, passed: BarrierPassed) -> BoxFuture<'_, Option<Result<(), Fault>>> {
-        let deadline = RT::Instant::now() + self.timing.barrier_deadline;
-        let passed = passed.map(|passed| passed.unwrap_or(Err(Fault::ShuttingDown)));
-        self.latencies.timeout_at(deadline, passed).boxed()
+        self.read_points.queue.submit(command, source, Origin::Client, Duration::ZERO, reply)
     }
 
     fn latencies(&self) -> LatencyReport {
-        self.latencies.report()
-    }
-
-    fn query(&self, read: Read) -> BoxFuture<'_, ()> {
-        let done = self.raft.with_state_machine(|machine| {
-            read(machine.state());
-            Box::pin(async {})
-        });
-        done.map(drop).boxed()
-    }
-
-    fn init(&self, cluster_init: ClusterInit) -> BoxFuture<'_, Result<ClusterId, Problem>> {
-        Self::init(self, cluster_init).boxed()
-    }
-
-    fn change_members<'a>(
-        &'a self,
-        add: Vec<Member>,
-        remove: &'a BTreeSet<NodeId>,
-    ) -> BoxFuture<'a, Result<MembersChange, Problem>> {
-        self.change(add, remove).boxed()
-    }
-
-    fn readdress<'a>(&'a self, nodes: &'a [Member]) -> BoxFuture<'a, Result<bool, Problem>> {
-        Self::readdress(self, nodes).boxed()
-    }
-
-    fn ping(&self, node_id: NodeId) -> BoxFuture<'_, bool> {
-        Box::pin(async move {
-            let member = self.others().into_iter().find(|other| other.node_id() == node_id);
-            let Some(member) = member else { return false };
-            self.introduce_to(&member).await.is_ok()
-        })
+        self.replica.latencies.report()
     }
 
     fn committed_members(&self) -> Option<CommittedMembers> {
         self.committed()
     }
 
-    fn hand_over_to(&self, fit: &dyn Fn(NodeId) -> bool) -> BoxFuture<'_, bool> {
-        let successor = self.successor(&self.raft.metrics().borrow_watched(), fit);
-        let leads = || self.raft.metrics().borrow_watched().state == openraft::ServerState::Leader;
-        Box::pin(async move {
-            let Some(successor) = successor else { return !leads() };
-            tracing::info!(%successor, "handing leadership over");
-            if self.raft.trigger().transfer_leader(successor).await.is_err() {
-                return true;
-            }
-            let id = self.auth.own().node_id();
-            let mut metrics = self.raft.server_metrics();
-            let taken =
-                metrics.wait_until(|now| now.current_leader.is_some_and(|leader| leader != id));
-            let deadline = RT::Instant::now() + self.timing.hand_over;
-            matches!(self.latencies.timeout_at(deadline, taken).await, Some(Ok(_))) || !leads()
-        })
+    fn successor(&self, fit: &dyn Fn(NodeId) -> bool) -> Option<NodeId> {
+        self.replica.successor(&self.replica.metrics(), fit)
     }
 
-    fn take_snapshot(&self) -> BoxFuture<'_, ()> {
-        Box::pin(async {
-            if let Err(error) = self.raft.trigger().snapshot().await {
-                tracing::debug!(%error, "no snapshot, because the node is stopping");
-            }
-        })
+    async fn barrier(&self, passed: BarrierPassed) -> Option<Result<(), Fault>> {
+        let passed = self.replica.timeout(self.replica.timing.barrier_deadline, passed).await?;
+        Some(passed.unwrap_or(Err(Fault::ShuttingDown)))
     }
 
-    fn shutdown(&self) -> BoxFuture<'_, ()> {
-        Box::pin(async {
-            if let Err(error) = self.raft.shutdown().await {
-                tracing::warn!(%error, "the consensus task did not stop cleanly");
-            }
-        })
+    async fn query(&self, read: Read) {
+        let done = self.replica.raft.with_state_machine(|machine| {
+            read(machine.state());
+            Box::pin(async {})
+        });
+        drop(done.await);
+    }
+
+    async fn init(&self, cluster_init: ClusterInit) -> Result<ClusterId, Problem> {
+        Members::init(self, cluster_init).await
+    }
+
+    async fn change(&self, add: Vec<Member>, remove: &NodeIds) -> Result<MembersChange, Problem> {
+        Members::change(self, add, remove).await
+    }
+
+    async fn readdress(&self, nodes: &[Member]) -> Result<bool, Problem> {
+        Members::readdress(self, nodes).await
+    }
+
+    async fn ping(&self, node_id: NodeId) -> bool {
+        let member = self.replica.others().into_iter().find(|other| other.node_id() == node_id);
+        let Some(member) = member else { return false };
+        self.replica.introduce_to(&member, Lane::Urgent).await.is_ok()
+    }
+
+    async fn hand_over_to(&self, successor: Option<NodeId>) -> bool {
+        let Replica { raft, timing, .. } = &*self.replica;
+        let leads = || self.replica.metrics().state == ServerState::Leader;
+        let Some(successor) = successor else { return !leads() };
+        tracing::info!(%successor, "handing leadership over");
+        if raft.trigger().transfer_leader(successor).await.is_err() {
+            return true;
+        }
+        let mut metrics = raft.server_metrics();
+        let taken = metrics.wait_until(|now| now.current_leader.is_some_and(|id| id != now.id));
+        matches!(self.replica.timeout(timing.hand_over, taken).await, Some(Ok(_))) || !leads()
+    }
+
+    async fn take_snapshot(&self) {
+        self.replica.take_snapshot().await;
+    }
+
+    async fn shutdown(&self) {
+        self.replica.shutdown().await;
     }
 }

@@ -1,24 +1,18 @@
 //! Answers calls from peers: verifies the caller, converts the message, and passes it to the
 //! consensus library or to the queue of client commands.
 
-use std::fmt;
-use std::future::Future;
 use std::mem::take;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use futures_util::future::{self, ready};
-use futures_util::{FutureExt, StreamExt, TryFutureExt};
+use futures_util::{StreamExt, future};
 use leasehold_api::pb::peer::v1 as pb;
 use leasehold_types::NodeId;
-use openraft::Raft;
 use openraft::entry::EntryPayload;
 use openraft::errors::{Fatal, RaftError};
 use openraft::raft::{AppendEntriesResponse, StreamAppendError};
 use openraft_rt::AsyncRuntime;
 
-use crate::barrier::ReadPoints;
-use crate::config::execution::Execution;
 use crate::leadership::election::Elections;
 use crate::library::types::{AppendRequest, Types, Vote};
 use crate::library::wire::{self, BadMessage};
@@ -28,29 +22,47 @@ use crate::peer::auth::PeerAuth;
 use crate::peer::transport::{
     Messages, PeerFault, PeerHandler, PeerReply, PeerRequest, Replies, ReplyFuture,
 };
-use crate::propose::{Intake, forwarded};
+use crate::propose::forwarded;
+use crate::replica::Replica;
+use crate::state_machine::Snapshot;
 use crate::state_machine::snapshot::SnapshotFile;
-use crate::state_machine::{Snapshot, StateMachine};
+use crate::status::NodeFailure;
 
 /// Bytes of the largest snapshot that a peer may send. It is collected in memory before it is
 /// installed.
 const SNAPSHOT_BYTES_MAX: u64 = 4 << 30;
 
 pub(crate) struct Handler<RT: AsyncRuntime> {
-    pub(crate) raft: Raft<Types<RT>, StateMachine>,
-    pub(crate) auth: Arc<PeerAuth>,
+    pub(crate) replica: Arc<Replica<RT>>,
     pub(crate) members: Arc<Members<RT>>,
     pub(crate) elections: Arc<Elections<RT>>,
     pub(crate) sealer: Sealer<RT>,
     pub(crate) snapshots: SnapshotFile,
-    pub(crate) intake: Intake<RT>,
-    pub(crate) read_points: ReadPoints<RT>,
-    pub(crate) execution: Execution,
 }
 
-impl<RT: AsyncRuntime> fmt::Debug for Handler<RT> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Handler")
+impl<RT: AsyncRuntime> PeerHandler for Arc<Handler<RT>> {
+    fn facts(&self) -> pb::Facts {
+        self.replica.peers.auth.facts()
+    }
+
+    fn refuses(&self, call: &pb::Call) -> Option<PeerFault> {
+        let auth = &self.replica.peers.auth;
+        if self.may_say_who_answers(call) { None } else { auth.admit(call).err() }
+    }
+
+    fn handle(&self, call: pb::Call, request: PeerRequest) -> ReplyFuture<PeerReply> {
+        if matches!(request, PeerRequest::Introduce(_)) && self.may_say_who_answers(&call) {
+            let node = Some(wire::member_to_wire(self.replica.own()));
+            let reply = pb::IntroduceReply { node, ..Default::default() };
+            return Box::pin(future::ok(PeerReply::Introduce(reply)));
+        }
+        let (admitted, handler) = (self.replica.peers.auth.admit(&call), self.clone());
+        Box::pin(async move {
+            admitted?;
+            let from = call.from.clone().unwrap_or_default();
+            handler.replica.peers.verify(&from, move |auth| auth.verify_call(&call)).await?;
+            handler.dispatch(NodeId(from.node_id), request).await
+        })
     }
 }
 
@@ -58,231 +70,138 @@ impl<RT: AsyncRuntime> Handler<RT> {
     /// Whether a call only asks which node answers at this address, and this node may tell it the
     /// id of its disk. Everybody who knows this id can take the node into a cluster.
     fn may_say_who_answers(&self, call: &pb::Call) -> bool {
-        let may_replace = !self.members.timing.replace_emptied.is_zero();
-        may_replace && *call == pb::Call::default() && self.auth.cluster().is_none()
+        let may_replace = !self.replica.timing.replace_emptied.is_zero();
+        may_replace && *call == pb::Call::default() && self.replica.peers.auth.cluster().is_none()
     }
 
-    /// Runs `answer` if the caller's identity is valid.
-    fn answer<T, F>(&self, call: &pb::Call, answer: F) -> ReplyFuture<T>
-    where
-        T: Send + 'static,
-        F: Future<Output = Result<T, PeerFault>> + Send + 'static,
-    {
-        let (admitted, peers) = (self.auth.admit(call), self.members.peers.clone());
-        let (from, call) = (call.from.clone().unwrap_or_default(), call.clone());
-        Box::pin(async move {
-            admitted?;
-            peers.verify(&from, move |auth| auth.verify_call(&call)).await?;
-            answer.await
-        })
-    }
-}
-
-impl<RT: AsyncRuntime> PeerHandler for Handler<RT> {
-    fn facts(&self) -> pb::Facts {
-        self.auth.facts()
-    }
-
-    fn refuses(&self, call: &pb::Call) -> Option<PeerFault> {
-        if self.may_say_who_answers(call) { None } else { self.auth.admit(call).err() }
-    }
-
-    fn handle(&self, call: pb::Call, request: PeerRequest) -> ReplyFuture<PeerReply> {
-        match request {
-            PeerRequest::Introduce(_) => self.introduce(call).map_ok(PeerReply::Introduce).boxed(),
-            PeerRequest::Append(request) => {
-                self.append(call, request).map_ok(PeerReply::Append).boxed()
-            }
+    /// Answers the request of a verified peer.
+    async fn dispatch(&self, from: NodeId, request: PeerRequest) -> Result<PeerReply, PeerFault> {
+        let (raft, read_points) = (&self.replica.raft, &self.members.read_points);
+        Ok(match request {
+            PeerRequest::Introduce(_) => PeerReply::Introduce(self.introduce()),
+            PeerRequest::Append(request) => PeerReply::Append(self.append(request).await?),
             PeerRequest::StreamAppend(requests) => {
-                self.stream_append(call, requests).map_ok(PeerReply::StreamAppend).boxed()
+                PeerReply::StreamAppend(self.stream_append(from, requests))
             }
-            PeerRequest::Vote(request) => self.vote(call, request).map_ok(PeerReply::Vote).boxed(),
+            PeerRequest::Vote(request) => {
+                let mut request = wire::vote_request_from_wire(request)?;
+                self.elections.admit_vote(&mut request);
+                PeerReply::Vote(wire::vote_reply_to_wire(&raft.vote(request).await?))
+            }
             PeerRequest::PreVote(request) => {
-                self.pre_vote(call, request).map_ok(PeerReply::PreVote).boxed()
+                let reply = self.elections.answer_pre_vote(&wire::vote_request_from_wire(request)?);
+                PeerReply::PreVote(wire::vote_reply_to_wire(&reply))
             }
             PeerRequest::InstallSnapshot(chunks) => {
-                self.install_snapshot(call, chunks).map_ok(PeerReply::InstallSnapshot).boxed()
+                PeerReply::InstallSnapshot(self.install_snapshot(chunks).await?)
             }
             PeerRequest::TransferLeader(request) => {
-                self.transfer_leader(call, request).map_ok(PeerReply::TransferLeader).boxed()
+                let request = wire::transfer_from_wire(request)?;
+                self.elections.expect_election();
+                let reply = raft.handle_transfer_leader(request).await?;
+                PeerReply::TransferLeader(wire::transfer_reply_to_wire::<RT>(reply))
             }
             PeerRequest::Forward(request) => {
-                self.forward(call, request).map_ok(PeerReply::Forward).boxed()
+                PeerReply::Forward(forwarded::propose(&read_points.queue, from, request)?)
             }
-            PeerRequest::ReadIndex(_) => self.read_index(call).map_ok(PeerReply::ReadIndex).boxed(),
-        }
-    }
-}
-
-impl<RT: AsyncRuntime> Handler<RT> {
-    fn introduce(&self, call: pb::Call) -> ReplyFuture<pb::IntroduceReply> {
-        if self.may_say_who_answers(&call) {
-            let node = Some(wire::member_to_wire(self.auth.own()));
-            return ready(Ok(pb::IntroduceReply { node, ..Default::default() })).boxed();
-        }
-        let members = self.members.clone();
-        self.answer(&call, async move {
-            let latencies = &members.latencies;
-            let silent = latencies.report().round_trips.into_iter().filter(|(_, t)| t.is_none());
-            let unreachable_node_ids = silent.map(|(id, _)| id.0).collect();
-            let sync_us = u64::try_from(latencies.own_sync().as_micros()).unwrap_or(u64::MAX);
-            let members = members.committed().map(|list| pb::KnownMembers {
-                node_ids: list.members.iter().map(|member| member.node_id().0).collect(),
-                log_id: Some(wire::log_id_to_wire(list.set_by)),
-                removed_node_ids: list.removed().map(|id| id.0).collect(),
-            });
-            Ok(pb::IntroduceReply { members, node: None, sync_us, unreachable_node_ids })
+            PeerRequest::ReadIndex(_) => {
+                use pb::read_index_reply::Outcome;
+                let outcome = match read_points.as_leader().await {
+                    Ok(at) => Outcome::ReadLogId(wire::log_id_to_wire(at)),
+                    Err(fault) => Outcome::Fault(wire::fault_to_wire(&fault)),
+                };
+                PeerReply::ReadIndex(pb::ReadIndexReply { outcome: Some(outcome) })
+            }
         })
     }
 
-    fn append(
-        &self,
-        call: pb::Call,
-        mut request: pb::AppendRequest,
-    ) -> ReplyFuture<pb::AppendReply> {
-        let (raft, leader_view) = (self.raft.clone(), self.read_points.leader_view.clone());
-        let (auth, peers) = (self.auth.clone(), self.members.peers.clone());
-        self.answer(&call, async move {
-            let (known, others) = (take(&mut request.known), take(&mut request.others));
-            let request = read_append::<RT>(&auth, request)?;
-            leader_view.heard_leader_of(&request.vote);
-            let told = known.clone();
-            let hear = move |auth: &PeerAuth| auth.hear(&told);
-            peers.with_auth(|auth| auth.is_news(&known), hear).await?;
-            auth.hear_reach(&others);
-            peers.note_if_due().await?;
-            let previous = request.prev_log_id;
-            let last = request.entries.last().map(|entry| entry.log_id).or(previous);
-            let result = match raft.append_entries(request).await? {
-                AppendEntriesResponse::Success => Ok(last),
-                AppendEntriesResponse::PartialSuccess(matched) => Ok(matched),
-                AppendEntriesResponse::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote)),
-                AppendEntriesResponse::Conflict => {
-                    Err(StreamAppendError::Conflict(wire::present(previous, "previous")?))
-                }
-            };
-            Ok(wire::append_reply_to_wire::<RT>(result))
-        })
+    fn introduce(&self) -> pb::IntroduceReply {
+        let latencies = &self.replica.latencies;
+        let silent = latencies.report().round_trips.into_iter().filter(|(_, t)| t.is_none());
+        let unreachable_node_ids = silent.map(|(id, _)| id.0).collect();
+        let sync_us = u64::try_from(latencies.own_sync().as_micros()).unwrap_or(u64::MAX);
+        let members = self.members.committed().map(|list| pb::KnownMembers {
+            node_ids: list.members.iter().map(|member| member.node_id().0).collect(),
+            log_id: Some(wire::log_id_to_wire(list.set_by)),
+            removed_node_ids: list.removed().map(|id| id.0).collect(),
+        });
+        pb::IntroduceReply { members, node: None, sync_us, unreachable_node_ids }
+    }
+
+    async fn append(&self, mut request: pb::AppendRequest) -> Result<pb::AppendReply, PeerFault> {
+        let Replica { raft, peers, leader_view, .. } = &*self.replica;
+        let (known, others) = (take(&mut request.known), take(&mut request.others));
+        let request = read_append::<RT>(&peers.auth, request)?;
+        leader_view.heard_leader_of(&request.vote);
+        let starts = known.clone();
+        let hear = move |auth: &PeerAuth| auth.rollback.hear_starts(&starts);
+        peers.with_auth(|auth| auth.rollback.has_new_start(&known), hear).await?;
+        peers.auth.rollback.hear_reach(&others);
+        peers.save_if_due().await?;
+        let previous = request.prev_log_id;
+        let last = request.entries.last().map(|entry| entry.log_id).or(previous);
+        let result = match raft.append_entries(request).await? {
+            AppendEntriesResponse::Success => Ok(last),
+            AppendEntriesResponse::PartialSuccess(matched) => Ok(matched),
+            AppendEntriesResponse::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote)),
+            AppendEntriesResponse::Conflict => {
+                Err(StreamAppendError::Conflict(wire::present(previous, "previous")?))
+            }
+        };
+        Ok(wire::append_reply_to_wire::<RT>(result))
     }
 
     fn stream_append(
         &self,
-        call: pb::Call,
+        leader: NodeId,
         requests: Messages<pb::AppendRequest>,
-    ) -> ReplyFuture<Replies<pb::AppendReply>> {
-        let (raft, leader_view) = (self.raft.clone(), self.read_points.leader_view.clone());
-        let auth = self.auth.clone();
-        let caller = NodeId(call.from.as_ref().map_or(0, |from| from.node_id));
-        self.answer(&call, async move {
-            let (leader, reader) = (auth.reached_by(caller), auth.clone());
-            let requests = requests.map(move |request| {
-                let reached = request.reached;
-                let read = read_append::<RT>(&reader, request)?;
-                leader_view.heard_leader_of(&read.vote);
-                leader.raise(reached);
-                Ok(read)
-            });
-            // An invalid message ends the stream. The leader notices this and opens a new one.
-            let requests = requests.take_while(|read: &Result<_, PeerFault>| {
-                if let Err(bad) = read {
-                    tracing::warn!(%bad, "an append message was malformed");
+    ) -> Replies<pb::AppendReply> {
+        let (replica, auth) = (self.replica.clone(), self.replica.peers.auth.clone());
+        let leader_reached = auth.rollback.reached_by(leader);
+        // An invalid message ends the stream. The leader notices this and opens a new one.
+        let requests = requests.scan((), move |(), request| {
+            let reached = request.reached;
+            let read = read_append::<RT>(&replica.peers.auth, request);
+            match &read {
+                Ok(read) => {
+                    replica.leader_view.heard_leader_of(&read.vote);
+                    leader_reached.raise(reached);
                 }
-                future::ready(read.is_ok())
-            });
-            let requests = requests.filter_map(|read| future::ready(read.ok()));
-            let replies = raft.stream_append(requests.boxed());
-            let replies = replies.map(move |reply| {
-                let reply = wire::append_reply_to_wire::<RT>(reply?);
-                Ok(pb::AppendReply { reached: auth.own_reached(), ..reply })
-            });
-            Ok(replies.boxed())
-        })
-    }
-
-    fn vote(&self, call: pb::Call, request: pb::VoteRequest) -> ReplyFuture<pb::VoteReply> {
-        let elections = self.elections.clone();
-        self.answer(&call, async move {
-            let mut request = wire::vote_request_from_wire(request)?;
-            elections.admit_vote(&mut request);
-            Ok(wire::vote_reply_to_wire(&elections.raft.vote(request).await?))
-        })
-    }
-
-    fn pre_vote(&self, call: pb::Call, request: pb::VoteRequest) -> ReplyFuture<pb::VoteReply> {
-        let elections = self.elections.clone();
-        self.answer(&call, async move {
-            let reply = elections.answer_pre_vote(&wire::vote_request_from_wire(request)?);
-            Ok(wire::vote_reply_to_wire(&reply))
-        })
-    }
-
-    fn install_snapshot(
-        &self,
-        call: pb::Call,
-        chunks: Replies<pb::SnapshotChunk>,
-    ) -> ReplyFuture<pb::SnapshotReply> {
-        let (raft, sealer) = (self.raft.clone(), self.sealer.clone());
-        let (auth, snapshots) = (self.auth.clone(), self.snapshots.clone());
-        let (execution, size_max) = (self.execution, SNAPSHOT_BYTES_MAX);
-        self.answer(&call, async move {
-            let (vote, document) = gather(chunks, size_max).await?;
-            let bytes = document.clone();
-            // Before installing the snapshot, check that it can be restored, because a bad one
-            // would stop this node.
-            let received = execution.run::<RT, _, _>(move || snapshots.receive(&bytes)).await;
-            let received =
-                received.map_err(|error| PeerFault::Stopping { why: error.to_string() })?;
-            let received = received
-                .map_err(|bad| PeerFault::Malformed { why: leasehold_types::with_causes(&bad) })?;
-            let meta = received.meta.clone();
-            auth.check_members(meta.last_membership.membership())?;
-            let reply =
-                raft.install_full_snapshot(vote, Snapshot { meta, snapshot: document }).await?;
-            drop(received);
-            if let Err(error) = sealer.seal().await {
-                // Recorded here, because the consensus library does not see this error.
-                let why = format!("could not sync the log after installing a snapshot: {error}");
-                auth.cannot_store(&why);
-                return Err(PeerFault::Stopping { why });
+                Err(bad) => tracing::warn!(%bad, "an append message was malformed"),
             }
-            Ok(pb::SnapshotReply { vote: Some(wire::vote_to_wire(&reply.vote)) })
-        })
+            future::ready(read.ok())
+        });
+        let replies = self.replica.raft.stream_append(requests.boxed()).map(move |reply| {
+            let reply = wire::append_reply_to_wire::<RT>(reply?);
+            Ok(pb::AppendReply { reached: auth.reached.get(), ..reply })
+        });
+        replies.boxed()
     }
 
-    fn transfer_leader(
+    async fn install_snapshot(
         &self,
-        call: pb::Call,
-        request: pb::TransferLeaderRequest,
-    ) -> ReplyFuture<pb::TransferLeaderReply> {
-        let elections = self.elections.clone();
-        self.answer(&call, async move {
-            let request = wire::transfer_from_wire(request)?;
-            elections.expect_election();
-            let reply = elections.raft.handle_transfer_leader(request).await?;
-            Ok(wire::transfer_reply_to_wire::<RT>(reply))
-        })
-    }
-
-    fn forward(
-        &self,
-        call: pb::Call,
-        request: pb::ForwardRequest,
-    ) -> ReplyFuture<Replies<pb::ForwardReply>> {
-        let intake = self.intake.clone();
-        let follower = NodeId(call.from.as_ref().map_or(0, |from| from.node_id));
-        self.answer(&call, async move { forwarded::propose(&intake, follower, request) })
-    }
-
-    fn read_index(&self, call: pb::Call) -> ReplyFuture<pb::ReadIndexReply> {
-        use pb::read_index_reply::Outcome;
-        let read_points = self.read_points.clone();
-        self.answer(&call, async move {
-            let outcome = match read_points.as_leader().await {
-                Ok(at) => Outcome::ReadLogId(wire::log_id_to_wire(at)),
-                Err(fault) => Outcome::Fault(wire::fault_to_wire(&fault)),
-            };
-            Ok(pb::ReadIndexReply { outcome: Some(outcome) })
-        })
+        chunks: Replies<pb::SnapshotChunk>,
+    ) -> Result<pb::SnapshotReply, PeerFault> {
+        let Replica { raft, peers, failure, .. } = &*self.replica;
+        let (vote, document) = gather(chunks, SNAPSHOT_BYTES_MAX).await?;
+        let (snapshots, bytes) = (self.snapshots.clone(), document.clone());
+        // Before installing the snapshot, check that it can be restored, because a bad one would
+        // stop this node.
+        let received = peers.execution.run::<RT, _, _>(move || snapshots.receive(&bytes)).await;
+        let received = received
+            .map_err(|error| PeerFault::Stopping { why: error.to_string() })?
+            .map_err(|bad| PeerFault::Malformed { why: leasehold_types::with_causes(&bad) })?;
+        let meta = received.meta.clone();
+        peers.auth.check_members(meta.last_membership.membership())?;
+        let reply = raft.install_full_snapshot(vote, Snapshot { meta, snapshot: document }).await?;
+        drop(received);
+        if let Err(error) = self.sealer.seal().await {
+            // Recorded here, because the consensus library does not see this error.
+            let why = format!("could not sync the log after installing a snapshot: {error}");
+            failure.record(NodeFailure::Storage { why: why.clone() });
+            return Err(PeerFault::Stopping { why });
+        }
+        Ok(pb::SnapshotReply { vote: Some(wire::vote_to_wire(&reply.vote)) })
     }
 }
 

@@ -69,7 +69,7 @@ impl Node {
     /// [`Proposal`] returns all other faults.
     pub fn propose(&self, source: Source, command: Command) -> Result<Proposal, Fault> {
         let (reply, proposal) = Proposal::promised();
-        self.take_in(source, command, reply)?;
+        self.submit(source, command, reply)?;
         Ok(proposal)
     }
 
@@ -86,10 +86,10 @@ impl Node {
         outcomes: &Outcomes,
         number: usize,
     ) -> Result<(), Fault> {
-        self.take_in(source, command, outcomes.promise(number))
+        self.submit(source, command, outcomes.promise(number))
     }
 
-    fn take_in(&self, source: Source, command: Command, reply: Reply) -> Result<(), Fault> {
+    fn submit(&self, source: Source, command: Command, reply: Reply) -> Result<(), Fault> {
         if self.inner.failure.get().is_some() {
             reply.dismiss();
             return Err(Fault::ShuttingDown);
@@ -175,7 +175,7 @@ impl Node {
 
     /// This node, as other members know it.
     pub fn own(&self) -> &Member {
-        self.inner.auth.own()
+        &self.inner.auth.own
     }
 
     /// The cluster that this node belongs to. `None` before it is initialised, or before it has
@@ -211,7 +211,7 @@ impl Node {
         add: Vec<Member>,
         remove: &BTreeSet<NodeId>,
     ) -> Result<MembersChange, Problem> {
-        self.inner.consensus.change_members(add, remove).await
+        self.inner.consensus.change(add, remove).await
     }
 
     /// Calls members at new addresses. Returns true if the log had these addresses already.
@@ -242,8 +242,8 @@ impl Node {
 
     /// Like [`Node::hand_over_leadership`], but only to a node that is `fit`.
     pub async fn hand_over_to(&self, fit: impl Fn(NodeId) -> bool) -> bool {
-        let handed_over = self.inner.consensus.hand_over_to(&fit);
-        handed_over.await
+        let successor = self.inner.consensus.successor(&fit);
+        self.inner.consensus.hand_over_to(successor).await
     }
 
     /// Starts a snapshot in the background, even if none is due.

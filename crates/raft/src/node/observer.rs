@@ -1,41 +1,30 @@
 //! The observer task: updates the node's status, requests snapshots when the log grows large, and
 //! detects that the node has failed.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use leasehold_host::TaskFailure;
-use leasehold_types::NodeId;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::Fatal;
 use openraft::type_config::alias::WatchReceiverOf;
-use openraft::{Instant, Raft, ServerState};
+use openraft::{Instant, ServerState};
 use openraft_rt::AsyncRuntime;
 
-use crate::config::timing::{IDLE_MAX, Timing};
-use crate::config::{Member, NodeConfig, SnapshotPolicy};
+use crate::config::timing::IDLE_MAX;
+use crate::config::{Member, SnapshotPolicy};
 use crate::library::types::{Metrics, Types};
-use crate::log::store::LogReader;
-use crate::peer::auth::PeerAuth;
-use crate::peer::leader_view::{LeaderView, LeaderWatch};
-use crate::peer::quorum_gate::{Majority, QuorumGate};
-use crate::state_machine::StateMachine;
+use crate::peer::leader_view::LeaderView;
+use crate::peer::quorum_gate::Majority;
+use crate::replica::Replica;
 use crate::state_machine::progress::Progress;
-use crate::status::{Failure, NodeFailure, NodeStatus, Role};
+use crate::status::{NodeFailure, NodeStatus, Role};
 use crate::watched::{Publisher, Watched, watched};
 
 pub(crate) struct Observer<RT: AsyncRuntime> {
-    raft: Raft<Types<RT>, StateMachine>,
-    leader_view: LeaderWatch<RT>,
-    quorum: Arc<QuorumGate<RT>>,
+    replica: Arc<Replica<RT>>,
     metrics: WatchReceiverOf<Types<RT>, Metrics<RT>>,
-    log: LogReader,
-    auth: Arc<PeerAuth>,
     progress: Watched<Progress>,
-    stop: Watched<bool>,
     status: Publisher<NodeStatus>,
-    failure: Failure,
-    timing: Timing,
     snapshots: SnapshotPolicy,
     /// The applied index when the observer last requested a snapshot.
     snapshot_asked: u64,
@@ -54,44 +43,22 @@ enum Outage<I> {
 }
 
 impl<RT: AsyncRuntime> Observer<RT> {
-    #[expect(clippy::too_many_arguments, reason = "the observer reads every part of the node")]
     pub(crate) fn new(
-        raft: &Raft<Types<RT>, StateMachine>,
-        leader_view: LeaderWatch<RT>,
-        quorum: Arc<QuorumGate<RT>>,
-        log: LogReader,
-        auth: Arc<PeerAuth>,
-        progress: Watched<Progress>,
-        stop: Watched<bool>,
-        failure: Failure,
-        config: &NodeConfig,
+        replica: Arc<Replica<RT>>,
+        snapshots: SnapshotPolicy,
     ) -> (Self, Watched<NodeStatus>) {
-        let metrics = raft.metrics();
-        let majority = quorum.majority();
-        let first =
-            status_of(&metrics.borrow_watched(), &progress.borrow(), &leader_view, majority);
-        let (status, told) = watched(first);
-        let (timing, snapshots) = (config.timing.clone(), config.snapshots.clone());
-        let (snapshot_asked, orphaned) = (0, None);
-        let outage = Outage::Began(RT::Instant::now());
+        let (status, watched) = watched(status_of(&replica));
         let observer = Self {
-            raft: raft.clone(),
-            leader_view,
-            quorum,
-            metrics,
-            log,
-            auth,
-            progress,
-            stop,
+            metrics: replica.raft.metrics(),
+            progress: replica.progress.clone(),
+            replica,
             status,
-            failure,
-            timing,
             snapshots,
-            snapshot_asked,
-            orphaned,
-            outage,
+            snapshot_asked: 0,
+            orphaned: None,
+            outage: Outage::Began(RT::Instant::now()),
         };
-        (observer, told)
+        (observer, watched)
     }
 
     /// Runs until the node stops or has failed, then shuts down the consensus task.
@@ -106,11 +73,9 @@ impl<RT: AsyncRuntime> Observer<RT> {
                 }
                 break;
             }
-            RT::sleep(self.timing.heartbeat / 10).await;
+            RT::sleep(self.replica.timing.heartbeat / 10).await;
         }
-        if let Err(error) = self.raft.shutdown().await {
-            tracing::warn!(%error, "the consensus task did not shut down cleanly");
-        }
+        self.replica.shutdown().await;
         self.status.send_if_modified(|status| {
             status.role = Role::Stopped;
             true
@@ -119,10 +84,9 @@ impl<RT: AsyncRuntime> Observer<RT> {
 
     /// Waits for the next event. Returns false when the node stops.
     async fn wait(&mut self) -> bool {
-        let stopped = async { drop(self.stop.wait_for(|stop| *stop).await) };
         let watched = tokio::select! {
             biased;
-            () = stopped => return false,
+            () = self.replica.stopped() => return false,
             changed = self.metrics.changed() => changed.is_ok(),
             changed = self.progress.changed() => changed.is_ok(),
             () = RT::sleep(IDLE_MAX) => true,
@@ -139,28 +103,18 @@ impl<RT: AsyncRuntime> Observer<RT> {
     fn notice_a_death(&mut self) {
         let now = RT::Instant::now();
         let since = *self.orphaned.get_or_insert(now);
-        if now.saturating_duration_since(since) > self.timing.election_max {
-            self.failure.record(TaskFailure::returned("consensus").into());
+        if now.saturating_duration_since(since) > self.replica.timing.election_max {
+            self.replica.failure.record(TaskFailure::returned("consensus").into());
         }
     }
 
     fn publish(&mut self) {
-        let majority = self.quorum.majority();
-        let mut now = status_of(
-            &self.metrics.borrow_watched(),
-            &self.progress.borrow(),
-            &self.leader_view,
-            majority,
-        );
+        let mut now = status_of(&self.replica);
         self.log_outage(&now);
-        let forgets = || {
-            let why = self.auth.storage_fault()?.to_owned();
-            Some(NodeFailure::Storage { why })
-        };
-        if let Some(failure) = now.failed.take().or_else(forgets) {
-            self.failure.record(failure);
+        if let Some(failure) = now.failed.take() {
+            self.replica.failure.record(failure);
         }
-        now.failed = self.failure.get();
+        now.failed = self.replica.failure.get();
         self.status.send_if_modified(|status| {
             let changed = *status != now;
             *status = now;
@@ -183,16 +137,15 @@ impl<RT: AsyncRuntime> Observer<RT> {
                 Outage::No
             }
             Outage::Began(since)
-                if now.saturating_duration_since(since) >= self.timing.leaderless_timeout =>
+                if now.saturating_duration_since(since)
+                    >= self.replica.timing.leaderless_timeout =>
             {
-                match status.role {
-                    Role::Leader => tracing::warn!(
-                        "the majority does not answer this leader: requests are refused with NO_LEADER"
-                    ),
-                    Role::Stopped => {}
-                    Role::Learner | Role::Follower | Role::Candidate => {
-                        tracing::warn!("no leader is known: requests are refused with NO_LEADER")
-                    }
+                let cause = match status.role {
+                    Role::Leader => "the majority does not answer this leader",
+                    _ => "no leader is known",
+                };
+                if status.role != Role::Stopped {
+                    tracing::warn!("{cause}: requests are refused with NO_LEADER");
                 }
                 Outage::Logged(since)
             }
@@ -206,38 +159,29 @@ impl<RT: AsyncRuntime> Observer<RT> {
     async fn keep_log_small(&mut self) {
         let applied = self.progress.borrow().applied.map_or(0, |at| at.index);
         let entries = applied.saturating_sub(self.snapshot_asked);
-        if self.log.bytes() > self.snapshots.bytes && entries > self.snapshots.keep {
+        if self.replica.log.bytes() > self.snapshots.bytes && entries > self.snapshots.keep {
             self.snapshot_asked = applied;
-            if let Err(error) = self.raft.trigger().snapshot().await {
-                tracing::debug!(%error, "no snapshot was taken, because the node is stopping");
-            }
+            self.replica.take_snapshot().await;
         }
     }
 }
 
 /// Builds the status from the consensus library's metrics and the state machine's progress.
-fn status_of<RT: AsyncRuntime>(
-    metrics: &Metrics<RT>,
-    progress: &Progress,
-    leader_view: &LeaderWatch<RT>,
-    majority: Majority,
-) -> NodeStatus {
-    let directory = leader_view.directory();
-    let members: BTreeMap<NodeId, Member> = metrics
-        .membership_config
-        .nodes()
-        .map(|(id, record)| (*id, directory.member(&record.member)))
-        .collect();
+fn status_of<RT: AsyncRuntime>(replica: &Replica<RT>) -> NodeStatus {
+    let (majority, metrics) = (replica.quorum.majority(), &replica.metrics());
+    let progress = *replica.progress.borrow();
+    let listed = metrics.membership_config.nodes();
+    let members: Vec<Member> = listed.map(|(_, record)| replica.member(record)).collect();
     let role = role_of(metrics);
     let is_anchored = progress.anchor.is_some_and(|anchor| anchor.term == metrics.current_term);
     let has_majority = majority == Majority::Answers;
     let leads = role == Role::Leader;
-    let leader_view = leader_view.now();
+    let leader_view = replica.leader_view.now();
     let follows = role != Role::Stopped && matches!(leader_view, LeaderView::Following { .. });
     let leader = match leader_view {
         // This leader has lost its majority, so clients should ask another node.
         LeaderView::Leading { .. } if majority == Majority::Lost => None,
-        LeaderView::Leading { .. } => members.get(&metrics.id).cloned(),
+        LeaderView::Leading { .. } => members.iter().find(|it| it.node_id() == metrics.id).cloned(),
         LeaderView::Following { leader } => Some(leader),
         LeaderView::Leaderless => None,
     };
@@ -255,7 +199,7 @@ fn status_of<RT: AsyncRuntime>(
         last_token: summary.and_then(|summary| summary.last_token),
         has_quorum: if leads { has_majority } else { follows },
         serving: if leads { is_anchored && summary.is_some() && has_majority } else { follows },
-        members: members.into_values().collect(),
+        members,
         voters: metrics.membership_config.voter_ids().collect(),
         leader,
         failed: failure_of(metrics),

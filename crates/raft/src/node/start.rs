@@ -2,6 +2,7 @@
 //! tasks.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -11,25 +12,24 @@ use leasehold_disk::{
 };
 use leasehold_net::Tokio;
 use leasehold_types::BadField;
-use openraft::{Config, Raft};
+use openraft::Config;
 use openraft_rt::AsyncRuntime;
 use openraft_rt_tokio::TokioRuntime;
 use tokio::sync::{broadcast, mpsc};
 
 use super::handler::Handler;
 use super::observer::Observer;
-use super::{Inner, Node, TaskEnd};
-use crate::barrier::{self, ReadPoints};
+use super::{Inner, Node};
+use crate::barrier::{ReadPoints, WAITERS_MAX};
 use crate::config::timing::Timing;
 use crate::config::{Member, NodeConfig, SnapshotPolicy};
 use crate::identity::ClusterIdentity;
-use crate::leadership::election::{Candidacy, Elections};
+use crate::leadership::election::Elections;
 use crate::leadership::prober;
 use crate::library::adapter::Adapter;
 use crate::library::supervisor::Supervisor;
-use crate::library::types::Types;
 use crate::log::recover::recover;
-use crate::log::store::{LogReader, LogStore, Sealer};
+use crate::log::store::LogStore;
 use crate::membership::Members;
 use crate::peer::auth::PeerAuth;
 use crate::peer::calls::Peers;
@@ -37,17 +37,19 @@ use crate::peer::directory::Directory;
 use crate::peer::failure_detector::LeaderDetector;
 use crate::peer::latency::Latencies;
 use crate::peer::leader_view::LeaderWatch;
-use crate::peer::network::NetworkFactory;
+use crate::peer::network::{NetworkFactory, Shared};
 use crate::peer::quorum_gate::QuorumGate;
+use crate::peer::rollback::RollbackDetector;
 use crate::peer::transport::Transport;
+use crate::propose::Proposer;
 use crate::propose::queue::Queue;
-use crate::propose::{Intake, Proposer, TurnState};
+use crate::replica::{Raft, Replica};
 use crate::state_machine::change::Change;
 use crate::state_machine::progress::Progress;
 use crate::state_machine::snapshot::SnapshotFile;
 use crate::state_machine::{Outputs, StateMachine};
 use crate::status::Failure;
-use crate::watched::{Publisher, Watched, watched};
+use crate::watched::{Watched, watched};
 
 /// Why a node could not start.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -73,7 +75,8 @@ pub(crate) fn misfit(error: &dyn std::error::Error) -> StartError {
     // No `with_causes` here, because the library's errors already include their causes.
     StartError::Storage {
         why: format!(
-            "the log and the file `snapshot` do not belong together: {error}. If the disk failed, repair it; otherwise, {ADVICE}"
+            "the log and the file `snapshot` do not belong together: {error}. If the disk failed, \
+             repair it; otherwise, {ADVICE}"
         ),
     }
 }
@@ -157,227 +160,119 @@ async fn start<RT: AsyncRuntime>(
 ) -> Result<Node, StartError> {
     let Startup { feed, config, mut identity, disk, clock, transport } = startup;
     config.check()?;
-    remove_temporaries(&*disk).map_err(storage)?;
-    let memory = PeerMemory::open(disk.clone()).map_err(storage)?;
-    let cluster = ClusterIdentity::default();
-    let own = Member {
-        disk_id: identity.disk_id,
-        name: config.name.clone(),
-        client_address: config.client_address.clone(),
-        peer_address: config.peer_address.clone(),
-    };
-    let (stop, stopped) = watched(false);
-    let failure = Failure::none();
+    let library = Arc::new(library_config(&config).map_err(storage)?);
+    let NodeConfig { name, client_address, peer_address, timing, limits, execution, .. } = config;
+    let own = Member { disk_id: identity.disk_id, name, client_address, peer_address };
+    let (id, cluster, directory) =
+        (own.node_id(), ClusterIdentity::default(), Directory::default());
+    let ((stop, stopped), failure) = (watched(false), Failure::none());
     let supervisor = supervisor(&failure, &stopped);
 
-    let (progress, told) = watched(Progress::default());
-    let outputs = Outputs { progress, feed: feed.clone(), identity: cluster.clone() };
+    // Recover the state and the log.
+    remove_temporaries(&*disk).map_err(storage)?;
+    let memory = PeerMemory::open(disk.clone()).map_err(storage)?;
+    let (publisher, progress) = watched(Progress::default());
+    let outputs = Outputs { progress: publisher, feed: feed.clone(), identity: cluster.clone() };
     let snapshots = SnapshotFile::new(disk.clone());
-    let machine = StateMachine::open(snapshots.clone(), outputs, clock.clone(), config.execution);
+    let machine = StateMachine::open(snapshots.clone(), outputs, clock.clone(), execution);
     let machine = machine.map_err(storage)?;
-
     let options = StreamOptions {
-        segment_bytes: config.limits.segment_bytes,
-        step_bytes: config.limits.segment_step_bytes,
+        segment_bytes: limits.segment_bytes,
+        step_bytes: limits.segment_step_bytes,
         ..StreamOptions::new(own.disk_id)
     };
     let recovered = recover(disk.clone(), options).map_err(storage)?;
     tracing::info!(report = ?recovered.report, "the log was recovered");
     let reached = Reached::new(recovered.stream.synced_group());
     identity.opened(&*disk, reached.get()).map_err(storage)?;
-    let note_every = config.limits.groups_unsaved_max;
-    let directory = Directory::default();
-    let auth = Arc::new(PeerAuth::new(
-        own.clone(),
-        &identity.start,
-        reached.clone(),
-        memory,
-        cluster.clone(),
-        directory.clone(),
-        note_every,
-    ));
-    let execution = config.execution;
-    let (store, ended) = LogStore::<RT>::start(recovered, execution, cluster, reached, &supervisor)
-        .map_err(storage)?;
+    let store =
+        LogStore::start(recovered, execution, cluster.clone(), reached.clone(), &supervisor);
+    let (store, log_ended): (LogStore<RT>, _) = store.map_err(storage)?;
     let (log, sealer) = (store.reader(), store.sealer());
 
-    let peers = Arc::new(Peers::new(transport, auth.clone(), execution));
-    let gate = Arc::new(QuorumGate::new(config.timing.clone()));
-    let latencies = Arc::new(Latencies::new(own.node_id(), store.syncs(), config.timing.clone()));
-    let network = NetworkFactory::new(
-        peers.clone(),
-        gate.clone(),
-        latencies.clone(),
-        directory.clone(),
-        log.clone(),
-        &config,
-    );
-    let library = library_config(&config).map_err(storage)?;
-    let raft = Raft::build(own.node_id(), Arc::new(library), network, store, machine);
-    let raft = raft.await.map_err(|error| misfit(&error))?;
-
-    let parts = Parts {
-        config,
-        directory,
+    // Connect the consensus library to the peers.
+    let save_every = limits.groups_unsaved_max;
+    let rollback =
+        RollbackDetector::new(own.clone(), memory, directory.clone(), failure.clone(), save_every);
+    let auth = PeerAuth::new(own, &identity.start, reached, cluster, rollback);
+    let peers = Arc::new(Peers::new(transport, auth, execution));
+    let quorum = Arc::new(QuorumGate::new(timing.clone()));
+    let latencies = Arc::new(Latencies::new(id, store.syncs(), timing.clone()));
+    let network = NetworkFactory(Arc::new(Shared {
+        peers: peers.clone(),
+        gate: quorum.clone(),
+        latencies: latencies.clone(),
+        directory: directory.clone(),
+        log: log.clone(),
+        timing: timing.clone(),
+        snapshot_chunk_bytes: limits.snapshot_chunk_bytes,
+        timeouts: Default::default(),
+    }));
+    let raft = Raft::<RT>::build(id, library, network, store, machine).await;
+    let raft = raft.map_err(|error| misfit(&error))?;
+    let (metrics, detector) = (raft.server_metrics(), LeaderDetector::new(timing.heartbeat));
+    let replica = Arc::new(Replica {
+        leader_view: LeaderWatch { metrics, detector, directory: directory.clone() },
         raft,
         log,
-        sealer,
-        snapshots,
+        progress,
         peers,
-        gate,
+        directory,
+        quorum,
         latencies,
-        auth,
-        clock,
-        progress: told,
+        timing,
+        failure,
+        stop: stopped,
+    });
+    log_cluster(&replica.peers.auth);
+
+    // Start the tasks.
+    let queue = Arc::new(Queue::new(limits.clone()));
+    let read_points = Arc::new(ReadPoints { replica: replica.clone(), queue: queue.clone() });
+    let elections = Arc::new(Elections::new(replica.clone()));
+    let members = Arc::new(Members {
+        replica: replica.clone(),
+        read_points: read_points.clone(),
+        cluster_name: config.cluster_name,
+        settings: config.settings,
+        changing: Default::default(),
+    });
+    let (observer, status) = Observer::new(replica.clone(), config.snapshots);
+    let proposer = Proposer::new(replica.clone(), queue, clock, limits);
+    let (barriers, waiting) = mpsc::channel(WAITERS_MAX);
+    supervisor.start("consensus", || replica.raft.run());
+    let proposer = supervisor.spawn::<RT>("proposer", proposer.run());
+    drop(supervisor.spawn::<RT>("barriers", read_points.serve(waiting)));
+    drop(supervisor.spawn::<RT>("observer", observer.run()));
+    drop(supervisor.spawn::<RT>("elections", elections.clone().run()));
+    drop(supervisor.spawn::<RT>("prober", prober::run(replica.clone())));
+    drop(supervisor.spawn::<RT>("members", members.clone().run()));
+    let inner = Inner {
+        runtime,
+        consensus: members.clone(),
+        barriers,
+        status,
         feed,
         stop,
-        stopped,
-        failure,
-        supervisor,
+        auth: replica.peers.auth.clone(),
+        proposer: proposer.map(drop).boxed().shared(),
+        log_ended: log_ended.map(drop).boxed().shared(),
+        failure: replica.failure.clone(),
+        handler: Arc::new(Arc::new(Handler { replica, members, elections, sealer, snapshots })),
     };
-    Ok(parts.assemble(runtime, ended.map(|_| ()).boxed().shared()))
+    Ok(Node { inner: Arc::new(inner) })
 }
 
-struct Parts<RT: AsyncRuntime> {
-    config: NodeConfig,
-    directory: Directory,
-    raft: Raft<Types<RT>, StateMachine>,
-    log: LogReader,
-    sealer: Sealer<RT>,
-    snapshots: SnapshotFile,
-    peers: Arc<Peers<RT>>,
-    gate: Arc<QuorumGate<RT>>,
-    latencies: Arc<Latencies<RT>>,
-    auth: Arc<PeerAuth>,
-    clock: Arc<dyn Clock>,
-    progress: Watched<Progress>,
-    feed: broadcast::Sender<Arc<Change>>,
-    stop: Publisher<bool>,
-    stopped: Watched<bool>,
-    failure: Failure,
-    supervisor: Supervisor,
-}
-
-impl<RT: AsyncRuntime> Parts<RT> {
-    /// Connects the components and starts the node's tasks.
-    fn assemble(self, runtime: Arc<dyn leasehold_net::Runtime>, log_ended: TaskEnd) -> Node {
-        let Self { config, directory, raft, log, sealer, snapshots, .. } = self;
-        let Self { peers, gate, latencies, auth, .. } = self;
-        let Self { clock, progress, feed, .. } = self;
-        let Self { stop, stopped, failure, supervisor, .. } = self;
-        let leader = Arc::new(LeaderDetector::new(config.timing.heartbeat));
-        let leader_view = LeaderWatch::new(raft.server_metrics(), leader.clone(), directory);
-        let elections = Arc::new(Elections {
-            raft: raft.clone(),
-            leader,
-            leader_view: leader_view.clone(),
-            quorum: gate.clone(),
-            latencies: latencies.clone(),
-            peers: peers.clone(),
-            log: log.clone(),
-            timing: config.timing.clone(),
-            candidacy: Candidacy::new().into(),
-        });
-        let queue = Arc::new(Queue::new(config.limits.clone()));
-        let intake = Intake { queue: queue.clone() };
-        let read_points = ReadPoints {
-            raft: raft.clone(),
-            leader_view: leader_view.clone(),
-            peers: peers.clone(),
-            latencies: latencies.clone(),
-            intake: intake.clone(),
-            progress: progress.clone(),
-            timing: config.timing.clone(),
-        };
-        let members = Arc::new(Members {
-            raft: raft.clone(),
-            peers: peers.clone(),
-            auth: auth.clone(),
-            leader_view: leader_view.clone(),
-            progress: progress.clone(),
-            read_points: read_points.clone(),
-            quorum: gate.clone(),
-            latencies: latencies.clone(),
-            cluster_name: config.cluster_name.clone(),
-            settings: config.settings.clone(),
-            timing: config.timing.clone(),
-            failure: failure.clone(),
-            turn: tokio::sync::Mutex::new(()),
-        });
-        let handler = Handler {
-            raft: raft.clone(),
-            auth: auth.clone(),
-            members: members.clone(),
-            elections: elections.clone(),
-            sealer,
-            snapshots,
-            intake: intake.clone(),
-            read_points: read_points.clone(),
-            execution: config.execution,
-        };
-        let (observer, status) = Observer::new(
-            &raft,
-            leader_view.clone(),
-            gate.clone(),
-            log.clone(),
-            auth.clone(),
-            progress.clone(),
-            stopped.clone(),
-            failure.clone(),
-            &config,
-        );
-        match auth.cluster() {
-            Some(cluster) => {
-                tracing::info!(cluster = %cluster.id, "this node belongs to a cluster")
-            }
-            None => tracing::info!(
-                "this node belongs to no cluster yet. If it was a member and lost its disk, run `leasehold cluster replace \
-                 {name} {address}`. If it is new in a running cluster, run `leasehold cluster add {address}`. Only if no \
-                 cluster exists, initialise one: run `leasehold cluster init` once, with the addresses of all its nodes",
-                name = config.name,
-                address = config.client_address
-            ),
-        }
-        let proposer = Proposer {
-            raft: raft.clone(),
-            queue,
-            leader_view,
-            quorum: gate,
-            progress: progress.clone(),
-            stop: stopped.clone(),
-            peers,
-            latencies,
-            clock,
-            timing: config.timing.clone(),
-            limits: config.limits.clone(),
-            state: TurnState::default(),
-        };
-        let (barriers, waiting) = mpsc::channel(barrier::WAITERS_MAX);
-
-        supervisor.start("consensus", || raft.run());
-        let proposer = supervisor.spawn::<RT>("proposer", proposer.run());
-        let proposer = proposer.map(|_| ()).boxed().shared();
-        let barriers_served = barrier::serve(read_points, progress, waiting);
-        drop(supervisor.spawn::<RT>("barriers", barriers_served));
-        drop(supervisor.spawn::<RT>("observer", observer.run()));
-        drop(supervisor.spawn::<RT>("elections", elections.run(stopped.clone())));
-        drop(supervisor.spawn::<RT>("prober", prober::run(members.clone(), stopped.clone())));
-        drop(supervisor.spawn::<RT>("members", members.clone().run(stopped)));
-        let handler = Arc::new(handler);
-        let inner = Inner {
-            runtime,
-            consensus: members,
-            barriers,
-            status,
-            feed,
-            stop,
-            handler,
-            auth,
-            proposer,
-            log_ended,
-            failure,
-        };
-        Node { inner: Arc::new(inner) }
+fn log_cluster(auth: &PeerAuth) {
+    let Member { name, client_address: address, .. } = &auth.own;
+    match auth.cluster() {
+        Some(cluster) => tracing::info!(cluster = %cluster.id, "this node belongs to a cluster"),
+        None => tracing::info!(
+            "this node belongs to no cluster yet. If it was a member and lost its disk, run \
+             `leasehold cluster replace {name} {address}`. If it is new in a running cluster, run \
+             `leasehold cluster add {address}`. Only if no cluster exists, initialise one: run \
+             `leasehold cluster init` once, with the addresses of all its nodes"
+        ),
     }
 }
 
@@ -400,8 +295,7 @@ const LIBRARY_TRUST_MS: u64 = 10 * 365 * 24 * 3600 * 1000;
 /// The consensus library's configuration. All other values keep the library's defaults.
 fn library_config(config: &NodeConfig) -> Result<Config, openraft::ConfigError> {
     let NodeConfig { timing, snapshots, .. } = config;
-    let ms =
-        |duration: std::time::Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+    let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     let Timing { heartbeat, election_max, answer_max, .. } = timing;
     let SnapshotPolicy { entries, keep, .. } = snapshots;
     let library = Config {

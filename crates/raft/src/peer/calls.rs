@@ -1,13 +1,11 @@
 //! Sends calls to the other nodes, on one link for each node and lane.
 
 use std::collections::BTreeMap;
-use std::fmt::{self, Debug};
 use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_api::pb::peer::v1 as pb;
-use leasehold_disk::Reached;
 use leasehold_types::{Address, NodeId};
 use openraft_rt::AsyncRuntime;
 use parking_lot::Mutex;
@@ -19,39 +17,26 @@ use crate::config::execution::Execution;
 use crate::library::wire;
 
 /// Sends calls to peers, and verifies the node behind every answer.
-#[derive(Debug)]
 pub(crate) struct Peers<RT> {
     transport: Arc<dyn Transport>,
-    auth: Arc<PeerAuth>,
+    pub(crate) auth: Arc<PeerAuth>,
     links: Mutex<BTreeMap<(NodeId, Lane), Link>>,
-    execution: Execution,
-    /// Held while the auth writes, so that a disk that hangs blocks only one thread.
+    pub(crate) execution: Execution,
+    /// Held while the rollback detector writes, so that a disk that hangs blocks only one thread.
     writing: Arc<tokio::sync::Mutex<()>>,
     runtime: PhantomData<fn() -> RT>,
 }
 
-struct Link {
-    address: Address,
-    link: Arc<dyn PeerLink>,
-}
-
-impl Debug for Link {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "link to {}", self.address)
-    }
-}
+/// A link, and the address that it leads to.
+type Link = (Address, Arc<dyn PeerLink>);
 
 impl<RT: AsyncRuntime> Peers<RT> {
-    pub(crate) fn new(
-        transport: Arc<dyn Transport>,
-        auth: Arc<PeerAuth>,
-        execution: Execution,
-    ) -> Self {
+    pub(crate) fn new(transport: Arc<dyn Transport>, auth: PeerAuth, execution: Execution) -> Self {
         let (links, writing, runtime) = Default::default();
-        Self { transport, auth, links, execution, writing, runtime }
+        Self { transport, auth: Arc::new(auth), links, execution, writing, runtime }
     }
 
-    /// Runs a function of the auth. If it `writes` to the disk, it runs on another thread.
+    /// Runs `work`. If it `writes` to the disk, it runs on another thread.
     pub(crate) async fn with_auth(
         &self,
         writes: impl Fn(&PeerAuth) -> bool,
@@ -76,13 +61,13 @@ impl<RT: AsyncRuntime> Peers<RT> {
         facts: &pb::Facts,
         check: impl FnOnce(&PeerAuth) -> Result<(), PeerFault> + Send + 'static,
     ) -> Result<(), PeerFault> {
-        self.with_auth(|auth| !auth.recognises(facts), check).await?;
-        self.note_if_due().await
+        self.with_auth(|auth| !auth.rollback.recognises(facts), check).await?;
+        self.save_if_due().await
     }
 
-    pub(crate) async fn note_if_due(&self) -> Result<(), PeerFault> {
-        match self.auth.is_note_due() && self.writing.try_lock().is_ok() {
-            true => self.with_auth(|_| true, PeerAuth::note).await,
+    pub(crate) async fn save_if_due(&self) -> Result<(), PeerFault> {
+        match self.auth.rollback.is_save_due() && self.writing.try_lock().is_ok() {
+            true => self.with_auth(|_| true, |auth| auth.rollback.save()).await,
             false => Ok(()),
         }
     }
@@ -90,16 +75,13 @@ impl<RT: AsyncRuntime> Peers<RT> {
     /// Returns the link to `member` for this lane. Makes a new one if the member's address has
     /// changed.
     fn link(&self, member: &Member, lane: Lane) -> Arc<dyn PeerLink> {
-        let mut links = self.links.lock();
-        match links.get(&(member.node_id(), lane)) {
-            Some(known) if known.address == member.peer_address => known.link.clone(),
-            _ => {
-                let link = self.transport.link(member, lane);
-                let entry = Link { address: member.peer_address.clone(), link: link.clone() };
-                links.insert((member.node_id(), lane), entry);
-                link
-            }
+        let (mut links, key) = (self.links.lock(), (member.node_id(), lane));
+        if let Some((_, link)) = links.get(&key).filter(|(to, _)| *to == member.peer_address) {
+            return link.clone();
         }
+        let link = self.transport.link(member, lane);
+        links.insert(key, (member.peer_address.clone(), link.clone()));
+        link
     }
 
     /// Makes the next calls to this peer look its address up and connect anew. The calls under way
@@ -119,8 +101,8 @@ impl<RT: AsyncRuntime> Peers<RT> {
         let answered = self.link(member, lane).call(call, rpc, within).await?;
         let (expected, by) = (member.clone(), answered.by.clone());
         let check = move |auth: &PeerAuth| auth.verify_answer(&expected, &by);
-        let believed = self.verify(&answered.by, check).await;
-        believed.map_err(|fault| PeerFault::AnswerRejected { why: fault.to_string() })?;
+        let verified = self.verify(&answered.by, check).await;
+        verified.map_err(|fault| PeerFault::AnswerRejected { why: fault.to_string() })?;
         Ok(answered.reply)
     }
 
@@ -134,25 +116,5 @@ impl<RT: AsyncRuntime> Peers<RT> {
         let (link, question) = (self.link(member, Lane::Urgent), pb::Call::default());
         let answered = link.call(question, rpc::Introduce(pb::IntroduceRequest {}), within).await;
         wire::member_from_wire(answered.ok()?.reply.node?).ok()
-    }
-
-    /// See [`PeerAuth::news`].
-    pub(crate) fn news(&self, to: NodeId, told: u64) -> Option<(u64, Vec<pb::Facts>)> {
-        self.auth.news(to, told)
-    }
-
-    /// See [`PeerAuth::reach`].
-    pub(crate) fn reach(&self, to: NodeId) -> Vec<pb::PeerReach> {
-        self.auth.reach(to)
-    }
-
-    /// See [`PeerAuth::reached_by`].
-    pub(crate) fn reached_by(&self, peer: NodeId) -> Reached {
-        self.auth.reached_by(peer)
-    }
-
-    /// See [`PeerAuth::own_reached`].
-    pub(crate) fn own_reached(&self) -> u64 {
-        self.auth.own_reached()
     }
 }

@@ -3,9 +3,6 @@
 //! The view may be outdated. That is safe, because proposals are bound to the term in this view,
 //! and the consensus library refuses them once that term is over.
 
-use std::fmt;
-use std::sync::Arc;
-
 use leasehold_types::Address;
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
@@ -41,38 +38,20 @@ impl LeaderView {
 
 /// A watch on this node's [`LeaderView`].
 pub(crate) struct LeaderWatch<RT: AsyncRuntime> {
-    metrics: WatchReceiverOf<Types<RT>, RaftServerMetrics<Types<RT>>>,
-    leader: Arc<LeaderDetector<RT>>,
-    directory: Directory,
+    pub(crate) metrics: ServerMetricsWatch<RT>,
+    pub(crate) detector: LeaderDetector<RT>,
+    pub(crate) directory: Directory,
 }
 
-impl<RT: AsyncRuntime> Clone for LeaderWatch<RT> {
-    fn clone(&self) -> Self {
-        let Self { metrics, leader, directory } = self;
-        Self { metrics: metrics.clone(), leader: leader.clone(), directory: directory.clone() }
-    }
-}
-
-impl<RT: AsyncRuntime> fmt::Debug for LeaderWatch<RT> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("LeaderWatch")
-    }
-}
+/// The consensus library's metrics that change only with the role, the vote or the members.
+pub(crate) type ServerMetricsWatch<RT> = WatchReceiverOf<Types<RT>, RaftServerMetrics<Types<RT>>>;
 
 impl<RT: AsyncRuntime> LeaderWatch<RT> {
-    pub(crate) fn new(
-        metrics: WatchReceiverOf<Types<RT>, RaftServerMetrics<Types<RT>>>,
-        leader: Arc<LeaderDetector<RT>>,
-        directory: Directory,
-    ) -> Self {
-        Self { metrics, leader, directory }
-    }
-
     /// Records that an append from the leader named in `vote` has arrived. Ignores leaders of
     /// earlier terms.
     pub(crate) fn heard_leader_of(&self, vote: &Vote) {
         if vote.leader_id.term >= self.metrics.borrow_watched().vote.leader_id.term {
-            self.leader.heard();
+            self.detector.heard();
         }
     }
 
@@ -87,7 +66,7 @@ impl<RT: AsyncRuntime> LeaderWatch<RT> {
         }
         let leader = metrics
             .current_leader
-            .filter(|leader| *leader != metrics.id && self.leader.trusts())
+            .filter(|leader| *leader != metrics.id && self.detector.trusts())
             .and_then(|leader| {
                 let logged = metrics.membership_config.get_node(&leader)?;
                 Some(self.directory.member(&logged.member))
@@ -95,27 +74,20 @@ impl<RT: AsyncRuntime> LeaderWatch<RT> {
         leader.map_or(LeaderView::Leaderless, |leader| LeaderView::Following { leader })
     }
 
-    pub(crate) fn directory(&self) -> &Directory {
-        &self.directory
-    }
-
     /// Waits until this node knows a new leader in place of `leader`. The new leader may be this
     /// node itself.
-    pub(crate) async fn superseded(&mut self, leader: &Member) {
+    pub(crate) async fn superseded(&self, leader: &Member) {
+        let mut metrics = self.metrics.clone();
         loop {
             match self.now() {
                 LeaderView::Leaderless => {}
                 LeaderView::Following { leader: now } if now == *leader => {}
                 LeaderView::Following { .. } | LeaderView::Leading { .. } => return,
             }
-            self.changed().await;
-        }
-    }
-
-    /// Waits until the view may have changed. Never resolves after the node has stopped.
-    pub(crate) async fn changed(&mut self) {
-        if self.metrics.changed().await.is_err() {
-            std::future::pending().await
+            if metrics.changed().await.is_err() {
+                // The node has stopped, so no new leader will be known.
+                std::future::pending().await
+            }
         }
     }
 }

@@ -1,7 +1,8 @@
 //! Calls to the other nodes, and what this node learns from them.
 //!
-//! Reading order: [`transport`] is the interface, and [`grpc`] implements it. [`auth`] verifies the
-//! other node. [`calls`] sends calls, and [`network`] lets the consensus library use it.
+//! Reading order: [`transport`] is the interface, and [`grpc`] implements it. [`auth`] and
+//! [`rollback`] verify the other node. [`calls`] sends calls, and [`network`] lets the consensus
+//! library use it.
 
 pub(crate) mod auth;
 pub(crate) mod calls;
@@ -13,4 +14,5 @@ pub(crate) mod leader_view;
 pub(crate) mod network;
 mod piggyback;
 pub(crate) mod quorum_gate;
+pub(crate) mod rollback;
 pub mod transport;

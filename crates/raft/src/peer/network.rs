@@ -29,8 +29,8 @@ use super::latency::Latencies;
 use super::piggyback::piggyback;
 use super::quorum_gate::QuorumGate;
 use super::transport::{Lane, Messages, PeerFault, Replies, Rpc, rpc};
+use crate::config::Member;
 use crate::config::timing::Timing;
-use crate::config::{Limits, Member, NodeConfig};
 use crate::library::types::{
     AppendRequest, AppendResult, MemberRecord, Types, Vote, VoteRequest, VoteResponse,
 };
@@ -41,49 +41,27 @@ use crate::state_machine::Snapshot;
 type RpcResult<T, RT> = Result<T, RPCError<Types<RT>>>;
 
 /// Makes a [`Network`] for each peer.
-#[derive(Debug)]
-pub(crate) struct NetworkFactory<RT: AsyncRuntime> {
-    shared: Arc<Shared<RT>>,
-}
+pub(crate) struct NetworkFactory<RT: AsyncRuntime>(pub(crate) Arc<Shared<RT>>);
 
-#[derive(Debug)]
-struct Shared<RT: AsyncRuntime> {
-    peers: Arc<Peers<RT>>,
-    gate: Arc<QuorumGate<RT>>,
-    latencies: Arc<Latencies<RT>>,
-    directory: Directory,
-    log: LogReader,
-    timing: Timing,
-    limits: Limits,
+/// What the [`Network`]s of all peers share.
+pub(crate) struct Shared<RT: AsyncRuntime> {
+    pub(crate) peers: Arc<Peers<RT>>,
+    pub(crate) gate: Arc<QuorumGate<RT>>,
+    pub(crate) latencies: Arc<Latencies<RT>>,
+    pub(crate) directory: Directory,
+    pub(crate) log: LogReader,
+    pub(crate) timing: Timing,
+    pub(crate) snapshot_chunk_bytes: usize,
     /// How many transfers to a peer have timed out since the last one that succeeded. A new term
     /// does not reset it.
-    timeouts: Mutex<BTreeMap<(NodeId, Lane), u32>>,
+    pub(crate) timeouts: Mutex<BTreeMap<(NodeId, Lane), u32>>,
 }
 
 impl<RT: AsyncRuntime> NetworkFactory<RT> {
-    pub(crate) fn new(
-        peers: Arc<Peers<RT>>,
-        gate: Arc<QuorumGate<RT>>,
-        latencies: Arc<Latencies<RT>>,
-        directory: Directory,
-        log: LogReader,
-        config: &NodeConfig,
-    ) -> Self {
-        let (timing, limits) = (config.timing.clone(), config.limits.clone());
-        let timeouts = Mutex::default();
-        let shared = Shared { peers, gate, latencies, directory, log, timing, limits, timeouts };
-        Self { shared: Arc::new(shared) }
-    }
-
     fn network(&self, node: &MemberRecord, pipelined: bool) -> Network<RT> {
-        let (target, shared) = (node.member.clone(), self.shared.clone());
-        Network {
-            target,
-            shared,
-            pipelined,
-            heartbeats: Arc::default(),
-            acknowledged: Arc::default(),
-        }
+        let (target, shared) = (node.member.clone(), self.0.clone());
+        let (heartbeats, acknowledged) = Default::default();
+        Network { target, shared, pipelined, heartbeats, acknowledged }
     }
 }
 
@@ -97,10 +75,10 @@ impl<RT: AsyncRuntime> Shared<RT> {
         heartbeats: &Heartbeats,
         request: AppendRequest<RT>,
     ) -> RpcResult<AppendResult<RT>, RT> {
+        let (id, rollback) = (target.node_id(), &self.peers.auth.rollback);
         let edition = heartbeats.edition.load(Ordering::Relaxed);
-        let news = self.peers.news(target.node_id(), edition);
-        let (edition, known) = news.unwrap_or((edition, Vec::new()));
-        let others = self.peers.reach(target.node_id());
+        let (edition, known) = rollback.starts(id, edition).unwrap_or((edition, Vec::new()));
+        let others = rollback.reach(id);
         let request = pb::AppendRequest { known, others, ..wire::append_to_wire(request) };
         let within = self.timing.quorum_timeout + self.latencies.allowance();
         let within = within.min(self.timing.answer_max);
@@ -109,7 +87,7 @@ impl<RT: AsyncRuntime> Shared<RT> {
         heartbeats.edition.store(edition, Ordering::Relaxed);
         match &reply {
             Err(StreamAppendError::HigherVote(vote)) => drop(heartbeats.higher_vote.set(*vote)),
-            _ => self.gate.answered_heartbeat(target.node_id()),
+            _ => self.gate.answered_heartbeat(id),
         }
         Ok(reply)
     }
@@ -152,7 +130,6 @@ impl<RT: AsyncRuntime> RaftNetworkFactory<Types<RT>> for NetworkFactory<RT> {
 }
 
 /// The consensus library's interface to one peer.
-#[derive(Debug)]
 pub(crate) struct Network<RT: AsyncRuntime> {
     /// The peer as it is in the log.
     target: Member,
@@ -167,7 +144,7 @@ pub(crate) struct Network<RT: AsyncRuntime> {
 
 #[derive(Debug, Default)]
 struct Heartbeats {
-    /// The version of [`Peers::news`] that the peer received last. Only a newer version is sent.
+    /// The edition of the members' starts that the peer received last. Only a newer one is sent.
     edition: AtomicU64,
     /// A later vote that the peer has reported. It answers the next heartbeat too, because the
     /// library drops late answers.
@@ -205,9 +182,7 @@ impl<RT: AsyncRuntime> Network<RT> {
         // The call runs in its own task. The library stops waiting after one heartbeat interval,
         // but the call must go on, because a late answer still shows that the peer is alive.
         drop(RT::spawn(async move {
-            let answered = shared.heartbeat(&target, &heartbeats, request).await;
-            // The library may have stopped waiting.
-            let _ = give.send(answered);
+            drop(give.send(shared.heartbeat(&target, &heartbeats, request).await));
         }));
         answer.await.map_err(|_| Unreachable::from_string("this node is stopping"))?
     }
@@ -226,9 +201,7 @@ impl<RT: AsyncRuntime> Network<RT> {
         &self,
         mut requests: Messages<AppendRequest<RT>>,
     ) -> RpcResult<BoxStream<'static, RpcResult<AppendResult<RT>, RT>>, RT> {
-        let Some(first) = requests.next().await else {
-            return Ok(stream::empty().boxed());
-        };
+        let Some(first) = requests.next().await else { return Ok(stream::empty().boxed()) };
         self.pass_gate()?;
         let sent = Arc::new(AtomicU64::new(0));
         let counter = sent.clone();
@@ -248,7 +221,7 @@ impl<RT: AsyncRuntime> Network<RT> {
         let peers = self.shared.peers.clone();
         let requests = requests.map(move |request| {
             counter.fetch_add(1, Ordering::Relaxed);
-            let reached = peers.own_reached();
+            let reached = peers.auth.reached.get();
             pb::AppendRequest { reached, ..wire::append_to_wire(request) }
         });
         let (shared, target) = (self.shared.clone(), self.target());
@@ -258,7 +231,8 @@ impl<RT: AsyncRuntime> Network<RT> {
         let opens_within = within + shared.latencies.allowance();
         let opened = shared.peers.call(&target, Lane::Log, call, opens_within).await;
         let replies = opened.or_else(|fault| shared.record(id, Lane::Log, Err(fault)))?;
-        let (follower, acknowledged) = (shared.peers.reached_by(id), self.acknowledged.clone());
+        let follower = shared.peers.auth.rollback.reached_by(id);
+        let acknowledged = self.acknowledged.clone();
         let replies = bounded_silence(replies, sent, within, shared.latencies.clone());
         let replies = replies.map(move |reply| {
             let reply = reply.or_else(|fault| shared.record(id, Lane::Log, Err(fault)))?;
@@ -284,7 +258,7 @@ impl<RT: AsyncRuntime> Network<RT> {
     }
 
     fn snapshot_chunks(&self, vote: &Vote, document: &Bytes) -> Replies<pb::SnapshotChunk> {
-        let size = self.shared.limits.snapshot_chunk_bytes.max(1);
+        let size = self.shared.snapshot_chunk_bytes.max(1);
         let (vote, whole, document) = (wire::vote_to_wire(vote), document.len(), document.clone());
         let chunk = move |offset: usize| pb::SnapshotChunk {
             vote: (offset == 0).then_some(vote),
@@ -431,5 +405,5 @@ fn rpc_error<RT: AsyncRuntime>(fault: PeerFault) -> RPCError<Types<RT>> {
 }
 
 fn bad_reply<RT: AsyncRuntime>(bad: BadMessage) -> RPCError<Types<RT>> {
-    rpc_error(PeerFault::Malformed { why: bad.to_string() })
+    rpc_error(bad.into())
 }

@@ -16,7 +16,6 @@ use futures_util::stream::BoxStream;
 use leasehold_api::pb::peer::v1 as pb;
 
 use crate::config::Member;
-use crate::propose::proposal::Reply;
 
 /// Makes links to peers.
 pub trait Transport: Send + Sync + Debug + 'static {

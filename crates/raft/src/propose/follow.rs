@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::StreamExt;
 use leasehold_api::pb::peer::v1 as pb;
@@ -10,20 +9,18 @@ use leasehold_core::{DataVersion, Outcome, decode_outcomes, encode_commands};
 use leasehold_types::Fault;
 use openraft_rt::{AsyncRuntime, Instant, Select2};
 
-use super::Proposer;
 use super::in_flight::{BatchResult, PendingBatch, Target};
 use super::queued::Queued;
+use super::{Proposer, readable};
 use crate::config::Member;
 use crate::library::wire::fault_from_wire;
-use crate::peer::calls::Peers;
-use crate::peer::latency::Latencies;
-use crate::peer::leader_view::LeaderWatch;
 use crate::peer::transport::{Lane, PeerFault, rpc};
+use crate::replica::Replica;
 
 impl<RT: AsyncRuntime> Proposer<RT> {
     /// Forwards the queued commands to `leader`.
     pub(super) fn follow(&mut self, leader: &Member) {
-        while self.state.forwarding < self.limits.forwards_in_flight_max && !self.held_back() {
+        while self.forwarding < self.limits.forwards_in_flight_max && !self.held_back() {
             let batch = self.queue.take();
             if batch.is_empty() {
                 return;
@@ -34,16 +31,9 @@ impl<RT: AsyncRuntime> Proposer<RT> {
                 continue;
             }
             let pending = PendingBatch { commands, waiters };
-            let route = Route {
-                peers: self.peers.clone(),
-                latencies: self.latencies.clone(),
-                answer_max: self.timing.answer_max,
-                leader: leader.clone(),
-                leader_view: self.leader_view.clone(),
-            };
-            let batch = forward::<RT>(route, version, pending, self.timing.proposal_deadline);
-            self.state.forwarding += 1;
-            self.state.in_flight.push(Box::pin(batch));
+            let batch = forward(self.replica.clone(), leader.clone(), version, pending);
+            self.forwarding += 1;
+            self.in_flight.push(Box::pin(batch));
         }
     }
 
@@ -51,18 +41,9 @@ impl<RT: AsyncRuntime> Proposer<RT> {
     /// older one.
     fn read_by(&self, leader: &Member) -> DataVersion {
         let logged = self.progress.borrow().summary.map(|summary| summary.version);
-        let heard = self.leader_view.directory().version(leader.node_id());
+        let heard = self.replica.directory.version(leader.node_id());
         logged.map_or(heard, |logged| logged.max(heard))
     }
-}
-
-/// The leader, and a watch that shows when another node has taken over.
-struct Route<RT: AsyncRuntime> {
-    peers: Arc<Peers<RT>>,
-    latencies: Arc<Latencies<RT>>,
-    answer_max: Duration,
-    leader: Member,
-    leader_view: LeaderWatch<RT>,
 }
 
 /// How the call to the leader ended.
@@ -78,11 +59,13 @@ enum CallEnd {
 /// Forwards a batch to the leader, and answers each caller as soon as the leader has answered its
 /// command. Stops waiting when another node becomes the leader.
 async fn forward<RT: AsyncRuntime>(
-    route: Route<RT>,
+    replica: Arc<Replica<RT>>,
+    leader: Member,
     version: DataVersion,
     pending: PendingBatch<RT::Instant>,
-    timeout: Duration,
 ) -> BatchResult<RT::Instant> {
+    let Replica { peers, latencies, leader_view, timing, .. } = &*replica;
+    let timeout = timing.proposal_deadline;
     let deadline = pending.deadline(timeout);
     let left = deadline.saturating_duration_since(RT::Instant::now());
     let sources = || pending.waiters.iter().map(|waiter| waiter.source);
@@ -92,10 +75,9 @@ async fn forward<RT: AsyncRuntime>(
         callers: sources().map(|source| source.caller.number()).collect(),
         connections: sources().map(|source| source.connection).collect(),
     };
-    let Route { peers, latencies, answer_max, leader, mut leader_view } = route;
     let mut forwarded = ForwardedBatch::new(pending);
     let answered = latencies.timeout_at(deadline, async {
-        let sent = peers.call(&leader, Lane::Forward, rpc::Forward(request), answer_max);
+        let sent = peers.call(&leader, Lane::Forward, rpc::Forward(request), timing.answer_max);
         let mut replies = match sent.await {
             Ok(replies) => replies,
             Err(fault) if is_not_taken(&fault) => return CallEnd::NotTaken(fault),

@@ -8,10 +8,10 @@ use futures_util::stream::{self, StreamExt};
 use leasehold_api::pb::peer::v1 as pb;
 use leasehold_core::{DataVersion, Outcome, decode_commands, encode_outcomes};
 use leasehold_types::{Caller, Fault, NodeId, Source};
-use openraft_rt::AsyncRuntime;
+use openraft_rt::Instant;
 
-use super::Intake;
 use super::proposal::Outcomes;
+use super::queue::Queue;
 use super::queued::Origin;
 use crate::library::wire::fault_to_wire;
 use crate::peer::transport::{PeerFault, Replies};
@@ -23,8 +23,8 @@ const CONNECTION_BITS: u32 = 48;
 
 /// Queues the commands of a follower. Each command keeps the caller and the connection that it had
 /// there.
-pub(crate) fn propose<RT: AsyncRuntime>(
-    intake: &Intake<RT>,
+pub(crate) fn propose<I: Instant>(
+    queue: &Queue<I>,
     follower: NodeId,
     request: pb::ForwardRequest,
 ) -> Result<Replies<pb::ForwardReply>, PeerFault> {
@@ -49,7 +49,7 @@ pub(crate) fn propose<RT: AsyncRuntime>(
         let connection = connection | follower.0 << CONNECTION_BITS;
         let source = Source { caller: Caller::from_number(caller), connection };
         let reply = outcomes.promise(position);
-        if let Err(fault) = intake.take_in(command, source, Origin::Peer, waited, reply) {
+        if let Err(fault) = queue.submit(command, source, Origin::Peer, waited, reply) {
             refused.push(to_wire(version, position, Err(fault)));
         }
     }

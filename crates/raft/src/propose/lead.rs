@@ -4,19 +4,18 @@ use std::time::Duration;
 
 use leasehold_core::{Batch, Command, DataVersion};
 use leasehold_types::LeaseTime;
-use openraft::Raft;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::Fatal;
 use openraft::raft::ClientWriteResult;
 use openraft::type_config::alias::OneshotReceiverOf;
 use openraft_rt::{AsyncRuntime, Instant};
 
-use super::Proposer;
 use super::in_flight::PendingBatch;
 use super::lease_clock::LeaseClock;
 use super::queued::Queued;
+use super::{Proposer, readable};
 use crate::library::types::{Leadership, LogData, Types};
-use crate::state_machine::StateMachine;
+use crate::replica::Raft;
 use crate::state_machine::progress::{Anchor, StateSummary};
 
 impl<RT: AsyncRuntime> Proposer<RT> {
@@ -25,7 +24,7 @@ impl<RT: AsyncRuntime> Proposer<RT> {
     pub(super) async fn lead(&mut self, term: u64) {
         let progress = *self.progress.borrow_and_update();
         let Some(anchor) = progress.anchor.filter(|anchor| anchor.term == term) else {
-            self.state.lease_clock = None;
+            self.lease_clock = None;
             return;
         };
         self.enter_leadership(anchor);
@@ -48,11 +47,10 @@ impl<RT: AsyncRuntime> Proposer<RT> {
     }
 
     fn enter_leadership(&mut self, anchor: Anchor) {
-        let entered =
-            self.state.lease_clock.as_ref().is_some_and(|clock| clock.term() == anchor.term);
+        let entered = self.lease_clock.as_ref().is_some_and(|clock| clock.term() == anchor.term);
         if !entered {
-            self.state.lease_clock = Some(LeaseClock::from_anchor(anchor));
-            self.state.last_stamp = LeaseTime::default();
+            self.lease_clock = Some(LeaseClock::from_anchor(anchor));
+            self.last_stamp = LeaseTime::default();
             tracing::info!(
                 term = anchor.term,
                 lease_time = anchor.at.0,
@@ -63,7 +61,7 @@ impl<RT: AsyncRuntime> Proposer<RT> {
 
     fn advance_clock(&mut self, applied: LeaseTime) -> LeaseTime {
         let clock =
-            self.state.lease_clock.as_mut().expect("the clock was set when leadership was entered");
+            self.lease_clock.as_mut().expect("the clock was set when leadership was entered");
         clock.advance(self.clock.read(), applied);
         clock.stamp()
     }
@@ -73,7 +71,7 @@ impl<RT: AsyncRuntime> Proposer<RT> {
         if summary.version == DataVersion::NEWEST {
             return summary.version;
         }
-        let (metrics, directory) = (self.raft.metrics(), self.leader_view.directory());
+        let (metrics, directory) = (self.replica.raft.metrics(), &self.replica.directory);
         let metrics = metrics.borrow_watched();
         let read = metrics.membership_config.nodes().map(|(id, _)| directory.version(*id)).min();
         read.map_or(summary.version, |read| read.max(summary.version))
@@ -92,24 +90,24 @@ impl<RT: AsyncRuntime> Proposer<RT> {
         }
         let batch = Batch { version, at, commands };
         let data = LogData(batch.encode().into());
-        self.state.last_stamp = self.state.last_stamp.max(at);
-        self.state.proposing += 1;
-        self.state.proposed = Some(RT::Instant::now());
+        self.last_stamp = self.last_stamp.max(at);
+        self.proposing += 1;
+        self.proposed = Some(RT::Instant::now());
         let pending = PendingBatch { commands: batch.commands, waiters };
         self.send(term, data, pending).await;
     }
 
     async fn send(&mut self, term: u64, data: LogData, pending: PendingBatch<RT::Instant>) {
-        let (taken, outcome) = submit(&self.raft, term, data).await;
-        let deadline = pending.deadline(self.timing.proposal_deadline);
+        let (taken, outcome) = submit(&self.replica.raft, term, data).await;
+        let deadline = pending.deadline(self.replica.timing.proposal_deadline);
         let batch = super::in_flight::propose::<RT>(
             taken,
             outcome,
             pending,
             deadline,
-            self.latencies.clone(),
+            self.replica.latencies.clone(),
         );
-        self.state.in_flight.push(Box::pin(batch));
+        self.in_flight.push(Box::pin(batch));
     }
 
     /// Proposes a pulse if one is due. A pulse is an entry with a stamp but without client
@@ -119,8 +117,8 @@ impl<RT: AsyncRuntime> Proposer<RT> {
         if at >= self.pulse_due(summary) {
             let version = self.version(summary);
             let batch = Batch { version, at, commands: vec![Command::Pulse] };
-            self.state.last_stamp = at;
-            self.state.proposing += 1;
+            self.last_stamp = at;
+            self.proposing += 1;
             let data = LogData(batch.encode().into());
             self.send(term, data, PendingBatch::default()).await;
         }
@@ -128,12 +126,12 @@ impl<RT: AsyncRuntime> Proposer<RT> {
 
     /// The lease time at which a pulse is due, unless another batch is stamped before then.
     fn pulse_due(&self, summary: &StateSummary) -> LeaseTime {
-        if summary.ends_are_left && self.state.proposing == 0 {
+        if summary.ends_are_left && self.proposing == 0 {
             // One entry expires a limited number of claims. If overdue claims are left and no other
             // entry is in flight, a pulse must expire them at once.
             return summary.at;
         }
-        let newest = self.state.last_stamp.max(summary.at);
+        let newest = self.last_stamp.max(summary.at);
         // A deadline needs no pulse if a proposed stamp has already passed it.
         let deadline = summary.next_deadline.filter(|deadline| *deadline > newest);
         let interval = summary.time_matters.then(|| newest.plus_ms(summary.stamp_interval_ms));
@@ -142,7 +140,7 @@ impl<RT: AsyncRuntime> Proposer<RT> {
 
     pub(super) fn until_pulse(&self) -> Duration {
         let summary = self.progress.borrow().summary;
-        match (&self.state.lease_clock, summary) {
+        match (&self.lease_clock, summary) {
             (Some(clock), Some(summary)) => clock.until(self.pulse_due(&summary)),
             _ => Duration::MAX,
         }
@@ -152,7 +150,7 @@ impl<RT: AsyncRuntime> Proposer<RT> {
 /// Gives an entry to the consensus library, which refuses it unless this node still leads in
 /// `term`. A refused entry surely had no effect.
 async fn submit<RT: AsyncRuntime>(
-    raft: &Raft<Types<RT>, StateMachine>,
+    raft: &Raft<RT>,
     term: u64,
     data: LogData,
 ) -> (Result<(), Fatal<Types<RT>>>, OneshotReceiverOf<Types<RT>, ClientWriteResult<Types<RT>>>) {
@@ -273,7 +271,7 @@ mod tests {
             let pulse = Batch { version, at, commands: vec![Command::Pulse] };
             for (under, is_taken) in [(term - 1, false), (term + 1, false), (term, true)] {
                 let data = LogData(pulse.encode().into());
-                let (taken, outcome) = submit(&members.raft, under, data).await;
+                let (taken, outcome) = submit(&members.replica.raft, under, data).await;
                 taken.expect("the node runs");
                 match outcome.await.expect("the node answers") {
                     Ok(_) => assert!(is_taken, "stamped under {under}, taken under {term}"),

@@ -1,17 +1,17 @@
 //! Computes lease time on the leader, from clock readings that the caller passes in.
 //!
 //! Lease time is a replicated counter of milliseconds that advances only while a leader runs. When
-//! a node applies the first entry of a new leadership, it takes an [`Anchor`] of the lease time and of
-//! its own clock. The new leader continues from this anchor. It never adds more time than has really
-//! passed, apart from the drift of its clock. So lease time never advances faster than real time,
-//! and never goes back.
+//! a node applies the first entry of a new leadership, it takes an [`Anchor`] of the lease time and
+//! of its own clock. The new leader continues from this anchor. It never adds more time than has
+//! really passed, apart from the drift of its clock. So lease time never advances faster than real
+//! time, and never goes back.
 
 use std::time::Duration;
 
 use leasehold_clock::Reading;
 use leasehold_types::LeaseTime;
 
-use crate::config::timing::{ADVANCE_MAX, IDLE_MAX};
+use crate::config::timing::IDLE_MAX;
 use crate::state_machine::progress::Anchor;
 
 /// The most that one iteration of the proposer's loop adds to lease time. The rest of a longer

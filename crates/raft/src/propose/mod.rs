@@ -23,7 +23,6 @@ pub(crate) mod proposal;
 pub(crate) mod queue;
 pub(crate) mod queued;
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -33,7 +32,7 @@ use leasehold_clock::Clock;
 use leasehold_core::{Command, DataVersion};
 use leasehold_limits::table::QUEUE_WAIT;
 use leasehold_types::{Fault, LeaseTime, Source};
-use openraft::Raft;
+use openraft::async_runtime::WatchReceiver;
 use openraft_rt::{AsyncRuntime, Instant};
 
 use self::in_flight::{BatchResult, InFlight, Target};
@@ -42,37 +41,17 @@ use self::proposal::Reply;
 use self::queue::Queue;
 use self::queued::{Origin, Queued, Waiter};
 use crate::config::Limits;
-use crate::config::timing::{IDLE_MAX, Timing};
-use crate::library::types::Types;
-use crate::peer::calls::Peers;
-use crate::peer::latency::Latencies;
-use crate::peer::leader_view::{LeaderView, LeaderWatch};
-use crate::peer::quorum_gate::{Majority, QuorumGate};
-use crate::state_machine::StateMachine;
+use crate::config::timing::IDLE_MAX;
+use crate::peer::leader_view::{LeaderView, ServerMetricsWatch};
+use crate::peer::quorum_gate::Majority;
+use crate::replica::Replica;
 use crate::state_machine::progress::Progress;
 use crate::watched::Watched;
 
-/// Puts commands into the proposer's queue.
-pub(crate) struct Intake<RT: AsyncRuntime> {
-    pub(crate) queue: Arc<Queue<RT::Instant>>,
-}
-
-impl<RT: AsyncRuntime> Clone for Intake<RT> {
-    fn clone(&self) -> Self {
-        Self { queue: self.queue.clone() }
-    }
-}
-
-impl<RT: AsyncRuntime> fmt::Debug for Intake<RT> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Intake")
-    }
-}
-
-impl<RT: AsyncRuntime> Intake<RT> {
+impl<I: Instant> Queue<I> {
     /// Queues a command, or fails immediately. `waited` is how long the command has waited on
     /// another node.
-    pub(crate) fn take_in(
+    pub(crate) fn submit(
         &self,
         command: Command,
         source: Source,
@@ -80,27 +59,17 @@ impl<RT: AsyncRuntime> Intake<RT> {
         waited: Duration,
         reply: Reply,
     ) -> Result<(), Fault> {
-        self.queue.put(Queued::new(command, source, origin, RT::Instant::now(), waited, reply))
+        self.put(Queued::new(command, source, origin, I::now(), waited, reply))
     }
 }
 
 pub(crate) struct Proposer<RT: AsyncRuntime> {
-    pub(crate) raft: Raft<Types<RT>, StateMachine>,
-    pub(crate) queue: Arc<Queue<RT::Instant>>,
-    pub(crate) leader_view: LeaderWatch<RT>,
-    pub(crate) quorum: Arc<QuorumGate<RT>>,
-    pub(crate) progress: Watched<Progress>,
-    pub(crate) stop: Watched<bool>,
-    pub(crate) peers: Arc<Peers<RT>>,
-    pub(crate) latencies: Arc<Latencies<RT>>,
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) timing: Timing,
-    pub(crate) limits: Limits,
-    pub(crate) state: TurnState<RT>,
-}
-
-/// The state that the proposer keeps from one iteration to the next.
-pub(crate) struct TurnState<RT: AsyncRuntime> {
+    replica: Arc<Replica<RT>>,
+    queue: Arc<Queue<RT::Instant>>,
+    clock: Arc<dyn Clock>,
+    limits: Limits,
+    leadership: ServerMetricsWatch<RT>,
+    progress: Watched<Progress>,
     in_flight: FuturesUnordered<InFlight<RT::Instant>>,
     proposing: usize,
     /// When the last batch was proposed.
@@ -117,21 +86,6 @@ pub(crate) struct TurnState<RT: AsyncRuntime> {
     searched: Option<RT::Instant>,
 }
 
-impl<RT: AsyncRuntime> Default for TurnState<RT> {
-    fn default() -> Self {
-        Self {
-            in_flight: FuturesUnordered::new(),
-            proposing: 0,
-            proposed: None,
-            forwarding: 0,
-            lease_clock: None,
-            last_stamp: LeaseTime::default(),
-            hold_until: None,
-            searched: None,
-        }
-    }
-}
-
 /// The commands of a batch that this version of the data can contain. The others are refused,
 /// because a member that runs an older program could not read them.
 fn readable<I>(batch: Vec<Queued<I>>, version: DataVersion) -> (Vec<Command>, Vec<Waiter<I>>) {
@@ -145,23 +99,34 @@ fn readable<I>(batch: Vec<Queued<I>>, version: DataVersion) -> (Vec<Command>, Ve
     batch.into_iter().filter_map(readable).unzip()
 }
 
-enum Wake<I> {
-    Stop,
-    BatchResult(BatchResult<I>),
-    Arrived,
-    Changed,
-}
-
 impl<RT: AsyncRuntime> Proposer<RT> {
+    pub(crate) fn new(
+        replica: Arc<Replica<RT>>,
+        queue: Arc<Queue<RT::Instant>>,
+        clock: Arc<dyn Clock>,
+        limits: Limits,
+    ) -> Self {
+        Self {
+            leadership: replica.raft.server_metrics(),
+            progress: replica.progress.clone(),
+            replica,
+            queue,
+            clock,
+            limits,
+            in_flight: FuturesUnordered::new(),
+            proposing: 0,
+            proposed: None,
+            forwarding: 0,
+            lease_clock: None,
+            last_stamp: LeaseTime::default(),
+            hold_until: None,
+            searched: None,
+        }
+    }
+
     /// Runs until the node stops, then refuses the commands that are left in the queue.
     pub(crate) async fn run(mut self) {
-        loop {
-            match self.wait().await {
-                Wake::Stop => break,
-                Wake::BatchResult(result) => self.finish(result),
-                Wake::Arrived => let_others_arrive().await,
-                Wake::Changed => {}
-            }
+        while self.wait().await {
             self.step().await;
         }
         for queued in self.queue.close() {
@@ -170,28 +135,29 @@ impl<RT: AsyncRuntime> Proposer<RT> {
     }
 
     /// Waits for the next event. Events that come at the same time are not lost: the next call
-    /// returns them.
-    async fn wait(&mut self) -> Wake<RT::Instant> {
-        let leader_view = self.leader_view.now();
+    /// sees them. Returns false when the node stops.
+    async fn wait(&mut self) -> bool {
+        let leader_view = self.replica.leader_view.now();
         let idle = RT::sleep(self.idle_for(&leader_view));
         let may_send = self.may_send(&leader_view);
         let awaits_anchor =
-            matches!(leader_view, LeaderView::Leading { .. }) && self.state.lease_clock.is_none();
+            matches!(leader_view, LeaderView::Leading { .. }) && self.lease_clock.is_none();
         tokio::select! {
             biased;
-            _ = self.stop.wait_for(|stop| *stop) => Wake::Stop,
-            Some(result) = self.state.in_flight.next(), if !self.state.in_flight.is_empty() => Wake::BatchResult(result),
-            () = self.leader_view.changed() => Wake::Changed,
-            Ok(()) = self.progress.changed(), if awaits_anchor => Wake::Changed,
-            () = self.queue.arrived(), if may_send => Wake::Arrived,
-            () = idle => Wake::Changed,
+            () = self.replica.stopped() => return false,
+            Some(result) = self.in_flight.next() => self.finish(result),
+            Ok(()) = self.leadership.changed() => {}
+            Ok(()) = self.progress.changed(), if awaits_anchor => {}
+            () = self.queue.arrived(), if may_send => let_others_arrive().await,
+            () = idle => {}
         }
+        true
     }
 
     /// Proposes or forwards what is due. Waits only for room in the consensus library's queue,
     /// never for an outcome.
     async fn step(&mut self) {
-        let leader_view = self.leader_view.now();
+        let leader_view = self.replica.leader_view.now();
         match &leader_view {
             LeaderView::Leading { term } => self.lead(*term).await,
             LeaderView::Following { leader } => {
@@ -204,10 +170,10 @@ impl<RT: AsyncRuntime> Proposer<RT> {
     }
 
     fn leave_leadership(&mut self) {
-        if let Some(clock) = self.state.lease_clock.take() {
+        if let Some(clock) = self.lease_clock.take() {
             tracing::info!(term = clock.term(), "this node is no longer the leader");
         }
-        let fault = Fault::NoLeader { leader_address: self.leader_view.now().leader_address() };
+        let fault = self.replica.no_leader();
         for queued in self.queue.take_from_peers() {
             queued.waiter.answer(Err(fault.clone()));
         }
@@ -217,19 +183,19 @@ impl<RT: AsyncRuntime> Proposer<RT> {
     fn answer_overdue(&mut self, leader_view: &LeaderView) {
         let now = RT::Instant::now();
         let is_early = |searched| now.saturating_duration_since(searched) < IDLE_MAX;
-        if self.state.searched.is_some_and(is_early) {
+        if self.searched.is_some_and(is_early) {
             return;
         }
-        self.state.searched = Some(now);
+        self.searched = Some(now);
         let (timeout, fault) = if self.held_back() || *leader_view == LeaderView::Leaderless {
             let leader_address = leader_view.leader_address();
-            (self.timing.leaderless_timeout, Fault::NoLeader { leader_address })
+            (self.replica.timing.leaderless_timeout, Fault::NoLeader { leader_address })
         } else {
-            let ms =
-                usize::try_from(self.timing.proposal_deadline.as_millis()).unwrap_or(usize::MAX);
-            (self.timing.proposal_deadline, QUEUE_WAIT.with(ms).exceeded())
+            let ms = usize::try_from(self.replica.timing.proposal_deadline.as_millis())
+                .unwrap_or(usize::MAX);
+            (self.replica.timing.proposal_deadline, QUEUE_WAIT.with(ms).exceeded())
         };
-        let timeout = timeout + self.latencies.allowance();
+        let timeout = timeout + self.replica.latencies.allowance();
         for queued in self.queue.overdue(|waiter| waiter.waited(now), timeout) {
             queued.waiter.answer(Err(fault.clone()));
         }
@@ -238,12 +204,12 @@ impl<RT: AsyncRuntime> Proposer<RT> {
     /// Handles the result of a batch that was in flight.
     fn finish(&mut self, result: BatchResult<RT::Instant>) {
         match result.target {
-            Target::Log => self.state.proposing -= 1,
-            Target::Leader => self.state.forwarding -= 1,
+            Target::Log => self.proposing -= 1,
+            Target::Leader => self.forwarding -= 1,
         }
         if result.refused {
-            self.state.hold_until = Some(RT::Instant::now() + self.timing.heartbeat / 2);
-            self.state.last_stamp = LeaseTime::default();
+            self.hold_until = Some(RT::Instant::now() + self.replica.timing.heartbeat / 2);
+            self.last_stamp = LeaseTime::default();
         }
         self.queue.give_back(result.unsent);
     }
@@ -252,9 +218,9 @@ impl<RT: AsyncRuntime> Proposer<RT> {
     /// majority. Commands that wait too long meanwhile fail with `NO_LEADER`, so that clients ask
     /// another node.
     fn held_back(&self) -> bool {
-        self.state.hold_until.is_some_and(|until| RT::Instant::now() < until)
-            || matches!(self.leader_view.now(), LeaderView::Leading { .. })
-                && self.quorum.majority() == Majority::Lost
+        self.hold_until.is_some_and(|until| RT::Instant::now() < until)
+            || matches!(self.replica.leader_view.now(), LeaderView::Leading { .. })
+                && self.replica.quorum.majority() == Majority::Lost
     }
 
     /// Whether the next step could send queued commands.
@@ -262,10 +228,10 @@ impl<RT: AsyncRuntime> Proposer<RT> {
         !self.held_back()
             && match leader_view {
                 LeaderView::Leading { .. } => {
-                    self.state.lease_clock.is_some() && self.until_next_batch().is_zero()
+                    self.lease_clock.is_some() && self.until_next_batch().is_zero()
                 }
                 LeaderView::Following { .. } => {
-                    self.state.forwarding < self.limits.forwards_in_flight_max
+                    self.forwarding < self.limits.forwards_in_flight_max
                 }
                 LeaderView::Leaderless => false,
             }
@@ -275,7 +241,7 @@ impl<RT: AsyncRuntime> Proposer<RT> {
     /// millisecond apart. The pause lets more commands collect, because a small batch costs every
     /// node about as much as a large one.
     fn until_next_batch(&self) -> Duration {
-        match (self.state.proposing, self.state.proposed) {
+        match (self.proposing, self.proposed) {
             (0, _) | (_, None) => Duration::ZERO,
             (others, _) if others >= self.limits.batches_in_flight_max => Duration::MAX,
             (_, Some(last)) => {
@@ -291,7 +257,7 @@ impl<RT: AsyncRuntime> Proposer<RT> {
             let next = self.until_next_batch();
             idle = if next.is_zero() { idle } else { idle.min(next) };
         }
-        if let Some(until) = self.state.hold_until {
+        if let Some(until) = self.hold_until {
             let left = until.saturating_duration_since(RT::Instant::now());
             idle = if left.is_zero() { idle } else { idle.min(left) };
         }

@@ -6,7 +6,7 @@
 //! ```text
 //! 0   CRC-32C of all bytes after it       u32
 //! 4   format                              u8    (1)
-//! 5   initialised                         u8    (0: not initialised yet, so no state follows the head)
+//! 5   initialised                         u8    (0: no state follows the head)
 //! 6   length of the head                  u32
 //! 10  head: last log entry, members       (`SnapshotHead` of peer.proto)
 //! ..  the encoded state, to the end

@@ -15,7 +15,7 @@ use leasehold_net::{Channel, Connector, endpoint};
 use leasehold_types::Address;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{CALL, FAULT, MALFORMED, NOT_BELIEVED, STOPPING, facts, put};
+use super::{CALL, FACTS, FAULT, MALFORMED, NOT_BELIEVED, STOPPING, get, put};
 use crate::config::timing::Timing;
 use crate::config::{Limits, Member};
 use crate::peer::transport::{
@@ -93,13 +93,10 @@ impl GrpcLink {
         put(request.metadata_mut(), CALL, call);
         let answer = make(self.client.clone(), request);
         async move {
-            let response = match tokio::time::timeout(within, answer).await {
-                Ok(answer) => answer.map_err(|status| fault_of(&status))?,
-                Err(_) => {
-                    return Err(PeerFault::NoAnswer { why: format!("timeout after {within:?}") });
-                }
-            };
-            let by = facts(response.metadata())
+            let late = |_| PeerFault::NoAnswer { why: format!("timeout after {within:?}") };
+            let response = tokio::time::timeout(within, answer).await.map_err(late)?;
+            let response = response.map_err(|status| fault_of(&status))?;
+            let by = get(response.metadata(), FACTS)
                 .map_err(|fault| PeerFault::AnswerRejected { why: fault.to_string() })?;
             Ok(PeerAnswer { by, reply: response.into_inner() })
         }

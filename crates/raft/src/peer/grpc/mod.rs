@@ -11,14 +11,13 @@ mod client;
 mod server;
 
 use bytes::Bytes;
-use leasehold_api::pb::peer::v1 as pb;
 use prost::Message;
 use tonic::metadata::{MetadataMap, MetadataValue};
 
 use super::transport::PeerFault;
 
 pub use client::transport;
-pub use server::{Gate, GrpcPeers, PeerPort, peer_service};
+pub use server::{GrpcPeers, peer_service};
 
 /// Metadata key: the identity of the caller, and the id of the node that it wants to reach.
 const CALL: &str = "leasehold-call-bin";
@@ -44,8 +43,4 @@ fn get<M: Message + Default>(metadata: &MetadataMap, key: &'static str) -> Resul
     let value = metadata.get_bin(key).ok_or_else(|| malformed("is missing"))?;
     let bytes: Bytes = value.to_bytes().map_err(|_| malformed("is not base64"))?;
     leasehold_api::unseal(bytes).ok_or_else(|| malformed("does not match its checksum"))
-}
-
-fn facts(metadata: &MetadataMap) -> Result<pb::Facts, PeerFault> {
-    get(metadata, FACTS)
 }

@@ -1,6 +1,5 @@
 //! The server side of the gRPC transport.
 
-use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -19,64 +18,43 @@ use crate::config::Limits;
 use crate::peer::transport::{PeerFault, PeerHandler, Replies, Rpc, rpc};
 use crate::secret::ClusterSecret;
 
-/// The gRPC service for the peer port.
-pub type PeerPort = InterceptedService<PeerServiceServer<GrpcPeers>, Gate>;
-
 /// Creates the gRPC service for the peer port. `handler` comes from [`crate::Node::peer_handler`].
-pub fn peer_service(handler: Arc<dyn PeerHandler>, limits: &Limits) -> PeerPort {
-    let peers = PeerServiceServer::new(GrpcPeers { handler: handler.clone() })
+pub fn peer_service(
+    handler: Arc<dyn PeerHandler>,
+    limits: &Limits,
+) -> InterceptedService<PeerServiceServer<GrpcPeers>, GrpcPeers> {
+    let peers = GrpcPeers { handler };
+    let service = PeerServiceServer::new(peers.clone())
         .max_decoding_message_size(limits.message_bytes_max)
         .max_encoding_message_size(limits.message_bytes_max);
-    InterceptedService::new(peers, Gate { handler })
+    InterceptedService::new(service, peers)
 }
 
-/// An interceptor that refuses callers without the cluster's secret before their messages are read.
+/// Answers peers over gRPC.
 #[derive(Clone)]
-pub struct Gate {
+pub struct GrpcPeers {
     handler: Arc<dyn PeerHandler>,
 }
 
-impl fmt::Debug for Gate {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Gate")
-    }
-}
-
-impl Interceptor for Gate {
-    fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        let caller = CallInfo::of(&request).source.caller;
-        let stranger = |fault| {
-            log_refusal(caller, &fault);
-            Err(refusal())
-        };
-        match get::<pb::Call>(request.metadata(), CALL) {
-            Err(fault) => stranger(fault),
-            Ok(call) => match self.handler.refuses(&call) {
-                Some(fault) => stranger(fault),
-                None => {
-                    request.extensions_mut().insert(PeerCall { caller, call });
-                    Ok(request)
-                }
-            },
-        }
-    }
-}
-
-/// The caller, as [`Gate`] attaches it to each request.
+/// The origin of a call, which the interceptor attaches to each request.
 #[derive(Clone)]
 struct PeerCall {
     caller: Caller,
     call: pb::Call,
 }
 
-/// Answers peers over gRPC.
-pub struct GrpcPeers {
-    handler: Arc<dyn PeerHandler>,
-}
+type RpcResult<T> = Result<Response<T>, Status>;
 
-impl fmt::Debug for GrpcPeers {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("GrpcPeers")
+/// Refuses calls without the cluster's secret before their messages are read.
+impl Interceptor for GrpcPeers {
+    fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
+        let caller = CallInfo::of(&request).source.caller;
+        let call = get::<pb::Call>(request.metadata(), CALL)
+            .and_then(|call| self.handler.refuses(&call).map_or(Ok(call), Err))
+            .inspect_err(|fault| log_refusal(caller, fault))
+            .map_err(|_| refusal())?;
+        request.extensions_mut().insert(PeerCall { caller, call });
+        Ok(request)
     }
 }
 
@@ -85,44 +63,28 @@ impl GrpcPeers {
         &self,
         request: Request<M>,
         rpc: impl FnOnce(M) -> R,
-    ) -> Result<Response<R::Reply>, Status> {
-        let (peer, message) = Self::open(request)?;
+    ) -> RpcResult<R::Reply> {
+        let (_, mut extensions, message) = request.into_parts();
+        let peer = extensions.remove::<PeerCall>().ok_or_else(refusal)?;
         let answer = self.handler.answer(peer.call.clone(), rpc(message)).await;
         self.sign(&peer, answer)
     }
 
-    fn open<M>(request: Request<M>) -> Result<(PeerCall, M), Status> {
-        let (_, mut extensions, message) = request.into_parts();
-        let peer = extensions.remove::<PeerCall>().ok_or_else(refusal)?;
-        Ok((peer, message))
-    }
-
     /// Adds this node's identity to an answer. Only members get the secret, and the reason for a
     /// failure.
-    fn sign<T>(
-        &self,
-        peer: &PeerCall,
-        answer: Result<T, PeerFault>,
-    ) -> Result<Response<T>, Status> {
+    fn sign<T>(&self, peer: &PeerCall, answer: Result<T, PeerFault>) -> RpcResult<T> {
         let mut own = self.handler.facts();
         let presented = peer.call.from.as_ref().map_or(&[][..], |from| &from.secret);
         let is_member = ClusterSecret::read(&own.secret).is_some_and(|own| own.is(presented));
         if !is_member {
             own.secret = Bytes::new();
         }
-        let fault = match answer {
-            Ok(reply) => {
-                let mut response = Response::new(reply);
-                put(response.metadata_mut(), FACTS, &own);
-                return Ok(response);
-            }
-            Err(fault) => fault,
-        };
-        log_refusal(peer.caller, &fault);
-        match is_member {
-            true => Err(status_of(fault)),
-            false => Err(refusal()),
-        }
+        let mut response = answer.map(Response::new).map_err(|fault| {
+            log_refusal(peer.caller, &fault);
+            if is_member { status_of(fault) } else { refusal() }
+        })?;
+        put(response.metadata_mut(), FACTS, &own);
+        Ok(response)
     }
 }
 
@@ -169,14 +131,14 @@ impl PeerService for GrpcPeers {
     async fn introduce(
         &self,
         request: Request<pb::IntroduceRequest>,
-    ) -> Result<Response<pb::IntroduceReply>, Status> {
+    ) -> RpcResult<pb::IntroduceReply> {
         self.answer(request, rpc::Introduce).await
     }
 
     async fn stream_append(
         &self,
         request: Request<Streaming<pb::AppendRequest>>,
-    ) -> Result<Response<Self::StreamAppendStream>, Status> {
+    ) -> RpcResult<Self::StreamAppendStream> {
         let rpc = |requests: Streaming<_>| {
             // A read error ends the stream, because the caller is gone.
             rpc::StreamAppend(requests.scan((), |(), read| future::ready(read.ok())).boxed())
@@ -184,31 +146,22 @@ impl PeerService for GrpcPeers {
         Ok(self.answer(request, rpc).await?.map(with_statuses))
     }
 
-    async fn append(
-        &self,
-        request: Request<pb::AppendRequest>,
-    ) -> Result<Response<pb::AppendReply>, Status> {
+    async fn append(&self, request: Request<pb::AppendRequest>) -> RpcResult<pb::AppendReply> {
         self.answer(request, rpc::Append).await
     }
 
-    async fn vote(
-        &self,
-        request: Request<pb::VoteRequest>,
-    ) -> Result<Response<pb::VoteReply>, Status> {
+    async fn vote(&self, request: Request<pb::VoteRequest>) -> RpcResult<pb::VoteReply> {
         self.answer(request, rpc::Vote).await
     }
 
-    async fn pre_vote(
-        &self,
-        request: Request<pb::VoteRequest>,
-    ) -> Result<Response<pb::VoteReply>, Status> {
+    async fn pre_vote(&self, request: Request<pb::VoteRequest>) -> RpcResult<pb::VoteReply> {
         self.answer(request, rpc::PreVote).await
     }
 
     async fn install_snapshot(
         &self,
         request: Request<Streaming<pb::SnapshotChunk>>,
-    ) -> Result<Response<pb::SnapshotReply>, Status> {
+    ) -> RpcResult<pb::SnapshotReply> {
         let broken = |status: Status| PeerFault::Malformed { why: status.to_string() };
         let rpc = |chunks: Streaming<_>| {
             rpc::InstallSnapshot(chunks.map(move |chunk| chunk.map_err(broken)).boxed())
@@ -219,21 +172,21 @@ impl PeerService for GrpcPeers {
     async fn transfer_leader(
         &self,
         request: Request<pb::TransferLeaderRequest>,
-    ) -> Result<Response<pb::TransferLeaderReply>, Status> {
+    ) -> RpcResult<pb::TransferLeaderReply> {
         self.answer(request, rpc::TransferLeader).await
     }
 
     async fn forward(
         &self,
         request: Request<pb::ForwardRequest>,
-    ) -> Result<Response<Self::ForwardStream>, Status> {
+    ) -> RpcResult<Self::ForwardStream> {
         Ok(self.answer(request, rpc::Forward).await?.map(with_statuses))
     }
 
     async fn read_index(
         &self,
         request: Request<pb::ReadIndexRequest>,
-    ) -> Result<Response<pb::ReadIndexReply>, Status> {
+    ) -> RpcResult<pb::ReadIndexReply> {
         self.answer(request, rpc::ReadIndex).await
     }
 }

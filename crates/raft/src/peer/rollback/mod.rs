@@ -1,0 +1,217 @@
+//! Detects a node that runs on an old copy of its disk (a rollback).
+//!
+//! Such a node may have lost votes and log entries. It must not vote, and its log must not count
+//! towards a majority. So every call and every answer names the sender's run (one execution of the
+//! process) and incarnation (how many times the disk has been started). The receiver compares them
+//! with the last start that it remembers ([`PeerMemory`]): an old copy has a smaller incarnation.
+//! If the copy was started so often that its incarnation caught up, its list of earlier runs
+//! differs. If the copy was made while the node ran, its log is shorter. An emptied disk is another
+//! node with another id, so it needs no check.
+//!
+//! With its heartbeats, a leader sends the starts that it knows. So a follower can refuse an old
+//! copy even if it never talked to that node before. One gap remains: a node accepts an old copy of
+//! a disk if it has heard of nothing that the copy lacks. This is so until a leader reports it, for
+//! example right after a vote, or after the node was down. `PeerMemory` explains why.
+//!
+//! How far a peer's log is synced grows with every sync, so an atomic counter holds this number. It
+//! is written to disk each time it has grown by [`crate::Limits::groups_unsaved_max`].
+//!
+//! Functions that may write to the disk say so. [`Peers`](super::calls::Peers) runs them on another
+//! thread. The other functions never wait for them, because a slow disk must not stop the
+//! heartbeats.
+
+pub(crate) mod facts;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use leasehold_api::pb::peer::v1 as pb;
+use leasehold_core::DataVersion;
+use leasehold_disk::{AdmitError, Admitted, DiskFault, PeerMemory, Reached, Start};
+use leasehold_types::{Address, BadField, Name, NodeId};
+use parking_lot::Mutex;
+
+use self::facts::{facts_of, is_same, start_in};
+use super::directory::Directory;
+use super::transport::PeerFault;
+use crate::config::Member;
+use crate::status::{Failure, NodeFailure};
+
+/// Remembers the starts of the other nodes, and refuses a node that has gone back in time.
+#[derive(Debug)]
+pub(crate) struct RollbackDetector {
+    own: Member,
+    known: Mutex<Known>,
+    /// The last accepted start of each peer, and how far its log is synced. It is a cache: while a
+    /// peer presents the same start, `known` need not check it again.
+    accepted: Mutex<BTreeMap<NodeId, (pb::Facts, Reached)>>,
+    pub(super) directory: Directory,
+    failure: Failure,
+    save_every: u64,
+}
+
+#[derive(Debug)]
+struct Known {
+    memory: PeerMemory,
+    /// The version of `memory`. It starts at 1 and grows each time this node learns that a peer was
+    /// started.
+    edition: u64,
+}
+
+impl Known {
+    /// The latest start of each peer except `to`, and how far its log is synced.
+    fn others(&self, to: NodeId) -> impl Iterator<Item = (NodeId, &Start, u64)> {
+        let others = self.memory.seen().filter(move |(id, _)| *id != to);
+        others.map(|(id, start)| (id, start, self.memory.reached(id).map_or(0, Reached::get)))
+    }
+}
+
+impl RollbackDetector {
+    pub(crate) fn new(
+        own: Member,
+        memory: PeerMemory,
+        directory: Directory,
+        failure: Failure,
+        save_every: u64,
+    ) -> Self {
+        directory.hear(own.node_id(), own.clone(), DataVersion::NEWEST);
+        let known = Mutex::new(Known { memory, edition: 1 });
+        Self { own, known, accepted: Mutex::default(), directory, failure, save_every }
+    }
+
+    /// A counter that says how far the log of `peer` is synced. A stream of appends raises it.
+    pub(crate) fn reached_by(&self, peer: NodeId) -> Reached {
+        self.accepted.lock().get(&peer).map(|(_, reached)| reached.clone()).unwrap_or_default()
+    }
+
+    /// Whether this start of a peer was accepted before. If so, records how far its log is synced.
+    pub(crate) fn recognises(&self, facts: &pb::Facts) -> bool {
+        let accepted = self.accepted.lock();
+        let same = accepted.get(&NodeId(facts.node_id)).filter(|(old, _)| is_same(old, facts));
+        same.inspect(|(_, reached)| reached.raise(facts.reached)).is_some()
+    }
+
+    /// Refuses a node on a copy of a disk, and puts any other node into the directory. May write to
+    /// the disk, unless [`Self::recognises`] the node.
+    pub(crate) fn verify(&self, facts: &pb::Facts) -> Result<(), PeerFault> {
+        let node_id = NodeId(facts.node_id);
+        if node_id == self.own.node_id() {
+            let why = "two nodes run on copies of one disk; stop the one that runs on the copy";
+            return Err(PeerFault::Rejected { why: why.to_owned() });
+        }
+        if self.recognises(facts) {
+            return Ok(());
+        }
+        let (mut known, start) = (self.known.lock(), start_in(facts)?);
+        let member =
+            self.described(facts).map_err(|bad| PeerFault::Malformed { why: bad.to_string() })?;
+        // If this start of the peer is new, `admit` writes a small file to disk before it returns.
+        let admitted = known.memory.admit(node_id, start).map_err(|error| {
+            let why = leasehold_types::with_causes(&error);
+            if matches!(error, AdmitError::Fault(_)) {
+                self.failure.record(NodeFailure::Storage { why: why.clone() });
+            }
+            PeerFault::Rejected { why }
+        })?;
+        known.edition += u64::from(admitted == Admitted::Remembered);
+        if let Some(reached) = known.memory.reached(node_id).cloned() {
+            reached.raise(facts.reached);
+            self.accepted.lock().insert(node_id, (facts.clone(), reached));
+        }
+        self.directory.hear(node_id, member, DataVersion::shared_with(facts.data_version));
+        Ok(())
+    }
+
+    /// The name and the addresses of a peer. A peer does not tell the id of its disk.
+    fn described(&self, facts: &pb::Facts) -> Result<Member, BadField> {
+        Ok(Member {
+            disk_id: self.own.disk_id,
+            name: Name::new("facts.name", &facts.name)?,
+            client_address: Address::new("facts.client_address", &facts.client_address)?,
+            peer_address: Address::new("facts.peer_address", &facts.peer_address)?,
+        })
+    }
+
+    /// Whether the log of a peer has grown so much that [`Self::save`] should be called.
+    pub(crate) fn is_save_due(&self) -> bool {
+        let Some(known) = self.known.try_lock() else { return false };
+        known.memory.seen().any(|(node_id, _)| known.memory.is_due(node_id, self.save_every))
+    }
+
+    /// Writes to the disk how far the logs of the peers are synced.
+    pub(crate) fn save(&self) -> Result<(), PeerFault> {
+        self.known.lock().memory.note().map_err(|fault| self.fail(&fault))
+    }
+
+    /// Stops the node, because the consensus library does not see this disk error.
+    fn fail(&self, fault: &DiskFault) -> PeerFault {
+        let why = leasehold_types::with_causes(fault);
+        self.failure.record(NodeFailure::Storage { why: why.clone() });
+        PeerFault::Stopping { why }
+    }
+
+    /// Forgets the starts of all nodes that are not members.
+    pub(crate) fn forget_all_but(&self, members: &BTreeSet<NodeId>) {
+        let Some(mut known) = self.known.try_lock() else { return };
+        known.memory.forget_all_but(members);
+        self.accepted.lock().retain(|node_id, _| members.contains(node_id));
+    }
+
+    /// The latest starts of the other members, for a heartbeat to the peer `to`, and the edition of
+    /// this list. `None` if that peer has this edition already (`sent`).
+    pub(crate) fn starts(&self, to: NodeId, sent: u64) -> Option<(u64, Vec<pb::Facts>)> {
+        let known = self.known.try_lock().filter(|known| known.edition != sent)?;
+        let starts = known.others(to).map(|(id, start, reached)| facts_of(id, start, reached));
+        Some((known.edition, starts.collect()))
+    }
+
+    /// How far the logs of the other members are synced, for a heartbeat to the peer `to`.
+    pub(crate) fn reach(&self, to: NodeId) -> Vec<pb::PeerReach> {
+        let Some(known) = self.known.try_lock() else { return Vec::new() };
+        let reach = known.others(to).map(|(id, start, reached)| {
+            let boot_id = Bytes::copy_from_slice(&start.boot_id.0);
+            pb::PeerReach { node_id: id.0, boot_id, reached }
+        });
+        reach.collect()
+    }
+
+    /// Records how far the logs of the other members are synced, as a leader reports it. Ignores a
+    /// report about an unknown run, because that run may have used another disk.
+    pub(crate) fn hear_reach(&self, reported: &[pb::PeerReach]) {
+        let Some(known) = self.known.try_lock() else { return };
+        for pb::PeerReach { node_id, boot_id, reached } in reported {
+            let node_id = NodeId(*node_id);
+            let run = known.memory.seen().find(|(seen, _)| *seen == node_id);
+            if run.is_some_and(|(_, start)| start.boot_id.0[..] == boot_id[..])
+                && let Some(known) = known.memory.reached(node_id)
+            {
+                known.raise(*reached);
+            }
+        }
+    }
+
+    /// Whether [`Self::hear_starts`] may have to write, or to wait for another write.
+    pub(crate) fn has_new_start(&self, reported: &[pb::Facts]) -> bool {
+        reported.iter().any(|facts| {
+            let Some(known) = self.known.try_lock() else { return true };
+            let mut seen = known.memory.seen();
+            !seen.any(|(id, start)| id.0 == facts.node_id && start.incarnation >= facts.incarnation)
+        })
+    }
+
+    /// Writes to disk what a leader knows about the latest starts of the other members. So this
+    /// node can refuse an old copy of a member's disk even if it never talked to that member.
+    pub(crate) fn hear_starts(&self, reported: &[pb::Facts]) -> Result<(), PeerFault> {
+        for facts in reported.iter().filter(|facts| facts.node_id != self.own.node_id().0) {
+            let start = start_in(facts)?;
+            let mut known = self.known.lock();
+            let heard = known.memory.hear(NodeId(facts.node_id), start);
+            if heard.map_err(|fault| self.fail(&fault))? {
+                known.edition += 1;
+                self.accepted.lock().remove(&NodeId(facts.node_id));
+                self.directory.restarted(NodeId(facts.node_id));
+            }
+        }
+        Ok(())
+    }
+}

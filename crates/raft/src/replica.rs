@@ -1,0 +1,122 @@
+//! The parts of a node that its tasks share.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+use std::time::Duration;
+
+use leasehold_api::pb::peer::v1 as pb;
+use leasehold_types::{Fault, NodeId};
+use openraft::async_runtime::WatchReceiver;
+use openraft_rt::{AsyncRuntime, Instant};
+
+use crate::config::Member;
+use crate::config::timing::Timing;
+use crate::library::types::{MemberRecord, Metrics, Types};
+use crate::log::store::LogReader;
+use crate::peer::calls::Peers;
+use crate::peer::directory::Directory;
+use crate::peer::latency::Latencies;
+use crate::peer::leader_view::LeaderWatch;
+use crate::peer::quorum_gate::QuorumGate;
+use crate::peer::transport::{Lane, PeerFault, rpc};
+use crate::state_machine::StateMachine;
+use crate::state_machine::progress::Progress;
+use crate::status::Failure;
+use crate::watched::Watched;
+
+pub(crate) type Raft<RT> = openraft::Raft<Types<RT>, StateMachine>;
+
+/// The consensus library, the log, and what this node knows about the other members.
+pub(crate) struct Replica<RT: AsyncRuntime> {
+    pub(crate) raft: Raft<RT>,
+    pub(crate) log: LogReader,
+    pub(crate) progress: Watched<Progress>,
+    pub(crate) peers: Arc<Peers<RT>>,
+    pub(crate) directory: Directory,
+    pub(crate) leader_view: LeaderWatch<RT>,
+    pub(crate) quorum: Arc<QuorumGate<RT>>,
+    pub(crate) latencies: Arc<Latencies<RT>>,
+    pub(crate) timing: Timing,
+    pub(crate) failure: Failure,
+    pub(crate) stop: Watched<bool>,
+}
+
+impl<RT: AsyncRuntime> Replica<RT> {
+    pub(crate) fn own(&self) -> &Member {
+        &self.peers.auth.own
+    }
+
+    /// A copy of the consensus library's newest metrics.
+    pub(crate) fn metrics(&self) -> Metrics<RT> {
+        self.raft.metrics().borrow_watched().clone()
+    }
+
+    /// A member of the log's list, at its current addresses.
+    pub(crate) fn member(&self, record: &MemberRecord) -> Member {
+        self.directory.member(&record.member)
+    }
+
+    /// The other members, at their current addresses.
+    pub(crate) fn others(&self) -> Vec<Member> {
+        let metrics = self.metrics();
+        let others = metrics.membership_config.nodes().filter(|(id, _)| **id != metrics.id);
+        others.map(|(_, record)| self.member(record)).collect()
+    }
+
+    /// The voter with the longest log, among those that answer this leader and that are `fit`.
+    pub(crate) fn successor(
+        &self,
+        metrics: &Metrics<RT>,
+        fit: impl Fn(NodeId) -> bool,
+    ) -> Option<NodeId> {
+        let reached = metrics.replication.as_ref()?;
+        let trust = self.timing.election_max + self.latencies.allowance();
+        let is_well = |id| self.quorum.silence(id) < trust && !self.latencies.disk_hangs(id);
+        let voters = metrics.membership_config.voter_ids();
+        let voters = voters.filter(|id| *id != metrics.id && fit(*id) && is_well(*id));
+        let logs = voters.filter_map(|id| Some((reached.get(&id).copied().flatten()?, id)));
+        logs.max_by_key(|(log, id)| (*log, Reverse(self.quorum.silence(*id)))).map(|(_, id)| id)
+    }
+
+    /// Asks a node which members it knows. A node of another cluster refuses the call.
+    pub(crate) async fn introduce_to(
+        &self,
+        node: &Member,
+        lane: Lane,
+    ) -> Result<pb::IntroduceReply, PeerFault> {
+        let call = rpc::Introduce(pb::IntroduceRequest {});
+        self.peers.call(node, lane, call, self.timing.answer_max).await
+    }
+
+    /// Waits for `work` for `timeout`, and longer if disks or links are slow.
+    pub(crate) async fn timeout<F>(&self, timeout: Duration, work: F) -> Option<F::Output>
+    where
+        F: Future + Send,
+    {
+        self.latencies.timeout_at(RT::Instant::now() + timeout, work).await
+    }
+
+    /// Waits until the node stops.
+    pub(crate) async fn stopped(&self) {
+        // An error means that the last handle of the node was dropped, which stops it too.
+        let _ = self.stop.clone().wait_for(|stop| *stop).await;
+    }
+
+    /// Starts a snapshot in the background.
+    pub(crate) async fn take_snapshot(&self) {
+        if let Err(error) = self.raft.trigger().snapshot().await {
+            tracing::debug!(%error, "no snapshot was taken, because the node is stopping");
+        }
+    }
+
+    /// Stops the consensus library.
+    pub(crate) async fn shutdown(&self) {
+        if let Err(error) = self.raft.shutdown().await {
+            tracing::warn!(%error, "the consensus task did not stop cleanly");
+        }
+    }
+
+    pub(crate) fn no_leader(&self) -> Fault {
+        Fault::NoLeader { leader_address: self.leader_view.now().leader_address() }
+    }
+}
