@@ -4,47 +4,46 @@
 //! would wait behind the messages of all clients. With separate threads, a flood of client messages
 //! delays only the answers to clients: the leader stays the leader, and commits go on.
 
-use std::io;
+use std::{io, thread};
 
-use tokio::runtime::{Builder, EnterGuard, Runtime};
+use tokio::runtime::{Builder, Handle};
+use tokio::sync::oneshot;
 
+const NAME: &str = "leasehold-clients";
 /// After this many tasks, a thread takes one from tokio's global queue. The tasks that carry the
-/// cluster's answers are in that queue, because another thread wakes them. With tokio's default of
-/// about 61, they would wait for seconds during a flood of client messages.
+/// cluster's answers are in that queue, because another thread wakes them. With tokio's default,
+/// they would wait for seconds during a flood of client messages.
 const TASKS_PER_ANSWER: u32 = 2;
-/// After this many tasks, a thread polls the sockets. Tokio's default of 61 is too large, because a
-/// task can take a millisecond during a flood of client messages.
-const TASKS_PER_LOOK: u32 = 16;
 
-/// The runtime for client tasks. Dropping it does not wait for these tasks.
+/// The runtime for client tasks. Dropping it ends these tasks, but does not wait for them.
 #[derive(Debug)]
-pub(crate) struct ClientThreads(Option<Runtime>);
+pub(crate) struct ClientThreads {
+    pub(crate) runtime: Handle,
+    _stop: Option<oneshot::Sender<()>>,
+}
 
 impl ClientThreads {
     pub(crate) fn start(threads: usize) -> io::Result<Self> {
-        let mut builder = Builder::new_multi_thread();
-        builder.worker_threads(threads).thread_name("leasehold-clients").enable_all();
-        builder.global_queue_interval(TASKS_PER_ANSWER).event_interval(TASKS_PER_LOOK);
-        Ok(Self(Some(builder.build()?)))
+        // The scheduler for one thread runs tasks in the order in which they were woken, so many
+        // answers share a write. The other one runs a connection right after each of its answers.
+        let mut builder = match threads {
+            1 => Builder::new_current_thread(),
+            _ => Builder::new_multi_thread(),
+        };
+        builder.worker_threads(threads).thread_name(NAME).global_queue_interval(TASKS_PER_ANSWER);
+        let runtime = builder.enable_all().build()?;
+        let (handle, (stop, stopped)) = (runtime.handle().clone(), oneshot::channel());
+        thread::Builder::new().name(NAME.to_owned()).spawn(move || {
+            // Nothing is ever sent: the sender is dropped.
+            let _ = runtime.block_on(stopped);
+            runtime.shutdown_background();
+        })?;
+        Ok(Self { runtime: handle, _stop: Some(stop) })
     }
 
     /// Starts no threads: client tasks run on the runtime of the caller. A simulator uses this,
     /// because it has only one thread.
-    pub(crate) const fn none() -> Self {
-        Self(None)
-    }
-
-    /// While the returned guard exists, `tokio::spawn` starts tasks on these threads.
-    pub(crate) fn enter(&self) -> Option<EnterGuard<'_>> {
-        self.0.as_ref().map(Runtime::enter)
-    }
-}
-
-impl Drop for ClientThreads {
-    fn drop(&mut self) {
-        if let Some(runtime) = self.0.take() {
-            // A plain drop of the runtime would block this task until its threads have ended.
-            runtime.shutdown_background();
-        }
+    pub(crate) fn none() -> Self {
+        Self { runtime: Handle::current(), _stop: None }
     }
 }

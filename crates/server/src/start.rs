@@ -128,9 +128,12 @@ pub(crate) fn serve_clients(
     let rules = protection.rules.clone();
     let (pipeline, background) = pipeline(started, config, stopping, protection, health);
     let mut tasks = JoinSet::new();
-    for (name, task) in background {
-        tasks.spawn(supervise(name, task));
-    }
+    let [hub, relay, others @ ..] = background.map(|(name, task)| supervise(name, task));
+    // These two wake the tasks of clients, which is cheap on their own thread. The others must go
+    // on during a flood of client messages.
+    tasks.spawn_on(hub, &threads.runtime);
+    tasks.spawn_on(relay, &threads.runtime);
+    others.into_iter().for_each(|task| drop(tasks.spawn(task)));
     let routes = with_services(routes, pipeline);
     let options = PortOptions {
         connections_max,
@@ -140,7 +143,7 @@ pub(crate) fn serve_clients(
         members_only: false,
         access: rules,
     };
-    let _entered = threads.enter();
+    let _entered = threads.runtime.enter();
     (Port::open("clients", routes, connections, options), tasks)
 }
 
@@ -154,8 +157,9 @@ fn pipeline(
     stopping: &Stopping,
     protection: Protection,
     health: HealthReporter,
-) -> (Pipeline, [Background; 3]) {
+) -> (Pipeline, [Background; 4]) {
     let Started { node, incarnation, feed } = started;
+    let (relayed, relay) = node.relayed();
     let (hub, hub_task) = Hub::new(feed, config.limits.events_retained_max);
     // If renewals fail for longer than a proposal may take, a waiting call fails, so that its
     // client tries another node.
@@ -165,12 +169,13 @@ fn pipeline(
     let leadership = leadership::follow(node.clone(), health, stopping.clone(), cluster_sender);
     let background = [
         ("hub", hub_task.run().boxed()),
+        ("relay", relay),
         ("waiting room", waiting_task.run().boxed()),
         ("leadership", leadership.boxed()),
     ];
     let per_client = config.limits.streams_per_client_max();
     let pipeline = Pipeline {
-        node,
+        node: relayed,
         hub,
         waiting_room,
         stopping: stopping.clone(),
@@ -200,7 +205,7 @@ pub fn lease_service(
     config: &Config,
     stopping: &Stopping,
     protection: Protection,
-) -> (Routes, [BoxFuture<'static, ()>; 3]) {
+) -> (Routes, [BoxFuture<'static, ()>; 4]) {
     let started = Started { node, incarnation: 1, feed: Feed::new(changes) };
     let (health, _) = health_reporter();
     let (pipeline, background) = pipeline(started, config, stopping, protection, health);

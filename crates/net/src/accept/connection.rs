@@ -24,7 +24,7 @@ const PROBE_BYTES: usize = 16 << 10;
 /// From a client that is not starting calls, this many bytes are read without yielding.
 const FREE_BYTES: usize = 128 << 10;
 /// From a client that is starting calls, this many bytes are read before yielding.
-const TURN_WITH_CALLS: usize = 1 << 10;
+const TURN_WITH_CALLS: usize = 4 << 10;
 
 pub(crate) struct Connection {
     stream: Box<dyn ByteStream>,

@@ -39,7 +39,7 @@ const UNREAD_BYTES_MAX: usize = 4 << 20;
 const REFUSALS_MAX: usize = 8;
 
 /// How many calls a caller may start before other tasks run.
-const CALLS_PER_ROUND: usize = 4;
+const CALLS_PER_ROUND: usize = 32;
 
 /// How long a new connection counts as busy, so that it has time to start its first call.
 const YOUTH: Duration = Duration::from_secs(1);

@@ -31,6 +31,7 @@ pub(crate) type Read = Box<dyn FnOnce(Option<&LeaseState>) + Send>;
 #[tonic::async_trait]
 pub(crate) trait Consensus: Any + Send + Sync {
     fn propose(&self, source: Source, command: Command, reply: Reply) -> Result<(), Fault>;
+    fn wake_proposer(&self);
     fn latencies(&self) -> LatencyReport;
     fn committed_members(&self) -> Option<CommittedMembers>;
     fn successor(&self, fit: &dyn Fn(NodeId) -> bool) -> Option<NodeId>;
@@ -51,6 +52,10 @@ pub(crate) trait Consensus: Any + Send + Sync {
 impl<RT: AsyncRuntime> Consensus for Members<RT> {
     fn propose(&self, source: Source, command: Command, reply: Reply) -> Result<(), Fault> {
         self.read_points.queue.submit(command, source, Origin::Client, Duration::ZERO, reply)
+    }
+
+    fn wake_proposer(&self) {
+        self.read_points.queue.wake_proposer();
     }
 
     fn latencies(&self) -> LatencyReport {

@@ -24,7 +24,7 @@ use crate::membership::{CommittedMembers, MembersChange};
 use crate::peer::auth::PeerAuth;
 use crate::peer::latency::LatencyReport;
 use crate::peer::transport::PeerHandler;
-use crate::propose::proposal::{Outcomes, Proposal, Reply};
+use crate::propose::proposal::{Outcomes, Proposal, Reply, ReplyRelay};
 use crate::state_machine::change::Change;
 use crate::status::{Failure, NodeFailure, NodeStatus, Role};
 use crate::watched::{Publisher, Watched};
@@ -37,6 +37,7 @@ pub(crate) type TaskEnd = Shared<BoxFuture<'static, ()>>;
 #[derive(Clone)]
 pub struct Node {
     pub(crate) inner: Arc<Inner>,
+    relay: Option<Arc<ReplyRelay>>,
 }
 
 pub(crate) struct Inner {
@@ -89,12 +90,24 @@ impl Node {
         self.submit(source, command, outcomes.promise(number))
     }
 
-    fn submit(&self, source: Source, command: Command, reply: Reply) -> Result<(), Fault> {
+    fn submit(&self, source: Source, command: Command, mut reply: Reply) -> Result<(), Fault> {
         if self.inner.failure.get().is_some() {
             reply.dismiss();
             return Err(Fault::ShuttingDown);
         }
-        self.inner.consensus.propose(source, command, reply)
+        reply.relay = self.relay.clone();
+        self.inner.consensus.propose(source, command, reply)?;
+        self.relay.iter().for_each(|relay| relay.on_command());
+        Ok(())
+    }
+
+    /// A handle for tasks on another thread, whose commands and outcomes cross between the threads
+    /// in batches. The returned task must run on that thread while the handle is used.
+    pub fn relayed(&self) -> (Self, BoxFuture<'static, ()>) {
+        let (relay, consensus) = (ReplyRelay::new(), self.inner.consensus.clone());
+        let node = Self { inner: self.inner.clone(), relay: Some(relay.clone()) };
+        let deliver = |(reply, outcome): (Reply, _)| reply.send(outcome);
+        (node, Box::pin(relay.run(move || consensus.wake_proposer(), deliver)))
     }
 
     /// Waits until this node's state includes every outcome that any node had returned before the

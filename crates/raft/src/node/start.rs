@@ -260,7 +260,7 @@ async fn start<RT: AsyncRuntime>(
         failure: replica.failure.clone(),
         handler: Arc::new(Arc::new(Handler { replica, members, elections, sealer, snapshots })),
     };
-    Ok(Node { inner: Arc::new(inner) })
+    Ok(Node { inner: Arc::new(inner), relay: None })
 }
 
 fn log_cluster(auth: &PeerAuth) {

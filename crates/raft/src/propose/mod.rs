@@ -22,6 +22,7 @@ mod lease_clock;
 pub(crate) mod proposal;
 pub(crate) mod queue;
 pub(crate) mod queued;
+pub(crate) mod relay;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -11,6 +11,8 @@ use leasehold_types::Fault;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
+use crate::propose::relay::Relay;
+
 /// A future that resolves to the outcome of a proposed command.
 ///
 /// It always resolves, normally within [`crate::Timing::proposal_deadline`]. Without an outcome it
@@ -26,12 +28,12 @@ pub struct Proposal {
     outcome: oneshot::Receiver<Result<Outcome, Fault>>,
 }
 
-type CommandResult = Result<Outcome, Fault>;
+pub(crate) type CommandResult = Result<Outcome, Fault>;
 
 impl Proposal {
     pub(crate) fn promised() -> (Reply, Self) {
         let (reply, outcome) = oneshot::channel();
-        (Reply(Some(To::One(reply))), Self { outcome })
+        (Reply::to(To::One(reply)), Self { outcome })
     }
 }
 
@@ -39,8 +41,8 @@ impl Future for Proposal {
     type Output = CommandResult;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<CommandResult> {
-        let told = Pin::new(&mut self.outcome).poll(context);
-        told.map(|told| told.unwrap_or_else(|_| Err(node_stopped())))
+        let result = Pin::new(&mut self.outcome).poll(context);
+        result.map(|result| result.unwrap_or_else(|_| Err(node_stopped())))
     }
 }
 
@@ -49,7 +51,7 @@ impl Future for Proposal {
 #[derive(Debug)]
 pub struct Outcomes {
     /// Unbounded, but it never holds more than one message per command in flight.
-    told: mpsc::UnboundedReceiver<(usize, CommandResult)>,
+    result: mpsc::UnboundedReceiver<(usize, CommandResult)>,
     replies: mpsc::UnboundedSender<(usize, CommandResult)>,
 }
 
@@ -57,12 +59,12 @@ impl Outcomes {
     /// Creates an empty channel.
     #[must_use]
     pub fn new() -> Self {
-        let (replies, told) = mpsc::unbounded_channel();
-        Self { told, replies }
+        let (replies, result) = mpsc::unbounded_channel();
+        Self { result, replies }
     }
 
     pub(crate) fn promise(&self, number: usize) -> Reply {
-        Reply(Some(To::Number(number, self.replies.clone())))
+        Reply::to(To::Number(number, self.replies.clone()))
     }
 
     /// Waits for the next outcome and returns it with its number. Waits forever if no command is in
@@ -71,7 +73,7 @@ impl Outcomes {
     /// # Cancel safety
     /// Dropping this future loses no outcome.
     pub async fn next(&mut self) -> (usize, Result<Outcome, Fault>) {
-        self.told.recv().await.expect("`self.replies` keeps the channel open")
+        self.result.recv().await.expect("`self.replies` keeps the channel open")
     }
 }
 
@@ -84,7 +86,12 @@ impl Default for Outcomes {
 /// Sends the outcome of one command to its caller. If the `Reply` is dropped unused, the node has
 /// stopped, and the caller gets [`Fault::OutcomeUnknown`].
 #[derive(Debug)]
-pub(crate) struct Reply(Option<To>);
+pub(crate) struct Reply {
+    to: Option<To>,
+    pub(crate) relay: Option<Arc<ReplyRelay>>,
+}
+
+pub(crate) type ReplyRelay = Relay<(Reply, CommandResult)>;
 
 #[derive(Debug)]
 enum To {
@@ -104,13 +111,13 @@ struct Parts {
 }
 
 impl Parts {
-    fn answer(&mut self, first: usize, told: CommandResult) {
-        self.answered.push((first, told));
+    fn answer(&mut self, first: usize, result: CommandResult) {
+        self.answered.push((first, result));
         self.unanswered -= 1;
         if self.unanswered == 0 {
             self.answered.sort_unstable_by_key(|(first, _)| *first);
             let answered = std::mem::take(&mut self.answered);
-            self.whole.tell(join(answered.into_iter().map(|(_, told)| told)));
+            self.whole.deliver(join(answered.into_iter().map(|(_, result)| result)));
         }
     }
 }
@@ -156,33 +163,41 @@ fn worse(one: Fault, other: Fault) -> Fault {
 }
 
 impl Reply {
+    const fn to(to: To) -> Self {
+        Self { to: Some(to), relay: None }
+    }
+
     /// Sends the outcome to the caller, if it still waits.
     pub(crate) fn send(mut self, outcome: CommandResult) {
-        self.tell(outcome);
+        self.deliver(outcome);
     }
 
     /// Sends nothing, because the caller gets the error as a return value.
     pub(crate) fn dismiss(mut self) {
-        self.0 = None;
+        self.to = None;
     }
 
     /// Splits the reply to a renewal. The returned part answers the first `items`, `self` the
     /// others.
     pub(crate) fn split_off(&mut self, items: usize) -> Self {
-        let (first, parts) = match self.0.take() {
+        let (first, parts) = match self.to.take() {
             Some(To::Part(first, parts)) => (first, parts),
             whole => {
-                let parts = Parts { whole: Self(whole), unanswered: 1, answered: Vec::new() };
+                let whole = Self { to: whole, relay: self.relay.take() };
+                let parts = Parts { whole, unanswered: 1, answered: Vec::new() };
                 (0, Arc::new(Mutex::new(parts)))
             }
         };
         parts.lock().unanswered += 1;
-        self.0 = Some(To::Part(first + items, parts.clone()));
-        Self(Some(To::Part(first, parts)))
+        self.to = Some(To::Part(first + items, parts.clone()));
+        Self::to(To::Part(first, parts))
     }
 
-    fn tell(&mut self, outcome: CommandResult) {
-        match self.0.take() {
+    fn deliver(&mut self, outcome: CommandResult) {
+        if let Some(relay) = self.relay.take() {
+            return relay.on_outcome((Self { to: self.to.take(), relay: None }, outcome));
+        }
+        match self.to.take() {
             Some(To::One(one)) => drop(one.send(outcome)),
             Some(To::Number(number, all)) => drop(all.send((number, outcome))),
             Some(To::Part(first, parts)) => {
@@ -195,8 +210,8 @@ impl Reply {
 
 impl Drop for Reply {
     fn drop(&mut self) {
-        if self.0.is_some() {
-            self.tell(Err(node_stopped()));
+        if self.to.is_some() {
+            self.deliver(Err(node_stopped()));
         }
     }
 }
@@ -212,8 +227,8 @@ mod tests {
 
     use super::*;
 
-    fn unknown(told: &CommandResult) -> bool {
-        matches!(told, Err(Fault::OutcomeUnknown { .. }))
+    fn unknown(result: &CommandResult) -> bool {
+        matches!(result, Err(Fault::OutcomeUnknown { .. }))
     }
 
     #[test]
@@ -224,10 +239,10 @@ mod tests {
         drop(third);
         first.send(Err(Fault::ShuttingDown));
         second.dismiss();
-        let (number, told) = outcomes.next().now_or_never().expect("told");
-        assert!(number == 3 && unknown(&told));
-        let (number, told) = outcomes.next().now_or_never().expect("told");
-        assert!(number == 1 && matches!(told, Err(Fault::ShuttingDown)));
+        let (number, result) = outcomes.next().now_or_never().expect("result");
+        assert!(number == 3 && unknown(&result));
+        let (number, result) = outcomes.next().now_or_never().expect("result");
+        assert!(number == 1 && matches!(result, Err(Fault::ShuttingDown)));
         assert!(outcomes.next().now_or_never().is_none());
     }
 
@@ -248,7 +263,7 @@ mod tests {
         last.send(renewed(9, 3));
         start.send(renewed(8, 1));
         first.send(renewed(8, 4));
-        let whole = proposal.now_or_never().expect("told").expect("an outcome");
+        let whole = proposal.now_or_never().expect("result").expect("an outcome");
         assert_eq!((whole.revision, whole.at), (Revision(7), LeaseTime(70)));
         let Answer::Renewed(items) = whole.answer else { panic!("{whole:?}") };
         let tokens = items.into_iter().map(|item| match item {
@@ -269,7 +284,7 @@ mod tests {
             let (mut rest, proposal) = Proposal::promised();
             rest.split_off(1).send(first);
             rest.send(second);
-            let fault = proposal.now_or_never().expect("told").expect_err("no outcome");
+            let fault = proposal.now_or_never().expect("result").expect_err("no outcome");
             assert_eq!(fault.surely_not_applied(), is_known, "{fault:?}");
         }
     }
@@ -278,6 +293,6 @@ mod tests {
     fn a_proposal_whose_command_was_dropped_resolves_to_not_knowing() {
         let (reply, proposal) = Proposal::promised();
         drop(reply);
-        assert!(unknown(&proposal.now_or_never().expect("told")));
+        assert!(unknown(&proposal.now_or_never().expect("result")));
     }
 }

@@ -149,7 +149,7 @@ impl<I: Copy> Queue<I> {
     /// in it, that connection loses its newest command, and the new command takes its place.
     pub(crate) fn put(&self, queued: Queued<I>) -> Result<(), Fault> {
         let (source, bytes) = (queued.waiter.source, queued.waiter.bytes);
-        let from_peer = is_from_peer(&queued);
+        let (from_peer, is_relayed) = (is_from_peer(&queued), queued.waiter.is_relayed());
         let mut displaced = Vec::new();
         let mut lines = self.lines.lock();
         if !lines.open {
@@ -167,8 +167,14 @@ impl<I: Copy> Queue<I> {
         }
         lines.has_peers |= from_peer;
         drop(lines);
-        self.arrived.notify_one();
+        if !is_relayed {
+            self.wake_proposer();
+        }
         Ok(())
+    }
+
+    pub(crate) fn wake_proposer(&self) {
+        self.arrived.notify_one();
     }
 
     /// Waits until a command has been queued since the last call returned.

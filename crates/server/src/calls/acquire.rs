@@ -164,13 +164,14 @@ mod tests {
         let node: leasehold_raft::Node =
             crate::start::start_node(&config, machine).await.expect("started").node;
         let (_stopper, stopping) = leasehold_host::stopping();
-        let (routes, [hub, _waiting_room, _leadership]) = crate::lease_service(
+        let (routes, [hub, relay, _waiting_room, _leadership]) = crate::lease_service(
             node.clone(),
             node.applied(),
             &config,
             &stopping,
             Default::default(),
         );
+        tokio::spawn(relay);
         node.init(vec![node.own().clone()]).await.expect("an empty disk");
 
         let mut client = LeaseServiceClient::new(routes);
