@@ -2,8 +2,8 @@
 //! directory.
 //!
 //! All durable state of a node goes through one small trait, [`Disk`]. So the same code runs on a
-//! real directory ([`MachineDisk`]) and on a simulated disk that crashes on command
-//! ([`fake::FakeDisk`]).
+//! real directory ([`MachineDisk`]) and, in tests, on a simulated disk that crashes on command
+//! (`tests/fake-disk`).
 //!
 //! Reading order: [`Disk`] is the interface of a disk. [`RecordStream`] is the write-ahead log.
 //! [`replace_atomically`] is for files that are always written as a whole. [`Identity`] and
@@ -24,7 +24,6 @@ mod bytes_le;
 mod damage;
 mod disk;
 mod error;
-pub mod fake;
 mod identity;
 mod ids;
 mod machine;

@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 
 use arbitrary::Arbitrary;
-use leasehold_disk::fake::FakeDisk;
 use leasehold_disk::{DiskId, OpenError, RecordStream, StreamOptions, replace_atomically};
+use leasehold_fake_disk::FakeDisk;
 
 use crate::input::value;
 

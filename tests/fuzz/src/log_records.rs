@@ -2,8 +2,8 @@
 //! recovers a whole log as a naive replay does, or refuses it if the replay finds a gap. The next
 //! start gives the same result.
 
-use leasehold_disk::fake::FakeDisk;
 use leasehold_disk::{DiskId, RecordRef, RecordStream, StreamOptions};
+use leasehold_fake_disk::FakeDisk;
 use leasehold_raft::fuzz::{self, RecoveredLog};
 use leasehold_raft::pb;
 

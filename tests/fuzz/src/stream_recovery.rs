@@ -5,10 +5,10 @@
 //! Also segment files with any bytes: opening them twice gives the same result.
 
 use arbitrary::Arbitrary;
-use leasehold_disk::fake::FakeDisk;
 use leasehold_disk::{
     DiskId, GroupPosition, OwnedRecord, Record, RecordRef, RecordStream, StreamOptions,
 };
+use leasehold_fake_disk::FakeDisk;
 
 use crate::input::value;
 

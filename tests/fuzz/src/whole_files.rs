@@ -4,11 +4,11 @@
 
 use std::collections::BTreeMap;
 
-use leasehold_disk::fake::FakeDisk;
 use leasehold_disk::{
     BootId, DiskId, Identity, IdentityError, Past, PeerMemory, RecordRef, RecordStream, Start,
     StreamOptions, read_checked, replace_atomically,
 };
+use leasehold_fake_disk::FakeDisk;
 use leasehold_types::NodeId;
 
 const DISK: DiskId = DiskId([5; 16]);

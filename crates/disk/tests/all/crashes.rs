@@ -2,8 +2,8 @@
 //! was being appended survives completely or not at all.
 use crate::support::story::{Step, Story, script};
 use crate::support::{DATA_START, append, open, payloads, roomy, segments, try_open};
-use leasehold_disk::fake::{FakeDisk, Unsynced};
 use leasehold_disk::{GroupPosition, RecordRef, RecordStream};
+use leasehold_fake_disk::{FakeDisk, Unsynced};
 use proptest::prelude::*;
 
 /// The number of writes and syncs in a whole run.

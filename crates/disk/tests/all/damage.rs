@@ -1,8 +1,8 @@
 //! Tests that changed bytes are detected, and that nothing is modified then.
 use crate::support::damage::{damage, read_back, record_ranges, small_log};
 use crate::support::{DATA_START, DISK_ID, append, open, payloads, roomy, segments};
-use leasehold_disk::fake::{FakeDisk, Unsynced};
 use leasehold_disk::{Harm, Proof, RecordRef, RecordStream, replace_atomically};
+use leasehold_fake_disk::{FakeDisk, Unsynced};
 
 #[test]
 fn every_bit_flip_in_a_record_is_damage_that_names_the_place() {

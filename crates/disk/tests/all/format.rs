@@ -1,7 +1,7 @@
 //! Tests that pin the file formats. A change needs a new format version.
 use crate::support::{append, open, segments};
-use leasehold_disk::fake::FakeDisk;
 use leasehold_disk::replace_atomically;
+use leasehold_fake_disk::FakeDisk;
 
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()

@@ -1,8 +1,8 @@
 //! Tests with files that are missing, swapped, outdated or from another disk.
 use crate::support::damage::{damage, read_back, small_log};
 use crate::support::{append, open, payloads, segments};
-use leasehold_disk::fake::FakeDisk;
 use leasehold_disk::{Harm, OpenError};
+use leasehold_fake_disk::FakeDisk;
 
 const MANIFEST: &str = "stream-manifest";
 

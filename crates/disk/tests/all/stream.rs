@@ -2,8 +2,8 @@
 use crate::support;
 use crate::support::{DATA_START, DISK_ID, append, open, payloads, small};
 use bytes::Bytes;
-use leasehold_disk::fake::FakeDisk;
 use leasehold_disk::{AppendError, DiskFault, GroupPosition, OwnedRecord, RecordRef, RecordStream};
+use leasehold_fake_disk::FakeDisk;
 
 const FIRST_SEGMENT: &str = "segment-00000000000000000001";
 

@@ -1,11 +1,11 @@
 //! Tests of files that are always replaced as a whole. A reader sees the old payload or the new
 //! one, never a mixture.
-use leasehold_disk::fake::FakeDisk;
 use leasehold_disk::{
     AdmitError, Admitted, AtomicWriter, BootId, DiskFault, DiskId, Identity, IdentityError, Past,
     PeerMemory, PeerRefused, ReadError, STARTS_KEPT, Start, read_checked, remove_temporaries,
     replace_atomically,
 };
+use leasehold_fake_disk::FakeDisk;
 use leasehold_types::NodeId;
 
 const DISK: DiskId = DiskId([1; 16]);

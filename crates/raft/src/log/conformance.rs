@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use leasehold_clock::MachineClock;
-use leasehold_disk::fake::FakeDisk;
 use leasehold_disk::{Disk, DiskId, MachineDisk, Reached, StreamOptions};
+use leasehold_fake_disk::FakeDisk;
 use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft_rt::AsyncRuntime;

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use leasehold_disk::fake::FakeDisk;
 use leasehold_disk::{DiskId, Reached, StreamOptions};
+use leasehold_fake_disk::FakeDisk;
 use leasehold_types::NodeId;
 use openraft::entry::EntryPayload;
 use openraft::storage::{IOFlushed, RaftLogStorage};

@@ -166,8 +166,8 @@ mod tests {
 
     use leasehold_clock::{Clock, Reading};
     use leasehold_core::{Renew, Settings};
-    use leasehold_disk::fake::FakeDisk;
     use leasehold_disk::{BootId, Identity};
+    use leasehold_fake_disk::FakeDisk;
     use leasehold_types::{Caller, RequestId, Source};
     use openraft::errors::ClientWriteError;
     use openraft_rt_sim::{SimInstant, SimRuntime};

@@ -8,7 +8,7 @@ use crate::support;
 use crate::support::loopback::Loopback;
 use crate::support::{BOUND, Options, address_of, ask, call, grant, until};
 use leasehold_core::{Answer, Standing};
-use leasehold_disk::fake::FakeDisk;
+use leasehold_fake_disk::FakeDisk;
 use leasehold_net::TcpConnector;
 use leasehold_raft::transport::{Lane, PeerFault, rpc};
 use leasehold_raft::{Limits, Member, SnapshotPolicy, grpc, pb};

@@ -10,8 +10,8 @@ use std::time::Duration;
 use crate::support::net::Net;
 use crate::support::{Options, acquire, config, disk_id, init, token};
 use crate::virtual_clock::VirtualClock;
-use leasehold_disk::fake::FakeDisk;
 use leasehold_disk::{BootId, Identity};
+use leasehold_fake_disk::FakeDisk;
 use leasehold_raft::{
     AsyncRuntime, Execution, Node, NodeConfig, NodeStatus, Role, Runtime, Timing,
 };

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::support::{BOUND, Cluster, Options, acquire, ask, grant, until};
 use leasehold_core::{Command, LeaseState, Standing};
 use leasehold_disk::Disk;
-use leasehold_disk::fake::FakeDisk;
+use leasehold_fake_disk::FakeDisk;
 use leasehold_raft::{Change, Node, NodeStatus, SnapshotPolicy, read_stopped};
 use leasehold_types::FencingToken;
 use tokio::time::timeout;

@@ -1,7 +1,7 @@
 //! Cuts the power at every sync of a scripted run.
 //!
 //! strace records every system call that changes a daemon's data directory. A replay repeats these
-//! calls on a simulated disk ([`leasehold_disk::fake`]), which knows what is durable. The power
+//! calls on a simulated disk ([`leasehold_fake_disk`]), which knows what is durable. The power
 //! fails before and after each sync. Synced data stays, and other writes survive, vanish or are
 //! torn. Then the real daemon starts on this disk. It must know everything that it had acknowledged
 //! before the power failed.

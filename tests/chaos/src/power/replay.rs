@@ -6,7 +6,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use leasehold_disk::fake::{FakeDisk, Unsynced};
+use leasehold_fake_disk::{FakeDisk, Unsynced};
 
 use super::calls::{Call, What};
 use crate::Outcome;

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use leasehold_core::Batch;
-use leasehold_disk::fake::FakeDisk;
 use leasehold_disk::{DiskId, Record, RecordRef, RecordStream, StreamOptions, read_checked};
+use leasehold_fake_disk::FakeDisk;
 use leasehold_raft::fuzz::open_snapshot;
 
 use crate::seeds::{Seeds, pieces};

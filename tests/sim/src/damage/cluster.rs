@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use futures_util::future;
 use leasehold_core::{Command, LeaseState, Outcome, Settings};
-use leasehold_disk::fake::FakeDisk;
 use leasehold_disk::{BootId, Disk, DiskId, Identity};
+use leasehold_fake_disk::FakeDisk;
 use leasehold_raft::transport::{PeerFault, rpc};
 use leasehold_raft::{
     AsyncRuntime, Execution, Limits, Member, Node, NodeConfig, NodeStatus, Role, Runtime,

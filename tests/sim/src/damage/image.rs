@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use leasehold_disk::fake::FakeDisk;
 use leasehold_disk::{DiskId, RecordStream, StreamOptions};
+use leasehold_fake_disk::FakeDisk;
 
 /// The kinds of durable files of a lease node. A file of no kind means that this list is
 /// incomplete.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use leasehold_core::Settings;
 use leasehold_disk::BootId;
-use leasehold_disk::fake::FakeDisk;
+use leasehold_fake_disk::FakeDisk;
 use leasehold_raft::{Execution, Limits, NodeConfig, SnapshotPolicy, Timing};
 use leasehold_server::NodeLimits;
 

@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 
-use leasehold_disk::fake::FakeDisk;
 use leasehold_disk::{DiskId, OpenError, Record, RecordStream};
+use leasehold_fake_disk::FakeDisk;
 
 use super::old_copy::options;
 

@@ -1,11 +1,11 @@
 //! Predicts whether a node refuses a peer that runs on an old copy of its disk. Also makes logs
 //! longer, so that planted bugs can deceive the peers.
 
-use leasehold_disk::fake::FakeDisk;
 use leasehold_disk::{
     AdmitError, BootId, DiskId, Identity, OpenError, PeerMemory, RecordRef, RecordStream,
     StreamOptions,
 };
+use leasehold_fake_disk::FakeDisk;
 
 /// Whether a node with the disk `by` would refuse a node after a start from `copy`, a copy of its
 /// disk. Only the durable memory of `by` counts, because its process may be killed before it meets

@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use leasehold_disk::fake::FakeDisk;
+use leasehold_fake_disk::FakeDisk;
 use leasehold_raft::{Member, MembersChange, Role};
 use leasehold_types::NodeId;
 

@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use leasehold_disk::DiskId;
-use leasehold_disk::fake::FakeDisk;
+use leasehold_fake_disk::FakeDisk;
 use leasehold_raft::{AppliedBatch, AsyncRuntime, Change, Node, Role};
 use leasehold_types::NodeId;
 use openraft_rt_sim::SimRuntime;

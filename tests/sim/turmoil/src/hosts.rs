@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_disk::fake::FakeDisk;
 use leasehold_disk::{BootId, DiskId};
+use leasehold_fake_disk::FakeDisk;
 use leasehold_net::Tokio;
 use leasehold_raft::Execution;
 use leasehold_server::{Config, Listeners, Machine, serve_with};

@@ -10,7 +10,7 @@ use leasehold_api::pb::admin::v1::admin_service_client::AdminServiceClient;
 use leasehold_api::pb::admin::v1::{InitRequest, NodeInfoRequest};
 use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
 use leasehold_client::{Client, ClientConfig, Random, StoreClient, StoreConfig};
-use leasehold_disk::fake::FakeDisk;
+use leasehold_fake_disk::FakeDisk;
 use leasehold_net::{Channel, Connector, Tokio};
 use leasehold_types::NodeId;
 use parking_lot::Mutex;

@@ -2,8 +2,8 @@
 
 use std::ops::Range;
 
-use leasehold_disk::fake::FakeDisk;
 use leasehold_disk::{Damage, OpenError};
+use leasehold_fake_disk::FakeDisk;
 
 use super::{DATA_START, append, open, payloads, segments, try_open};
 

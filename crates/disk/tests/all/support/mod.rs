@@ -3,11 +3,11 @@
 pub(crate) mod damage;
 pub(crate) mod story;
 
-use leasehold_disk::fake::FakeDisk;
 use leasehold_disk::{
     DiskId, GroupPosition, OpenError, OpenReport, OwnedRecord, Record, RecordRef, RecordStream,
     StreamOptions,
 };
+use leasehold_fake_disk::FakeDisk;
 
 pub(crate) const DISK_ID: DiskId = DiskId([5; 16]);
 /// The offset of the first group in a segment, after the head and two marks.

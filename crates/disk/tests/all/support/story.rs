@@ -1,7 +1,7 @@
 //! Runs steps on a disk that may fail, and checks which records survive.
 
-use leasehold_disk::fake::FakeDisk;
 use leasehold_disk::{GroupPosition, OwnedRecord, Record, RecordRef, RecordStream};
+use leasehold_fake_disk::FakeDisk;
 
 use super::{payloads, try_open};
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use leasehold_disk::Identity;
-use leasehold_disk::fake::FakeDisk;
+use leasehold_fake_disk::FakeDisk;
 use leasehold_net::TcpConnector;
 use leasehold_raft::{Member, Node, NodeConfig, Role, Runtime, grpc};
 use leasehold_types::NodeId;

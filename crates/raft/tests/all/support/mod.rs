@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use leasehold_clock::{Clock, MachineClock, Reading};
 use leasehold_core::{Acquire, Answer, Command, Outcome, Renew, Settings, Standing};
-use leasehold_disk::fake::FakeDisk;
 use leasehold_disk::{BootId, DiskId, Identity};
+use leasehold_fake_disk::FakeDisk;
 use leasehold_raft::{
     Execution, Limits, Member, Node, NodeConfig, NodeStatus, Role, Runtime, SnapshotPolicy,
     StartError, Timing, pb,

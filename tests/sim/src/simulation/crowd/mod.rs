@@ -21,7 +21,7 @@ use leasehold_api::pb::store::v1::store_service_client::StoreServiceClient;
 use leasehold_client::{
     Channel, Client, LeaseGuard, Random, StoreClient, StoreError, Watch, WatchEvent,
 };
-use leasehold_disk::fake::FakeDisk;
+use leasehold_fake_disk::FakeDisk;
 use leasehold_net::Connector;
 use leasehold_raft::{AsyncRuntime, SnapshotPolicy, Timing};
 use leasehold_server::NodeLimits;

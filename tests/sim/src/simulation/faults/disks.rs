@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use leasehold_disk::fake::FakeDisk;
 use leasehold_disk::{BootId, DiskId, Identity};
+use leasehold_fake_disk::FakeDisk;
 
 use super::super::members::disk_id;
 use super::super::old_copy;

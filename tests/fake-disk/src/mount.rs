@@ -4,10 +4,10 @@ use std::fmt;
 use std::io;
 use std::sync::Arc;
 
+use leasehold_disk::{Disk, DiskFile};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::{State, Verdict};
-use crate::disk::{Disk, DiskFile, check_name};
 
 #[derive(Clone)]
 pub(super) struct Mount {
@@ -44,6 +44,15 @@ impl Mount {
                 Err(io::Error::other("the power failed"))
             }
         }
+    }
+}
+
+/// Refuses the names that [`Disk`] forbids.
+fn check_name(name: &str) -> io::Result<()> {
+    let allowed = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'.' | b'-' | b'_');
+    match (1..=255).contains(&name.len()) && !name.starts_with('.') && name.bytes().all(allowed) {
+        true => Ok(()),
+        false => Err(io::Error::new(io::ErrorKind::InvalidInput, format!("file name {name:?}"))),
     }
 }
 

@@ -20,9 +20,9 @@ use std::fmt;
 use std::io;
 use std::sync::Arc;
 
+use leasehold_disk::Disk;
 use parking_lot::Mutex;
 
-use crate::disk::Disk;
 use medium::Medium;
 pub use medium::Unsynced;
 use mount::Mount;
