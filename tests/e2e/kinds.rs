@@ -146,15 +146,6 @@ async fn the_lock_delay_holds_when_the_library_gives_up_without_a_leader_and_rel
     assert_eq!(reason(client.acquire("disk").await), "IN_LOCK_DELAY");
 }
 
-#[tokio::test]
-async fn a_new_cluster_grants_slots_although_a_member_died_before_the_first_request() {
-    let mut cluster = Cluster::start(3).await;
-    let leader = cluster.wait_for_leader().await;
-    (0..3).for_each(|node| cluster.kill(node));
-    (0..3).filter(|node| *node != leader).for_each(|node| cluster.start_node(node));
-    assert_eq!(connect(&cluster).0.acquire("pool").slots(2).await.unwrap().slot(), Some(0));
-}
-
 async fn next_note(observer: &mut Observer) -> Option<String> {
     within(observer.next()).await.unwrap().map(|leader| leader.note.to_string())
 }

@@ -4,11 +4,9 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 pub use leasehold_types::{Acquire, Caller, ClaimAnswer, Event, EventKind, Renew, Standing};
-use leasehold_types::{
-    FencingToken, LeaseKind, LeaseTime, Note, Refusal, RequestId, ResourceName, Revision,
-};
+use leasehold_types::{FencingToken, LeaseTime, Note, Refusal, RequestId, ResourceName, Revision};
 
-use crate::{DataVersion, SettingsChange};
+use crate::SettingsChange;
 
 /// A command to the state machine, from a client or from the leader itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -79,17 +77,6 @@ pub enum Command {
     Pulse,
 }
 
-impl Command {
-    /// The oldest version of the data that can contain this command.
-    pub fn version(&self) -> DataVersion {
-        match self {
-            Self::SetNote { .. } | Self::ReleaseRest { .. } => DataVersion::KINDS,
-            Self::Acquire(acquire) if !acquire.terms.are_plain() => DataVersion::KINDS,
-            _ => DataVersion::OLDEST,
-        }
-    }
-}
-
 /// The result of one command. Replicated: the same on every node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outcome {
@@ -99,20 +86,6 @@ pub struct Outcome {
     pub at: LeaseTime,
     /// The answer.
     pub answer: Answer,
-}
-
-impl Outcome {
-    /// The oldest version of the data that can contain this outcome.
-    pub fn version(&self) -> DataVersion {
-        let has_kind = |claim: &ClaimAnswer| claim.kind != LeaseKind::Exclusive;
-        match &self.answer {
-            Answer::Refused(Refusal::TtlTooLong { .. }) => DataVersion::TTL_LIMIT,
-            Answer::ReleasedPart { .. } => DataVersion::KINDS,
-            Answer::Claim(claim) if has_kind(claim) => DataVersion::KINDS,
-            Answer::Renewed(items) if items.iter().flatten().any(has_kind) => DataVersion::KINDS,
-            _ => DataVersion::OLDEST,
-        }
-    }
 }
 
 /// The answer to one command.

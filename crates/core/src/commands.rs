@@ -11,9 +11,7 @@ use crate::claim::{Claim, Extra, Phase};
 use crate::claims::{Grant, Removed};
 use crate::index::Handle;
 use crate::resource::Resource;
-use crate::{
-    Acquire, Answer, ClaimAnswer, DataVersion, Event, EventKind, LeaseState, Renew, Standing,
-};
+use crate::{Acquire, Answer, ClaimAnswer, Event, EventKind, LeaseState, Renew, Standing};
 
 /// Most bytes that the notes of all claims may have together. One caller may have half of them.
 pub(crate) const NOTE_BYTES_MAX: u64 = 64 << 20;
@@ -162,7 +160,7 @@ impl LeaseState {
     /// end.
     fn refuse_beyond_ttl_max(&self, acquire: &Acquire) -> Result<(), Refusal> {
         let (ttl_ms, ttl_max_ms) = (acquire.ttl.as_ms(), self.settings.ttl_max.as_ms());
-        if ttl_ms > ttl_max_ms && self.version >= DataVersion::TTL_LIMIT {
+        if ttl_ms > ttl_max_ms {
             return Err(Refusal::TtlTooLong { ttl_ms, ttl_max_ms });
         }
         Ok(())

@@ -7,10 +7,9 @@
 /// version only after every member has said that it reads it. The version is part of each entry, so
 /// all nodes apply an entry by the same rules, whichever program they run. It never goes back.
 ///
-/// To change a format or a rule: raise `NEWEST`, and let the old one apply while
-/// [`LeaseState::version`] is smaller.
-///
-/// [`LeaseState::version`]: crate::LeaseState::version
+/// To change a format or a rule: raise `NEWEST`, and keep the old format or rule for data of a
+/// smaller version. The proposer must refuse a new command while the log has a smaller version.
+/// `tests/e2e/upgrade` builds such a next version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct DataVersion(u8);
 
@@ -21,13 +20,9 @@ impl DataVersion {
     /// So this can only rise when no cluster is left that was initialised with an older version.
     pub const OLDEST: Self = Self(1);
     /// The newest version that this program reads.
-    pub const NEWEST: Self = Self::TTL_LIMIT;
-    /// The first version with shared leases, slots, lock-delays and notes.
-    pub const KINDS: Self = Self(2);
-    /// The first version that refuses a ttl above the limit. Earlier ones reduce it to the limit.
-    pub const TTL_LIMIT: Self = Self(3);
+    pub const NEWEST: Self = Self(1);
 
-    /// The number of this version, from 1.
+    /// The number of this version, from 1. It is the second byte of every document.
     pub const fn number(self) -> u8 {
         self.0
     }

@@ -20,9 +20,8 @@ pub fn check(bytes: &[u8]) {
         read += 1;
     }
     if let Ok(outcomes) = decode_outcomes(bytes) {
-        // The decoder does not return the version that it has read.
-        let mut versions = (1..=DataVersion::NEWEST.number().into()).map(DataVersion::shared_with);
-        assert!(versions.any(|version| encode_outcomes(version, &outcomes) == bytes));
+        let version = DataVersion::shared_with(bytes[1].into());
+        assert_eq!(encode_outcomes(version, &outcomes), bytes);
         read += 1;
     }
     assert!(read <= 1, "no bytes are two documents");

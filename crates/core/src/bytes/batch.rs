@@ -103,7 +103,7 @@ impl Field for Command {
                 writer.field(resource);
                 writer.field(token);
                 writer.field(caller);
-                writer.newer_flag(*work_stopped);
+                writer.flag(*work_stopped);
             }
             Self::Withdraw { request } => {
                 writer.byte(kind::WITHDRAW);
@@ -113,7 +113,7 @@ impl Field for Command {
                 writer.byte(kind::CANCEL);
                 writer.field(request);
                 writer.field(caller);
-                writer.newer_flag(*work_stopped);
+                writer.flag(*work_stopped);
             }
             Self::SetNote { request, note, sequence } => {
                 writer.byte(kind::SET_NOTE);
@@ -125,7 +125,7 @@ impl Field for Command {
                 writer.byte(kind::RELEASE_REST);
                 writer.field(resource);
                 writer.field(token);
-                writer.newer_flag(*work_stopped);
+                writer.flag(*work_stopped);
                 writer.field(up_to);
             }
             Self::Pulse => writer.byte(kind::PULSE),
@@ -149,23 +149,23 @@ impl Field for Command {
                 resource: reader.field()?,
                 token: reader.field()?,
                 caller: reader.field()?,
-                work_stopped: reader.newer_flag("work_stopped")?,
+                work_stopped: reader.flag("work_stopped")?,
             },
             kind::WITHDRAW => Self::Withdraw { request: reader.field()? },
             kind::CANCEL => Self::Cancel {
                 request: reader.field()?,
                 caller: reader.field()?,
-                work_stopped: reader.newer_flag("work_stopped")?,
+                work_stopped: reader.flag("work_stopped")?,
             },
-            kind::SET_NOTE if reader.version >= DataVersion::KINDS => Self::SetNote {
+            kind::SET_NOTE => Self::SetNote {
                 request: reader.field()?,
                 note: reader.field()?,
                 sequence: reader.number("sequence")?,
             },
-            kind::RELEASE_REST if reader.version >= DataVersion::KINDS => Self::ReleaseRest {
+            kind::RELEASE_REST => Self::ReleaseRest {
                 resource: reader.field()?,
                 token: reader.field()?,
-                work_stopped: reader.newer_flag("work_stopped")?,
+                work_stopped: reader.flag("work_stopped")?,
                 up_to: reader.field()?,
             },
             kind::PULSE => Self::Pulse,

@@ -1,8 +1,7 @@
 //! The binary format. Logs and snapshots stay on disks for years, so their encoding is written out
 //! field by field, and does not change when a type changes.
 //!
-//! Every document starts with two bytes: its kind and its format. The format follows from the
-//! [`DataVersion`]. Numbers are LEB128. Texts and lists start with their length.
+//! Every document starts with two bytes: its kind and its [`DataVersion`]. Numbers are LEB128. Texts and lists start with their length.
 //!
 //! Input may be hostile, so reading is strict. Each value has exactly one encoding, a length must
 //! fit the bytes that are left, and no byte may be left over. There is no checksum here, because
@@ -29,15 +28,18 @@ pub enum DecodeError {
         /// The number of these bytes.
         bytes: usize,
     },
-    /// Another kind of document, or a format that this program does not know.
-    #[error("expected {expected}, found document {kind} in format {format}{}", hint(*expected, *kind, *format))]
+    /// Another kind of document, or a version that this program does not know.
+    #[error(
+        "expected {expected}, found document {kind} in version {version}{}",
+        hint(*expected, *kind, *version)
+    )]
     OtherDocument {
         /// The document that was expected.
         expected: Document,
         /// The kind found.
         kind: u8,
-        /// The format found.
-        format: u8,
+        /// The version found.
+        version: u8,
     },
     /// A value that its field does not allow.
     #[error("invalid {what}: {got}")]
@@ -55,8 +57,8 @@ pub enum DecodeError {
     },
 }
 
-fn hint(expected: Document, kind: u8, format: u8) -> &'static str {
-    match kind == expected as u8 && format > expected.format(DataVersion::NEWEST) {
+fn hint(expected: Document, kind: u8, version: u8) -> &'static str {
+    match kind == expected as u8 && version > DataVersion::NEWEST.number() {
         true => ", which only a newer version of leasehold reads",
         false => "",
     }
@@ -75,21 +77,6 @@ pub enum Document {
     Snapshot = 4,
 }
 
-impl Document {
-    /// The number of its format in this version. Each version has a format of its own.
-    pub(crate) const fn format(self, version: DataVersion) -> u8 {
-        self.formats_before() + version.number()
-    }
-
-    /// How many formats there were before the first [`DataVersion`].
-    const fn formats_before(self) -> u8 {
-        match self {
-            Self::Batch | Self::Commands => 2,
-            Self::Outcomes | Self::Snapshot => 3,
-        }
-    }
-}
-
 impl core::fmt::Display for Document {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         let name = match self {
@@ -98,25 +85,17 @@ impl core::fmt::Display for Document {
             Self::Outcomes => "outcomes",
             Self::Snapshot => "a snapshot",
         };
-        write!(
-            f,
-            "{name} (document {} in format {})",
-            *self as u8,
-            self.format(DataVersion::NEWEST)
-        )
+        write!(f, "{name} (document {} in version {})", *self as u8, DataVersion::NEWEST)
     }
 }
 
 pub(crate) struct Writer {
     bytes: Vec<u8>,
-    /// The version in which the document is written.
-    pub(crate) version: DataVersion,
 }
 
 impl Writer {
     pub(crate) fn new(document: Document, version: DataVersion) -> Self {
-        let bytes = Vec::from([document as u8, document.format(version)]);
-        Self { bytes, version }
+        Self { bytes: Vec::from([document as u8, version.number()]) }
     }
 
     pub(crate) fn finish(self) -> Vec<u8> {
@@ -172,13 +151,11 @@ pub(crate) struct Reader<'a> {
 impl<'a> Reader<'a> {
     pub(crate) fn new(document: Document, bytes: &'a [u8]) -> Result<Self, DecodeError> {
         let mut reader = Self { rest: bytes, version: DataVersion::NEWEST };
-        let (kind, format) = (reader.byte("the document's kind")?, reader.byte("the format")?);
-        let other = DecodeError::OtherDocument { expected: document, kind, format };
-        let number = format.saturating_sub(document.formats_before());
-        reader.version = DataVersion::shared_with(number.into());
-        match (kind, format) == (document as u8, document.format(reader.version)) {
+        let (kind, version) = (reader.byte("the document's kind")?, reader.byte("the version")?);
+        reader.version = DataVersion::shared_with(version.into());
+        match (kind, version) == (document as u8, reader.version.number()) {
             true => Ok(reader),
-            false => Err(other),
+            false => Err(DecodeError::OtherDocument { expected: document, kind, version }),
         }
     }
 
@@ -313,7 +290,7 @@ mod tests {
     proptest! {
         #[test]
         fn numbers_survive_a_round_trip(number: u64, shift in 0_u32..64) {
-            let mut writer = Writer { bytes: Vec::new(), version: DataVersion::NEWEST };
+            let mut writer = Writer { bytes: Vec::new() };
             writer.number(number >> shift);
             prop_assert_eq!(read(&writer.finish()), Ok(number >> shift));
         }
@@ -321,7 +298,7 @@ mod tests {
         #[test]
         fn what_is_read_as_a_number_is_written_as_the_same_bytes(bytes: Vec<u8>) {
             if let Ok(number) = read(&bytes) {
-                let mut writer = Writer { bytes: Vec::new(), version: DataVersion::NEWEST };
+                let mut writer = Writer { bytes: Vec::new() };
                 writer.number(number);
                 prop_assert_eq!(writer.finish(), bytes);
             }

@@ -5,7 +5,6 @@ use leasehold_types::{
     RequestId, ResourceName, Revision, SlotCount, Terms, WaitLimit,
 };
 
-use crate::DataVersion;
 use crate::bytes::codec::{DecodeError, Reader, Writer, bad};
 
 /// A type that can be written to a document and read back.
@@ -150,13 +149,9 @@ impl Field for Note {
     }
 }
 
-/// The numbers are part of the format: append, never renumber. Before [`DataVersion::KINDS`], every
-/// lease is exclusive, and nothing is written.
+/// The numbers are part of the format: append, never renumber.
 impl Field for LeaseKind {
     fn write(&self, writer: &mut Writer) {
-        if writer.version < DataVersion::KINDS {
-            return;
-        }
         match self {
             Self::Exclusive => writer.byte(1),
             Self::Shared => writer.byte(2),
@@ -169,9 +164,6 @@ impl Field for LeaseKind {
 
     #[inline(always)]
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        if reader.version < DataVersion::KINDS {
-            return Ok(Self::Exclusive);
-        }
         Ok(match reader.byte("kind")? {
             1 => Self::Exclusive,
             2 => Self::Shared,
@@ -197,13 +189,10 @@ pub(crate) fn read_slot(reader: &mut Reader<'_>) -> Result<Option<u32>, DecodeEr
     }
 }
 
-/// One byte if they are plain. Nothing before [`DataVersion::KINDS`], when all terms were plain.
+/// One byte if they are plain.
 impl Field for Terms {
     #[inline(always)]
     fn write(&self, writer: &mut Writer) {
-        if writer.version < DataVersion::KINDS {
-            return;
-        }
         writer.flag(!self.are_plain());
         if !self.are_plain() {
             let Self { kind, lock_delay, note } = self;
@@ -215,7 +204,7 @@ impl Field for Terms {
 
     #[inline(always)]
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        if reader.version < DataVersion::KINDS || !reader.flag("terms")? {
+        if !reader.flag("terms")? {
             return Ok(Self::default());
         }
         let (kind, lock_delay, note) = (reader.field()?, reader.field()?, reader.field()?);
@@ -250,13 +239,6 @@ impl Field for EndReason {
 }
 
 impl Writer {
-    /// Writes a flag that documents before [`DataVersion::KINDS`] do not have.
-    pub(crate) fn newer_flag(&mut self, flag: bool) {
-        if self.version >= DataVersion::KINDS {
-            self.flag(flag);
-        }
-    }
-
     pub(crate) fn field(&mut self, field: &impl Field) {
         field.write(self);
     }
@@ -267,11 +249,6 @@ impl Writer {
 }
 
 impl Reader<'_> {
-    /// Reads a flag that documents before [`DataVersion::KINDS`] do not have.
-    pub(crate) fn newer_flag(&mut self, what: &'static str) -> Result<bool, DecodeError> {
-        if self.version < DataVersion::KINDS { Ok(false) } else { self.flag(what) }
-    }
-
     pub(crate) fn field<F: Field>(&mut self) -> Result<F, DecodeError> {
         F::read(self)
     }

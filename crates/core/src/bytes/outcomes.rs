@@ -89,9 +89,7 @@ impl Field for Answer {
             5 => Self::Pulsed,
             6 => Self::Refused(reader.field()?),
             7 => Self::Configured { done: reader.flag("configured")? },
-            8 if reader.version >= DataVersion::KINDS => {
-                Self::ReleasedPart { up_to: reader.field()? }
-            }
+            8 => Self::ReleasedPart { up_to: reader.field()? },
             other => return Err(bad("answer", other)),
         })
     }

@@ -206,7 +206,7 @@ impl Field for Claim {
         writer.field(ttl);
         writer.field(deadline);
         writer.field(phase);
-        writer.newer_flag(extra.is_some());
+        writer.flag(extra.is_some());
         if let Some(Extra { terms, slot, note_sequence }) = extra.as_deref() {
             writer.field(terms);
             write_slot(writer, *slot);
@@ -225,7 +225,7 @@ impl Field for Claim {
             ttl: reader.field()?,
             deadline: reader.field()?,
             phase: reader.field()?,
-            extra: match reader.newer_flag("extra")? {
+            extra: match reader.flag("extra")? {
                 true => {
                     let (terms, slot) = (reader.field()?, read_slot(reader)?);
                     let extra = Extra::of(&terms, slot, reader.number("note_sequence")?);
@@ -263,9 +263,7 @@ impl Field for Phase {
         Ok(match reader.byte("standing")? {
             1 => Self::Waiting { since: reader.field()?, until: reader.field()? },
             2 => Self::Held { token: reader.field()?, since: reader.field()? },
-            3 if reader.version >= DataVersion::KINDS => {
-                Self::InLockDelay { token: reader.field()?, until: reader.field()? }
-            }
+            3 => Self::InLockDelay { token: reader.field()?, until: reader.field()? },
             other => return Err(bad("standing", other)),
         })
     }

@@ -16,18 +16,17 @@ use leasehold_types::{
 use proptest::prelude::*;
 use proptest::sample::Index;
 
-const ONE_OF_EACH: &str = "0103 ac02 06 \
-    01 046c6f636b 03616e6e 616e6e20202020202020202020202020 904e 8827 01 \
+const ONE_OF_EACH: &str = "0101 ac02 06 \
+    01 046c6f636b 03616e6e 616e6e20202020202020202020202020 904e 8827 01 00 \
     02 02 01 ffffffffffffffffff01 01 626f6220202020202020202020202020 01 \
-    03 046c6f636b 07 0101 \
-    04 616e6e20202020202020202020202020 8780808001 \
+    03 046c6f636b 07 0101 00 \
+    04 616e6e20202020202020202020202020 8780808001 00 \
     05 \
     06 80897a a08d06 80c2d72f 80c2d72f e807 80b89929 e0d403 c0843d fa01 8002 \
     07 a08d06 80c2d72f 80c2d72f e807 80b89929 e0d403 c0843d fa01 8002";
 
-/// What [`DataVersion::KINDS`] adds: the terms of an Acquire, a byte that says whether work has
-/// stopped, notes, and the later steps of a forced release.
-const ONE_OF_EACH_KIND: &str = "0104 ac02 06 \
+/// The terms of an Acquire, work that has stopped, notes, and the later steps of a forced release.
+const ONE_OF_EACH_KIND: &str = "0101 ac02 06 \
     01 046c6f636b 03616e6e 616e6e20202020202020202020202020 904e 00 01 01 03 05 c0843d 026869 \
     01 046c6f636b 03616e6e 616e6e20202020202020202020202020 904e 00 01 00 \
     03 046c6f636b 07 0101 00 \
@@ -51,7 +50,7 @@ fn one_of_each_kind() -> Batch {
         Command::SetNote { request, note: note("hi"), sequence: 9 },
         rest_of(&stopped(force("lock", 7)), Revision(300)),
     ];
-    Batch { version: DataVersion::KINDS, at: LeaseTime(300), commands }
+    Batch { version: DataVersion::OLDEST, at: LeaseTime(300), commands }
 }
 
 fn one_of_each() -> Batch {
@@ -76,28 +75,24 @@ fn hex(text: &str) -> Vec<u8> {
 }
 
 #[test]
-fn a_log_entry_of_format_3_reads_the_same_for_ever() {
+fn a_log_entry_of_version_1_reads_the_same_for_ever() {
     assert_eq!(one_of_each().encode(), hex(ONE_OF_EACH));
     assert_eq!(Batch::decode(&hex(ONE_OF_EACH)), Ok(one_of_each()));
-}
-
-#[test]
-fn a_log_entry_of_format_4_reads_the_same_for_ever() {
     assert_eq!(one_of_each_kind().encode(), hex(ONE_OF_EACH_KIND));
     assert_eq!(Batch::decode(&hex(ONE_OF_EACH_KIND)), Ok(one_of_each_kind()));
 }
 
 #[test]
-fn a_snapshot_of_format_4_reads_the_same_for_ever() {
+fn a_snapshot_of_version_1_reads_the_same_for_ever() {
     let mut state = LeaseState::new(settings());
     let [ann, bob, eve] = [acquire("ann"), wait("bob", 30_000), cancel("eve")];
     state.apply(LeaseTime(1_000), &[ann, bob, eve]);
-    let golden = "0404 \
+    let golden = "0401 \
         80897a a08d06 80c2d72f 80c2d72f e807 e0d403 e0d403 c0843d fa01 8002 \
         e807 00 04 02 00 \
         02 \
-        046c6f636b 03616e6e 616e6e20202020202020202020202020 01 01 904e 904e f855 02 01 e807 \
-        046c6f636b 03626f62 626f6220202020202020202020202020 01 03 904e 904e f855 01 e807 98f201 \
+        046c6f636b 03616e6e 616e6e20202020202020202020202020 01 01 904e 904e f855 02 01 e807 00 \
+        046c6f636b 03626f62 626f6220202020202020202020202020 01 03 904e 904e f855 01 e807 98f201 00 \
         01 \
         65766520202020202020202020202020 02 e807 01 00";
     assert_eq!(state.snapshot(), hex(golden));
@@ -113,24 +108,23 @@ fn every_first_byte_of_a_command_is_a_kind_or_refused() {
         .collect();
     assert!(known.iter().copied().eq(1..=8));
     let unknown = (0..=u8::MAX).filter(|byte| !known.contains(byte));
-    // The old format has neither SetNote nor ReleaseRest.
-    for (format, byte) in unknown.map(|byte| (4, byte)).chain([(3, 7), (3, 8)]) {
-        let refused = decode_commands(&[2, format, 1, byte]).expect_err("no such kind");
+    for byte in unknown {
+        let refused = decode_commands(&[2, 1, 1, byte]).expect_err("no such kind");
         assert_eq!(refused, DecodeError::BadValue { what: "command", got: byte.to_string() });
     }
 }
 
 #[test]
-fn a_document_is_not_taken_for_another_and_another_format_is_named() {
+fn a_document_is_not_taken_for_another_and_another_version_is_named() {
     let batch = one_of_each().encode();
-    let other = |expected, kind, format| DecodeError::OtherDocument { expected, kind, format };
-    assert_eq!(decode_commands(&batch), Err(other(Document::Commands, 1, 3)));
-    assert_eq!(decode_outcomes(&batch), Err(other(Document::Outcomes, 1, 3)));
-    assert_eq!(LeaseState::restore(&batch).err(), Some(other(Document::Snapshot, 1, 3)));
-    for (format, hint) in [(2, ""), (6, ", which only a newer version of leasehold reads")] {
-        let refused = Batch::decode(&[1, format, 0, 0]).expect_err("another format");
-        let expected = "expected a batch (document 1 in format 5), found document 1 in format";
-        assert_eq!(refused.to_string(), format!("{expected} {format}{hint}"));
+    let other = |expected, kind, version| DecodeError::OtherDocument { expected, kind, version };
+    assert_eq!(decode_commands(&batch), Err(other(Document::Commands, 1, 1)));
+    assert_eq!(decode_outcomes(&batch), Err(other(Document::Outcomes, 1, 1)));
+    assert_eq!(LeaseState::restore(&batch).err(), Some(other(Document::Snapshot, 1, 1)));
+    for (version, hint) in [(0, ""), (2, ", which only a newer version of leasehold reads")] {
+        let refused = Batch::decode(&[1, version, 0, 0]).expect_err("another version");
+        let expected = "expected a batch (document 1 in version 1), found document 1 in version";
+        assert_eq!(refused.to_string(), format!("{expected} {version}{hint}"));
     }
 }
 
@@ -157,7 +151,7 @@ fn what_is_cut_short_or_goes_on_is_refused() {
 #[test]
 fn a_list_longer_than_its_bytes_is_refused_before_anything_is_reserved() {
     let huge = [0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x01];
-    let lists = [&[2, 3][..], &[2, 3, 1, 2], &[2, 3, 1, 2, 0], &[2, 3, 1, 1]];
+    let lists = [&[2, 1][..], &[2, 1, 1, 2], &[2, 1, 1, 2, 0], &[2, 1, 1, 1]];
     for list in lists {
         let refused = decode_commands(&[list, &huge].concat()).expect_err("too long");
         assert!(matches!(refused, DecodeError::Truncated { .. }), "{refused}");
@@ -261,7 +255,7 @@ fn busy_state() -> LeaseState {
     let mut commands: Vec<_> = [slot; 4].map(|kind| of_kind("pool", kind)).into();
     commands.extend([shared, shared, exclusive, shared].map(|kind| of_kind("file", kind)));
     commands.extend([cancel("k1"), cancel("k5")]);
-    state.apply_batch(&Batch { version: DataVersion::KINDS, at: LeaseTime(10_900), commands });
+    state.apply_batch(&Batch { version: DataVersion::NEWEST, at: LeaseTime(10_900), commands });
     state
 }
 
@@ -314,7 +308,7 @@ fn read_as_anything(bytes: &[u8]) -> Result<(), TestCaseError> {
         prop_assert_eq!(encode_commands(version, &commands), bytes);
     }
     if let Ok(outcomes) = decode_outcomes(bytes) {
-        let version = DataVersion::shared_with(u32::from(bytes[1]) - 3);
+        let version = DataVersion::shared_with(bytes[1].into());
         prop_assert_eq!(encode_outcomes(version, &outcomes), bytes);
     }
     if let Ok(mut state) = LeaseState::restore(bytes) {
@@ -333,10 +327,10 @@ proptest! {
 
     #[test]
     fn arbitrary_bytes_are_refused_or_read_as_exactly_themselves(
-        (kind, format, rest) in (1..5_u8, 3..6_u8, any::<Vec<u8>>()),
+        (kind, rest) in (1..5_u8, any::<Vec<u8>>()),
     ) {
         read_as_anything(&rest)?;
-        read_as_anything(&[&[kind, format], &rest[..]].concat())?;
+        read_as_anything(&[&[kind, 1], &rest[..]].concat())?;
     }
 
     #[test]
@@ -352,8 +346,8 @@ proptest! {
 #[test]
 fn a_wait_without_end_does_not_survive_its_bytes() {
     let mut bytes = encode_commands(DataVersion::OLDEST, &[acquire("ann")]);
-    assert_eq!(bytes.split_off(bytes.len() - 2), [0, 1], "the last fields are wait and caller");
-    bytes.extend([0xff, 0xff, 0xff, 0xff, 0x0f, 1]);
+    assert_eq!(bytes.split_off(bytes.len() - 3), [0, 1, 0], "wait, caller and terms");
+    bytes.extend([0xff, 0xff, 0xff, 0xff, 0x0f, 1, 0]);
     let refused = decode_commands(&bytes).expect_err("more than a day");
     assert!(matches!(refused, DecodeError::BadValue { what: "wait", .. }), "{refused}");
     assert!(u64::from(u32::MAX) > WaitLimit::MAX.as_ms());
@@ -413,5 +407,5 @@ fn a_token_counter_at_its_end_fails_closed_whatever_the_revision() {
     let snapshot = [&fresh[..settings_end], &largest].concat();
     let state = LeaseState::restore(&snapshot).expect("a state with all tokens issued");
     let state = check_from(state, &[(0, &[acquire("ann"), PULSE], &["EXHAUSTED"; 2])]);
-    assert_eq!(state.snapshot()[2..], snapshot[2..], "all but the format, which is newer now");
+    assert_eq!(state.snapshot(), snapshot);
 }

@@ -100,11 +100,7 @@ fn to_wire(
 ) -> pb::ForwardedOutcome {
     use pb::forwarded_outcome::Outcome as Wire;
     let outcome = match outcome {
-        // A follower that has just started can ask in an older version than the log's. The answer
-        // must not lose its slot.
-        Ok(outcome) => {
-            Wire::Applied(encode_outcomes(version.max(outcome.version()), &[outcome]).into())
-        }
+        Ok(outcome) => Wire::Applied(encode_outcomes(version, &[outcome]).into()),
         Err(fault) => Wire::Fault(fault_to_wire(&fault)),
     };
     let position = u32::try_from(position).expect("a message has fewer than 4 billion commands");

@@ -84,10 +84,8 @@ impl<RT: AsyncRuntime> Proposer<RT> {
         at: LeaseTime,
         queued: Vec<Queued<RT::Instant>>,
     ) {
-        let (commands, waiters) = readable(queued, version);
-        if commands.is_empty() {
-            return;
-        }
+        let (commands, waiters) =
+            queued.into_iter().map(|queued| (queued.command, queued.waiter)).unzip();
         let batch = Batch { version, at, commands };
         let data = LogData(batch.encode().into());
         self.last_stamp = self.last_stamp.max(at);

@@ -30,7 +30,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use leasehold_clock::Clock;
-use leasehold_core::{Command, DataVersion};
+use leasehold_core::Command;
 use leasehold_limits::table::QUEUE_WAIT;
 use leasehold_types::{Fault, LeaseTime, Source};
 use openraft::async_runtime::WatchReceiver;

@@ -1,5 +1,5 @@
-//! The rules for the list of members, in virtual time: what it contains after each change, which
-//! changes are refused, and which version of the data the members use.
+//! The rules for the list of members, in virtual time: what it contains after each change, and
+//! which changes are refused.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -8,9 +8,9 @@ use crate::any_runtime::World;
 use crate::members::{change_in, ids};
 use crate::support::{Options, config, disk_id, init};
 use leasehold_api::Problem;
-use leasehold_core::{Command, DataVersion};
+use leasehold_core::Command;
 use leasehold_raft::{AsyncRuntime, CatchingUp, Member, MembersChange, NodeConfig, NodeFailure};
-use leasehold_types::{Fault, FencingToken, ResourceName, Source};
+use leasehold_types::Source;
 use openraft_rt_sim::SimRuntime;
 
 /// The node on the first disk of this host. It need not run.
@@ -169,69 +169,6 @@ fn after_every_change_all_members_know_the_voters_and_the_last_32_leavers_and_re
         let step = leader.change_members(members([20]), &ids([])).await;
         assert_eq!(step, Ok(MembersChange::UnderWay(lacking)));
         model.change(&mut world, &[], &[20]).await;
-        for node in world.nodes.values() {
-            node.shutdown().await;
-        }
-    });
-}
-
-/// Whether the node on this host accepts a command that the oldest version of the data cannot
-/// contain.
-async fn takes_kinds(world: &World, host: u64) -> bool {
-    let (resource, token) = (ResourceName::new("r").unwrap(), FencingToken::new(1).unwrap());
-    let up_to = Default::default();
-    let command = Command::ReleaseRest { resource, token, work_stopped: false, up_to };
-    let answer = world.nodes[&host].propose(Source::NODE, command).unwrap().await;
-    assert!(matches!(answer, Ok(_) | Err(Fault::OldMember)), "{answer:?}");
-    answer.is_ok()
-}
-
-/// Lets node 1 write an entry, because it is the only node that never pretends to be old. Then
-/// checks the version of the log.
-async fn log_has_version(world: &World, expected: u8, why: &str) {
-    world.let_lead(1).await;
-    SimRuntime::sleep(Duration::from_secs(1)).await;
-    let leader = &world.nodes[&1];
-    leader.propose(Source::NODE, Command::Pulse).unwrap().await.expect("a majority lives");
-    assert_eq!(leader.query(|state| state.version().number()).await, Ok(expected), "{why}");
-    for host in [1, 3] {
-        assert_eq!(takes_kinds(world, host).await, expected > 1, "{why}");
-    }
-}
-
-#[test]
-fn the_log_uses_the_newest_version_that_all_members_read_and_never_an_older_one() {
-    let newest = DataVersion::NEWEST.number();
-    let upgrade = async |world: &mut World, host, version: u8| {
-        world.net.pretend_version(host, version.into());
-        world.restart(host, host).await;
-    };
-    SimRuntime::with_seed(1).block_on(async {
-        let mut world = World::prepare(1).await;
-        for (host, version) in [(2, 2), (3, 1), (4, 1), (5, 2)] {
-            world.net.pretend_version(host, version);
-        }
-        init(world.nodes.values()).await;
-        log_has_version(&world, 1, "the oldest initial member counts").await;
-        world.let_lead(3).await;
-        assert!(!takes_kinds(&world, 1).await, "an old leader gets only what it can read");
-        world.let_lead(1).await;
-        upgrade(&mut world, 3, newest).await;
-        log_has_version(&world, 2, "the oldest member counts").await;
-        world.kill(2).await;
-        world.restart(1, 1).await;
-        log_has_version(&world, 2, "a member that was never heard may be old").await;
-
-        for host in [2, 4, 5] {
-            world.start_node(host).await;
-        }
-        let add = async |host| world.nodes[&1].change_members(members([host]), &ids([])).await;
-        assert_eq!(refusal(add(4).await), "CannotJoin");
-        add(5).await.expect("it reads the log");
-        upgrade(&mut world, 2, newest).await;
-        log_has_version(&world, 2, "a learner counts").await;
-        upgrade(&mut world, 5, newest).await;
-        log_has_version(&world, newest, "all members are new").await;
         for node in world.nodes.values() {
             node.shutdown().await;
         }

@@ -1,8 +1,6 @@
 //! A state of the model of kinds, its steps, and the checks of each step.
 
-use leasehold_core::{
-    Acquire, Answer, Command, DataVersion, Event, EventKind, LeaseState, Renew, Settings,
-};
+use leasehold_core::{Acquire, Answer, Command, Event, EventKind, LeaseState, Renew, Settings};
 use leasehold_fence::Mark;
 use leasehold_types::{
     Caller, FencingToken, Holder, LeaseKind, LeaseTime, LeaseTtl, LockDelay, Refusal, RequestId,
@@ -249,9 +247,7 @@ impl Searchable for Resource {
 
     fn initial(_: &Config) -> Vec<Self> {
         vec![Self {
-            snapshot: LeaseState::new(Settings::default())
-                .with_version(DataVersion::KINDS)
-                .snapshot(),
+            snapshot: LeaseState::new(Settings::default()).snapshot(),
             requests: 0,
             last_token: None,
             claims: Vec::new(),

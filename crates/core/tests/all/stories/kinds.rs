@@ -333,7 +333,7 @@ fn all_notes_together_have_a_limit_and_one_caller_may_use_half_of_it() {
         .map(|number| noting(&text, acquire(&format!("{number}@{number}"))))
         .collect();
     let batch = |commands| leasehold_core::Batch {
-        version: leasehold_core::DataVersion::KINDS,
+        version: leasehold_core::DataVersion::NEWEST,
         at: leasehold_types::LeaseTime(0),
         commands,
     };

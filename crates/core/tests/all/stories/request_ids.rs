@@ -1,7 +1,7 @@
 //! One request id is one claim, even if the request arrives several times and through several
 //! nodes.
 
-use leasehold_core::{Acquire, Command, DataVersion, LeaseState, Settings, SettingsChange};
+use leasehold_core::{Acquire, Command, LeaseState, Settings, SettingsChange};
 use leasehold_types::{Holder, LeaseTime, RequestId};
 
 use crate::support::tell::*;
@@ -72,17 +72,6 @@ fn a_ttl_above_the_limit_is_refused_but_the_retry_of_a_granted_one_is_answered()
     state.apply(LeaseTime(0), &[lower]);
     let again = [of("ann", 60_000), of("bob", 60_000)];
     check_from(state, &[(1, &again, &["ann held #1 for 59999", "TTL_TOO_LONG 5000"])]);
-}
-
-#[test]
-fn an_entry_of_an_older_version_still_reduces_a_ttl_to_the_limit() {
-    let mut state = LeaseState::new(settings()).with_version(DataVersion::KINDS);
-    state.apply(
-        LeaseTime(0),
-        &[Command::Acquire(Acquire { ttl: ttl(70_000), ..request_of("ann") })],
-    );
-    let again = Command::Acquire(Acquire { ttl: ttl(70_000), ..request_of("ann") });
-    check_from(state, &[(1, &[again], &["ann held #1 for 59999"])]);
 }
 
 #[test]

@@ -25,7 +25,6 @@ pub struct Net {
     handlers: Arc<Mutex<BTreeMap<u64, Arc<dyn PeerHandler>>>>,
     cuts: watch::Sender<BTreeSet<(u64, u64)>>,
     answers: Arc<Mutex<BTreeMap<u64, u64>>>,
-    versions: Arc<Mutex<BTreeMap<u64, u32>>>,
 }
 
 impl fmt::Debug for Net {
@@ -37,7 +36,7 @@ impl fmt::Debug for Net {
 impl Net {
     pub fn new() -> Self {
         let cuts = watch::channel(BTreeSet::new()).0;
-        Self { handlers: Arc::default(), cuts, answers: Arc::default(), versions: Arc::default() }
+        Self { handlers: Arc::default(), cuts, answers: Arc::default() }
     }
 
     /// The transport of the node on host `from`.
@@ -84,17 +83,6 @@ impl Net {
     /// The number of calls that a node has answered.
     pub fn answers(&self, node: u64) -> u64 {
         self.answers.lock().get(&node).copied().unwrap_or(0)
-    }
-
-    /// Makes the other nodes believe that the program on this host reads no version of the data
-    /// above `version`.
-    pub fn pretend_version(&self, host: u64, version: u32) {
-        self.versions.lock().insert(host, version);
-    }
-
-    fn as_pretended(&self, host: u64, facts: pb::Facts) -> pb::Facts {
-        let pretended = self.versions.lock().get(&host).copied();
-        pb::Facts { data_version: pretended.unwrap_or(facts.data_version), ..facts }
     }
 
     fn handler(&self, node: u64) -> Result<Arc<dyn PeerHandler>, PeerFault> {
@@ -171,9 +159,8 @@ impl<RT: AsyncRuntime> Link<RT> {
         let (net, from, to) = (&self.net, self.from, self.to);
         self.travel(from, to).await;
         let handler = net.handler(to)?;
-        let call = pb::Call { from: call.from.map(|facts| net.as_pretended(from, facts)), ..call };
         let reply = handler.handle(call, request).await;
-        let by = net.as_pretended(to, handler.facts());
+        let by = handler.facts();
         self.travel(to, from).await;
         net.handler(to)?;
         *net.answers.lock().entry(to).or_default() += 1;
