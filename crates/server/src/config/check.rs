@@ -10,7 +10,6 @@ use leasehold_host::{
 use leasehold_limits::NodeLimits;
 use leasehold_raft::{Limits, SnapshotPolicy, Timing};
 use leasehold_types::{BadField, LeaseTtl, Name};
-use serde::de::IgnoredAny;
 
 use super::sections::{LOG_FILTER, Raw, RawCluster, RawSnapshots};
 use super::{Config, TimingSection};
@@ -41,22 +40,7 @@ impl TryFrom<Raw> for Config {
             snapshots,
             cluster,
             log,
-            cluster_id,
-            node_id,
-            members,
         } = raw;
-        refuse_old_keys([
-            (
-                "cluster_id",
-                cluster_id,
-                "`cluster_name`; the initialisation makes the cluster's id from it",
-            ),
-            ("node_id", node_id, "`name`; a node's id is drawn with its data directory"),
-            ("members", members, "`leasehold cluster init`, which lists the first members once"),
-        ])?;
-        let cluster_name = cluster_name.ok_or_else(|| {
-            BadField::new("cluster_name", "nothing", "the name of the cluster, such as \"prod\"")
-        })?;
         let client_listen = listen("client_listen", &client_listen)?;
         let peer_listen = listen("peer_listen", &peer_listen)?;
         if client_listen == peer_listen {
@@ -98,16 +82,6 @@ fn listen(field: &'static str, text: &str) -> Result<SocketAddr, BadField> {
     let address = listen_address(field, text)?;
     within(field, address.port(), 1, u16::MAX)?;
     Ok(address)
-}
-
-/// Refuses keys that earlier versions had, and says what replaces each.
-fn refuse_old_keys(
-    keys: [(&'static str, Option<IgnoredAny>, &'static str); 3],
-) -> Result<(), BadField> {
-    match keys.into_iter().find(|(_, value, _)| value.is_some()) {
-        Some((key, _, instead)) => Err(BadField::new(key, "a key of version 0.1", instead)),
-        None => Ok(()),
-    }
 }
 
 fn checked_snapshots(raw: RawSnapshots) -> Result<SnapshotPolicy, BadField> {

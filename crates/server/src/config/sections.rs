@@ -8,13 +8,12 @@ use leasehold_host::{LogSection, TlsSection};
 use leasehold_limits::NodeLimits;
 use leasehold_raft::{SnapshotPolicy, Timing};
 use leasehold_types::LeaseTtl;
-use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Raw {
-    pub(super) cluster_name: Option<String>,
+    pub(super) cluster_name: String,
     pub(super) name: Option<String>,
     pub(super) data_dir: PathBuf,
     pub(super) client_listen: String,
@@ -39,10 +38,6 @@ pub(super) struct Raw {
     pub(super) cluster: RawCluster,
     #[serde(default)]
     pub(super) log: LogSection,
-    /// Keys of version 0.1, which get an error that says what replaces them.
-    pub(super) cluster_id: Option<IgnoredAny>,
-    pub(super) node_id: Option<IgnoredAny>,
-    pub(super) members: Option<IgnoredAny>,
 }
 
 /// One thread is the fastest for clients that use streams, because the state machine is a single

@@ -207,18 +207,6 @@ fn the_compose_cluster_has_good_configs() {
 }
 
 #[test]
-fn a_key_of_version_0_1_is_refused_with_what_replaces_it() {
-    for (line, instead) in [
-        ("cluster_id = \"example\"", "cluster_name"),
-        ("node_id = 1", "name"),
-        ("members = []", "leasehold cluster init"),
-    ] {
-        let error = Config::parse(&format!("{line}\n{SHORT}")).expect_err(line);
-        assert!(with_causes(&error).contains(instead), "{error}");
-    }
-}
-
-#[test]
 fn a_node_is_reached_where_it_listens_or_by_the_name_of_its_machine() {
     let config = |listen| {
         let short = SHORT.replace("127.0.0.1:7100", listen);
