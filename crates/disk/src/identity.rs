@@ -7,9 +7,8 @@
 //! The payload of the file:
 //!
 //! ```text
-//!  0  format, 8 bytes   8  disk id, 16 bytes   24  incarnation u64   32  boot id, 16 bytes
-//! 48  recovered u64
-//! 56  the last starts before this one, 12 bytes each, the oldest first (see `Past`)
+//!  0  disk id, 16 bytes   16  incarnation u64   24  boot id, 16 bytes   40  recovered u64
+//! 48  the last starts before this one, 12 bytes each, the oldest first (see `Past`)
 //! ```
 
 use crate::atomic::{
@@ -24,11 +23,8 @@ use crate::peers;
 use crate::start::{Past, Start};
 
 const FILE: &str = "identity";
-/// The first bytes of the payload. Version 0.1 had a node id there.
-const FORMAT: [u8; 8] = *b"disk 2.1";
-/// Length of the part with a fixed layout: format, disk id, incarnation, boot id and recovered. The
-/// list of earlier starts follows.
-const FIXED_BYTES: usize = 56;
+/// Length of the payload without the list of earlier starts.
+const FIXED_BYTES: usize = 48;
 
 /// The id of a disk, and its starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,11 +39,6 @@ pub struct Identity {
 /// Why a data directory cannot be used.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum IdentityError {
-    /// An earlier version wrote the directory.
-    #[error(
-        "the data directory was written by an earlier version, whose data this version cannot read; stop all nodes, give each an empty `data_dir`, and run `leasehold cluster init` once, with the addresses of all of them"
-    )]
-    Earlier,
     /// There are files, but no identity file. The node has lost data and must not vote.
     #[error(
         "the data directory contains {example:?} but no identity file; check `data_dir`; if it is right, {ADVICE}"
@@ -125,7 +116,6 @@ impl Identity {
 
     fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
-        bytes.extend_from_slice(&FORMAT);
         bytes.extend_from_slice(&self.disk_id.0);
         bytes.extend_from_slice(&self.start.incarnation.to_le_bytes());
         bytes.extend_from_slice(&self.start.boot_id.0);
@@ -139,13 +129,10 @@ impl Identity {
         let (fixed, past) = bytes
             .split_at_checked(FIXED_BYTES)
             .ok_or_else(|| damaged("its payload is too short"))?;
-        if !fixed.starts_with(&FORMAT) {
-            return Err(IdentityError::Earlier);
-        }
-        let (disk_id, incarnation) = (disk_id_at(fixed, 8), u64_at(fixed, 24));
+        let (disk_id, incarnation) = (disk_id_at(fixed, 0), u64_at(fixed, 16));
         let past = Past::read(incarnation, past)
             .ok_or_else(|| damaged("its list of starts does not fit its incarnation"))?;
-        let (boot_id, recovered) = (BootId(array_at(fixed, 32)), u64_at(fixed, 48));
+        let (boot_id, recovered) = (BootId(array_at(fixed, 24)), u64_at(fixed, 40));
         Ok(Self { disk_id, start: Start { incarnation, boot_id, recovered, past } })
     }
 }

@@ -54,21 +54,21 @@ fn number(bytes: &[u8], at: usize) -> u64 {
 
 fn identity(payload: &[u8]) {
     let disk = holding("identity", payload);
-    let incarnation = number(payload, 24);
-    let past_end = 56 + past_bytes(incarnation);
-    let ours = payload.starts_with(b"disk 2.1") && incarnation > 0 && payload.len() == past_end;
+    let incarnation = number(payload, 16);
+    let past_end = 48 + past_bytes(incarnation);
+    let ours = incarnation > 0 && payload.len() == past_end;
     let boot = |of: u8| BootId([of; 16]);
     let writes = disk.writes();
     match Identity::claim(&*disk.mount(), DiskId([9; 16]), boot(1)) {
         Ok(Identity { disk_id, start: claimed }) => {
             assert!(ours && claimed.incarnation == incarnation + 1);
-            assert_eq!(disk_id.0[..], payload[8..24]);
+            assert_eq!(disk_id.0[..], payload[..16]);
             assert_eq!(claimed.boot_id, boot(1));
             let past = claimed.past.bytes();
             let (before, last) = past.split_at(past.len() - 12);
-            assert!(payload[56..past_end].ends_with(before));
-            assert_eq!(last[..4], crc32c::crc32c(&payload[32..48]).to_le_bytes());
-            assert_eq!(last[4..], payload[48..56]);
+            assert!(payload[48..past_end].ends_with(before));
+            assert_eq!(last[..4], crc32c::crc32c(&payload[24..40]).to_le_bytes());
+            assert_eq!(last[4..], payload[40..48]);
             assert_eq!(claimed.recovered, Start::UNOPENED);
             disk.crash();
             let again = Identity::claim(&*disk.mount(), DiskId([9; 16]), boot(2));

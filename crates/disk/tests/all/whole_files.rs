@@ -177,18 +177,6 @@ fn a_disk_is_claimed_once_and_started_many_times() {
 }
 
 #[test]
-fn a_disk_of_version_0_1_is_refused_and_left_as_it_is() {
-    let disk = FakeDisk::new(1);
-    let node_id = 7_u64.to_le_bytes();
-    let earlier = [&node_id[..], &DISK.0, &1_u64.to_le_bytes(), &BOOT.0, &[0; 8], b"prod"].concat();
-    replace_atomically(&*disk.mount(), "identity", &earlier).unwrap();
-    let writes = disk.writes();
-    let refused = Identity::claim(&*disk.mount(), OTHER_DISK, BOOT).unwrap_err();
-    assert!(matches!(refused, IdentityError::Earlier), "{refused}");
-    assert_eq!(disk.writes(), writes);
-}
-
-#[test]
 fn a_directory_with_files_but_without_identity_is_refused() {
     for file in
         ["segment-00000000000000000001", "snapshot-12", "stream-manifest", "snapshot-12.new"]

@@ -31,7 +31,7 @@ pub(crate) fn record(disk: &FakeDisk, seeds: &Seeds) {
         seeds.take("snapshots", 0, &state.expect("initialised").snapshot());
     }
     let identity = read_checked(&*mount, "identity").expect("whole").expect("there");
-    let own = DiskId(std::array::from_fn(|at| identity[8 + at]));
+    let own = DiskId(std::array::from_fn(|at| identity[at]));
     let (_, records, _) =
         RecordStream::open(mount, StreamOptions::new(own)).expect("a healthy stream");
     log(&records, seeds);
