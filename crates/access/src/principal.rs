@@ -15,10 +15,10 @@ use webpki::EndEntityCert;
 /// The source is part of the name. So a certificate with the common name `bearer:ci` is
 /// `cn:bearer:ci`, and not the owner of a bearer token.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Principal(Option<Arc<Named>>);
+pub struct Principal(Option<Arc<ProvenName>>);
 
 #[derive(Debug, PartialEq, Eq)]
-struct Named {
+struct ProvenName {
     name: String,
     caller: Caller,
 }
@@ -81,7 +81,7 @@ impl Principal {
         let hash = digest(&SHA256, name.as_bytes());
         let first = hash.as_ref().first_chunk().expect("SHA-256 has 32 bytes");
         let caller = Caller::principal(u64::from_be_bytes(*first));
-        Ok(Self(Some(Arc::new(Named { name: name.to_owned(), caller }))))
+        Ok(Self(Some(Arc::new(ProvenName { name: name.to_owned(), caller }))))
     }
 
     /// The name with its source.

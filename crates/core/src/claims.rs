@@ -32,7 +32,7 @@ pub(crate) struct Claims {
     pub(crate) note_bytes_by_caller: Tally,
 }
 
-pub(crate) struct Removed {
+pub(crate) struct Removal {
     pub(crate) claim: Claim,
     /// Whether a waiter may now be granted. Then the code that removed the claim must hand the
     /// resource over.
@@ -130,7 +130,7 @@ impl Claims {
     }
 
     /// The first waiter, if it can be granted at `now` or is overdue.
-    pub(crate) fn next_in_line(&self, resource: &ResourceName, now: LeaseTime) -> Option<Handle> {
+    pub(crate) fn next_to_serve(&self, resource: &ResourceName, now: LeaseTime) -> Option<Handle> {
         let resource = self.by_resource.get(resource)?;
         if resource.is_held_alone() {
             return None;
@@ -187,7 +187,7 @@ impl Claims {
     }
 
     #[inline(always)]
-    pub(crate) fn remove(&mut self, handle: Handle) -> Removed {
+    pub(crate) fn remove(&mut self, handle: Handle) -> Removal {
         let claim = self.slab.remove(handle);
         self.by_request.remove(handle, &claim.request);
         self.by_caller.remove(claim.caller);
@@ -215,7 +215,7 @@ impl Claims {
             entry.remove();
             self.names.remove(&claim.resource);
         }
-        Removed { claim, may_let_in }
+        Removal { claim, may_let_in }
     }
 
     /// Makes a waiting claim a lease of its resource. Its deadline does not change.

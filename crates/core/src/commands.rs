@@ -8,7 +8,7 @@ use leasehold_types::{
 };
 
 use crate::claim::{Claim, Extra, Phase};
-use crate::claims::{Grant, Removed};
+use crate::claims::{Grant, Removal};
 use crate::index::Handle;
 use crate::resource::Resource;
 use crate::{Acquire, Answer, ClaimAnswer, Event, EventKind, LeaseState, Renew, Standing};
@@ -117,7 +117,7 @@ impl LeaseState {
         let Grant { token, slot } = self.next_grant(&acquire.resource, acquire.terms.kind);
         let since = self.counters.now;
         let handle = self.add_claim(acquire, Phase::Held { token, since }, slot);
-        self.note_grant(handle, token, events);
+        self.report_grant(handle, token, events);
         Ok(handle)
     }
 
@@ -424,7 +424,7 @@ impl LeaseState {
         }
     }
 
-    pub(crate) fn let_in_after(&mut self, removed: &Removed, events: &mut Vec<Event>) {
+    pub(crate) fn let_in_after(&mut self, removed: &Removal, events: &mut Vec<Event>) {
         if removed.may_let_in {
             self.hand_over(&removed.claim.resource, events);
         }

@@ -179,14 +179,14 @@ impl LeaseState {
     }
 
     /// In every queue the holders are older than the waiters, and the waiters are in order of age.
-    /// No waiter is first in line for what it could have.
+    /// No waiter is first in its queue although it could be granted.
     fn queues_are_in_order_of_age(&self) -> bool {
         let now = self.counters.now;
         self.claims.by_resource.iter().all(|(name, resource)| {
             let leases = resource.leases().map(|handle| self.claims.get(handle).age);
             let ages = leases.chain(resource.waiters().map(|(age, _)| age));
             let next =
-                self.claims.next_in_line(name, now).map(|handle| self.claims.get(handle).due());
+                self.claims.next_to_serve(name, now).map(|handle| self.claims.get(handle).due());
             ages.is_sorted_by(|a, b| a < b)
                 && next.is_none_or(|due| due <= now)
                 && resource.oldest().is_some()

@@ -22,7 +22,7 @@ use leasehold_types::{Caller, EndReason, LeaseTime, RequestId};
 
 use crate::index::{Handle, Index, Key, Slab};
 
-type Ids = Slab<Remembered, 128>;
+type Ids = Slab<Link, 128>;
 
 /// A request id whose claim has ended, or that was cancelled before its `Acquire` arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,21 +53,22 @@ impl EndedId {
 /// An id as part of two linked lists: that of all ids, and that of its share. Both are in order of
 /// time.
 #[derive(Clone, Debug)]
-struct Remembered {
+struct Link {
     id: EndedId,
     before: Option<Handle>,
     after: Option<Handle>,
     after_in_share: Option<Handle>,
 }
 
-impl Key<Remembered> for RequestId {
-    fn of(remembered: &Remembered) -> Option<Self> {
-        Some(remembered.id.request)
+impl Key<Link> for RequestId {
+    fn of(link: &Link) -> Option<Self> {
+        Some(link.id.request)
     }
 }
 
+/// The linked list of the ids of one share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Line {
+struct ShareList {
     oldest: Handle,
     youngest: Handle,
     len: u32,
@@ -79,7 +80,7 @@ pub(crate) struct Memory {
     by_request: Index<RequestId>,
     oldest: Option<Handle>,
     youngest: Option<Handle>,
-    shares: HashMap<Share, Line>,
+    shares: HashMap<Share, ShareList>,
     /// The shares of ended claims with their lengths, the largest last.
     claims: BTreeSet<(u32, Share)>,
     /// The same for ids that were cancelled before their `Acquire` arrived.
@@ -103,8 +104,8 @@ impl Memory {
 
     /// The id that is forgotten next if the memory is full: the oldest id of the largest share.
     pub(crate) fn next_to_go(&self) -> Option<&EndedId> {
-        let line = self.shares.get(&self.largest_share()?)?;
-        Some(&self.ids.get(line.oldest).id)
+        let list = self.shares.get(&self.largest_share()?)?;
+        Some(&self.ids.get(list.oldest).id)
     }
 
     fn largest_share(&self) -> Option<Share> {
@@ -157,20 +158,20 @@ impl Memory {
     /// Whether the index, the linked lists and the shares contain the same ids, each id once.
     pub(crate) fn is_consistent(&self) -> bool {
         let is_found = |id: &EndedId| self.why(&id.request) == Some(id.why);
-        let lists_its_own = |(share, line): (&Share, &Line)| {
+        let lists_its_own = |(share, list): (&Share, &ShareList)| {
             let next = |handle: &Handle| self.ids.get(*handle).after_in_share;
-            let handles = core::iter::successors(Some(line.oldest), next);
-            handles.clone().count() == line.len as usize
-                && handles.clone().last() == Some(line.youngest)
+            let handles = core::iter::successors(Some(list.oldest), next);
+            handles.clone().count() == list.len as usize
+                && handles.clone().last() == Some(list.youngest)
                 && handles
                     .map(|handle| self.ids.get(handle).id.share())
                     .all(|other| other == *share)
-                && [&self.claims, &self.cancelled].iter().any(|of| of.contains(&(line.len, *share)))
+                && [&self.claims, &self.cancelled].iter().any(|of| of.contains(&(list.len, *share)))
         };
         self.iter().count() == self.len()
             && self.by_request.len() == self.len()
             && self.iter().all(is_found)
-            && self.shares.values().map(|line| line.len as usize).sum::<usize>() == self.len()
+            && self.shares.values().map(|list| list.len as usize).sum::<usize>() == self.len()
             && self.claims.len() + self.cancelled.len() == self.shares.len()
             && self.iter().filter(|id| !id.was_claim).count() == self.cancelled_len
             && self.shares.iter().all(lists_its_own)
@@ -178,26 +179,26 @@ impl Memory {
 
     fn push(&mut self, id: EndedId) {
         let before = self.youngest;
-        let handle = self.ids.insert(Remembered { id, before, after: None, after_in_share: None });
+        let handle = self.ids.insert(Link { id, before, after: None, after_in_share: None });
         self.by_request.insert(&self.ids, handle, &id.request);
         self.youngest = Some(handle);
         let share = id.share();
-        let new = Line { oldest: handle, youngest: handle, len: 0 };
-        let line = self.shares.entry(share).or_insert(new);
+        let new = ShareList { oldest: handle, youngest: handle, len: 0 };
+        let list = self.shares.entry(share).or_insert(new);
         // Often both lists end in the same id, and one access to it is enough.
-        let is_same_end = before == Some(line.youngest);
+        let is_same_end = before == Some(list.youngest);
         match before.map(|before| self.ids.get_mut(before)) {
             Some(last) => {
                 (last.after, last.after_in_share) = (Some(handle), is_same_end.then_some(handle))
             }
             None => self.oldest = Some(handle),
         }
-        if line.len > 0 && !is_same_end {
-            self.ids.get_mut(line.youngest).after_in_share = Some(handle);
+        if list.len > 0 && !is_same_end {
+            self.ids.get_mut(list.youngest).after_in_share = Some(handle);
         }
-        line.youngest = handle;
-        line.len += 1;
-        let len = line.len;
+        list.youngest = handle;
+        list.len += 1;
+        let len = list.len;
         self.cancelled_len += usize::from(!id.was_claim);
         let by_len = self.by_len(share);
         by_len.remove(&(len - 1, share));
@@ -205,9 +206,9 @@ impl Memory {
     }
 
     fn forget_oldest_of(&mut self, share: Share) {
-        let Entry::Occupied(mut line) = self.shares.entry(share) else { return };
-        let Line { oldest: handle, youngest, len } = *line.get();
-        let Remembered { id, before, after, after_in_share } = self.ids.remove(handle);
+        let Entry::Occupied(mut list) = self.shares.entry(share) else { return };
+        let ShareList { oldest: handle, youngest, len } = *list.get();
+        let Link { id, before, after, after_in_share } = self.ids.remove(handle);
         self.by_request.remove(handle, &id.request);
         match before {
             Some(before) => self.ids.get_mut(before).after = after,
@@ -218,8 +219,8 @@ impl Memory {
             None => self.youngest = before,
         }
         match after_in_share {
-            Some(oldest) => drop(line.insert(Line { oldest, youngest, len: len - 1 })),
-            None => drop(line.remove()),
+            Some(oldest) => drop(list.insert(ShareList { oldest, youngest, len: len - 1 })),
+            None => drop(list.remove()),
         }
         self.cancelled_len -= usize::from(!id.was_claim);
         let by_len = self.by_len(share);
@@ -244,10 +245,10 @@ impl FrozenMemory {
 }
 
 fn in_order(ids: &Ids, oldest: Option<Handle>) -> impl Iterator<Item = &EndedId> {
-    let remembered = core::iter::successors(oldest.map(|handle| ids.get(handle)), |remembered| {
-        remembered.after.map(|handle| ids.get(handle))
+    let link = core::iter::successors(oldest.map(|handle| ids.get(handle)), |link| {
+        link.after.map(|handle| ids.get(handle))
     });
-    remembered.map(|remembered| &remembered.id)
+    link.map(|link| &link.id)
 }
 
 #[cfg(test)]

@@ -23,12 +23,12 @@ struct More {
     queue: Queue,
     waiting_by_caller: Tally,
     /// `None` if the resource is free or has an exclusive lease.
-    company: Option<Box<Company>>,
+    holders: Option<Box<Holders>>,
 }
 
-/// What a resource has if its lease does not exclude all others.
+/// The leases and lock-delays of a resource that is shared, has slots, or is in lock-delay.
 #[derive(Clone, Debug, Default)]
-struct Company {
+struct Holders {
     /// The leases beside the oldest one, by age.
     leases: BTreeMap<Revision, Handle>,
     /// By the time at which they end, then by age.
@@ -59,28 +59,28 @@ impl Resource {
         self.more.as_ref()?.queue.place(age)
     }
 
-    fn company(&self) -> Option<&Company> {
-        self.more.as_ref()?.company.as_deref()
+    fn holders(&self) -> Option<&Holders> {
+        self.more.as_ref()?.holders.as_deref()
     }
 
     /// All leases, the oldest first.
     pub(crate) fn leases(&self) -> impl Iterator<Item = Handle> {
-        let others = self.company().into_iter().flat_map(|company| company.leases.values());
+        let others = self.holders().into_iter().flat_map(|holders| holders.leases.values());
         self.lease.into_iter().chain(others.copied())
     }
 
     pub(crate) fn leases_len(&self) -> usize {
-        usize::from(self.lease.is_some()) + self.company().map_or(0, |company| company.leases.len())
+        usize::from(self.lease.is_some()) + self.holders().map_or(0, |holders| holders.leases.len())
     }
 
     /// The claims in lock-delay, in the order in which they end.
     pub(crate) fn in_lock_delay(&self) -> impl DoubleEndedIterator<Item = Handle> {
-        self.company().into_iter().flat_map(|company| company.in_lock_delay.values().copied())
+        self.holders().into_iter().flat_map(|holders| holders.in_lock_delay.values().copied())
     }
 
     /// Number of leases and of claims in their lock-delay.
     pub(crate) fn taken(&self) -> usize {
-        self.leases_len() + self.company().map_or(0, |company| company.in_lock_delay.len())
+        self.leases_len() + self.holders().map_or(0, |holders| holders.in_lock_delay.len())
     }
 
     /// The oldest lease, or else the lock-delay that ends first.
@@ -90,15 +90,15 @@ impl Resource {
 
     /// Whether an exclusive lease shuts out everybody else.
     pub(crate) fn is_held_alone(&self) -> bool {
-        self.lease.is_some() && self.company().is_none()
+        self.lease.is_some() && self.holders().is_none()
     }
 
     pub(crate) fn lowest_free_slot(&self) -> u32 {
-        self.company().map_or(0, |company| company.slots.lowest_free())
+        self.holders().map_or(0, |holders| holders.slots.lowest_free())
     }
 
     pub(crate) fn is_slot_taken(&self, slot: u32) -> bool {
-        self.company().is_some_and(|company| company.slots.is_taken(slot))
+        self.holders().is_some_and(|holders| holders.slots.is_taken(slot))
     }
 
     pub(crate) fn is_idle(&self) -> bool {
@@ -116,7 +116,7 @@ impl Resource {
     pub(crate) fn slots(&self, taken: impl Iterator<Item = u32>) -> bool {
         let mut slots = Slots::default();
         taken.for_each(|slot| slots.take(slot));
-        self.company().map_or_else(Slots::default, |company| company.slots.clone()) == slots
+        self.holders().map_or_else(Slots::default, |holders| holders.slots.clone()) == slots
     }
 
     /// Adds a claim that is not here yet, in the place that its phase says. It must be younger than
@@ -128,24 +128,24 @@ impl Resource {
             Phase::Waiting { .. } => self.join(age, handle, claim.caller),
             Phase::Held { .. } if claim.kind() == LeaseKind::Exclusive => self.lease = Some(handle),
             Phase::Held { .. } if self.lease.is_some() => {
-                self.company_for(claim).leases.insert(age, handle);
+                self.holders_for(claim).leases.insert(age, handle);
             }
             Phase::Held { .. } => {
-                self.company_for(claim);
+                self.holders_for(claim);
                 self.lease = Some(handle);
             }
             Phase::InLockDelay { .. } => {
-                self.company_for(claim).in_lock_delay.insert((claim.due(), age), handle);
+                self.holders_for(claim).in_lock_delay.insert((claim.due(), age), handle);
             }
         }
     }
 
-    fn company_for(&mut self, claim: &Claim) -> &mut Company {
-        let company = self.more.get_or_insert_default().company.get_or_insert_default();
+    fn holders_for(&mut self, claim: &Claim) -> &mut Holders {
+        let holders = self.more.get_or_insert_default().holders.get_or_insert_default();
         if let Some(slot) = claim.slot() {
-            company.slots.take(slot);
+            holders.slots.take(slot);
         }
-        company
+        holders
     }
 
     /// Removes a claim from the place that its phase says.
@@ -154,23 +154,23 @@ impl Resource {
         if let Phase::Waiting { .. } = claim.phase {
             return self.leave(claim.age, claim.caller);
         }
-        let company = self.more.as_mut().and_then(|more| more.company.as_mut());
-        let Some(company) = company else {
+        let holders = self.more.as_mut().and_then(|more| more.holders.as_mut());
+        let Some(holders) = holders else {
             self.lease = None;
             return;
         };
         if self.lease == Some(handle) {
-            self.lease = company.leases.pop_first().map(|(_, next)| next);
+            self.lease = holders.leases.pop_first().map(|(_, next)| next);
         } else if claim.is_in_lock_delay() {
-            company.in_lock_delay.remove(&(claim.due(), claim.age));
+            holders.in_lock_delay.remove(&(claim.due(), claim.age));
         } else {
-            company.leases.remove(&claim.age);
+            holders.leases.remove(&claim.age);
         }
         if let Some(slot) = claim.slot() {
-            company.slots.free(slot);
+            holders.slots.free(slot);
         }
-        if self.lease.is_none() && company.in_lock_delay.is_empty() {
-            self.shrink(|more| more.company = None);
+        if self.lease.is_none() && holders.in_lock_delay.is_empty() {
+            self.shrink(|more| more.holders = None);
         }
     }
 
@@ -190,7 +190,7 @@ impl Resource {
     fn shrink(&mut self, remove: impl FnOnce(&mut More)) {
         if let Some(more) = &mut self.more {
             remove(more);
-            if more.queue.is_empty() && more.company.is_none() {
+            if more.queue.is_empty() && more.holders.is_none() {
                 self.more = None;
             }
         }

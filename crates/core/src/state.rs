@@ -8,7 +8,7 @@ use leasehold_types::{
 };
 
 use crate::claim::{Claim, Phase};
-use crate::claims::{Claims, Grant, Removed};
+use crate::claims::{Claims, Grant, Removal};
 use crate::index::Handle;
 use crate::memory::{EndedId, Memory};
 use crate::{
@@ -107,7 +107,7 @@ impl LeaseState {
     ///    else. So a batch that took long to commit does not end the claims that it renews.
     /// 3. Overdue claims end, in order of (due time, age). Only then does each freed resource go to
     ///    its first waiters, because an overdue waiter must not get it. If more than
-    ///    [`Settings::ends_per_entry`] claims are overdue, the rest is left to the next entry.
+    ///    [`Settings::ends_per_entry`] claims are overdue, the others are left to the next entry.
     /// 4. The other commands are applied in order. A resource that a command frees goes to its next
     ///    waiter at once. An overdue claim that step 3 left behind ends before a command that
     ///    concerns it.
@@ -170,7 +170,7 @@ impl LeaseState {
                 self.counters.ends_left = last;
                 break;
             }
-            let Removed { claim, may_let_in } = self.end_as_due(handle, events);
+            let Removal { claim, may_let_in } = self.end_as_due(handle, events);
             (ends, last) = (ends + 1, Some((due, claim.age)));
             if may_let_in {
                 freed.push(claim.resource);
@@ -262,7 +262,7 @@ impl LeaseState {
         Outcome { revision: self.counters.revision, at: self.counters.now, answer }
     }
 
-    fn end_as_due(&mut self, handle: Handle, events: &mut Vec<Event>) -> Removed {
+    fn end_as_due(&mut self, handle: Handle, events: &mut Vec<Event>) -> Removal {
         let claim = self.claims.get(handle);
         if claim.is_in_lock_delay() {
             self.next_revision();
@@ -280,7 +280,7 @@ impl LeaseState {
         why: EndReason,
         work_stopped: bool,
         events: &mut Vec<Event>,
-    ) -> Removed {
+    ) -> Removal {
         let removed = self.claims.remove(handle);
         let claim = &removed.claim;
         self.remember(claim.request, why, claim.caller, true);
@@ -313,7 +313,7 @@ impl LeaseState {
     /// Grants a resource to its first waiters, in order of age, as long as there is room for the
     /// next one. Ends those that are overdue.
     pub(crate) fn hand_over(&mut self, resource: &ResourceName, events: &mut Vec<Event>) {
-        while let Some(handle) = self.claims.next_in_line(resource, self.counters.now) {
+        while let Some(handle) = self.claims.next_to_serve(resource, self.counters.now) {
             let claim = self.claims.get(handle);
             if claim.due() <= self.counters.now {
                 self.end_as_due(handle, events);
@@ -322,7 +322,7 @@ impl LeaseState {
             let kind = claim.kind();
             let grant = self.next_grant(resource, kind);
             self.claims.grant(handle, grant, self.counters.now);
-            self.note_grant(handle, grant.token, events);
+            self.report_grant(handle, grant.token, events);
             if kind == LeaseKind::Exclusive {
                 return;
             }
@@ -344,7 +344,7 @@ impl LeaseState {
     }
 
     #[inline(always)]
-    pub(crate) fn note_grant(
+    pub(crate) fn report_grant(
         &mut self,
         handle: Handle,
         token: FencingToken,

@@ -120,9 +120,9 @@ pub enum Proof {
     /// The next segment, which was created only after the lost record's group was synced.
     #[error("the next segment")]
     NextSegment,
-    /// The mark at the start of the segment, which names the last synced group.
-    #[error("the sync mark at the start of this file")]
-    Mark,
+    /// The sync marker at the start of the segment, which names the last synced group.
+    #[error("the sync marker at the start of this file")]
+    SyncMarker,
     /// The manifest, which also names a synced group.
     #[error("the manifest")]
     Manifest,

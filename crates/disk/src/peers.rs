@@ -48,16 +48,16 @@ const FIXED_BYTES: usize = 48;
 #[derive(Debug)]
 pub struct PeerMemory {
     disk: Arc<dyn Disk>,
-    seen: BTreeMap<NodeId, Seen>,
+    seen: BTreeMap<NodeId, Peer>,
     fault: Option<DiskFault>,
 }
 
 #[derive(Debug)]
-struct Seen {
+struct Peer {
     start: Start,
     reached: Reached,
     /// The value of `reached` in the file.
-    noted: u64,
+    persisted: u64,
 }
 
 /// The result when [`PeerMemory::admit`] accepts a peer.
@@ -184,8 +184,8 @@ impl PeerMemory {
         }
         let reached = seen.reached.get();
         if let Err(refused) = check_start(node_id, &seen.start, reached, &presented) {
-            if reached > seen.noted {
-                self.note()?;
+            if reached > seen.persisted {
+                self.persist()?;
             }
             return Err(refused.into());
         }
@@ -202,15 +202,15 @@ impl PeerMemory {
     pub fn hear(&mut self, node_id: NodeId, reported: Start) -> Result<bool, DiskFault> {
         self.check_fault()?;
         let known = self.seen.get(&node_id);
-        let news = known.is_none_or(|known| {
+        let is_new = known.is_none_or(|known| {
             let reached = known.reached.get();
             known.start != reported
                 && check_start(node_id, &known.start, reached, &reported).is_ok()
         });
-        if news {
+        if is_new {
             self.remember(node_id, reported)?;
         }
-        Ok(news)
+        Ok(is_new)
     }
 
     /// Every node seen or heard of, with its latest start.
@@ -225,16 +225,16 @@ impl PeerMemory {
     }
 
     /// Whether a node has synced at least `groups` groups since the memory was last written. The
-    /// caller then writes it with [`PeerMemory::note`].
+    /// caller then writes it with [`PeerMemory::persist`].
     pub fn is_due(&self, node_id: NodeId, groups: u64) -> bool {
-        self.seen.get(&node_id).is_some_and(|seen| seen.reached.get() - seen.noted >= groups)
+        self.seen.get(&node_id).is_some_and(|seen| seen.reached.get() - seen.persisted >= groups)
     }
 
     /// Durably writes the newest synced group of every node.
     ///
     /// # Errors
     /// [`DiskFault`].
-    pub fn note(&mut self) -> Result<(), DiskFault> {
+    pub fn persist(&mut self) -> Result<(), DiskFault> {
         self.check_fault()?;
         self.write()
     }
@@ -242,7 +242,7 @@ impl PeerMemory {
     fn remember(&mut self, node_id: NodeId, start: Start) -> Result<(), DiskFault> {
         let before = self.seen.get(&node_id).map_or(0, |seen| seen.reached.get());
         let reached = Reached::new(before.max(start.recovered));
-        self.seen.insert(node_id, Seen { start, reached, noted: 0 });
+        self.seen.insert(node_id, Peer { start, reached, persisted: 0 });
         self.write()
     }
 
@@ -257,36 +257,39 @@ impl PeerMemory {
     }
 
     fn write(&mut self) -> Result<(), DiskFault> {
-        self.seen.values_mut().for_each(|seen| seen.noted = seen.reached.get());
+        self.seen.values_mut().for_each(|seen| seen.persisted = seen.reached.get());
         replace_atomically(&*self.disk, FILE, &self.encode())
             .inspect_err(|fault| self.fault = Some(fault.clone()))
     }
 
     fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
-        for (node_id, Seen { start, noted, .. }) in &self.seen {
+        for (node_id, Peer { start, persisted, .. }) in &self.seen {
             bytes.extend_from_slice(&node_id.0.to_le_bytes());
             bytes.extend_from_slice(&start.incarnation.to_le_bytes());
             bytes.extend_from_slice(&start.boot_id.0);
             bytes.extend_from_slice(&start.recovered.to_le_bytes());
-            bytes.extend_from_slice(&noted.to_le_bytes());
+            bytes.extend_from_slice(&persisted.to_le_bytes());
             bytes.extend_from_slice(start.past.bytes());
         }
         bytes
     }
 }
 
-fn decode(mut bytes: &[u8]) -> Option<BTreeMap<NodeId, Seen>> {
+fn decode(mut bytes: &[u8]) -> Option<BTreeMap<NodeId, Peer>> {
     let mut seen = BTreeMap::new();
     while !bytes.is_empty() {
         let (fixed, rest) = bytes.split_at_checked(FIXED_BYTES)?;
         let incarnation = u64_at(fixed, 8);
         let (past, rest) = rest.split_at_checked(Past::len_before(incarnation))?;
         let boot_id = BootId(array_at(fixed, 16));
-        let (recovered, noted) = (u64_at(fixed, 32), u64_at(fixed, 40));
-        let past = Past::read(incarnation, past).filter(|_| recovered <= noted)?;
+        let (recovered, persisted) = (u64_at(fixed, 32), u64_at(fixed, 40));
+        let past = Past::read(incarnation, past).filter(|_| recovered <= persisted)?;
         let start = Start { incarnation, boot_id, recovered, past };
-        seen.insert(NodeId(u64_at(fixed, 0)), Seen { start, reached: Reached::new(noted), noted });
+        seen.insert(
+            NodeId(u64_at(fixed, 0)),
+            Peer { start, reached: Reached::new(persisted), persisted },
+        );
         bytes = rest;
     }
     Some(seen)

@@ -9,14 +9,14 @@
 //! * A group is written only after all groups before it are durable, and each record contains the
 //!   number of the last durable group (`synced`). So the unreadable record is damaged if an intact
 //!   later record, or a later segment, names its group as synced.
-//! * The unreadable record is also damaged if the mark at the start of the segment, or the
+//! * The unreadable record is also damaged if the sync marker at the start of the segment, or the
 //!   manifest, names its group as synced.
 //! * Otherwise the record belongs to the last group, whose write was interrupted before it was
 //!   acknowledged: a torn tail. The whole group is removed, even if its first records are intact,
 //!   because a group is valid only as a whole.
 //!
-//! One gap remains: damage to the very last group looks like an interrupted write until a mark that
-//! covers the group is on the disk. The mark gets there with the next group, at the next start, or
+//! One gap remains: damage to the very last group looks like an interrupted write until a marker that
+//! covers the group is on the disk. The marker gets there with the next group, at the next start, or
 //! when the operating system writes it back a few seconds later. For votes that is too late. So
 //! each vote is followed by a seal, an empty record that proves that the vote was synced.
 //!
@@ -40,7 +40,7 @@ use crate::manifest::{self, Manifest};
 use crate::record::{
     GroupPosition, Header, Record, SEAL, Salt, align_to_block, chain, decode_header, payload_of,
 };
-use crate::segment::{self, DATA_START, Head, HeadRead, MarkBlock, file_name, newest_mark};
+use crate::segment::{self, DATA_START, Head, HeadRead, MarkerBlock, file_name, newest_marker};
 
 /// The result of reading a stream.
 pub(crate) struct Inspection {
@@ -74,7 +74,7 @@ pub(crate) struct Tail {
     /// How many times the stream has been opened, including this time.
     pub(crate) life: u64,
     pub(crate) chain: u32,
-    pub(crate) next_mark: MarkBlock,
+    pub(crate) next_marker: MarkerBlock,
     pub(crate) repair_offset: u64,
     /// The bytes to write at `repair_offset`: the last group unchanged, then zeros over everything
     /// after it.
@@ -183,8 +183,8 @@ fn check_tail(bytes: &[u8], walk: &Walk, manifest: Option<Manifest>) -> Result<(
     if let Some(offset) = later_record(bytes, walk) {
         return Err(walk.lost(Proof::LaterRecord { offset }));
     }
-    if newest_mark(bytes, walk.salt).is_some_and(|(_, synced)| synced >= missing) {
-        return Err(walk.lost(Proof::Mark));
+    if newest_marker(bytes, walk.salt).is_some_and(|(_, synced)| synced >= missing) {
+        return Err(walk.lost(Proof::SyncMarker));
     }
     match manifest {
         Some(manifest) if manifest.synced >= missing => Err(walk.lost(Proof::Manifest)),
@@ -222,7 +222,7 @@ struct Walk {
 }
 
 /// A record with intact header and payload.
-struct Intact<'a> {
+struct IntactRecord<'a> {
     offset: u64,
     header: Header,
     payload: &'a [u8],
@@ -256,11 +256,11 @@ impl Walk {
         }
     }
 
-    fn take(&mut self, group: Vec<Intact<'_>>, records: &mut Vec<Record>) {
+    fn take(&mut self, group: Vec<IntactRecord<'_>>, records: &mut Vec<Record>) {
         let position = GroupPosition { segment: self.segment, offset: self.end };
         self.group += 1;
         self.group_start = self.end;
-        for Intact { offset, header, payload } in group {
+        for IntactRecord { offset, header, payload } in group {
             self.end = align_to_block(offset + header.record_bytes());
             self.next_sequence += 1;
             self.chain = chain(self.chain, header.checksum);
@@ -272,20 +272,22 @@ impl Walk {
     }
 
     /// All records of the next group, or the offset of the first one that is missing.
-    fn next_group<'a>(&self, bytes: &'a [u8]) -> Result<Vec<Intact<'a>>, u64> {
+    fn next_group<'a>(&self, bytes: &'a [u8]) -> Result<Vec<IntactRecord<'a>>, u64> {
         let mut group = Vec::new();
         let mut offset = self.end;
         loop {
             let header = decode_header(bytes, self.salt, offset).ok_or(offset)?;
-            let belongs = group.last().is_none_or(|Intact { header: before, .. }: &Intact<'_>| {
-                header.life == before.life && header.remaining == before.remaining - 1
-            });
+            let belongs = group.last().is_none_or(
+                |IntactRecord { header: before, .. }: &IntactRecord<'_>| {
+                    header.life == before.life && header.remaining == before.remaining - 1
+                },
+            );
             let expected = header.group == self.group + 1
                 && header.synced == self.group
                 && header.sequence == self.next_sequence + group.len() as u64
                 && belongs;
             let payload = payload_of(bytes, offset, &header).filter(|_| expected).ok_or(offset)?;
-            group.push(Intact { offset, header, payload });
+            group.push(IntactRecord { offset, header, payload });
             if header.remaining == 0 {
                 return Ok(group);
             }
@@ -329,8 +331,8 @@ impl Walk {
             last_group[..last_group.len().min((self.end - self.group_start) as usize)].to_vec();
         let repair_end = align_to_block(self.last_used(bytes));
         repair.resize((repair_end - self.group_start) as usize, 0);
-        let next_mark =
-            newest_mark(bytes, self.salt).map_or(MarkBlock::FIRST, |(block, _)| block.other());
+        let next_marker =
+            newest_marker(bytes, self.salt).map_or(MarkerBlock::FIRST, |(block, _)| block.other());
         Tail {
             head: self.head,
             end: self.end,
@@ -338,7 +340,7 @@ impl Walk {
             last_group: self.group,
             life: manifest.map_or(1, |manifest| manifest.life + 1),
             chain: self.chain,
-            next_mark,
+            next_marker,
             repair_offset: self.group_start,
             repair,
         }

@@ -1,20 +1,21 @@
-//! The format of segment files: name, head, and marks.
+//! The format of segment files: name, head, and sync markers.
 //!
 //! ```text
 //! block 0   magic "lhsegmnt", version u32, CRC-32C of these 12 bytes
 //!           16 disk id   32 segment number u64   40 first sequence u64   48 first group u64
 //!           56 end of the previous segment u64   64 chained checksum u32   68 CRC-32C of bytes 0..68
-//! block 1   mark: 0 magic u32   4 zero u32   8 synced u64   16 zero u32   20 CRC-32C like a record's
-//! block 2   another mark, in the same format
+//! block 1   sync marker: 0 magic u32   4 zero u32   8 synced u64   16 zero u32
+//!           20 CRC-32C like a record's
+//! block 2   another marker, in the same format
 //! block 3.. groups, then zeros
 //! ```
 //!
 //! The chained checksum covers the headers of all earlier records of the stream. It shows that the
 //! segment continues the previous one.
 //!
-//! Block 0 is durable before the file gets its name, and is never written again. A mark says that
+//! Block 0 is durable before the file gets its name, and is never written again. A marker says that
 //! every group up to `synced` is durable. It is written after each sync, and is not synced itself.
-//! The two marks are written alternately, so that a torn write leaves the other one intact.
+//! The two markers are written alternately, so that a torn write leaves the other one intact.
 
 use crate::bytes_le::{Preamble, check_preamble, disk_id_at, put, put_preamble, u32_at, u64_at};
 use crate::ids::DiskId;
@@ -23,8 +24,8 @@ use crate::record::{BLOCK, Salt};
 const MAGIC: &[u8; 8] = b"lhsegmnt";
 pub(crate) const VERSION: u32 = 1;
 const HEAD_BYTES: usize = 72;
-const MARK_MAGIC: [u8; 4] = *b"LhMk";
-const MARK_BYTES: usize = 24;
+const MARKER_MAGIC: [u8; 4] = *b"LhMk";
+const MARKER_BYTES: usize = 24;
 /// Offset of the first group in a segment.
 pub(crate) const DATA_START: u64 = 3 * BLOCK;
 
@@ -90,11 +91,11 @@ impl Head {
     }
 }
 
-/// The two places for a mark, used alternately.
+/// The two blocks for a sync marker, used alternately.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct MarkBlock(u64);
+pub(crate) struct MarkerBlock(u64);
 
-impl MarkBlock {
+impl MarkerBlock {
     pub(crate) const FIRST: Self = Self(1);
     const ALL: [Self; 2] = [Self::FIRST, Self(2)];
 
@@ -107,24 +108,24 @@ impl MarkBlock {
     }
 }
 
-pub(crate) fn encode_mark(salt: Salt, block: MarkBlock, synced: u64) -> [u8; MARK_BYTES] {
-    let mut bytes = [0; MARK_BYTES];
-    put(&mut bytes, 0, &MARK_MAGIC);
+pub(crate) fn encode_marker(salt: Salt, block: MarkerBlock, synced: u64) -> [u8; MARKER_BYTES] {
+    let mut bytes = [0; MARKER_BYTES];
+    put(&mut bytes, 0, &MARKER_MAGIC);
     put(&mut bytes, 8, &synced.to_le_bytes());
     let checksum = salt.checksum(block.offset(), &bytes[..20]);
     put(&mut bytes, 20, &checksum.to_le_bytes());
     bytes
 }
 
-/// The newest intact mark: its block, and the last group that it names as synced. Panics if the
-/// segment is too short for marks, so the caller must check the head first.
-pub(crate) fn newest_mark(segment: &[u8], salt: Salt) -> Option<(MarkBlock, u64)> {
-    let read = |block: MarkBlock| {
+/// The newest intact marker: its block, and the last group that it names as synced. Panics if the
+/// segment is too short for markers, so the caller must check the head first.
+pub(crate) fn newest_marker(segment: &[u8], salt: Salt) -> Option<(MarkerBlock, u64)> {
+    let read = |block: MarkerBlock| {
         let at = block.offset() as usize;
-        let bytes = &segment[at..at + MARK_BYTES];
-        let intact = bytes[..4] == MARK_MAGIC
+        let bytes = &segment[at..at + MARKER_BYTES];
+        let intact = bytes[..4] == MARKER_MAGIC
             && salt.checksum(block.offset(), &bytes[..20]) == u32_at(bytes, 20);
         intact.then(|| (block, u64_at(bytes, 8)))
     };
-    MarkBlock::ALL.into_iter().filter_map(read).max_by_key(|(_, synced)| *synced)
+    MarkerBlock::ALL.into_iter().filter_map(read).max_by_key(|(_, synced)| *synced)
 }

@@ -5,7 +5,7 @@ use crate::disk::{Disk, DiskFile};
 use crate::error::{DiskFault, Operation};
 use crate::record::{BLOCK, GroupPosition, Salt};
 use crate::recovery::Tail;
-use crate::segment::{DATA_START, Head, MarkBlock, encode_mark, file_name};
+use crate::segment::{DATA_START, Head, MarkerBlock, encode_marker, file_name};
 
 pub(crate) struct SegmentFile {
     pub(crate) number: u64,
@@ -15,7 +15,7 @@ pub(crate) struct SegmentFile {
     /// Offset at which the next group is written.
     pub(crate) end: u64,
     allocated: u64,
-    next_mark: MarkBlock,
+    next_marker: MarkerBlock,
 }
 
 impl SegmentFile {
@@ -33,7 +33,7 @@ impl SegmentFile {
         rename_durably(disk, &temporary, &name)?;
         let salt = Salt::new(head.disk_id, head.segment);
         let (number, end) = (head.segment, DATA_START);
-        Ok(Self { number, salt, name, file, end, allocated, next_mark: MarkBlock::FIRST })
+        Ok(Self { number, salt, name, file, end, allocated, next_marker: MarkerBlock::FIRST })
     }
 
     /// Opens the newest segment, and durably writes the repair that recovery prepared.
@@ -47,7 +47,7 @@ impl SegmentFile {
             file,
             end: tail.end,
             allocated: 0,
-            next_mark: tail.next_mark,
+            next_marker: tail.next_marker,
         };
         segment.write(tail.repair_offset, &tail.repair)?;
         segment.sync()?;
@@ -98,12 +98,12 @@ impl SegmentFile {
         Ok(())
     }
 
-    /// Writes a mark, which says that all groups up to `synced` are durable. Does not sync the
-    /// mark. The next sync includes it, and the operating system writes it back within seconds.
-    pub(crate) fn write_mark(&mut self, synced: u64) -> Result<(), DiskFault> {
-        let block = self.next_mark;
-        self.write(block.offset(), &encode_mark(self.salt, block, synced))?;
-        self.next_mark = block.other();
+    /// Writes a sync marker, which says that all groups up to `synced` are durable. Does not sync the
+    /// marker. The next sync includes it, and the operating system writes it back within seconds.
+    pub(crate) fn write_marker(&mut self, synced: u64) -> Result<(), DiskFault> {
+        let block = self.next_marker;
+        self.write(block.offset(), &encode_marker(self.salt, block, synced))?;
+        self.next_marker = block.other();
         Ok(())
     }
 

@@ -332,7 +332,7 @@ impl RecordStream {
         if self.buffer.capacity() > BUFFER_BYTES_KEPT {
             self.buffer = Vec::new();
         }
-        self.segment.write_mark(self.last_group)
+        self.segment.write_marker(self.last_group)
     }
 
     fn replace_manifest(&self) -> Result<(), DiskFault> {

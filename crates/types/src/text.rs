@@ -48,7 +48,7 @@ fn any_byte(text: &str, test: impl Fn(u64) -> u64) -> bool {
     finds(last) || bytes.as_chunks().0.iter().any(|word| finds(u64::from_ne_bytes(*word)))
 }
 
-/// The subtraction marks bytes below the space, and the addition marks DEL.
+/// The subtraction finds bytes below the space, and the addition finds DEL.
 fn is_printable_ascii(text: &str) -> bool {
     !any_byte(text, |word| word | word.wrapping_sub(ONES * 0x20) | word.wrapping_add(ONES))
 }

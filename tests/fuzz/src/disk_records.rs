@@ -21,7 +21,7 @@ const RECORDS_MAX: usize = 4;
 #[derive(Arbitrary, Debug)]
 struct Segment {
     groups: Vec<Vec<Forged>>,
-    mark: Option<u8>,
+    marker: Option<u8>,
     /// The number of synced groups in the manifest, if there is a manifest.
     manifest: Option<u8>,
 }
@@ -107,7 +107,7 @@ fn expected(segment: &Segment, headers: &BTreeMap<usize, Header>) -> Option<Vec<
     let later = behind.filter(|header| header.intact).any(|header| header.synced > group);
     let proven = |synced: Option<u8>| synced.is_some_and(|synced| u64::from(synced) > group);
     let orphaned = segment.manifest.is_none() && group > 0;
-    let damaged = later || proven(segment.mark) || proven(segment.manifest) || orphaned;
+    let damaged = later || proven(segment.marker) || proven(segment.manifest) || orphaned;
     (!damaged).then_some(found)
 }
 
@@ -167,10 +167,10 @@ fn head() -> Vec<u8> {
     head
 }
 
-fn mark(offset: usize, synced: u8) -> Vec<u8> {
-    let mut mark = [&b"LhMk\0\0\0\0"[..], &u64::from(synced).to_le_bytes(), &[0; 4]].concat();
-    mark.extend(checksum_at(offset, &mark).to_le_bytes());
-    mark
+fn marker(offset: usize, synced: u8) -> Vec<u8> {
+    let mut marker = [&b"LhMk\0\0\0\0"[..], &u64::from(synced).to_le_bytes(), &[0; 4]].concat();
+    marker.extend(checksum_at(offset, &marker).to_le_bytes());
+    marker
 }
 
 fn put(file: &mut Vec<u8>, at: usize, bytes: &[u8]) {
@@ -181,8 +181,8 @@ fn put(file: &mut Vec<u8>, at: usize, bytes: &[u8]) {
 fn write(segment: &Segment) -> (Vec<u8>, BTreeMap<usize, Header>) {
     let mut file = vec![0; DATA_START];
     put(&mut file, 0, &head());
-    if let Some(synced) = segment.mark {
-        put(&mut file, BLOCK, &mark(BLOCK, synced));
+    if let Some(synced) = segment.marker {
+        put(&mut file, BLOCK, &marker(BLOCK, synced));
     }
     let (mut at, mut sequence, mut headers) = (DATA_START, 1, BTreeMap::new());
     for (group, records) in (1..).zip(segment.groups.iter().take(GROUPS_MAX)) {

@@ -1,6 +1,6 @@
 //! A record stream with appends, crashes and restarts, and then one damage to its files at rest.
 //! All acknowledged data is there, or the stream is refused and its files are unchanged. This must
-//! hold because the last process was only killed, so the marks of its last group are on the disk.
+//! hold because the last process was only killed, so the markers of its last group are on the disk.
 //!
 //! Also segment files with any bytes: opening them twice gives the same result.
 

@@ -20,38 +20,39 @@ const LATE_MAX: usize = 1_024;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Names {
     sorted: BTreeSet<ResourceName>,
-    late: HashMap<ResourceName, Late>,
+    late: HashMap<ResourceName, Change>,
 }
 
 /// A change that is not in the tree yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Late {
+enum Change {
     /// The name was added, but the tree does not have it yet.
-    Came,
+    Insert,
     /// The name was removed, but the tree still has it.
-    Went,
+    Remove,
 }
 
 impl Names {
     /// Adds a name that is not present.
     pub(crate) fn insert(&mut self, name: &ResourceName) {
-        self.change(name, Late::Came);
+        self.change(name, Change::Insert);
     }
 
     /// Removes a name that is present.
     pub(crate) fn remove(&mut self, name: &ResourceName) {
-        self.change(name, Late::Went);
+        self.change(name, Change::Remove);
     }
 
     pub(crate) fn len(&self) -> usize {
-        let came = self.late.values().filter(|late| **late == Late::Came).count();
+        let came = self.late.values().filter(|late| **late == Change::Insert).count();
         self.sorted.len() + came - (self.late.len() - came)
     }
 
     /// The names from `start` on, in byte order.
     pub(crate) fn from(&self, start: Bound<&str>) -> impl Iterator<Item = &ResourceName> {
         let range = (start, Bound::Unbounded);
-        let late = self.late.iter().filter(|(_, late)| **late == Late::Came).map(|(name, _)| name);
+        let late =
+            self.late.iter().filter(|(_, late)| **late == Change::Insert).map(|(name, _)| name);
         let mut late: Vec<&ResourceName> =
             late.filter(|name| RangeBounds::<str>::contains(&range, name.as_str())).collect();
         late.sort_unstable();
@@ -66,9 +67,9 @@ impl Names {
     }
 
     /// Records that a name was added or removed. If the table already has a change of this name,
-    /// both cancel out, because a name is added and removed in turn.
+    /// both cancel out, because a name is added and removed alternately.
     #[inline(always)]
-    fn change(&mut self, name: &ResourceName, change: Late) {
+    fn change(&mut self, name: &ResourceName, change: Change) {
         match self.late.entry(name.clone()) {
             Entry::Occupied(before) => {
                 before.remove();
@@ -85,8 +86,8 @@ impl Names {
     fn sort_in(&mut self) {
         for (name, late) in self.late.drain() {
             match late {
-                Late::Came => self.sorted.insert(name),
-                Late::Went => self.sorted.remove(&name),
+                Change::Insert => self.sorted.insert(name),
+                Change::Remove => self.sorted.remove(&name),
             };
         }
     }

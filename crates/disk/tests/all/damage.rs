@@ -27,7 +27,7 @@ fn every_bit_flip_anywhere_else_is_found_or_harmless() {
     for file in &all_names {
         let bytes = disk.contents(file).unwrap();
         let used = bytes.len() as u64 * 8;
-        // The first 80 bytes of each block, which contain all heads and marks, and every 61st bit
+        // The first 80 bytes of each block, which contain all heads and markers, and every 61st bit
         // of the rest.
         let dense = |bit: &u64| *bit % 32_768 < 640 || bit.is_multiple_of(61);
         for bit in (0..used).filter(dense) {
@@ -77,7 +77,7 @@ fn every_bit_flip_beside_a_torn_tail_is_found_or_in_the_tail() {
     }
 }
 
-/// A log that ends with a vote, after a power cut that lost all unsynced marks.
+/// A log that ends with a vote, after a power cut that lost all unsynced markers.
 fn vote_at_the_end(seal: bool) -> FakeDisk {
     let disk = FakeDisk::new(1);
     let (mut stream, _, _) = open(&disk);
@@ -94,7 +94,7 @@ fn flip_the_last_vote(disk: &FakeDisk, bit_of_record: u64) {
 }
 
 #[test]
-fn a_flip_in_a_sealed_vote_is_damage_even_without_a_mark() {
+fn a_flip_in_a_sealed_vote_is_damage_even_without_a_marker() {
     for bit in 0..(56 + 6) * 8 {
         let disk = vote_at_the_end(true);
         flip_the_last_vote(&disk, bit);
@@ -106,35 +106,35 @@ fn a_flip_in_a_sealed_vote_is_damage_even_without_a_mark() {
 }
 
 #[test]
-fn without_seal_and_mark_a_flip_in_the_last_group_cannot_be_told_from_a_torn_write() {
+fn without_seal_and_marker_a_flip_in_the_last_group_cannot_be_told_from_a_torn_write() {
     let disk = vote_at_the_end(false);
     flip_the_last_vote(&disk, 58 * 8);
     assert_eq!(read_back(&disk).unwrap(), ["vote 1"]);
 }
 
 #[test]
-fn a_flip_in_the_last_group_is_damage_when_its_mark_was_written_out() {
+fn a_flip_in_the_last_group_is_damage_when_its_marker_was_written_out() {
     let disk = FakeDisk::new(1);
     let (mut stream, _, _) = open(&disk);
     append(&mut stream, &["vote 1"], true);
     append(&mut stream, &["vote 2"], false);
     disk.crash_keeping(|_| true);
     flip_the_last_vote(&disk, 58 * 8);
-    assert_eq!(damage(&disk).harm, Harm::RecordLost { group: 3, proof: Proof::Mark });
+    assert_eq!(damage(&disk).harm, Harm::RecordLost { group: 3, proof: Proof::SyncMarker });
 }
 
 #[test]
-fn a_torn_mark_does_not_hide_the_other() {
+fn a_torn_marker_does_not_hide_the_other() {
     let disk = FakeDisk::new(1);
     let (mut stream, _, _) = open(&disk);
     append(&mut stream, &["a"], false);
     append(&mut stream, &["b"], false);
     disk.kill_process();
     let file = &segments(&disk)[0];
-    // The first mark names group 1 as synced, the second one group 2.
-    for (mark_block, still_found) in [(1, true), (2, false)] {
+    // The first marker names group 1 as synced, the second one group 2.
+    for (marker_block, still_found) in [(1, true), (2, false)] {
         let disk = disk.image();
-        disk.flip_bit(file, mark_block * 32_768 + 70).unwrap();
+        disk.flip_bit(file, marker_block * 32_768 + 70).unwrap();
         disk.flip_bit(file, (DATA_START + 4_096) * 8).unwrap();
         assert_eq!(read_back(&disk).is_err(), still_found);
         disk.flip_bit(file, DATA_START * 8).unwrap();

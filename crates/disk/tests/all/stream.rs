@@ -105,7 +105,7 @@ fn a_group_is_one_write_and_one_sync() {
     append(&mut stream, &["a"], false);
     let (writes, syncs) = (disk.writes(), disk.syncs());
     append(&mut stream, &["b", "c", "d"], false);
-    // The second write is the mark.
+    // The second write is the marker.
     assert_eq!((disk.writes() - writes, disk.syncs() - syncs), (2, 1));
 }
 

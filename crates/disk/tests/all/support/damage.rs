@@ -7,7 +7,7 @@ use leasehold_fake_disk::FakeDisk;
 
 use super::{DATA_START, append, open, payloads, segments, try_open};
 
-/// A log of three segments after its process was killed. Only the marks are not synced.
+/// A log of three segments after its process was killed. Only the markers are not synced.
 pub(crate) fn small_log() -> (FakeDisk, Vec<String>) {
     let disk = FakeDisk::new(1);
     let (mut stream, _, _) = open(&disk);
