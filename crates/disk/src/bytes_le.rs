@@ -1,6 +1,6 @@
 //! Little-endian fields at fixed offsets, and the preamble of every file.
 
-use crate::ids::DiskId;
+use crate::damage::OpenError;
 
 pub(crate) fn u32_at(bytes: &[u8], at: usize) -> u32 {
     u32::from_le_bytes(array_at(bytes, at))
@@ -8,10 +8,6 @@ pub(crate) fn u32_at(bytes: &[u8], at: usize) -> u32 {
 
 pub(crate) fn u64_at(bytes: &[u8], at: usize) -> u64 {
     u64::from_le_bytes(array_at(bytes, at))
-}
-
-pub(crate) fn disk_id_at(bytes: &[u8], at: usize) -> DiskId {
-    DiskId(array_at(bytes, at))
 }
 
 /// Panics if `bytes` is too short, so the caller must check the length first.
@@ -27,13 +23,7 @@ pub(crate) fn put(bytes: &mut [u8], at: usize, field: &[u8]) {
 
 /// Length of the preamble: magic, version, and a checksum of these two. It is the same in all
 /// versions of a format, so that a file of another version is not reported as damaged.
-pub(crate) const PREAMBLE_BYTES: usize = 16;
-
-pub(crate) enum Preamble {
-    Ours,
-    OtherVersion(u32),
-    Unreadable,
-}
+const PREAMBLE_BYTES: usize = 16;
 
 pub(crate) fn put_preamble(bytes: &mut [u8], magic: &[u8; 8], version: u32) {
     put(bytes, 0, magic);
@@ -42,13 +32,20 @@ pub(crate) fn put_preamble(bytes: &mut [u8], magic: &[u8; 8], version: u32) {
     put(bytes, 12, &checksum.to_le_bytes());
 }
 
-pub(crate) fn check_preamble(bytes: &[u8], magic: &[u8; 8], version: u32) -> Preamble {
-    let whole = bytes.len() >= PREAMBLE_BYTES
+/// Whether the bytes of `file` start with an intact preamble. Fails for one of another version.
+pub(crate) fn has_preamble(
+    file: &str,
+    bytes: &[u8],
+    magic: &[u8; 8],
+    supported: u32,
+) -> Result<bool, OpenError> {
+    let is_intact = bytes.len() >= PREAMBLE_BYTES
         && bytes[..8] == magic[..]
         && crc32c::crc32c(&bytes[..12]) == u32_at(bytes, 12);
-    match whole {
-        false => Preamble::Unreadable,
-        true if u32_at(bytes, 8) == version => Preamble::Ours,
-        true => Preamble::OtherVersion(u32_at(bytes, 8)),
+    match is_intact.then(|| u32_at(bytes, 8)) {
+        Some(found) if found != supported => {
+            Err(OpenError::UnsupportedVersion { file: file.to_owned(), found, supported })
+        }
+        _ => Ok(is_intact),
     }
 }

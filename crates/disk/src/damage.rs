@@ -1,22 +1,23 @@
-//! The errors of opening a record stream, with advice for the operator.
+//! The errors of reading a file or a record stream, with advice for the operator.
 
+use crate::error::DiskFault;
 use crate::ids::DiskId;
-use crate::{DiskFault, ReadError};
 
 /// What the operator should do about damage. It is always the same, because a majority of the nodes
 /// still has the lost data.
-pub const ADVICE: &str = "a node that lost data must not vote, so replace it: move the files out of its \
-     data directory, start it again, and run `leasehold cluster replace NAME`";
+pub const ADVICE: &str = "a node that lost data must not vote, so replace it: move the files \
+     out of its data directory, start it again, and run `leasehold cluster replace NAME`";
 
-/// Why a stream cannot be opened. Nothing was modified, except perhaps after [`OpenError::Fault`].
+/// Why a file or a stream cannot be read. Nothing was modified, except perhaps after [`OpenError::Fault`].
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum OpenError {
-    /// Records that were durable are missing or altered.
+    /// Data that was durable is missing or altered.
     #[error(transparent)]
     Damaged(#[from] Damage),
     /// The file was written by another version of this program.
     #[error(
-        "{file} has format version {found}, but this program reads only {supported}; start this node with the program version that wrote the file"
+        "{file} has format version {found}, but this program reads only {supported}; start this \
+         node with the program version that wrote the file"
     )]
     UnsupportedVersion {
         /// The file.
@@ -41,13 +42,13 @@ pub enum OpenError {
     Fault(#[from] DiskFault),
 }
 
-/// Where the stream is damaged, how that is known, and what to do.
+/// Where a file is damaged, how that is known, and what to do.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{file} is damaged at byte {offset}: {harm}; {}", self.advice())]
+#[error("{file} is damaged{}: {harm}; {ADVICE}", at_byte(*offset))]
 pub struct Damage {
     /// The file.
     pub file: String,
-    /// The first damaged byte.
+    /// The first damaged byte, or 0 for the file as a whole.
     pub offset: u64,
     /// The kind of damage.
     pub harm: Harm,
@@ -58,10 +59,13 @@ impl Damage {
         Self { file: file.into(), offset, harm }
     }
 
-    /// What the operator should do.
-    pub const fn advice(&self) -> &'static str {
-        ADVICE
+    pub(crate) fn whole_file(file: &str, what: &'static str) -> Self {
+        Self::new(file, 0, Harm::WholeFile(what))
     }
+}
+
+fn at_byte(offset: u64) -> String {
+    if offset == 0 { String::new() } else { format!(" at byte {offset}") }
 }
 
 /// Kinds of damage.
@@ -126,16 +130,4 @@ pub enum Proof {
     /// The manifest, which also names a synced group.
     #[error("the manifest")]
     Manifest,
-}
-
-impl From<ReadError> for OpenError {
-    fn from(error: ReadError) -> Self {
-        match error {
-            ReadError::Damaged { file, what } => Damage::new(file, 0, Harm::WholeFile(what)).into(),
-            ReadError::UnsupportedVersion { file, found, supported } => {
-                Self::UnsupportedVersion { file, found, supported }
-            }
-            ReadError::Fault(fault) => fault.into(),
-        }
-    }
 }

@@ -45,10 +45,6 @@ pub trait Disk: Send + Sync + Debug + 'static {
     reason = "a file's length is read from the disk, which can fail"
 )]
 pub trait DiskFile: Send + Debug {
-    /// Fills `buffer` with the bytes from `offset` on. [`io::ErrorKind::UnexpectedEof`] if the file
-    /// is too short.
-    fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()>;
-
     /// Writes all of `bytes` at `offset`, growing the file if needed.
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()>;
 
@@ -65,19 +61,4 @@ pub trait DiskFile: Send + Debug {
 
     /// Length in bytes.
     fn len(&self) -> io::Result<u64>;
-
-    /// Truncates the file, or grows it with a hole.
-    fn set_len(&mut self, len: u64) -> io::Result<()>;
-}
-
-/// Refuses a name that could point outside the directory, or to a hidden file.
-pub(crate) fn check_name(name: &str) -> io::Result<()> {
-    let allowed = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'.' | b'-' | b'_');
-    if (1..=255).contains(&name.len()) && !name.starts_with('.') && name.bytes().all(allowed) {
-        return Ok(());
-    }
-    let reason = format!(
-        "file name {name:?} must be 1..=255 bytes of a-z 0-9 . - _ and not start with a dot"
-    );
-    Err(io::Error::new(io::ErrorKind::InvalidInput, reason))
 }

@@ -11,13 +11,11 @@
 //! 48  the last starts before this one, 12 bytes each, the oldest first (see `Past`)
 //! ```
 
-use crate::atomic::{
-    ReadError, TEMPORARY_SUFFIX, read_checked, remove_temporaries, replace_atomically,
-};
-use crate::bytes_le::{array_at, disk_id_at, u64_at};
-use crate::damage::ADVICE;
+use crate::atomic::{TEMPORARY_SUFFIX, read_checked, remove_temporaries, replace_atomically};
+use crate::bytes_le::{array_at, u64_at};
+use crate::damage::{ADVICE, Damage, OpenError};
 use crate::disk::Disk;
-use crate::error::{DiskFault, Operation};
+use crate::error::{DiskFault, could_not};
 use crate::ids::{BootId, DiskId};
 use crate::peers;
 use crate::start::{Past, Start};
@@ -41,7 +39,8 @@ pub struct Identity {
 pub enum IdentityError {
     /// There are files, but no identity file. The node has lost data and must not vote.
     #[error(
-        "the data directory contains {example:?} but no identity file; check `data_dir`; if it is right, {ADVICE}"
+        "the data directory contains {example:?} but no identity file; check `data_dir`; if it \
+         is right, {ADVICE}"
     )]
     Forgotten {
         /// The name of one of the files.
@@ -52,7 +51,7 @@ pub enum IdentityError {
     Exhausted,
     /// The identity file cannot be read.
     #[error(transparent)]
-    Read(#[from] ReadError),
+    Read(#[from] OpenError),
     /// The disk failed.
     #[error(transparent)]
     Fault(#[from] DiskFault),
@@ -63,9 +62,6 @@ impl Identity {
     /// written to it. In an empty directory, this creates the identity, with `fresh_disk_id` and
     /// incarnation 1. Otherwise it adds 1 to the incarnation. The new start is durable on return.
     /// So the disk itself knows every start that its peers hear of.
-    ///
-    /// # Errors
-    /// [`IdentityError`].
     pub fn claim(
         disk: &dyn Disk,
         fresh_disk_id: DiskId,
@@ -88,9 +84,6 @@ impl Identity {
     }
 
     /// Reads the id of a disk without registering a start. `None` for an empty disk.
-    ///
-    /// # Errors
-    /// [`IdentityError`].
     pub fn disk_id(disk: &dyn Disk) -> Result<Option<DiskId>, IdentityError> {
         let decoded = read_checked(disk, FILE)?.map(|bytes| Self::decode(&bytes));
         Ok(decoded.transpose()?.map(|identity| identity.disk_id))
@@ -99,9 +92,6 @@ impl Identity {
     /// Durably records the newest group that this run found in the stream. Call this before
     /// anything is appended, and before any peer hears of this start, so that every later start can
     /// report the number.
-    ///
-    /// # Errors
-    /// [`DiskFault`].
     pub fn opened(&mut self, disk: &dyn Disk, recovered: u64) -> Result<(), DiskFault> {
         self.start.recovered = recovered;
         replace_atomically(disk, FILE, &self.encode())
@@ -115,21 +105,17 @@ impl Identity {
     }
 
     fn encode(&self) -> Vec<u8> {
-        let mut bytes = Vec::new();
-        bytes.extend_from_slice(&self.disk_id.0);
-        bytes.extend_from_slice(&self.start.incarnation.to_le_bytes());
-        bytes.extend_from_slice(&self.start.boot_id.0);
-        bytes.extend_from_slice(&self.start.recovered.to_le_bytes());
-        bytes.extend_from_slice(self.start.past.bytes());
-        bytes
+        let Start { incarnation, boot_id, recovered, past } = &self.start;
+        let (incarnation, recovered) = (incarnation.to_le_bytes(), recovered.to_le_bytes());
+        [&self.disk_id.0[..], &incarnation, &boot_id.0, &recovered, past.bytes()].concat()
     }
 
-    fn decode(bytes: &[u8]) -> Result<Self, IdentityError> {
-        let damaged = |what| ReadError::Damaged { file: FILE.to_owned(), what };
+    fn decode(bytes: &[u8]) -> Result<Self, OpenError> {
+        let damaged = |what| Damage::whole_file(FILE, what);
         let (fixed, past) = bytes
             .split_at_checked(FIXED_BYTES)
             .ok_or_else(|| damaged("its payload is too short"))?;
-        let (disk_id, incarnation) = (disk_id_at(fixed, 0), u64_at(fixed, 16));
+        let (disk_id, incarnation) = (DiskId(array_at(fixed, 0)), u64_at(fixed, 16));
         let past = Past::read(incarnation, past)
             .ok_or_else(|| damaged("its list of starts does not fit its incarnation"))?;
         let (boot_id, recovered) = (BootId(array_at(fixed, 24)), u64_at(fixed, 40));
@@ -140,7 +126,7 @@ impl Identity {
 /// Checks that no node has ever started in this directory. Files of an interrupted first start are
 /// allowed.
 fn require_empty(disk: &dyn Disk) -> Result<(), IdentityError> {
-    let names = disk.list().map_err(|e| DiskFault::new(Operation::List, "the directory", e))?;
+    let names = disk.list().map_err(could_not("list", "the directory"))?;
     for name in names {
         let temporary =
             [FILE, peers::FILE].map(Some).contains(&name.strip_suffix(TEMPORARY_SUFFIX));

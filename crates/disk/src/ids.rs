@@ -4,8 +4,6 @@ use std::fmt;
 
 use leasehold_types::NodeId;
 
-use crate::bytes_le::u64_at;
-
 /// 128 random bits that identify one data directory for ever. The caller supplies them.
 ///
 /// 53 of the bits are the id of the node that has the disk. So an emptied disk makes another node,
@@ -18,7 +16,7 @@ impl DiskId {
     /// The id of the node that has this disk, 1 or more.
     #[must_use]
     pub fn node_id(self) -> NodeId {
-        NodeId((u64_at(&self.0, 0) & ((1 << 53) - 1)).max(1))
+        NodeId((u128::from_le_bytes(self.0) as u64 & ((1 << 53) - 1)).max(1))
     }
 }
 

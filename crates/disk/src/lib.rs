@@ -37,10 +37,10 @@ mod segment_file;
 mod start;
 mod stream;
 
-pub use atomic::{AtomicWriter, ReadError, read_checked, remove_temporaries, replace_atomically};
+pub use atomic::{read_checked, remove_temporaries, replace_atomically};
 pub use damage::{ADVICE, Damage, Harm, OpenError, Proof};
 pub use disk::{Disk, DiskFile};
-pub use error::{DiskFault, Operation};
+pub use error::DiskFault;
 pub use identity::{Identity, IdentityError};
 pub use ids::{BootId, DiskId};
 pub use machine::{MachineDisk, OpenDiskError, make_directory, open_private};

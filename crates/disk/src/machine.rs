@@ -7,7 +7,7 @@ use std::os::unix::fs::{
 };
 use std::path::{Path, PathBuf};
 
-use crate::disk::{Disk, DiskFile, check_name};
+use crate::disk::{Disk, DiskFile};
 
 /// The lock file. It stays open and locked as long as the directory is in use. [`Disk::list`]
 /// leaves it out.
@@ -28,29 +28,25 @@ pub struct MachineDisk {
 #[derive(Debug, thiserror::Error)]
 pub enum OpenDiskError {
     /// Another process uses the directory.
-    #[error("data directory {} is in use by another process; stop that process first", path.display())]
+    #[error("data directory {path} is in use by another process; stop that process first")]
     InUse {
         /// The directory.
         path: PathBuf,
     },
     /// An operation of the file system failed.
-    #[error("could not {action} {}", path.display())]
+    #[error("could not {action} {path}")]
     Io {
         /// The operation.
         action: &'static str,
         /// The file or directory.
         path: PathBuf,
         /// The error of the operating system.
-        #[source]
         source: io::Error,
     },
 }
 
 impl MachineDisk {
     /// Opens and locks a data directory. Creates it if there is none.
-    ///
-    /// # Errors
-    /// [`OpenDiskError`].
     pub fn open(path: impl AsRef<Path>) -> Result<Self, OpenDiskError> {
         let path = path.as_ref().to_path_buf();
         let failed = |action| {
@@ -64,9 +60,7 @@ impl MachineDisk {
         match lock.try_lock() {
             Ok(()) => Ok(Self { path, directory, _lock: lock }),
             Err(TryLockError::WouldBlock) => Err(OpenDiskError::InUse { path }),
-            Err(TryLockError::Error(source)) => {
-                Err(OpenDiskError::Io { action: "lock data directory", path, source })
-            }
+            Err(TryLockError::Error(source)) => Err(failed("lock data directory")(source)),
         }
     }
 
@@ -76,13 +70,22 @@ impl MachineDisk {
     }
 }
 
+/// Refuses a name that could point outside the directory, or to a hidden file.
+fn check_name(name: &str) -> io::Result<()> {
+    let allowed = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'.' | b'-' | b'_');
+    if (1..=255).contains(&name.len()) && !name.starts_with('.') && name.bytes().all(allowed) {
+        return Ok(());
+    }
+    let reason = format!(
+        "file name {name:?} must be 1..=255 bytes of a-z 0-9 . - _ and not start with a dot"
+    );
+    Err(io::Error::new(io::ErrorKind::InvalidInput, reason))
+}
+
 /// Creates a directory and its missing parents, and makes the names durable by syncing the parents.
 /// The parent of an existing directory is synced too, because an earlier start may have been killed
 /// before this sync. An existing directory keeps its mode, because it may be a volume that belongs
 /// to root.
-///
-/// # Errors
-/// Those of the file system.
 pub fn make_directory(path: &Path) -> io::Result<()> {
     let parent = match path.parent() {
         Some(parent) if parent.as_os_str().is_empty() => Path::new("."),
@@ -120,9 +123,6 @@ fn is_not_to_be_synced(error: &io::Error) -> bool {
 /// Root gives a new file to the user of the directory, because the daemon runs as this user after
 /// root has restored a backup or tried the daemon by hand. If the directory belongs to root, the
 /// file is shared with a group that may write there.
-///
-/// # Errors
-/// Those of the file system.
 pub fn open_private(path: &Path) -> io::Result<File> {
     // `create_new` follows no link, so root never gives away a file that existed.
     let file = match private(OpenOptions::new().create_new(true)).open(path) {
@@ -179,16 +179,14 @@ impl Disk for MachineDisk {
     }
 
     fn create(&self, name: &str, len: u64) -> io::Result<Box<dyn DiskFile>> {
-        let file = open_private(&self.path_of(name)?)?;
+        let mut file = open_private(&self.path_of(name)?)?;
         file.set_len(0)?;
-        let mut file = MachineFile { file };
-        file.allocate(len)?;
+        DiskFile::allocate(&mut file, len)?;
         Ok(Box::new(file))
     }
 
     fn open(&self, name: &str) -> io::Result<Box<dyn DiskFile>> {
-        let file = open_existing(&self.path_of(name)?)?;
-        Ok(Box::new(MachineFile { file }))
+        Ok(Box::new(open_existing(&self.path_of(name)?)?))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -204,18 +202,9 @@ impl Disk for MachineDisk {
     }
 }
 
-#[derive(Debug)]
-struct MachineFile {
-    file: File,
-}
-
-impl DiskFile for MachineFile {
-    fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
-        self.file.read_exact_at(buffer, offset)
-    }
-
+impl DiskFile for File {
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.file.write_all_at(bytes, offset)
+        self.write_all_at(bytes, offset)
     }
 
     fn allocate(&mut self, len: u64) -> io::Result<()> {
@@ -226,21 +215,17 @@ impl DiskFile for MachineFile {
         while end < len {
             let piece =
                 usize::try_from(len - end).map_or(ZEROS.len(), |left| left.min(ZEROS.len()));
-            self.file.write_all_at(&ZEROS[..piece], end)?;
+            self.write_all_at(&ZEROS[..piece], end)?;
             end += piece as u64;
         }
         Ok(())
     }
 
     fn sync(&mut self) -> io::Result<()> {
-        self.file.sync_data()
+        self.sync_data()
     }
 
     fn len(&self) -> io::Result<u64> {
-        Ok(self.file.metadata()?.len())
-    }
-
-    fn set_len(&mut self, len: u64) -> io::Result<()> {
-        self.file.set_len(len)
+        Ok(self.metadata()?.len())
     }
 }

@@ -5,8 +5,9 @@
 //! oldest and the newest segment. It is replaced when a segment is created or removed, and at every
 //! start.
 
-use crate::atomic::{ReadError, read_checked, replace_atomically};
-use crate::bytes_le::{disk_id_at, u64_at};
+use crate::atomic::{read_checked, replace_atomically};
+use crate::bytes_le::{array_at, u64_at};
+use crate::damage::{Damage, OpenError};
 use crate::disk::Disk;
 use crate::error::DiskFault;
 use crate::ids::DiskId;
@@ -30,32 +31,26 @@ pub(crate) struct Manifest {
 }
 
 impl Manifest {
-    pub(crate) fn read(disk: &dyn Disk) -> Result<Option<Self>, ReadError> {
+    pub(crate) fn read(disk: &dyn Disk) -> Result<Option<Self>, OpenError> {
         let Some(bytes) = read_checked(disk, FILE)? else { return Ok(None) };
         if bytes.len() != BYTES {
-            return Err(ReadError::Damaged { file: FILE.to_owned(), what: "its length is wrong" });
+            return Err(Damage::whole_file(FILE, "its length is wrong").into());
         }
         let manifest = Self {
-            disk_id: disk_id_at(&bytes, 0),
+            disk_id: DiskId(array_at(&bytes, 0)),
             oldest: u64_at(&bytes, 16),
             newest: u64_at(&bytes, 24),
             synced: u64_at(&bytes, 32),
             life: u64_at(&bytes, 40),
         };
         if manifest.oldest > manifest.newest || manifest.life == u64::MAX {
-            let what = "its numbers contradict each other";
-            return Err(ReadError::Damaged { file: FILE.to_owned(), what });
+            return Err(Damage::whole_file(FILE, "its numbers contradict each other").into());
         }
         Ok(Some(manifest))
     }
 
     pub(crate) fn replace(&self, disk: &dyn Disk) -> Result<(), DiskFault> {
-        let mut bytes = Vec::with_capacity(BYTES);
-        bytes.extend_from_slice(&self.disk_id.0);
-        bytes.extend_from_slice(&self.oldest.to_le_bytes());
-        bytes.extend_from_slice(&self.newest.to_le_bytes());
-        bytes.extend_from_slice(&self.synced.to_le_bytes());
-        bytes.extend_from_slice(&self.life.to_le_bytes());
-        replace_atomically(disk, FILE, &bytes)
+        let numbers = [self.oldest, self.newest, self.synced, self.life].map(u64::to_le_bytes);
+        replace_atomically(disk, FILE, &[&self.disk_id.0, numbers.as_flattened()].concat())
     }
 }

@@ -26,12 +26,14 @@
 //! off from this peer would be refused for ever. The disadvantage is that the peer also accepts an
 //! old copy that was started as often, if the copy had enough groups at each start that it lists.
 
-use leasehold_types::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::atomic::{ReadError, read_checked, replace_atomically};
+use leasehold_types::NodeId;
+
+use crate::atomic::{read_checked, replace_atomically};
 use crate::bytes_le::{array_at, u64_at};
+use crate::damage::{Damage, OpenError};
 use crate::disk::Disk;
 use crate::error::DiskFault;
 use crate::ids::BootId;
@@ -74,7 +76,8 @@ pub enum Admitted {
 pub enum PeerRefused {
     /// A smaller incarnation: an old copy of the disk.
     #[error(
-        "the disk of node {node_id} counts {presented} starts, but it counted {remembered} before: this is an old copy; start node {node_id} on its original disk"
+        "the disk of node {node_id} counts {presented} starts, but it counted {remembered} \
+         before: this is an old copy; start node {node_id} on its original disk"
     )]
     OldIncarnation {
         /// The peer.
@@ -87,7 +90,9 @@ pub enum PeerRefused {
     /// A larger incarnation, but its list of earlier starts lacks a run that this node remembers:
     /// an old copy of the disk, started often.
     #[error(
-        "the disk of node {node_id} was started {presented} times, but it does not know its start number {remembered}, with boot id {run}: this is an old copy; start node {node_id} on its original disk"
+        "the disk of node {node_id} was started {presented} times, but it does not know its start \
+         number {remembered}, with boot id {run}: this is an old copy; start node {node_id} on its \
+         original disk"
     )]
     OtherPast {
         /// The peer.
@@ -102,7 +107,9 @@ pub enum PeerRefused {
     /// A later start that found fewer groups than the node had synced: an old copy of the disk,
     /// made while the node ran.
     #[error(
-        "node {node_id} had synced its log up to group {remembered}, but restarted with a log up to group {presented}: this is an old copy of its disk, or the end of its log was damaged; start node {node_id} on its original disk"
+        "node {node_id} had synced its log up to group {remembered}, but restarted with a log up \
+         to group {presented}: this is an old copy of its disk, or the end of its log was \
+         damaged; start node {node_id} on its original disk"
     )]
     ShorterLog {
         /// The peer.
@@ -114,7 +121,8 @@ pub enum PeerRefused {
     },
     /// Another run in the same incarnation: two copies of one disk are running.
     #[error(
-        "two copies of the disk of node {node_id} are in use: boot ids {presented} and {remembered} both have start number {incarnation}; stop the node that runs on the copy"
+        "two copies of the disk of node {node_id} are in use: boot ids {presented} and \
+         {remembered} both have start number {incarnation}; stop the node that runs on the copy"
     )]
     TwoCopies {
         /// The peer.
@@ -146,7 +154,7 @@ pub(crate) fn make_empty(disk: &dyn Disk) -> Result<(), DiskFault> {
 }
 
 /// Whether the file `name` is a memory without peers.
-pub(crate) fn is_empty_memory(disk: &dyn Disk, name: &str) -> Result<bool, ReadError> {
+pub(crate) fn is_empty_memory(disk: &dyn Disk, name: &str) -> Result<bool, OpenError> {
     Ok(name == FILE && read_checked(disk, FILE)?.is_some_and(|bytes| bytes.is_empty()))
 }
 
@@ -154,40 +162,32 @@ impl PeerMemory {
     /// Reads the memory. [`Identity::claim`](crate::Identity::claim) created it at the first start.
     ///
     /// # Errors
-    /// [`ReadError`], also if the file is missing, because the node then does not know which peers
+    /// [`OpenError`], also if the file is missing, because the node then does not know which peers
     /// to refuse.
-    pub fn open(disk: Arc<dyn Disk>) -> Result<Self, ReadError> {
-        let bytes = read_checked(&*disk, FILE)?.ok_or_else(|| ReadError::Damaged {
-            file: FILE.to_owned(),
-            what: "it is missing, so this node does not know which peers to refuse",
-        })?;
-        let seen = decode(&bytes).ok_or_else(|| ReadError::Damaged {
-            file: FILE.to_owned(),
-            what: "its last entry is incomplete, or an entry contradicts itself",
+    pub fn open(disk: Arc<dyn Disk>) -> Result<Self, OpenError> {
+        let damaged = |what| Damage::whole_file(FILE, what);
+        let missing = || damaged("it is missing, so this node does not know which peers to refuse");
+        let seen = decode(&read_checked(&*disk, FILE)?.ok_or_else(missing)?).ok_or_else(|| {
+            damaged("its last entry is incomplete, or an entry contradicts itself")
         })?;
         Ok(Self { disk, seen, fault: None })
     }
 
     /// Admits or refuses a peer. A new start is durable on return. After a refusal, its reason is
     /// durable too, so that the peer is still refused after a crash.
-    ///
-    /// # Errors
-    /// [`AdmitError`].
     pub fn admit(&mut self, node_id: NodeId, presented: Start) -> Result<Admitted, AdmitError> {
         self.check_fault()?;
-        let Some(seen) = self.seen.get(&node_id) else {
-            self.remember(node_id, presented)?;
-            return Ok(Admitted::Remembered);
-        };
-        if seen.start == presented {
-            return Ok(Admitted::Known);
-        }
-        let reached = seen.reached.get();
-        if let Err(refused) = check_start(node_id, &seen.start, reached, &presented) {
-            if reached > seen.persisted {
-                self.persist()?;
+        if let Some(seen) = self.seen.get(&node_id) {
+            if seen.start == presented {
+                return Ok(Admitted::Known);
             }
-            return Err(refused.into());
+            let reached = seen.reached.get();
+            if let Err(refused) = check_start(node_id, &seen.start, reached, &presented) {
+                if reached > seen.persisted {
+                    self.persist()?;
+                }
+                return Err(refused.into());
+            }
         }
         self.remember(node_id, presented)?;
         Ok(Admitted::Remembered)
@@ -196,9 +196,6 @@ impl PeerMemory {
     /// Records what an admitted peer reports about another node: a node never seen, or a later
     /// start. Ignores a report that contradicts this memory. Returns whether the report was new. A
     /// new report is durable on return.
-    ///
-    /// # Errors
-    /// [`DiskFault`].
     pub fn hear(&mut self, node_id: NodeId, reported: Start) -> Result<bool, DiskFault> {
         self.check_fault()?;
         let known = self.seen.get(&node_id);
@@ -231,19 +228,18 @@ impl PeerMemory {
     }
 
     /// Durably writes the newest synced group of every node.
-    ///
-    /// # Errors
-    /// [`DiskFault`].
     pub fn persist(&mut self) -> Result<(), DiskFault> {
         self.check_fault()?;
-        self.write()
+        self.seen.values_mut().for_each(|seen| seen.persisted = seen.reached.get());
+        replace_atomically(&*self.disk, FILE, &self.encode())
+            .inspect_err(|fault| self.fault = Some(fault.clone()))
     }
 
     fn remember(&mut self, node_id: NodeId, start: Start) -> Result<(), DiskFault> {
         let before = self.seen.get(&node_id).map_or(0, |seen| seen.reached.get());
         let reached = Reached::new(before.max(start.recovered));
         self.seen.insert(node_id, Peer { start, reached, persisted: 0 });
-        self.write()
+        self.persist()
     }
 
     /// Forgets all nodes that are not members. The change becomes durable when the memory is next
@@ -254,12 +250,6 @@ impl PeerMemory {
 
     fn check_fault(&self) -> Result<(), DiskFault> {
         self.fault.as_ref().map_or(Ok(()), |fault| Err(fault.latched()))
-    }
-
-    fn write(&mut self) -> Result<(), DiskFault> {
-        self.seen.values_mut().for_each(|seen| seen.persisted = seen.reached.get());
-        replace_atomically(&*self.disk, FILE, &self.encode())
-            .inspect_err(|fault| self.fault = Some(fault.clone()))
     }
 
     fn encode(&self) -> Vec<u8> {
@@ -297,9 +287,6 @@ fn decode(mut bytes: &[u8]) -> Option<BTreeMap<NodeId, Peer>> {
 
 /// Refuses every start of a node but the remembered one and later ones. `reached` is the newest
 /// group that the node had synced, as far as known.
-///
-/// # Errors
-/// [`PeerRefused`].
 pub fn check_start(
     node_id: NodeId,
     remembered: &Start,

@@ -15,7 +15,7 @@
 //! 56 payload, padded with zeros to a multiple of eight
 //! ```
 //!
-//! The header's checksum includes the disk id and the record's place. So a record that was copied
+//! The header's checksum includes the disk id and the record's position. So a record that was copied
 //! elsewhere is invalid, and no payload can imitate a record without knowing the disk id.
 
 use bytes::Bytes;
@@ -128,61 +128,57 @@ pub(crate) fn group_bytes(payload_lens: impl Iterator<Item = usize>) -> u64 {
     align_to_block(payload_lens.map(record_bytes).sum())
 }
 
-/// Where a group goes and how it is numbered.
+/// The numbers that run through a stream, as they are after its newest group.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct GroupPlace {
-    pub(crate) salt: Salt,
-    pub(crate) offset: u64,
-    pub(crate) group: u64,
-    pub(crate) first_sequence: u64,
+pub(crate) struct Cursor {
+    pub(crate) next_sequence: u64,
+    pub(crate) last_group: u64,
+    /// How many times the stream has been opened, including this time.
     pub(crate) life: u64,
+    /// See [`chain`].
+    pub(crate) chain: u32,
 }
 
-/// Encodes a group into `buffer`, padded to whole blocks. Returns the new chained checksum (see
-/// [`chain`]).
-pub(crate) fn encode_group<'a>(
+impl Cursor {
+    /// The cursor of a new stream.
+    pub(crate) const FIRST: Self = Self { next_sequence: 1, last_group: 0, life: 1, chain: 0 };
+}
+
+/// Encodes the group for `offset` of a segment into `buffer`, padded to whole blocks. Returns the
+/// cursor after the group.
+pub(crate) fn encode_group(
     buffer: &mut Vec<u8>,
-    place: GroupPlace,
-    mut chained: u32,
-    records: impl ExactSizeIterator<Item = RecordRef<'a>>,
-) -> u32 {
+    salt: Salt,
+    offset: u64,
+    mut cursor: Cursor,
+    records: &[RecordRef<'_>],
+) -> Cursor {
     buffer.clear();
-    let count = records.len();
-    for (index, record) in records.enumerate() {
-        let header = encode_header(&place, buffer.len(), (index, count), record);
-        chained = chain(chained, u32_at(&header, 52));
+    let count = u32::try_from(records.len()).expect("checked against GROUP_RECORDS_MAX");
+    for (record, remaining) in records.iter().zip((0..count).rev()) {
+        let len = u32::try_from(record.payload.len()).expect("checked against PAYLOAD_BYTES_MAX");
+        let mut header = [0; HEADER_BYTES];
+        put(&mut header, 0, &MAGIC);
+        header[4] = record.kind;
+        put(&mut header, 8, &len.to_le_bytes());
+        put(&mut header, 12, &crc32c::crc32c(record.payload).to_le_bytes());
+        put(&mut header, 16, &cursor.next_sequence.to_le_bytes());
+        put(&mut header, 24, &(cursor.last_group + 1).to_le_bytes());
+        // All groups before this one are durable, because a group is written only after the
+        // previous one was synced.
+        put(&mut header, 32, &cursor.last_group.to_le_bytes());
+        put(&mut header, 40, &cursor.life.to_le_bytes());
+        put(&mut header, 48, &remaining.to_le_bytes());
+        let checksum = salt.checksum(offset + buffer.len() as u64, &header[..52]);
+        put(&mut header, 52, &checksum.to_le_bytes());
         buffer.extend_from_slice(&header);
         buffer.extend_from_slice(record.payload);
         buffer.resize(buffer.len().next_multiple_of(8), 0);
+        cursor.next_sequence += 1;
+        cursor.chain = chain(cursor.chain, checksum);
     }
     buffer.resize(buffer.len().next_multiple_of(BLOCK as usize), 0);
-    chained
-}
-
-fn encode_header(
-    place: &GroupPlace,
-    at: usize,
-    (index, count): (usize, usize),
-    record: RecordRef<'_>,
-) -> [u8; HEADER_BYTES] {
-    let payload_len =
-        u32::try_from(record.payload.len()).expect("checked against PAYLOAD_BYTES_MAX");
-    let remaining = u32::try_from(count - index - 1).expect("checked against GROUP_RECORDS_MAX");
-    let mut header = [0; HEADER_BYTES];
-    put(&mut header, 0, &MAGIC);
-    header[4] = record.kind;
-    put(&mut header, 8, &payload_len.to_le_bytes());
-    put(&mut header, 12, &crc32c::crc32c(record.payload).to_le_bytes());
-    put(&mut header, 16, &(place.first_sequence + index as u64).to_le_bytes());
-    put(&mut header, 24, &place.group.to_le_bytes());
-    // All groups before this one are durable, because a group is written only after the previous
-    // one was synced.
-    put(&mut header, 32, &(place.group - 1).to_le_bytes());
-    put(&mut header, 40, &place.life.to_le_bytes());
-    put(&mut header, 48, &remaining.to_le_bytes());
-    let checksum = place.salt.checksum(place.offset + at as u64, &header[..52]);
-    put(&mut header, 52, &checksum.to_le_bytes());
-    header
+    Cursor { last_group: cursor.last_group + 1, ..cursor }
 }
 
 /// The header at `offset` in the bytes of a segment, if it is intact.

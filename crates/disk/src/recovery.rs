@@ -20,7 +20,7 @@
 //! when the operating system writes it back a few seconds later. For votes that is too late. So
 //! each vote is followed by a seal, an empty record that proves that the vote was synced.
 //!
-//! The next group gets the number and the place of the removed one. A leftover record of the
+//! The next group gets the number and the position of the removed one. A leftover record of the
 //! removed group must never be read as a part of the new one. Two measures prevent this:
 //!
 //! * Everything after the last intact group is durably overwritten with zeros before a new group is
@@ -34,13 +34,14 @@ use bytes::Bytes;
 
 use crate::damage::{Damage, Harm, OpenError, Proof};
 use crate::disk::Disk;
-use crate::error::{DiskFault, Operation};
+use crate::error::could_not;
 use crate::ids::DiskId;
 use crate::manifest::{self, Manifest};
 use crate::record::{
-    GroupPosition, Header, Record, SEAL, Salt, align_to_block, chain, decode_header, payload_of,
+    Cursor, GroupPosition, Header, Record, SEAL, Salt, align_to_block, chain, decode_header,
+    payload_of,
 };
-use crate::segment::{self, DATA_START, Head, HeadRead, MarkerBlock, file_name, newest_marker};
+use crate::segment::{self, DATA_START, Head, MarkerBlock, file_name, newest_marker};
 
 /// The result of reading a stream.
 pub(crate) struct Inspection {
@@ -69,11 +70,7 @@ pub(crate) struct Tail {
     pub(crate) head: Head,
     /// Where the records of this segment end.
     pub(crate) end: u64,
-    pub(crate) next_sequence: u64,
-    pub(crate) last_group: u64,
-    /// How many times the stream has been opened, including this time.
-    pub(crate) life: u64,
-    pub(crate) chain: u32,
+    pub(crate) cursor: Cursor,
     pub(crate) next_marker: MarkerBlock,
     pub(crate) repair_offset: u64,
     /// The bytes to write at `repair_offset`: the last group unchanged, then zeros over everything
@@ -92,8 +89,9 @@ pub(crate) fn inspect(disk: &dyn Disk, disk_id: DiskId) -> Result<Inspection, Op
     let mut found = Inspection { records: Vec::new(), segments, leftovers, tail: None, torn: None };
     let mut previous: Option<Walk> = None;
     for &number in &found.segments {
-        let bytes = read_file(disk, &file_name(number))?;
-        let head = check_head(&bytes, disk_id, number)?;
+        let file = file_name(number);
+        let bytes = disk.read(&file).map_err(could_not("read", &file))?;
+        let head = check_head(&file, &bytes, disk_id, number)?;
         if let Some(previous) = &previous {
             check_continues(previous, &head)?;
         }
@@ -115,7 +113,7 @@ fn segments_to_read(
     disk: &dyn Disk,
     manifest: Option<Manifest>,
 ) -> Result<(Vec<u64>, Vec<u64>), OpenError> {
-    let names = disk.list().map_err(|e| DiskFault::new(Operation::List, "the directory", e))?;
+    let names = disk.list().map_err(could_not("list", "the directory"))?;
     let mut numbers: Vec<u64> = names.iter().filter_map(|name| segment::number_of(name)).collect();
     numbers.sort_unstable();
     let Some(manifest) = manifest else {
@@ -135,28 +133,17 @@ fn segments_to_read(
     }
 }
 
-fn read_file(disk: &dyn Disk, file: &str) -> Result<Vec<u8>, DiskFault> {
-    disk.read(file).map_err(|e| DiskFault::new(Operation::Read, file, e))
-}
-
 fn foreign(file: &str, expected: DiskId, found: DiskId) -> OpenError {
     OpenError::ForeignDisk { file: file.to_owned(), expected, found }
 }
 
-fn check_head(bytes: &[u8], disk_id: DiskId, number: u64) -> Result<Head, OpenError> {
-    let file = file_name(number);
-    match Head::decode(bytes) {
-        HeadRead::Unreadable => Err(Damage::new(file, 0, Harm::HeadUnreadable).into()),
-        HeadRead::OtherVersion(found) => {
-            Err(OpenError::UnsupportedVersion { file, found, supported: segment::VERSION })
-        }
-        HeadRead::Intact(head) if head.disk_id != disk_id => {
-            Err(foreign(&file, disk_id, head.disk_id))
-        }
-        HeadRead::Intact(head) if head.segment != number => {
+fn check_head(file: &str, bytes: &[u8], disk_id: DiskId, number: u64) -> Result<Head, OpenError> {
+    match Head::decode(file, bytes)? {
+        head if head.disk_id != disk_id => Err(foreign(file, disk_id, head.disk_id)),
+        head if head.segment != number => {
             Err(Damage::new(file, 0, Harm::WrongSegment { found: head.segment }).into())
         }
-        HeadRead::Intact(head) => Ok(head),
+        head => Ok(head),
     }
 }
 
@@ -173,7 +160,7 @@ fn check_continues(previous: &Walk, head: &Head) -> Result<(), Damage> {
     if continues {
         return Ok(());
     }
-    let harm = Harm::Discontinued { previous: previous.segment };
+    let harm = Harm::Discontinued { previous: previous.head.segment };
     Err(Damage::new(file_name(head.segment), 0, harm))
 }
 
@@ -189,7 +176,7 @@ fn check_tail(bytes: &[u8], walk: &Walk, manifest: Option<Manifest>) -> Result<(
     match manifest {
         Some(manifest) if manifest.synced >= missing => Err(walk.lost(Proof::Manifest)),
         // A segment gets records only after the manifest lists it, so this manifest is an old copy.
-        Some(Manifest { newest, .. }) if walk.segment > newest && walk.has_groups() => {
+        Some(Manifest { newest, .. }) if walk.head.segment > newest && walk.has_groups() => {
             Err(Damage::new(manifest::FILE, 0, Harm::OldManifest { newest }))
         }
         None if walk.has_groups() => Err(Damage::new(manifest::FILE, 0, Harm::Missing)),
@@ -209,7 +196,6 @@ fn later_record(bytes: &[u8], walk: &Walk) -> Option<u64> {
 /// Reads the groups of one segment in order.
 struct Walk {
     head: Head,
-    segment: u64,
     salt: Salt,
     /// Where the last intact group ends and the next one has to start.
     end: u64,
@@ -231,7 +217,6 @@ struct IntactRecord<'a> {
 impl Walk {
     fn start(head: Head) -> Self {
         Self {
-            segment: head.segment,
             salt: Salt::new(head.disk_id, head.segment),
             end: DATA_START,
             next_sequence: head.first_sequence,
@@ -257,7 +242,7 @@ impl Walk {
     }
 
     fn take(&mut self, group: Vec<IntactRecord<'_>>, records: &mut Vec<Record>) {
-        let position = GroupPosition { segment: self.segment, offset: self.end };
+        let position = GroupPosition { segment: self.head.segment, offset: self.end };
         self.group += 1;
         self.group_start = self.end;
         for IntactRecord { offset, header, payload } in group {
@@ -302,12 +287,12 @@ impl Walk {
     /// The error for a group that was durable and is missing.
     fn lost(&self, proof: Proof) -> Damage {
         let harm = Harm::RecordLost { group: self.group + 1, proof };
-        Damage::new(file_name(self.segment), self.stopped_at, harm)
+        Damage::new(file_name(self.head.segment), self.stopped_at, harm)
     }
 
     fn torn(&self, bytes: &[u8]) -> Option<TornTail> {
         (self.last_used(bytes) > self.end).then(|| TornTail {
-            file: file_name(self.segment),
+            file: file_name(self.head.segment),
             offset: self.end,
             group: self.group + 1,
         })
@@ -333,16 +318,9 @@ impl Walk {
         repair.resize((repair_end - self.group_start) as usize, 0);
         let next_marker =
             newest_marker(bytes, self.salt).map_or(MarkerBlock::FIRST, |(block, _)| block.other());
-        Tail {
-            head: self.head,
-            end: self.end,
-            next_sequence: self.next_sequence,
-            last_group: self.group,
-            life: manifest.map_or(1, |manifest| manifest.life + 1),
-            chain: self.chain,
-            next_marker,
-            repair_offset: self.group_start,
-            repair,
-        }
+        let Self { head, end, next_sequence, group: last_group, chain, .. } = *self;
+        let life = manifest.map_or(1, |manifest| manifest.life + 1);
+        let cursor = Cursor { next_sequence, last_group, life, chain };
+        Tail { head, end, cursor, next_marker, repair_offset: self.group_start, repair }
     }
 }

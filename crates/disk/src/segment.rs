@@ -17,12 +17,13 @@
 //! every group up to `synced` is durable. It is written after each sync, and is not synced itself.
 //! The two markers are written alternately, so that a torn write leaves the other one intact.
 
-use crate::bytes_le::{Preamble, check_preamble, disk_id_at, put, put_preamble, u32_at, u64_at};
+use crate::bytes_le::{array_at, has_preamble, put, put_preamble, u32_at, u64_at};
+use crate::damage::{Damage, Harm, OpenError};
 use crate::ids::DiskId;
-use crate::record::{BLOCK, Salt};
+use crate::record::{BLOCK, Cursor, Salt};
 
 const MAGIC: &[u8; 8] = b"lhsegmnt";
-pub(crate) const VERSION: u32 = 1;
+const VERSION: u32 = 1;
 const HEAD_BYTES: usize = 72;
 const MARKER_MAGIC: [u8; 4] = *b"LhMk";
 const MARKER_BYTES: usize = 24;
@@ -49,13 +50,14 @@ pub(crate) struct Head {
     pub(crate) previous_chain: u32,
 }
 
-pub(crate) enum HeadRead {
-    Intact(Head),
-    OtherVersion(u32),
-    Unreadable,
-}
-
 impl Head {
+    /// The head of a segment that continues the stream at `cursor`.
+    pub(crate) fn new(disk_id: DiskId, segment: u64, previous_end: u64, cursor: Cursor) -> Self {
+        let Cursor { next_sequence: first_sequence, chain: previous_chain, .. } = cursor;
+        let first_group = cursor.last_group + 1;
+        Self { disk_id, segment, first_sequence, first_group, previous_end, previous_chain }
+    }
+
     pub(crate) fn encode(&self) -> [u8; HEAD_BYTES] {
         let mut bytes = [0; HEAD_BYTES];
         put_preamble(&mut bytes, MAGIC, VERSION);
@@ -70,18 +72,15 @@ impl Head {
         bytes
     }
 
-    pub(crate) fn decode(bytes: &[u8]) -> HeadRead {
-        match check_preamble(bytes, MAGIC, VERSION) {
-            Preamble::Ours => {}
-            Preamble::OtherVersion(found) => return HeadRead::OtherVersion(found),
-            Preamble::Unreadable => return HeadRead::Unreadable,
+    pub(crate) fn decode(file: &str, bytes: &[u8]) -> Result<Self, OpenError> {
+        let is_intact = has_preamble(file, bytes, MAGIC, VERSION)?
+            && bytes.len() as u64 >= DATA_START
+            && crc32c::crc32c(&bytes[..68]) == u32_at(bytes, 68);
+        if !is_intact {
+            return Err(Damage::new(file, 0, Harm::HeadUnreadable).into());
         }
-        let cut_short = (bytes.len() as u64) < DATA_START;
-        if cut_short || crc32c::crc32c(&bytes[..68]) != u32_at(bytes, 68) {
-            return HeadRead::Unreadable;
-        }
-        HeadRead::Intact(Self {
-            disk_id: disk_id_at(bytes, 16),
+        Ok(Self {
+            disk_id: DiskId(array_at(bytes, 16)),
             segment: u64_at(bytes, 32),
             first_sequence: u64_at(bytes, 40),
             first_group: u64_at(bytes, 48),

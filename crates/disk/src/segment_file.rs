@@ -1,8 +1,8 @@
 //! The newest segment, open for appending.
 
-use crate::atomic::{TEMPORARY_SUFFIX, rename_durably};
+use crate::atomic::create_atomically;
 use crate::disk::{Disk, DiskFile};
-use crate::error::{DiskFault, Operation};
+use crate::error::{DiskFault, could_not};
 use crate::record::{BLOCK, GroupPosition, Salt};
 use crate::recovery::Tail;
 use crate::segment::{DATA_START, Head, MarkerBlock, encode_marker, file_name};
@@ -10,7 +10,7 @@ use crate::segment::{DATA_START, Head, MarkerBlock, encode_marker, file_name};
 pub(crate) struct SegmentFile {
     pub(crate) number: u64,
     pub(crate) salt: Salt,
-    pub(crate) name: String,
+    name: String,
     file: Box<dyn DiskFile>,
     /// Offset at which the next group is written.
     pub(crate) end: u64,
@@ -22,15 +22,8 @@ impl SegmentFile {
     /// Creates a segment. After a crash it either has a durable head or does not exist.
     pub(crate) fn create(disk: &dyn Disk, head: &Head, step_bytes: u64) -> Result<Self, DiskFault> {
         let name = file_name(head.segment);
-        let temporary = format!("{name}{TEMPORARY_SUFFIX}");
         let allocated = DATA_START + step_bytes.max(BLOCK);
-        let mut file = disk
-            .create(&temporary, allocated)
-            .map_err(|e| DiskFault::new(Operation::Create, &temporary, e))?;
-        file.write_at(0, &head.encode())
-            .map_err(|e| DiskFault::new(Operation::Write, &temporary, e))?;
-        file.sync().map_err(|e| DiskFault::new(Operation::Sync, &temporary, e))?;
-        rename_durably(disk, &temporary, &name)?;
+        let file = create_atomically(disk, &name, allocated, &[(0, &head.encode())])?;
         let salt = Salt::new(head.disk_id, head.segment);
         let (number, end) = (head.segment, DATA_START);
         Ok(Self { number, salt, name, file, end, allocated, next_marker: MarkerBlock::FIRST })
@@ -39,7 +32,7 @@ impl SegmentFile {
     /// Opens the newest segment, and durably writes the repair that recovery prepared.
     pub(crate) fn reopen(disk: &dyn Disk, tail: Tail) -> Result<Self, DiskFault> {
         let name = file_name(tail.head.segment);
-        let file = disk.open(&name).map_err(|e| DiskFault::new(Operation::Open, &name, e))?;
+        let file = disk.open(&name).map_err(could_not("open", &name))?;
         let mut segment = Self {
             number: tail.head.segment,
             salt: Salt::new(tail.head.disk_id, tail.head.segment),
@@ -51,8 +44,10 @@ impl SegmentFile {
         };
         segment.write(tail.repair_offset, &tail.repair)?;
         segment.sync()?;
-        segment.allocated =
-            segment.file.len().map_err(|e| DiskFault::new(Operation::Read, &segment.name, e))?;
+        segment.allocated = segment.file.len().map_err(could_not("read", &segment.name))?;
+        // An earlier process may have renamed this segment and died before it synced the directory.
+        // The name must be durable before the manifest mentions it.
+        disk.sync_directory().map_err(could_not("sync the directory of", &segment.name))?;
         Ok(segment)
     }
 
@@ -81,9 +76,7 @@ impl SegmentFile {
             return Ok(());
         }
         let allocated = DATA_START + (end - DATA_START).next_multiple_of(step_bytes.max(BLOCK));
-        self.file
-            .allocate(allocated)
-            .map_err(|e| DiskFault::new(Operation::Allocate, &self.name, e))?;
+        self.file.allocate(allocated).map_err(could_not("allocate space for", &self.name))?;
         self.allocated = allocated;
         Ok(())
     }
@@ -108,12 +101,10 @@ impl SegmentFile {
     }
 
     fn write(&mut self, offset: u64, bytes: &[u8]) -> Result<(), DiskFault> {
-        self.file
-            .write_at(offset, bytes)
-            .map_err(|e| DiskFault::new(Operation::Write, &self.name, e))
+        self.file.write_at(offset, bytes).map_err(could_not("write", &self.name))
     }
 
     fn sync(&mut self) -> Result<(), DiskFault> {
-        self.file.sync().map_err(|e| DiskFault::new(Operation::Sync, &self.name, e))
+        self.file.sync().map_err(could_not("sync", &self.name))
     }
 }

@@ -11,15 +11,16 @@
 use std::fmt;
 use std::sync::Arc;
 
+use crate::atomic::remove_durably;
 use crate::damage::OpenError;
 use crate::disk::Disk;
-use crate::error::{DiskFault, Operation};
+use crate::error::DiskFault;
 use crate::ids::DiskId;
 use crate::manifest::Manifest;
 use crate::record::{
-    GroupPlace, GroupPosition, OwnedRecord, Record, RecordRef, SEAL, encode_group, group_bytes,
+    Cursor, GroupPosition, OwnedRecord, Record, RecordRef, SEAL, encode_group, group_bytes,
 };
-use crate::recovery::{Inspection, Tail, TornTail, inspect};
+use crate::recovery::{Inspection, TornTail, inspect};
 use crate::segment::{Head, file_name};
 use crate::segment_file::SegmentFile;
 
@@ -76,16 +77,14 @@ pub enum AppendError {
     Fault(#[from] DiskFault),
 }
 
-/// A write-ahead log, open for appending. Every call blocks until the disk is done.
+/// A write-ahead log, open for appending. Every call blocks until the disk is done. After a
+/// [`DiskFault`], every later call fails as well.
 pub struct RecordStream {
     disk: Arc<dyn Disk>,
     options: StreamOptions,
     oldest: u64,
     segment: SegmentFile,
-    next_sequence: u64,
-    last_group: u64,
-    life: u64,
-    chain: u32,
+    cursor: Cursor,
     buffer: Vec<u8>,
     fault: Option<DiskFault>,
 }
@@ -94,7 +93,7 @@ impl fmt::Debug for RecordStream {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("RecordStream")
             .field("next_position", &self.segment.position())
-            .field("last_group", &self.last_group)
+            .field("last_group", &self.cursor.last_group)
             .field("fault", &self.fault)
             .finish_non_exhaustive()
     }
@@ -110,9 +109,6 @@ impl RecordStream {
 
     /// Reads all records back in order, removes a torn tail, and makes everything that it returns
     /// durable. On an empty disk it creates the first segment.
-    ///
-    /// # Errors
-    /// [`OpenError`]. Nothing was modified, except perhaps after [`OpenError::Fault`].
     pub fn open(
         disk: Arc<dyn Disk>,
         options: StreamOptions,
@@ -120,11 +116,16 @@ impl RecordStream {
         let Inspection { records, segments, leftovers, tail, torn } =
             inspect(&*disk, options.disk_id)?;
         let oldest = segments.first().copied().unwrap_or(1);
-        let stream = match tail {
-            Some(tail) => Self::resume(disk, options, oldest, tail)?,
-            None => Self::begin(disk, options)?,
+        let (cursor, segment) = match tail {
+            Some(tail) => (tail.cursor, SegmentFile::reopen(&*disk, tail)?),
+            None => {
+                let head = Head::new(options.disk_id, 1, 0, Cursor::FIRST);
+                (Cursor::FIRST, SegmentFile::create(&*disk, &head, options.step_bytes)?)
+            }
         };
-        stream.remove_segments(&leftovers)?;
+        remove_durably(&*disk, leftovers.into_iter().map(file_name))?;
+        let stream =
+            Self { disk, options, oldest, segment, cursor, buffer: Vec::new(), fault: None };
         // The caller relies on the records from here on, so the manifest must say that they are
         // durable.
         stream.replace_manifest()?;
@@ -137,9 +138,6 @@ impl RecordStream {
     }
 
     /// Reads all records back in order, as [`Self::open`] does, but changes nothing on the disk.
-    ///
-    /// # Errors
-    /// [`OpenError`].
     pub fn read(disk: &dyn Disk, disk_id: DiskId) -> Result<Vec<Record>, OpenError> {
         Ok(inspect(disk, disk_id)?.records)
     }
@@ -148,7 +146,7 @@ impl RecordStream {
     /// numbering continues through all segments and restarts, and a restart never loses a synced
     /// group.
     pub const fn synced_group(&self) -> u64 {
-        self.last_group
+        self.cursor.last_group
     }
 
     /// Appends `records` as one group. All of them are durable when this returns `Ok`. After a
@@ -165,16 +163,13 @@ impl RecordStream {
     /// stream.
     ///
     /// Returns where the group starts.
-    ///
-    /// # Errors
-    /// [`AppendError`].
     pub fn append_group(
         &mut self,
         records: &[RecordRef<'_>],
         carry: impl FnOnce() -> Vec<OwnedRecord>,
         seal: bool,
     ) -> Result<GroupPosition, AppendError> {
-        records.iter().try_for_each(check_bounds)?;
+        records.iter().copied().try_for_each(check_bounds)?;
         if !records.is_empty() {
             self.latching(|stream| stream.roll_if_full(records))?;
         }
@@ -182,9 +177,9 @@ impl RecordStream {
             true => carry(),
             false => Vec::new(),
         };
-        let carried: Vec<RecordRef<'_>> = carried.iter().map(OwnedRecord::borrow).collect();
-        carried.iter().try_for_each(check_bounds)?;
-        let group: Vec<RecordRef<'_>> = carried.iter().chain(records).copied().collect();
+        let carried = carried.iter().map(|own| RecordRef { kind: own.kind, payload: &own.payload });
+        carried.clone().try_for_each(check_bounds)?;
+        let group: Vec<RecordRef<'_>> = carried.chain(records.iter().copied()).collect();
         within("count", group.len() as u64, Self::GROUP_RECORDS_MAX as u64)?;
         let position = self.segment.position();
         self.latching(|stream| {
@@ -192,7 +187,7 @@ impl RecordStream {
                 stream.write_group(&group)?;
             }
             if seal && !stream.segment.is_empty() {
-                stream.write_seal()?;
+                stream.write_group(&[RecordRef { kind: SEAL, payload: &[] }])?;
             }
             Ok(())
         })?;
@@ -201,9 +196,6 @@ impl RecordStream {
 
     /// Durably removes every segment before the one that contains `position`. The newest segment
     /// that holds a group always stays. Returns how many were removed.
-    ///
-    /// # Errors
-    /// [`DiskFault`]. Every later call then fails as well.
     pub fn remove_segments_before(&mut self, position: GroupPosition) -> Result<u64, DiskFault> {
         // An empty segment has no summary yet, so the one before it is still needed.
         let newest_needed = self.segment.number - u64::from(self.segment.is_empty());
@@ -211,20 +203,18 @@ impl RecordStream {
         if oldest <= self.oldest {
             return self.latching(|_| Ok(0));
         }
-        let removed: Vec<u64> = (self.oldest..oldest).collect();
+        let removed = self.oldest..oldest;
         self.latching(|stream| {
             stream.oldest = oldest;
+            // The manifest must stop listing the segments before they are removed.
             stream.replace_manifest()?;
-            stream.remove_segments(&removed)
+            remove_durably(&*stream.disk, removed.clone().map(file_name))
         })?;
-        Ok(removed.len() as u64)
+        Ok(removed.end - removed.start)
     }
 
     /// Allocates space if little is left, so that a later append does not have to do it. Call this
     /// when the stream is idle.
-    ///
-    /// # Errors
-    /// [`DiskFault`]. Every later call then fails as well.
     pub fn extend_ahead(&mut self) -> Result<(), DiskFault> {
         self.latching(|stream| {
             let options = stream.options;
@@ -245,94 +235,26 @@ impl RecordStream {
         write(self).inspect_err(|fault| self.fault = Some(fault.clone()))
     }
 
-    fn begin(disk: Arc<dyn Disk>, options: StreamOptions) -> Result<Self, DiskFault> {
-        let head = Head {
-            disk_id: options.disk_id,
-            segment: 1,
-            first_sequence: 1,
-            first_group: 1,
-            previous_end: 0,
-            previous_chain: 0,
-        };
-        let segment = SegmentFile::create(&*disk, &head, options.step_bytes)?;
-        Ok(Self {
-            disk,
-            options,
-            oldest: 1,
-            segment,
-            next_sequence: 1,
-            last_group: 0,
-            life: 1,
-            chain: 0,
-            buffer: Vec::new(),
-            fault: None,
-        })
-    }
-
-    fn resume(
-        disk: Arc<dyn Disk>,
-        options: StreamOptions,
-        oldest: u64,
-        tail: Tail,
-    ) -> Result<Self, DiskFault> {
-        let Tail { next_sequence, last_group, life, chain, .. } = tail;
-        let segment = SegmentFile::reopen(&*disk, tail)?;
-        // An earlier process may have renamed this segment and died before it synced the directory.
-        // The name must be durable before the manifest mentions it.
-        disk.sync_directory()
-            .map_err(|e| DiskFault::new(Operation::SyncDirectory, &segment.name, e))?;
-        Ok(Self {
-            disk,
-            options,
-            oldest,
-            segment,
-            next_sequence,
-            last_group,
-            life,
-            chain,
-            buffer: Vec::new(),
-            fault: None,
-        })
-    }
-
     fn roll_if_full(&mut self, records: &[RecordRef<'_>]) -> Result<(), DiskFault> {
         let bytes = group_bytes(records.iter().map(|record| record.payload.len()));
         if self.segment.is_empty() || self.segment.end + bytes <= self.options.segment_bytes {
             return Ok(());
         }
-        let head = Head {
-            disk_id: self.options.disk_id,
-            segment: self.segment.number + 1,
-            first_sequence: self.next_sequence,
-            first_group: self.last_group + 1,
-            previous_end: self.segment.end,
-            previous_chain: self.chain,
-        };
+        let next = self.segment.number + 1;
+        let head = Head::new(self.options.disk_id, next, self.segment.end, self.cursor);
         self.segment = SegmentFile::create(&*self.disk, &head, self.options.step_bytes)?;
         self.replace_manifest()
     }
 
-    fn write_seal(&mut self) -> Result<(), DiskFault> {
-        self.write_group(&[RecordRef { kind: SEAL, payload: &[] }])
-    }
-
     fn write_group(&mut self, records: &[RecordRef<'_>]) -> Result<(), DiskFault> {
-        let place = GroupPlace {
-            salt: self.segment.salt,
-            offset: self.segment.end,
-            group: self.last_group + 1,
-            first_sequence: self.next_sequence,
-            life: self.life,
-        };
-        let chain = encode_group(&mut self.buffer, place, self.chain, records.iter().copied());
+        let SegmentFile { salt, end, .. } = self.segment;
+        let cursor = encode_group(&mut self.buffer, salt, end, self.cursor, records);
         self.segment.append(&self.buffer, self.options.step_bytes)?;
-        self.chain = chain;
-        self.last_group += 1;
-        self.next_sequence += records.len() as u64;
+        self.cursor = cursor;
         if self.buffer.capacity() > BUFFER_BYTES_KEPT {
             self.buffer = Vec::new();
         }
-        self.segment.write_marker(self.last_group)
+        self.segment.write_marker(self.cursor.last_group)
     }
 
     fn replace_manifest(&self) -> Result<(), DiskFault> {
@@ -340,31 +262,10 @@ impl RecordStream {
             disk_id: self.options.disk_id,
             oldest: self.oldest,
             newest: self.segment.number,
-            synced: self.last_group,
-            life: self.life,
+            synced: self.cursor.last_group,
+            life: self.cursor.life,
         };
         manifest.replace(&*self.disk)
-    }
-
-    /// Removes segment files. Call this only after the manifest no longer lists these segments.
-    fn remove_segments(&self, numbers: &[u64]) -> Result<(), DiskFault> {
-        for number in numbers {
-            let name = file_name(*number);
-            self.disk.remove(&name).map_err(|e| DiskFault::new(Operation::Remove, &name, e))?;
-        }
-        match numbers {
-            [] => Ok(()),
-            _ => self
-                .disk
-                .sync_directory()
-                .map_err(|e| DiskFault::new(Operation::SyncDirectory, "removed segments", e)),
-        }
-    }
-}
-
-impl OwnedRecord {
-    fn borrow(&self) -> RecordRef<'_> {
-        RecordRef { kind: self.kind, payload: &self.payload }
     }
 }
 
@@ -375,7 +276,7 @@ fn within(field: &'static str, value: u64, limit: u64) -> Result<(), AppendError
     }
 }
 
-fn check_bounds(record: &RecordRef<'_>) -> Result<(), AppendError> {
+fn check_bounds(record: RecordRef<'_>) -> Result<(), AppendError> {
     within("kind", record.kind.into(), RecordStream::KIND_MAX.into())?;
     within("payload length", record.payload.len() as u64, RecordStream::PAYLOAD_BYTES_MAX as u64)
 }

@@ -101,6 +101,13 @@ impl FakeDisk {
         image
     }
 
+    /// Truncates a file, or grows it with a hole, without a sync. [`Disk`] has no such call, but
+    /// the recorded calls of a store do.
+    pub fn set_len(&self, name: &str, len: u64) -> io::Result<()> {
+        let medium = &mut self.shared.lock().medium;
+        medium.set_len(medium.find(name)?, len)
+    }
+
     /// The number of writes, creations, renames and removals so far.
     pub fn writes(&self) -> u64 {
         self.shared.lock().writes

@@ -111,14 +111,6 @@ struct FakeFile {
 }
 
 impl DiskFile for FakeFile {
-    fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
-        let state = self.mount.state()?;
-        let bytes = state.medium.cached(self.file)?;
-        let found = bytes.get(offset as usize..).and_then(|rest| rest.get(..buffer.len()));
-        buffer.copy_from_slice(found.ok_or(io::ErrorKind::UnexpectedEof)?);
-        Ok(())
-    }
-
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let file = self.file;
         let end = offset + bytes.len() as u64;
@@ -160,10 +152,5 @@ impl DiskFile for FakeFile {
 
     fn len(&self) -> io::Result<u64> {
         Ok(self.mount.state()?.medium.cached(self.file)?.len() as u64)
-    }
-
-    fn set_len(&mut self, len: u64) -> io::Result<()> {
-        let file = self.file;
-        self.mount.change(|state| state.medium.set_len(file, len))
     }
 }

@@ -168,7 +168,8 @@ fn a_full_disk_is_an_error_and_loses_nothing() {
             Err(other) => panic!("{other}"),
         }
     };
-    assert_eq!(fault.io_kind(), std::io::ErrorKind::StorageFull);
+    let DiskFault::Failed { source, .. } = fault else { panic!("{fault}") };
+    assert_eq!(source.kind(), std::io::ErrorKind::StorageFull);
     assert!(acknowledged.len() > 3);
     disk.crash();
     disk.set_capacity(None);

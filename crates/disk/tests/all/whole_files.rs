@@ -1,8 +1,8 @@
 //! Tests of files that are always replaced as a whole. A reader sees the old payload or the new
 //! one, never a mixture.
 use leasehold_disk::{
-    AdmitError, Admitted, AtomicWriter, BootId, DiskFault, DiskId, Identity, IdentityError, Past,
-    PeerMemory, PeerRefused, ReadError, STARTS_KEPT, Start, read_checked, remove_temporaries,
+    AdmitError, Admitted, BootId, DiskFault, DiskId, Identity, IdentityError, OpenError, Past,
+    PeerMemory, PeerRefused, STARTS_KEPT, Start, read_checked, remove_temporaries,
     replace_atomically,
 };
 use leasehold_fake_disk::FakeDisk;
@@ -91,7 +91,7 @@ fn every_bit_flip_and_every_cut_of_a_whole_file_is_found() {
         disk.flip_bit("file", bit).unwrap();
         let error = read_checked(&*disk.mount(), "file").unwrap_err();
         assert!(
-            matches!(&error, ReadError::Damaged { file, .. } if file == "file"),
+            matches!(&error, OpenError::Damaged(damage) if damage.file == "file"),
             "bit {bit}: {error}"
         );
     }
@@ -99,7 +99,7 @@ fn every_bit_flip_and_every_cut_of_a_whole_file_is_found() {
         let disk = disk.image();
         disk.truncate("file", cut).unwrap();
         assert!(
-            matches!(read_checked(&*disk.mount(), "file"), Err(ReadError::Damaged { .. })),
+            matches!(read_checked(&*disk.mount(), "file"), Err(OpenError::Damaged(_))),
             "{cut}"
         );
     }
@@ -111,19 +111,7 @@ fn a_whole_file_copied_over_another_is_found() {
     replace_atomically(&*disk.mount(), "one", b"same").unwrap();
     replace_atomically(&*disk.mount(), "two", b"same").unwrap();
     disk.overwrite("two", &disk.contents("one").unwrap()).unwrap();
-    assert!(matches!(read_checked(&*disk.mount(), "two"), Err(ReadError::Damaged { .. })));
-}
-
-#[test]
-fn a_payload_written_in_pieces_is_the_same_as_in_one() {
-    let disk = FakeDisk::new(1);
-    let mount = disk.mount();
-    let payload: Vec<u8> = (0..50_000_u32).flat_map(u32::to_le_bytes).collect();
-    let mut writer = AtomicWriter::create(&*mount, "pieces").unwrap();
-    payload.chunks(7_777).for_each(|piece| writer.write(piece).unwrap());
-    assert_eq!(read(&disk, "pieces"), None, "nothing is visible before it is whole");
-    writer.commit().unwrap();
-    assert_eq!(read(&disk, "pieces"), Some(payload));
+    assert!(matches!(read_checked(&*disk.mount(), "two"), Err(OpenError::Damaged(_))));
 }
 
 #[test]
@@ -133,23 +121,23 @@ fn a_file_that_cannot_be_read_is_not_taken_for_one_that_is_not_there() {
     replace_atomically(&*before, "file", b"payload").unwrap();
     disk.kill_process();
     let error = read_checked(&*before, "file").unwrap_err();
-    assert!(matches!(error, ReadError::Fault(_)), "{error}");
+    assert!(matches!(error, OpenError::Fault(_)), "{error}");
     assert_eq!(read(&disk, "missing"), None);
 }
 
 #[test]
-fn what_interrupted_replacements_left_is_counted_and_gone_for_good() {
+fn what_interrupted_replacements_left_is_gone_for_good() {
     let disk = FakeDisk::new(1);
     let mount = disk.mount();
     replace_atomically(&*mount, "whole", b"payload").unwrap();
     let syncs = disk.syncs();
-    assert_eq!(remove_temporaries(&*mount).unwrap(), 0);
+    remove_temporaries(&*mount).unwrap();
     assert_eq!(disk.syncs(), syncs, "nothing was removed, so nothing is synced");
     for name in ["one", "two", "three"] {
-        drop(AtomicWriter::create(&*mount, name).unwrap());
+        mount.create(&format!("{name}.new"), 0).unwrap();
     }
     mount.sync_directory().unwrap();
-    assert_eq!(remove_temporaries(&*mount).unwrap(), 3);
+    remove_temporaries(&*mount).unwrap();
     disk.crash_keeping(|_| false);
     assert_eq!(disk.names(), ["whole"]);
 }
@@ -214,7 +202,7 @@ fn a_damaged_identity_is_named() {
     Identity::claim(&*disk.mount(), DISK, BOOT).unwrap();
     disk.flip_bit("identity", 400).unwrap();
     let refused = Identity::claim(&*disk.mount(), DISK, BOOT).unwrap_err();
-    assert!(matches!(refused, IdentityError::Read(ReadError::Damaged { .. })), "{refused}");
+    assert!(matches!(refused, IdentityError::Read(OpenError::Damaged(_))), "{refused}");
 }
 
 #[test]
@@ -394,7 +382,7 @@ fn a_copy_made_while_the_node_ran_is_refused_however_much_it_grows_and_the_refus
 fn a_memory_that_is_missing_is_damage_and_not_an_empty_one() {
     let disk = FakeDisk::new(1);
     let missing = |disk: &FakeDisk| PeerMemory::open(disk.mount()).unwrap_err();
-    assert!(matches!(missing(&disk), ReadError::Damaged { .. }));
+    assert!(matches!(missing(&disk), OpenError::Damaged(_)));
     for _ in 0..2 {
         Identity::claim(&*disk.mount(), DISK, BOOT).unwrap();
         PeerMemory::open(disk.mount()).unwrap();

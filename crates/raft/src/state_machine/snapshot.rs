@@ -20,7 +20,7 @@ use std::sync::Arc;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use leasehold_api::pb::peer::v1 as pb;
 use leasehold_core::{DecodeError, FrozenState, LeaseState};
-use leasehold_disk::{ADVICE, Disk, DiskFault, ReadError, read_checked, replace_atomically};
+use leasehold_disk::{ADVICE, Disk, DiskFault, OpenError, read_checked, replace_atomically};
 use parking_lot::Mutex;
 use prost::Message;
 
@@ -129,7 +129,7 @@ pub(crate) fn read_head(bytes: Bytes) -> Option<SnapshotMeta> {
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum LoadError {
     #[error(transparent)]
-    Read(#[from] ReadError),
+    Read(#[from] OpenError),
     #[error("the file {FILE} cannot be used ({ADVICE})")]
     Bad(#[from] BadSnapshot),
     #[error(transparent)]

@@ -123,7 +123,7 @@ fn again(disk: &FakeDisk, what: &What) -> io::Result<()> {
             }
         }
         What::Write { name, offset, bytes } => mount.open(name)?.write_at(*offset, bytes),
-        What::SetLength { name, length } => mount.open(name)?.set_len(*length),
+        What::SetLength { name, length } => disk.set_len(name, *length),
         What::Sync { name } => mount.open(name)?.sync(),
         What::SyncDirectory => mount.sync_directory(),
         What::Rename { from, to } => mount.rename(from, to),

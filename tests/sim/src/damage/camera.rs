@@ -85,10 +85,6 @@ impl WatchedFile {
 }
 
 impl DiskFile for WatchedFile {
-    fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
-        self.file.read_at(offset, buffer)
-    }
-
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.tell("write");
         self.file.write_at(offset, bytes)
@@ -106,10 +102,5 @@ impl DiskFile for WatchedFile {
 
     fn len(&self) -> io::Result<u64> {
         self.file.len()
-    }
-
-    fn set_len(&mut self, len: u64) -> io::Result<()> {
-        self.tell("cut");
-        self.file.set_len(len)
     }
 }

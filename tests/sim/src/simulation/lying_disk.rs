@@ -52,10 +52,6 @@ impl Disk for LyingDisk {
 }
 
 impl DiskFile for LyingFile {
-    fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
-        self.file.read_at(offset, buffer)
-    }
-
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.file.write_at(offset, bytes)
     }
@@ -71,9 +67,5 @@ impl DiskFile for LyingFile {
 
     fn len(&self) -> io::Result<u64> {
         self.file.len()
-    }
-
-    fn set_len(&mut self, len: u64) -> io::Result<()> {
-        self.file.set_len(len)
     }
 }
