@@ -159,8 +159,8 @@ impl From<pb::store::v1::Failure> for Failure {
 #[cfg(test)]
 mod tests {
     use leasehold_types::{
-        AccessRefusal, Address, BadField, EndReason, FencingToken, HeldBy, Holder, MembersRefusal,
-        Refusal, ResourceName, StoreRefusal, WatchRefusal,
+        AccessRefusal, Address, BadField, EndReason, FencingToken, HeldBy, Holder, LimitReached,
+        MembersRefusal, Refusal, ResourceName, StoreRefusal, WatchRefusal,
     };
 
     use super::*;
@@ -175,6 +175,12 @@ mod tests {
             [EndReason::Released, EndReason::Cancelled, EndReason::Expired, EndReason::WaitOver];
         let why = String::from("the reply was lost");
         let key = String::from("k");
+        let reached = LimitReached {
+            name: "any_max".into(),
+            limit: 1,
+            unit: "things".into(),
+            per_caller: true,
+        };
         let mut all: Vec<Problem> = vec![
             BadField::new("ttl", "0 ms", "1 ms to 24 h").into(),
             Refusal::Held { resource: resource.clone(), by }.into(),
@@ -185,8 +191,8 @@ mod tests {
             Refusal::NotOwner { token }.into(),
             Refusal::TokenNotFound { token }.into(),
             Refusal::WrongResource { token, asked: resource.clone(), actual: other }.into(),
-            Refusal::TooManyClaims { limit: 3, per_caller: false }.into(),
-            Refusal::TooManyWaiters { resource, limit: 4, per_caller: true }.into(),
+            Refusal::TooManyClaims { reached: reached.clone() }.into(),
+            Refusal::TooManyWaiters { resource, reached: reached.clone() }.into(),
             Refusal::GracePeriod { remaining_ms: 60 }.into(),
             Refusal::Exhausted.into(),
             StoreRefusal::StaleToken { token: 1, mark_token: 2, mark_sequence: 3 }.into(),
@@ -232,24 +238,8 @@ mod tests {
             Fault::NoLeader { leader_address: None }.into(),
             Fault::NoLeader { leader_address: Address::new("address", "a:1").ok() }.into(),
             Fault::Unreachable { why: why.clone() }.into(),
-            Fault::TooManyRequests {
-                reached: leasehold_types::LimitReached {
-                    name: "any_max".into(),
-                    limit: 1,
-                    unit: "things".into(),
-                    per_caller: true,
-                },
-            }
-            .into(),
-            Fault::QueueFull {
-                reached: leasehold_types::LimitReached {
-                    name: "any_max".into(),
-                    limit: 1,
-                    unit: "things".into(),
-                    per_caller: true,
-                },
-            }
-            .into(),
+            Fault::TooManyRequests { reached: reached.clone() }.into(),
+            Fault::QueueFull { reached: reached.clone() }.into(),
             Fault::OtherCluster { address: "a:1".into(), found: "a".into(), expected: "b".into() }
                 .into(),
             Fault::ShuttingDown.into(),

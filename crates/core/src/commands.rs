@@ -3,8 +3,8 @@
 use alloc::vec::Vec;
 
 use leasehold_types::{
-    Caller, EndReason, FencingToken, HeldBy, LeaseKind, Note, Refusal, RequestId, ResourceName,
-    Revision,
+    Caller, EndReason, FencingToken, HeldBy, LeaseKind, LimitReached, Note, Refusal, RequestId,
+    ResourceName, Revision,
 };
 
 use crate::claim::{Claim, Extra, Phase};
@@ -14,7 +14,7 @@ use crate::resource::Resource;
 use crate::{Acquire, Answer, ClaimAnswer, Event, EventKind, LeaseState, Renew, Standing};
 
 /// Most bytes that the notes of all claims may have together. One caller may have half of them.
-pub(crate) const NOTE_BYTES_MAX: u64 = 64 << 20;
+const NOTE_BYTES_MAX: u64 = 64 << 20;
 /// Most leases, and most lock-delays, that one forced release ends. A million at once would stall
 /// the leader.
 const FORCED_ENDS_MAX: usize = 4_096;
@@ -45,8 +45,8 @@ impl LeaseState {
                     return Err(self.taken(acquire, resource));
                 } else {
                     self.refuse_beyond_claims_max(acquire)?;
-                    let queue_length = self.refuse_beyond_waiters_max(acquire, resource)?;
-                    self.join_queue(acquire, queue_length, events)
+                    self.refuse_beyond_waiters_max(acquire, resource)?;
+                    self.join_queue(acquire, resource.waiting() as u64 + 1, events)
                 }
             }
         };
@@ -121,19 +121,14 @@ impl LeaseState {
         Ok(handle)
     }
 
-    fn join_queue(
-        &mut self,
-        acquire: &Acquire,
-        queue_length: u64,
-        events: &mut Vec<Event>,
-    ) -> Handle {
+    fn join_queue(&mut self, acquire: &Acquire, place: u64, events: &mut Vec<Event>) -> Handle {
         let since = self.counters.now;
         let until = since.plus_ms(acquire.wait.as_ms());
         let handle = self.add_claim(acquire, Phase::Waiting { since, until }, None);
         let claim = self.claims.get(handle);
         // This event needs no revision of its own. It has the revision of the command, because
         // joining the queue is the command's direct effect.
-        let kind = EventKind::Queued { place: queue_length + 1, ttl: claim.ttl_now() };
+        let kind = EventKind::Queued { place, ttl: claim.ttl_now() };
         events.push(self.event(claim.age, claim, kind));
         handle
     }
@@ -174,16 +169,17 @@ impl LeaseState {
     }
 
     fn refuse_beyond_claims_max(&self, acquire: &Acquire) -> Result<(), Refusal> {
+        let limit = Limit {
+            all: ("claims_max", self.settings.claims_max),
+            own: ("claims_per_client_max", self.settings.claims_per_client_max),
+            unit: "claims",
+        };
         let (all, own) = (self.claims.len() as u64, self.claims.by_caller.of(acquire.caller));
-        match limit_reached(
-            (self.settings.claims_max, self.settings.claims_per_client_max),
-            all,
-            own,
-        ) {
-            None if acquire.terms.note.is_empty() => Ok(()),
-            None => self.refuse_beyond_notes_max(acquire.caller, &acquire.terms.note, 0),
-            Some((limit, per_caller)) => Err(Refusal::TooManyClaims { limit, per_caller }),
+        limit.check(all, own).map_err(|reached| Refusal::TooManyClaims { reached })?;
+        if acquire.terms.note.is_empty() {
+            return Ok(());
         }
+        self.refuse_beyond_notes_max(acquire.caller, &acquire.terms.note, 0)
     }
 
     /// `replaced` is the number of bytes that the new note replaces.
@@ -200,31 +196,26 @@ impl LeaseState {
         // The limit is reached when the last byte has no room.
         let all = self.claims.note_bytes + added - 1;
         let own = self.claims.note_bytes_by_caller.of(caller) + added - 1;
-        match limit_reached((NOTE_BYTES_MAX, NOTE_BYTES_MAX), all, own) {
-            None => Ok(()),
-            Some((limit, per_caller)) => Err(Refusal::TooManyNotes { limit, per_caller }),
-        }
+        let max = ("note_bytes_max", NOTE_BYTES_MAX);
+        let limit = Limit { all: max, own: max, unit: "bytes of notes" };
+        limit.check(all, own).map_err(|reached| Refusal::TooManyNotes { reached })
     }
 
-    /// Returns the length of the queue if it has room for one more.
     fn refuse_beyond_waiters_max(
         &self,
         acquire: &Acquire,
-        resource: &Resource,
-    ) -> Result<u64, Refusal> {
-        let (all, own) = (resource.waiting() as u64, resource.waiting_of(acquire.caller));
-        let settings = &self.settings;
-        match limit_reached(
-            (settings.waiters_per_resource_max, settings.waiters_per_client_max),
-            all,
-            own,
-        ) {
-            None => Ok(all),
-            Some((limit, per_caller)) => {
-                let resource = acquire.resource.clone();
-                Err(Refusal::TooManyWaiters { resource, limit, per_caller })
-            }
-        }
+        queue: &Resource,
+    ) -> Result<(), Refusal> {
+        let limit = Limit {
+            all: ("waiters_per_resource_max", self.settings.waiters_per_resource_max),
+            own: ("waiters_per_client_max", self.settings.waiters_per_client_max),
+            unit: "waiting claims",
+        };
+        let checked = limit.check(queue.waiting() as u64, queue.waiting_of(acquire.caller));
+        checked.map_err(|reached| Refusal::TooManyWaiters {
+            resource: acquire.resource.clone(),
+            reached,
+        })
     }
 
     /// Sets the deadlines of live claims to one ttl from now. Answers with the current state of
@@ -476,14 +467,25 @@ impl LeaseState {
     }
 }
 
-/// The limit that one more claim would exceed, and whether it is the limit for one caller. `None`
-/// if there is room. One caller may use half of `limit` at most, so that there is always room for
-/// others.
-fn limit_reached((limit, per_caller): (u64, u64), all: u64, own: u64) -> Option<(u64, bool)> {
-    let own_limit = limit.div_ceil(2).min(per_caller);
-    match (all >= limit, own >= own_limit) {
-        (true, _) => Some((limit, false)),
-        (false, true) => Some((own_limit, true)),
-        (false, false) => None,
+/// A replicated limit, with its name and value for all callers together and for one caller.
+struct Limit {
+    all: (&'static str, u64),
+    own: (&'static str, u64),
+    unit: &'static str,
+}
+
+impl Limit {
+    /// Checks that there is room for one more. One caller may use at most half of the limit for
+    /// all, so that there is always room for others.
+    #[inline(always)]
+    fn check(&self, all: u64, own: u64) -> Result<(), LimitReached> {
+        let half = (self.all.0, self.all.1.div_ceil(2));
+        let own_max = if self.own.1 <= half.1 { self.own } else { half };
+        let ((name, limit), per_caller) = match (all >= self.all.1, own >= own_max.1) {
+            (true, _) => (self.all, false),
+            (false, true) => (own_max, true),
+            (false, false) => return Ok(()),
+        };
+        Err(LimitReached { name: name.into(), limit, unit: self.unit.into(), per_caller })
     }
 }

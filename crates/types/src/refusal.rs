@@ -6,7 +6,7 @@ use alloc::string::String;
 use core::time::Duration;
 
 use crate::table::{NEVER, table};
-use crate::{FencingToken, Holder, ResourceName, resource_of_slot};
+use crate::{FencingToken, Holder, LimitReached, ResourceName, resource_of_slot};
 
 /// The current holder of a resource, for a client whose `Acquire` was refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -116,31 +116,25 @@ table! {
             actual: ResourceName,
         } => "WRONG_RESOURCE", FailedPrecondition, OTHER, NOT_APPLIED, NEVER;
         /// The limit on live claims is reached, for the cluster or for this caller.
-        #[error("{} has reached its limit of {limit} claims; release or cancel some", whose(*per_caller))]
+        #[error("{reached}; release or cancel some")]
         TooManyClaims {
-            /// The limit that was reached: the setting, or half of it for one caller.
-            limit: u64,
-            /// Whether only this caller is at its limit, and other callers can still claim.
-            per_caller: bool,
+            /// `claims_max`, half of it for one caller, or `claims_per_client_max`.
+            reached: LimitReached,
         } => "TOO_MANY_CLAIMS", ResourceExhausted, FULL, NOT_APPLIED, NEVER;
         /// The limit on claims that wait for one resource is reached, for the queue or for this
         /// caller.
-        #[error("{} has reached its limit of {limit} claims waiting for {resource}; try again later", whose(*per_caller))]
+        #[error("{reached} in the queue of {resource}; try again later")]
         TooManyWaiters {
             /// The resource asked for.
             resource: ResourceName,
-            /// The limit that was reached: the setting, or half of it for one caller.
-            limit: u64,
-            /// Whether only this caller is at its limit, and other callers can still queue.
-            per_caller: bool,
+            /// `waiters_per_resource_max`, half of it for one caller, or `waiters_per_client_max`.
+            reached: LimitReached,
         } => "TOO_MANY_WAITERS", ResourceExhausted, NOT_ACQUIRED, NOT_APPLIED, NEVER;
         /// The limit on the bytes of all notes is reached, for the cluster or for this caller.
-        #[error("{} has reached its limit of {limit} bytes for the notes of all claims; write a shorter note, or release some claims", whose(*per_caller))]
+        #[error("{reached}; write a shorter note, or release some claims")]
         TooManyNotes {
-            /// The limit that was reached: of the cluster, or half of it for one caller.
-            limit: u64,
-            /// Whether only this caller is at its limit, and other callers can still write notes.
-            per_caller: bool,
+            /// `note_bytes_max`, which is no setting, or half of it for one caller.
+            reached: LimitReached,
         } => "TOO_MANY_NOTES", ResourceExhausted, FULL, NOT_APPLIED, NEVER;
         /// The cluster is new and follows a lost one. It grants nothing until all leases of the
         /// lost one have expired.
@@ -161,13 +155,6 @@ fn advice_for(asked: &ResourceName, actual: &ResourceName) -> String {
     match resource_of_slot(asked.as_str()) == Some(actual.as_str()) {
         true => format!("{asked} is a slot, so name its resource"),
         false => format!("use the token of your lease on {asked}"),
-    }
-}
-
-const fn whose(per_caller: bool) -> &'static str {
-    match per_caller {
-        true => "this client address",
-        false => "the cluster",
     }
 }
 

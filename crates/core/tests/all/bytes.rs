@@ -10,8 +10,8 @@ use leasehold_core::{
     encode_outcomes,
 };
 use leasehold_types::{
-    EndReason, HeldBy, Holder, LeaseKind, LeaseTime, LockDelay, Refusal, RequestId, Revision,
-    SlotCount, Terms, WaitLimit,
+    EndReason, HeldBy, Holder, LeaseKind, LeaseTime, LimitReached, LockDelay, Refusal, RequestId,
+    Revision, SlotCount, Terms, WaitLimit,
 };
 use proptest::prelude::*;
 use proptest::sample::Index;
@@ -181,19 +181,25 @@ fn every_outcome() -> Vec<Outcome> {
     };
     let reasons =
         [EndReason::Released, EndReason::Cancelled, EndReason::Expired, EndReason::WaitOver];
+    let reached = |per_caller| LimitReached {
+        name: "any_max".into(),
+        limit: 3,
+        unit: "things".into(),
+        per_caller,
+    };
     let mut refusals = vec![
         Refusal::Held { resource: lock.clone(), by },
         Refusal::KindMismatch { resource: lock.clone(), has_slots: true },
         Refusal::InLockDelay { resource: lock.clone(), remaining_ms: 6 },
         Refusal::SharedToken { token: token(3) },
-        Refusal::TooManyNotes { limit: 2, per_caller: true },
+        Refusal::TooManyNotes { reached: reached(true) },
         Refusal::WaitOver,
         Refusal::RequestReused { field: "ttl".into() },
         Refusal::NotHolder { token: token(1) },
         Refusal::TokenNotFound { token: token(u64::MAX) },
         Refusal::WrongResource { token: token(2), asked: lock.clone(), actual: lock.clone() },
-        Refusal::TooManyClaims { limit: 3, per_caller: false },
-        Refusal::TooManyWaiters { resource: lock.clone(), limit: 4, per_caller: true },
+        Refusal::TooManyClaims { reached: reached(false) },
+        Refusal::TooManyWaiters { resource: lock.clone(), reached: reached(true) },
         Refusal::GracePeriod { remaining_ms: 5 },
         Refusal::Exhausted,
     ];

@@ -1,8 +1,21 @@
 //! Limits, the overflow of counters, and the grace period of a cluster that follows a lost one.
 
 use leasehold_core::{LeaseState, Settings};
+use leasehold_types::LeaseTime;
 
 use crate::support::tell::*;
+
+#[test]
+fn a_refusal_names_the_setting_for_one_client_if_that_is_the_smaller_limit() {
+    let settings = Settings { claims_per_client_max: 2, waiters_per_client_max: 0, ..settings() };
+    let refused = [
+        "TOO_MANY_WAITERS 0 per caller of waiters_per_client_max",
+        "TOO_MANY_CLAIMS 2 per caller of claims_per_client_max",
+    ];
+    let mut state = LeaseState::new(settings);
+    state.apply(LeaseTime(0), &[acquire("ann"), acquire("bob@door")]);
+    check_from(state, &[(0, &[by(2, wait("cy", 9_000)), acquire("dan@gate")], &refused)]);
+}
 
 #[test]
 fn a_retry_is_answered_where_a_new_claim_is_beyond_a_bound() {
@@ -12,10 +25,10 @@ fn a_retry_is_answered_where_a_new_claim_is_beyond_a_bound() {
         &[
             (0, &[acquire("ann")], &["ann held #1 for 10000", "-> ann #1 until 10000"]),
             (0, &[wait("bob", 9_000)], &["bob waits at 1 for 10000", "-> bob queued at 1"]),
-            (0, &[by(2, wait("cy", 9_000))], &["TOO_MANY_WAITERS 1"]),
+            (0, &[by(2, wait("cy", 9_000))], &["TOO_MANY_WAITERS 1 of waiters_per_resource_max"]),
             (0, &[by(2, acquire("dan@door"))], &["dan held #2 for 10000", "-> dan #2 until 10000"]),
-            (1, &[by(2, acquire("eve@gate"))], &["TOO_MANY_CLAIMS 3"]),
-            (1, &[by(2, wait("eve", 9_000))], &["TOO_MANY_CLAIMS 3"]),
+            (1, &[by(2, acquire("eve@gate"))], &["TOO_MANY_CLAIMS 3 of claims_max"]),
+            (1, &[by(2, wait("eve", 9_000))], &["TOO_MANY_CLAIMS 3 of claims_max"]),
             (1, &[acquire("eve")], &["HELD by ann #1 for 1 and another 9999, 1 waiting"]),
             (1, &[wait("bob", 9_000)], &["bob waits at 1 for 9999"]),
             (2, &[cancel("eve"), acquire("eve@gate")], &["cancelled nothing", "ENDED cancelled"]),
@@ -31,7 +44,7 @@ fn one_caller_can_take_half_of_the_claims_and_others_find_room() {
         &[
             (0, &[acquire("ann@a")], &["ann held #1 for 10000", "-> ann #1 until 10000"]),
             (0, &[wait("bob@a", 9_000)], &["bob waits at 1 for 10000", "-> bob queued at 1"]),
-            (0, &[acquire("cy@b")], &["TOO_MANY_CLAIMS 2 per caller"]),
+            (0, &[acquire("cy@b")], &["TOO_MANY_CLAIMS 2 per caller of claims_max"]),
             (0, &[by(2, acquire("dan@b"))], &["dan held #2 for 10000", "-> dan #2 until 10000"]),
             // Every end of a claim makes room for its caller, even a Cancel by another caller.
             (1, &[by(2, cancel("bob"))], &["cancelled a waiter", "-> bob cancelled"]),
@@ -49,7 +62,11 @@ fn one_caller_can_take_half_of_a_queue_and_others_still_join_it() {
             (0, &[by(2, acquire("ann"))], &["ann held #1 for 10000", "-> ann #1 until 10000"]),
             (0, &[wait("bob", 9_000)], &["bob waits at 1 for 10000", "-> bob queued at 1"]),
             (0, &[wait("cy", 9_000)], &["cy waits at 2 for 10000", "-> cy queued at 2"]),
-            (0, &[wait("dan", 9_000)], &["TOO_MANY_WAITERS 2 per caller"]),
+            (
+                0,
+                &[wait("dan", 9_000)],
+                &["TOO_MANY_WAITERS 2 per caller of waiters_per_resource_max"],
+            ),
             (0, &[by(2, wait("eve", 9_000))], &["eve waits at 3 for 10000", "-> eve queued at 3"]),
             (1, &[release("lock", 1)], &["released", "-> ann released", "-> bob #2 until 10000"]),
             // Bob has the lease now, so he no longer counts as a waiter.

@@ -344,7 +344,7 @@ fn all_notes_together_have_a_limit_and_one_caller_may_use_half_of_it() {
             .iter()
             .all(|outcome| { matches!(outcome.answer, leasehold_core::Answer::Claim(_)) })
     );
-    let refused = format!("TOO_MANY_NOTES {HALF} per caller");
+    let refused = format!("TOO_MANY_NOTES {HALF} per caller of note_bytes_max");
     let refused = refused.as_str();
     check_from(
         state,

@@ -6,8 +6,8 @@ use leasehold_core::{
     Settings, Standing,
 };
 use leasehold_types::{
-    Caller, EndReason, FencingToken, HeldBy, Holder, LeaseKind, LeaseTime, LeaseTtl, Note, Refusal,
-    RequestId, ResourceName, Revision, Terms,
+    Caller, EndReason, FencingToken, HeldBy, Holder, LeaseKind, LeaseTime, LeaseTtl, LimitReached,
+    Note, Refusal, RequestId, ResourceName, Revision, Terms,
 };
 
 #[derive(Clone, Debug)]
@@ -457,23 +457,22 @@ impl Model {
         }
         let own: Vec<_> =
             self.claims.iter().filter(|claim| claim.caller == acquire.caller).collect();
-        let limit = self.settings.claims_max;
-        if self.claims.len() as u64 >= limit {
-            return Err(Refusal::TooManyClaims { limit, per_caller: false });
+        let limits = [
+            ("claims_max", self.settings.claims_max),
+            ("claims_per_client_max", self.settings.claims_per_client_max),
+        ];
+        let used = [self.claims.len() as u64, own.len() as u64];
+        if let Some(reached) = reached(limits, used, "claims") {
+            return Err(Refusal::TooManyClaims { reached });
         }
-        let half = (limit / 2 + limit % 2).min(self.settings.claims_per_client_max);
-        if own.len() as u64 >= half {
-            return Err(Refusal::TooManyClaims { limit: half, per_caller: true });
-        }
-        let limit = self.settings.waiters_per_resource_max;
-        let half = (limit / 2 + limit % 2).min(self.settings.waiters_per_client_max);
+        let limits = [
+            ("waiters_per_resource_max", self.settings.waiters_per_resource_max),
+            ("waiters_per_client_max", self.settings.waiters_per_client_max),
+        ];
         let waits = |claim: &&&ModelClaim| claim.resource == acquire.resource && claim.waits();
-        let own = own.iter().filter(waits).count() as u64;
-        if must_wait && (queue >= limit || own >= half) {
-            let per_caller = queue < limit;
-            let limit = if per_caller { half } else { limit };
-            let resource = acquire.resource.clone();
-            return Err(Refusal::TooManyWaiters { resource, limit, per_caller });
+        let used = [queue, own.iter().filter(waits).count() as u64];
+        if must_wait && let Some(reached) = reached(limits, used, "waiting claims") {
+            return Err(Refusal::TooManyWaiters { resource: acquire.resource.clone(), reached });
         }
         let ttl = acquire.ttl.max(self.settings.ttl_min).as_ms();
         let ttl_first = if must_wait { ttl.min(30_000) } else { ttl };
@@ -626,4 +625,17 @@ fn due(claim: &ModelClaim) -> u64 {
 
 pub(crate) fn token_of(claim: &ModelClaim) -> Option<FencingToken> {
     claim.lease.and_then(|(token, _)| FencingToken::new(token))
+}
+
+/// The limit for all callers if it is reached, or else the smaller one of the two for one caller.
+fn reached(
+    [(name, max), (own_name, own_max)]: [(&'static str, u64); 2],
+    [all, own]: [u64; 2],
+    unit: &'static str,
+) -> Option<LimitReached> {
+    let mut of_caller = [(own_name, own_max, own, true), (name, max / 2 + max % 2, own, true)];
+    of_caller.sort_by_key(|(_, limit, ..)| *limit);
+    let mut limits = [(name, max, all, false)].into_iter().chain(of_caller);
+    let (name, limit, _, per_caller) = limits.find(|(_, limit, used, _)| used >= limit)?;
+    Some(LimitReached { name: name.into(), limit, unit: unit.into(), per_caller })
 }

@@ -248,12 +248,12 @@ fn refusal(refusal: &Refusal) -> String {
             format!("{reason} #{token}")
         }
         Refusal::WrongResource { actual, .. } => format!("{reason} of {actual}"),
-        Refusal::TooManyClaims { limit, per_caller }
-        | Refusal::TooManyNotes { limit, per_caller }
-        | Refusal::TooManyWaiters { limit, per_caller, .. } => match per_caller {
-            true => format!("{reason} {limit} per caller"),
-            false => format!("{reason} {limit}"),
-        },
+        Refusal::TooManyClaims { reached }
+        | Refusal::TooManyNotes { reached }
+        | Refusal::TooManyWaiters { reached, .. } => {
+            let whose = if reached.per_caller { " per caller" } else { "" };
+            format!("{reason} {}{whose} of {}", reached.limit, reached.name)
+        }
         Refusal::GracePeriod { remaining_ms } => format!("{reason} {remaining_ms}"),
         Refusal::TtlTooLong { ttl_max_ms, .. } => format!("{reason} {ttl_max_ms}"),
         Refusal::WaitOver | Refusal::Exhausted => reason.into(),
