@@ -70,12 +70,10 @@ impl GrantKeys {
     /// Whether one of the keys made this proof, for this grant.
     pub fn confirm(&self, grant: &Grant<'_>, presented: &GrantProof) -> bool {
         let (id, _) = presented.as_bytes().split_at(size_of::<KeyId>());
-        let known = self.0.iter().filter(|(own, _)| own == id);
+        let mut known = self.0.iter().filter(|(own, _)| own == id);
         // The comparison takes the same time for every wrong proof, so that nobody can guess a
         // proof byte by byte.
-        known
-            .into_iter()
-            .any(|(id, key)| proof(*id, key, grant).as_bytes().ct_eq(presented.as_bytes()).into())
+        known.any(|(id, key)| proof(*id, key, grant).as_bytes().ct_eq(presented.as_bytes()).into())
     }
 }
 

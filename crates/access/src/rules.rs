@@ -118,7 +118,7 @@ impl Rules {
     /// The first rule that lets `principal` do this.
     pub fn deciding(&self, principal: &Principal, right: Right, scope: Scope<'_>) -> Option<&Rule> {
         self.rules.iter().find(|rule| {
-            (scope == Scope::Anything && !rule.may.is_empty() || rule.may.contains(&right))
+            (scope == Scope::Anything || rule.may.contains(&right))
                 && rule.resources.iter().any(|resources| scope.is_within(resources))
                 && rule.principals.iter().any(|pattern| pattern.matches(principal))
         })

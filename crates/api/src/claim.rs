@@ -91,14 +91,13 @@ pub fn proof_to_wire(proof: GrantProof) -> Bytes {
 
 /// Converts a claim, waiting or held, to its protobuf message.
 pub fn claim_from_answer(claim: &ClaimAnswer) -> pb::Claim {
-    let standing = match (lease_from_answer(claim), claim.standing) {
-        (Some(lease), _) => pb::claim::Standing::Lease(lease),
-        (None, Standing::Waiting { place }) => {
-            pb::claim::Standing::Waiting(waiting_from_answer(claim, place))
+    let standing = match claim.standing {
+        Standing::Held { .. } => lease_from_answer(claim).map(pb::claim::Standing::Lease),
+        Standing::Waiting { place } => {
+            Some(pb::claim::Standing::Waiting(waiting_from_answer(claim, place)))
         }
-        (None, Standing::Held { .. }) => unreachable!("a held claim is a lease"),
     };
-    pb::Claim { standing: Some(standing) }
+    pb::Claim { standing }
 }
 
 /// Converts a claim that waits at this place in the queue.
@@ -170,23 +169,14 @@ fn valid_for_from_wire(raw: Option<&prost_types::Duration>) -> Result<u64, BadFi
 
 /// Converts an event to its protobuf message, without the claim's request id.
 pub fn event_to_wire(event: &Event) -> pb::Event {
-    let (kind, token, ttl) = match &event.kind {
-        EventKind::Granted { token, ttl, .. } => {
-            (pb::EventKind::Granted, token.get(), Some(duration_from_ms(ttl.as_ms())))
-        }
-        EventKind::Queued { ttl, .. } => {
-            (pb::EventKind::Queued, 0, Some(duration_from_ms(ttl.as_ms())))
-        }
-        EventKind::NoteSet { token } => {
-            (pb::EventKind::NoteSet, token.map_or(0, FencingToken::get), None)
-        }
-        EventKind::Ended { token, why } => {
-            let kind = match why {
-                EndReason::Released | EndReason::Cancelled => pb::EventKind::Released,
-                EndReason::Expired | EndReason::WaitOver => pb::EventKind::Expired,
-            };
-            (kind, token.map_or(0, FencingToken::get), None)
-        }
+    let (kind, token, ttl) = match event.kind {
+        EventKind::Granted { token, ttl, .. } => (pb::EventKind::Granted, Some(token), Some(ttl)),
+        EventKind::Queued { ttl, .. } => (pb::EventKind::Queued, None, Some(ttl)),
+        EventKind::NoteSet { token } => (pb::EventKind::NoteSet, token, None),
+        EventKind::Ended { token, why } => match why {
+            EndReason::Released | EndReason::Cancelled => (pb::EventKind::Released, token, None),
+            EndReason::Expired | EndReason::WaitOver => (pb::EventKind::Expired, token, None),
+        },
     };
     let has_note = matches!(event.kind, EventKind::Granted { .. } | EventKind::NoteSet { .. });
     let (lease_kind, slots) = kind_to_wire(event.lease_kind);
@@ -197,8 +187,8 @@ pub fn event_to_wire(event: &Event) -> pb::Event {
         holder: event.holder.as_str().to_owned(),
         request_id: Bytes::new(),
         claim: claim_number(event.request.as_bytes()),
-        token,
-        ttl,
+        token: token.map_or(0, FencingToken::get),
+        ttl: ttl.map(|ttl| duration_from_ms(ttl.as_ms())),
         lease_kind,
         slot: event.slot,
         note: if has_note { event.note.as_str().to_owned() } else { String::new() },

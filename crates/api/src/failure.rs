@@ -82,24 +82,17 @@ impl Failure {
 
 /// Whether connecting failed. If so, the call cannot have arrived.
 pub fn could_not_connect(status: &Status) -> bool {
-    let mut cause = status.source();
-    while let Some(error) = cause {
-        if error.is::<tonic::ConnectError>() {
-            return true;
-        }
-        cause = error.source();
-    }
-    false
+    causes(status).any(|cause| cause.is::<tonic::ConnectError>())
+}
+
+fn causes(status: &Status) -> impl Iterator<Item = &(dyn Error + 'static)> {
+    std::iter::successors(status.source(), |&cause| cause.source())
 }
 
 /// The message of a status, with the innermost cause of a broken connection, which the message
 /// itself leaves out.
 pub fn status_text(status: &Status) -> String {
-    let mut cause = status.source();
-    while let Some(deeper) = cause.and_then(Error::source) {
-        cause = Some(deeper);
-    }
-    match cause.map(ToString::to_string) {
+    match causes(status).last().map(ToString::to_string) {
         Some(cause) if !status.message().contains(&cause) => {
             format!("{}: {cause}", status.message())
         }

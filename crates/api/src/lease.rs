@@ -182,14 +182,7 @@ impl TryFrom<pb::ListRequest> for CheckedList {
 
     fn try_from(raw: pb::ListRequest) -> Result<Self, BadField> {
         let pb::ListRequest { prefix, page_size, page_token } = raw;
-        let after = match page_token.as_str() {
-            "" => None,
-            token => Some(ResourceName::new(token).map_err(|bad| BadField {
-                field: "page_token".into(),
-                allowed: "an empty text, or the next_page_token of the previous page".into(),
-                ..bad
-            })?),
-        };
+        let after = checked_page_token(&page_token, ResourceName::new)?;
         let prefix = checked_prefix(prefix, PREFIX_BYTES_MAX)?;
         Ok(Self { prefix, page_size: checked_page_size(page_size)?, after })
     }
@@ -201,6 +194,16 @@ pub(crate) fn checked_prefix(prefix: String, bytes_max: usize) -> Result<String,
         return Err(BadField::new("prefix", format!("{} bytes", prefix.len()), allowed));
     }
     Ok(prefix)
+}
+
+/// Checks a page token, which is the last name or key of the previous page. `None` if it is empty.
+pub(crate) fn checked_page_token<T>(
+    token: &str,
+    check: impl FnOnce(&str) -> Result<T, BadField>,
+) -> Result<Option<T>, BadField> {
+    let allowed = "an empty text, or the next_page_token of the previous page";
+    let after = (!token.is_empty()).then(|| check(token)).transpose();
+    after.map_err(|bad| BadField::new("page_token", bad.got, allowed))
 }
 
 pub(crate) fn checked_page_size(page_size: u32) -> Result<usize, BadField> {

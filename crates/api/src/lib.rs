@@ -29,7 +29,7 @@ pub use lease::{
     RENEW_ITEMS_MAX, acquire_from_wire, renew_from_wire,
 };
 pub use problem::Problem;
-pub use sealed::{SealedCodec, Sealer, Unsealer, seal, unseal};
+pub use sealed::{SealedCodec, seal, unseal};
 
 /// The generated code, one module for each proto package. `leasehold.peer.v1` is only for calls
 /// between nodes; the others are public.

@@ -46,23 +46,19 @@ where
 {
     type Encode = E;
     type Decode = D;
-    type Encoder = Sealer<E>;
-    type Decoder = Unsealer<D>;
+    type Encoder = Self;
+    type Decoder = Self;
 
-    fn encoder(&mut self) -> Sealer<E> {
-        Sealer(PhantomData)
+    fn encoder(&mut self) -> Self {
+        Self::default()
     }
 
-    fn decoder(&mut self) -> Unsealer<D> {
-        Unsealer(PhantomData)
+    fn decoder(&mut self) -> Self {
+        Self::default()
     }
 }
 
-/// Encodes messages with checksums.
-#[derive(Debug)]
-pub struct Sealer<E>(PhantomData<E>);
-
-impl<E: Message> Encoder for Sealer<E> {
+impl<E: Message, D> Encoder for SealedCodec<E, D> {
     type Item = E;
     type Error = Status;
 
@@ -72,11 +68,7 @@ impl<E: Message> Encoder for Sealer<E> {
     }
 }
 
-/// Decodes messages and verifies their checksums.
-#[derive(Debug)]
-pub struct Unsealer<D>(PhantomData<D>);
-
-impl<D: Message + Default> Decoder for Unsealer<D> {
+impl<E, D: Message + Default> Decoder for SealedCodec<E, D> {
     type Item = D;
     type Error = Status;
 

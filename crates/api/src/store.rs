@@ -7,7 +7,7 @@ use leasehold_types::{
     WRITE_BYTES_MAX, check_text,
 };
 
-use crate::lease::{checked_page_size, checked_prefix};
+use crate::lease::{checked_page_size, checked_page_token, checked_prefix};
 use crate::pb::store::v1 as pb;
 
 impl TryFrom<pb::WriteRequest> for CheckedWrite {
@@ -114,14 +114,7 @@ impl TryFrom<pb::ListRequest> for CheckedStoreList {
             proof: _,
             database_id: _,
         } = raw;
-        let after = match page_token.is_empty() {
-            true => None,
-            false => Some(checked_key(page_token).map_err(|bad| BadField {
-                field: "page_token".into(),
-                allowed: "an empty text, or the next_page_token of the previous page".into(),
-                ..bad
-            })?),
-        };
+        let after = checked_page_token(&page_token, |key| checked_key(key.to_owned()))?;
         Ok(Self {
             resource: ResourceName::new(&resource)?,
             prefix: checked_prefix(prefix, KEY_BYTES_MAX)?,

@@ -65,10 +65,6 @@ impl Claims {
         self.slab.iter()
     }
 
-    pub(crate) fn freeze(&self) -> ClaimSlab {
-        self.slab.freeze()
-    }
-
     pub(crate) fn with_request(&self, request: &RequestId) -> Option<Handle> {
         self.by_request.find(&self.slab, request)
     }

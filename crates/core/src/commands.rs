@@ -142,7 +142,7 @@ impl LeaseState {
             caller: acquire.caller,
             age: self.counters.revision,
             ttl_asked: acquire.ttl,
-            ttl: self.settings.clamp_ttl(acquire.ttl),
+            ttl: acquire.ttl.max(self.settings.ttl_min),
             deadline: self.counters.now,
             extra: Extra::of(&acquire.terms, slot, 0),
             phase,

@@ -102,12 +102,6 @@ impl Memory {
         Some(self.ids.get(handle).id.why)
     }
 
-    /// The id that is forgotten next if the memory is full: the oldest id of the largest share.
-    pub(crate) fn next_to_go(&self) -> Option<&EndedId> {
-        let list = self.shares.get(&self.largest_share()?)?;
-        Some(&self.ids.get(list.oldest).id)
-    }
-
     fn largest_share(&self) -> Option<Share> {
         let (first, second) = match self.cancelled_len * CANCELLED_PART > self.len() {
             true => (&self.cancelled, &self.claims),
@@ -245,10 +239,8 @@ impl FrozenMemory {
 }
 
 fn in_order(ids: &Ids, oldest: Option<Handle>) -> impl Iterator<Item = &EndedId> {
-    let link = core::iter::successors(oldest.map(|handle| ids.get(handle)), |link| {
-        link.after.map(|handle| ids.get(handle))
-    });
-    link.map(|link| &link.id)
+    let handles = core::iter::successors(oldest, |handle| ids.get(*handle).after);
+    handles.map(|handle| &ids.get(handle).id)
 }
 
 #[cfg(test)]

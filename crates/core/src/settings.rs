@@ -5,7 +5,7 @@ use alloc::format;
 use leasehold_types::{BadField, LeaseTtl};
 
 /// The limits of a cluster. They are replicated with the state and kept in every snapshot, because
-/// `apply` depends on them: if two nodes clamped a ttl differently, their states would differ.
+/// `apply` depends on them: if two nodes had different limits, their states would differ.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
     /// Claims in total, waiting and held: 1 to 100,000,000. One caller may have half of them.
@@ -109,10 +109,6 @@ impl Settings {
         }
         Ok(())
     }
-
-    pub(crate) fn clamp_ttl(&self, asked: LeaseTtl) -> LeaseTtl {
-        asked.clamp(self.ttl_min, self.ttl_max)
-    }
 }
 
 fn within(field: &'static str, value: u64, least: u64, most: u64) -> Result<(), BadField> {
@@ -180,12 +176,5 @@ mod tests {
         assert_eq!(refused(|settings| settings.stamp_interval_ms = 0).field, "stamp_interval_ms");
         let hasty = refused(|settings| settings.ttl_min = ttl(3));
         assert_eq!(hasty.field, "stamp_interval_ms");
-    }
-
-    #[test]
-    fn a_wish_is_clamped_to_what_the_cluster_allows() {
-        let settings = Settings { ttl_max: ttl(5_000), ..Settings::default() };
-        let clamped = [1, 1_000, 3_000, 5_000, 5_001].map(|ms| settings.clamp_ttl(ttl(ms)).as_ms());
-        assert_eq!(clamped, [1_000, 1_000, 3_000, 5_000, 5_000]);
     }
 }

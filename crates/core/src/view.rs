@@ -91,20 +91,6 @@ impl LeaseState {
         self.memory.len()
     }
 
-    /// How long ended request ids are remembered at present, in ms of lease time:
-    /// [`Settings::ended_memory_ms`], or less while the memory is full. In that case, the result is
-    /// the time for the caller with the most ids, and the ids of other callers are remembered
-    /// longer. If the time is shorter than the time for which clients retry, a delayed copy of an
-    /// `Acquire` can claim the resource again.
-    pub fn ended_memory_reach_ms(&self) -> u64 {
-        match self.memory.next_to_go() {
-            Some(oldest) if self.memory.len() as u64 >= self.settings.ended_memory_max => {
-                self.counters.now.since_ms(oldest.at)
-            }
-            _ => self.settings.ended_memory_ms,
-        }
-    }
-
     /// The lease time at which the next claim is due, by its deadline or by the end of its wait.
     /// The leader proposes a `Pulse` when its lease clock reaches this time. If the last entry left
     /// overdue claims behind, this time has already passed.

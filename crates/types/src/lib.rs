@@ -36,9 +36,8 @@ pub use fault::Fault;
 pub use limit_reached::LimitReached;
 pub use members::{Address, NodeId};
 pub use names::{
-    CLUSTER_ID_BYTES_MAX, ClusterId, GrantProof, HOLDER_BYTES_MAX, Holder, NOTE_BYTES_MAX, Name,
-    Note, RESOURCE_NAME_BYTES_MAX, RequestId, ResourceName, SEMAPHORE_NAME_BYTES_MAX,
-    resource_of_slot,
+    CLUSTER_ID_BYTES_MAX, ClusterId, GrantProof, Holder, NOTE_BYTES_MAX, Name, Note,
+    RESOURCE_NAME_BYTES_MAX, RequestId, ResourceName, SEMAPHORE_NAME_BYTES_MAX, resource_of_slot,
 };
 pub use numbers::{FencingToken, LeaseTime, LeaseTtl, LockDelay, Revision, WaitLimit};
 pub use other_refusals::{AccessRefusal, MembersRefusal, StoreRefusal, WatchRefusal};

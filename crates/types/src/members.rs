@@ -9,6 +9,7 @@ use core::net::{IpAddr, Ipv6Addr};
 
 use crate::BadField;
 use crate::table::{Fact, Facts, FindFact};
+use crate::text::show_as_text;
 
 /// The id of a lease node, 1 or more. It is drawn with the node's disk, so an emptied disk makes
 /// another node.
@@ -93,17 +94,7 @@ fn is_port(port: &str) -> bool {
     port.bytes().all(|byte| byte.is_ascii_digit()) && port.parse::<u16>().is_ok_and(|port| port > 0)
 }
 
-impl fmt::Display for Address {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl fmt::Debug for Address {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?}", &*self.0)
-    }
-}
+show_as_text!(Address);
 
 /// The address is only a hint, so an invalid one reads as `None`.
 impl Fact for Option<Address> {

@@ -1,18 +1,18 @@
 //! Cluster ids, resource names, holders and request ids.
 
 use alloc::format;
-use alloc::string::String;
 use alloc::sync::Arc;
 use core::borrow::Borrow;
 use core::fmt;
 
-use crate::{BadField, check_text, from_hex};
+use crate::BadField;
+use crate::text::{check_text, from_hex, has_byte, show_as_text};
 
 /// Longest resource name, in bytes of UTF-8.
 pub const RESOURCE_NAME_BYTES_MAX: usize = 256;
 
 /// Longest holder, in bytes of UTF-8.
-pub const HOLDER_BYTES_MAX: usize = 256;
+const HOLDER_BYTES_MAX: usize = 256;
 
 /// Longest note, in bytes of UTF-8.
 pub const NOTE_BYTES_MAX: usize = 1_024;
@@ -122,7 +122,7 @@ impl ResourceName {
 /// name of a slot.
 pub fn resource_of_slot(name: &str) -> Option<&str> {
     // Fast path: many names end in digits, but few have this character.
-    crate::text::has_byte(name, b'#').then_some(())?;
+    has_byte(name, b'#').then_some(())?;
     let digits = name.bytes().rev().take_while(u8::is_ascii_digit).count();
     name[..name.len() - digits].strip_suffix('#').filter(|_| digits > 0)
 }
@@ -218,7 +218,7 @@ impl core::str::FromStr for RequestId {
 
     fn from_str(text: &str) -> Result<Self, BadField> {
         let bad = || BadField::new("request_id", format!("{text:?}"), "32 hexadecimal digits");
-        crate::from_hex(text).map(Self).ok_or_else(bad)
+        from_hex(text).map(Self).ok_or_else(bad)
     }
 }
 
@@ -293,41 +293,13 @@ impl fmt::Debug for GrantProof {
     }
 }
 
-macro_rules! text {
-    ($name:ident) => {
-        impl fmt::Display for $name {
-            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str(self.as_str())
-            }
-        }
-        impl fmt::Debug for $name {
-            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                write!(f, "{:?}", self.as_str())
-            }
-        }
-    };
+impl Borrow<str> for ResourceName {
+    fn borrow(&self) -> &str {
+        &self.0
+    }
 }
-macro_rules! checked_text {
-    ($name:ident) => {
-        text!($name);
-        impl Borrow<str> for $name {
-            fn borrow(&self) -> &str {
-                &self.0
-            }
-        }
-        impl TryFrom<String> for $name {
-            type Error = BadField;
-            fn try_from(text: String) -> Result<Self, BadField> {
-                Self::new(&text)
-            }
-        }
-    };
-}
-text!(Name);
-checked_text!(ClusterId);
-checked_text!(ResourceName);
-checked_text!(Holder);
-text!(Note);
+
+show_as_text!(ClusterId, Name, ResourceName, Holder, Note);
 
 #[cfg(test)]
 mod tests {

@@ -1,5 +1,7 @@
 //! The encoding of the types that client and server share.
 
+use alloc::vec::Vec;
+
 use leasehold_types::{
     Caller, EndReason, FencingToken, Holder, LeaseKind, LeaseTime, LeaseTtl, LockDelay, Note,
     RequestId, ResourceName, Revision, SlotCount, Terms, WaitLimit,
@@ -64,16 +66,16 @@ impl Field for Caller {
     }
 }
 
-impl Field for Option<Caller> {
+impl<F: Field> Field for Option<F> {
     fn write(&self, writer: &mut Writer) {
         writer.flag(self.is_some());
-        if let Some(caller) = self {
-            writer.field(caller);
+        if let Some(field) = self {
+            writer.field(field);
         }
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        reader.flag("caller")?.then(|| reader.field()).transpose()
+        reader.flag("optional value")?.then(|| reader.field()).transpose()
     }
 }
 
@@ -253,10 +255,7 @@ impl Reader<'_> {
         F::read(self)
     }
 
-    pub(crate) fn fields<F: Field>(
-        &mut self,
-        what: &'static str,
-    ) -> Result<alloc::vec::Vec<F>, DecodeError> {
+    pub(crate) fn fields<F: Field>(&mut self, what: &'static str) -> Result<Vec<F>, DecodeError> {
         self.list(what, F::BYTES_MIN, F::read)
     }
 }

@@ -54,11 +54,9 @@ impl Field for Answer {
                 writer.fields(items);
             }
             Self::Released { was_held } => writer.bytes(&[3, u8::from(*was_held)]),
-            Self::Cancelled { ended: None } => writer.bytes(&[4, 0]),
-            Self::Cancelled { ended: Some(None) } => writer.bytes(&[4, 1]),
-            Self::Cancelled { ended: Some(Some(token)) } => {
-                writer.bytes(&[4, 2]);
-                writer.field(token);
+            Self::Cancelled { ended } => {
+                writer.byte(4);
+                writer.field(ended);
             }
             Self::Pulsed => writer.byte(5),
             Self::Refused(refusal) => {
@@ -78,14 +76,7 @@ impl Field for Answer {
             1 => Self::Claim(reader.field()?),
             2 => Self::Renewed(reader.fields("renewed items")?),
             3 => Self::Released { was_held: reader.flag("was_held")? },
-            4 => Self::Cancelled {
-                ended: match reader.byte("cancelled claim")? {
-                    0 => None,
-                    1 => Some(None),
-                    2 => Some(Some(reader.field()?)),
-                    other => return Err(bad("cancelled claim", other)),
-                },
-            },
+            4 => Self::Cancelled { ended: reader.field()? },
             5 => Self::Pulsed,
             6 => Self::Refused(reader.field()?),
             7 => Self::Configured { done: reader.flag("configured")? },

@@ -6,7 +6,7 @@
 
 use alloc::vec::Vec;
 
-use leasehold_types::{BadField, LeaseKind, LeaseTime};
+use leasehold_types::{LeaseKind, LeaseTime};
 
 use crate::bytes::codec::{DecodeError, Document, Reader, Writer, bad};
 use crate::bytes::fields::{Field, read_slot, write_slot};
@@ -50,7 +50,7 @@ impl LeaseState {
             version: self.version,
             settings: self.settings.clone(),
             counters: self.counters.clone(),
-            claims: self.claims.freeze(),
+            claims: self.claims.slab.freeze(),
             ended: self.memory.freeze(),
         }
     }
@@ -154,15 +154,14 @@ impl Field for Settings {
             stamp_interval_ms: reader.number("stamp_interval_ms")?,
             ends_per_entry: reader.number("ends_per_entry")?,
         };
-        let refused = |why: BadField| bad("settings", why);
-        settings.check().map_err(refused).map(|()| settings)
+        settings.check().map_err(|why| bad("settings", why)).map(|()| settings)
     }
 }
 
 impl Field for Counters {
     fn write(&self, writer: &mut Writer) {
         writer.field(&self.now);
-        writer.byte(u8::from(self.ends_left.is_some()));
+        writer.flag(self.ends_left.is_some());
         if let Some((due, age)) = &self.ends_left {
             writer.field(due);
             writer.field(age);
@@ -179,10 +178,9 @@ impl Field for Counters {
         }
         Ok(Self {
             now,
-            ends_left: match reader.byte("ends_left")? {
-                0 => None,
-                1 => Some((reader.field()?, reader.field()?)),
-                other => return Err(bad("ends_left", other)),
+            ends_left: match reader.flag("ends_left")? {
+                true => Some((reader.field()?, reader.field()?)),
+                false => None,
             },
             revision: reader.field()?,
             next_token: reader.field()?,
@@ -260,11 +258,11 @@ impl Field for Phase {
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(match reader.byte("standing")? {
+        Ok(match reader.byte("phase")? {
             1 => Self::Waiting { since: reader.field()?, until: reader.field()? },
             2 => Self::Held { token: reader.field()?, since: reader.field()? },
             3 => Self::InLockDelay { token: reader.field()?, until: reader.field()? },
-            other => return Err(bad("standing", other)),
+            other => return Err(bad("phase", other)),
         })
     }
 }

@@ -112,8 +112,7 @@ impl Twins {
         assert!(self.restored.snapshot() == bytes, "a restart changes the bytes at {at:?}");
         let views = |state: &LeaseState| {
             let crowds = CROWDED.map(|resource| state.crowd(resource, usize::MAX));
-            let memory = (state.ended_len(), state.ended_memory_reach_ms());
-            (all_pages(state), crowds, memory, state.next_deadline())
+            (all_pages(state), crowds, state.ended_len(), state.next_deadline())
         };
         assert!(views(&self.restored) == views(state), "a restart changes a read at {at:?}");
         check_backup(state);

@@ -77,7 +77,7 @@ fn check_state(mut state: LeaseState, size: usize) -> Result<(), String> {
         let resources = state.list("", None, usize::MAX);
         let crowd = |name: &str| state.crowd(name, usize::MAX);
         let crowds: Vec<_> = resources.iter().map(|one| crowd(one.resource.as_str())).collect();
-        (state.snapshot(), resources, crowds, state.ended_len(), state.ended_memory_reach_ms())
+        (state.snapshot(), resources, crowds, state.ended_len())
     };
     if reads(&restored) != reads(&state) {
         return Err("the restored state differs from the original".to_owned());
