@@ -8,7 +8,8 @@ use leasehold_types::{BadField, LeaseTtl};
 /// `apply` depends on them: if two nodes had different limits, their states would differ.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// Claims in total, waiting and held: 1 to 100,000,000. One caller may have half of them.
+    /// Claims in total, waiting, held and in lock-delay: 1 to 100,000,000. One caller may have half
+    /// of them.
     pub claims_max: u64,
     /// Waiting claims on one resource: 0 (no waiting) to 100,000,000. One caller may have half of
     /// them.

@@ -18,7 +18,7 @@ pub struct Summary {
     pub next_token: FencingToken,
     /// For how much longer clients of an even earlier cluster may hold leases, in ms.
     pub grace_period_ms: u64,
-    /// Number of live claims, waiting and held.
+    /// Number of claims that count against `claims_max`: waiting, held or in lock-delay.
     pub claims: u64,
     /// The claims with the longest ttls, the longest first.
     pub longest: Vec<LongLease>,

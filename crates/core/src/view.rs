@@ -81,7 +81,7 @@ impl LeaseState {
         &self.settings
     }
 
-    /// Number of live claims, waiting and held.
+    /// Number of claims that count against `claims_max`: waiting, held or in lock-delay.
     pub fn claims_len(&self) -> usize {
         self.claims.len()
     }
