@@ -10,9 +10,6 @@ use serde::de::DeserializeOwned;
 pub struct BadToml(String);
 
 /// Parses a TOML file.
-///
-/// # Errors
-/// [`BadToml`].
 pub fn from_toml<T: DeserializeOwned>(text: &str) -> Result<T, BadToml> {
     toml::from_str(text).map_err(|error| {
         let message = without_value(error.message());

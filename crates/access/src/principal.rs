@@ -47,10 +47,7 @@ impl Principal {
     pub const ANONYMOUS: Self = Self(None);
 
     /// The owner of a certificate: the first URI in it, else the first DNS name, else the common
-    /// name. The caller must have verified the certificate.
-    ///
-    /// # Errors
-    /// [`BadCertificate`].
+    /// name. This function does not verify the certificate.
     pub fn of_certificate(certificate: &CertificateDer<'_>) -> Result<Self, BadCertificate> {
         let read = EndEntityCert::try_from(certificate)
             .map_err(|error| BadCertificate::Unreadable(error.to_string()))?;
@@ -118,9 +115,6 @@ pub struct Pattern(String);
 impl Pattern {
     /// Reads a pattern: a name with its source, which may end with `*`. `*` alone matches all
     /// clients that have proven a name, and no anonymous ones.
-    ///
-    /// # Errors
-    /// [`BadField`] as for a principal.
     pub fn new(text: &str) -> Result<Self, BadField> {
         if text != "*" && text != ANONYMOUS {
             check_source(text)?;

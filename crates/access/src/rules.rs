@@ -78,9 +78,6 @@ struct RawBearer {
 
 impl Rules {
     /// Reads an access file.
-    ///
-    /// # Errors
-    /// [`BadRules`].
     pub fn read(file: &[u8]) -> Result<Self, BadRules> {
         let RawFile { rule, bearer } = crate::from_toml(std::str::from_utf8(file)?)?;
         let rules = rule.into_iter().zip(1..).map(|(raw, number)| {

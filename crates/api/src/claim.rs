@@ -116,9 +116,6 @@ pub fn waiting_from_answer(claim: &ClaimAnswer, place: u64) -> pb::Waiting {
 }
 
 /// Converts a claim, waiting or held, from its protobuf message.
-///
-/// # Errors
-/// [`BadField`] for an invalid claim, which no Leasehold server sends.
 pub fn answer_from_claim(claim: &pb::Claim) -> Result<ClaimAnswer, BadField> {
     match &claim.standing {
         Some(pb::claim::Standing::Lease(lease)) => answer_from_lease(lease),
@@ -138,9 +135,6 @@ pub fn answer_from_claim(claim: &pb::Claim) -> Result<ClaimAnswer, BadField> {
 }
 
 /// Converts a lease from its protobuf message.
-///
-/// # Errors
-/// [`BadField`] for an invalid lease, which no Leasehold server sends.
 pub fn answer_from_lease(lease: &pb::Lease) -> Result<ClaimAnswer, BadField> {
     Ok(ClaimAnswer {
         resource: ResourceName::new(&lease.resource)?,

@@ -19,9 +19,6 @@ const LIST_PAGE_MAX: u32 = 1_000;
 
 /// Checks an Acquire request. The server determines the `caller` itself, because a client could put
 /// a false one into the message.
-///
-/// # Errors
-/// [`BadField`] naming the first field that is not valid.
 pub fn acquire_from_wire(raw: pb::AcquireRequest, caller: Caller) -> Result<Acquire, BadField> {
     let pb::AcquireRequest {
         resource,
@@ -73,9 +70,6 @@ fn claimable(name: &str, kind: LeaseKind) -> Result<ResourceName, BadField> {
 }
 
 /// Checks a renewal. `caller` is the client that sent it.
-///
-/// # Errors
-/// [`BadField`] naming the first field that is not valid.
 pub fn renew_from_wire(raw: pb::RenewRequest, caller: Caller) -> Result<Renew, BadField> {
     let pb::RenewRequest { tokens, request_ids } = raw;
     let count = tokens.len() + request_ids.len();

@@ -53,8 +53,7 @@ impl LeaseState {
     /// The state of a new cluster.
     ///
     /// # Panics
-    /// If the settings do not pass [`Settings::check`]. Callers must check them where they read
-    /// them.
+    /// If the settings do not pass [`Settings::check`]. Check them where they are read.
     pub fn new(settings: Settings) -> Self {
         settings.check().expect("settings are checked where they are read");
         let counters = Counters {

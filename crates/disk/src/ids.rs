@@ -4,10 +4,10 @@ use std::fmt;
 
 use leasehold_types::NodeId;
 
-/// 128 random bits that identify one data directory for ever. The caller supplies them.
+/// 128 random bits that identify one data directory for ever.
 ///
 /// 53 of the bits are the id of the node that has the disk. So an emptied disk makes another node,
-/// and node ids fit into the numbers of every JSON library. The other bits are a key: a caller that
+/// and node ids fit into the numbers of every JSON library. The other bits are a key: a peer that
 /// knows them can take the node into a cluster, until the node belongs to one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct DiskId(pub [u8; 16]);
@@ -20,7 +20,7 @@ impl DiskId {
     }
 }
 
-/// 128 random bits that identify one run of a process. The caller supplies them.
+/// 128 random bits that identify one run of a process.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BootId(pub [u8; 16]);
 

@@ -17,7 +17,7 @@
 //! ([`Reached`]). At every later start, the disk must have at least as many groups.
 //!
 //! A peer keeps the number in memory, so that no message waits for a sync. It writes the number to
-//! disk whenever it writes this file. The caller decides how much of the number a crash may lose
+//! disk whenever it writes this file. The node decides how much of the number a crash may lose
 //! ([`PeerMemory::is_due`]). If a peer refuses a node because of the number, it writes the number
 //! first, so that it still refuses the node after a crash.
 //!
@@ -215,14 +215,14 @@ impl PeerMemory {
         self.seen.iter().map(|(node_id, seen)| (*node_id, &seen.start))
     }
 
-    /// The newest group that a node has synced, as far as known. The caller raises the number when
-    /// the node reports more. `None` for a node never seen.
+    /// The newest group that a node has synced, as far as known. Raise the number when the
+    /// node reports more. `None` for a node never seen.
     pub fn reached(&self, node_id: NodeId) -> Option<&Reached> {
         self.seen.get(&node_id).map(|seen| &seen.reached)
     }
 
-    /// Whether a node has synced at least `groups` groups since the memory was last written. The
-    /// caller then writes it with [`PeerMemory::persist`].
+    /// Whether a node has synced at least `groups` groups since the memory was last written.
+    /// Then write it with [`PeerMemory::persist`].
     pub fn is_due(&self, node_id: NodeId, groups: u64) -> bool {
         self.seen.get(&node_id).is_some_and(|seen| seen.reached.get() - seen.persisted >= groups)
     }

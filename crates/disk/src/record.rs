@@ -33,18 +33,18 @@ pub(crate) const SEAL: u8 = 255;
 /// One record to append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecordRef<'a> {
-    /// Chosen by the caller, `0..=RecordStream::KIND_MAX`.
+    /// What the payload is, `0..=RecordStream::KIND_MAX`.
     pub kind: u8,
     /// Up to [`RecordStream::PAYLOAD_BYTES_MAX`](crate::RecordStream::PAYLOAD_BYTES_MAX) bytes; may
     /// be empty.
     pub payload: &'a [u8],
 }
 
-/// One record of the caller's summary, see
+/// One record of the summary at the start of a segment, see
 /// [`RecordStream::append_group`](crate::RecordStream::append_group).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OwnedRecord {
-    /// Chosen by the caller, `0..=RecordStream::KIND_MAX`.
+    /// What the payload is, `0..=RecordStream::KIND_MAX`.
     pub kind: u8,
     /// Up to [`RecordStream::PAYLOAD_BYTES_MAX`](crate::RecordStream::PAYLOAD_BYTES_MAX) bytes; may
     /// be empty.
@@ -58,7 +58,7 @@ pub struct Record {
     /// [`RecordStream::remove_segments_before`](crate::RecordStream::remove_segments_before) is
     /// called with a position in a later segment.
     pub position: GroupPosition,
-    /// Chosen by the caller.
+    /// The kind, as it was appended.
     pub kind: u8,
     /// The payload, as it was appended.
     pub payload: Bytes,

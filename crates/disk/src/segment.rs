@@ -117,7 +117,7 @@ pub(crate) fn encode_marker(salt: Salt, block: MarkerBlock, synced: u64) -> [u8;
 }
 
 /// The newest intact marker: its block, and the last group that it names as synced. Panics if the
-/// segment is too short for markers, so the caller must check the head first.
+/// segment is too short for markers, so check the head first.
 pub(crate) fn newest_marker(segment: &[u8], salt: Salt) -> Option<(MarkerBlock, u64)> {
     let read = |block: MarkerBlock| {
         let at = block.offset() as usize;

@@ -100,7 +100,7 @@ impl fmt::Debug for RecordStream {
 }
 
 impl RecordStream {
-    /// Largest kind a caller may use. The stream itself uses larger ones.
+    /// Largest kind that can be appended. The stream itself uses larger ones.
     pub const KIND_MAX: u8 = 239;
     /// Largest payload of one record.
     pub const PAYLOAD_BYTES_MAX: usize = 256 << 20;
@@ -126,7 +126,7 @@ impl RecordStream {
         remove_durably(&*disk, leftovers.into_iter().map(file_name))?;
         let stream =
             Self { disk, options, oldest, segment, cursor, buffer: Vec::new(), fault: None };
-        // The caller relies on the records from here on, so the manifest must say that they are
+        // The node relies on the records from here on, so the manifest must say that they are
         // durable.
         stream.replace_manifest()?;
         let report = OpenReport {
@@ -152,8 +152,8 @@ impl RecordStream {
     /// Appends `records` as one group. All of them are durable when this returns `Ok`. After a
     /// crash before that, the stream has either all of them or none.
     ///
-    /// If the group is the first of a segment, the records of `carry` come before it. They are the
-    /// caller's summary of everything appended before (vote, purge point, commit index), so that
+    /// If the group is the first of a segment, the records of `carry` come before it. They are a
+    /// summary of everything appended before (vote, purge point, commit index), so that
     /// older segments can be removed. [`RecordStream::open`] returns them like any others, so
     /// replaying one twice must do no harm.
     ///

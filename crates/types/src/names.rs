@@ -30,9 +30,6 @@ pub struct ClusterId(Arc<str>);
 
 impl ClusterId {
     /// Checks the length and the characters of the text.
-    ///
-    /// # Errors
-    /// [`BadField`] naming `cluster_id` for any other text.
     pub fn new(text: &str) -> Result<Self, BadField> {
         const ALLOWED: &str = "1 to 256 bytes of UTF-8 without control or invisible characters";
         check_text("cluster_id", text, 1..=CLUSTER_ID_BYTES_MAX, ALLOWED)?;
@@ -40,9 +37,6 @@ impl ClusterId {
     }
 
     /// Reads an optional id, as in messages and files. An empty text gives `None`.
-    ///
-    /// # Errors
-    /// As [`Self::new`].
     pub fn if_told(text: &str) -> Result<Option<Self>, BadField> {
         match text.is_empty() {
             true => Ok(None),
@@ -68,9 +62,6 @@ pub struct Name(Arc<str>);
 
 impl Name {
     /// Checks the length and the characters of the text.
-    ///
-    /// # Errors
-    /// [`BadField`] naming `field` for any other text.
     pub fn new(field: &'static str, text: &str) -> Result<Self, BadField> {
         const ALLOWED: &str = "1 to 64 letters, digits, dots, hyphens and underscores";
         let allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'-' | b'_');
@@ -96,9 +87,6 @@ pub struct ResourceName(Arc<str>);
 
 impl ResourceName {
     /// Checks the length and the characters of the text.
-    ///
-    /// # Errors
-    /// [`BadField`] naming `resource` for any other text.
     pub fn new(text: &str) -> Result<Self, BadField> {
         const ALLOWED: &str = "1 to 256 bytes of UTF-8 without control or invisible characters";
         check_text("resource", text, 1..=RESOURCE_NAME_BYTES_MAX, ALLOWED)?;
@@ -134,9 +122,6 @@ pub struct Holder(Arc<str>);
 
 impl Holder {
     /// Checks the length and the characters of the text.
-    ///
-    /// # Errors
-    /// [`BadField`] naming `holder` if the text is too long or has control or invisible characters.
     pub fn new(text: &str) -> Result<Self, BadField> {
         const ALLOWED: &str = "at most 256 bytes of UTF-8 without control or invisible characters";
         check_text("holder", text, 0..=HOLDER_BYTES_MAX, ALLOWED)?;
@@ -156,9 +141,6 @@ pub struct Note(Option<Arc<str>>);
 
 impl Note {
     /// Checks the length and the characters of the text.
-    ///
-    /// # Errors
-    /// [`BadField`] naming `note` if the text is too long or has control or invisible characters.
     #[inline]
     pub fn new(text: &str) -> Result<Self, BadField> {
         const ALLOWED: &str =
@@ -198,9 +180,6 @@ impl RequestId {
     }
 
     /// Takes a slice of exactly 16 bytes.
-    ///
-    /// # Errors
-    /// [`BadField`] naming `request_id` for any other length.
     pub fn from_slice(bytes: &[u8]) -> Result<Self, BadField> {
         <[u8; 16]>::try_from(bytes).map(Self).map_err(|_| {
             BadField::new("request_id", format!("{} bytes", bytes.len()), "exactly 16 random bytes")
@@ -254,9 +233,6 @@ impl GrantProof {
     }
 
     /// Reads an optional proof, as in messages. No bytes give `None`.
-    ///
-    /// # Errors
-    /// [`BadField`] naming `proof` for another length.
     pub fn if_given(bytes: &[u8]) -> Result<Option<Self>, BadField> {
         match (bytes.is_empty(), bytes.try_into()) {
             (true, _) => Ok(None),

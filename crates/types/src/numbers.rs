@@ -102,9 +102,6 @@ impl LeaseTtl {
     pub const WAITING_MAX: Self = Self(30_000);
 
     /// Checks the bounds.
-    ///
-    /// # Errors
-    /// [`BadField`] naming `ttl` for 0 and for more than 24 hours.
     #[inline]
     pub fn from_ms(ms: u64) -> Result<Self, BadField> {
         match u32::try_from(ms) {
@@ -114,9 +111,6 @@ impl LeaseTtl {
     }
 
     /// Converts a duration, rounded down to whole milliseconds.
-    ///
-    /// # Errors
-    /// As [`Self::from_ms`].
     #[inline]
     pub fn from_duration(duration: Duration) -> Result<Self, BadField> {
         Self::from_ms(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))
@@ -153,9 +147,6 @@ macro_rules! up_to_a_day {
             pub const MAX: Self = Self(DAY_MS as u32);
 
             /// Checks the bound.
-            ///
-            /// # Errors
-            /// [`BadField`] for more than 24 hours.
             #[inline]
             pub fn from_ms(ms: u64) -> Result<Self, BadField> {
                 match u32::try_from(ms) {
@@ -166,9 +157,6 @@ macro_rules! up_to_a_day {
 
             /// Converts a duration, rounded up to whole milliseconds, so that a microsecond is not
             /// nothing.
-            ///
-            /// # Errors
-            /// As [`Self::from_ms`].
             #[inline]
             pub fn from_duration(duration: Duration) -> Result<Self, BadField> {
                 let ms = duration.as_nanos().div_ceil(1_000_000);

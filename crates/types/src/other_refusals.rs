@@ -6,7 +6,7 @@ use alloc::string::String;
 use crate::table::{NEVER, SOON, table};
 
 table! {
-    /// Refusals of the fenced store. No data was changed. The mark, the highest (token, sequence)
+    /// Refusals of the fenced store. No data was changed. The high-water mark, the highest (token, sequence)
     /// seen for the resource, was raised only where a variant says so.
     pub enum StoreRefusal {
         /// The store has seen a larger token for this resource, so the writer has lost its lease.

@@ -17,6 +17,7 @@ pub const MUTATIONS_MAX: usize = 1_000;
 pub const WRITE_BYTES_MAX: usize = 3 << 20;
 /// A page of a list ends once its keys and values have this many bytes.
 pub const PAGE_BYTES_MAX: usize = 3 << 20;
+
 /// A checked write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckedWrite {
@@ -72,7 +73,7 @@ pub struct CheckedStoreGet {
     pub resource: ResourceName,
     /// The key.
     pub key: String,
-    /// The reader's token. The store raises the mark to it before the read.
+    /// The reader's token. The store raises the high-water mark to it before the read.
     pub token: Option<FencingToken>,
     /// The lease cluster; `None` skips the check.
     pub cluster_id: Option<ClusterId>,
@@ -89,7 +90,7 @@ pub struct CheckedStoreList {
     pub page_size: usize,
     /// The last key of the previous page.
     pub after: Option<String>,
-    /// The reader's token. The store raises the mark to it before the read.
+    /// The reader's token. The store raises the high-water mark to it before the read.
     pub token: Option<FencingToken>,
     /// The lease cluster; `None` skips the check.
     pub cluster_id: Option<ClusterId>,

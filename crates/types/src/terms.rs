@@ -57,9 +57,6 @@ impl SlotCount {
     pub const MAX: u32 = 1_000_000;
 
     /// Checks the bounds.
-    ///
-    /// # Errors
-    /// [`BadField`] naming `slots` for 0 and for more than 1,000,000.
     pub fn new(count: u64) -> Result<Self, BadField> {
         let number = u32::try_from(count).ok().filter(|number| *number <= Self::MAX);
         let number = number.and_then(NonZeroU32::new).map(Self);

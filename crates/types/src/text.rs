@@ -9,9 +9,6 @@ use crate::BadField;
 ///
 /// Because of this check, two names that look the same are the same name, and a name cannot change
 /// how a terminal shows the text around it. `allowed` describes the allowed text in the error.
-///
-/// # Errors
-/// [`BadField`] naming `field`.
 pub fn check_text(
     field: &'static str,
     text: &str,

@@ -30,9 +30,6 @@ impl Batch {
     }
 
     /// Reads a log entry.
-    ///
-    /// # Errors
-    /// [`DecodeError`] if the bytes are not a log entry that [`Self::encode`] could have written.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(Document::Batch, bytes)?;
         let (version, at) = (reader.version, reader.field()?);
@@ -42,9 +39,6 @@ impl Batch {
 
     /// Checks that [`Self::decode`] can read a log entry. This is cheaper than decoding it, because
     /// the commands are not kept in memory.
-    ///
-    /// # Errors
-    /// Those of [`Self::decode`].
     pub fn check(bytes: &[u8]) -> Result<(), DecodeError> {
         let mut reader = Reader::new(Document::Batch, bytes)?;
         reader.field::<LeaseTime>()?;
@@ -63,9 +57,6 @@ pub fn encode_commands(version: DataVersion, commands: &[Command]) -> Vec<u8> {
 }
 
 /// Reads commands that were forwarded to the leader, and the version in which they are written.
-///
-/// # Errors
-/// [`DecodeError`] if the bytes are not commands that [`encode_commands`] could have written.
 pub fn decode_commands(bytes: &[u8]) -> Result<(DataVersion, Vec<Command>), DecodeError> {
     let mut reader = Reader::new(Document::Commands, bytes)?;
     let (version, commands) = (reader.version, reader.fields("commands")?);

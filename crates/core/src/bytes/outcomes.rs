@@ -17,9 +17,6 @@ pub fn encode_outcomes(version: DataVersion, outcomes: &[Outcome]) -> Vec<u8> {
 }
 
 /// Reads the outcomes that the leader returned.
-///
-/// # Errors
-/// [`DecodeError`] if the bytes are not outcomes that [`encode_outcomes`] could have written.
 pub fn decode_outcomes(bytes: &[u8]) -> Result<Vec<Outcome>, DecodeError> {
     let mut reader = Reader::new(Document::Outcomes, bytes)?;
     let outcomes = reader.fields("outcomes")?;

@@ -1,7 +1,7 @@
 //! The encoding of the whole state.
 //!
 //! Claims are written in order of age, and remembered request ids in order of time. So the bytes
-//! depend only on the applied log (I5), and not on the places of the claims in memory, which a
+//! depend only on the applied log (I5), and not on the positions of the claims in memory, which a
 //! restart changes. Indexes and queues are not written, because they follow from the claims.
 
 use alloc::vec::Vec;
@@ -65,7 +65,7 @@ impl LeaseState {
     ///
     /// # Errors
     /// [`DecodeError`] if [`Self::snapshot`] cannot have written the bytes, or if the state breaks
-    /// an invariant. The caller must verify the checksum of the bytes first.
+    /// an invariant. Verify the checksum of the bytes first.
     pub fn restore(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(Document::Snapshot, bytes)?;
         let (settings, counters) = (reader.field()?, reader.field()?);

@@ -2,7 +2,7 @@
 //! the field from the item with that handle.
 //!
 //! Tables that also store the field would take 59 more bytes for each of a million leases (request
-//! id and token together). They would save no cache miss, because the caller reads the claim next
+//! id and token together). They would save no cache miss, because the claim is read next
 //! in any case.
 //!
 //! The disadvantage: when a table grows, it must read the field of every claim again. Three tables
