@@ -1,6 +1,6 @@
 //! Which right each call needs.
 
-use crate::Right;
+use crate::right::Right;
 
 /// A call, and the right that it needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

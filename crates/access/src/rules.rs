@@ -4,7 +4,9 @@ use leasehold_types::{BadField, ResourceName, from_hex};
 use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 
-use crate::{Pattern, Principal, Right, Scope};
+use crate::bad_toml::{BadToml, from_toml};
+use crate::principal::{Pattern, Principal};
+use crate::right::{Right, Scope};
 
 /// The rules of an access file. They only allow: what no rule allows is refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,7 +45,7 @@ pub enum BadRules {
     Text(#[from] std::str::Utf8Error),
     /// It is not TOML, or has an unknown or missing key.
     #[error("the file is not valid")]
-    Form(#[from] crate::BadToml),
+    Form(#[from] BadToml),
     /// A value is not allowed.
     #[error(transparent)]
     Field(#[from] BadField),
@@ -79,7 +81,7 @@ struct RawBearer {
 impl Rules {
     /// Reads an access file.
     pub fn read(file: &[u8]) -> Result<Self, BadRules> {
-        let RawFile { rule, bearer } = crate::from_toml(std::str::from_utf8(file)?)?;
+        let RawFile { rule, bearer } = from_toml(std::str::from_utf8(file)?)?;
         let rules = rule.into_iter().zip(1..).map(|(raw, number)| {
             let RawRule { principals, resources, may } = raw;
             if principals.is_empty() || resources.is_empty() || may.is_empty() {

@@ -6,8 +6,8 @@ use leasehold_types::{
     LeaseKind, LeaseTtl, RequestId, ResourceName, SlotCount, Standing,
 };
 
+use crate::duration::{duration_from_ms, std_from_duration};
 use crate::pb::lease::v1 as pb;
-use crate::{duration_from_ms, std_from_duration};
 
 /// Converts a request id. A hidden one is empty.
 pub fn id_to_wire(request: RequestId) -> Bytes {

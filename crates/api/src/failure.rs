@@ -13,7 +13,9 @@ use leasehold_types::Fault;
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt};
 
-use crate::{Problem, duration_from_std, pb, std_from_duration};
+use crate::duration::{duration_from_std, std_from_duration};
+use crate::pb;
+use crate::problem::Problem;
 
 /// The `ErrorInfo.domain` in all errors of Leasehold servers.
 pub const ERROR_DOMAIN: &str = "leasehold";
@@ -97,6 +99,12 @@ pub fn status_text(status: &Status) -> String {
             format!("{}: {cause}", status.message())
         }
         _ => status.message().to_owned(),
+    }
+}
+
+impl From<Problem> for Status {
+    fn from(problem: Problem) -> Self {
+        Failure::from(&problem).into_status()
     }
 }
 

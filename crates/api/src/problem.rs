@@ -10,8 +10,6 @@ use leasehold_types::{
 };
 use tonic::Code;
 
-use crate::Failure;
-
 /// Why a call failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Problem {
@@ -98,11 +96,5 @@ impl Problem {
             .or_else(|| MembersRefusal::from_facts(reason, find).map(Self::from))
             .or_else(|| AccessRefusal::from_facts(reason, find).map(Self::from))
             .or_else(|| Fault::from_facts(reason, find).map(Self::from))
-    }
-}
-
-impl From<Problem> for tonic::Status {
-    fn from(problem: Problem) -> Self {
-        Failure::from(&problem).into_status()
     }
 }

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 pub use leasehold_types::{Acquire, Caller, ClaimAnswer, Event, EventKind, Renew, Standing};
 use leasehold_types::{FencingToken, LeaseTime, Note, Refusal, RequestId, ResourceName, Revision};
 
-use crate::SettingsChange;
+use crate::settings::SettingsChange;
 
 /// A command to the state machine, from a client or from the leader itself.
 #[derive(Clone, Debug, PartialEq, Eq)]

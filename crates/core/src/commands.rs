@@ -3,15 +3,16 @@
 use alloc::vec::Vec;
 
 use leasehold_types::{
-    Caller, EndReason, FencingToken, HeldBy, LeaseKind, LimitReached, Note, Refusal, RequestId,
-    ResourceName, Revision,
+    Acquire, Caller, ClaimAnswer, EndReason, Event, EventKind, FencingToken, HeldBy, LeaseKind,
+    LimitReached, Note, Refusal, Renew, RequestId, ResourceName, Revision, Standing,
 };
 
 use crate::claim::{Claim, Extra, Phase};
 use crate::claims::{Grant, Removal};
+use crate::command::Answer;
 use crate::index::Handle;
 use crate::resource::Resource;
-use crate::{Acquire, Answer, ClaimAnswer, Event, EventKind, LeaseState, Renew, Standing};
+use crate::state::LeaseState;
 
 /// Most bytes that the notes of all claims may have together. One caller may have half of them.
 const NOTE_BYTES_MAX: u64 = 64 << 20;

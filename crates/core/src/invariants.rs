@@ -14,11 +14,10 @@ use core::ops::Bound;
 
 use leasehold_types::{LeaseKind, LeaseTime, ResourceName, Revision};
 
-use crate::LeaseState;
 use crate::claim::{Claim, Phase};
 use crate::index::Handle;
 use crate::resource::Resource;
-use crate::state::Counters;
+use crate::state::{Counters, LeaseState};
 
 pub(crate) const I1: &str = "I1 claims expire in deadline order, within the per-entry limit";
 pub(crate) const I2: &str = "I2 every token issued is below next_token, which only grows";

@@ -3,18 +3,17 @@
 use alloc::vec::Vec;
 
 use leasehold_types::{
-    Caller, EndReason, FencingToken, LeaseKind, LeaseTime, LeaseTtl, Refusal, RequestId,
-    ResourceName, Revision,
+    Caller, EndReason, Event, EventKind, FencingToken, LeaseKind, LeaseTime, LeaseTtl, Refusal,
+    Renew, RequestId, ResourceName, Revision,
 };
 
 use crate::claim::{Claim, Phase};
 use crate::claims::{Claims, Grant, Removal};
+use crate::command::{Answer, Applied, Command, Outcome};
 use crate::index::Handle;
 use crate::memory::{EndedId, Memory};
-use crate::{
-    Answer, Applied, Batch, Command, DataVersion, Event, EventKind, Outcome, Renew, Settings,
-    SettingsChange,
-};
+use crate::settings::{Settings, SettingsChange};
+use crate::version::DataVersion;
 
 /// The largest lease time at which a batch is applied. Any ttl, wait or memory can be added to it
 /// without overflow.
@@ -90,12 +89,6 @@ impl LeaseState {
     #[must_use]
     pub fn with_version(self, version: DataVersion) -> Self {
         Self { version: self.version.max(version), ..self }
-    }
-
-    /// Applies one log entry by the rules of its version.
-    pub fn apply_batch(&mut self, batch: &Batch) -> Applied {
-        self.version = self.version.max(batch.version);
-        self.apply(batch.at, &batch.commands)
     }
 
     /// Applies the commands of one log entry, in this order:

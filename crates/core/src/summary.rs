@@ -6,7 +6,8 @@ use core::cmp::Reverse;
 
 use leasehold_types::{FencingToken, Holder, ResourceName};
 
-use crate::{FrozenState, Settings};
+use crate::bytes::FrozenState;
+use crate::settings::Settings;
 
 /// What a new cluster must know of an earlier one. The leases are not part of it, because after the
 /// backup they may have ended, and other clients may hold their resources now.

@@ -3,12 +3,16 @@
 use alloc::vec::Vec;
 use core::ops::Bound;
 
-use leasehold_types::{FencingToken, LeaseInLockDelay, LeaseTime, Note, ResourceName, Revision};
+use leasehold_types::{
+    ClaimAnswer, FencingToken, LeaseInLockDelay, LeaseTime, Note, ResourceName, Revision,
+};
 
 use crate::claim::Phase;
 use crate::index::Handle;
 use crate::resource::Resource;
-use crate::{ClaimAnswer, DataVersion, LeaseState, Settings};
+use crate::settings::Settings;
+use crate::state::LeaseState;
+use crate::version::DataVersion;
 
 /// The current state of a resource with live claims.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,8 +3,7 @@
 use alloc::borrow::Cow;
 use alloc::string::String;
 
-use crate::table::{Fact as _, NEVER, NOT_APPLIED};
-use crate::{Codes, Facts, FindFact, GrpcStatus, exit_code};
+use crate::table::{Codes, Facts, FindFact, GrpcStatus, NEVER, NOT_APPLIED, exit_code};
 
 /// A value that its field does not allow.
 ///
@@ -51,11 +50,8 @@ impl BadField {
 
     /// Its fields as text.
     pub fn facts(&self) -> Facts {
-        let mut facts = Facts::new();
-        self.field.write("field", &mut facts);
-        self.got.write("got", &mut facts);
-        self.allowed.write("allowed", &mut facts);
-        facts
+        let Self { field, got, allowed } = self.clone();
+        Facts::from([("field", field.into()), ("got", got), ("allowed", allowed.into())])
     }
 
     /// Rebuilds the error from [`Self::facts`]. `None` if `reason` belongs to another error, or if

@@ -5,10 +5,11 @@
 
 use alloc::vec::Vec;
 
-use crate::{
-    Caller, EndReason, FencingToken, GrantProof, Holder, LeaseKind, LeaseTime, LeaseTtl, Note,
-    RequestId, ResourceName, Revision, Terms, WaitLimit,
-};
+use crate::caller::Caller;
+use crate::names::{GrantProof, Holder, Note, RequestId, ResourceName};
+use crate::numbers::{FencingToken, LeaseTime, LeaseTtl, Revision, WaitLimit};
+use crate::refusal::EndReason;
+use crate::terms::{LeaseKind, Terms};
 
 /// A request to claim a resource.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -2,8 +2,9 @@
 
 use alloc::string::String;
 
+use crate::limit_reached::LimitReached;
+use crate::members::Address;
 use crate::table::{NEVER, SOON, table};
-use crate::{Address, LimitReached};
 
 table! {
     /// The reason why a request got no definite answer. The cluster has neither accepted nor

@@ -16,6 +16,7 @@ mod bad_field;
 mod caller;
 mod causes;
 mod claim;
+mod facts;
 mod fault;
 mod limit_reached;
 mod members;

@@ -2,13 +2,12 @@
 
 use alloc::borrow::Cow;
 use alloc::format;
-use alloc::string::{String, ToString};
+use alloc::string::ToString;
 use alloc::sync::Arc;
 use core::fmt;
 use core::net::{IpAddr, Ipv6Addr};
 
-use crate::BadField;
-use crate::table::{Fact, Facts, FindFact};
+use crate::bad_field::BadField;
 use crate::text::show_as_text;
 
 /// The id of a lease node, 1 or more. It is drawn with the node's disk, so an emptied disk makes
@@ -92,18 +91,6 @@ fn is_port(port: &str) -> bool {
 }
 
 show_as_text!(Address);
-
-/// The address is only a hint, so an invalid one reads as `None`.
-impl Fact for Option<Address> {
-    fn write(&self, name: &'static str, facts: &mut Facts) {
-        facts.extend(self.iter().map(|address| (name, address.to_string())));
-    }
-
-    fn read(name: &str, find: &FindFact<'_>) -> Option<Self> {
-        let text: Option<String> = find(name);
-        Some(text.and_then(|text| Address::new("address", &text).ok()))
-    }
-}
 
 #[cfg(test)]
 mod tests {

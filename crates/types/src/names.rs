@@ -5,7 +5,7 @@ use alloc::sync::Arc;
 use core::borrow::Borrow;
 use core::fmt;
 
-use crate::BadField;
+use crate::bad_field::BadField;
 use crate::text::{check_text, from_hex, has_byte, show_as_text};
 
 /// Longest resource name, in bytes of UTF-8.

@@ -5,7 +5,7 @@ use core::fmt;
 use core::num::NonZeroU64;
 use core::time::Duration;
 
-use crate::BadField;
+use crate::bad_field::BadField;
 
 /// The number of a grant. Every later grant in the cluster has a larger number, even if it is for
 /// another resource. A number is never reused.

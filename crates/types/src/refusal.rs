@@ -5,8 +5,10 @@ use alloc::format;
 use alloc::string::String;
 use core::time::Duration;
 
+use crate::limit_reached::LimitReached;
+use crate::names::{Holder, ResourceName, resource_of_slot};
+use crate::numbers::FencingToken;
 use crate::table::{NEVER, table};
-use crate::{FencingToken, Holder, LimitReached, ResourceName, resource_of_slot};
 
 /// The current holder of a resource, for a client whose `Acquire` was refused.
 #[derive(Clone, Debug, PartialEq, Eq)]

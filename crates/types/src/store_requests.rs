@@ -5,7 +5,8 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use crate::{ClusterId, FencingToken, ResourceName};
+use crate::names::{ClusterId, ResourceName};
+use crate::numbers::FencingToken;
 
 /// Longest key, in bytes of UTF-8.
 pub const KEY_BYTES_MAX: usize = 1_024;

@@ -1,12 +1,8 @@
 //! The table of errors: it maps each variant of a refusal or fault to its reason, gRPC status, exit
 //! code and retry delay. The fields of a variant travel as named texts, called facts.
 
-use alloc::borrow::Cow;
-use alloc::string::{String, ToString};
+use alloc::string::String;
 use alloc::vec::Vec;
-use core::str::FromStr;
-
-use crate::{EndReason, FencingToken, HeldBy, Holder, LimitReached, ResourceName};
 
 /// The machine-readable codes of a refusal or fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,76 +71,6 @@ pub(crate) trait Fact: Sized {
     fn read(name: &str, find: &FindFact<'_>) -> Option<Self>;
 }
 
-macro_rules! text_facts {
-    ($($type:ty => $read:expr),* $(,)?) => {
-        $(impl Fact for $type {
-            fn write(&self, name: &'static str, facts: &mut Facts) {
-                facts.push((name, self.to_string()));
-            }
-
-            fn read(name: &str, find: &FindFact<'_>) -> Option<Self> {
-                let read: fn(String) -> Option<Self> = $read;
-                find(name).and_then(read)
-            }
-        })*
-    };
-}
-
-text_facts! {
-    String => Some,
-    Cow<'static, str> => |text| Some(text.into()),
-    u64 => parsed,
-    bool => parsed,
-    FencingToken => |text| parsed(text).and_then(FencingToken::new),
-    ResourceName => |text| ResourceName::new(&text).ok(),
-    Holder => |text| Holder::new(&text).ok(),
-    EndReason => |text| EndReason::ALL.into_iter().find(|why| why.to_string() == text),
-}
-
-fn parsed<T: FromStr>(text: String) -> Option<T> {
-    text.parse().ok()
-}
-
-/// Written as several facts, one for each field.
-impl Fact for HeldBy {
-    fn write(&self, _: &'static str, facts: &mut Facts) {
-        let Self { holder, token, held_for_ms, ends_in_ms, queue_length } = self;
-        holder.write("holder", facts);
-        token.write("token", facts);
-        held_for_ms.write("held_for_ms", facts);
-        ends_in_ms.write("ends_in_ms", facts);
-        queue_length.write("queue_length", facts);
-    }
-
-    fn read(_: &str, find: &FindFact<'_>) -> Option<Self> {
-        Some(Self {
-            holder: Fact::read("holder", find)?,
-            token: Fact::read("token", find)?,
-            held_for_ms: Fact::read("held_for_ms", find)?,
-            ends_in_ms: Fact::read("ends_in_ms", find)?,
-            queue_length: Fact::read("queue_length", find)?,
-        })
-    }
-}
-
-impl Fact for LimitReached {
-    fn write(&self, _: &'static str, facts: &mut Facts) {
-        self.name.write("name", facts);
-        self.limit.write("limit", facts);
-        self.unit.write("unit", facts);
-        self.per_caller.write("per_caller", facts);
-    }
-
-    fn read(_: &str, find: &FindFact<'_>) -> Option<Self> {
-        Some(Self {
-            name: Fact::read("name", find)?,
-            limit: Fact::read("limit", find)?,
-            unit: Fact::read("unit", find)?,
-            per_caller: Fact::read("per_caller", find)?,
-        })
-    }
-}
-
 /// Defines an enum whose variants are rows: `Variant { fields } => REASON, gRPC status, exit code,
 /// was it applied, retry`. The retry column may use the variant's fields.
 macro_rules! table {
@@ -166,14 +92,14 @@ macro_rules! table {
 
         impl $name {
             /// Its machine-readable codes.
-            pub const fn codes(&self) -> $crate::Codes {
+            pub const fn codes(&self) -> $crate::table::Codes {
                 match self {
                     $(Self::$variant $({ $($field,)* })? => {
                         $($(let _ = $field;)*)?
-                        $crate::Codes {
+                        $crate::table::Codes {
                             reason: $reason,
-                            status: $crate::GrpcStatus::$status,
-                            exit_code: $crate::exit_code::$exit,
+                            status: $crate::table::GrpcStatus::$status,
+                            exit_code: $crate::table::exit_code::$exit,
                             surely_not_applied: $crate::table::$applied,
                             retry_after_ms: $retry,
                         }
@@ -187,8 +113,8 @@ macro_rules! table {
             }
 
             /// Its fields as text.
-            pub fn facts(&self) -> $crate::Facts {
-                let mut facts = $crate::Facts::new();
+            pub fn facts(&self) -> $crate::table::Facts {
+                let mut facts = $crate::table::Facts::new();
                 match self {
                     $(Self::$variant $({ $($field,)* })? => {
                         $($($crate::table::Fact::write($field, stringify!($field), &mut facts);)*)?
@@ -199,7 +125,7 @@ macro_rules! table {
 
             /// Rebuilds the value from [`Self::reason`] and [`Self::facts`]. `None` if the reason
             /// is unknown, or if a fact is missing or invalid.
-            pub fn from_facts(reason: &str, find: &$crate::FindFact<'_>) -> Option<Self> {
+            pub fn from_facts(reason: &str, find: &$crate::table::FindFact<'_>) -> Option<Self> {
                 Some(match reason {
                     $($reason => Self::$variant $({
                         $($field: $crate::table::Fact::read(stringify!($field), find)?,)*

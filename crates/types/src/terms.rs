@@ -4,7 +4,9 @@ use alloc::format;
 use core::fmt;
 use core::num::NonZeroU32;
 
-use crate::{BadField, FencingToken, Holder, LockDelay, Note};
+use crate::bad_field::BadField;
+use crate::names::{Holder, Note};
+use crate::numbers::{FencingToken, LockDelay};
 
 /// Who may hold a resource at the same time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 use alloc::format;
 use core::ops::RangeInclusive;
 
-use crate::BadField;
+use crate::bad_field::BadField;
 
 /// Checks that a text has an allowed length, and that it has no control or invisible characters.
 ///

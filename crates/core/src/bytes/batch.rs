@@ -3,11 +3,14 @@
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-use leasehold_types::LeaseTime;
+use leasehold_types::{Acquire, LeaseTime, Renew};
 
 use crate::bytes::codec::{DecodeError, Document, Reader, Writer, bad};
 use crate::bytes::fields::Field;
-use crate::{Acquire, Command, DataVersion, Renew, SettingsChange};
+use crate::command::{Applied, Command};
+use crate::settings::SettingsChange;
+use crate::state::LeaseState;
+use crate::version::DataVersion;
 
 /// One log entry: many commands that are applied at the same lease time.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,6 +48,14 @@ impl Batch {
         let commands = reader.length("commands", Command::BYTES_MIN)?;
         (0..commands).try_for_each(|_| reader.field::<Command>().map(drop))?;
         reader.finish()
+    }
+}
+
+impl LeaseState {
+    /// Applies one log entry by the rules of its version.
+    pub fn apply_batch(&mut self, batch: &Batch) -> Applied {
+        self.version = self.version.max(batch.version);
+        self.apply(batch.at, &batch.commands)
     }
 }
 

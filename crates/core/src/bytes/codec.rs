@@ -11,7 +11,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use crate::DataVersion;
+use crate::version::DataVersion;
 
 /// Why bytes are not a valid document.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

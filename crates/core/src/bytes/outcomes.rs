@@ -3,11 +3,12 @@
 use alloc::borrow::ToOwned;
 use alloc::vec::Vec;
 
-use leasehold_types::{LeaseKind, Refusal};
+use leasehold_types::{ClaimAnswer, LeaseKind, Refusal, Standing};
 
 use crate::bytes::codec::{DecodeError, Document, Reader, Writer, bad};
 use crate::bytes::fields::{Field, read_slot, write_slot};
-use crate::{Answer, ClaimAnswer, DataVersion, Outcome, Standing};
+use crate::command::{Answer, Outcome};
+use crate::version::DataVersion;
 
 /// Encodes outcomes for the node that forwarded the commands.
 pub fn encode_outcomes(version: DataVersion, outcomes: &[Outcome]) -> Vec<u8> {

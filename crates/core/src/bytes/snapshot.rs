@@ -13,9 +13,11 @@ use crate::bytes::fields::{Field, read_slot, write_slot};
 use crate::claim::{Claim, Extra, Phase};
 use crate::claims::Claims;
 use crate::index::ClaimSlab;
+use crate::invariants;
 use crate::memory::{EndedId, FrozenMemory, Memory};
-use crate::state::{Counters, NOW_MAX};
-use crate::{DataVersion, LeaseState, Settings, invariants};
+use crate::settings::Settings;
+use crate::state::{Counters, LeaseState, NOW_MAX};
+use crate::version::DataVersion;
 
 /// A copy-on-write snapshot of the state at one revision, made by [`LeaseState::freeze`].
 #[derive(Clone, Debug)]

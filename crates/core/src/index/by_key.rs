@@ -16,7 +16,7 @@ use hashbrown::{DefaultHashBuilder, HashTable};
 use leasehold_types::{FencingToken, RequestId};
 
 use crate::claim::Claim;
-use crate::index::{Handle, Slab};
+use crate::index::slab::{Handle, Slab};
 
 /// A field by which an item is found. It is unique in the slab.
 pub(crate) trait Key<T>: Hash + Eq + Sized {

@@ -13,8 +13,7 @@ use core::cmp::Reverse;
 
 use leasehold_types::{LeaseTime, Revision};
 
-use crate::index::ClaimSlab;
-use crate::index::Handle;
+use crate::index::slab::{ClaimSlab, Handle};
 
 /// A heap with fewer entries is never searched for ended claims.
 const SWEEP_MIN: usize = 64;

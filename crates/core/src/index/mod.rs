@@ -13,8 +13,6 @@ pub(crate) use by_key::{Index, Key};
 pub(crate) use deadlines::Deadlines;
 pub(crate) use names::Names;
 pub(crate) use queue::Queue;
-pub(crate) use slab::{Handle, Slab};
+pub(crate) use slab::{ClaimSlab, Handle, Slab};
 pub(crate) use slots::Slots;
 pub(crate) use tally::Tally;
-
-pub(crate) type ClaimSlab = Slab<crate::claim::Claim, 16>;

@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 
 use leasehold_types::Revision;
 
-use crate::index::Handle;
+use crate::index::slab::Handle;
 
 /// A shorter array is never compacted.
 const CLOSE_UP_MIN: usize = 32;

@@ -9,6 +9,10 @@ use alloc::vec::Vec;
 use core::array;
 use core::num::NonZeroU32;
 
+use crate::claim::Claim;
+
+pub(crate) type ClaimSlab = Slab<Claim, 16>;
+
 /// The index of an item in its slab. After the item is removed, another item can get the same
 /// index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
