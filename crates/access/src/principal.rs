@@ -26,7 +26,8 @@ struct ProvenName {
 const ANONYMOUS: &str = "anonymous";
 const SOURCES: [&str; 4] = ["uri:", "dns:", "cn:", "bearer:"];
 const BYTES_MAX: usize = 512;
-const ALLOWED: &str = "\"anonymous\", or a name with its source, such as \"uri:spiffe://corp/w7\", \"dns:w7\", \"cn:w7\" or \"bearer:ci\"";
+const ALLOWED: &str = "\"anonymous\", or a name with its source, such as \
+                       \"uri:spiffe://corp/w7\", \"dns:w7\", \"cn:w7\" or \"bearer:ci\"";
 
 /// A certificate that names nobody.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

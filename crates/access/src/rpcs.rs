@@ -53,7 +53,7 @@ rpcs! {
         GET = "Get" Resource(Inspect);
         LIST = "List" Prefix(Inspect);
         WATCH = "Watch" Prefix(Inspect);
-        SESSION = "Session" Nothing("each request on the stream is checked like the call of its own");
+        SESSION = "Session" Nothing("each request is checked like the call of its own");
     }
     "leasehold.lease.v1.ClusterService": {
         CLUSTER_STATUS = "Status" AnyRight;
@@ -71,7 +71,7 @@ rpcs! {
     }
     "leasehold.store.v1.StoreService": {
         STORE_WRITE = "Write" Resource(Write);
-        STORE_WRITE_STREAM = "WriteStream" Nothing("each write on the stream is checked like a Write");
+        STORE_WRITE_STREAM = "WriteStream" Nothing("each write is checked like a Write");
         STORE_GET = "Get" Resource(Read);
         STORE_LIST = "List" Resource(Read);
         STORE_STATUS = "Status" AnyRight;

@@ -1,5 +1,5 @@
-//! [`Problem`]: why a request failed, with its gRPC status. The tables of errors in `leasehold-types` define
-//! which status each problem has.
+//! [`Problem`]: why a request failed, with its gRPC status. The tables of errors in
+//! `leasehold-types` define which status each problem has.
 
 use std::collections::HashMap;
 use std::time::Duration;

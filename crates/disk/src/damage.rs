@@ -8,7 +8,8 @@ use crate::ids::DiskId;
 pub const ADVICE: &str = "a node that lost data must not vote, so replace it: move the files \
      out of its data directory, start it again, and run `leasehold cluster replace NAME`";
 
-/// Why a file or a stream cannot be read. Nothing was modified, except perhaps after [`OpenError::Fault`].
+/// Why a file or a stream cannot be read. Nothing was modified, except perhaps after
+/// [`OpenError::Fault`].
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum OpenError {
     /// Data that was durable is missing or altered.

@@ -15,8 +15,8 @@
 //! 56 payload, padded with zeros to a multiple of eight
 //! ```
 //!
-//! The header's checksum includes the disk id and the record's position. So a record that was copied
-//! elsewhere is invalid, and no payload can imitate a record without knowing the disk id.
+//! The header's checksum includes the disk id and the record's position. So a record that was
+//! copied elsewhere is invalid, and no payload can imitate a record without knowing the disk id.
 
 use bytes::Bytes;
 

@@ -15,10 +15,10 @@
 //!   acknowledged: a torn tail. The whole group is removed, even if its first records are intact,
 //!   because a group is valid only as a whole.
 //!
-//! One gap remains: damage to the very last group looks like an interrupted write until a marker that
-//! covers the group is on the disk. The marker gets there with the next group, at the next start, or
-//! when the operating system writes it back a few seconds later. For votes that is too late. So
-//! each vote is followed by a seal, an empty record that proves that the vote was synced.
+//! One gap remains: damage to the very last group looks like an interrupted write until a marker
+//! that covers the group is on the disk. The marker gets there with the next group, at the next
+//! start, or when the operating system writes it back a few seconds later. For votes that is too
+//! late. So each vote is followed by a seal, an empty record that proves that the vote was synced.
 //!
 //! The next group gets the number and the position of the removed one. A leftover record of the
 //! removed group must never be read as a part of the new one. Two measures prevent this:

@@ -3,7 +3,8 @@
 //! ```text
 //! block 0   magic "lhsegmnt", version u32, CRC-32C of these 12 bytes
 //!           16 disk id   32 segment number u64   40 first sequence u64   48 first group u64
-//!           56 end of the previous segment u64   64 chained checksum u32   68 CRC-32C of bytes 0..68
+//!           56 end of the previous segment u64   64 chained checksum u32
+//!           68 CRC-32C of bytes 0..68
 //! block 1   sync marker: 0 magic u32   4 zero u32   8 synced u64   16 zero u32
 //!           20 CRC-32C like a record's
 //! block 2   another marker, in the same format

@@ -91,8 +91,9 @@ impl SegmentFile {
         Ok(())
     }
 
-    /// Writes a sync marker, which says that all groups up to `synced` are durable. Does not sync the
-    /// marker. The next sync includes it, and the operating system writes it back within seconds.
+    /// Writes a sync marker, which says that all groups up to `synced` are durable. Does not sync
+    /// the marker. The next sync includes it, and the operating system writes it back within
+    /// seconds.
     pub(crate) fn write_marker(&mut self, synced: u64) -> Result<(), DiskFault> {
         let block = self.next_marker;
         self.write(block.offset(), &encode_marker(self.salt, block, synced))?;

@@ -16,7 +16,7 @@ table! {
     pub enum Fault {
         /// No leader is known, or the node that was asked does not lead. The request was surely not
         /// applied.
-        #[error("no leader accepted the request; try again shortly{}", match .leader_address { Some(a) => alloc::format!(" (the leader may be {a})"), None => String::new() })]
+        #[error("no leader accepted the request; try again shortly{}", hint(.leader_address))]
         NoLeader {
             /// The probable leader's address for clients.
             leader_address: Option<Address>,
@@ -49,11 +49,13 @@ table! {
         } => "DATABASE", Unavailable, UNAVAILABLE, NOT_APPLIED, SOON;
         /// A member of the cluster runs a version that does not know this request yet. The request
         /// was surely not applied.
-        #[error("a member of the cluster is too old for shared leases, slots, lock-delays and notes; upgrade and start all members")]
+        #[error("a member of the cluster is too old for shared leases, slots, lock-delays and \
+                 notes; upgrade and start all members")]
         OldMember
             => "OLD_MEMBER", Unavailable, UNAVAILABLE, NOT_APPLIED, SOON;
         /// A node belongs to another cluster than the client. The request was surely not applied.
-        #[error("{address} belongs to cluster {found}, not to {expected}; check that all endpoints are nodes of one cluster, and that a configured cluster id is right")]
+        #[error("{address} belongs to cluster {found}, not to {expected}; check that all endpoints \
+                 are nodes of one cluster, and that a configured cluster id is right")]
         OtherCluster {
             /// The node's address for clients.
             address: String,
@@ -86,6 +88,10 @@ table! {
             why: String,
         } => "STORAGE", Internal, UNAVAILABLE, MAYBE_APPLIED, NEVER;
     }
+}
+
+fn hint(leader: &Option<Address>) -> String {
+    leader.as_ref().map(|at| alloc::format!(" (the leader may be {at})")).unwrap_or_default()
 }
 
 impl Fault {

@@ -37,7 +37,8 @@ pub struct Address(Arc<str>);
 impl Address {
     /// Checks the syntax of host and port. It does not connect.
     pub fn new(field: impl Into<Cow<'static, str>>, text: &str) -> Result<Self, BadField> {
-        const ALLOWED: &str = "host:port without a scheme, port 1 to 65535, such as \"lease-1:7100\" or \"[::1]:7100\"";
+        const ALLOWED: &str = "host:port without a scheme, port 1 to 65535, such as \
+                               \"lease-1:7100\" or \"[::1]:7100\"";
         match text.rsplit_once(':').is_some_and(|(host, port)| is_host(host) && is_port(port)) {
             true => Ok(Self(Arc::from(text))),
             false => Err(BadField::new(field, format!("{text:?}"), ALLOWED)),

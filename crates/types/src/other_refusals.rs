@@ -6,11 +6,12 @@ use alloc::string::String;
 use crate::table::{NEVER, SOON, table};
 
 table! {
-    /// Refusals of the fenced store. No data was changed. The high-water mark, the highest (token, sequence)
-    /// seen for the resource, was raised only where a variant says so.
+    /// Refusals of the fenced store. No data was changed. The high-water mark, the highest (token,
+    /// sequence) seen for the resource, was raised only where a variant says so.
     pub enum StoreRefusal {
         /// The store has seen a larger token for this resource, so the writer has lost its lease.
-        #[error("token {token} is stale: the store has seen token {mark_token} for this resource; acquire a new lease")]
+        #[error("token {token} is stale: the store has seen token {mark_token} for this resource; \
+                 acquire a new lease")]
         StaleToken {
             /// The token presented.
             token: u64,
@@ -21,7 +22,8 @@ table! {
         } => "STALE_TOKEN", FailedPrecondition, STALE, NOT_APPLIED, NEVER;
         /// The store has already seen a later write under the same token. This one arrived too
         /// late.
-        #[error("sequence {sequence} is stale: the store has seen sequence {mark_sequence} under token {mark_token}; use a larger sequence")]
+        #[error("sequence {sequence} is stale: the store has seen sequence {mark_sequence} under \
+                 token {mark_token}; use a larger sequence")]
         StaleSequence {
             /// The sequence presented.
             sequence: u64,
@@ -32,7 +34,8 @@ table! {
         } => "STALE_SEQUENCE", FailedPrecondition, STALE, NOT_APPLIED, NEVER;
         /// The token is below the floor: the smallest token that the store accepts since it was
         /// restored, or follows another cluster.
-        #[error("token {token} is too small: this store accepts tokens from {floor} on; acquire a new lease")]
+        #[error("token {token} is too small: this store accepts tokens from {floor} on; acquire a \
+                 new lease")]
         BelowFloor {
             /// The token presented.
             token: u64,
@@ -40,7 +43,9 @@ table! {
             floor: u64,
         } => "BELOW_FLOOR", FailedPrecondition, STALE, NOT_APPLIED, NEVER;
         /// The token is from another lease cluster than the one that first wrote to this store.
-        #[error("this store belongs to cluster {cluster_id:?}, but the request is for {presented:?}; check the address of the store, or run `leasehold data adopt` if {cluster_id:?} is lost for ever")]
+        #[error("this store belongs to cluster {cluster_id:?}, but the request is for \
+                 {presented:?}; check the address of the store, or run `leasehold data adopt` if \
+                 {cluster_id:?} is lost for ever")]
         WrongCluster {
             /// The cluster id presented.
             presented: String,
@@ -48,11 +53,13 @@ table! {
             cluster_id: String,
         } => "WRONG_CLUSTER", FailedPrecondition, OTHER, NOT_APPLIED, NEVER;
         /// The client uses several stores, and they do not have the same database.
-        #[error("the stores that this client uses do not have the same database, so an old token that one of them refuses could be accepted by another; check their addresses")]
+        #[error("the stores that this client uses do not have the same database, so an old token \
+                 that one of them refuses could be accepted by another; check their addresses")]
         WrongDatabase
             => "WRONG_DATABASE", FailedPrecondition, OTHER, NOT_APPLIED, NEVER;
         /// A key's version is not the expected one. The mark was raised, no data changed.
-        #[error("key {key:?} has version {actual_version}, not {expected_version}; read the key again before you retry")]
+        #[error("key {key:?} has version {actual_version}, not {expected_version}; read the key \
+                 again before you retry")]
         VersionMismatch {
             /// Position of the mutation, from 0.
             mutation: u64,
@@ -65,7 +72,8 @@ table! {
         } => "VERSION_MISMATCH", Aborted, OTHER, MAYBE_APPLIED, NEVER;
         /// An append would make one value, or all values of its write together, longer than
         /// allowed. The mark was raised, no data changed.
-        #[error("appending to {key:?} would give {bytes} bytes of values; at most {limit} are allowed")]
+        #[error("appending to {key:?} would give {bytes} bytes of values; at most {limit} are \
+                 allowed")]
         ValueTooLarge {
             /// The key.
             key: String,
@@ -76,7 +84,8 @@ table! {
         } => "VALUE_TOO_LARGE", ResourceExhausted, OTHER, MAYBE_APPLIED, NEVER;
         /// The mark is not the one that was to be set back. Somebody else has set marks back, or
         /// written.
-        #[error("the mark of {resource:?} has changed to ({mark_token}, {mark_sequence}), or marks were reset meanwhile; start again")]
+        #[error("the mark of {resource:?} has changed to ({mark_token}, {mark_sequence}), or marks \
+                 were reset meanwhile; start again")]
         MarkChanged {
             /// The resource.
             resource: String,
@@ -92,7 +101,8 @@ table! {
             limit: u64,
         } => "TOO_MANY_RESOURCES", ResourceExhausted, OTHER, NOT_APPLIED, NEVER;
         /// The client that owns the resource's data may not own more.
-        #[error("the client that created the data of {resource:?} would own more than {limit} bytes in this store; delete some data, or raise `bytes_per_client_max`")]
+        #[error("the client that created the data of {resource:?} would own more than {limit} \
+                 bytes in this store; delete some data, or raise `bytes_per_client_max`")]
         TooManyBytes {
             /// The resource.
             resource: String,
@@ -100,9 +110,8 @@ table! {
             limit: u64,
         } => "TOO_MANY_BYTES", ResourceExhausted, OTHER, NOT_APPLIED, NEVER;
         /// The store's disk has no room for the write. Reads still work.
-        #[error(
-            "the store's disk is full: this write needs {needed} free bytes; free some space in {directory}"
-        )]
+        #[error("the store's disk is full: this write needs {needed} free bytes; free some space \
+                 in {directory}")]
         DiskFull {
             /// Free bytes that the write needs at most.
             needed: u64,
@@ -118,9 +127,8 @@ table! {
     pub enum WatchRefusal {
         /// The events after that revision are no longer kept. List the resources, then watch from
         /// the list's revision.
-        #[error(
-            "events after revision {asked} are no longer kept (oldest: {oldest}); list the resources, then watch from the list's revision"
-        )]
+        #[error("events after revision {asked} are no longer kept (oldest: {oldest}); list the \
+                 resources, then watch from the list's revision")]
         NotRetained {
             /// The revision asked for.
             asked: u64,
@@ -129,7 +137,8 @@ table! {
         } => "REVISION_NOT_RETAINED", OutOfRange, OTHER, NOT_APPLIED, NEVER;
         /// The cluster has not reached that revision yet. The revision is probably from another
         /// cluster.
-        #[error("revision {asked} is in the future: the cluster is at revision {current}; list the resources, then watch from the list's revision")]
+        #[error("revision {asked} is in the future: the cluster is at revision {current}; list the \
+                 resources, then watch from the list's revision")]
         InFuture {
             /// The revision asked for.
             asked: u64,
@@ -150,7 +159,8 @@ table! {
         } => "ALREADY_INITIALISED", FailedPrecondition, OTHER, NOT_APPLIED, NEVER;
         /// The node took part in an initialisation that was not completed. Another member can
         /// initialise the cluster.
-        #[error("this node has voted in an initialisation that was not completed; let another member initialise the cluster")]
+        #[error("this node has voted in an initialisation that was not completed; let another \
+                 member initialise the cluster")]
         HasVoted
             => "HAS_VOTED", FailedPrecondition, OTHER, NOT_APPLIED, NEVER;
         /// A node does not answer this node at its address for members, or refuses to join.
@@ -164,14 +174,17 @@ table! {
             why: String,
         } => "CANNOT_JOIN", Unavailable, UNAVAILABLE, NOT_APPLIED, SOON;
         /// Two members would have the same name.
-        #[error("two members would be called {name:?}; if the member lost its disk, run `leasehold cluster replace {name}`, otherwise give the new node another `name` in its config")]
+        #[error("two members would be called {name:?}; if the member lost its disk, run `leasehold \
+                 cluster replace {name}`, otherwise give the new node another `name` in its \
+                 config")]
         NameTaken {
             /// The name.
             name: String,
         } => "NAME_TAKEN", AlreadyExists, OTHER, NOT_APPLIED, NEVER;
         /// A node that was removed cannot become a member again, because the members have forgotten
         /// its earlier starts.
-        #[error("{name} was removed from this cluster; to add it again, stop it, empty its data directory and start it")]
+        #[error("{name} was removed from this cluster; to add it again, stop it, empty its data \
+                 directory and start it")]
         WasRemoved {
             /// The name of the node.
             name: String,
@@ -185,7 +198,8 @@ table! {
             limit: u64,
         } => "MEMBERS_OUT_OF_BOUNDS", FailedPrecondition, OTHER, NOT_APPLIED, NEVER;
         /// After the change, too few members would answer.
-        #[error("the cluster would stop: {needed} of its {voters} members must answer, but only {answering} do")]
+        #[error("the cluster would stop: {needed} of its {voters} members must answer, but only \
+                 {answering} do")]
         MajorityWouldBeLost {
             /// The number of members after the change.
             voters: u64,
@@ -201,7 +215,8 @@ table! {
     /// A server does not let this client make the request.
     pub enum AccessRefusal {
         /// No rule gives the client this right.
-        #[error("{principal} has no right to {right} {resource:?}; a rule in the server's access file must allow it")]
+        #[error("{principal} has no right to {right} {resource:?}; a rule in the server's access \
+                 file must allow it")]
         NotAllowed {
             /// The name that the client has proven, or "anonymous".
             principal: String,
@@ -211,7 +226,8 @@ table! {
             resource: String,
         } => "NOT_ALLOWED", PermissionDenied, NOT_ALLOWED, NOT_APPLIED, NEVER;
         /// The store accepts only tokens whose grant is proven.
-        #[error("token {token} comes without a valid proof of its grant; present the proof and the cluster id of the lease")]
+        #[error("token {token} comes without a valid proof of its grant; present the proof and the \
+                 cluster id of the lease")]
         BadProof {
             /// The token presented.
             token: u64,

@@ -33,7 +33,8 @@ table! {
     /// [`Refusal::reason`] is the name of the refusal in messages, and never changes.
     pub enum Refusal {
         /// Another claim holds the resource, and the request did not ask to wait.
-        #[error("{resource} is held by {:?}; the lease ends in {} s unless it is renewed; {} waiting", .by.holder, .by.ends_in_ms.div_ceil(1_000), .by.queue_length)]
+        #[error("{resource} is held by {:?}; the lease ends in {} s unless it is renewed; {} \
+                 waiting", .by.holder, .by.ends_in_ms.div_ceil(1_000), .by.queue_length)]
         Held {
             /// The resource asked for.
             resource: ResourceName,
@@ -42,7 +43,11 @@ table! {
         } => "HELD", Aborted, NOT_ACQUIRED, NOT_APPLIED, NEVER;
         /// The resource has claims of another kind. Slots have names of their own for the fence, so
         /// they do not mix with other leases.
-        #[error("{resource} {}; use another name, or wait until these claims have ended", if *.has_slots { "has slots, and this claim is not for a slot" } else { "has claims that are not for slots, and this one is" })]
+        #[error("{resource} {}; use another name, or wait until these claims have ended",
+                match .has_slots {
+                    true => "has slots, and this claim is not for a slot",
+                    false => "has claims that are not for slots, and this one is",
+                })]
         KindMismatch {
             /// The resource asked for.
             resource: ResourceName,
@@ -51,7 +56,8 @@ table! {
         } => "KIND_MISMATCH", FailedPrecondition, OTHER, NOT_APPLIED, NEVER;
         /// The lease has ended, but its holder may still work, so the resource stays closed for its
         /// lock-delay.
-        #[error("{resource} is in lock-delay for another {} s, because the work of its last holder may go on; wait for it", .remaining_ms.div_ceil(1_000))]
+        #[error("{resource} is in lock-delay for another {} s, because the work of its last holder \
+                 may go on; wait for it", .remaining_ms.div_ceil(1_000))]
         InLockDelay {
             /// The resource asked for.
             resource: ResourceName,
@@ -59,7 +65,9 @@ table! {
             remaining_ms: u64,
         } => "IN_LOCK_DELAY", Aborted, NOT_ACQUIRED, NOT_APPLIED, Some(*remaining_ms);
         /// The requested ttl is longer than the cluster's setting `ttl_max`.
-        #[error("a ttl of {:?} is too long: this cluster allows at most {:?}; ask for a shorter ttl and renew the lease, or raise the setting `ttl_max`", Duration::from_millis(*.ttl_ms), Duration::from_millis(*.ttl_max_ms))]
+        #[error("a ttl of {:?} is too long: this cluster allows at most {:?}; ask for a shorter \
+                 ttl and renew the lease, or raise the setting `ttl_max`",
+                Duration::from_millis(*.ttl_ms), Duration::from_millis(*.ttl_max_ms))]
         TtlTooLong {
             /// The requested ttl, in milliseconds.
             ttl_ms: u64,
@@ -90,13 +98,15 @@ table! {
             token: FencingToken,
         } => "NOT_HOLDER", FailedPrecondition, LEASE_LOST, NOT_APPLIED, NEVER;
         /// The lease with this token belongs to another client, which has proven another name.
-        #[error("the lease with token {token} belongs to another client; use the request id of the claim, or ask for a forced release")]
+        #[error("the lease with token {token} belongs to another client; use the request id of the \
+                 claim, or ask for a forced release")]
         NotOwner {
             /// The token presented.
             token: FencingToken,
         } => "NOT_OWNER", PermissionDenied, NOT_ALLOWED, NOT_APPLIED, NEVER;
         /// The token belongs to a group of shared leases, so it does not name one of them.
-        #[error("token {token} belongs to all shared leases of its resource; use the request id of your lease")]
+        #[error("token {token} belongs to all shared leases of its resource; use the request id of \
+                 your lease")]
         SharedToken {
             /// The token presented.
             token: FencingToken,
@@ -108,7 +118,8 @@ table! {
             token: FencingToken,
         } => "TOKEN_NOT_FOUND", NotFound, OTHER, NOT_APPLIED, NEVER;
         /// The token belongs to the lease of another resource.
-        #[error("token {token} belongs to {actual}, not to {asked}; {}", advice_for(.asked, .actual))]
+        #[error("token {token} belongs to {actual}, not to {asked}; {}",
+                advice_for(.asked, .actual))]
         WrongResource {
             /// The token presented.
             token: FencingToken,
@@ -140,14 +151,16 @@ table! {
         } => "TOO_MANY_NOTES", ResourceExhausted, FULL, NOT_APPLIED, NEVER;
         /// The cluster is new and follows a lost one. It grants nothing until all leases of the
         /// lost one have expired.
-        #[error("this new cluster grants nothing for another {} s, because leases of the lost one may still be held; try again then", .remaining_ms.div_ceil(1_000))]
+        #[error("this new cluster grants nothing for another {} s, because leases of the lost one \
+                 may still be held; try again then", .remaining_ms.div_ceil(1_000))]
         GracePeriod {
             /// Milliseconds of lease time left.
             remaining_ms: u64,
         } => "GRACE_PERIOD", FailedPrecondition, UNAVAILABLE, NOT_APPLIED, Some(*remaining_ms);
         /// A 64-bit counter of the cluster would overflow. All commands are refused, because a
         /// token must never be issued twice.
-        #[error("a 64-bit counter of the cluster has reached its end; the cluster accepts no more commands")]
+        #[error("a 64-bit counter of the cluster has reached its end; the cluster accepts no more \
+                 commands")]
         Exhausted
             => "EXHAUSTED", ResourceExhausted, OTHER, NOT_APPLIED, NEVER;
     }

@@ -1,7 +1,8 @@
 //! The binary format. Logs and snapshots stay on disks for years, so their encoding is written out
 //! field by field, and does not change when a type changes.
 //!
-//! Every document starts with two bytes: its kind and its [`DataVersion`]. Numbers are LEB128. Texts and lists start with their length.
+//! Every document starts with two bytes: its kind and its [`DataVersion`]. Numbers are LEB128.
+//! Texts and lists start with their length.
 //!
 //! Input may be hostile, so reading is strict. Each value has exactly one encoding, a length must
 //! fit the bytes that are left, and no byte may be left over. There is no checksum here, because

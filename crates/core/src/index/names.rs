@@ -121,7 +121,8 @@ mod tests {
                 }
             }
             let start = name(start);
-            for bound in [Bound::Included(start.as_str()), Bound::Excluded(start.as_str()), Bound::Unbounded] {
+            let start = start.as_str();
+            for bound in [Bound::Included(start), Bound::Excluded(start), Bound::Unbounded] {
                 let listed: Vec<_> = names.from(bound).collect();
                 let expected: Vec<_> = set.range::<str, _>((bound, Bound::Unbounded)).collect();
                 prop_assert_eq!(listed, expected);

@@ -194,7 +194,8 @@ mod tests {
                 let gaps = queue.row.iter().take_while(|waiter| waiter.gone).count();
                 prop_assert_eq!(queue.gaps_in_front(), gaps);
                 prop_assert_eq!(queue.first(), list.first().map(|age| Handle::new(*age as usize)));
-                prop_assert_eq!(queue.iter().map(|(age, _)| age.0).collect::<Vec<_>>(), list.clone());
+                let ages: Vec<u64> = queue.iter().map(|(age, _)| age.0).collect();
+                prop_assert_eq!(&ages, &list);
                 for (place, age) in (1..).zip(&list) {
                     prop_assert_eq!(queue.place(Revision(*age)), Some(place));
                 }

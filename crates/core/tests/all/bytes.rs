@@ -92,7 +92,8 @@ fn a_snapshot_of_version_1_reads_the_same_for_ever() {
         e807 00 04 02 00 \
         02 \
         046c6f636b 03616e6e 616e6e20202020202020202020202020 01 01 904e 904e f855 02 01 e807 00 \
-        046c6f636b 03626f62 626f6220202020202020202020202020 01 03 904e 904e f855 01 e807 98f201 00 \
+        046c6f636b 03626f62 626f6220202020202020202020202020 01 03 904e 904e f855 \
+        01 e807 98f201 00 \
         01 \
         65766520202020202020202020202020 02 e807 01 00";
     assert_eq!(state.snapshot(), hex(golden));
@@ -329,7 +330,9 @@ fn read_as_anything(bytes: &[u8]) -> Result<(), TestCaseError> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 3_000, failure_persistence: None, ..Default::default() })]
+    #![proptest_config(ProptestConfig {
+        cases: 3_000, failure_persistence: None, ..Default::default()
+    })]
 
     #[test]
     fn arbitrary_bytes_are_refused_or_read_as_exactly_themselves(

@@ -319,7 +319,10 @@ proptest! {
     #[test]
     fn any_story_with_many_power_cuts_keeps_what_was_acknowledged(
         seed in any::<u64>(),
-        lives in proptest::collection::vec((proptest::collection::vec(any_step(), 1..10), 1_u64..60), 1..8),
+        lives in proptest::collection::vec(
+            (proptest::collection::vec(any_step(), 1..10), 1_u64..60),
+            1..8,
+        ),
     ) {
         let disk = FakeDisk::new(seed);
         let mut story = Story::default();

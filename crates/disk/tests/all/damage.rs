@@ -215,8 +215,9 @@ fn damage_says_where_what_and_what_to_do() {
     assert_eq!(
         damage(&disk).to_string(),
         "segment-00000000000000000001 is damaged at byte 20480: a synced record (group 3) is \
-         missing or altered; the later record at byte 24576 proves that it was synced; a node that lost \
-         data must not vote, so replace it: move the files out of its data directory, start it again, and run \
+         missing or altered; the later record at byte 24576 proves that it was synced; a node that \
+         lost data must not vote, so replace it: move the files out of its data directory, \
+         start it again, and run \
          `leasehold cluster replace NAME`"
     );
 }
