@@ -48,9 +48,9 @@ table! {
             why: String,
         } => "DATABASE", Unavailable, UNAVAILABLE, NOT_APPLIED, SOON;
         /// A member of the cluster runs a version that does not know this request yet. The request
-        /// was surely not applied.
-        #[error("a member of the cluster is too old for shared leases, slots, lock-delays and \
-                 notes; upgrade and start all members")]
+        /// was surely not applied. Only later versions send this, but today's clients must know it.
+        #[error("a member of the cluster is too old for this request; upgrade and start all \
+                 members")]
         OldMember
             => "OLD_MEMBER", Unavailable, UNAVAILABLE, NOT_APPLIED, SOON;
         /// A node belongs to another cluster than the client. The request was surely not applied.
