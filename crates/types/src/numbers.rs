@@ -183,8 +183,8 @@ up_to_a_day! {
 }
 
 up_to_a_day! {
-    /// How long a resource or slot stays closed after its lease: 0 to 24 h of lease time. It does
-    /// not if the holder releases the lease and says that its work has stopped.
+    /// How long a resource or slot stays closed after its lease: 0 to 24 h of lease time. There is
+    /// no lock-delay if the holder releases the lease and says that its work has stopped.
     ///
     /// It protects data that cannot check tokens. The name is from Chubby (Burrows, OSDI 2006,
     /// section 2.4).

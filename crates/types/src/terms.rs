@@ -16,8 +16,8 @@ pub enum LeaseKind {
     Exclusive,
     /// Any number of other shared holders, but no exclusive one: readers beside one writer.
     Shared,
-    /// A limited number of holders. Each holds another slot: the lowest free number below the
-    /// limit.
+    /// A semaphore with a limited number of holders. Each holds its own slot: the lowest free
+    /// number below the limit.
     Slot {
         /// The limit.
         of: SlotCount,

@@ -61,7 +61,7 @@ pub struct NodeInfoResponse {
     /// The first token that the node's cluster could issue. 0 if the node belongs to none.
     #[prost(uint64, tag = "6")]
     pub first_token: u64,
-    /// For how long the node's cluster granted nothing after its initialisation.
+    /// The grace period of the node's cluster: for how long it granted nothing after its initialisation.
     #[prost(uint64, tag = "7")]
     pub grace_period_ms: u64,
     /// The settings with which the node's cluster was initialised, as in the section \[cluster\] of the config.
@@ -73,14 +73,14 @@ pub struct NodeInfoResponse {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct InitRequest {
-    /// All first members, as they describe themselves.
+    /// All first members, as NodeInfo returns them.
     #[prost(message, repeated, tag = "1")]
     pub members: ::prost::alloc::vec::Vec<Node>,
     /// The first token of the cluster. It must be larger than every token that an earlier cluster of the same clients and
     /// stores has issued. 0 takes `first_token_now` of this node.
     #[prost(uint64, tag = "2")]
     pub first_token: u64,
-    /// For this long, the cluster grants nothing, because clients may still hold leases of an earlier cluster.
+    /// The grace period: for this long the cluster grants nothing, because clients may still hold leases of an earlier cluster.
     #[prost(uint64, tag = "3")]
     pub grace_period_ms: u64,
     /// Settings that replace those of the node's config, with names and values as in its section \[cluster\].
@@ -98,7 +98,7 @@ pub struct InitResponse {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ChangeMembersRequest {
-    /// Nodes to add, as they describe themselves. Members among them change nothing.
+    /// Nodes to add, as NodeInfo returns them. Members among them change nothing.
     #[prost(message, repeated, tag = "1")]
     pub add: ::prost::alloc::vec::Vec<Node>,
     /// Ids of members to remove. Other ids change nothing.
@@ -145,7 +145,7 @@ pub struct CatchingUp {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReaddressRequest {
-    /// Members, as they describe themselves. Nodes that this node does not know are ignored.
+    /// Members, as NodeInfo returns them. Nodes that this node does not know are ignored.
     #[prost(message, repeated, tag = "1")]
     pub nodes: ::prost::alloc::vec::Vec<Node>,
 }
@@ -201,7 +201,7 @@ pub struct BackupResponse {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// The number of claims, held and waiting.
+    /// The number of claims: waiting, held or in lock-delay.
     #[prost(uint64, tag = "4")]
     pub claims: u64,
     /// The claims with the longest ttls, the longest first.
@@ -321,7 +321,7 @@ pub mod admin_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Describes this node, so that it can become a member of a cluster.
+        /// Returns the id and the addresses of this node, so that it can become a member of a cluster.
         pub async fn node_info(
             &mut self,
             request: impl tonic::IntoRequest<super::NodeInfoRequest>,
@@ -563,7 +563,7 @@ pub mod admin_service_server {
     /// Generated trait containing gRPC methods that should be implemented for use with AdminServiceServer.
     #[async_trait]
     pub trait AdminService: std::marker::Send + std::marker::Sync + 'static {
-        /// Describes this node, so that it can become a member of a cluster.
+        /// Returns the id and the addresses of this node, so that it can become a member of a cluster.
         async fn node_info(
             &self,
             request: tonic::Request<super::NodeInfoRequest>,

@@ -33,7 +33,7 @@ pub struct StatusResponse {
     /// The revision of the state on this node. It grows with every change of the state.
     #[prost(uint64, tag = "10")]
     pub revision: u64,
-    /// Number of live claims, waiting and held, in the state on this node.
+    /// Number of claims in the state on this node: waiting, held or in lock-delay.
     #[prost(uint64, tag = "11")]
     pub claims: u64,
     /// The largest fencing token that has been issued, as far as this node knows.
@@ -460,7 +460,7 @@ pub struct Lease {
     /// client that presented the request id. A renewal can bring a new one.
     #[prost(bytes = "bytes", tag = "7")]
     pub proof: ::prost::bytes::Bytes,
-    /// Who else may hold the resource. UNSPECIFIED: the node is too old for kinds, lock-delays and notes, and has ignored them.
+    /// Who else may hold the resource.
     #[prost(enumeration = "LeaseKind", tag = "8")]
     pub kind: i32,
     /// The number of the slot, from 0. Only for slots.
@@ -473,7 +473,7 @@ pub struct Lease {
     /// The holder's text for other clients. Only in answers to Get and List.
     #[prost(string, tag = "11")]
     pub note: ::prost::alloc::string::String,
-    /// For a slot: how many there are.
+    /// For a slot: how many slots the resource has.
     #[prost(uint32, tag = "12")]
     pub slots: u32,
 }
@@ -502,7 +502,7 @@ pub struct Waiting {
     /// Who else may hold the resource.
     #[prost(enumeration = "LeaseKind", tag = "7")]
     pub kind: i32,
-    /// For a slot: how many there are.
+    /// For a slot: how many slots the resource has.
     #[prost(uint32, tag = "8")]
     pub slots: u32,
 }
@@ -572,11 +572,11 @@ pub struct AcquireRequest {
     /// Who may hold the resource at the same time.
     #[prost(enumeration = "LeaseKind", tag = "6")]
     pub kind: i32,
-    /// For a slot: how many there are, 1 to 1,000,000. All clients should send the same number.
+    /// For a slot: how many slots the resource has, 1 to 1,000,000. All clients should send the same number.
     #[prost(uint32, tag = "7")]
     pub slots: u32,
     /// For data that cannot check tokens: how long the resource or slot stays closed after the lease, up to 24 h of lease time.
-    /// It does not if the holder releases the lease and says that its work has stopped. Absent or 0: free at once.
+    /// There is no lock-delay if the holder releases the lease and says that its work has stopped. Absent or 0: free at once.
     #[prost(message, optional, tag = "8")]
     pub lock_delay: ::core::option::Option<::prost_types::Duration>,
     /// The holder's text for other clients, for example its address. At most 1,024 bytes of UTF-8 without control or invisible
@@ -846,7 +846,7 @@ pub struct Event {
     /// The holder's text for other clients. Only for GRANTED and NOTE_SET.
     #[prost(string, tag = "11")]
     pub note: ::prost::alloc::string::String,
-    /// For a slot: how many there are.
+    /// For a slot: how many slots the resource has.
     #[prost(uint32, tag = "12")]
     pub slots: u32,
 }
@@ -973,7 +973,7 @@ pub enum LeaseKind {
     /// Any number of other shared holders, but no exclusive one: readers beside one writer. All of them have the same token,
     /// which is good for reads only.
     Shared = 2,
-    /// A limited number of holders. Each holds another slot: the lowest free number.
+    /// A semaphore: a limited number of holders. Each holds a slot of its own, the lowest free number.
     Slot = 3,
 }
 impl LeaseKind {

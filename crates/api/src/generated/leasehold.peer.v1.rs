@@ -42,7 +42,7 @@ pub struct Facts {
     #[prost(bytes = "bytes", tag = "10")]
     pub secret: ::prost::bytes::Bytes,
     /// The newest version of the log's data that the node reads. A leader writes a new version only after every
-    /// member reads it. 0 counts as 1.
+    /// member reads it.
     #[prost(uint32, tag = "11")]
     pub data_version: u32,
 }
@@ -62,8 +62,8 @@ pub struct PeerReach {
 pub struct Call {
     #[prost(message, optional, tag = "1")]
     pub from: ::core::option::Option<Facts>,
-    /// The disk id of the node that the caller wants to reach, 16 bytes. Any other node refuses the call. A node
-    /// that belongs to no cluster yet accepts a caller that knows this id, and takes its secret for that of the
+    /// The disk id of the node that the sender wants to reach, 16 bytes. Any other node refuses the call. A node
+    /// that belongs to no cluster yet accepts a sender that knows this id, and takes its secret for that of the
     /// future cluster.
     ///
     /// An empty `Call` asks which node answers at an address. Only `Introduce` can be called like this. Only a node
@@ -73,19 +73,19 @@ pub struct Call {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct IntroduceRequest {}
-/// The callee belongs to the caller's cluster or to none. Otherwise the call fails.
+/// The receiver belongs to the sender's cluster or to none. Otherwise the call fails.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct IntroduceReply {
-    /// The members that the callee knows, if they are committed. Absent before the callee belongs to a cluster.
+    /// The members that the receiver knows, if they are committed. Absent before the receiver belongs to a cluster.
     #[prost(message, optional, tag = "1")]
     pub members: ::core::option::Option<KnownMembers>,
-    /// The callee itself. Only in the answer to an empty `Call`.
+    /// The receiver itself. Only in the answer to an empty `Call`.
     #[prost(message, optional, tag = "2")]
     pub node: ::core::option::Option<Member>,
-    /// The longest of the callee's last writes to its log, with their syncs, in microseconds.
+    /// The longest of the receiver's last writes to its log, with their syncs, in microseconds.
     #[prost(uint64, tag = "3")]
     pub sync_us: u64,
-    /// The members that do not answer the callee's calls.
+    /// The members that do not answer the receiver's calls.
     #[prost(uint64, repeated, tag = "4")]
     pub unreachable_node_ids: ::prost::alloc::vec::Vec<u64>,
 }
@@ -155,8 +155,8 @@ pub struct Membership {
     /// The state with which the cluster began, encoded. The same in every list of a cluster.
     #[prost(bytes = "bytes", tag = "5")]
     pub initial_state: ::prost::bytes::Bytes,
-    /// The last nodes whose removal was begun, the oldest first. A node that is not among `members` has been removed. Consensus
-    /// does not depend on this list, so versions that do not know it may drop it.
+    /// The last nodes whose removal was begun, the oldest first. A node that is not among `members` has been removed.
+    /// Consensus does not depend on this list.
     #[prost(message, repeated, tag = "6")]
     pub leavers: ::prost::alloc::vec::Vec<Member>,
 }
@@ -201,7 +201,7 @@ pub struct AppendRequest {
     /// The last entry that the leader knows to be committed.
     #[prost(message, optional, tag = "4")]
     pub committed: ::core::option::Option<LogId>,
-    /// What the leader knows of the disks and latest starts of the other members. So the callee can refuse an
+    /// What the leader knows of the disks and latest starts of the other members. So the receiver can refuse an
     /// old copy of a disk even if it never talked to that member. Sent only with single appends, until one is
     /// answered.
     #[prost(message, repeated, tag = "5")]
@@ -256,13 +256,13 @@ pub struct VoteRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VoteReply {
-    /// The current vote of the callee.
+    /// The current vote of the receiver.
     #[prost(message, optional, tag = "1")]
     pub vote: ::core::option::Option<Vote>,
-    /// Whether the callee granted the requested vote.
+    /// Whether the receiver granted the requested vote.
     #[prost(bool, tag = "2")]
     pub granted: bool,
-    /// The last entry of the callee's log.
+    /// The last entry of the receiver's log.
     #[prost(message, optional, tag = "3")]
     pub last_log_id: ::core::option::Option<LogId>,
 }
@@ -296,7 +296,7 @@ pub struct SnapshotHead {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotReply {
-    /// The current vote of the callee.
+    /// The current vote of the receiver.
     #[prost(message, optional, tag = "1")]
     pub vote: ::core::option::Option<Vote>,
 }
@@ -321,13 +321,13 @@ pub struct TransferLeaderReply {
 pub mod transfer_leader_reply {
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Outcome {
-        /// The callee accepts the change of leader.
+        /// The receiver accepts the change of leader.
         #[prost(message, tag = "1")]
         Accepted(super::Accepted),
-        /// Refused: the callee's vote is not the one that the leader expected.
+        /// Refused: the receiver's vote is not the one that the leader expected.
         #[prost(message, tag = "2")]
         VoteChanged(super::VoteChanged),
-        /// Refused: the callee has not yet synced all entries that the next leader must have.
+        /// Refused: the receiver has not yet synced all entries that the next leader must have.
         #[prost(message, tag = "3")]
         LogNotFlushed(super::LogNotFlushed),
     }
@@ -339,7 +339,7 @@ pub struct VoteChanged {
     /// The vote that the leader expected.
     #[prost(message, optional, tag = "1")]
     pub expected: ::core::option::Option<Vote>,
-    /// The current vote of the callee.
+    /// The current vote of the receiver.
     #[prost(message, optional, tag = "2")]
     pub actual: ::core::option::Option<Vote>,
 }
@@ -348,7 +348,7 @@ pub struct LogNotFlushed {
     /// The last log entry that the leader expected.
     #[prost(message, optional, tag = "1")]
     pub expected: ::core::option::Option<LogId>,
-    /// The last log entry of the callee.
+    /// The last log entry of the receiver.
     #[prost(message, optional, tag = "2")]
     pub actual: ::core::option::Option<LogId>,
 }
@@ -360,7 +360,7 @@ pub struct ForwardRequest {
     /// How long the oldest command has already waited, in milliseconds.
     #[prost(uint64, tag = "2")]
     pub waited_ms: u64,
-    /// For each command, the client that sent it, as a number. The leader serves callers in turn.
+    /// For each command, the client that sent it, as a number. The leader serves the callers round-robin.
     #[prost(uint64, repeated, tag = "3")]
     pub callers: ::prost::alloc::vec::Vec<u64>,
     /// For each command, the number of its client connection on the follower.
@@ -517,7 +517,7 @@ pub mod peer_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Asks a node whether it can take part in the caller's cluster, and which members it knows. Called before a
+        /// Asks a node whether it can take part in the sender's cluster, and which members it knows. Called before a
         /// node becomes a member, and between all members at intervals, to measure the links. Also asks which node
         /// answers at the address of a silent member (`Call.to_disk_id`).
         pub async fn introduce(
@@ -613,7 +613,7 @@ pub mod peer_service_client {
                 .insert(GrpcMethod::new("leasehold.peer.v1.PeerService", "Vote"));
             self.inner.unary(req, path, codec).await
         }
-        /// Asks whether the callee would grant a vote, without changing its state (Ongaro, PhD thesis, 9.6).
+        /// Asks whether the receiver would grant a vote, without changing its state (Ongaro, PhD thesis, 9.6).
         pub async fn pre_vote(
             &mut self,
             request: impl tonic::IntoRequest<super::VoteRequest>,
@@ -749,7 +749,7 @@ pub mod peer_service_server {
     /// Generated trait containing gRPC methods that should be implemented for use with PeerServiceServer.
     #[async_trait]
     pub trait PeerService: std::marker::Send + std::marker::Sync + 'static {
-        /// Asks a node whether it can take part in the caller's cluster, and which members it knows. Called before a
+        /// Asks a node whether it can take part in the sender's cluster, and which members it knows. Called before a
         /// node becomes a member, and between all members at intervals, to measure the links. Also asks which node
         /// answers at the address of a silent member (`Call.to_disk_id`).
         async fn introduce(
@@ -781,7 +781,7 @@ pub mod peer_service_server {
             &self,
             request: tonic::Request<super::VoteRequest>,
         ) -> std::result::Result<tonic::Response<super::VoteReply>, tonic::Status>;
-        /// Asks whether the callee would grant a vote, without changing its state (Ongaro, PhD thesis, 9.6).
+        /// Asks whether the receiver would grant a vote, without changing its state (Ongaro, PhD thesis, 9.6).
         async fn pre_vote(
             &self,
             request: tonic::Request<super::VoteRequest>,
