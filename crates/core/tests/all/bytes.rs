@@ -25,14 +25,16 @@ const ONE_OF_EACH: &str = "0101 ac02 06 \
     06 80897a a08d06 80c2d72f 80c2d72f e807 80b89929 e0d403 c0843d fa01 8002 \
     07 a08d06 80c2d72f 80c2d72f e807 80b89929 e0d403 c0843d fa01 8002";
 
-/// The terms of an Acquire, work that has stopped, notes, and the later steps of a forced release.
-const ONE_OF_EACH_KIND: &str = "0101 ac02 06 \
+/// The terms of an Acquire, work that has stopped, notes, the later steps of a forced release, and
+/// a withdrawal.
+const ONE_OF_EACH_KIND: &str = "0101 ac02 07 \
     01 046c6f636b 03616e6e 616e6e20202020202020202020202020 904e 00 01 01 03 05 c0843d 026869 \
     01 046c6f636b 03616e6e 616e6e20202020202020202020202020 904e 00 01 00 \
     03 046c6f636b 07 0101 00 \
     04 616e6e20202020202020202020202020 01 01 \
     07 616e6e20202020202020202020202020 026869 09 \
-    08 046c6f636b 07 01 ac02";
+    08 046c6f636b 07 01 ac02 \
+    09 616e6e20202020202020202020202020";
 
 fn one_of_each_kind() -> Batch {
     let of = SlotCount::new(5).expect("a count");
@@ -49,6 +51,7 @@ fn one_of_each_kind() -> Batch {
         Command::Cancel { request, caller, work_stopped: true },
         Command::SetNote { request, note: note("hi"), sequence: 9 },
         rest_of(&stopped(force("lock", 7)), Revision(300)),
+        Command::Withdraw { request },
     ];
     Batch { version: DataVersion::OLDEST, at: LeaseTime(300), commands }
 }
@@ -107,7 +110,7 @@ fn every_first_byte_of_a_command_is_a_kind_or_refused() {
         .flat_map(|batch| &batch.commands)
         .map(|command| encode_commands(DataVersion::NEWEST, std::slice::from_ref(command))[3])
         .collect();
-    assert!(known.iter().copied().eq(1..=8));
+    assert!(known.iter().copied().eq(1..=9));
     let unknown = (0..=u8::MAX).filter(|byte| !known.contains(byte));
     for byte in unknown {
         let refused = decode_commands(&[2, 1, 1, byte]).expect_err("no such kind");
