@@ -157,8 +157,8 @@ impl PeerAuth {
 mod tests {
     use std::collections::BTreeMap;
 
-    use leasehold_disk::fake::FakeDisk;
     use leasehold_disk::{BootId, Identity, PeerMemory};
+    use leasehold_fake_disk::FakeDisk;
     use leasehold_types::NodeId;
 
     use super::*;

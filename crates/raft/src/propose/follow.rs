@@ -9,9 +9,9 @@ use leasehold_core::{DataVersion, Outcome, decode_outcomes, encode_commands};
 use leasehold_types::Fault;
 use openraft_rt::{AsyncRuntime, Instant, Select2};
 
+use super::Proposer;
 use super::in_flight::{BatchResult, PendingBatch, Target};
 use super::queued::Queued;
-use super::{Proposer, readable};
 use crate::config::Member;
 use crate::library::wire::fault_from_wire;
 use crate::peer::transport::{Lane, PeerFault, rpc};
@@ -26,10 +26,7 @@ impl<RT: AsyncRuntime> Proposer<RT> {
                 return;
             }
             let version = self.read_by(leader);
-            let (commands, waiters) = readable(batch, version);
-            if commands.is_empty() {
-                continue;
-            }
+            let (commands, waiters) = batch.into_iter().map(|it| (it.command, it.waiter)).unzip();
             let pending = PendingBatch { commands, waiters };
             let batch = forward(self.replica.clone(), leader.clone(), version, pending);
             self.forwarding += 1;

@@ -10,10 +10,10 @@ use openraft::raft::ClientWriteResult;
 use openraft::type_config::alias::OneshotReceiverOf;
 use openraft_rt::{AsyncRuntime, Instant};
 
+use super::Proposer;
 use super::in_flight::PendingBatch;
 use super::lease_clock::LeaseClock;
 use super::queued::Queued;
-use super::{Proposer, readable};
 use crate::library::types::{Leadership, LogData, Types};
 use crate::replica::Raft;
 use crate::state_machine::progress::{Anchor, StateSummary};

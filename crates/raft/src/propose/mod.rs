@@ -40,7 +40,7 @@ use self::in_flight::{BatchResult, InFlight, Target};
 use self::lease_clock::LeaseClock;
 use self::proposal::Reply;
 use self::queue::Queue;
-use self::queued::{Origin, Queued, Waiter};
+use self::queued::{Origin, Queued};
 use crate::config::Limits;
 use crate::config::timing::IDLE_MAX;
 use crate::peer::leader_view::{LeaderView, ServerMetricsWatch};
@@ -85,19 +85,6 @@ pub(crate) struct Proposer<RT: AsyncRuntime> {
     hold_until: Option<RT::Instant>,
     /// When the queue was last searched for overdue commands.
     searched: Option<RT::Instant>,
-}
-
-/// The commands of a batch that this version of the data can contain. The others are refused,
-/// because a member that runs an older program could not read them.
-fn readable<I>(batch: Vec<Queued<I>>, version: DataVersion) -> (Vec<Command>, Vec<Waiter<I>>) {
-    let readable = |queued: Queued<I>| {
-        if queued.command.version() <= version {
-            return Some((queued.command, queued.waiter));
-        }
-        queued.waiter.answer(Err(Fault::OldMember));
-        None
-    };
-    batch.into_iter().filter_map(readable).unzip()
 }
 
 impl<RT: AsyncRuntime> Proposer<RT> {

@@ -213,7 +213,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use leasehold_core::Settings;
-    use leasehold_disk::fake::FakeDisk;
+    use leasehold_fake_disk::FakeDisk;
     use leasehold_types::NodeId;
 
     use super::*;

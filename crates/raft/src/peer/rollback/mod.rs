@@ -140,7 +140,7 @@ impl RollbackDetector {
 
     /// Writes to the disk how far the logs of the peers are synced.
     pub(crate) fn save(&self) -> Result<(), PeerFault> {
-        self.known.lock().memory.note().map_err(|fault| self.fail(&fault))
+        self.known.lock().memory.persist().map_err(|fault| self.fail(&fault))
     }
 
     /// Stops the node, because the consensus library does not see this disk error.
