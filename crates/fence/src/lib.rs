@@ -11,8 +11,8 @@
 //!
 //! | the write's (token, sequence) | verdict | the storage |
 //! |---|---|---|
-//! | above the mark | [`Admitted::Accept`] with the new mark | applies it, stores mark and answer |
-//! | equal to the mark | [`Admitted::Repeat`] | returns the stored answer, applies nothing |
+//! | above the mark | [`Admission::Accept`] with the new mark | applies it, stores mark and answer |
+//! | equal to the mark | [`Admission::Repeat`] | returns the stored answer, applies nothing |
 //! | same token, smaller sequence | [`Stale::Sequence`] | refuses: a late duplicate |
 //! | smaller token | [`Stale::Token`] | refuses: the lease was lost |
 //!
@@ -27,7 +27,7 @@
 //! `Disk` stands for any such transaction: a SQL transaction, a write batch, an atomic rename.
 //!
 //! ```
-//! use leasehold_fence::{Admitted, Mark, Stale};
+//! use leasehold_fence::{Admission, Mark, Stale};
 //! use leasehold_types::FencingToken;
 //!
 //! /// One row per resource: UPDATE .. SET token = ?, sequence = ?, answer = ?, balance = ?
@@ -41,8 +41,8 @@
 //!     fn add(&mut self, token: FencingToken, sequence: u64, amount: i64) -> Result<i64, Stale> {
 //!         let row = self.disk.read();
 //!         match row.mark.admit(token, sequence)? {
-//!             Admitted::Repeat => Ok(row.answer),
-//!             Admitted::Accept(mark) => {
+//!             Admission::Repeat => Ok(row.answer),
+//!             Admission::Accept(mark) => {
 //!                 let balance = row.balance + amount;
 //!                 self.disk.write_and_sync(Row { mark, answer: balance, balance });
 //!                 Ok(balance)
@@ -91,5 +91,5 @@ mod mark;
 mod stale;
 
 pub use floor::Floor;
-pub use mark::{Admitted, Mark};
+pub use mark::{Admission, Mark};
 pub use stale::Stale;

@@ -19,7 +19,7 @@ pub struct Mark {
 
 /// What to do with a write that is not stale.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Admitted {
+pub enum Admission {
     /// A new write: apply it, and store this mark and the answer in the same transaction.
     Accept(Mark),
     /// A retry of the write that set the mark: return the stored answer and apply nothing.
@@ -71,22 +71,22 @@ impl Mark {
     /// # Errors
     /// [`Stale::Token`] if the token is smaller than the mark's. [`Stale::Sequence`] if the tokens
     /// are equal, but the sequence is smaller. In both cases the caller must not change any data.
-    pub fn admit(self, token: FencingToken, sequence: u64) -> Result<Admitted, Stale> {
+    pub fn admit(self, token: FencingToken, sequence: u64) -> Result<Admission, Stale> {
         match Some(token).cmp(&self.token) {
             Ordering::Less => Err(Stale::Token { presented: token, mark: self }),
-            Ordering::Greater => Ok(Admitted::Accept(Self::new(token, sequence))),
+            Ordering::Greater => Ok(Admission::Accept(Self::new(token, sequence))),
             Ordering::Equal => self.admit_under_same_token(sequence),
         }
     }
 
-    fn admit_under_same_token(self, sequence: u64) -> Result<Admitted, Stale> {
+    fn admit_under_same_token(self, sequence: u64) -> Result<Admission, Stale> {
         if sequence == 0 {
-            return Ok(Admitted::Accept(self));
+            return Ok(Admission::Accept(self));
         }
         match sequence.cmp(&self.sequence) {
             Ordering::Less => Err(Stale::Sequence { presented: sequence, mark: self }),
-            Ordering::Equal => Ok(Admitted::Repeat),
-            Ordering::Greater => Ok(Admitted::Accept(Self { sequence, ..self })),
+            Ordering::Equal => Ok(Admission::Repeat),
+            Ordering::Greater => Ok(Admission::Accept(Self { sequence, ..self })),
         }
     }
 

@@ -12,7 +12,7 @@ use leasehold_types::StoreRefusal;
 
 /// The stored answer to the write that set the resource's mark, the highest (token, sequence) seen.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Remembered {
+pub(crate) enum StoredAnswer {
     /// No answer is stored: the mark was set by a read, or by a write without a sequence.
     Nothing,
     Written {
@@ -20,24 +20,24 @@ pub(crate) enum Remembered {
         revision: u64,
     },
     /// The write was refused, but it raised the mark.
-    Refused(Remark),
+    Refused(DataRefusal),
 }
 
 /// A refusal that depends on the stored data. The write still raises the mark, because its token is
 /// valid.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Remark {
+pub(crate) enum DataRefusal {
     VersionMismatch { mutation: u64, key: String, expected_version: u64, actual_version: u64 },
     ValueTooLarge { key: String, bytes: u64, limit: u64 },
 }
 
-impl From<Remark> for StoreRefusal {
-    fn from(remark: Remark) -> Self {
-        match remark {
-            Remark::VersionMismatch { mutation, key, expected_version, actual_version } => {
+impl From<DataRefusal> for StoreRefusal {
+    fn from(refusal: DataRefusal) -> Self {
+        match refusal {
+            DataRefusal::VersionMismatch { mutation, key, expected_version, actual_version } => {
                 Self::VersionMismatch { mutation, key, expected_version, actual_version }
             }
-            Remark::ValueTooLarge { key, bytes, limit } => {
+            DataRefusal::ValueTooLarge { key, bytes, limit } => {
                 Self::ValueTooLarge { key, bytes, limit }
             }
         }
@@ -49,18 +49,18 @@ const WRITTEN: u8 = 1;
 const VERSION_MISMATCH: u8 = 2;
 const VALUE_TOO_LARGE: u8 = 3;
 
-impl Remembered {
+impl StoredAnswer {
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
         match self {
             Self::Nothing => vec![NOTHING],
             Self::Written { revision } => encode(WRITTEN, &[*revision], ""),
-            Self::Refused(Remark::VersionMismatch {
+            Self::Refused(DataRefusal::VersionMismatch {
                 mutation,
                 key,
                 expected_version,
                 actual_version,
             }) => encode(VERSION_MISMATCH, &[*mutation, *expected_version, *actual_version], key),
-            Self::Refused(Remark::ValueTooLarge { key, bytes, limit }) => {
+            Self::Refused(DataRefusal::ValueTooLarge { key, bytes, limit }) => {
                 encode(VALUE_TOO_LARGE, &[*bytes, *limit], key)
             }
         }
@@ -78,13 +78,17 @@ impl Remembered {
             VERSION_MISMATCH => {
                 let ([mutation, expected_version, actual_version], rest) = numbers(rest)?;
                 let key = text(rest)?;
-                let remark =
-                    Remark::VersionMismatch { mutation, key, expected_version, actual_version };
-                Some(Self::Refused(remark))
+                let refusal = DataRefusal::VersionMismatch {
+                    mutation,
+                    key,
+                    expected_version,
+                    actual_version,
+                };
+                Some(Self::Refused(refusal))
             }
             VALUE_TOO_LARGE => {
                 let ([bytes, limit], rest) = numbers(rest)?;
-                Some(Self::Refused(Remark::ValueTooLarge { key: text(rest)?, bytes, limit }))
+                Some(Self::Refused(DataRefusal::ValueTooLarge { key: text(rest)?, bytes, limit }))
             }
             _ => None,
         }
@@ -120,18 +124,18 @@ mod tests {
     use super::*;
 
     #[rustfmt::skip]
-    fn golden() -> Vec<(Remembered, Vec<u8>)> {
-        let mismatch = Remark::VersionMismatch {
+    fn golden() -> Vec<(StoredAnswer, Vec<u8>)> {
+        let mismatch = DataRefusal::VersionMismatch {
             mutation: 2, key: "k".into(), expected_version: 7, actual_version: 0x0102,
         };
-        let large = Remark::ValueTooLarge { key: "key".into(), bytes: 9, limit: 8 };
+        let large = DataRefusal::ValueTooLarge { key: "key".into(), bytes: 9, limit: 8 };
         vec![
-            (Remembered::Nothing, vec![0]),
-            (Remembered::Written { revision: 258 }, vec![1, 2, 1, 0, 0, 0, 0, 0, 0]),
-            (Remembered::Refused(mismatch), vec![
+            (StoredAnswer::Nothing, vec![0]),
+            (StoredAnswer::Written { revision: 258 }, vec![1, 2, 1, 0, 0, 0, 0, 0, 0]),
+            (StoredAnswer::Refused(mismatch), vec![
                 2, 2, 0, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0, 2, 1, 0, 0, 0, 0, 0, 0, b'k',
             ]),
-            (Remembered::Refused(large), vec![
+            (StoredAnswer::Refused(large), vec![
                 3, 9, 0, 0, 0, 0, 0, 0, 0, 8, 0, 0, 0, 0, 0, 0, 0, b'k', b'e', b'y',
             ]),
         ]
@@ -141,23 +145,23 @@ mod tests {
     fn the_bytes_of_format_1_stay_what_they_are() {
         for (answer, bytes) in golden() {
             assert_eq!(answer.to_bytes(), bytes, "{answer:?}");
-            assert_eq!(Remembered::from_bytes(&bytes), Some(answer));
+            assert_eq!(StoredAnswer::from_bytes(&bytes), Some(answer));
         }
     }
 
     #[test]
     fn bytes_that_no_answer_makes_are_refused() {
-        assert_eq!(Remembered::from_bytes(&[]), None);
+        assert_eq!(StoredAnswer::from_bytes(&[]), None);
         for kind in VALUE_TOO_LARGE + 1..=u8::MAX {
-            assert_eq!(Remembered::from_bytes(&[kind]), None, "{kind}");
+            assert_eq!(StoredAnswer::from_bytes(&[kind]), None, "{kind}");
         }
         for (answer, bytes) in golden() {
             let cut = &bytes[..bytes.len() - 1];
-            assert_ne!(Remembered::from_bytes(cut), Some(answer), "cut short");
+            assert_ne!(StoredAnswer::from_bytes(cut), Some(answer), "cut short");
         }
-        assert_eq!(Remembered::from_bytes(&[NOTHING, 0]), None, "too long");
+        assert_eq!(StoredAnswer::from_bytes(&[NOTHING, 0]), None, "too long");
         let mut not_utf8 = encode(VALUE_TOO_LARGE, &[1, 2], "");
         not_utf8.push(0xff);
-        assert_eq!(Remembered::from_bytes(&not_utf8), None);
+        assert_eq!(StoredAnswer::from_bytes(&not_utf8), None);
     }
 }

@@ -6,7 +6,7 @@
 
 use std::collections::HashMap;
 
-use crate::answer::Remark;
+use crate::answer::DataRefusal;
 use leasehold_types::{CheckedMutation, MutationKind, VALUE_BYTES_MAX};
 
 /// Limit on the total size of all values that one write changes, measured after the write. It is
@@ -34,7 +34,7 @@ pub(crate) fn check<E>(
     mutations: &[CheckedMutation],
     revision: u64,
     mut find: impl FnMut(&str) -> Result<Option<ValueStat>, E>,
-) -> Result<Result<ValueStats<'_>, Remark>, E> {
+) -> Result<Result<ValueStats<'_>, DataRefusal>, E> {
     let mut changed = ValueStats::new();
     let mut total = 0;
     for (at, mutation) in mutations.iter().enumerate() {
@@ -43,19 +43,19 @@ pub(crate) fn check<E>(
             Some(&stat) => stat,
             None => find(key)?,
         };
-        if let Err(remark) = expect_version(at, mutation, found) {
-            return Ok(Err(remark));
+        if let Err(refusal) = expect_version(at, mutation, found) {
+            return Ok(Err(refusal));
         }
         let stat = match after(mutation, revision, found) {
             Ok(stat) => stat,
-            Err(remark) => return Ok(Err(remark)),
+            Err(refusal) => return Ok(Err(refusal)),
         };
         let replaced = changed.insert(key, stat).flatten();
         total += stat.map_or(0, |stat| stat.bytes);
         total -= replaced.map_or(0, |stat| stat.bytes);
         if total > WRITTEN_BYTES_MAX {
             let (key, bytes, limit) = (key.to_owned(), total, WRITTEN_BYTES_MAX);
-            return Ok(Err(Remark::ValueTooLarge { key, bytes, limit }));
+            return Ok(Err(DataRefusal::ValueTooLarge { key, bytes, limit }));
         }
     }
     Ok(Ok(changed))
@@ -65,12 +65,12 @@ fn expect_version(
     at: usize,
     mutation: &CheckedMutation,
     found: Option<ValueStat>,
-) -> Result<(), Remark> {
+) -> Result<(), DataRefusal> {
     let actual_version = found.map_or(0, |stat| stat.version);
     match mutation.expected_version {
         Some(expected_version) if expected_version != actual_version => {
             let (mutation, key) = (at as u64, mutation.key.clone());
-            Err(Remark::VersionMismatch { mutation, key, expected_version, actual_version })
+            Err(DataRefusal::VersionMismatch { mutation, key, expected_version, actual_version })
         }
         Some(_) | None => Ok(()),
     }
@@ -80,7 +80,7 @@ fn after(
     mutation: &CheckedMutation,
     revision: u64,
     found: Option<ValueStat>,
-) -> Result<Option<ValueStat>, Remark> {
+) -> Result<Option<ValueStat>, DataRefusal> {
     let bytes = match &mutation.kind {
         MutationKind::Delete => return Ok(None),
         MutationKind::Put(value) => value.len() as u64,
@@ -88,7 +88,7 @@ fn after(
     };
     let limit = VALUE_BYTES_MAX as u64;
     if bytes > limit {
-        return Err(Remark::ValueTooLarge { key: mutation.key.clone(), bytes, limit });
+        return Err(DataRefusal::ValueTooLarge { key: mutation.key.clone(), bytes, limit });
     }
     Ok(Some(ValueStat { version: revision, bytes }))
 }
@@ -126,8 +126,8 @@ mod tests {
     fn at_version(version: u64, mutation: CheckedMutation) -> CheckedMutation {
         CheckedMutation { expected_version: Some(version), ..mutation }
     }
-    fn mismatch(at: u64, key: &str, expected: u64, actual: u64) -> Result<(), Remark> {
-        Err(Remark::VersionMismatch {
+    fn mismatch(at: u64, key: &str, expected: u64, actual: u64) -> Result<(), DataRefusal> {
+        Err(DataRefusal::VersionMismatch {
             mutation: at,
             key: key.into(),
             expected_version: expected,
@@ -161,7 +161,7 @@ mod tests {
     fn appends_add_up_to_the_longest_value_and_no_further() {
         let limit = VALUE_BYTES_MAX as u64;
         let too_large =
-            |key: &str, bytes| Err(Remark::ValueTooLarge { key: key.into(), bytes, limit });
+            |key: &str, bytes| Err(DataRefusal::ValueTooLarge { key: key.into(), bytes, limit });
         let cases = [
             (vec![append("a", VALUE_BYTES_MAX - 4)], Ok(())),
             (vec![append("a", VALUE_BYTES_MAX - 3)], too_large("a", limit + 1)),
@@ -184,8 +184,11 @@ mod tests {
         let long = |_: &str| Ok::<_, Infallible>(Some(ValueStat { version: 1, bytes: full }));
         let keys: Vec<String> = (0..17).map(|number| number.to_string()).collect();
         let mut mutations: Vec<_> = keys.iter().map(|key| append(key, 0)).collect();
-        let refused =
-            Remark::ValueTooLarge { key: "16".into(), bytes: 17 * full, limit: WRITTEN_BYTES_MAX };
+        let refused = DataRefusal::ValueTooLarge {
+            key: "16".into(),
+            bytes: 17 * full,
+            limit: WRITTEN_BYTES_MAX,
+        };
         let Ok(checked) = check(&mutations, REVISION, long);
         assert_eq!(checked.map(drop), Err(refused));
         mutations.insert(16, delete("3"));

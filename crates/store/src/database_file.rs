@@ -1,4 +1,4 @@
-//! The database's file. On a full disk its writes wait for space instead of failing: see [`Space`].
+//! The database's file. On a full disk its writes wait for space instead of failing: see [`Reserve`].
 
 use std::fs::OpenOptions;
 use std::io::{self, ErrorKind};
@@ -9,19 +9,19 @@ use std::sync::Arc;
 use redb::backends::FileBackend;
 use redb::{BackendError, DatabaseError, StorageBackend};
 
-use crate::space::Space;
+use crate::space::Reserve;
 
-/// redb's own file backend, except that writes go through [`Space::write`].
+/// redb's own file backend, except that writes go through [`Reserve::write`].
 #[derive(Debug)]
 pub(crate) struct DatabaseFile {
     file: FileBackend,
-    space: Arc<Space>,
+    space: Arc<Reserve>,
 }
 
 impl DatabaseFile {
     /// Opens an existing database. Refuses an empty file, because redb would silently create a new
     /// database in it.
-    pub(crate) fn open(path: &Path, space: Arc<Space>) -> Result<Self, DatabaseError> {
+    pub(crate) fn open(path: &Path, space: Arc<Reserve>) -> Result<Self, DatabaseError> {
         let file = OpenOptions::new().read(true).write(true).open(path)?;
         if file.metadata()?.len() == 0 {
             return Err(io::Error::new(ErrorKind::InvalidData, "the file is empty").into());

@@ -5,8 +5,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 pub(crate) const DATABASE: &str = "store.redb";
-/// File name of the witness, which records the last commit.
-pub(crate) const WITNESS: &str = "store.witness";
+/// File name of the marker, which records the last commit.
+pub(crate) const COMMIT_MARKER: &str = "store.commit-marker";
 
 pub(crate) fn database(dir: &Path) -> PathBuf {
     dir.join(DATABASE)
@@ -17,8 +17,8 @@ pub(crate) fn unfinished(dir: &Path) -> PathBuf {
     dir.join("store.redb.new")
 }
 
-pub(crate) fn witness(dir: &Path) -> PathBuf {
-    dir.join(WITNESS)
+pub(crate) fn commit_marker(dir: &Path) -> PathBuf {
+    dir.join(COMMIT_MARKER)
 }
 
 /// The reserve: a file that only occupies disk space. If a commit finds the disk full, the store

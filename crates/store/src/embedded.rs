@@ -15,7 +15,7 @@ use crate::fault::StorageFault;
 use crate::latch::Latch;
 use crate::rules::{Decision, Effect, Request, Rules, decide, pass_cluster};
 use crate::snapshot::Snapshot;
-use crate::space::Space;
+use crate::space::Reserve;
 use crate::storage::Storage;
 use crate::store::Read;
 
@@ -27,7 +27,7 @@ const READS_MAX: usize = 16;
 pub(crate) struct Embedded {
     database: Weak<Database>,
     rules: Rules,
-    pub(crate) space: Arc<Space>,
+    pub(crate) space: Arc<Reserve>,
     turns: FairSemaphore,
     latch: Latch,
     execution: Execution,
@@ -137,18 +137,19 @@ impl Guard {
         snapshot: &Snapshot,
         find: impl FnOnce(&Snapshot) -> Result<T, StorageFault>,
     ) -> Result<Lookup<T>, StorageFault> {
-        let (ledger, record) = (snapshot.ledger()?, snapshot.record(&self.resource)?);
+        let (metadata, record) = (snapshot.metadata()?, snapshot.record(&self.resource)?);
         let Self { resource, token, cluster_id } = self;
         match token {
             None => {
-                if let Err(refusal) = pass_cluster(ledger.cluster_id.as_ref(), cluster_id.as_ref())
+                if let Err(refusal) =
+                    pass_cluster(metadata.cluster_id.as_ref(), cluster_id.as_ref())
                 {
                     return Ok(Lookup::Refused(refusal.into()));
                 }
             }
             Some(token) => {
                 let raise = Request::Raise { resource, token, cluster_id };
-                match decide(rules, &ledger, &record, &raise, |_| Ok(None))? {
+                match decide(rules, &metadata, &record, &raise, |_| Ok(None))? {
                     Decision::Answer(Err(refusal)) => return Ok(Lookup::Refused(refusal.into())),
                     Decision::Effect(Effect { record: Some(_), .. }) => {
                         return Ok(Lookup::MarkIsBelow(raise));

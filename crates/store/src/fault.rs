@@ -21,9 +21,9 @@ pub enum StorageFault {
         /// Which row, and what is wrong with it.
         what: String,
     },
-    /// The witness, a file that records the last commit, could not be read or written.
-    #[error("the file store.witness cannot be read or written")]
-    Witness(#[from] io::Error),
+    /// The marker, a file that records the last commit, could not be read or written.
+    #[error("the file store.commit-marker cannot be read or written")]
+    CommitMarker(#[from] io::Error),
     /// The system returned no random bytes for the id of a new store.
     #[error("the operating system gives no random bytes: {0}")]
     Random(getrandom::Error),
@@ -46,7 +46,7 @@ impl StorageFault {
     /// Whether the disk is only full, not broken.
     pub(crate) fn is_about_space(&self) -> bool {
         match self {
-            Self::Witness(error) => is_about_space(error),
+            Self::CommitMarker(error) => is_about_space(error),
             Self::Database(error) => {
                 matches!(&**error, redb::Error::Io(error) if is_about_space(error))
             }

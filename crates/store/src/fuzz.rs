@@ -5,6 +5,7 @@
 use leasehold_fence::{Floor, Mark};
 use leasehold_types::{CheckedStoreGet, CheckedStoreList, CheckedWrite, StoreRefusal};
 
+use crate::commit_marker::LastCommit;
 use crate::contents::broken_invariants;
 use crate::engine::Engine as _;
 use crate::open::open_backend;
@@ -12,8 +13,7 @@ use crate::rules::Request;
 use crate::setup::Options;
 use crate::snapshot::Snapshot;
 use crate::storage::Storage;
-use crate::witness::Testimony;
-use crate::{Counters, Entry, Page, StorageFault, Written};
+use crate::{Counters, Entry, Page, StorageFault, WriteResult};
 
 #[derive(Clone, Debug)]
 pub enum StoreRequest {
@@ -38,7 +38,7 @@ impl Store {
             bytes_per_client_max: None,
             verify: true,
         };
-        open_backend(backend, &options, Testimony::None)
+        open_backend(backend, &options, LastCommit::None)
             .map(Self)
             .map_err(|error| error.to_string())
     }
@@ -47,7 +47,7 @@ impl Store {
     pub fn apply(
         &mut self,
         group: &[StoreRequest],
-    ) -> Result<Vec<Result<Written, StoreRefusal>>, StorageFault> {
+    ) -> Result<Vec<Result<WriteResult, StoreRefusal>>, StorageFault> {
         let requests: Vec<Request> = group.iter().cloned().filter_map(request).collect();
         self.0.apply(&requests)
     }

@@ -4,18 +4,18 @@ use leasehold_fence::{Floor, Mark};
 use leasehold_types::{Caller, ClusterId};
 use redb::{ReadableTable, ReadableTableMetadata, Table, WriteTransaction};
 
-use crate::answer::Remembered;
+use crate::answer::StoredAnswer;
 use crate::changes::{Changes, Values};
 use crate::engine::Transaction;
 use crate::fault::StorageFault;
-use crate::rules::{Decision, Effect, Ledger, Outcome, Record, Request, Rules, decide};
-use crate::space::Space;
+use crate::rules::{Decision, Effect, Metadata, Outcome, Record, Request, Rules, decide};
+use crate::space::Reserve;
 use crate::tables::{MARKS, MarkRow, NAMES, NUMBERS, VALUES, name, number};
 use crate::usage::{Owners, Usage};
 
 pub(crate) struct Group<'txn> {
     rules: Rules,
-    space: &'txn Space,
+    space: &'txn Reserve,
     /// The smallest size for which the disk had no room, in bytes of values. Requests that need as
     /// much or more are refused without another attempt.
     no_room_for: Option<u64>,
@@ -25,7 +25,7 @@ pub(crate) struct Group<'txn> {
     values: Values<'txn>,
     changes: Changes,
     owners: Option<Owners<'txn>>,
-    ledger: Ledger,
+    metadata: Metadata,
     writes: u64,
     highest_token: u64,
     changed: bool,
@@ -35,7 +35,7 @@ impl<'txn> Group<'txn> {
     pub(crate) fn open(
         txn: &'txn WriteTransaction,
         rules: Rules,
-        space: &'txn Space,
+        space: &'txn Reserve,
         usage: &'txn mut Usage,
     ) -> Result<Self, StorageFault> {
         let (numbers, names) = (txn.open_table(NUMBERS)?, txn.open_table(NAMES)?);
@@ -46,7 +46,7 @@ impl<'txn> Group<'txn> {
             no_room_for: None,
             changes: Changes::default(),
             owners: Owners::open(txn, usage)?,
-            ledger: read_ledger(&numbers, &names, &marks)?,
+            metadata: read_metadata(&numbers, &names, &marks)?,
             writes: read_number(&numbers, number::REVISION)?,
             highest_token: read_number(&numbers, number::HIGHEST_TOKEN)?,
             changed: false,
@@ -95,12 +95,12 @@ impl<'txn> Group<'txn> {
         }
         if let Some(id) = cluster_id {
             self.names.insert(name::CLUSTER_ID, id.as_str())?;
-            self.ledger.cluster_id = Some(id.clone());
+            self.metadata.cluster_id = Some(id.clone());
             self.changed = true;
         }
-        if floor != self.ledger.floor {
+        if floor != self.metadata.floor {
             self.numbers.insert(number::FLOOR, floor.get())?;
-            self.ledger.floor = floor;
+            self.metadata.floor = floor;
             self.changed = true;
         }
         if let Some(Record { mark, revision, answer }) = record {
@@ -111,14 +111,14 @@ impl<'txn> Group<'txn> {
             let (token, sequence) = mark.to_parts();
             let row = (token, sequence, revision, &answer.to_bytes()[..]);
             let is_new = self.marks.insert(resource, row)?.is_none();
-            self.ledger.resources += u64::from(is_new);
+            self.metadata.resources += u64::from(is_new);
             self.highest_token = self.highest_token.max(token);
             self.changed = true;
         }
         if let Some(token) = reset_to {
             self.lower_tokens(resource, token.get())?;
-            self.ledger.resets += 1;
-            self.numbers.insert(number::MARK_RESETS, self.ledger.resets)?;
+            self.metadata.resets += 1;
+            self.numbers.insert(number::MARK_RESETS, self.metadata.resets)?;
             // Reads all marks, which takes long in a large store. But this is rare, and the old
             // value would refuse each later restore.
             self.highest_token = 0;
@@ -176,7 +176,7 @@ impl Transaction for Group<'_> {
         let resource = request.resource();
         let record = read_record(&self.marks, resource)?;
         let find = |key: &str| self.changes.find(&self.values, resource, key);
-        match decide(self.rules, &self.ledger, &record, request, find)? {
+        match decide(self.rules, &self.metadata, &record, request, find)? {
             Decision::Answer(outcome) => Ok(outcome),
             Decision::Effect(change) => self.change(client, resource, change),
         }
@@ -187,12 +187,12 @@ impl Transaction for Group<'_> {
     }
 }
 
-pub(crate) fn read_ledger(
+pub(crate) fn read_metadata(
     numbers: &impl ReadableTable<&'static str, u64>,
     names: &impl ReadableTable<&'static str, &'static str>,
     marks: &impl ReadableTableMetadata,
-) -> Result<Ledger, StorageFault> {
-    Ok(Ledger {
+) -> Result<Metadata, StorageFault> {
+    Ok(Metadata {
         cluster_id: read_cluster_id(names)?,
         first_revision: read_number(numbers, number::FIRST_REVISION)?,
         resources: marks.len()?,
@@ -216,7 +216,7 @@ pub(crate) fn decode_record(
     (token, sequence, revision, answer): (u64, u64, u64, &[u8]),
 ) -> Result<Record, StorageFault> {
     let mark = Mark::from_parts(token, sequence).filter(|mark| *mark != Mark::NONE);
-    match (mark, Remembered::from_bytes(answer)) {
+    match (mark, StoredAnswer::from_bytes(answer)) {
         (Some(mark), Some(answer)) => Ok(Record { mark, revision, answer }),
         _ => Err(StorageFault::damaged(format!(
             "the row with the highest token of {resource:?} cannot be decoded"

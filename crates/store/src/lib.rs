@@ -22,7 +22,7 @@
 //! * `backup` sends all values of a running store, and `restore` makes a new store from them.
 //! * `space` keeps a reserve of disk space, so that a full disk makes writes fail but does not stop
 //!   the store.
-//! * `tables`, `answer` and `witness` define the files on the disk. `open`, `setup` and `contents`
+//! * `tables`, `answer` and `marker` define the files on the disk. `open`, `setup` and `contents`
 //!   check them.
 //!
 //! Invariants kept here: F1, a mark never decreases; F2, stored bytes carry the token they were
@@ -33,6 +33,7 @@ mod answer;
 mod backup;
 mod changes;
 mod check;
+mod commit_marker;
 mod config;
 mod contents;
 mod database_file;
@@ -65,7 +66,6 @@ mod tables;
 mod tests;
 mod usage;
 mod verify;
-mod witness;
 mod write_stream;
 mod writer;
 
@@ -80,7 +80,7 @@ pub use open_error::OpenError;
 #[cfg(feature = "postgres")]
 pub use postgres::OpenError as PostgresError;
 pub use restore::{RestoreError, restore};
-pub use rules::Written;
+pub use rules::WriteResult;
 pub use serve::{ServeError, Server, serve, serve_on, store_service};
 pub use snapshot::{Counters, Entry, Page};
 pub use store::{Keeper, Read, Store};

@@ -1,4 +1,4 @@
-//! Opens a store: prepares the directory, then checks the database and its witness.
+//! Opens a store: prepares the directory, then checks the database and its marker.
 
 use std::fs;
 use std::io;
@@ -10,6 +10,7 @@ use redb::backends::FileBackend;
 use redb::{Builder, Database};
 use tracing::info;
 
+use crate::commit_marker::{CommitMarker, LastCommit};
 use crate::contents::broken_invariants;
 use crate::database_file::DatabaseFile;
 use crate::directory;
@@ -17,9 +18,8 @@ use crate::open_error::{OpenError, from_database_error};
 use crate::rules::Rules;
 use crate::setup::{Options, first_transaction, refuse_if_behind};
 use crate::snapshot::Snapshot;
-use crate::space::Space;
+use crate::space::Reserve;
 use crate::storage::Storage;
-use crate::witness::{Testimony, Witness};
 
 /// Size of the database's page cache. It can be small, because the kernel caches the same pages.
 const CACHE_BYTES: usize = 128 << 20;
@@ -29,30 +29,30 @@ pub(crate) fn open_directory(dir: &Path, options: &Options) -> Result<Storage, O
     let at_directory = |source| OpenError::Directory { path: dir.to_owned(), source };
     make_directory(dir).map_err(at_directory)?;
     let path = directory::database(dir);
-    let space = Arc::new(Space::open(dir).map_err(at_directory)?);
-    let (mut witness, testimony) = open_witness(dir)?;
+    let space = Arc::new(Reserve::open(dir).map_err(at_directory)?);
+    let (mut marker, last_commit) = open_marker(dir)?;
     if !path.try_exists().map_err(at_directory)? {
-        refuse_if_behind(&path, None, 0, testimony)?;
+        refuse_if_behind(&path, None, 0, last_commit)?;
         make_database(dir)?;
     }
     let database = DatabaseFile::open(&path, space.clone())
         .and_then(|file| builder(options.verify).create_with_backend(file))
         .map_err(|error| from_database_error(error, &path))?;
-    let mut storage = prepare(database, &path, options, testimony, space.clone())?;
+    let mut storage = prepare(database, &path, options, last_commit, space.clone())?;
     // Reserves disk space now, so that the first write need not wait for it. On a full disk the
     // store still opens, and refuses writes.
     let _full = space.hold(0);
-    witness.tells_of(storage.store_id());
-    space.write(|| witness.note_durably(storage.commits())).map_err(at_directory)?;
-    storage.set_witness(witness);
+    marker.tells_of(storage.store_id());
+    space.write(|| marker.note_durably(storage.commits())).map_err(at_directory)?;
+    storage.set_marker(marker);
     // Without this sync, a power cut could remove the new files from the directory.
     directory::sync(dir).map_err(at_directory)?;
     Ok(storage)
 }
 
-/// Opens the witness file. Its lock keeps other processes away from the directory.
-pub(crate) fn open_witness(dir: &Path) -> Result<(Witness, Testimony), OpenError> {
-    Witness::open(&directory::witness(dir)).map_err(|source| match source.kind() {
+/// Opens the commit marker. Its lock keeps other processes away from the directory.
+pub(crate) fn open_marker(dir: &Path) -> Result<(CommitMarker, LastCommit), OpenError> {
+    CommitMarker::open(&directory::commit_marker(dir)).map_err(|source| match source.kind() {
         io::ErrorKind::WouldBlock => OpenError::InUse { path: directory::database(dir) },
         _ => OpenError::Directory { path: dir.to_owned(), source },
     })
@@ -90,17 +90,17 @@ pub(crate) fn finish_database(dir: &Path, database: Database) -> Result<(), Open
     renamed.and_then(|()| directory::sync(dir)).map_err(at_directory)
 }
 
-/// Opens a store on any redb backend, without a witness file that records its commits.
+/// Opens a store on any redb backend, without a commit marker that records its commits.
 pub(crate) fn open_backend(
     backend: impl redb::StorageBackend,
     options: &Options,
-    testimony: Testimony,
+    last_commit: LastCommit,
 ) -> Result<Storage, OpenError> {
     let path = Path::new("(a backend)");
     let database = builder(options.verify)
         .create_with_backend(backend)
         .map_err(|error| from_database_error(error, path))?;
-    prepare(database, path, options, testimony, Arc::new(Space::unbounded()))
+    prepare(database, path, options, last_commit, Arc::new(Reserve::unbounded()))
 }
 
 pub(crate) fn builder(verify: bool) -> Builder {
@@ -116,10 +116,10 @@ fn prepare(
     database: Database,
     path: &Path,
     options: &Options,
-    testimony: Testimony,
-    space: Arc<Space>,
+    last_commit: LastCommit,
+    space: Arc<Reserve>,
 ) -> Result<Storage, OpenError> {
-    let usage = first_transaction(&database, path, options, testimony)?;
+    let usage = first_transaction(&database, path, options, last_commit)?;
     let rules = Rules { resources_max: options.resources_max };
     let at_path = |source| OpenError::storage(source, path);
     let snapshot = Snapshot::take(&database).map_err(at_path)?;

@@ -75,33 +75,33 @@ pub enum OpenError {
         /// The stored cluster.
         pinned: ClusterId,
     },
-    /// The database lacks commits that the witness file records: it is damaged, or an old copy.
+    /// The database lacks commits that the commit marker records: it is damaged, or an old copy.
     #[error(
         "{} ends at commit {found}, but it had reached commit {answered}: it is missing, damaged or \
          an old copy. To use it anyway, set `floor` above every token issued so far and delete {}",
-        .path.display(), .witness.display()
+        .path.display(), .marker.display()
     )]
     Behind {
         /// The database file.
         path: PathBuf,
         /// The file that records the last commit.
-        witness: PathBuf,
+        marker: PathBuf,
         /// The last commit in the database.
         found: u64,
-        /// The last commit recorded in the witness file.
+        /// The last commit recorded in the commit marker.
         answered: u64,
     },
-    /// The database and its witness file, which records the last commit, belong to different
+    /// The database and its commit marker, which records the last commit, belong to different
     /// stores. So one of them was replaced.
     #[error(
         "{} and {} belong to different stores, so one of them was replaced; {ADVICE}",
-        .path.display(), .witness.display()
+        .path.display(), .marker.display()
     )]
     OtherStore {
         /// The database file.
         path: PathBuf,
         /// The file that records the last commit.
-        witness: PathBuf,
+        marker: PathBuf,
     },
     /// Rows of the database are inconsistent.
     #[error("{} is damaged: {}; {ADVICE}", .path.display(), .broken.join("; "))]

@@ -9,12 +9,12 @@ use leasehold_disk::make_directory;
 use leasehold_types::{ClusterId, FencingToken};
 use redb::{Database, Durability, ReadableTable};
 
-use crate::answer::Remembered;
+use crate::answer::StoredAnswer;
 use crate::backup::{BackupReader, BadBackup};
 use crate::config::Config;
 use crate::directory;
 use crate::fault::StorageFault;
-use crate::open::{begin_database, discard_unfinished, finish_database, open_witness};
+use crate::open::{begin_database, discard_unfinished, finish_database, open_marker};
 use crate::open_error::OpenError;
 use crate::storage::commit;
 use crate::tables::{FORMAT, MARKS, NAMES, NUMBERS, VALUES, name, number};
@@ -83,7 +83,7 @@ pub fn restore(
     let at_directory = |source| OpenError::Directory { path: dir.clone(), source };
     make_directory(dir).map_err(at_directory)?;
     let path = directory::database(dir);
-    let (mut witness, _) = open_witness(dir)?;
+    let (mut marker, _) = open_marker(dir)?;
     if path.try_exists().map_err(at_directory)? {
         return Err(RestoreError::NotEmpty { path });
     }
@@ -98,8 +98,8 @@ pub fn restore(
     // Until the database is there, this keeps the store from starting with nothing, and without a
     // floor.
     let store_id = getrandom::u64().map_err(|error| at_path(StorageFault::Random(error)))?;
-    witness.tells_of(store_id);
-    witness.note_durably(1).map_err(at_directory)?;
+    marker.tells_of(store_id);
+    marker.note_durably(1).map_err(at_directory)?;
     directory::sync(dir).map_err(at_directory)?;
     let _unfinished = Unfinished(dir);
     let database = begin_database(dir)?;
@@ -162,7 +162,7 @@ fn store_entries(database: &Database, entries: Vec<pb::BackupEntry>) -> Result<(
         .map_err(|error| StorageFault::Database(Box::new(error.into())))?;
     {
         let (mut marks, mut values) = (txn.open_table(MARKS)?, txn.open_table(VALUES)?);
-        let answer = Remembered::Nothing.to_bytes();
+        let answer = StoredAnswer::Nothing.to_bytes();
         for pb::BackupEntry { resource, entry } in entries {
             let pb::Entry { key, value, version, token } = entry.unwrap_or_default();
             let known = marks.get(resource.as_str())?.map(|row| (row.value().0, row.value().2));

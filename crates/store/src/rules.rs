@@ -6,12 +6,12 @@
 //! resource's [`Mark`]. Then all its mutations are checked before the first is applied. So a
 //! refused request leaves no change in the transaction that it shares with others.
 
-use leasehold_fence::{Admitted, Floor, Mark, Stale};
+use leasehold_fence::{Admission, Floor, Mark, Stale};
 use leasehold_types::{
     CheckedMutation, CheckedWrite, ClusterId, FencingToken, MutationKind, StoreRefusal,
 };
 
-use crate::answer::Remembered;
+use crate::answer::StoredAnswer;
 use crate::check::{ValueStat, ValueStats, check};
 use crate::fault::StorageFault;
 
@@ -95,14 +95,14 @@ fn bytes_of(mutation: &CheckedMutation) -> usize {
 
 /// The answer to an accepted request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Written {
+pub struct WriteResult {
     /// The resource's mark after the request.
     pub mark: Mark,
     /// The resource's revision after the request. A retry gets the same number again.
     pub revision: u64,
 }
 
-pub(crate) type Outcome = Result<Written, StoreRefusal>;
+pub(crate) type Outcome = Result<WriteResult, StoreRefusal>;
 
 /// Limits that apply to every request. They are fixed while the store runs.
 #[derive(Clone, Copy, Debug)]
@@ -112,7 +112,7 @@ pub(crate) struct Rules {
 
 /// Stored facts about the store as a whole.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Ledger {
+pub(crate) struct Metadata {
     /// The lease cluster that the store belongs to; `None` until one is known.
     pub(crate) cluster_id: Option<ClusterId>,
     /// Every write gets a larger revision than this, even if its resource's record has a smaller
@@ -133,13 +133,13 @@ pub(crate) struct Record {
     /// Counts the accepted writes. It only grows, so that no version of a value ever comes back.
     pub(crate) revision: u64,
     /// The answer to the write that set the mark, kept for retries.
-    pub(crate) answer: Remembered,
+    pub(crate) answer: StoredAnswer,
 }
 
 impl Record {
     /// The record of a resource without a mark.
     pub(crate) const NONE: Self =
-        Self { mark: Mark::NONE, revision: 0, answer: Remembered::Nothing };
+        Self { mark: Mark::NONE, revision: 0, answer: StoredAnswer::Nothing };
 }
 
 #[derive(Debug)]
@@ -174,37 +174,37 @@ pub(crate) struct Effect<'a> {
 /// A fault of the storage, or a damaged record.
 pub(crate) fn decide<'a>(
     rules: Rules,
-    ledger: &Ledger,
+    metadata: &Metadata,
     record: &Record,
     request: &'a Request,
     find: impl FnMut(&str) -> Result<Option<ValueStat>, StorageFault>,
 ) -> Result<Decision<'a>, StorageFault> {
     if let Request::Adopt { cluster_id, first_token } = request {
-        return Ok(Decision::Effect(adopt(ledger, cluster_id, *first_token)));
+        return Ok(Decision::Effect(adopt(metadata, cluster_id, *first_token)));
     }
     if let Request::Reset(request) = request {
-        return Ok(reset(ledger, record, request));
+        return Ok(reset(metadata, record, request));
     }
-    let admitted = pass_cluster(ledger.cluster_id.as_ref(), request.cluster_id())
-        .and_then(|()| ledger.floor.admit(request.token()).map_err(refusal_of))
+    let admitted = pass_cluster(metadata.cluster_id.as_ref(), request.cluster_id())
+        .and_then(|()| metadata.floor.admit(request.token()).map_err(refusal_of))
         .and_then(|()| admit(record.mark, request).map_err(refusal_of));
     let mark = match admitted {
         Err(refusal) => return Ok(Decision::Answer(Err(refusal))),
-        Ok(Admitted::Repeat) => return repeat(request.resource(), record).map(Decision::Answer),
-        Ok(Admitted::Accept(mark)) => mark,
+        Ok(Admission::Repeat) => return repeat(request.resource(), record).map(Decision::Answer),
+        Ok(Admission::Accept(mark)) => mark,
     };
     let limit = rules.resources_max;
-    if record.mark == Mark::NONE && ledger.resources >= limit {
+    if record.mark == Mark::NONE && metadata.resources >= limit {
         return Ok(Decision::Answer(Err(StoreRefusal::TooManyResources { limit })));
     }
-    let before = record.revision.max(ledger.first_revision);
-    let mut new = Record { mark, revision: before, answer: Remembered::Nothing };
+    let before = record.revision.max(metadata.first_revision);
+    let mut new = Record { mark, revision: before, answer: StoredAnswer::Nothing };
     let mut change = Effect {
-        outcome: Ok(Written { mark, revision: before }),
+        outcome: Ok(WriteResult { mark, revision: before }),
         record: None,
         values: None,
-        cluster_id: request.cluster_id().filter(|_| ledger.cluster_id.is_none()),
-        floor: ledger.floor,
+        cluster_id: request.cluster_id().filter(|_| metadata.cluster_id.is_none()),
+        floor: metadata.floor,
         reset_to: None,
     };
     if let Request::Write(write) = request {
@@ -212,18 +212,18 @@ pub(crate) fn decide<'a>(
         let revision = next.ok_or(StorageFault::Exhausted { counter: "revision" })?;
         new.answer = match check(&write.mutations, revision, find)? {
             Ok(stats) => {
-                change.outcome = Ok(Written { mark, revision });
+                change.outcome = Ok(WriteResult { mark, revision });
                 (change.values, new.revision) = (Some((write, stats)), revision);
-                Remembered::Written { revision }
+                StoredAnswer::Written { revision }
             }
-            Err(remark) => {
-                change.outcome = Err(remark.clone().into());
-                Remembered::Refused(remark)
+            Err(refusal) => {
+                change.outcome = Err(refusal.clone().into());
+                StoredAnswer::Refused(refusal)
             }
         };
         if write.sequence == 0 {
             // A write without a sequence is never retried, so its answer is not kept.
-            new.answer = Remembered::Nothing;
+            new.answer = StoredAnswer::Nothing;
         }
     }
     if mark == record.mark {
@@ -234,13 +234,13 @@ pub(crate) fn decide<'a>(
     Ok(Decision::Effect(change))
 }
 
-fn reset<'a>(ledger: &Ledger, record: &Record, request: &Reset) -> Decision<'a> {
+fn reset<'a>(metadata: &Metadata, record: &Record, request: &Reset) -> Decision<'a> {
     let Reset { resource, from, to, resets } = request;
-    if let Err(stale) = ledger.floor.admit(*to) {
+    if let Err(stale) = metadata.floor.admit(*to) {
         return Decision::Answer(Err(refusal_of(stale)));
     }
     let mark = Mark::new(*to, 0);
-    if record.mark != *from || ledger.resets != *resets || mark >= *from {
+    if record.mark != *from || metadata.resets != *resets || mark >= *from {
         let (mark_token, mark_sequence) = record.mark.to_parts();
         let resource = resource.clone();
         return Decision::Answer(Err(StoreRefusal::MarkChanged {
@@ -250,32 +250,36 @@ fn reset<'a>(ledger: &Ledger, record: &Record, request: &Reset) -> Decision<'a> 
         }));
     }
     Decision::Effect(Effect {
-        outcome: Ok(Written { mark, revision: record.revision }),
-        record: Some(Record { mark, revision: record.revision, answer: Remembered::Nothing }),
+        outcome: Ok(WriteResult { mark, revision: record.revision }),
+        record: Some(Record { mark, revision: record.revision, answer: StoredAnswer::Nothing }),
         values: None,
         cluster_id: None,
-        floor: ledger.floor,
+        floor: metadata.floor,
         reset_to: Some(*to),
     })
 }
 
 /// The marks stay. They are below the new floor, so they refuse nothing more than it does.
-fn adopt<'a>(ledger: &Ledger, cluster_id: &'a ClusterId, first_token: FencingToken) -> Effect<'a> {
+fn adopt<'a>(
+    metadata: &Metadata,
+    cluster_id: &'a ClusterId,
+    first_token: FencingToken,
+) -> Effect<'a> {
     Effect {
-        outcome: Ok(Written { mark: Mark::NONE, revision: 0 }),
+        outcome: Ok(WriteResult { mark: Mark::NONE, revision: 0 }),
         record: None,
         values: None,
-        cluster_id: Some(cluster_id).filter(|id| ledger.cluster_id.as_ref() != Some(*id)),
-        floor: ledger.floor.raised_to(Floor::new(first_token.get())),
+        cluster_id: Some(cluster_id).filter(|id| metadata.cluster_id.as_ref() != Some(*id)),
+        floor: metadata.floor.raised_to(Floor::new(first_token.get())),
         reset_to: None,
     }
 }
 
-fn admit(mark: Mark, request: &Request) -> Result<Admitted, Stale> {
+fn admit(mark: Mark, request: &Request) -> Result<Admission, Stale> {
     match request {
         Request::Write(write) => mark.admit(write.token, write.sequence),
         Request::Raise { .. } | Request::Adopt { .. } | Request::Reset(_) => {
-            mark.raise(request.token()).map(Admitted::Accept)
+            mark.raise(request.token()).map(Admission::Accept)
         }
     }
 }
@@ -283,9 +287,9 @@ fn admit(mark: Mark, request: &Request) -> Result<Admitted, Stale> {
 fn repeat(resource: &str, record: &Record) -> Result<Outcome, StorageFault> {
     let mark = record.mark;
     match &record.answer {
-        Remembered::Written { revision } => Ok(Ok(Written { mark, revision: *revision })),
-        Remembered::Refused(remark) => Ok(Err(remark.clone().into())),
-        Remembered::Nothing => {
+        StoredAnswer::Written { revision } => Ok(Ok(WriteResult { mark, revision: *revision })),
+        StoredAnswer::Refused(refusal) => Ok(Err(refusal.clone().into())),
+        StoredAnswer::Nothing => {
             let what = format!(
                 "the row of {resource:?} lacks the answer to write {mark} (token, sequence)"
             );

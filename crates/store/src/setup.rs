@@ -8,6 +8,7 @@ use leasehold_types::ClusterId;
 use redb::{Database, ReadableTable, Table, WriteTransaction};
 use tracing::warn;
 
+use crate::commit_marker::LastCommit;
 use crate::config::Config;
 use crate::directory;
 use crate::fault::StorageFault;
@@ -17,7 +18,6 @@ use crate::snapshot::Snapshot;
 use crate::storage::commit;
 use crate::tables::{FORMAT, MARKS, MarkRow, NAMES, NUMBERS, VALUES, ValueRow, name, number};
 use crate::usage::Usage;
-use crate::witness::Testimony;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Options {
@@ -46,7 +46,7 @@ pub(crate) fn first_transaction(
     database: &Database,
     path: &Path,
     options: &Options,
-    testimony: Testimony,
+    last_commit: LastCommit,
 ) -> Result<Usage, OpenError> {
     let at_path = |source| OpenError::storage(source, path);
     let txn = database.begin_write().map_err(|error| at_path(error.into()))?;
@@ -74,7 +74,7 @@ pub(crate) fn first_transaction(
     // These checks come before the commit, so that a refused start changes nothing.
     let (pinned, store_id, commits, usage) =
         setup.map_err(at_path)?.map_err(|format| other_format(format, path))?;
-    refuse_if_behind(path, (!fresh).then_some(store_id), commits, testimony)?;
+    refuse_if_behind(path, (!fresh).then_some(store_id), commits, last_commit)?;
     refuse_other_cluster(options.cluster_id.as_ref(), pinned, path)?;
     commit(txn).map_err(at_path)?;
     Ok(usage)
@@ -187,28 +187,28 @@ fn has_keys(
     }
 }
 
-/// Refuses a database that has fewer commits than its witness file records, or that belongs to
+/// Refuses a database that has fewer commits than its commit marker records, or that belongs to
 /// another store than this file. `store_id` is `None` for a new database, because there is no id to
 /// compare.
 pub(crate) fn refuse_if_behind(
     path: &Path,
     store_id: Option<u64>,
     found: u64,
-    testimony: Testimony,
+    last_commit: LastCommit,
 ) -> Result<(), OpenError> {
-    let witness = path.with_file_name(directory::WITNESS);
-    match testimony {
-        Testimony::Commits { store, .. } if store_id.is_some_and(|id| id != store) => {
-            Err(OpenError::OtherStore { path: path.to_owned(), witness })
+    let marker = path.with_file_name(directory::COMMIT_MARKER);
+    match last_commit {
+        LastCommit::At { store, .. } if store_id.is_some_and(|id| id != store) => {
+            Err(OpenError::OtherStore { path: path.to_owned(), marker })
         }
-        Testimony::Commits { commits: answered, .. } if answered > found => {
-            Err(OpenError::Behind { path: path.to_owned(), witness, found, answered })
+        LastCommit::At { commits: answered, .. } if answered > found => {
+            Err(OpenError::Behind { path: path.to_owned(), marker, found, answered })
         }
-        Testimony::Commits { .. } => Ok(()),
-        Testimony::None if found == 0 => Ok(()),
-        Testimony::None | Testimony::Unreadable => {
+        LastCommit::At { .. } => Ok(()),
+        LastCommit::None if found == 0 => Ok(()),
+        LastCommit::None | LastCommit::Unreadable => {
             warn!(
-                "store.witness is missing or unreadable, so an old copy of the database would not be noticed"
+                "store.commit-marker is missing or unreadable, so an old copy of the database would not be noticed"
             );
             Ok(())
         }

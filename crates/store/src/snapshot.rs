@@ -8,8 +8,8 @@ use leasehold_types::{CheckedStoreList, ClusterId, PAGE_BYTES_MAX};
 use redb::{Database, ReadOnlyTable, ReadableDatabase, ReadableTableMetadata};
 
 use crate::fault::StorageFault;
-use crate::group::{read_ledger, read_number, read_record};
-use crate::rules::{Ledger, Record};
+use crate::group::{read_metadata, read_number, read_record};
+use crate::rules::{Metadata, Record};
 use crate::tables::{MARKS, MarkRow, NAMES, NUMBERS, VALUES, ValueRow, number};
 
 /// The resource and the key of a value.
@@ -89,8 +89,8 @@ impl Snapshot {
         read_number(&self.numbers, number::FORMAT)
     }
 
-    pub(crate) fn ledger(&self) -> Result<Ledger, StorageFault> {
-        read_ledger(&self.numbers, &self.names, &self.marks)
+    pub(crate) fn metadata(&self) -> Result<Metadata, StorageFault> {
+        read_metadata(&self.numbers, &self.names, &self.marks)
     }
 
     pub(crate) fn record(&self, resource: &str) -> Result<Record, StorageFault> {
@@ -145,8 +145,8 @@ impl Snapshot {
     }
 
     pub(crate) fn counters(&self) -> Result<Counters, StorageFault> {
-        let Ledger { cluster_id, first_revision: _, resources, floor, resets: mark_resets } =
-            self.ledger()?;
+        let Metadata { cluster_id, first_revision: _, resources, floor, resets: mark_resets } =
+            self.metadata()?;
         Ok(Counters {
             cluster_id,
             floor,

@@ -31,7 +31,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 
 #[derive(Debug)]
-pub(crate) struct Space {
+pub(crate) struct Reserve {
     directory: PathBuf,
     /// `None` for a database that is not a file.
     reserve: Option<File>,
@@ -45,7 +45,7 @@ pub(crate) struct Space {
     is_waiting: AtomicBool,
 }
 
-impl Space {
+impl Reserve {
     /// Opens or creates the reserve file in a data directory. An existing file keeps its length,
     /// because its space helps if the disk is already full.
     pub(crate) fn open(directory: &Path) -> io::Result<Self> {
@@ -53,7 +53,7 @@ impl Space {
         Ok(Self { directory: directory.to_owned(), reserve, ..Self::unbounded() })
     }
 
-    /// Creates a `Space` without a reserve, for a database that is not a file.
+    /// Creates a `Reserve` without a reserve, for a database that is not a file.
     pub(crate) fn unbounded() -> Self {
         Self {
             directory: PathBuf::new(),

@@ -5,7 +5,7 @@
 //! mark could decrease. The second sync makes a single write a third slower, but costs a busy store
 //! almost nothing, because a whole group of requests shares it.
 //!
-//! A full disk does not stop the store: see [`Space`].
+//! A full disk does not stop the store: see [`Reserve`].
 
 use std::sync::Arc;
 
@@ -13,13 +13,13 @@ use leasehold_types::with_causes;
 use redb::{Database, Durability, WriteTransaction};
 use tracing::warn;
 
+use crate::commit_marker::CommitMarker;
 use crate::engine::{Engine, Transaction};
 use crate::fault::StorageFault;
 use crate::group::Group;
 use crate::rules::Rules;
-use crate::space::Space;
+use crate::space::Reserve;
 use crate::usage::Usage;
-use crate::witness::Witness;
 
 /// The open database. Nothing else writes to it.
 #[derive(Debug)]
@@ -28,8 +28,8 @@ pub(crate) struct Storage {
     rules: Rules,
     store_id: u64,
     commits: u64,
-    witness: Option<Witness>,
-    space: Arc<Space>,
+    marker: Option<CommitMarker>,
+    space: Arc<Reserve>,
     usage: Usage,
 }
 
@@ -39,14 +39,14 @@ impl Storage {
         rules: Rules,
         store_id: u64,
         commits: u64,
-        space: Arc<Space>,
+        space: Arc<Reserve>,
         usage: Usage,
     ) -> Self {
-        Self { database, rules, store_id, commits, witness: None, space, usage }
+        Self { database, rules, store_id, commits, marker: None, space, usage }
     }
 
-    pub(crate) fn set_witness(&mut self, witness: Witness) {
-        self.witness = Some(witness);
+    pub(crate) fn set_marker(&mut self, marker: CommitMarker) {
+        self.marker = Some(marker);
     }
 
     /// The database, for readers. It is closed only after all readers have dropped their handles.
@@ -62,7 +62,7 @@ impl Storage {
         self.commits
     }
 
-    pub(crate) fn space(&self) -> &Arc<Space> {
+    pub(crate) fn space(&self) -> &Arc<Reserve> {
         &self.space
     }
 
@@ -71,8 +71,8 @@ impl Storage {
     }
 
     fn close_in_order(mut self) -> Result<(), StorageFault> {
-        if let Some(witness) = &mut self.witness {
-            self.space.write(|| witness.note_durably(self.commits))?;
+        if let Some(marker) = &mut self.marker {
+            self.space.write(|| marker.note_durably(self.commits))?;
         }
         match Arc::into_inner(self.database) {
             Some(database) => Ok(database.close()?),
@@ -97,8 +97,8 @@ impl Engine for Storage {
             Some(commits) => {
                 commit(txn)?;
                 self.commits = commits;
-                if let Some(witness) = &mut self.witness {
-                    self.space.write(|| witness.note(commits))?;
+                if let Some(marker) = &mut self.marker {
+                    self.space.write(|| marker.note(commits))?;
                 }
             }
         }

@@ -15,6 +15,7 @@ use tokio::sync::oneshot;
 #[cfg(feature = "postgres")]
 use tracing::warn;
 
+use crate::commit_marker::LastCommit;
 use crate::config::Config;
 #[cfg(feature = "postgres")]
 use crate::config::PostgresConfig;
@@ -27,11 +28,10 @@ use crate::open_error::OpenError;
 #[cfg(feature = "postgres")]
 use crate::postgres;
 use crate::queue::{Closed, Job, Pipeline, Queue, queue};
-use crate::rules::{Outcome, Request, Reset, Written};
+use crate::rules::{Outcome, Request, Reset, WriteResult};
 use crate::setup::Options;
 use crate::snapshot::{Counters, Entry, Page, Snapshot};
 use crate::storage::Storage;
-use crate::witness::Testimony;
 use crate::writer::{Writer, is_stale};
 
 /// Handle to an open store, for the requests of one connection. Cheap to clone.
@@ -93,7 +93,7 @@ impl Store {
         config: &Config,
         execution: Execution,
     ) -> Result<(Self, Keeper), OpenError> {
-        let storage = open_backend(file, &Options::from(config), Testimony::None)?;
+        let storage = open_backend(file, &Options::from(config), LastCommit::None)?;
         Self::start(storage, config.queue_max, execution)
             .map_err(|source| OpenError::Directory { path: config.data_dir.clone(), source })
     }
@@ -161,7 +161,7 @@ impl Store {
     ///
     /// # Cancel safety
     /// Dropping the future does not cancel the write: it may still be applied.
-    pub async fn write(&self, write: CheckedWrite) -> Result<Written, Problem> {
+    pub async fn write(&self, write: CheckedWrite) -> Result<WriteResult, Problem> {
         self.submit(Request::Write(write)).await
     }
 
@@ -215,7 +215,7 @@ impl Store {
         self.submit(Request::Reset(Reset { resource, from, to, resets })).await.map(drop)
     }
 
-    async fn submit(&self, request: Request) -> Result<Written, Problem> {
+    async fn submit(&self, request: Request) -> Result<WriteResult, Problem> {
         self.check(&request)?;
         if let Some(embedded) = self.embedded() {
             embedded.space.pass()?;
@@ -259,7 +259,7 @@ impl Store {
         (job, Pending(pending))
     }
 
-    pub(crate) async fn outcome(&self, pending: Pending) -> Result<Written, Problem> {
+    pub(crate) async fn outcome(&self, pending: Pending) -> Result<WriteResult, Problem> {
         match pending.0.await {
             Ok(Ok(outcome)) => outcome.map_err(Problem::from),
             Ok(Err(fault)) => Err(fault.into()),

@@ -34,10 +34,10 @@ pub(crate) const OWNERS: TableDefinition<&str, OwnerRow> = TableDefinition::new(
 /// Keys of the table `numbers`. A missing key counts as 0.
 pub(crate) mod number {
     pub(crate) const FORMAT: &str = "format";
-    /// A random id. The witness file contains it too, so that the store notices a replaced
+    /// A random id. The commit marker contains it too, so that the store notices a replaced
     /// database.
     pub(crate) const STORE_ID: &str = "store_id";
-    /// Commits since the store was created. The witness file contains this number too, so that the
+    /// Commits since the store was created. The commit marker contains this number too, so that the
     /// store notices an old copy of the database.
     pub(crate) const COMMITS: &str = "commits";
     /// Accepted writes since the store was created.

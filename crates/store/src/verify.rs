@@ -2,6 +2,7 @@
 
 use redb::Database;
 
+use crate::commit_marker::CommitMarker;
 use crate::config::Config;
 use crate::contents::broken_invariants;
 use crate::directory;
@@ -10,7 +11,6 @@ use crate::open::builder;
 use crate::open_error::{OpenError, from_database_error};
 use crate::setup::{check_format, refuse_if_behind};
 use crate::snapshot::{Counters, Snapshot};
-use crate::witness::Witness;
 
 /// The result of a successful check. Damage is reported as an error.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,9 +45,9 @@ fn check(database: &Database, config: &Config) -> Result<Counters, OpenError> {
     let at_path = |source: StorageFault| OpenError::storage(source, &path);
     let snapshot = Snapshot::take(database).map_err(at_path)?;
     let counters = snapshot.counters().map_err(at_path)?;
-    let testimony = Witness::read(&directory::witness(&config.data_dir))
+    let last_commit = CommitMarker::read(&directory::commit_marker(&config.data_dir))
         .map_err(|error| at_path(error.into()))?;
-    refuse_if_behind(&path, Some(counters.store_id), counters.commits, testimony)?;
+    refuse_if_behind(&path, Some(counters.store_id), counters.commits, last_commit)?;
     let broken = broken_invariants(&snapshot).map_err(at_path)?;
     if !broken.is_empty() {
         return Err(OpenError::Damaged { path, broken });

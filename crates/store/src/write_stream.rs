@@ -22,7 +22,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
 use crate::queue::Pipeline;
-use crate::rules::{Request, Written};
+use crate::rules::{Request, WriteResult};
 use crate::store::{Pending, Store};
 
 /// Writes of one stream that were read but not yet answered.
@@ -124,7 +124,7 @@ async fn answer_all(
     }
 }
 
-pub(crate) fn written_to_wire(written: Written) -> pb::WriteResponse {
+pub(crate) fn written_to_wire(written: WriteResult) -> pb::WriteResponse {
     pb::WriteResponse { mark: Some(mark_to_wire(written.mark)), revision: written.revision }
 }
 

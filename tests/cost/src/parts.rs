@@ -329,7 +329,7 @@ fn admit(times: u32, begin: &dyn Fn()) {
     let mut mark = Mark::NONE;
     begin();
     for sequence in 1..=u64::from(times) {
-        if let Ok(leasehold_fence::Admitted::Accept(next)) = black_box(mark).admit(token, sequence)
+        if let Ok(leasehold_fence::Admission::Accept(next)) = black_box(mark).admit(token, sequence)
         {
             mark = next;
         }

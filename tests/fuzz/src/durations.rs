@@ -8,7 +8,7 @@ use leasehold_api::{duration_from_ms, duration_from_std, std_from_duration};
 use leasehold_client::fuzz::Timeouts;
 use leasehold_client::{LeaseState, Validity, proven_until};
 use leasehold_clock::Reading;
-use leasehold_fence::{Admitted, Floor, Mark};
+use leasehold_fence::{Admission, Floor, Mark};
 use leasehold_types::{FencingToken, LeaseTime, LeaseTtl, WaitLimit};
 
 use crate::input::value;
@@ -175,14 +175,14 @@ fn fence(writes: &[(u64, u64)]) {
         let (before, floor) = (mark.to_parts(), Floor::new(*sequence));
         assert_eq!(floor.admit(presented).is_ok(), token >= sequence);
         match mark.admit(presented, *sequence) {
-            Ok(Admitted::Accept(after)) => {
+            Ok(Admission::Accept(after)) => {
                 let kept = *sequence == 0 && *token == before.0;
                 assert!(kept || (*token, *sequence) > before);
                 assert_eq!(after.to_parts(), if kept { before } else { (*token, *sequence) });
                 assert!(after >= mark, "F1");
                 mark = after;
             }
-            Ok(Admitted::Repeat) => assert_eq!((*token, *sequence), before),
+            Ok(Admission::Repeat) => assert_eq!((*token, *sequence), before),
             Err(_) => assert!((*token, *sequence) < before),
         }
         assert_eq!(mark.raise(presented).is_ok(), *token >= mark.to_parts().0);

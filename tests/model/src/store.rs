@@ -5,7 +5,7 @@
 //! makes the write and the mark durable in one transaction, and answers. A crash before that loses
 //! the write.
 
-use leasehold_fence::{Admitted, Mark, Stale};
+use leasehold_fence::{Admission, Mark, Stale};
 
 use crate::config::Config;
 use crate::ghost::Flaw;
@@ -54,13 +54,13 @@ impl World {
             _ => write.sequence,
         };
         let admitted = match config.mutant {
-            Mutant::UnfencedStore => Ok(Admitted::Accept(self.store.mark)),
+            Mutant::UnfencedStore => Ok(Admission::Accept(self.store.mark)),
             _ => self.store.mark.admit(token(write.token), sequence),
         };
         self.present(write.token, &admitted);
         match admitted {
-            Ok(Admitted::Accept(mark)) => self.accept(config, mark, write),
-            Ok(Admitted::Repeat) => {
+            Ok(Admission::Accept(mark)) => self.accept(config, mark, write),
+            Ok(Admission::Repeat) => {
                 self.happened.note(Happening::RepeatedWrite);
                 self.acknowledge(write);
             }

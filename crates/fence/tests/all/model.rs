@@ -1,6 +1,6 @@
 //! Compares the fence rule with a model that remembers all accepted messages.
 
-use leasehold_fence::{Admitted, Floor, Mark, Stale};
+use leasehold_fence::{Admission, Floor, Mark, Stale};
 use leasehold_types::FencingToken;
 use proptest::prelude::*;
 
@@ -77,12 +77,12 @@ impl Storage {
             Message::Read { token } => self.read(number(token)),
         };
         match outcome {
-            Ok(Admitted::Accept(mark)) => {
+            Ok(Admission::Accept(mark)) => {
                 assert!(mark >= self.mark, "F1: {} after {}", mark, self.mark);
                 self.mark = mark;
                 Verdict::Accepted
             }
-            Ok(Admitted::Repeat) => Verdict::Repeated,
+            Ok(Admission::Repeat) => Verdict::Repeated,
             Err(Stale::Token { .. }) => Verdict::StaleToken,
             Err(Stale::Sequence { .. }) => Verdict::StaleSequence,
             Err(Stale::BelowFloor { .. }) => Verdict::BelowFloor,
@@ -97,14 +97,14 @@ impl Storage {
         }
     }
 
-    fn write(&self, token: FencingToken, sequence: u64) -> Result<Admitted, Stale> {
+    fn write(&self, token: FencingToken, sequence: u64) -> Result<Admission, Stale> {
         self.floor.admit(token)?;
         self.mark.admit(token, sequence)
     }
 
-    fn read(&self, token: FencingToken) -> Result<Admitted, Stale> {
+    fn read(&self, token: FencingToken) -> Result<Admission, Stale> {
         self.floor.admit(token)?;
-        self.mark.raise(token).map(Admitted::Accept)
+        self.mark.raise(token).map(Admission::Accept)
     }
 }
 
@@ -147,11 +147,11 @@ proptest! {
         let (mut mark, mut highest) = (Mark::NONE, 0);
         for token in tokens {
             match mark.admit(number(token), 0) {
-                Ok(Admitted::Accept(next)) => {
+                Ok(Admission::Accept(next)) => {
                     prop_assert!(token >= highest, "{token} after {highest}");
                     (mark, highest) = (next, token);
                 }
-                Ok(Admitted::Repeat) => prop_assert!(false, "sequence 0 is never a repeat"),
+                Ok(Admission::Repeat) => prop_assert!(false, "sequence 0 is never a repeat"),
                 Err(_) => prop_assert!(token < highest, "{token} refused after {highest}"),
             }
         }

@@ -1,6 +1,6 @@
 //! All orderings of a mark and a presented pair of token and sequence.
 
-use leasehold_fence::{Admitted, Floor, Mark, Stale};
+use leasehold_fence::{Admission, Floor, Mark, Stale};
 use leasehold_types::FencingToken;
 
 fn token(value: u64) -> FencingToken {
@@ -68,11 +68,11 @@ fn every_ordering_of_mark_and_write_has_the_verdict_of_the_table() {
     for &((t, s), (presented, sequence), expected) in TABLE {
         let before = mark(t, s);
         let found = match before.admit(token(presented), sequence) {
-            Ok(Admitted::Accept(mark)) => {
+            Ok(Admission::Accept(mark)) => {
                 let (token, sequence) = mark.to_parts();
                 Accept(token, sequence)
             }
-            Ok(Admitted::Repeat) => Repeat,
+            Ok(Admission::Repeat) => Repeat,
             Err(Stale::Token { presented: named, mark }) => {
                 assert_eq!((named, mark), (token(presented), before));
                 StaleToken
@@ -92,7 +92,7 @@ fn a_read_raises_the_mark_exactly_as_a_write_without_a_sequence_would() {
     for &((t, s), (presented, _), _) in TABLE {
         let before = mark(t, s);
         let written = before.admit(token(presented), 0);
-        let read = before.raise(token(presented)).map(Admitted::Accept);
+        let read = before.raise(token(presented)).map(Admission::Accept);
         assert_eq!(read, written, "mark {before}, presented {presented}");
     }
 }

@@ -8,10 +8,10 @@ use tokio_postgres::types::ToSql;
 use tokio_postgres::{Error, Row};
 
 use super::link::Link;
-use crate::answer::Remembered;
+use crate::answer::StoredAnswer;
 use crate::check::ValueStat;
 use crate::fault::StorageFault;
-use crate::rules::{Decision, Effect, Ledger, Outcome, Record, Request, Rules, decide};
+use crate::rules::{Decision, Effect, Metadata, Outcome, Record, Request, Rules, decide};
 
 /// The number of resources is not limited: counting them would take too long, and the disk is not
 /// the store's.
@@ -24,7 +24,7 @@ const SMALL_BYTES_MAX: u64 = 4 << 10;
 
 #[derive(Debug, Default)]
 pub(super) struct Group {
-    ledger: Ledger,
+    metadata: Metadata,
     marks: BTreeMap<String, Known>,
     values: BTreeMap<String, BTreeMap<String, Value>>,
     /// Bytes of the values that will be written.
@@ -84,7 +84,7 @@ impl Group {
         let cluster_id: Option<String> = state.get("cluster_id");
         let cluster_id = cluster_id.map(|id| ClusterId::new(&id)).transpose();
         let mut group = Self {
-            ledger: Ledger {
+            metadata: Metadata {
                 cluster_id: cluster_id.map_err(|bad| StorageFault::damaged(bad.to_string()))?,
                 first_revision: number(state, "first_revision"),
                 resources: 0,
@@ -96,7 +96,7 @@ impl Group {
         for row in marks {
             let (resource, answer): (String, &[u8]) = (row.get("resource"), row.get("answer"));
             let mark = Mark::from_parts(number(row, "token"), number(row, "store_sequence"));
-            let (Some(mark), Some(answer)) = (mark, Remembered::from_bytes(answer)) else {
+            let (Some(mark), Some(answer)) = (mark, StoredAnswer::from_bytes(answer)) else {
                 let what = format!("the row of {resource:?} in leasehold.mark cannot be decoded");
                 return Err(StorageFault::damaged(what));
             };
@@ -141,7 +141,7 @@ impl Group {
         let record = self.marks.get(resource).map_or(&none, |known| &known.record);
         let keys = self.values.get(resource);
         let find = |key: &str| Ok(keys.and_then(|keys| keys.get(key)).and_then(|value| value.stat));
-        let effect = match decide(RULES, &self.ledger, record, request, find)? {
+        let effect = match decide(RULES, &self.metadata, record, request, find)? {
             Decision::Answer(outcome) => return Ok(outcome),
             Decision::Effect(effect) => effect,
         };
@@ -153,16 +153,16 @@ impl Group {
             _ => cluster_id,
         };
         if let Some(id) = cluster_id {
-            let from = self.ledger.cluster_id.replace(id.clone());
+            let from = self.metadata.cluster_id.replace(id.clone());
             self.global_changes.push(GlobalChange::Cluster { from, to: id.clone() });
         }
-        if floor != self.ledger.floor {
-            self.ledger.floor = floor;
+        if floor != self.metadata.floor {
+            self.metadata.floor = floor;
             self.global_changes.push(GlobalChange::Floor(floor));
         }
         if let Some(to) = reset_to {
-            self.ledger.resets += 1;
-            let resets = self.ledger.resets;
+            self.metadata.resets += 1;
+            let resets = self.metadata.resets;
             let values = self.values.get_mut(resource).into_iter().flat_map(BTreeMap::values_mut);
             values.for_each(|value| value.token = value.token.min(to.get()));
             self.global_changes.push(GlobalChange::Reset {

@@ -16,7 +16,7 @@ enum Verdict {
 }
 
 /// The image and contents of a small store, after a clean close or a crash.
-fn image(closed: bool) -> (Vec<u8>, Contents, Testimony) {
+fn image(closed: bool) -> (Vec<u8>, Contents, LastCommit) {
     let (backend, mut store) = new_store();
     for round in 1..=20 {
         let resource = format!("resource {}", round % 7);
@@ -24,23 +24,21 @@ fn image(closed: bool) -> (Vec<u8>, Contents, Testimony) {
         let value = put(&format!("key {}", round % 3), &long);
         apply(&mut store, write(&resource, round as u64, 1, [value])).expect("accepted");
     }
-    let (before, testimony) = (
-        contents(&store),
-        Testimony::Commits { store: store.store_id(), commits: store.commits() },
-    );
+    let (before, last_commit) =
+        (contents(&store), LastCommit::At { store: store.store_id(), commits: store.commits() });
     if closed {
         store.close().expect("closes");
     }
-    (backend.live(), before, testimony)
+    (backend.live(), before, last_commit)
 }
 
-fn verdict(image: &[u8], bit: usize, before: &Contents, testimony: Testimony) -> Verdict {
+fn verdict(image: &[u8], bit: usize, before: &Contents, last_commit: LastCommit) -> Verdict {
     let mut flipped = image.to_vec();
     flipped[bit / 8] ^= 1 << (bit % 8);
     // In test builds, redb panics where it otherwise reports corruption.
     let opened = catch_unwind(AssertUnwindSafe(|| {
         let backend = Backend::holding(flipped);
-        open_backend(backend, &options(), testimony).map(|store| contents(&store)).ok()
+        open_backend(backend, &options(), last_commit).map(|store| contents(&store)).ok()
     }));
     match opened {
         Ok(Some(found)) => {
@@ -57,9 +55,9 @@ fn used_bytes(image: &[u8]) -> Vec<usize> {
 }
 
 fn check(closed: bool) {
-    let (image, before, testimony) = image(closed);
+    let (image, before, last_commit) = image(closed);
     let (mut found, mut harmless) = (0, 0);
-    let mut judge = |bit| match verdict(&image, bit, &before, testimony) {
+    let mut judge = |bit| match verdict(&image, bit, &before, last_commit) {
         Verdict::Found => found += 1,
         Verdict::Harmless => harmless += 1,
     };

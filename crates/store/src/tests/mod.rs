@@ -20,14 +20,14 @@ use leasehold_types::{
 };
 use redb::ReadableTable;
 
+use crate::commit_marker::LastCommit;
 use crate::engine::Engine as _;
 use crate::open::open_backend;
 use crate::open_error::OpenError;
-use crate::rules::{Outcome, Request, Reset, Written};
+use crate::rules::{Outcome, Request, Reset, WriteResult};
 use crate::setup::Options;
 use crate::snapshot::{Counters, Snapshot};
 use crate::storage::Storage;
-use crate::witness::Testimony;
 use backend::Backend;
 
 /// The whole content of a store, to compare it with another store or with the model.
@@ -68,7 +68,7 @@ fn options() -> Options {
 }
 
 fn open(backend: &Backend, options: &Options) -> Result<Storage, OpenError> {
-    open_backend(backend.clone(), options, Testimony::None)
+    open_backend(backend.clone(), options, LastCommit::None)
 }
 
 /// A new store in memory.
@@ -158,7 +158,7 @@ fn at_version(version: u64, mutation: CheckedMutation) -> CheckedMutation {
 }
 
 fn written(token: u64, sequence: u64, revision: u64) -> Outcome {
-    Ok(Written { mark: mark(token, sequence), revision })
+    Ok(WriteResult { mark: mark(token, sequence), revision })
 }
 
 fn stale_token(presented: u64, mark_token: u64, mark_sequence: u64) -> Outcome {

@@ -6,7 +6,7 @@ use proptest::prelude::*;
 
 use super::random::Random;
 use super::*;
-use crate::answer::{Remark, Remembered};
+use crate::answer::{DataRefusal, StoredAnswer};
 
 /// The model's data about one resource.
 #[derive(Clone, Debug, Default)]
@@ -67,7 +67,7 @@ impl Model {
         let revision = known.revision;
         self.resets += 1;
         self.highest_token = self.resources.values().map(|known| known.token).max().unwrap_or(0);
-        Ok(Written { mark: Mark::new(*to, 0), revision })
+        Ok(WriteResult { mark: Mark::new(*to, 0), revision })
     }
 
     pub(super) fn apply(&mut self, request: &Request) -> Outcome {
@@ -82,7 +82,7 @@ impl Model {
             Request::Adopt { cluster_id, first_token } => {
                 self.cluster_id = Some(cluster_id.clone());
                 self.floor = self.floor.max(first_token.get());
-                return Ok(Written { mark: Mark::NONE, revision: 0 });
+                return Ok(WriteResult { mark: Mark::NONE, revision: 0 });
             }
             Request::Reset(reset) => return self.reset(reset),
         };
@@ -143,7 +143,7 @@ impl Model {
             after.revision = revision;
             self.writes += 1;
         }
-        Ok(Written { mark: mark(after.token, after.sequence), revision: after.revision })
+        Ok(WriteResult { mark: mark(after.token, after.sequence), revision: after.revision })
     }
 
     /// The model's data, as [`Contents`].
@@ -202,16 +202,16 @@ fn step(
     Ok(())
 }
 
-fn remembered(outcome: Option<&Outcome>) -> Remembered {
+fn remembered(outcome: Option<&Outcome>) -> StoredAnswer {
     match outcome {
-        None => Remembered::Nothing,
-        Some(Ok(written)) => Remembered::Written { revision: written.revision },
+        None => StoredAnswer::Nothing,
+        Some(Ok(written)) => StoredAnswer::Written { revision: written.revision },
         Some(Err(StoreRefusal::VersionMismatch {
             mutation,
             key,
             expected_version,
             actual_version,
-        })) => Remembered::Refused(Remark::VersionMismatch {
+        })) => StoredAnswer::Refused(DataRefusal::VersionMismatch {
             mutation: *mutation,
             key: key.clone(),
             expected_version: *expected_version,

@@ -153,7 +153,7 @@ fn another_stores_database_is_refused_even_if_it_is_ahead() {
 }
 
 #[test]
-fn an_old_copy_of_the_database_is_refused_by_the_witness() {
+fn an_old_copy_of_the_database_is_refused_by_the_commit_marker() {
     let dir = temporary();
     let (database, copy) = (directory::database(dir.path()), dir.path().join("copy"));
     let mut store = open_directory(dir.path(), &options()).expect("opens");
@@ -162,7 +162,7 @@ fn an_old_copy_of_the_database_is_refused_by_the_witness() {
     fs::copy(&database, &copy).expect("copies");
     let mut store = open_directory(dir.path(), &options()).expect("opens");
     apply(&mut store, write("r", 8, 1, [])).expect("accepted");
-    // Simulates a killed process: the witness file was written, but not synced.
+    // Simulates a killed process: the commit marker was written, but not synced.
     drop(store);
     fs::copy(&copy, &database).expect("copies");
     for _ in 0..3 {
@@ -172,7 +172,7 @@ fn an_old_copy_of_the_database_is_refused_by_the_witness() {
         assert!(matches!(error, OpenError::Behind { .. }), "{error}");
     }
     // This is what the error message tells the operator to do.
-    fs::remove_file(directory::witness(dir.path())).expect("is there");
+    fs::remove_file(directory::commit_marker(dir.path())).expect("is there");
     let mut store = open_directory(dir.path(), &with_floor(9)).expect("opens");
     assert_eq!(apply(&mut store, write("r", 8, 2, [])), below_floor(8, 9));
 }

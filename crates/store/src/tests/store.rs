@@ -54,7 +54,7 @@ async fn commits(store: &Store) -> u64 {
 
 /// Starts writes until one is refused because the queue is full. The caller must have called `hold`
 /// on the disk.
-async fn fill(store: &Store) -> JoinSet<Result<Written, Problem>> {
+async fn fill(store: &Store) -> JoinSet<Result<WriteResult, Problem>> {
     let mut waiting = JoinSet::new();
     for number in 1.. {
         let (store, resource) = (store.clone(), format!("r{number}"));

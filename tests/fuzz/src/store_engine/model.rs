@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 
 use leasehold_fence::Mark;
-use leasehold_store::Written;
+use leasehold_store::WriteResult;
 use leasehold_store::fuzz::StoreRequest;
 use leasehold_types::{CheckedMutation, ClusterId, MutationKind, StoreRefusal};
 
-type Outcome = Result<Written, StoreRefusal>;
+type Outcome = Result<WriteResult, StoreRefusal>;
 /// Version, token and bytes.
 type Value = (u64, u64, Vec<u8>);
 
@@ -136,7 +136,7 @@ impl Model {
             self.revision += 1;
         }
         let mark = Mark::from_parts(known.mark.0, known.mark.1).expect("a token is above 0");
-        Ok(Written { mark, revision: known.revision })
+        Ok(WriteResult { mark, revision: known.revision })
     }
 }
 

@@ -34,7 +34,7 @@ pub enum Mutation {
     /// The other nodes forget how far the log of a node had come.
     ReachForgotten,
     /// A store accepts an old copy of its database.
-    WitnessForgotten,
+    CommitMarkerForgotten,
 }
 
 impl fmt::Display for Mutation {
@@ -70,7 +70,7 @@ impl Mutation {
                 keep_identity(image, node, &history.today[&node]);
                 true
             }
-            Self::WitnessForgotten => false,
+            Self::CommitMarkerForgotten => false,
             Self::PeersForgotten => replace_all(image, history.yesterday.get(&node)),
             Self::ReachForgotten => replace_all(image, history.live_copies.get(&node)),
         }

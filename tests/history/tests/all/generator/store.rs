@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use leasehold_fence::{Admitted, Mark, Stale};
+use leasehold_fence::{Admission, Mark, Stale};
 use leasehold_history::record::{Entry, Found, Mutation, Record, Refused, Token, Total, Written};
 use leasehold_types::FencingToken;
 
@@ -46,8 +46,8 @@ impl Store {
         let resource = self.resources.entry(write.resource.clone()).or_default();
         match resource.mark.admit(fencing(write.token), write.sequence) {
             Err(stale) => refused(&stale),
-            Ok(Admitted::Repeat) => Answer::Written(Written { revision: resource.answer }),
-            Ok(Admitted::Accept(mark)) => {
+            Ok(Admission::Repeat) => Answer::Written(Written { revision: resource.answer }),
+            Ok(Admission::Accept(mark)) => {
                 self.revision += 1;
                 (resource.mark, resource.answer) = (mark, self.revision);
                 resource.change(&write.mutation, self.revision, token(write.token));

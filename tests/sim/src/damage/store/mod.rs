@@ -25,14 +25,14 @@ use crate::simulation::random;
 use script::{Known, another, files, look, open, put, runtime, stop, write_rounds};
 
 const DATABASE: &str = "store.redb";
-const WITNESS: &str = "store.witness";
+const COMMIT_MARKER: &str = "store.commit-marker";
 
 /// The kinds of damage that must have been tested.
 pub(crate) const MUST: [(&str, &[HarmKind]); 2] = {
     use HarmKind::*;
     [
         (DATABASE, &[Flip, Truncate, ZeroSmall, ZeroLarge, Missing, Foreign, Stale]),
-        (WITNESS, &[Flip, Truncate, ZeroSmall, ZeroLarge, Missing, Foreign, Stale]),
+        (COMMIT_MARKER, &[Flip, Truncate, ZeroSmall, ZeroLarge, Missing, Foreign, Stale]),
     ]
 };
 
@@ -70,7 +70,7 @@ enum StoreHarm {
     Missing,
     Foreign,
     Stale,
-    /// An old copy of the database, without the witness that would reveal it.
+    /// An old copy of the database, without the commit marker that would reveal it.
     Planted,
 }
 
@@ -113,7 +113,11 @@ impl Story {
         if let Some(mutation) = mutation {
             let harm = StoreHarm::Planted;
             let planted = StoreCase { stopped: false, file: DATABASE, harm };
-            return if mutation == Mutation::WitnessForgotten { vec![planted] } else { Vec::new() };
+            return if mutation == Mutation::CommitMarkerForgotten {
+                vec![planted]
+            } else {
+                Vec::new()
+            };
         }
         let mut cases = Vec::new();
         for stopped in [false, true] {
@@ -213,7 +217,7 @@ impl StoreCase {
             StoreHarm::Stale => bytes.clone_from(&story.yesterday[self.file]),
             StoreHarm::Planted => {
                 bytes.clone_from(&story.yesterday[DATABASE]);
-                files.remove(WITNESS);
+                files.remove(COMMIT_MARKER);
             }
         }
     }

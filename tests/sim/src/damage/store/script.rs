@@ -12,7 +12,7 @@ use leasehold_types::{
 };
 use tokio::runtime::Runtime;
 
-use super::{DATABASE, Files, WITNESS};
+use super::{COMMIT_MARKER, DATABASE, Files};
 use crate::simulation::random;
 
 /// The complete contents of a store.
@@ -59,7 +59,7 @@ pub(super) fn stop(runtime: &Runtime, keeper: Keeper) -> Result<(), String> {
 
 pub(super) fn files(dir: &Path) -> Files {
     let read = |name| fs::read(dir.join(name)).ok().map(|bytes| (name, bytes));
-    [DATABASE, WITNESS].into_iter().filter_map(read).collect()
+    [DATABASE, COMMIT_MARKER].into_iter().filter_map(read).collect()
 }
 
 /// The files of another store with the same resources. It has seen smaller tokens and made more
