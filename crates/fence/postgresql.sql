@@ -99,7 +99,7 @@ create table if not exists leasehold.mark (
   sequence bigint not null default 0
 ) with (fillfactor = 50);
 
--- These columns belong to the store: see Record in crates/store/src/rules.rs.
+-- These columns belong to the store: see Record in crates/store/src/rules/mod.rs.
 -- The catalog is asked first, because even an `alter table` that changes nothing holds up all transactions.
 do $$ begin
   if not exists (select from pg_attribute where attrelid = 'leasehold.mark'::regclass and attname = 'answer') then

@@ -158,7 +158,8 @@ impl PostgresSection {
     #[cfg(feature = "postgres")]
     fn checked(self) -> Result<Engine, BadField> {
         let single = self.single.unwrap_or(false);
-        crate::postgres::configure(self.url.as_deref(), self.ca, single).map(Engine::Postgres)
+        crate::engine::postgres::configure(self.url.as_deref(), self.ca, single)
+            .map(Engine::Postgres)
     }
 }
 

@@ -4,7 +4,7 @@ use std::io;
 
 use leasehold_types::{Fault, with_causes};
 
-use crate::space::is_about_space;
+use crate::engine::redb::reserve::is_about_space;
 
 /// The database failed, or is damaged. The store then stops instead of retrying, because after a
 /// failed sync, the next sync may report success although data was lost (PostgreSQL's "fsyncgate",

@@ -5,14 +5,14 @@
 use leasehold_fence::{Floor, Mark};
 use leasehold_types::{CheckedStoreGet, CheckedStoreList, CheckedWrite, StoreRefusal};
 
-use crate::commit_marker::LastCommit;
-use crate::contents::broken_invariants;
 use crate::engine::Engine as _;
-use crate::open::open_backend;
+use crate::engine::redb::commit_marker::LastCommit;
+use crate::engine::redb::contents::broken_invariants;
+use crate::engine::redb::open::open_backend;
+use crate::engine::redb::setup::Options;
+use crate::engine::redb::snapshot::Snapshot;
+use crate::engine::redb::storage::Storage;
 use crate::rules::Request;
-use crate::setup::Options;
-use crate::snapshot::Snapshot;
-use crate::storage::Storage;
 use crate::{Counters, Entry, Page, StorageFault, WriteResult};
 
 #[derive(Clone, Debug)]

@@ -29,59 +29,34 @@
 //! written under. Deliberately absent: replication (a store is one disk, and its durable marks make
 //! a restart harmless), expiry of data, and any clock.
 
-mod answer;
-mod backup;
-mod changes;
-mod check;
-mod commit_marker;
+mod backup_file;
 mod config;
-mod contents;
-mod database_file;
-mod directory;
-mod embedded;
 mod engine;
 mod execution;
 mod fault;
 #[cfg(feature = "fuzz")]
 #[doc(hidden)]
 pub mod fuzz;
-mod group;
-mod latch;
-mod open;
-mod open_error;
-#[cfg(feature = "postgres")]
-mod postgres;
-mod queue;
-mod restore;
+mod grpc;
 mod rules;
 mod serve;
-mod service;
-mod setup;
-mod snapshot;
-mod space;
-mod storage;
 mod store;
-mod tables;
 #[cfg(test)]
 mod tests;
-mod usage;
-mod verify;
-mod write_stream;
-mod writer;
 
-pub use backup::{BackupWriter, HEAD as BACKUP_HEAD};
+pub use backup_file::{BackupWriter, HEAD as BACKUP_HEAD};
 #[cfg(feature = "postgres")]
 pub use config::PostgresConfig;
 pub use config::{Config, Engine};
+#[cfg(feature = "postgres")]
+pub use engine::postgres::OpenError as PostgresError;
+pub use engine::redb::open_error::OpenError;
+pub use engine::redb::restore::{RestoreError, restore};
+pub use engine::redb::snapshot::{Counters, Entry, Page};
+pub use engine::redb::verify::{VerifyReport, verify};
 pub use execution::Execution;
 pub use fault::StorageFault;
 pub use leasehold_host::{BadConfig, ConfigError};
-pub use open_error::OpenError;
-#[cfg(feature = "postgres")]
-pub use postgres::OpenError as PostgresError;
-pub use restore::{RestoreError, restore};
 pub use rules::WriteResult;
 pub use serve::{ServeError, Server, serve, serve_on, store_service};
-pub use snapshot::{Counters, Entry, Page};
 pub use store::{Keeper, Read, Store};
-pub use verify::{VerifyReport, verify};

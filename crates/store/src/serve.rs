@@ -19,10 +19,10 @@ use tracing::{info, warn};
 use crate::config::Config;
 #[cfg(feature = "postgres")]
 use crate::config::Engine;
+use crate::engine::redb::open_error::OpenError;
 use crate::execution::Execution;
 use crate::fault::StorageFault;
-use crate::open_error::OpenError;
-use crate::service::Service;
+use crate::grpc::Service;
 use crate::store::{Keeper, Store};
 
 /// Limit on open connections. The system's limit on open files can lower it.

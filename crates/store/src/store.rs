@@ -15,24 +15,24 @@ use tokio::sync::oneshot;
 #[cfg(feature = "postgres")]
 use tracing::warn;
 
-use crate::commit_marker::LastCommit;
 use crate::config::Config;
 #[cfg(feature = "postgres")]
 use crate::config::PostgresConfig;
-use crate::embedded::{Embedded, Guard, Lookup};
+use crate::engine::health::Latch;
+#[cfg(feature = "postgres")]
+use crate::engine::postgres;
+use crate::engine::queue::{Closed, Job, Pipeline, Queue, queue};
+use crate::engine::redb::commit_marker::LastCommit;
+use crate::engine::redb::open::{open_backend, open_directory};
+use crate::engine::redb::open_error::OpenError;
+use crate::engine::redb::setup::Options;
+use crate::engine::redb::snapshot::{Counters, Entry, Page, Snapshot};
+use crate::engine::redb::storage::Storage;
+use crate::engine::redb::writer::{Writer, is_stale};
+use crate::engine::redb::{Embedded, Guard, Lookup};
 use crate::execution::Execution;
 use crate::fault::StorageFault;
-use crate::latch::Latch;
-use crate::open::{open_backend, open_directory};
-use crate::open_error::OpenError;
-#[cfg(feature = "postgres")]
-use crate::postgres;
-use crate::queue::{Closed, Job, Pipeline, Queue, queue};
 use crate::rules::{Outcome, Request, Reset, WriteResult};
-use crate::setup::Options;
-use crate::snapshot::{Counters, Entry, Page, Snapshot};
-use crate::storage::Storage;
-use crate::writer::{Writer, is_stale};
 
 /// Handle to an open store, for the requests of one connection. Cheap to clone.
 #[derive(Clone, Debug)]

@@ -8,11 +8,11 @@ use leasehold_api::pb::store::v1 as pb;
 use leasehold_types::with_causes;
 
 use super::*;
-use crate::backup::{self, BackupWriter};
+use crate::backup_file::{self, BackupWriter};
 use crate::config::Config;
+use crate::engine::redb::open::open_directory;
+use crate::engine::redb::restore::{RestoreError, restore};
 use crate::execution::Execution;
-use crate::open::open_directory;
-use crate::restore::{RestoreError, restore};
 use crate::store::Store;
 
 fn config(dir: &Path) -> Config {
@@ -160,7 +160,7 @@ async fn a_damaged_cut_or_foreign_backup_is_refused_and_leaves_no_store() {
             assert!(!new.exists(), "nothing was begun");
             continue;
         }
-        assert!(!crate::directory::unfinished(&new).exists(), "{why}");
+        assert!(!crate::engine::redb::directory::unfinished(&new).exists(), "{why}");
         let started = open_directory(&new, &options()).map(drop);
         assert!(matches!(started, Err(OpenError::Behind { .. })), "{started:?}");
     }

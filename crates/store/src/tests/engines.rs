@@ -6,8 +6,8 @@ use tokio::runtime::Runtime;
 
 use super::model::{Model, later, request};
 use super::*;
+use crate::engine::queue::Pipeline;
 use crate::execution::Execution;
-use crate::queue::Pipeline;
 use crate::store::Store;
 
 /// Groups of random requests. Each group is queued at once.
@@ -88,7 +88,7 @@ mod postgres {
     fn database() -> PostgresConfig {
         let url = std::env::var("LEASEHOLD_TEST_POSTGRES")
             .expect("LEASEHOLD_TEST_POSTGRES is the URL of a database for tests");
-        crate::postgres::configure(Some(&url), None, true).expect("a valid URL")
+        crate::engine::postgres::configure(Some(&url), None, true).expect("a valid URL")
     }
 
     async fn empty(database: &PostgresConfig) {

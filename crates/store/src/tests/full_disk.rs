@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::thread;
 
 use super::*;
-use crate::directory;
-use crate::open::open_directory;
-use crate::snapshot::Entry;
+use crate::engine::redb::directory;
+use crate::engine::redb::open::open_directory;
+use crate::engine::redb::snapshot::Entry;
 
 #[path = "../../tests/all/support/small_disk.rs"]
 mod small_disk;

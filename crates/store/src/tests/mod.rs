@@ -20,14 +20,14 @@ use leasehold_types::{
 };
 use redb::ReadableTable;
 
-use crate::commit_marker::LastCommit;
 use crate::engine::Engine as _;
-use crate::open::open_backend;
-use crate::open_error::OpenError;
+use crate::engine::redb::commit_marker::LastCommit;
+use crate::engine::redb::open::open_backend;
+use crate::engine::redb::open_error::OpenError;
+use crate::engine::redb::setup::Options;
+use crate::engine::redb::snapshot::{Counters, Snapshot};
+use crate::engine::redb::storage::Storage;
 use crate::rules::{Outcome, Request, Reset, WriteResult};
-use crate::setup::Options;
-use crate::snapshot::{Counters, Snapshot};
-use crate::storage::Storage;
 use backend::Backend;
 
 /// The whole content of a store, to compare it with another store or with the model.

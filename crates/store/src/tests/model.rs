@@ -6,7 +6,7 @@ use proptest::prelude::*;
 
 use super::random::Random;
 use super::*;
-use crate::answer::{DataRefusal, StoredAnswer};
+use crate::rules::answer::{DataRefusal, StoredAnswer};
 
 /// The model's data about one resource.
 #[derive(Clone, Debug, Default)]

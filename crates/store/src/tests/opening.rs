@@ -9,10 +9,10 @@ use redb::Database;
 
 use super::*;
 use crate::config::Config;
-use crate::directory;
-use crate::open::open_directory;
-use crate::tables::{FORMAT, NUMBERS, number};
-use crate::verify::verify;
+use crate::engine::redb::directory;
+use crate::engine::redb::open::open_directory;
+use crate::engine::redb::tables::{FORMAT, NUMBERS, number};
+use crate::engine::redb::verify::verify;
 
 fn config(dir: &Path) -> Config {
     Config { data_dir: dir.to_owned(), ..Config::default() }
@@ -212,14 +212,14 @@ fn opened_after(spoil: impl Fn(&redb::WriteTransaction)) -> OpenError {
     apply(&mut store, write("r", 7, 1, [put("k", "v")])).expect("accepted");
     let txn = store.database().begin_write().expect("begins");
     spoil(&txn);
-    crate::storage::commit(txn).expect("commits");
+    crate::engine::redb::storage::commit(txn).expect("commits");
     store.close().expect("closes");
     open(&backend, &options()).expect_err("is damaged")
 }
 
 #[test]
 fn rows_that_contradict_each_other_are_damage_and_named() {
-    use crate::tables::{MARKS, VALUES};
+    use crate::engine::redb::tables::{MARKS, VALUES};
     let mark = |row: (u64, u64, u64, &'static [u8])| {
         opened_after(move |txn| {
             txn.open_table(MARKS).expect("opens").insert("r", row).expect("writes");
@@ -253,7 +253,7 @@ fn a_repeat_whose_answer_is_lost_is_a_fault_and_no_answer() {
     apply(&mut store, write("r", 7, 1, [])).expect("accepted");
     let txn = store.database().begin_write().expect("begins");
     let nothing: &[u8] = &[0];
-    let mut marks = txn.open_table(crate::tables::MARKS).expect("opens");
+    let mut marks = txn.open_table(crate::engine::redb::tables::MARKS).expect("opens");
     marks.insert("r", (7, 1, 1, nothing)).expect("writes");
     drop(marks);
     txn.commit().expect("commits");

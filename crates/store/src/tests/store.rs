@@ -9,9 +9,9 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::*;
+use crate::engine::queue::Pipeline;
+use crate::engine::redb::snapshot::{Entry, Page};
 use crate::execution::Execution;
-use crate::queue::Pipeline;
-use crate::snapshot::{Entry, Page};
 use crate::store::{Keeper, Read, Store};
 
 /// A timeout that is far longer than any step of these tests.

@@ -12,15 +12,15 @@ use leasehold_types::Fault;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
-use super::link::{Connector, Link};
-use super::transact::{
+use super::connector::{Connector, Link};
+use super::transaction::{
     BUSY, NotTried, PAUSE, TRIES_BEFORE_WAIT, TRIES_MAX, TransactionError, Tried, WAIT_AFTER,
     transact, wait_for_mark,
 };
+use crate::engine::health::Latch;
+use crate::engine::queue::{Job, Orders};
+use crate::engine::redb::writer::{Alarm, BYTES_MAX, REQUESTS_MAX, SlowLog, is_stale};
 use crate::fault::StorageFault;
-use crate::latch::Latch;
-use crate::queue::{Job, Orders};
-use crate::writer::{Alarm, BYTES_MAX, REQUESTS_MAX, SlowLog, is_stale};
 
 /// Limit on the extra connections that wait for locked marks.
 const LOCK_WAITS_MAX: usize = 4;
@@ -185,6 +185,6 @@ impl Writer {
 /// The client must repeat the request before later ones of the same stream are applied, because
 /// these would make it stale.
 fn fail(job: Job, fault: Fault) {
-    job.pipeline.iter().for_each(crate::queue::Pipeline::break_off);
+    job.pipeline.iter().for_each(crate::engine::queue::Pipeline::break_off);
     job.answer(Err(fault));
 }

@@ -19,7 +19,7 @@ use std::time::Duration;
 use leasehold_types::StoreRefusal;
 use tracing::{error, info, warn};
 
-use crate::directory;
+use crate::engine::redb::directory;
 
 /// Allowance for what a transaction writes besides its values: tree pages, and other values on the
 /// same pages.

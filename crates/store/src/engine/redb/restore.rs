@@ -9,15 +9,15 @@ use leasehold_disk::make_directory;
 use leasehold_types::{ClusterId, FencingToken};
 use redb::{Database, Durability, ReadableTable};
 
-use crate::answer::StoredAnswer;
-use crate::backup::{BackupReader, BadBackup};
+use crate::backup_file::{BackupReader, BadBackup};
 use crate::config::Config;
-use crate::directory;
+use crate::engine::redb::directory;
+use crate::engine::redb::open::{begin_database, discard_unfinished, finish_database, open_marker};
+use crate::engine::redb::open_error::OpenError;
+use crate::engine::redb::storage::commit;
+use crate::engine::redb::tables::{FORMAT, MARKS, NAMES, NUMBERS, VALUES, name, number};
 use crate::fault::StorageFault;
-use crate::open::{begin_database, discard_unfinished, finish_database, open_marker};
-use crate::open_error::OpenError;
-use crate::storage::commit;
-use crate::tables::{FORMAT, MARKS, NAMES, NUMBERS, VALUES, name, number};
+use crate::rules::answer::StoredAnswer;
 
 /// A restore advances the revision by this much, so that no version of a key comes back that a
 /// client has read after the backup. At a million writes a second, this is enough for twelve days.

@@ -17,10 +17,10 @@ use tokio::sync::oneshot;
 use tracing::{error, warn};
 
 use crate::engine::Engine;
+use crate::engine::health::Latch;
+use crate::engine::queue::Orders;
 use crate::execution::Execution;
 use crate::fault::StorageFault;
-use crate::latch::Latch;
-use crate::queue::Orders;
 use crate::rules::Outcome;
 
 /// Limit on the requests in one transaction.

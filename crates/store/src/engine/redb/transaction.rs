@@ -4,14 +4,14 @@ use leasehold_fence::{Floor, Mark};
 use leasehold_types::{Caller, ClusterId};
 use redb::{ReadableTable, ReadableTableMetadata, Table, WriteTransaction};
 
-use crate::answer::StoredAnswer;
-use crate::changes::{Changes, Values};
 use crate::engine::Transaction;
+use crate::engine::group::{Changes, Values};
+use crate::engine::redb::reserve::Reserve;
+use crate::engine::redb::tables::{MARKS, MarkRow, NAMES, NUMBERS, VALUES, name, number};
+use crate::engine::redb::usage::{Owners, Usage};
 use crate::fault::StorageFault;
+use crate::rules::answer::StoredAnswer;
 use crate::rules::{Decision, Effect, Metadata, Outcome, Record, Request, Rules, decide};
-use crate::space::Reserve;
-use crate::tables::{MARKS, MarkRow, NAMES, NUMBERS, VALUES, name, number};
-use crate::usage::{Owners, Usage};
 
 pub(crate) struct Group<'txn> {
     rules: Rules,

@@ -1,6 +1,23 @@
 //! Reads of the embedded engine. They run in parallel on blocking threads, a bounded number at a
 //! time, each on its own snapshot of the last durable commit.
 
+pub(crate) mod commit_marker;
+pub(crate) mod contents;
+pub(crate) mod database_file;
+pub(crate) mod directory;
+pub(crate) mod open;
+pub(crate) mod open_error;
+pub(crate) mod reserve;
+pub(crate) mod restore;
+pub(crate) mod setup;
+pub(crate) mod snapshot;
+pub(crate) mod storage;
+pub(crate) mod tables;
+pub(crate) mod transaction;
+pub(crate) mod usage;
+pub(crate) mod verify;
+pub(crate) mod writer;
+
 use std::sync::{Arc, Weak};
 
 use leasehold_api::Problem;
@@ -10,13 +27,13 @@ use leasehold_types::{ClusterId, Fault, FencingToken, Source, with_causes};
 use redb::Database;
 use tracing::error;
 
+use crate::engine::health::Latch;
+use crate::engine::redb::reserve::Reserve;
+use crate::engine::redb::snapshot::Snapshot;
+use crate::engine::redb::storage::Storage;
 use crate::execution::Execution;
 use crate::fault::StorageFault;
-use crate::latch::Latch;
 use crate::rules::{Decision, Effect, Request, Rules, decide, pass_cluster};
-use crate::snapshot::Snapshot;
-use crate::space::Reserve;
-use crate::storage::Storage;
 use crate::store::Read;
 
 /// Limit on concurrent reads of the database. A small number is enough, because most reads find

@@ -9,10 +9,10 @@ use std::collections::HashMap;
 use leasehold_types::{Caller, StoreRefusal};
 use redb::{ReadableTable, Table, WriteTransaction};
 
-use crate::changes::{Changes, Values};
-use crate::check::ValueStats;
+use crate::engine::group::{Changes, Values};
+use crate::engine::redb::tables::{OWNERS, OwnerRow};
 use crate::fault::StorageFault;
-use crate::tables::{OWNERS, OwnerRow};
+use crate::rules::mutations::ValueStats;
 
 /// The bytes of each client. Owned by the storage engine for as long as the store runs.
 #[derive(Debug, Default)]

@@ -12,19 +12,19 @@
 //! * A commit that brings a warning counts as unknown. PostgreSQL warns, but reports success, if
 //!   the wait for the standby was cancelled. The store itself never cancels anything.
 
-mod group;
-mod link;
+mod connector;
 mod reads;
+mod rows;
 mod tls;
-mod transact;
+mod transaction;
 mod url;
-mod worker;
+mod writer;
 
-pub(crate) use link::Connector;
-pub use link::OpenError;
+pub(crate) use connector::Connector;
+pub use connector::OpenError;
 pub(crate) use reads::{Range, Reads};
 pub(crate) use url::configure;
-pub(crate) use worker::write_for;
+pub(crate) use writer::write_for;
 
 use std::time::Duration;
 

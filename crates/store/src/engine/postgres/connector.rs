@@ -19,9 +19,9 @@ use tokio_postgres::tls::NoTls;
 use tokio_postgres::{AsyncMessage, Client, Config, Connection, Error, Socket, Statement};
 use tracing::{debug, warn};
 
-use super::group::number;
+use super::rows::number;
 use super::tls::Tls;
-use super::transact::TransactionError;
+use super::transaction::TransactionError;
 use super::url;
 use crate::config::PostgresConfig;
 

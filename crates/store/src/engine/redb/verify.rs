@@ -2,15 +2,15 @@
 
 use redb::Database;
 
-use crate::commit_marker::CommitMarker;
 use crate::config::Config;
-use crate::contents::broken_invariants;
-use crate::directory;
+use crate::engine::redb::commit_marker::CommitMarker;
+use crate::engine::redb::contents::broken_invariants;
+use crate::engine::redb::directory;
+use crate::engine::redb::open::builder;
+use crate::engine::redb::open_error::{OpenError, from_database_error};
+use crate::engine::redb::setup::{check_format, refuse_if_behind};
+use crate::engine::redb::snapshot::{Counters, Snapshot};
 use crate::fault::StorageFault;
-use crate::open::builder;
-use crate::open_error::{OpenError, from_database_error};
-use crate::setup::{check_format, refuse_if_behind};
-use crate::snapshot::{Counters, Snapshot};
 
 /// The result of a successful check. Damage is reported as an error.
 #[derive(Clone, Debug, PartialEq, Eq)]

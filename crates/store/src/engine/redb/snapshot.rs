@@ -7,10 +7,10 @@ use leasehold_fence::Floor;
 use leasehold_types::{CheckedStoreList, ClusterId, PAGE_BYTES_MAX};
 use redb::{Database, ReadOnlyTable, ReadableDatabase, ReadableTableMetadata};
 
+use crate::engine::redb::tables::{MARKS, MarkRow, NAMES, NUMBERS, VALUES, ValueRow, number};
+use crate::engine::redb::transaction::{read_metadata, read_number, read_record};
 use crate::fault::StorageFault;
-use crate::group::{read_metadata, read_number, read_record};
 use crate::rules::{Metadata, Record};
-use crate::tables::{MARKS, MarkRow, NAMES, NUMBERS, VALUES, ValueRow, number};
 
 /// The resource and the key of a value.
 pub(crate) type Place = (String, String);

@@ -10,16 +10,16 @@ use redb::backends::FileBackend;
 use redb::{Builder, Database};
 use tracing::info;
 
-use crate::commit_marker::{CommitMarker, LastCommit};
-use crate::contents::broken_invariants;
-use crate::database_file::DatabaseFile;
-use crate::directory;
-use crate::open_error::{OpenError, from_database_error};
+use crate::engine::redb::commit_marker::{CommitMarker, LastCommit};
+use crate::engine::redb::contents::broken_invariants;
+use crate::engine::redb::database_file::DatabaseFile;
+use crate::engine::redb::directory;
+use crate::engine::redb::open_error::{OpenError, from_database_error};
+use crate::engine::redb::reserve::Reserve;
+use crate::engine::redb::setup::{Options, first_transaction, refuse_if_behind};
+use crate::engine::redb::snapshot::Snapshot;
+use crate::engine::redb::storage::Storage;
 use crate::rules::Rules;
-use crate::setup::{Options, first_transaction, refuse_if_behind};
-use crate::snapshot::Snapshot;
-use crate::space::Reserve;
-use crate::storage::Storage;
 
 /// Size of the database's page cache. It can be small, because the kernel caches the same pages.
 const CACHE_BYTES: usize = 128 << 20;

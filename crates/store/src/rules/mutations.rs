@@ -6,7 +6,7 @@
 
 use std::collections::HashMap;
 
-use crate::answer::DataRefusal;
+use crate::rules::answer::DataRefusal;
 use leasehold_types::{CheckedMutation, MutationKind, VALUE_BYTES_MAX};
 
 /// Limit on the total size of all values that one write changes, measured after the write. It is

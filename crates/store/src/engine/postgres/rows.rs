@@ -7,10 +7,10 @@ use leasehold_types::{CheckedMutation, ClusterId, MutationKind};
 use tokio_postgres::types::ToSql;
 use tokio_postgres::{Error, Row};
 
-use super::link::Link;
-use crate::answer::StoredAnswer;
-use crate::check::ValueStat;
+use super::connector::Link;
 use crate::fault::StorageFault;
+use crate::rules::answer::StoredAnswer;
+use crate::rules::mutations::ValueStat;
 use crate::rules::{Decision, Effect, Metadata, Outcome, Record, Request, Rules, decide};
 
 /// The number of resources is not limited: counting them would take too long, and the disk is not

@@ -1,5 +1,12 @@
 //! The interface of a storage engine.
 
+pub(crate) mod group;
+pub(crate) mod health;
+#[cfg(feature = "postgres")]
+pub(crate) mod postgres;
+pub(crate) mod queue;
+pub(crate) mod redb;
+
 use leasehold_types::Caller;
 
 use crate::fault::StorageFault;

@@ -6,14 +6,17 @@
 //! resource's [`Mark`]. Then all its mutations are checked before the first is applied. So a
 //! refused request leaves no change in the transaction that it shares with others.
 
+pub(crate) mod answer;
+pub(crate) mod mutations;
+
 use leasehold_fence::{Admission, Floor, Mark, Stale};
 use leasehold_types::{
     CheckedMutation, CheckedWrite, ClusterId, FencingToken, MutationKind, StoreRefusal,
 };
 
-use crate::answer::StoredAnswer;
-use crate::check::{ValueStat, ValueStats, check};
 use crate::fault::StorageFault;
+use crate::rules::answer::StoredAnswer;
+use crate::rules::mutations::{ValueStat, ValueStats, check};
 
 #[derive(Clone, Debug)]
 pub(crate) enum Request {

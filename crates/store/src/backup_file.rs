@@ -23,9 +23,9 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use crate::embedded::Embedded;
-use crate::service::{entry_to_wire, status_to_wire};
-use crate::snapshot::{Place, Snapshot};
+use crate::engine::redb::Embedded;
+use crate::engine::redb::snapshot::{Place, Snapshot};
+use crate::grpc::{entry_to_wire, status_to_wire};
 use crate::store::Store;
 
 /// The first line of a file of `leasehold data backup`.

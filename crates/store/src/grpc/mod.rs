@@ -1,5 +1,7 @@
 //! The gRPC services. They convert and check messages, and leave every decision to the store.
 
+pub(crate) mod write_stream;
+
 use std::sync::Arc;
 
 use leasehold_access::rpcs;
@@ -19,11 +21,11 @@ use tokio::sync::Semaphore;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::backup;
-use crate::open_error::OpenError;
-use crate::snapshot::{Counters, Entry};
+use crate::backup_file as backup;
+use crate::engine::redb::open_error::OpenError;
+use crate::engine::redb::snapshot::{Counters, Entry};
+use crate::grpc::write_stream::{mark_to_wire, write_stream, written_to_wire};
 use crate::store::Store;
-use crate::write_stream::{mark_to_wire, write_stream, written_to_wire};
 
 /// Limit on concurrent read calls. Each one needs up to 3 MiB of memory until its answer is sent.
 const READS_AT_ONCE: usize = 4;

@@ -14,13 +14,13 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio_postgres::Error;
 
-use super::group::number;
-use super::link::{Connector, Link, OpenError};
-use super::transact::{
+use super::connector::{Connector, Link, OpenError};
+use super::rows::number;
+use super::transaction::{
     BUSY, PAUSE, TRIES_MAX, TransactionError, WAIT_AFTER, transact, wait_for_mark,
 };
+use crate::engine::redb::snapshot::{Counters, Entry, Page};
 use crate::rules::{Request, pass_cluster};
-use crate::snapshot::{Counters, Entry, Page};
 use crate::store::Read;
 
 /// Limit on concurrent reads of each kind. Each has a connection.

@@ -2,10 +2,10 @@
 
 use redb::ReadableTable;
 
+use crate::engine::redb::snapshot::Snapshot;
+use crate::engine::redb::transaction::decode_record;
 use crate::fault::StorageFault;
-use crate::group::decode_record;
 use crate::rules::Record;
-use crate::snapshot::Snapshot;
 
 /// The check stops after this many errors, because a damaged file can have millions.
 const COMPLAINTS_MAX: usize = 20;

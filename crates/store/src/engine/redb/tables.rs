@@ -4,9 +4,9 @@
 //! |---|---|---|
 //! | `numbers` | a name of [`number`] | `u64` |
 //! | `names` | a name of [`name`] | text |
-//! | `marks` | resource | token, sequence, revision, the remembered answer (see [`crate::answer`]) |
+//! | `marks` | resource | token, sequence, revision, the remembered answer (see [`crate::rules::answer`]) |
 //! | `values` | resource, key | version, token, bytes |
-//! | `owners` | resource | the client that owns its data, and its bytes (only with a limit, see [`crate::usage`]) |
+//! | `owners` | resource | the client that owns its data, and its bytes (only with a limit, see [`crate::engine::redb::usage`]) |
 //!
 //! `values` is sorted by resource, then by the bytes of the key, so that a list reads one range.
 //! Every resource with a key also has a mark, so `marks` has one row for each resource.

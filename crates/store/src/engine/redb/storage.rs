@@ -13,13 +13,13 @@ use leasehold_types::with_causes;
 use redb::{Database, Durability, WriteTransaction};
 use tracing::warn;
 
-use crate::commit_marker::CommitMarker;
+use crate::engine::redb::commit_marker::CommitMarker;
+use crate::engine::redb::reserve::Reserve;
+use crate::engine::redb::transaction::Group;
+use crate::engine::redb::usage::Usage;
 use crate::engine::{Engine, Transaction};
 use crate::fault::StorageFault;
-use crate::group::Group;
 use crate::rules::Rules;
-use crate::space::Reserve;
-use crate::usage::Usage;
 
 /// The open database. Nothing else writes to it.
 #[derive(Debug)]

@@ -21,7 +21,7 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use crate::queue::Pipeline;
+use crate::engine::queue::Pipeline;
 use crate::rules::{Request, WriteResult};
 use crate::store::{Pending, Store};
 

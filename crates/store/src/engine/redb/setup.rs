@@ -8,16 +8,18 @@ use leasehold_types::ClusterId;
 use redb::{Database, ReadableTable, Table, WriteTransaction};
 use tracing::warn;
 
-use crate::commit_marker::LastCommit;
 use crate::config::Config;
-use crate::directory;
+use crate::engine::redb::commit_marker::LastCommit;
+use crate::engine::redb::directory;
+use crate::engine::redb::open_error::OpenError;
+use crate::engine::redb::snapshot::Snapshot;
+use crate::engine::redb::storage::commit;
+use crate::engine::redb::tables::{
+    FORMAT, MARKS, MarkRow, NAMES, NUMBERS, VALUES, ValueRow, name, number,
+};
+use crate::engine::redb::transaction::{read_cluster_id, read_number};
+use crate::engine::redb::usage::Usage;
 use crate::fault::StorageFault;
-use crate::group::{read_cluster_id, read_number};
-use crate::open_error::OpenError;
-use crate::snapshot::Snapshot;
-use crate::storage::commit;
-use crate::tables::{FORMAT, MARKS, MarkRow, NAMES, NUMBERS, VALUES, ValueRow, name, number};
-use crate::usage::Usage;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Options {

@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use leasehold_types::{CheckedMutation, CheckedWrite, MutationKind};
 use redb::{ReadableTable, Table};
 
-use crate::check::{ValueStat, ValueStats};
+use crate::engine::redb::tables::ValueRow;
 use crate::fault::StorageFault;
-use crate::tables::ValueRow;
+use crate::rules::mutations::{ValueStat, ValueStats};
 
 pub(crate) type Values<'txn> = Table<'txn, (&'static str, &'static str), ValueRow>;
 
@@ -67,7 +67,7 @@ impl Changes {
         }))
     }
 
-    /// Applies the mutations of a write. They must have passed [`crate::check`].
+    /// Applies the mutations of a write. They must have passed [`crate::rules::mutations`].
     pub(crate) fn apply(
         &mut self,
         table: &Values<'_>,

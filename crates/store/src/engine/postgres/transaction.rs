@@ -9,9 +9,9 @@ use leasehold_types::{ClusterId, Fault, with_causes};
 use tokio_postgres::Error;
 use tokio_postgres::error::{Severity, SqlState};
 
-use super::group::{GlobalChange, Group, needs_stat, signed};
-use super::link::{Link, OpenError, SETTINGS, begin, explain};
+use super::connector::{Link, OpenError, SETTINGS, begin, explain};
 use super::reads::{PageAndMark, Range};
+use super::rows::{GlobalChange, Group, needs_stat, signed};
 use crate::fault::StorageFault;
 use crate::rules::{Outcome, Request};
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use redb::backends::FileBackend;
 use redb::{BackendError, DatabaseError, StorageBackend};
 
-use crate::space::Reserve;
+use crate::engine::redb::reserve::Reserve;
 
 /// redb's own file backend, except that writes go through [`Reserve::write`].
 #[derive(Debug)]

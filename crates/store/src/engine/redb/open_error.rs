@@ -7,8 +7,8 @@ use leasehold_types::ClusterId;
 use redb::DatabaseError;
 
 use crate::config::{Config, Engine};
+use crate::engine::redb::tables::FORMAT;
 use crate::fault::StorageFault;
-use crate::tables::FORMAT;
 
 /// The advice for a damaged database. Only a backup helps, because the store has no replica.
 const ADVICE: &str = "move the files out of the data directory, and make a new store from a backup with `leasehold data \
@@ -125,7 +125,7 @@ pub enum OpenError {
     /// The PostgreSQL database cannot be used.
     #[cfg(feature = "postgres")]
     #[error(transparent)]
-    Postgres(#[from] crate::postgres::OpenError),
+    Postgres(#[from] crate::engine::postgres::OpenError),
     /// The database could not read, write or sync.
     #[error("the database {} cannot be used (if it is damaged, {ADVICE})", .path.display())]
     Storage {
