@@ -55,24 +55,32 @@ begin
     raise exception 'the database makes every session act as the role %, but % has logged in', current_user, session_user
       using errcode = 'insufficient_privilege', hint = 'Log in as the role that shall own the schema leasehold.';
   end if;
-  -- The schema, its objects and their parts, such as triggers. Then everything that they use.
-  with recursive part (catalog, id) as (
-    select 'pg_namespace'::regclass::oid, 'leasehold'::regnamespace::oid
-    union
-    select classid, objid from part join pg_depend on (refclassid, refobjid) = (catalog, id)
-     where deptype <> 'n' or catalog = 'pg_namespace'::regclass
-  ), used as (
-    select catalog, id from part
-    union
-    select refclassid, refobjid from part join pg_depend on (classid, objid) = (catalog, id)
-  ), owned (catalog, id, owner) as (
-    select tableoid, oid, nspowner from pg_namespace union all select tableoid, oid, relowner from pg_class union all
-    select tableoid, oid, proowner from pg_proc union all select tableoid, oid, typowner from pg_type union all
-    select tableoid, oid, oprowner from pg_operator
-  )
-  select pg_describe_object(catalog, id, 0) as name, rolname into foreign_object
-    from used join owned using (catalog, id) join pg_roles as r on r.oid = owner
-   where not rolsuper and rolname <> current_user order by id limit 1;
+  -- The inner query lists the schema, its objects and their parts, such as triggers, and everything that they use, unless a
+  -- superuser owns it. The store runs the same text before it uses the schema. It cannot be a function, because a function in
+  -- the schema could belong to the other role.
+  select name, rolname into foreign_object from (
+    -- <ownership query>
+    with recursive part (catalog, id) as (
+      select tableoid, oid from pg_namespace where nspname = 'leasehold'
+      union
+      select classid, objid from part join pg_depend on (refclassid, refobjid) = (catalog, id)
+       where deptype <> 'n' or catalog = 'pg_namespace'::regclass
+    ), used as (
+      select catalog, id from part
+      union
+      select refclassid, refobjid from part join pg_depend on (classid, objid) = (catalog, id)
+    ), owned (catalog, id, owner) as (
+      select classid, objid, refobjid from pg_shdepend join pg_database as d on d.oid = dbid
+       where deptype = 'o' and datname = current_database() union all
+      -- pg_shdepend leaves out predefined roles, such as pg_database_owner.
+      select tableoid, oid, nspowner from pg_namespace union all select tableoid, oid, relowner from pg_class union all
+      select tableoid, oid, proowner from pg_proc union all select tableoid, oid, typowner from pg_type union all
+      select tableoid, oid, oprowner from pg_operator
+    )
+    select id, pg_describe_object(catalog, id, 0) as name, rolname
+      from used join owned using (catalog, id) join pg_roles as r on r.oid = owner where not rolsuper
+    -- <ownership query>
+  ) as objects where rolname <> current_user order by id limit 1;
   if found then
     raise exception '% belongs to the role %, but the fence may use only objects of % or of a superuser',
       foreign_object.name, foreign_object.rolname, current_user

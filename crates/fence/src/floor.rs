@@ -1,5 +1,5 @@
-//! The floor: the smallest accepted token. It protects the resources whose marks were lost in a
-//! restore.
+//! The floor: the smallest accepted token. It protects the resources whose high-water marks were
+//! lost in a restore.
 
 use core::fmt;
 

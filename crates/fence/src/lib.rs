@@ -5,13 +5,13 @@
 //! OSDI 2006, section 2.4). This crate is that rule and nothing else, so that it can be put into
 //! any storage: a SQL table, a file format, a queue consumer.
 //!
-//! For each resource the storage keeps one [`Mark`]: the highest (token, sequence) it has seen. A
-//! write brings its fencing token and a sequence number, which counts the writes under that token:
-//! 1, 2, 3. The sequence number lets the storage recognise a retry. [`Mark::admit`] decides:
+//! For each resource the storage keeps a high-water [`Mark`]: the highest (token, sequence) it has
+//! seen. A write brings its fencing token and a sequence number, which counts the writes under that
+//! token: 1, 2, 3. The sequence number lets the storage recognise a retry. [`Mark::admit`] decides:
 //!
-//! | the write's (token, sequence) | verdict | the storage |
+//! | the write's (token, sequence) | admission | the storage |
 //! |---|---|---|
-//! | above the mark | [`Admission::Accept`] with the new mark | applies it, stores mark and answer |
+//! | above the mark | [`Admission::Accept`] a new mark | applies it, stores mark and answer |
 //! | equal to the mark | [`Admission::Repeat`] | returns the stored answer, applies nothing |
 //! | same token, smaller sequence | [`Stale::Sequence`] | refuses: a late duplicate |
 //! | smaller token | [`Stale::Token`] | refuses: the lease was lost |
@@ -93,3 +93,6 @@ mod stale;
 pub use floor::Floor;
 pub use mark::{Admission, Mark};
 pub use stale::Stale;
+
+/// The same rule for PostgreSQL: a script that installs it, with the tables of the store.
+pub const POSTGRESQL: &str = include_str!("../postgresql.sql");

@@ -1,4 +1,4 @@
-//! The mark of a resource, and the rule that compares reads and writes with it.
+//! The high-water mark of a resource, and the rule that compares reads and writes with it.
 
 use core::cmp::Ordering;
 use core::fmt;

@@ -12,28 +12,31 @@ use crate::{Floor, Mark};
 pub enum Stale {
     /// A larger token was seen: the sender has lost its lease.
     #[error(
-        "token {presented} is stale: {mark} is the highest (token, sequence) seen; acquire a new lease"
+        "token {presented} is stale: {mark} is the highest (token, sequence) seen; acquire a \
+         new lease"
     )]
     Token {
         /// The token of the refused message.
         presented: FencingToken,
-        /// The resource's mark, which stays unchanged.
+        /// The resource's high-water mark, which stays unchanged.
         mark: Mark,
     },
     /// A later write under the same token was seen: this message is a late duplicate.
     #[error(
-        "sequence {presented} is stale: {mark} is the highest (token, sequence) seen; use a larger sequence"
+        "sequence {presented} is stale: {mark} is the highest (token, sequence) seen; use a \
+         larger sequence"
     )]
     Sequence {
         /// The sequence of the refused message.
         presented: u64,
-        /// The resource's mark, which stays unchanged.
+        /// The resource's high-water mark, which stays unchanged.
         mark: Mark,
     },
     /// The token is below the floor. It was set when the storage was restored, or when its lease
     /// cluster was lost.
     #[error(
-        "token {presented} is below {floor}, the smallest accepted since a restore; acquire a new lease"
+        "token {presented} is below {floor}, the smallest accepted since a restore; acquire a \
+         new lease"
     )]
     BelowFloor {
         /// The token of the refused message.

@@ -15,7 +15,8 @@ fn message() -> impl Strategy<Value = Message> {
     let token = prop_oneof![8 => 1..8_u64, 1 => (u64::MAX - 2)..=u64::MAX];
     let sequence = prop_oneof![8 => 0..5_u64, 1 => (u64::MAX - 1)..=u64::MAX];
     prop_oneof![
-        12 => (token.clone(), sequence).prop_map(|(token, sequence)| Message::Write { token, sequence }),
+        12 => (token.clone(), sequence)
+            .prop_map(|(token, sequence)| Message::Write { token, sequence }),
         3 => token.prop_map(|token| Message::Read { token }),
         1 => (0..6_u64).prop_map(|to| Message::RaiseFloor { to }),
     ]
