@@ -208,9 +208,9 @@ mod tests {
                 actual_version: 2,
             }
             .into(),
-            StoreRefusal::ValueTooLarge { key, bytes: 2, limit: 1 }.into(),
-            StoreRefusal::TooManyResources { limit: 1 }.into(),
-            StoreRefusal::TooManyBytes { resource: "r".into(), limit: 1 }.into(),
+            StoreRefusal::ValueTooLarge { key, bytes: 2, reached: reached.clone() }.into(),
+            StoreRefusal::TooManyResources { reached: reached.clone() }.into(),
+            StoreRefusal::TooManyBytes { resource: "r".into(), reached: reached.clone() }.into(),
             StoreRefusal::DiskFull { needed: 1, directory: "/data".into() }.into(),
             WatchRefusal::NotRetained { asked: 1, oldest: 2 }.into(),
             WatchRefusal::InFuture { asked: 2, current: 1 }.into(),

@@ -3,7 +3,7 @@
 //!
 //! `config/leasehold.toml` and `config/store.toml` explain the settings to operators.
 
-use leasehold_types::BadField;
+use leasehold_types::{BadField, VALUE_BYTES_MAX};
 use serde::Deserialize;
 
 use crate::limit::Limit;
@@ -111,6 +111,21 @@ limits! {
 limits! {
     /// Small calls, large calls and the writes of streams each have a queue of this size.
     STORE_QUEUE queue_max = 4_096, "queued requests", ALL, 1 => 65_536;
+    /// It is needed because the store keeps a high-water mark for each resource.
+    STORE_RESOURCES resources_max = 1_000_000, "resources in the store", ALL, 1 => 1_000_000_000;
+    /// Keys and values count. 0: no limit.
+    STORE_BYTES_PER_CLIENT bytes_per_client_max = 0, "stored bytes", CALLER, 0 => usize::MAX;
+    STORE_VALUE_BYTES value_bytes_max = VALUE_BYTES_MAX, "bytes in one value", CALLER;
+    /// Measured after the write. An append of one byte copies the whole value, and all other
+    /// requests wait meanwhile.
+    STORE_WRITTEN_BYTES written_bytes_max = 16 * MIB, "bytes in the values of one write", CALLER;
+    /// A write has up to 3 MiB of data, plus its encoding.
+    STORE_MESSAGE_BYTES message_bytes_max = 4 * MIB, "bytes in one message", CALLER;
+    /// The system's limit on open files can lower it.
+    STORE_CONNECTIONS connections_max = 10_000, "open connections", ALL;
+    /// Further calls wait in the client.
+    STORE_STREAMS_PER_CONNECTION streams_per_connection_max = 256,
+        "open calls on one connection", CALLER;
     STORE_QUEUE_BYTES queue_bytes_max = 32 * MIB, "bytes of queued requests", ALL;
     STORE_READS_WAITING reads_waiting_max = 4_096, "waiting reads", ALL;
     /// Each backup keeps the data of its moment on the disk, and a few megabytes in memory.

@@ -1,5 +1,5 @@
-//! The configuration of a store. `config/store.toml` shows every key with its default, and a test
-//! compares the two.
+//! The configuration of a store. `config/store.toml` explains every key and shows its default, and
+//! a test compares the two.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -9,39 +9,29 @@ use leasehold_host::{
     BadConfig, ConfigError, LogConfig, LogFormat, LogSection, PortSecurity, TlsSection,
     check_files, data_directory, listen_address, load_config, parse_config, within,
 };
+use leasehold_limits::Limit;
+use leasehold_limits::table::{STORE_BYTES_PER_CLIENT, STORE_QUEUE, STORE_RESOURCES};
 use leasehold_types::{BadField, ClusterId};
 use serde::Deserialize;
 
+use crate::engine::redb::open::Options;
+use crate::engine::{PostgresConfig, postgres};
+
 /// Where the data is.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Engine {
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum EngineConfig {
     /// In the data directory.
-    #[default]
     Embedded,
     /// In a PostgreSQL database.
-    #[cfg(feature = "postgres")]
     Postgres(PostgresConfig),
-}
-
-/// The database of a store with the engine "postgres".
-#[cfg(feature = "postgres")]
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PostgresConfig {
-    /// The URL, with all servers of the database. Its `Debug` leaves out the password.
-    pub(crate) url: Box<tokio_postgres::Config>,
-    /// Whether writes are accepted although no standby has them.
-    pub(crate) single: bool,
-    /// The CA of the server's certificate. `None`: connections are not encrypted.
-    pub(crate) ca: Option<PathBuf>,
 }
 
 /// A checked configuration. Every value is within its limits.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
     /// Where the data is.
-    pub engine: Engine,
-    /// The directory of the database. If it is missing, the store creates it. Other users have no
-    /// access to it.
+    pub engine: EngineConfig,
+    /// The directory of the database. If it is missing, the store creates it.
     pub data_dir: PathBuf,
     /// The address that clients connect to. Port 0 takes a free port, which is logged.
     pub listen: SocketAddr,
@@ -51,18 +41,15 @@ pub struct Config {
     /// The lease cluster that the store belongs to. `None` means the stored id. If there is none,
     /// the store takes the id from the first request that has one.
     pub cluster_id: Option<ClusterId>,
-    /// Limit on the number of resources. It is needed because the store remembers the highest token
-    /// of each one.
-    pub resources_max: u64,
-    /// Limit on the bytes of keys and values that one client may own. `None`: no limit.
-    pub bytes_per_client_max: Option<u64>,
-    /// Maximum number of requests in each of the three queues: for small calls, for large calls,
-    /// and for writes of streams. If its queue is full, a call fails with `QUEUE_FULL`.
+    /// The value of [`STORE_RESOURCES`].
+    pub resources_max: usize,
+    /// The value of [`STORE_BYTES_PER_CLIENT`]. `None`: no limit.
+    pub bytes_per_client_max: Option<usize>,
+    /// The value of [`STORE_QUEUE`].
     pub queue_max: usize,
     /// Whether the store checks the whole database before it accepts requests.
     pub verify_on_open: bool,
-    /// Threads of the async runtime that serves requests. This crate does not use the setting,
-    /// because the program's main function creates the runtime.
+    /// Threads of the async runtime, which the program's main function creates.
     pub runtime_threads: usize,
     /// The file that says who may do what. `None`: everybody may do everything.
     pub access: Option<PathBuf>,
@@ -77,14 +64,14 @@ pub struct Config {
 impl Default for Config {
     fn default() -> Self {
         Self {
-            engine: Engine::default(),
+            engine: EngineConfig::Embedded,
             data_dir: PathBuf::from("leasehold-store"),
             listen: SocketAddr::from(([127, 0, 0, 1], 7300)),
             floor: Floor::NONE,
             cluster_id: None,
-            resources_max: 1_000_000,
+            resources_max: STORE_RESOURCES.value,
             bytes_per_client_max: None,
-            queue_max: 4_096,
+            queue_max: STORE_QUEUE.value,
             verify_on_open: true,
             runtime_threads: 2,
             access: None,
@@ -96,10 +83,7 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Reads and checks a configuration file. Binds no port and opens no other file.
-    ///
-    /// # Errors
-    /// [`ConfigError`], which names the file and, if one is wrong, the key.
+    /// Reads and checks a configuration file. Binds no port and opens no database.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
         load_config::<RawConfig, _>(path)
     }
@@ -108,58 +92,71 @@ impl Config {
     pub fn parse(text: &str) -> Result<Self, BadConfig> {
         parse_config::<RawConfig, _>(text)
     }
+
+    pub(crate) fn redb_options(&self) -> Options {
+        Options {
+            floor: self.floor,
+            cluster_id: self.cluster_id.clone(),
+            resources_max: self.resources_max,
+            bytes_per_client_max: self.bytes_per_client_max,
+            verify: self.verify_on_open,
+        }
+    }
 }
 
 /// The configuration file before it is checked. Missing keys take the default.
 #[derive(Debug, Default, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(default, deny_unknown_fields)]
 struct RawConfig {
-    engine: Option<EngineName>,
-    postgres: Option<PostgresSection>,
+    engine: EngineName,
+    postgres: Option<PostgresConfig>,
     data_dir: Option<PathBuf>,
     listen: Option<String>,
-    floor: Option<u64>,
-    cluster_id: Option<String>,
-    resources_max: Option<u64>,
-    bytes_per_client_max: Option<u64>,
+    floor: u64,
+    cluster_id: String,
+    resources_max: Option<usize>,
+    bytes_per_client_max: usize,
     queue_max: Option<usize>,
     verify_on_open: Option<bool>,
     runtime_threads: Option<usize>,
     access: Option<PathBuf>,
     grant_keys: Option<PathBuf>,
-    tls: Option<TlsSection>,
-    log: Option<LogSection>,
+    tls: TlsSection,
+    log: LogSection,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum EngineName {
+    #[default]
     Embedded,
     Postgres,
 }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct PostgresSection {
-    url: Option<String>,
-    single: Option<bool>,
-    ca: Option<PathBuf>,
-}
-
-impl PostgresSection {
-    #[cfg(not(feature = "postgres"))]
-    fn checked(self) -> Result<Engine, BadField> {
-        let _ = (self.url, self.single, self.ca);
-        let allowed = "\"embedded\", because this program was built without PostgreSQL; the image has it, and so has \
-                       `cargo build --release --features postgres`";
-        Err(BadField::new("engine", "\"postgres\"", allowed))
-    }
-
-    #[cfg(feature = "postgres")]
-    fn checked(self) -> Result<Engine, BadField> {
-        let single = self.single.unwrap_or(false);
-        crate::engine::postgres::configure(self.url.as_deref(), self.ca, single)
-            .map(Engine::Postgres)
+impl RawConfig {
+    fn engine(&self) -> Result<EngineConfig, BadField> {
+        if let EngineName::Embedded = self.engine {
+            let allowed = "`engine = \"postgres\"`, or no section [postgres]";
+            return match self.postgres {
+                None => Ok(EngineConfig::Embedded),
+                Some(_) => Err(BadField::new("engine", "\"embedded\"", allowed)),
+            };
+        }
+        // This engine does not use these settings, so values that should have an effect are
+        // refused.
+        let resources = self.resources_max.unwrap_or(STORE_RESOURCES.value);
+        let unused = [
+            ("floor", self.floor.to_string(), "0".to_owned()),
+            ("cluster_id", format!("{:?}", self.cluster_id), "\"\"".to_owned()),
+            (STORE_RESOURCES.name, resources.to_string(), STORE_RESOURCES.value.to_string()),
+            (STORE_BYTES_PER_CLIENT.name, self.bytes_per_client_max.to_string(), "0".to_owned()),
+        ];
+        if let Some((key, got, only)) = unused.into_iter().find(|(_, got, only)| got != only) {
+            let why = "because `engine = \"postgres\"` does not use this setting";
+            return Err(BadField::new(key, got, format!("{only}, {why}")));
+        }
+        let database = self.postgres.clone().unwrap_or_default();
+        postgres::check(&database).map(|()| EngineConfig::Postgres(database))
     }
 }
 
@@ -167,72 +164,31 @@ impl TryFrom<RawConfig> for Config {
     type Error = BadField;
 
     fn try_from(raw: RawConfig) -> Result<Self, BadField> {
-        let RawConfig {
-            engine,
-            postgres,
-            data_dir,
-            listen,
-            floor,
-            cluster_id,
-            resources_max,
-            bytes_per_client_max,
-            queue_max,
-            verify_on_open,
-            runtime_threads,
-            access,
-            grant_keys,
-            tls,
-            log,
-        } = raw;
-        let default = Self::default();
-        let threads = runtime_threads.unwrap_or(default.runtime_threads);
-        let resources = resources_max.unwrap_or(default.resources_max);
-        let listen = listen.map_or(Ok(default.listen), |text| listen_address("listen", &text))?;
-        let tls = tls.unwrap_or_default().checked(listen).map_err(|bad| bad.inside("tls"))?;
-        check_files(access.as_deref(), grant_keys.as_deref())?;
-        let engine = match (engine.unwrap_or(EngineName::Embedded), postgres) {
-            (EngineName::Postgres, section) => {
-                // This engine does not use these settings, so values that should have an effect are
-                // refused.
-                let told = cluster_id.clone().unwrap_or_default();
-                let bytes = bytes_per_client_max.unwrap_or(0);
-                let unused = [
-                    ("floor", floor.unwrap_or(0).to_string(), "0".to_owned()),
-                    ("cluster_id", format!("{told:?}"), "\"\"".to_owned()),
-                    ("resources_max", resources.to_string(), default.resources_max.to_string()),
-                    ("bytes_per_client_max", bytes.to_string(), "0".to_owned()),
-                ];
-                if let Some((key, got, only)) =
-                    unused.into_iter().find(|(_, got, only)| got != only)
-                {
-                    let allowed = format!(
-                        "{only}, because `engine = \"postgres\"` does not use this setting"
-                    );
-                    return Err(BadField::new(key, got, allowed));
-                }
-                section.unwrap_or_default().checked()?
-            }
-            (EngineName::Embedded, None) => Engine::Embedded,
-            (EngineName::Embedded, Some(_)) => {
-                let allowed = "`engine = \"postgres\"`, or no section [postgres]";
-                return Err(BadField::new("engine", "\"embedded\"", allowed));
-            }
+        let (default, engine) = (Self::default(), raw.engine());
+        let limit = |row: Limit, value: Option<usize>| {
+            row.configured(value.unwrap_or(row.value)).map(|limit| limit.value)
         };
+        let bytes = limit(STORE_BYTES_PER_CLIENT, Some(raw.bytes_per_client_max))?;
+        let threads = raw.runtime_threads.unwrap_or(default.runtime_threads);
+        let listen =
+            raw.listen.map_or(Ok(default.listen), |text| listen_address("listen", &text))?;
+        let tls = raw.tls.checked(listen).map_err(|bad| bad.inside("tls"))?;
+        check_files(raw.access.as_deref(), raw.grant_keys.as_deref())?;
         Ok(Self {
-            engine,
-            data_dir: data_directory(data_dir.unwrap_or(default.data_dir))?,
+            engine: engine?,
+            data_dir: data_directory(raw.data_dir.unwrap_or(default.data_dir))?,
             listen,
-            access,
-            grant_keys,
+            access: raw.access,
+            grant_keys: raw.grant_keys,
             tls,
-            floor: floor.map_or(default.floor, Floor::new),
-            cluster_id: ClusterId::if_told(&cluster_id.unwrap_or_default())?,
-            resources_max: within("resources_max", resources, 1, 1_000_000_000)?,
-            bytes_per_client_max: bytes_per_client_max.filter(|limit| *limit > 0),
-            queue_max: within("queue_max", queue_max.unwrap_or(default.queue_max), 1, 65_536)?,
-            verify_on_open: verify_on_open.unwrap_or(default.verify_on_open),
+            floor: Floor::new(raw.floor),
+            cluster_id: ClusterId::if_told(&raw.cluster_id)?,
+            resources_max: limit(STORE_RESOURCES, raw.resources_max)?,
+            bytes_per_client_max: Some(bytes).filter(|bytes| *bytes > 0),
+            queue_max: limit(STORE_QUEUE, raw.queue_max)?,
+            verify_on_open: raw.verify_on_open.unwrap_or(default.verify_on_open),
             runtime_threads: within("runtime_threads", threads, 1, 256)?,
-            log: log.unwrap_or_default().checked(&default.log.filter)?,
+            log: raw.log.checked(&default.log.filter)?,
         })
     }
 }
@@ -288,7 +244,7 @@ mod tests {
         // TOML integers are signed, so the largest floor in a file is 2^63 - 1.
         .replace("18446744073709551615", "9223372036854775807");
         let expected = Config {
-            engine: Engine::Embedded,
+            engine: EngineConfig::Embedded,
             data_dir: PathBuf::from("/d"),
             listen: "[::1]:0".parse().expect("an address"),
             floor: Floor::new(i64::MAX as u64),
@@ -322,9 +278,9 @@ mod tests {
     #[test]
     fn postgresql_needs_a_url_and_a_program_that_was_built_with_it() {
         let said = complaint("engine = 'postgres'");
-        let expected =
-            if cfg!(feature = "postgres") { "postgres.url" } else { "--features postgres" };
-        assert!(said.contains(expected), "{said}");
+        assert!(said.contains("postgres.url") || said.contains("--features postgres"), "{said}");
+        let said = complaint("engine = 'postgres'\npostgres.singel = true");
+        assert!(said.contains("singel"), "every build parses the section: {said}");
     }
 
     #[test]
@@ -348,9 +304,8 @@ mod tests {
             }
         }
         let long = format!("cluster_id = '{}'", "x".repeat(257));
-        assert!(
-            matches!(Config::parse(&long), Err(BadConfig::BadField(bad)) if bad.field == "cluster_id")
-        );
+        let refused = Config::parse(&long);
+        assert!(matches!(refused, Err(BadConfig::BadField(bad)) if bad.field == "cluster_id"));
     }
 
     #[test]

@@ -1,63 +1,42 @@
 //! Storage faults. Every one of them stops the store.
 
-use std::io;
-
-use leasehold_types::{Fault, with_causes};
-
-use crate::engine::redb::reserve::is_about_space;
+use std::io::{self, ErrorKind};
 
 /// The database failed, or is damaged. The store then stops instead of retrying, because after a
 /// failed sync, the next sync may report success although data was lost (PostgreSQL's "fsyncgate",
 /// 2018).
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
+#[expect(missing_docs, reason = "the message of each variant explains it")]
 pub enum StorageFault {
-    /// The database could not read, write or sync.
     #[error("the database failed: {0}")]
     Database(Box<redb::Error>),
     /// A row holds bytes that no version of this program writes.
-    #[error("the database is damaged: {what}")]
-    Damaged {
-        /// Which row, and what is wrong with it.
-        what: String,
-    },
-    /// The marker, a file that records the last commit, could not be read or written.
+    #[error("the database is damaged: {0}")]
+    Damaged(String),
     #[error("the file store.commit-marker cannot be read or written")]
     CommitMarker(#[from] io::Error),
-    /// The system returned no random bytes for the id of a new store.
     #[error("the operating system gives no random bytes: {0}")]
     Random(getrandom::Error),
-    /// The writer thread panicked.
-    #[error("the writer thread panicked")]
+    #[error("a thread of the store panicked")]
     Panicked,
-    /// A counter reached the end of `u64`.
-    #[error("the counter {counter} is exhausted")]
-    Exhausted {
-        /// The counter's name.
-        counter: &'static str,
-    },
+    #[error("the counter {0} is exhausted")]
+    Exhausted(&'static str),
 }
 
 impl StorageFault {
-    pub(crate) fn damaged(what: impl Into<String>) -> Self {
-        Self::Damaged { what: what.into() }
-    }
-
     /// Whether the disk is only full, not broken.
-    pub(crate) fn is_about_space(&self) -> bool {
+    pub(crate) fn is_disk_full(&self) -> bool {
         match self {
-            Self::CommitMarker(error) => is_about_space(error),
-            Self::Database(error) => {
-                matches!(&**error, redb::Error::Io(error) if is_about_space(error))
-            }
+            Self::CommitMarker(error) => is_disk_full(error),
+            Self::Database(error) => matches!(&**error, redb::Error::Io(io) if is_disk_full(io)),
             _ => false,
         }
     }
+}
 
-    /// The fault that clients receive.
-    pub(crate) fn to_fault(&self) -> Fault {
-        Fault::Storage { why: with_causes(self) }
-    }
+/// Whether the disk, or this user's quota, is full.
+pub(crate) fn is_disk_full(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
 }
 
 macro_rules! from_redb {
@@ -73,6 +52,7 @@ from_redb!(
     redb::StorageError,
     redb::TableError,
     redb::TransactionError,
+    redb::SetDurabilityError,
     redb::CommitError,
     redb::DatabaseError
 );

@@ -5,20 +5,20 @@
 use leasehold_fence::{Floor, Mark};
 use leasehold_types::{CheckedStoreGet, CheckedStoreList, CheckedWrite, StoreRefusal};
 
-use crate::engine::Engine as _;
+use crate::engine::Counters;
 use crate::engine::redb::commit_marker::LastCommit;
-use crate::engine::redb::contents::broken_invariants;
-use crate::engine::redb::open::open_backend;
-use crate::engine::redb::setup::Options;
+use crate::engine::redb::open::{Options, open_backend};
 use crate::engine::redb::snapshot::Snapshot;
 use crate::engine::redb::storage::Storage;
-use crate::rules::Request;
-use crate::{Counters, Entry, Page, StorageFault, WriteResult};
+use crate::engine::redb::tables::read_record;
+use crate::engine::redb::verify::broken_invariants;
+use crate::fault::StorageFault;
+use crate::rules::{Entry, Page, Query, Request, WriteResult};
 
 #[derive(Clone, Debug)]
 pub enum StoreRequest {
     Write(CheckedWrite),
-    /// Raises the mark, as a read with a token does before it reads.
+    /// Raises the high-water mark, as a read with a token does before it reads.
     Raise(CheckedStoreGet),
 }
 
@@ -34,7 +34,7 @@ impl Store {
         let options = Options {
             floor,
             cluster_id: None,
-            resources_max,
+            resources_max: resources_max as usize,
             bytes_per_client_max: None,
             verify: true,
         };
@@ -53,15 +53,17 @@ impl Store {
     }
 
     pub fn mark(&self, resource: &str) -> Result<Mark, StorageFault> {
-        Ok(self.snapshot()?.record(resource)?.mark)
+        Ok(read_record(&self.snapshot()?.marks, resource)?.mark)
     }
 
     pub fn get(&self, resource: &str, key: &str) -> Result<Option<Entry>, StorageFault> {
-        self.snapshot()?.get(resource, key)
+        let resource = leasehold_types::ResourceName::new(resource).expect("a valid name");
+        let get = CheckedStoreGet { resource, key: key.into(), token: None, cluster_id: None };
+        Ok(self.snapshot()?.page(&get.into(), Mark::NONE)?.entries.pop())
     }
 
-    pub fn list(&self, ask: &CheckedStoreList) -> Result<Page, StorageFault> {
-        self.snapshot()?.list(ask)
+    pub fn list(&self, list: &CheckedStoreList) -> Result<Page, StorageFault> {
+        self.snapshot()?.page(&list.clone().into(), self.mark(list.resource.as_str())?)
     }
 
     pub fn counters(&self) -> Result<Counters, StorageFault> {
@@ -77,16 +79,14 @@ impl Store {
     }
 
     fn snapshot(&self) -> Result<Snapshot, StorageFault> {
-        Snapshot::take(self.0.database())
+        Snapshot::take(&self.0.database)
     }
 }
 
 /// `None` for a read without a token, because it does not involve the writer.
-fn request(ask: StoreRequest) -> Option<Request> {
-    match ask {
+fn request(request: StoreRequest) -> Option<Request> {
+    match request {
         StoreRequest::Write(write) => Some(Request::Write(write)),
-        StoreRequest::Raise(CheckedStoreGet { resource, key: _, token, cluster_id }) => {
-            Some(Request::Raise { resource: resource.to_string(), token: token?, cluster_id })
-        }
+        StoreRequest::Raise(get) => Query::from(get).raise(),
     }
 }

@@ -3,6 +3,7 @@
 
 use alloc::string::String;
 
+use crate::limit_reached::LimitReached;
 use crate::table::{NEVER, SOON, table};
 
 table! {
@@ -72,15 +73,15 @@ table! {
         } => "VERSION_MISMATCH", Aborted, OTHER, MAYBE_APPLIED, NEVER;
         /// An append would make one value, or all values of its write together, longer than
         /// allowed. The mark was raised, no data changed.
-        #[error("appending to {key:?} would give {bytes} bytes of values; at most {limit} are \
-                 allowed")]
+        #[error("appending to {key:?} would give {bytes} bytes: {reached}; \
+                 use more keys or writes")]
         ValueTooLarge {
             /// The key.
             key: String,
             /// The length that this value, or all values together, would have.
             bytes: u64,
-            /// The largest length allowed.
-            limit: u64,
+            /// The limit.
+            reached: LimitReached,
         } => "VALUE_TOO_LARGE", ResourceExhausted, OTHER, MAYBE_APPLIED, NEVER;
         /// The mark is not the one that was to be set back. Somebody else has set marks back, or
         /// written.
@@ -95,19 +96,21 @@ table! {
             mark_sequence: u64,
         } => "MARK_CHANGED", Aborted, OTHER, NOT_APPLIED, NEVER;
         /// The store has reached its limit on resources.
-        #[error("the store has reached its limit of {limit} resources; raise `resources_max`")]
+        #[error("{reached}; raise it in the config of the store")]
         TooManyResources {
             /// The limit, which is the setting `resources_max` of the store.
-            limit: u64,
+            reached: LimitReached,
         } => "TOO_MANY_RESOURCES", ResourceExhausted, OTHER, NOT_APPLIED, NEVER;
         /// The client that owns the resource's data may not own more.
-        #[error("the client that created the data of {resource:?} would own more than {limit} \
-                 bytes in this store; delete some data, or raise `bytes_per_client_max`")]
+        #[error(
+            "the data of {resource:?} counts for the client that created it, and {reached}; \
+             delete some data, or raise the limit"
+        )]
         TooManyBytes {
             /// The resource.
             resource: String,
             /// The limit, which is the setting `bytes_per_client_max` of the store.
-            limit: u64,
+            reached: LimitReached,
         } => "TOO_MANY_BYTES", ResourceExhausted, OTHER, NOT_APPLIED, NEVER;
         /// The store's disk has no room for the write. Reads still work.
         #[error("the store's disk is full: this write needs {needed} free bytes; free some space \

@@ -44,8 +44,7 @@ pub(crate) fn run(args: &StoreArgs, log: Option<&str>) -> Result<Exit, Failure> 
 }
 
 fn verified(config: &Config) -> Result<Exit, Failure> {
-    let report = verify(config).map_err(Failure::because)?;
-    let counters = report.counters;
+    let counters = verify(config).map_err(Failure::because)?;
     print_line(&format!(
         "the store is consistent: {} resources, {} keys, revision {}",
         counters.resources, counters.keys, counters.revision

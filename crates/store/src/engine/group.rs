@@ -1,134 +1,128 @@
-//! A buffer for the values that a transaction changes.
+//! The changes of a group of requests, in memory until the engine commits them.
 //!
-//! The database copies a whole value on every write. Without this buffer, a thousand appends of one
+//! A database copies a whole value on every write. Without this buffer, a thousand appends of one
 //! byte to a value of half a megabyte would copy half a gigabyte. With it they copy the value once.
 
 use std::collections::BTreeMap;
 
-use leasehold_types::{CheckedMutation, CheckedWrite, MutationKind};
-use redb::{ReadableTable, Table};
+use leasehold_types::{CheckedWrite, MutationKind};
 
-use crate::engine::redb::tables::ValueRow;
 use crate::fault::StorageFault;
-use crate::rules::mutations::{ValueStat, ValueStats};
+use crate::rules::mutations::{ValueStat, ValueStats, length};
+use crate::rules::{Decision, Effect, Metadata, Outcome, Record, Request, decide};
 
-pub(crate) type Values<'txn> = Table<'txn, (&'static str, &'static str), ValueRow>;
-
-/// A value that is not yet in the table.
-#[derive(Debug)]
-struct Value {
-    version: u64,
-    token: u64,
-    bytes: Vec<u8>,
+/// The data as it was when the transaction began.
+pub(super) trait Base {
+    fn record(&self, resource: &str) -> Result<Record, StorageFault>;
+    fn stat(&self, resource: &str, key: &str) -> Result<Option<ValueStat>, StorageFault>;
 }
 
-/// A write-back cache in front of the table of values. It stays small, because the size of each
-/// write and of each transaction is limited.
-#[derive(Debug, Default)]
-pub(crate) struct Changes {
-    /// The changed values, by resource and key. `None` is a deleted key.
-    values: BTreeMap<String, BTreeMap<String, Option<Value>>>,
-    bytes: u64,
+/// A write-back cache in front of a [`Base`]. Each request sees the changes of the earlier ones.
+pub(super) struct Group<B> {
+    pub(super) base: B,
+    /// The metadata when the transaction began.
+    pub(super) before: Metadata,
+    pub(super) metadata: Metadata,
+    /// The changed records, by resource.
+    pub(super) records: BTreeMap<String, Record>,
+    /// The changed values, by resource and key.
+    pub(super) values: BTreeMap<String, BTreeMap<String, Value>>,
+    /// The resources whose high-water marks were set back, with their new tokens. Before it writes
+    /// `values`, the engine must lower the tokens of their stored values to these. So no value has
+    /// a larger token than the mark of its resource.
+    pub(super) resets: Vec<(String, u64)>,
+    /// Accepted writes.
+    pub(super) writes: u64,
+    /// The total length of the changed values.
+    pub(super) bytes: u64,
+    resources_max: usize,
 }
 
-impl Changes {
-    /// Bytes of values that the transaction writes.
-    pub(crate) fn bytes(&self) -> u64 {
-        self.bytes
+/// A changed value.
+#[derive(Default)]
+pub(super) struct Value {
+    /// `None` is a deleted key.
+    pub(super) stat: Option<ValueStat>,
+    pub(super) token: u64,
+    /// The bytes that this transaction has put or appended.
+    pub(super) tail: Vec<u8>,
+}
+
+impl Value {
+    /// Whether the stored bytes stay in front of the tail.
+    pub(super) fn is_append(&self) -> bool {
+        length(self.stat) > self.tail.len() as u64
+    }
+}
+
+impl<B: Base> Group<B> {
+    pub(super) fn new(base: B, metadata: Metadata, resources_max: usize) -> Self {
+        let (before, records, values, resets) =
+            (metadata.clone(), BTreeMap::new(), BTreeMap::new(), Vec::new());
+        Self { base, before, metadata, records, values, resets, writes: 0, bytes: 0, resources_max }
     }
 
-    /// An upper limit for [`Self::bytes`] after one more write. `stats` has the new lengths of the
-    /// values that this write changes.
-    pub(crate) fn bytes_with(&self, resource: &str, stats: &ValueStats<'_>) -> u64 {
-        let growth = stats.iter().map(|(key, stat)| {
-            let kept = self.get(resource, key).map_or(0, length);
-            stat.map_or(0, |stat| stat.bytes).saturating_sub(kept)
-        });
-        self.bytes() + growth.sum::<u64>()
+    /// Decides about a request, and changes nothing. So the engine can still leave it out.
+    pub(super) fn decide<'a>(&self, request: &'a Request) -> Result<Decision<'a>, StorageFault> {
+        let resource = request.resource();
+        let record = match self.records.get(resource) {
+            Some(record) => record,
+            None => &self.base.record(resource)?,
+        };
+        decide(self.resources_max, &self.metadata, record, request, |key| self.stat(resource, key))
     }
 
     /// The version and length of a value, as this transaction sees it.
-    pub(crate) fn find(
+    pub(super) fn stat(
         &self,
-        table: &Values<'_>,
         resource: &str,
         key: &str,
     ) -> Result<Option<ValueStat>, StorageFault> {
-        if let Some(value) = self.get(resource, key) {
-            let stat = |value: &Value| ValueStat {
-                version: value.version,
-                bytes: value.bytes.len() as u64,
-            };
-            return Ok(value.as_ref().map(stat));
+        self.value(resource, key).map_or_else(|| self.base.stat(resource, key), |it| Ok(it.stat))
+    }
+
+    /// An upper limit for the bytes that an effect adds to this transaction.
+    pub(super) fn growth(&self, effect: &Effect<'_>) -> u64 {
+        let Some((write, stats)) = &effect.values else { return 0 };
+        let counted = |key| length(self.value(write.resource.as_str(), key).and_then(|it| it.stat));
+        stats.iter().map(|(key, stat)| length(*stat).saturating_sub(counted(key))).sum()
+    }
+
+    /// Applies the effect that [`Self::decide`] has just returned for this request.
+    pub(super) fn apply(&mut self, request: &Request, effect: Effect<'_>) -> Outcome {
+        let Effect { outcome, metadata, record, values } = effect;
+        self.metadata = metadata;
+        if let Some(record) = record {
+            self.records.insert(request.resource().to_owned(), record);
         }
-        Ok(table.get((resource, key))?.map(|row| {
-            let (version, _, bytes) = row.value();
-            ValueStat { version, bytes: bytes.len() as u64 }
-        }))
-    }
-
-    /// Applies the mutations of a write. They must have passed [`crate::rules::mutations`].
-    pub(crate) fn apply(
-        &mut self,
-        table: &Values<'_>,
-        write: &CheckedWrite,
-        version: u64,
-    ) -> Result<(), StorageFault> {
-        let (resource, token) = (write.resource.as_str(), write.token.get());
-        for CheckedMutation { key, kind, expected_version: _ } in &write.mutations {
-            let keys = self.values.entry(resource.to_owned()).or_default();
-            let known = keys.remove(key);
-            self.bytes -= known.as_ref().map_or(0, length);
-            let bytes = match kind {
-                MutationKind::Delete => None,
-                MutationKind::Put(value) => Some(value.to_vec()),
-                MutationKind::Append(value) => {
-                    let mut whole = match known {
-                        Some(value) => value.map_or_else(Vec::new, |value| value.bytes),
-                        None => stored(table, resource, key)?,
-                    };
-                    whole.extend_from_slice(value);
-                    Some(whole)
-                }
-            };
-            let value = bytes.map(|bytes| Value { version, token, bytes });
-            self.bytes += length(&value);
-            keys.insert(key.clone(), value);
+        if let Some((write, stats)) = values {
+            self.write(write, &stats);
         }
-        Ok(())
+        if let Request::Reset(reset) = request {
+            let keys = self.values.get_mut(&reset.resource).into_iter().flatten();
+            keys.for_each(|(_, value)| value.token = value.token.min(reset.to.get()));
+            self.resets.push((reset.resource.clone(), reset.to.get()));
+        }
+        outcome
     }
 
-    /// Lowers the tokens of a resource's changed values to this one.
-    pub(crate) fn lower_tokens(&mut self, resource: &str, token: u64) {
-        let keys = self.values.get_mut(resource).into_iter().flat_map(BTreeMap::values_mut);
-        keys.flatten().for_each(|value| value.token = value.token.min(token));
-    }
-
-    /// Writes all changes to the table.
-    pub(crate) fn move_to(self, table: &mut Values<'_>) -> Result<(), StorageFault> {
-        for (resource, keys) in self.values {
-            for (key, value) in keys {
-                let place = (resource.as_str(), key.as_str());
-                match value {
-                    Some(Value { version, token, bytes }) => {
-                        table.insert(place, (version, token, &bytes[..]))?;
-                    }
-                    None => drop(table.remove(place)?),
-                }
+    fn write(&mut self, write: &CheckedWrite, stats: &ValueStats<'_>) {
+        self.writes += 1;
+        let keys = self.values.entry(write.resource.to_string()).or_default();
+        for mutation in &write.mutations {
+            let value = keys.entry(mutation.key.clone()).or_default();
+            match &mutation.kind {
+                MutationKind::Delete => value.tail = Vec::new(),
+                MutationKind::Put(bytes) => value.tail = bytes.to_vec(),
+                MutationKind::Append(bytes) => value.tail.extend_from_slice(bytes),
             }
+            self.bytes -= length(value.stat);
+            (value.stat, value.token) = (stats[mutation.key.as_str()], write.token.get());
+            self.bytes += length(value.stat);
         }
-        Ok(())
     }
 
-    fn get(&self, resource: &str, key: &str) -> Option<&Option<Value>> {
+    fn value(&self, resource: &str, key: &str) -> Option<&Value> {
         self.values.get(resource)?.get(key)
     }
-}
-
-fn length(value: &Option<Value>) -> u64 {
-    value.as_ref().map_or(0, |value| value.bytes.len() as u64)
-}
-
-fn stored(table: &Values<'_>, resource: &str, key: &str) -> Result<Vec<u8>, StorageFault> {
-    Ok(table.get((resource, key))?.map_or_else(Vec::new, |row| row.value().2.to_vec()))
 }

@@ -1,42 +1,60 @@
-//! A one-way switch that stops the store after a fatal fault, and keeps the reason.
+//! Says when the storage has failed, or is slow.
 
-use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-use leasehold_types::Fault;
+use leasehold_types::{Fault, with_causes};
 use tokio::sync::watch;
+use tracing::{error, warn};
 
-/// The switch. Once closed, it stays closed until the process ends.
-#[derive(Clone, Debug)]
-pub(crate) struct Latch {
-    why: Arc<watch::Sender<Option<String>>>,
+use crate::fault::StorageFault;
+
+/// A transaction that takes this long is logged, but only one in [`SLOW_LOG_GAP`].
+const SLOW: Duration = Duration::from_millis(200);
+const SLOW_LOG_GAP: Duration = Duration::from_secs(30);
+
+/// The reason why the storage has failed, if it has. Clones share it. A failure is final.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Health(watch::Sender<Option<String>>);
+
+impl Health {
+    /// Records a failure, which stops the store. Only the first reason is kept. Returns the fault
+    /// for clients.
+    pub(super) fn fail(&self, fault: &StorageFault) -> Fault {
+        let why = with_causes(fault);
+        error!(why, "the disk failed: the store is stopping");
+        self.0.send_modify(|first| _ = first.get_or_insert_with(|| why.clone()));
+        Fault::Storage { why }
+    }
+
+    /// Fails after the storage has failed.
+    pub(crate) fn check(&self) -> Result<(), Fault> {
+        self.0.borrow().clone().map_or(Ok(()), |why| Err(Fault::Storage { why }))
+    }
+
+    /// The fault for a request that comes after the engine has stopped.
+    pub(super) fn stopped(&self) -> Fault {
+        self.check().err().unwrap_or(Fault::ShuttingDown)
+    }
+
+    /// Waits until the storage fails, and returns the reason.
+    pub(crate) async fn failed(&self) -> String {
+        let why = self.0.subscribe().wait_for(Option::is_some).await.map(|why| why.clone());
+        why.ok().flatten().expect("the sender is alive, and the wait ends only with a reason")
+    }
 }
 
-impl Latch {
-    pub(crate) fn new() -> Self {
-        Self { why: Arc::new(watch::Sender::new(None)) }
-    }
+/// A rate-limited log of slow transactions. It holds the time of its last line.
+#[derive(Default)]
+pub(super) struct SlowLog(Option<Instant>);
 
-    /// Closes the latch. Only the first reason is kept.
-    pub(crate) fn close(&self, why: String) {
-        self.why.send_if_modified(|kept| {
-            let first = kept.is_none();
-            if first {
-                *kept = Some(why);
-            }
-            first
-        });
-    }
-
-    /// The fault that every request gets after the latch was closed; `None` before.
-    pub(crate) fn fault(&self) -> Option<Fault> {
-        self.why.borrow().clone().map(|why| Fault::Storage { why })
-    }
-
-    /// Waits until the latch closes, and returns the reason.
-    pub(crate) async fn closed(&self) -> String {
-        let mut watched = self.why.subscribe();
-        let why = watched.wait_for(Option::is_some).await.map(|why| why.clone());
-        why.ok().flatten().expect("the latch keeps the sender alive, and waited for a reason")
+impl SlowLog {
+    /// Records a transaction that has just ended. `storage` names the disk or the database.
+    pub(super) fn record(&mut self, storage: &str, began: Instant) {
+        let took = began.elapsed();
+        if took >= SLOW && self.0.is_none_or(|logged| logged.elapsed() >= SLOW_LOG_GAP) {
+            warn!("{storage} is slow: a transaction with its sync took {took:.1?}");
+            self.0 = Some(Instant::now());
+        }
     }
 }
 
@@ -46,11 +64,11 @@ mod tests {
 
     #[tokio::test]
     async fn the_first_reason_stays() {
-        let latch = Latch::new();
-        assert_eq!(latch.fault(), None);
-        latch.close("first".into());
-        latch.close("second".into());
-        assert_eq!(latch.closed().await, "first");
-        assert_eq!(latch.fault(), Some(Fault::Storage { why: "first".into() }));
+        let health = Health::default();
+        assert_eq!(health.check(), Ok(()));
+        let first = health.fail(&StorageFault::Panicked);
+        health.fail(&StorageFault::Exhausted("second"));
+        assert_eq!(health.failed().await, StorageFault::Panicked.to_string());
+        assert_eq!(health.check(), Err(first));
     }
 }

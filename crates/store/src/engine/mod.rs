@@ -1,55 +1,151 @@
-//! The interface of a storage engine.
+//! The [`Engine`]: the database that keeps a store's data, and what all engines share.
+//!
+//! Each engine has one writer, which commits requests in groups. It takes all waiting requests from
+//! the `queue`, applies them to a `group` in memory, commits the changes, and then answers.
+//! Meanwhile the next group gathers, so a busier store shares each sync among more requests. The
+//! writer never waits for a group to fill.
 
-pub(crate) mod group;
+mod group;
 pub(crate) mod health;
 #[cfg(feature = "postgres")]
 pub(crate) mod postgres;
+#[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "only PostgreSQL needs retries"))]
 pub(crate) mod queue;
 pub(crate) mod redb;
 
-use leasehold_types::Caller;
+use std::fmt::{self, Debug};
+use std::path::PathBuf;
+use std::sync::Arc;
 
-use crate::fault::StorageFault;
-use crate::rules::{Outcome, Request};
+use futures_util::stream::BoxStream;
+use leasehold_api::Problem;
+use leasehold_fence::Floor;
+use leasehold_types::{ClusterId, Fault, Source};
 
-/// A storage engine. It applies requests in groups, and each request completely or not at all. Only
-/// the writer uses an engine.
-pub(crate) trait Engine: Send + 'static {
-    /// Runs one durable transaction with the requests that `fill` applies. Clients get the outcomes
-    /// only after this function returns.
-    ///
-    /// # Errors
-    /// After an error it is unknown whether the transaction was committed. The caller must not
-    /// write anything more.
-    fn transact<T>(
-        &mut self,
-        fill: impl FnOnce(&mut dyn Transaction) -> Result<T, StorageFault>,
-    ) -> Result<T, StorageFault>;
+use crate::rules::{Entry, Page, Query, Request, WriteResult};
+use queue::{Pending, StreamState};
 
-    /// Closes the engine cleanly.
-    fn close(self) -> Result<(), StorageFault>;
+/// The answer to backups, restores and checks of data in PostgreSQL.
+pub(crate) const USE_DATABASE_TOOLS: &str = "the data of this store is in PostgreSQL: use the \
+    tools of that database, such as pg_dump; after a restore, keep clients away until \
+    `select leasehold.raise_floor(TOKEN)` has run with a new token";
 
-    /// Applies the requests of one client in order, in one transaction. Returns one outcome for
-    /// each request.
-    ///
-    /// # Errors
-    /// As [`Self::transact`].
-    #[cfg(any(test, feature = "fuzz"))]
-    fn apply<'a>(
-        &mut self,
-        requests: impl IntoIterator<Item = &'a Request>,
-    ) -> Result<Vec<Outcome>, StorageFault> {
-        self.transact(|group| {
-            requests.into_iter().map(|request| group.apply(Caller::NODE, request)).collect()
-        })
+pub(crate) type AnyError = Box<dyn std::error::Error + Send + Sync>;
+
+/// A database that serves whole requests as [`crate::rules`] decides. No answer depends on data
+/// that is not yet durable. Each method serves its `source` in a fair order with the others.
+#[tonic::async_trait]
+pub(crate) trait Engine: Debug + Send + Sync {
+    /// Identifies the database, so that clients notice if their stores have different ones.
+    fn database_id(&self) -> u64;
+
+    /// Applies a request. Fails with `QUEUE_FULL` at once if too many requests wait. Dropping the
+    /// future does not cancel the request.
+    async fn apply(&self, source: Source, request: Request) -> Result<WriteResult, Problem>;
+
+    /// Queues a request of a stream, and waits for room instead of failing. The requests of one
+    /// stream are applied in the order in which they were queued.
+    async fn enqueue(
+        &self,
+        source: Source,
+        request: Request,
+        stream: &Arc<StreamState>,
+    ) -> Result<Pending, Problem>;
+
+    async fn read(&self, source: Source, query: Arc<Query>) -> Result<Lookup, Problem>;
+
+    async fn counters(&self, source: Source) -> Result<Counters, Fault>;
+
+    /// All values as they are now, while writes go on. `None` if the database has its own tools for
+    /// backups.
+    async fn backup(&self, source: Source) -> Result<Option<Backup>, Fault>;
+
+    /// Refuses new requests, answers the queued ones, and closes the database.
+    async fn stop(&self);
+}
+
+/// The result of [`Engine::read`].
+#[derive(Debug)]
+pub(crate) enum Lookup {
+    Page(Page),
+    /// The read's token is above the high-water mark. Apply this request, then read again.
+    RaiseFirst(Request),
+}
+
+pub(crate) type Backup = BoxStream<'static, Result<BackupPart, Fault>>;
+
+pub(crate) struct BackupPart {
+    /// Entries with their resources.
+    pub(crate) entries: Vec<(String, Entry)>,
+    /// Only in the last part, which has no entries.
+    pub(crate) end: Option<Counters>,
+}
+
+/// Statistics and settings of a store.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Counters {
+    /// The lease cluster that the store belongs to; `None` until one is known.
+    pub cluster_id: Option<ClusterId>,
+    /// The smallest token accepted.
+    pub floor: Floor,
+    /// Accepted writes since the store was created.
+    pub revision: u64,
+    /// Number of resources for which the store remembers a token.
+    pub resources: u64,
+    /// Keys stored.
+    pub keys: u64,
+    /// The highest token seen on any resource.
+    pub highest_token: u64,
+    /// How many marks were set back since the store was created.
+    pub mark_resets: u64,
+    /// A random id, drawn when the store was created.
+    pub(crate) store_id: u64,
+    /// Commits since the store was created.
+    pub(crate) commits: u64,
+}
+
+/// The section `[postgres]` of the config. Every build can parse it.
+#[derive(Clone, Default, PartialEq, Eq, serde::Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct PostgresConfig {
+    /// The URL, with all servers of the database.
+    pub(crate) url: Option<String>,
+    /// Whether writes are accepted although no standby has them.
+    pub(crate) single: bool,
+    /// The CA of the server's certificate.
+    pub(crate) ca: Option<PathBuf>,
+}
+
+/// Leaves out the URL, because it can contain a password.
+impl Debug for PostgresConfig {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "PostgresConfig {{ single: {}, ca: {:?}, .. }}", self.single, self.ca)
     }
 }
 
-/// An open transaction for a group of requests.
-pub(crate) trait Transaction {
-    /// Applies a client's request as [`crate::rules`] decides, and returns its outcome.
-    fn apply(&mut self, client: Caller, request: &Request) -> Result<Outcome, StorageFault>;
+/// The engine "postgres" in a program that was built without it.
+#[cfg(not(feature = "postgres"))]
+pub(crate) mod postgres {
+    use leasehold_types::BadField;
 
-    /// Bytes of values that the commit will write.
-    fn bytes(&self) -> u64;
+    use super::health::Health;
+    use super::{AnyError, Arc, Engine, PostgresConfig};
+
+    pub(crate) fn check(_: &PostgresConfig) -> Result<(), BadField> {
+        Err(absent())
+    }
+
+    pub(crate) async fn open(
+        _: &PostgresConfig,
+        _queue_max: usize,
+        _: &Health,
+    ) -> Result<Arc<dyn Engine>, AnyError> {
+        Err(absent().into())
+    }
+
+    fn absent() -> BadField {
+        let allowed = "\"embedded\", because this program was built without PostgreSQL; the image \
+                       has it, and so has `cargo build --release --features postgres`";
+        BadField::new("engine", "\"postgres\"", allowed)
+    }
 }

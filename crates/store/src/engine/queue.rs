@@ -1,5 +1,5 @@
-//! The bounded queues in front of the writer. Callers (client addresses) are served round-robin,
-//! and so are the connections of each caller: see [`FairQueue`].
+//! The bounded queues in front of an engine's writer. Callers are served round-robin, and so are
+//! the connections of each caller: see [`FairQueue`].
 //!
 //! Single calls and the writes of streams have separate queues. If there is no room, a call is
 //! refused at once, but a write of a stream waits. If it were refused and the next write accepted,
@@ -10,286 +10,262 @@
 //! thousand small ones. So large calls hardly delay small ones.
 
 use std::sync::Arc;
-#[cfg(feature = "postgres")]
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
+use leasehold_api::Problem;
 use leasehold_limits::FairQueue;
 use leasehold_limits::table::{STORE_QUEUE, STORE_QUEUE_BYTES};
 use leasehold_types::{Fault, Source};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot};
 
-use crate::rules::{Outcome, Request};
+use super::health::Health;
+use crate::fault::StorageFault;
+use crate::rules::{Outcome, Request, WriteResult};
 
 /// A call with more bytes goes to the queue for large calls.
 const SMALL_BYTES_MAX: usize = 16 << 10;
+/// Limit on the requests in one transaction.
+pub(super) const GROUP_REQUESTS_MAX: usize = 1_024;
+/// A transaction that has reached this size takes only small calls, because all its clients wait
+/// for the commit.
+const GROUP_BYTES_LARGE: u64 = 1 << 20;
+/// A transaction that has reached this size takes no more requests, because even a small call can
+/// rewrite long values.
+pub(super) const GROUP_BYTES_MAX: u64 = 4 << 20;
 
+/// The indexes of the three queues.
+const SMALL: usize = 0;
+const LARGE: usize = 1;
+const STREAMS: usize = 2;
+
+/// A queued request.
 #[derive(Debug)]
-pub(crate) struct Job {
-    pub(crate) source: Source,
-    /// The stream that the job came on.
-    pub(crate) pipeline: Option<Pipeline>,
-    /// How often the job was given back.
-    #[cfg(feature = "postgres")]
-    pub(crate) tries: u32,
-    pub(crate) request: Request,
-    pub(crate) reply: oneshot::Sender<Result<Outcome, Fault>>,
+pub(super) struct Job {
+    pub(super) source: Source,
+    pub(super) request: Request,
+    /// How often the writer has found the resource locked.
+    pub(super) tries: u32,
+    stream: Option<Arc<StreamState>>,
+    reply: oneshot::Sender<Result<WriteResult, Problem>>,
 }
 
 impl Job {
-    /// Sends the answer. If the caller has gone, its write stays applied.
-    pub(crate) fn answer(self, result: Result<Outcome, Fault>) {
-        let _hung_up = self.reply.send(result);
+    fn new(source: Source, request: Request, stream: Option<Arc<StreamState>>) -> (Self, Pending) {
+        let (reply, outcome) = oneshot::channel();
+        (Self { source, request, tries: 0, stream, reply }, Pending(outcome))
+    }
+
+    fn queue(&self) -> usize {
+        match self.stream {
+            Some(_) => STREAMS,
+            None if self.request.bytes() > SMALL_BYTES_MAX => LARGE,
+            None => SMALL,
+        }
+    }
+
+    /// If the client has gone, its write stays applied.
+    pub(super) fn answer(self, outcome: Outcome) {
+        let _hung_up = self.reply.send(outcome.map_err(Problem::from));
+    }
+
+    /// Also fails all later writes of the same stream, because they would make a retry of this one
+    /// stale.
+    pub(super) fn fail(self, fault: Fault) {
+        if let Some(stream) = &self.stream {
+            stream.is_broken.store(true, Ordering::Relaxed);
+        }
+        let _hung_up = self.reply.send(Err(fault.into()));
     }
 }
 
-/// The error for a request that comes after the queue was closed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Closed;
+/// The future outcome of a queued request.
+#[derive(Debug)]
+pub(crate) struct Pending(oneshot::Receiver<Result<WriteResult, Problem>>);
 
-/// The sending end of the queues.
-#[derive(Clone, Debug)]
-pub(crate) struct Queue {
-    lines: Arc<Mutex<Lines>>,
-    bell: mpsc::Sender<()>,
+impl Pending {
+    pub(crate) async fn outcome(self) -> Result<WriteResult, Problem> {
+        let why = "the writer stopped before it answered";
+        self.0.await.unwrap_or_else(|_| Err(Fault::OutcomeUnknown { why: why.into() }.into()))
+    }
 }
 
-/// The receiving end of the queues, owned by the writer.
-#[derive(Debug)]
-pub(crate) struct Orders {
-    lines: Arc<Mutex<Lines>>,
-    bell: mpsc::Receiver<()>,
+/// What the writes of one stream share.
+#[derive(Debug, Default)]
+pub(crate) struct StreamState {
+    queued: AtomicUsize,
+    /// Notified when the writer takes one of the writes.
+    has_room: Notify,
+    /// Whether a write has failed.
+    is_broken: AtomicBool,
 }
 
 #[derive(Debug)]
-struct Lines {
-    small: FairQueue<Job>,
-    large: FairQueue<Job>,
-    streams: FairQueue<(Job, Place)>,
-    /// Counts up with each job, to serve the three queues round robin.
-    taken: usize,
+struct State {
+    queues: [FairQueue<Job>; 3],
+    /// The queue that was asked last. The three are served round-robin.
+    last: usize,
     is_closed: bool,
 }
 
-/// Counts the queued writes of one stream, and wakes the stream when the writer takes one of them.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Pipeline(Arc<Flow>);
-
-#[derive(Debug, Default)]
-struct Flow {
-    /// Whether a write has failed that the client must repeat before the later ones.
-    #[cfg(feature = "postgres")]
-    is_broken: AtomicBool,
-    queued: AtomicUsize,
-    moved: Notify,
-}
-
-#[cfg(feature = "postgres")]
-impl Pipeline {
-    pub(crate) fn break_off(&self) {
-        self.0.is_broken.store(true, Ordering::Relaxed);
-    }
-
-    pub(crate) fn is_broken(&self) -> bool {
-        self.0.is_broken.load(Ordering::Relaxed)
-    }
-}
-
-/// Counts as one queued write of a stream until it is dropped. The writer drops it when it takes
-/// the write.
-#[derive(Debug)]
-struct Place(Arc<Flow>);
-
-impl Place {
-    fn take(flow: &Arc<Flow>) -> Self {
-        flow.queued.fetch_add(1, Ordering::Relaxed);
-        Self(flow.clone())
-    }
-}
-
-impl Drop for Place {
-    fn drop(&mut self) {
-        self.0.queued.fetch_sub(1, Ordering::Relaxed);
-        self.0.moved.notify_one();
-    }
-}
-
 /// Creates the three queues, for `jobs_max` requests each.
-pub(crate) fn queue(jobs_max: usize) -> (Queue, Orders) {
-    let jobs_max = STORE_QUEUE.with(jobs_max);
-    let lines = Arc::new(Mutex::new(Lines {
-        small: FairQueue::new(jobs_max, STORE_QUEUE_BYTES),
-        large: FairQueue::new(jobs_max, STORE_QUEUE_BYTES),
-        streams: FairQueue::new(jobs_max, STORE_QUEUE_BYTES),
-        taken: 0,
-        is_closed: false,
-    }));
-    let (ring, bell) = mpsc::channel(1);
-    (Queue { lines: lines.clone(), bell: ring }, Orders { lines, bell })
+pub(super) fn channel(jobs_max: usize, health: &Health) -> (Sender, Receiver) {
+    let queues = [(); 3].map(|()| FairQueue::new(STORE_QUEUE.with(jobs_max), STORE_QUEUE_BYTES));
+    let state = Arc::new(Mutex::new(State { queues, last: 0, is_closed: false }));
+    let (wake, woken) = mpsc::channel(1);
+    let sender = Sender { state: state.clone(), wake, health: health.clone() };
+    (sender, Receiver { state, woken, health: health.clone() })
 }
 
-impl Queue {
+/// The sending end of the queues. Dropping it stops the writer.
+#[derive(Debug)]
+pub(super) struct Sender {
+    state: Arc<Mutex<State>>,
+    wake: mpsc::Sender<()>,
+    health: Health,
+}
+
+impl Sender {
     /// Queues a call. If there is no room, either this call fails with `QUEUE_FULL`, or the newest
     /// calls of a connection that has more bytes in the queue.
-    pub(crate) fn call(&self, job: Job) -> Result<(), Closed> {
-        let mut displaced = Vec::new();
-        let mut lines = self.lines.lock();
-        if lines.is_closed {
-            return Err(Closed);
-        }
-        let bytes = job.request.bytes();
-        let calls = if bytes > SMALL_BYTES_MAX { &mut lines.large } else { &mut lines.small };
-        let pushed = calls.push(job.source, bytes, job, &mut displaced);
-        drop(lines);
-        self.ring();
-        for (refused, full) in displaced.into_iter().chain(pushed.err()) {
-            refused.answer(Err(full));
-        }
-        Ok(())
+    pub(super) fn call(&self, source: Source, request: Request) -> Result<Pending, Fault> {
+        let (bytes, mut displaced) = (request.bytes(), Vec::new());
+        let (job, pending) = Job::new(source, request, None);
+        let queue = job.queue();
+        let pushed = self.lock_open()?.queues[queue].push(source, bytes, job, &mut displaced);
+        self.wake_writer();
+        displaced.into_iter().chain(pushed.err()).for_each(|(job, full)| job.fail(full));
+        Ok(pending)
     }
 
     /// Queues a write of a stream. Waits while there is no room.
-    pub(crate) async fn stream(&self, pipeline: &Pipeline, mut job: Job) -> Result<(), Closed> {
-        while let Some(without_room) = self.push_stream(pipeline, job)? {
-            job = without_room;
-            pipeline.0.moved.notified().await;
+    pub(super) async fn stream(
+        &self,
+        source: Source,
+        request: Request,
+        stream: &Arc<StreamState>,
+    ) -> Result<Pending, Fault> {
+        let bytes = request.bytes();
+        let (job, pending) = Job::new(source, request, Some(stream.clone()));
+        loop {
+            {
+                let queue = &mut self.lock_open()?.queues[STREAMS];
+                if stream.queued.load(Ordering::Relaxed) == 0 || queue.has_room(source, bytes) {
+                    stream.queued.fetch_add(1, Ordering::Relaxed);
+                    queue.push_unbounded(source, bytes, job);
+                    break;
+                }
+            }
+            stream.has_room.notified().await;
         }
-        self.ring();
-        Ok(())
+        self.wake_writer();
+        Ok(pending)
     }
 
-    /// Returns the job if there is no room for it.
-    fn push_stream(&self, pipeline: &Pipeline, job: Job) -> Result<Option<Job>, Closed> {
-        let Pipeline(flow) = pipeline;
-        let mut lines = self.lines.lock();
-        if lines.is_closed {
-            return Err(Closed);
-        }
-        let is_first = flow.queued.load(Ordering::Relaxed) == 0;
-        if !is_first && !lines.streams.has_room(job.source, job.request.bytes()) {
-            return Ok(Some(job));
-        }
-        lines.streams.push_unbounded(job.source, job.request.bytes(), (job, Place::take(flow)));
-        Ok(None)
+    /// Refuses new requests, and waits until the writer has served the queued ones and has ended.
+    pub(super) async fn close(&self) {
+        self.state.lock().is_closed = true;
+        self.wake_writer();
+        self.wake.closed().await;
     }
 
-    /// Refuses new requests. The writer stops when it has served the queued ones.
-    pub(crate) fn close(&self) {
-        self.lines.lock().is_closed = true;
-        self.ring();
+    fn lock_open(&self) -> Result<parking_lot::MutexGuard<'_, State>, Fault> {
+        let state = self.state.lock();
+        if state.is_closed { Err(self.health.stopped()) } else { Ok(state) }
     }
 
-    fn ring(&self) {
+    fn wake_writer(&self) {
         // This fails if the writer was already woken or has ended. Both are fine.
-        let _heard_or_gone = self.bell.try_send(());
+        let _ = self.wake.try_send(());
     }
 }
 
-impl Orders {
+/// The receiving end of the queues. The writer drops it when it ends.
+#[derive(Debug)]
+pub(super) struct Receiver {
+    state: Arc<Mutex<State>>,
+    woken: mpsc::Receiver<()>,
+    pub(super) health: Health,
+}
+
+impl Receiver {
     /// Waits for a queued request. Returns false when the queues are closed and empty.
-    pub(crate) async fn wait(&mut self) -> bool {
+    pub(super) async fn wait(&mut self) -> bool {
+        while self.is_idle() && self.woken.recv().await.is_some() {}
+        !self.state.lock().is_empty()
+    }
+
+    pub(super) fn blocking_wait(&mut self) -> bool {
+        while self.is_idle() && self.woken.blocking_recv().is_some() {}
+        !self.state.lock().is_empty()
+    }
+
+    fn is_idle(&self) -> bool {
+        let state = self.state.lock();
+        state.is_empty() && !state.is_closed
+    }
+
+    /// Takes the next job for a transaction that has this many requests and bytes so far.
+    pub(super) fn next(&self, requests: usize, bytes: u64) -> Option<Job> {
+        if requests >= GROUP_REQUESTS_MAX || bytes >= GROUP_BYTES_MAX {
+            return None;
+        }
         loop {
-            match self.state() {
-                State::Queued => return true,
-                State::Over => return false,
-                State::Empty => {}
+            let job = self.state.lock().pop(bytes >= GROUP_BYTES_LARGE)?;
+            if !job.stream.as_ref().is_some_and(|stream| stream.is_broken.load(Ordering::Relaxed)) {
+                return Some(job);
             }
-            if self.bell.recv().await.is_none() {
-                return self.state() == State::Queued;
-            }
+            let why = String::from("an earlier write of this stream failed; open a new stream");
+            job.fail(Fault::Database { why });
         }
-    }
-
-    pub(crate) fn blocking_wait(&mut self) -> bool {
-        loop {
-            match self.state() {
-                State::Queued => return true,
-                State::Over => return false,
-                State::Empty => {}
-            }
-            if self.bell.blocking_recv().is_none() {
-                return self.state() == State::Queued;
-            }
-        }
-    }
-
-    fn state(&self) -> State {
-        let lines = self.lines.lock();
-        let calls = lines.small.is_empty() && lines.large.is_empty();
-        match (calls && lines.streams.is_empty(), lines.is_closed) {
-            (false, _) => State::Queued,
-            (true, true) => State::Over,
-            (true, false) => State::Empty,
-        }
-    }
-
-    /// Takes the next job. With `only_small`, takes only small calls.
-    pub(crate) fn next(&self, only_small: bool) -> Option<Job> {
-        let mut lines = self.lines.lock();
-        for _ in 0..3 {
-            lines.taken = lines.taken.wrapping_add(1);
-            let job = match lines.taken % 3 {
-                0 => lines.small.take_next(),
-                _ if only_small => None,
-                1 => lines.large.take_next(),
-                _ => lines.streams.take_next().map(|(job, _place)| job),
-            };
-            if job.is_some() {
-                return job;
-            }
-        }
-        None
     }
 
     /// Puts a job back in front of the others of its connection.
-    #[cfg(feature = "postgres")]
-    pub(crate) fn give_back(&self, job: Job) {
-        let mut lines = self.lines.lock();
-        let (source, bytes) = (job.source, job.request.bytes());
-        match &job.pipeline {
-            Some(Pipeline(flow)) => {
-                let place = Place::take(flow);
-                lines.streams.give_back(source, bytes, (job, place));
-            }
-            None if bytes > SMALL_BYTES_MAX => lines.large.give_back(source, bytes, job),
-            None => lines.small.give_back(source, bytes, job),
+    pub(super) fn give_back(&self, job: Job) {
+        let mut state = self.state.lock();
+        if let Some(stream) = &job.stream {
+            stream.queued.fetch_add(1, Ordering::Relaxed);
         }
+        state.queues[job.queue()].give_back(job.source, job.request.bytes(), job);
     }
 
     /// Counts the bytes that the database wrote for a connection's last job, so that the next
     /// connection is served sooner. The size of the request is not enough, because a small append
     /// can rewrite a long value.
-    pub(crate) fn charge(&self, source: Source, bytes: u64) {
+    pub(super) fn charge(&self, source: Source, bytes: u64) {
         let bytes = usize::try_from(bytes).unwrap_or(usize::MAX >> 1);
-        let mut lines = self.lines.lock();
-        lines.small.charge(source, bytes);
-        lines.large.charge(source, bytes);
-        lines.streams.charge(source, bytes);
-    }
-
-    /// Closes the queues, and answers every queued request with this fault.
-    pub(crate) fn refuse_all(&self, fault: &Fault) {
-        self.lines.lock().is_closed = true;
-        while let Some(job) = self.next(false) {
-            job.answer(Err(fault.clone()));
-        }
+        self.state.lock().queues.iter_mut().for_each(|queue| queue.charge(source, bytes));
     }
 }
 
-/// Drops all queued requests, so that no caller waits for ever after the writer has panicked.
-impl Drop for Orders {
+/// Fails all queued requests, so that no client waits for ever after the storage has failed.
+impl Drop for Receiver {
     fn drop(&mut self) {
-        self.lines.lock().is_closed = true;
-        while let Some(job) = self.next(false) {
-            drop(job);
+        if std::thread::panicking() {
+            self.health.fail(&StorageFault::Panicked);
+        }
+        let mut state = self.state.lock();
+        state.is_closed = true;
+        while let Some(job) = state.pop(false) {
+            job.fail(self.health.stopped());
         }
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
-    Queued,
-    Empty,
-    Over,
+impl State {
+    fn is_empty(&self) -> bool {
+        self.queues.iter().all(FairQueue::is_empty)
+    }
+
+    fn pop(&mut self, only_small: bool) -> Option<Job> {
+        let job = (0..self.queues.len()).find_map(|_| {
+            self.last = (self.last + 1) % self.queues.len();
+            if only_small && self.last != SMALL { None } else { self.queues[self.last].take_next() }
+        })?;
+        if let Some(stream) = &job.stream {
+            stream.queued.fetch_sub(1, Ordering::Relaxed);
+            stream.has_room.notify_one();
+        }
+        Some(job)
+    }
 }

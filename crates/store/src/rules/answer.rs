@@ -8,23 +8,23 @@
 //! Encoding: one byte for the kind of answer, then numbers in little-endian order, then a text. The
 //! number of a kind never changes, because it is stored on disks.
 
+use bytes::Buf;
+use leasehold_limits::table::{STORE_VALUE_BYTES, STORE_WRITTEN_BYTES};
 use leasehold_types::StoreRefusal;
 
-/// The stored answer to the write that set the resource's mark, the highest (token, sequence) seen.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The stored answer to the write that set the resource's high-water mark.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) enum StoredAnswer {
     /// No answer is stored: the mark was set by a read, or by a write without a sequence.
+    #[default]
     Nothing,
-    Written {
-        /// The store's revision after the write.
-        revision: u64,
-    },
-    /// The write was refused, but it raised the mark.
+    /// The write was applied, with this revision.
+    Written { revision: u64 },
+    /// The write was refused. It still raised the mark, because its token is valid.
     Refused(DataRefusal),
 }
 
-/// A refusal that depends on the stored data. The write still raises the mark, because its token is
-/// valid.
+/// A refusal that depends on the stored data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum DataRefusal {
     VersionMismatch { mutation: u64, key: String, expected_version: u64, actual_version: u64 },
@@ -38,7 +38,10 @@ impl From<DataRefusal> for StoreRefusal {
                 Self::VersionMismatch { mutation, key, expected_version, actual_version }
             }
             DataRefusal::ValueTooLarge { key, bytes, limit } => {
-                Self::ValueTooLarge { key, bytes, limit }
+                // Only the value of the limit is stored. Both limits are fixed, and they differ.
+                let is_of_one_value = limit == STORE_VALUE_BYTES.value as u64;
+                let limit = if is_of_one_value { STORE_VALUE_BYTES } else { STORE_WRITTEN_BYTES };
+                Self::ValueTooLarge { key, bytes, reached: limit.reached() }
             }
         }
     }
@@ -51,16 +54,14 @@ const VALUE_TOO_LARGE: u8 = 3;
 
 impl StoredAnswer {
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
+        use DataRefusal::{ValueTooLarge, VersionMismatch};
         match self {
             Self::Nothing => vec![NOTHING],
             Self::Written { revision } => encode(WRITTEN, &[*revision], ""),
-            Self::Refused(DataRefusal::VersionMismatch {
-                mutation,
-                key,
-                expected_version,
-                actual_version,
-            }) => encode(VERSION_MISMATCH, &[*mutation, *expected_version, *actual_version], key),
-            Self::Refused(DataRefusal::ValueTooLarge { key, bytes, limit }) => {
+            Self::Refused(VersionMismatch { mutation, key, expected_version, actual_version }) => {
+                encode(VERSION_MISMATCH, &[*mutation, *expected_version, *actual_version], key)
+            }
+            Self::Refused(ValueTooLarge { key, bytes, limit }) => {
                 encode(VALUE_TOO_LARGE, &[*bytes, *limit], key)
             }
         }
@@ -68,55 +69,32 @@ impl StoredAnswer {
 
     /// Decodes the bytes of [`Self::to_bytes`]. `None` if they are damaged.
     pub(crate) fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        let (&kind, rest) = bytes.split_first()?;
-        match kind {
-            NOTHING => rest.is_empty().then_some(Self::Nothing),
-            WRITTEN => {
-                let ([revision], rest) = numbers(rest)?;
-                rest.is_empty().then_some(Self::Written { revision })
-            }
-            VERSION_MISMATCH => {
-                let ([mutation, expected_version, actual_version], rest) = numbers(rest)?;
-                let key = text(rest)?;
-                let refusal = DataRefusal::VersionMismatch {
-                    mutation,
-                    key,
-                    expected_version,
-                    actual_version,
-                };
-                Some(Self::Refused(refusal))
-            }
-            VALUE_TOO_LARGE => {
-                let ([bytes, limit], rest) = numbers(rest)?;
-                Some(Self::Refused(DataRefusal::ValueTooLarge { key: text(rest)?, bytes, limit }))
-            }
-            _ => None,
-        }
+        let (&kind, mut rest) = bytes.split_first()?;
+        let number = |rest: &mut &[u8]| rest.try_get_u64_le().ok();
+        let text = |rest: &mut &[u8]| String::from_utf8(std::mem::take(rest).to_vec()).ok();
+        let answer = match kind {
+            NOTHING => Self::Nothing,
+            WRITTEN => Self::Written { revision: number(&mut rest)? },
+            VERSION_MISMATCH => Self::Refused(DataRefusal::VersionMismatch {
+                mutation: number(&mut rest)?,
+                expected_version: number(&mut rest)?,
+                actual_version: number(&mut rest)?,
+                key: text(&mut rest)?,
+            }),
+            VALUE_TOO_LARGE => Self::Refused(DataRefusal::ValueTooLarge {
+                bytes: number(&mut rest)?,
+                limit: number(&mut rest)?,
+                key: text(&mut rest)?,
+            }),
+            _ => return None,
+        };
+        rest.is_empty().then_some(answer)
     }
 }
 
 fn encode(kind: u8, numbers: &[u64], text: &str) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(1 + 8 * numbers.len() + text.len());
-    bytes.push(kind);
-    for number in numbers {
-        bytes.extend_from_slice(&number.to_le_bytes());
-    }
-    bytes.extend_from_slice(text.as_bytes());
-    bytes
-}
-
-fn numbers<const N: usize>(mut bytes: &[u8]) -> Option<([u64; N], &[u8])> {
-    let mut numbers = [0; N];
-    for number in &mut numbers {
-        let (head, rest) = bytes.split_first_chunk::<8>()?;
-        *number = u64::from_le_bytes(*head);
-        bytes = rest;
-    }
-    Some((numbers, bytes))
-}
-
-fn text(bytes: &[u8]) -> Option<String> {
-    String::from_utf8(bytes.to_vec()).ok()
+    let numbers = numbers.iter().flat_map(|number| number.to_le_bytes());
+    [kind].into_iter().chain(numbers).chain(text.bytes()).collect()
 }
 
 #[cfg(test)]

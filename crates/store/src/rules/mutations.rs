@@ -1,18 +1,14 @@
 //! Checks all mutations of a write before any of them is applied.
 //!
-//! Many requests share one transaction, so a refused request must leave no partial change in it.
 //! The check tracks only versions and lengths, not bytes. So a thousand appends to long values cost
 //! no memory.
 
 use std::collections::HashMap;
 
-use crate::rules::answer::DataRefusal;
-use leasehold_types::{CheckedMutation, MutationKind, VALUE_BYTES_MAX};
+use leasehold_limits::table::{STORE_VALUE_BYTES, STORE_WRITTEN_BYTES};
+use leasehold_types::{CheckedMutation, MutationKind};
 
-/// Limit on the total size of all values that one write changes, measured after the write. It is
-/// needed because an append of one byte copies the whole value, and all other requests wait
-/// meanwhile.
-const WRITTEN_BYTES_MAX: u64 = 16 << 20;
+use super::answer::DataRefusal;
 
 /// The version and length of a stored value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,72 +21,50 @@ pub(crate) struct ValueStat {
 /// The keys that a write changes, with their state after the write. `None` is a deleted key.
 pub(crate) type ValueStats<'a> = HashMap<&'a str, Option<ValueStat>>;
 
+/// The length of a value. 0 if there is none.
+pub(crate) fn length(stat: Option<ValueStat>) -> u64 {
+    stat.map_or(0, |stat| stat.bytes)
+}
+
 /// Computes the state of the changed keys after all mutations, without applying them. `find` looks
 /// up a stored value. Changed keys get `revision` as their version.
 ///
 /// The outer result is an error if `find` fails. The inner result is an error if the write must be
 /// refused.
-pub(crate) fn check<E>(
+pub(super) fn check<E>(
     mutations: &[CheckedMutation],
     revision: u64,
     mut find: impl FnMut(&str) -> Result<Option<ValueStat>, E>,
 ) -> Result<Result<ValueStats<'_>, DataRefusal>, E> {
-    let mut changed = ValueStats::new();
-    let mut total = 0;
-    for (at, mutation) in mutations.iter().enumerate() {
-        let key = mutation.key.as_str();
-        let found = match changed.get(key) {
+    let (mut changed, mut total) = (ValueStats::new(), 0);
+    for (mutation, CheckedMutation { key, expected_version, kind }) in (0..).zip(mutations) {
+        let found = match changed.get(key.as_str()) {
             Some(&stat) => stat,
             None => find(key)?,
         };
-        if let Err(refusal) = expect_version(at, mutation, found) {
-            return Ok(Err(refusal));
+        let actual_version = found.map_or(0, |stat| stat.version);
+        if let Some(expected_version) = expected_version.filter(|it| *it != actual_version) {
+            let key = key.clone();
+            let mismatch =
+                DataRefusal::VersionMismatch { mutation, key, expected_version, actual_version };
+            return Ok(Err(mismatch));
         }
-        let stat = match after(mutation, revision, found) {
-            Ok(stat) => stat,
-            Err(refusal) => return Ok(Err(refusal)),
+        let bytes = match kind {
+            MutationKind::Delete => None,
+            MutationKind::Put(value) => Some(value.len() as u64),
+            MutationKind::Append(value) => Some(value.len() as u64 + length(found)),
         };
-        let replaced = changed.insert(key, stat).flatten();
-        total += stat.map_or(0, |stat| stat.bytes);
-        total -= replaced.map_or(0, |stat| stat.bytes);
-        if total > WRITTEN_BYTES_MAX {
-            let (key, bytes, limit) = (key.to_owned(), total, WRITTEN_BYTES_MAX);
-            return Ok(Err(DataRefusal::ValueTooLarge { key, bytes, limit }));
+        let stat = bytes.map(|bytes| ValueStat { version: revision, bytes });
+        total += length(stat);
+        total -= length(changed.insert(key, stat).flatten());
+        for (bytes, limit) in [(length(stat), STORE_VALUE_BYTES), (total, STORE_WRITTEN_BYTES)] {
+            let limit = limit.value as u64;
+            if bytes > limit {
+                return Ok(Err(DataRefusal::ValueTooLarge { key: key.clone(), bytes, limit }));
+            }
         }
     }
     Ok(Ok(changed))
-}
-
-fn expect_version(
-    at: usize,
-    mutation: &CheckedMutation,
-    found: Option<ValueStat>,
-) -> Result<(), DataRefusal> {
-    let actual_version = found.map_or(0, |stat| stat.version);
-    match mutation.expected_version {
-        Some(expected_version) if expected_version != actual_version => {
-            let (mutation, key) = (at as u64, mutation.key.clone());
-            Err(DataRefusal::VersionMismatch { mutation, key, expected_version, actual_version })
-        }
-        Some(_) | None => Ok(()),
-    }
-}
-
-fn after(
-    mutation: &CheckedMutation,
-    revision: u64,
-    found: Option<ValueStat>,
-) -> Result<Option<ValueStat>, DataRefusal> {
-    let bytes = match &mutation.kind {
-        MutationKind::Delete => return Ok(None),
-        MutationKind::Put(value) => value.len() as u64,
-        MutationKind::Append(value) => value.len() as u64 + found.map_or(0, |s| s.bytes),
-    };
-    let limit = VALUE_BYTES_MAX as u64;
-    if bytes > limit {
-        return Err(DataRefusal::ValueTooLarge { key: mutation.key.clone(), bytes, limit });
-    }
-    Ok(Some(ValueStat { version: revision, bytes }))
 }
 
 #[cfg(test)]
@@ -98,7 +72,10 @@ mod tests {
     use super::*;
     use std::convert::Infallible;
 
+    use leasehold_types::VALUE_BYTES_MAX;
+
     const REVISION: u64 = 50;
+    const WRITTEN_BYTES_MAX: u64 = STORE_WRITTEN_BYTES.value as u64;
 
     /// The store has `a` at version 10 with 4 bytes, and `full` at version 20 with the longest
     /// value allowed.
@@ -136,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_version_is_compared_when_the_mutations_turn_comes() {
+    fn a_version_is_compared_after_the_earlier_mutations() {
         let cases = [
             (vec![at_version(10, put("a"))], Ok(())),
             (vec![at_version(0, put("new"))], Ok(())),

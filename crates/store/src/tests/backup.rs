@@ -8,12 +8,11 @@ use leasehold_api::pb::store::v1 as pb;
 use leasehold_types::with_causes;
 
 use super::*;
-use crate::backup_file::{self, BackupWriter};
-use crate::config::Config;
+use crate::backup_file::BackupWriter;
 use crate::engine::redb::open::open_directory;
-use crate::engine::redb::restore::{RestoreError, restore};
-use crate::execution::Execution;
-use crate::store::Store;
+use crate::engine::redb::restore::RestoreError;
+use crate::offline::restore;
+use crate::pipeline::Pipeline;
 
 fn config(dir: &Path) -> Config {
     Config { data_dir: dir.to_owned(), ..Config::default() }
@@ -25,14 +24,17 @@ fn opened(dir: &Path) -> Storage {
 
 /// Backs up this store to a file, while `meanwhile` writes to it.
 async fn back_up(storage: Storage, file: &Path, meanwhile: Request) {
-    let (store, keeper) = Store::start(storage, 64, Execution::Threads).expect("starts");
-    let parts = backup::read(store.clone()).await.expect("reads");
+    let store = start(storage, 64);
+    let pipeline = Pipeline::new(store.clone(), Default::default());
+    let context = pipeline.protection.context(&tonic::Request::new(()));
+    let parts = pipeline.call(&context, pb::BackupRequest {}).await;
+    let parts = parts.expect("reads").expect("this engine makes backups");
     let Request::Write(meanwhile) = meanwhile else { unreachable!("a write") };
     store.write(meanwhile).await.expect("accepted");
     let parts: Vec<_> = parts.try_collect().await.expect("reads");
     assert!(parts.len() > 2, "the test has values for several parts");
     save(&parts, file);
-    keeper.stop().await.expect("closes");
+    store.stop().await.expect("closes");
 }
 
 fn save(parts: &[pb::BackupResponse], file: &Path) {

@@ -6,9 +6,6 @@ use tokio::runtime::Runtime;
 
 use super::model::{Model, later, request};
 use super::*;
-use crate::engine::queue::Pipeline;
-use crate::execution::Execution;
-use crate::store::Store;
 
 /// Groups of random requests. Each group is queued at once.
 fn story() -> impl Strategy<Value = Vec<Vec<Request>>> {
@@ -22,14 +19,15 @@ fn story() -> impl Strategy<Value = Vec<Vec<Request>>> {
 }
 
 async fn answers_as_the_model_does(store: &Store, story: Vec<Vec<Request>>) {
-    let (mut model, pipeline) = (Model::default(), Pipeline::default());
+    let (mut model, stream) = (Model::default(), std::sync::Arc::default());
     for group in &story {
         let mut pending = Vec::new();
         for request in group {
-            pending.push(store.enqueue(&pipeline, request.clone()).await.expect("has room"));
+            let queued = store.engine.enqueue(Source::NODE, request.clone(), &stream).await;
+            pending.push(queued.expect("has room"));
         }
         for (request, pending) in group.iter().zip(pending) {
-            let answer = store.outcome(pending).await;
+            let answer = pending.outcome().await;
             let expected = model.apply(request).map_err(leasehold_api::Problem::from);
             assert_eq!(answer, expected, "{request:?} in {story:?}");
         }
@@ -50,11 +48,11 @@ async fn answers_as_the_model_does(store: &Store, story: Vec<Vec<Request>>) {
             let stored = expected.marks.iter().find(|row| row.0 == resource);
             let stored = stored.map_or(Mark::NONE, |row| mark(row.1, row.2));
             assert_eq!(read.mark, stored, "{resource} after {story:?}");
-            after = read.found.entries.last().map(|entry| entry.key.clone());
-            values.extend(read.found.entries.into_iter().map(|entry| {
+            after = read.entries.last().map(|entry| entry.key.clone());
+            values.extend(read.entries.into_iter().map(|entry| {
                 (resource.to_owned(), entry.key, entry.version, entry.token, entry.value.to_vec())
             }));
-            if !read.found.more {
+            if !read.more {
                 break;
             }
         }
@@ -72,9 +70,9 @@ proptest! {
     fn the_embedded_engine_answers_as_the_model_does(story in story()) {
         let (_, storage) = new_store();
         Runtime::new().expect("starts").block_on(async {
-            let (store, keeper) = Store::start(storage, 100, Execution::Threads).expect("starts");
+            let store = start(storage, 100);
             answers_as_the_model_does(&store, story).await;
-            keeper.stop().await.expect("closes");
+            store.stop().await.expect("closes");
         });
     }
 }
@@ -82,17 +80,18 @@ proptest! {
 #[cfg(feature = "postgres")]
 mod postgres {
     use super::*;
-    use crate::config::{Config, PostgresConfig};
+    use crate::engine::PostgresConfig;
 
     /// The database is emptied. `tests/e2e/postgresql` makes one.
     fn database() -> PostgresConfig {
         let url = std::env::var("LEASEHOLD_TEST_POSTGRES")
             .expect("LEASEHOLD_TEST_POSTGRES is the URL of a database for tests");
-        crate::engine::postgres::configure(Some(&url), None, true).expect("a valid URL")
+        PostgresConfig { url: Some(url), single: true, ca: None }
     }
 
     async fn empty(database: &PostgresConfig) {
-        let connected = database.url.connect(tokio_postgres::NoTls).await;
+        let url = database.url.as_deref().expect("is set");
+        let connected = tokio_postgres::connect(url, tokio_postgres::NoTls).await;
         let (client, connection) = connected.expect("connects");
         tokio::spawn(connection);
         let done = client.batch_execute(
@@ -111,10 +110,9 @@ mod postgres {
             Runtime::new().expect("starts").block_on(async {
                 let database = database();
                 empty(&database).await;
-                let (store, keeper) =
-                    Store::connect(&Config::default(), &database).await.expect("connects");
+                let store = Store::connect(&database, 100).await.expect("connects");
                 answers_as_the_model_does(&store, story).await;
-                keeper.stop().await.expect("stops");
+                store.stop().await.expect("stops");
             });
         }
     }

@@ -25,7 +25,7 @@ fn image(closed: bool) -> (Vec<u8>, Contents, LastCommit) {
         apply(&mut store, write(&resource, round as u64, 1, [value])).expect("accepted");
     }
     let (before, last_commit) =
-        (contents(&store), LastCommit::At { store: store.store_id(), commits: store.commits() });
+        (contents(&store), LastCommit::At { store: store.store_id, commits: store.commits });
     if closed {
         store.close().expect("closes");
     }

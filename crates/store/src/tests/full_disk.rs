@@ -8,14 +8,13 @@ use std::thread;
 use super::*;
 use crate::engine::redb::directory;
 use crate::engine::redb::open::open_directory;
-use crate::engine::redb::snapshot::Entry;
 
 #[path = "../../tests/all/support/small_disk.rs"]
 mod small_disk;
 use small_disk::SmallDisk;
 
 fn value(database: &redb::Database, key: &str) -> Option<Entry> {
-    Snapshot::take(database).and_then(|snapshot| snapshot.get("r", key)).expect("reads go on")
+    entry_of(database, "r", key)
 }
 
 #[test]
@@ -24,7 +23,7 @@ fn a_commit_that_finds_no_space_waits_for_it_while_reads_go_on() {
     let dir = disk.path().join("store");
     let mut store = open_directory(&dir, &options()).expect("opens");
     apply(&mut store, write("r", 7, 1, [put("k", "kept")])).expect("accepted");
-    let (space, database) = (Arc::clone(store.space()), Arc::clone(store.database()));
+    let (space, database) = (Arc::clone(&store.reserve), Arc::clone(&store.database));
     space.set_may_wait(true);
     let large = "x".repeat(1_000_000);
     thread::scope(|scope| {
@@ -38,7 +37,7 @@ fn a_commit_that_finds_no_space_waits_for_it_while_reads_go_on() {
                 Ok(outcome)
             })
         });
-        while space.pass().is_ok() {
+        while space.check().is_ok() {
             assert!(!written.is_finished(), "there was no space to commit in");
             thread::yield_now();
         }
@@ -48,7 +47,7 @@ fn a_commit_that_finds_no_space_waits_for_it_while_reads_go_on() {
         let outcome = written.join().expect("does not panic").expect("the disk is well");
         assert_eq!(outcome, super::written(7, 2, 2));
     });
-    assert_eq!(space.pass(), Ok(()));
+    assert_eq!(space.check(), Ok(()));
     assert!(value(&database, "large").is_some());
     drop(database);
     store.close().expect("closes");
@@ -62,7 +61,7 @@ fn a_commit_that_waits_for_space_when_the_store_stops_is_given_up_and_nothing_ol
     let dir = disk.path().join("store");
     let mut store = open_directory(&dir, &options()).expect("opens");
     apply(&mut store, write("r", 7, 1, [put("k", "kept")])).expect("accepted");
-    let space = Arc::clone(store.space());
+    let space = Arc::clone(&store.reserve);
     space.set_may_wait(true);
     let large = "x".repeat(1_000_000);
     thread::scope(|scope| {
@@ -76,12 +75,12 @@ fn a_commit_that_waits_for_space_when_the_store_stops_is_given_up_and_nothing_ol
                 Ok(outcome)
             })
         });
-        while space.pass().is_ok() {
+        while space.check().is_ok() {
             thread::yield_now();
         }
         space.set_may_wait(false);
         let fault = written.join().expect("does not panic").expect_err("there is no space");
-        assert!(fault.is_about_space(), "{fault}");
+        assert!(fault.is_disk_full(), "{fault}");
     });
     drop(store);
     disk.free();

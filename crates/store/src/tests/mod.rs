@@ -16,18 +16,22 @@ mod usage;
 use leasehold_fence::{Floor, Mark};
 use leasehold_types::{
     Caller, CheckedMutation, CheckedWrite, ClusterId, FencingToken, MutationKind, ResourceName,
-    StoreRefusal,
+    Source, StoreRefusal,
 };
 use redb::ReadableTable;
 
-use crate::engine::Engine as _;
+use crate::config::Config;
+use crate::engine::Counters;
 use crate::engine::redb::commit_marker::LastCommit;
+use crate::engine::redb::open::Options;
 use crate::engine::redb::open::open_backend;
 use crate::engine::redb::open_error::OpenError;
-use crate::engine::redb::setup::Options;
-use crate::engine::redb::snapshot::{Counters, Snapshot};
+use crate::engine::redb::snapshot::Snapshot;
 use crate::engine::redb::storage::Storage;
+use crate::execution::Execution;
+use crate::rules::{Entry, Query};
 use crate::rules::{Outcome, Request, Reset, WriteResult};
+use crate::store::Store;
 use backend::Backend;
 
 /// The whole content of a store, to compare it with another store or with the model.
@@ -41,13 +45,13 @@ struct Contents {
 }
 
 fn contents(storage: &Storage) -> Contents {
-    let snapshot = Snapshot::take(storage.database()).expect("reads");
-    let marks = snapshot.marks().iter().expect("reads").map(|row| {
+    let snapshot = Snapshot::take(&storage.database).expect("reads");
+    let marks = snapshot.marks.iter().expect("reads").map(|row| {
         let (resource, mark) = row.expect("reads");
         let (token, sequence, revision, answer) = mark.value();
         (resource.value().to_owned(), token, sequence, revision, answer.to_vec())
     });
-    let values = snapshot.values().iter().expect("reads").map(|row| {
+    let values = snapshot.values.iter().expect("reads").map(|row| {
         let (place, value) = row.expect("reads");
         let ((resource, key), (version, token, bytes)) = (place.value(), value.value());
         (resource.to_owned(), key.to_owned(), version, token, bytes.to_vec())
@@ -76,6 +80,11 @@ fn new_store() -> (Backend, Storage) {
     let backend = Backend::default();
     let storage = open(&backend, &options()).expect("opens");
     (backend, storage)
+}
+
+fn start(storage: Storage, queue_max: usize) -> Store {
+    let config = Config { queue_max, ..Config::default() };
+    Store::start(storage, &config, Execution::Threads).expect("starts")
 }
 
 /// The same store after a clean stop and a restart.
@@ -165,8 +174,18 @@ fn stale_token(presented: u64, mark_token: u64, mark_sequence: u64) -> Outcome {
     Err(StoreRefusal::StaleToken { token: presented, mark_token, mark_sequence })
 }
 
+fn query(resource: &str, key: &str, presented: Option<u64>) -> Query {
+    let resource = ResourceName::new(resource).expect("tests use good names");
+    let (key, token) = (key.to_owned(), presented.map(token));
+    leasehold_types::CheckedStoreGet { resource, key, token, cluster_id: None }.into()
+}
+
+fn entry_of(database: &redb::Database, resource: &str, key: &str) -> Option<Entry> {
+    let snapshot = Snapshot::take(database).expect("reads");
+    snapshot.page(&query(resource, key, None), Mark::NONE).expect("reads").entries.pop()
+}
+
 fn value_of(storage: &Storage, resource: &str, key: &str) -> Option<String> {
-    let snapshot = Snapshot::take(storage.database()).expect("reads");
-    let entry = snapshot.get(resource, key).expect("reads")?;
+    let entry = entry_of(&storage.database, resource, key)?;
     Some(String::from_utf8(entry.value.to_vec()).expect("tests write text"))
 }

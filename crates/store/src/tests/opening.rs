@@ -8,11 +8,10 @@ use leasehold_types::{ClusterId, StoreRefusal, with_causes};
 use redb::Database;
 
 use super::*;
-use crate::config::Config;
 use crate::engine::redb::directory;
 use crate::engine::redb::open::open_directory;
 use crate::engine::redb::tables::{FORMAT, NUMBERS, number};
-use crate::engine::redb::verify::verify;
+use crate::offline::verify;
 
 fn config(dir: &Path) -> Config {
     Config { data_dir: dir.to_owned(), ..Config::default() }
@@ -119,7 +118,7 @@ fn a_verified_store_reports_what_it_holds_and_is_unchanged() {
     let before = contents(&store);
     store.close().expect("closes");
     for _ in 0..2 {
-        let counters = verify(&config(dir.path())).expect("is well").counters;
+        let counters = verify(&config(dir.path())).expect("is well");
         assert_eq!(counters.cluster_id, ClusterId::new("c").ok());
         assert_eq!((counters.resources, counters.keys), (1, 1));
         assert_eq!((counters.revision, counters.highest_token), (1, 7));
@@ -210,7 +209,7 @@ fn a_database_of_a_later_format_or_another_program_is_refused() {
 fn opened_after(spoil: impl Fn(&redb::WriteTransaction)) -> OpenError {
     let (backend, mut store) = new_store();
     apply(&mut store, write("r", 7, 1, [put("k", "v")])).expect("accepted");
-    let txn = store.database().begin_write().expect("begins");
+    let txn = store.database.begin_write().expect("begins");
     spoil(&txn);
     crate::engine::redb::storage::commit(txn).expect("commits");
     store.close().expect("closes");
@@ -251,7 +250,7 @@ fn rows_that_contradict_each_other_are_damage_and_named() {
 fn a_repeat_whose_answer_is_lost_is_a_fault_and_no_answer() {
     let (_, mut store) = new_store();
     apply(&mut store, write("r", 7, 1, [])).expect("accepted");
-    let txn = store.database().begin_write().expect("begins");
+    let txn = store.database.begin_write().expect("begins");
     let nothing: &[u8] = &[0];
     let mut marks = txn.open_table(crate::engine::redb::tables::MARKS).expect("opens");
     marks.insert("r", (7, 1, 1, nothing)).expect("writes");

@@ -1,6 +1,7 @@
 //! Tests of what the store accepts and refuses, and of its state after a refusal.
 
 use leasehold_fence::Floor;
+use leasehold_limits::table::{STORE_RESOURCES, STORE_VALUE_BYTES};
 use leasehold_types::StoreRefusal;
 
 use super::*;
@@ -158,7 +159,11 @@ fn an_append_that_would_grow_too_long_is_refused_and_remembered() {
     let whole = "x".repeat(leasehold_types::VALUE_BYTES_MAX);
     apply(&mut store, write("r", 7, 1, [put("k", &whole)])).expect("accepted");
     let limit = whole.len() as u64;
-    let too_large = Err(StoreRefusal::ValueTooLarge { key: "k".into(), bytes: limit + 1, limit });
+    let too_large = Err(StoreRefusal::ValueTooLarge {
+        key: "k".into(),
+        bytes: limit + 1,
+        reached: STORE_VALUE_BYTES.reached(),
+    });
     let grow = write("r", 7, 2, [put("other", "gone"), append("k", "y")]);
     assert_eq!(apply(&mut store, grow.clone()), too_large);
     apply(&mut store, write("r", 7, 0, [delete("k")])).expect("accepted");
@@ -211,7 +216,7 @@ fn a_write_without_a_sequence_keeps_the_answer_of_the_last_one_with() {
 fn refusals_and_repeats_cost_no_sync() {
     let (backend, mut store) = new_store();
     apply(&mut store, write("r", 7, 2, [put("k", "v")])).expect("accepted");
-    let (syncs, commits) = (backend.syncs(), store.commits());
+    let (syncs, commits) = (backend.syncs(), store.commits);
     for request in [
         write("r", 7, 2, [put("k", "v")]),
         write("r", 7, 1, [put("k", "v")]),
@@ -221,7 +226,7 @@ fn refusals_and_repeats_cost_no_sync() {
     ] {
         let _answer = apply(&mut store, request);
     }
-    assert_eq!((backend.syncs(), store.commits()), (syncs, commits));
+    assert_eq!((backend.syncs(), store.commits), (syncs, commits));
 }
 
 #[test]
@@ -262,7 +267,8 @@ fn a_resource_more_than_allowed_is_refused_and_known_ones_go_on() {
     apply(&mut store, write("a", 1, 1, [put("k", "v")])).expect("the first");
     apply(&mut store, raise("b", 1)).expect("a read with a token makes a mark too");
     let before = contents(&store);
-    let too_many = Err(StoreRefusal::TooManyResources { limit: 2 });
+    let too_many =
+        Err(StoreRefusal::TooManyResources { reached: STORE_RESOURCES.with(2).reached() });
     assert_eq!(apply(&mut store, write("c", 1, 1, [put("k", "v")])), too_many);
     assert_eq!(apply(&mut store, raise("c", 1)), too_many);
     assert_eq!(contents(&store), before);
@@ -309,7 +315,7 @@ fn a_mark_that_no_lease_has_set_is_set_back_without_letting_an_old_token_in() {
         .expect("it looks like a token");
     assert_eq!(apply(&mut store, write("r", 8, 1, [])), stale_token(8, u64::MAX, 1));
     let resets = |store: &Storage| {
-        Snapshot::take(store.database()).expect("reads").counters().expect("reads").mark_resets
+        Snapshot::take(&store.database).expect("reads").counters().expect("reads").mark_resets
     };
     let set_back = reset("r", (u64::MAX, 2), 9, resets(&store));
     let together = [write("r", u64::MAX, 2, [put("also", "2")]), set_back.clone()];

@@ -3,24 +3,21 @@
 use std::time::Duration;
 
 use leasehold_api::Problem;
-use leasehold_types::{Caller, CheckedStoreGet, CheckedStoreList, Fault, Source};
+use leasehold_types::{Caller, CheckedStoreList, Fault, Source};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::*;
-use crate::engine::queue::Pipeline;
-use crate::engine::redb::snapshot::{Entry, Page};
-use crate::execution::Execution;
-use crate::store::{Keeper, Read, Store};
+use crate::rules::Page;
 
 /// A timeout that is far longer than any step of these tests.
 const BOUND: Duration = Duration::from_secs(30);
 
-fn store(queue_max: usize) -> (Backend, Store, Keeper) {
+fn store(queue_max: usize) -> (Backend, Store) {
     let (backend, storage) = new_store();
-    let (store, keeper) = Store::start(storage, queue_max, Execution::Threads).expect("starts");
-    (backend, store, keeper)
+    let store = start(storage, queue_max);
+    (backend, store)
 }
 
 fn checked<const N: usize>(
@@ -41,11 +38,9 @@ async fn get(
     store: &Store,
     resource: &str,
     key: &str,
-    presented: Option<u64>,
-) -> Result<Read<Option<Entry>>, Problem> {
-    let resource = ResourceName::new(resource).expect("tests use good names");
-    let (key, token) = (key.to_owned(), presented.map(token));
-    store.get(CheckedStoreGet { resource, key, token, cluster_id: None }).await
+    token: Option<u64>,
+) -> Result<Page, Problem> {
+    Ok(store.read(Source::NODE, query(resource, key, token), || async { Ok(()) }).await?.0)
 }
 
 async fn commits(store: &Store) -> u64 {
@@ -77,46 +72,48 @@ async fn fill(store: &Store) -> JoinSet<Result<WriteResult, Problem>> {
 
 #[tokio::test]
 async fn a_full_queue_answers_at_once_and_everything_in_it_is_applied() {
-    let (backend, store, keeper) = store(4);
+    let (backend, store) = store(4);
     backend.hold();
     let mut waiting = fill(&store).await;
     assert!(waiting.len() >= 2, "half of the queue is for one caller");
-    let pipeline = Pipeline::default();
-    let stream = timeout(BOUND, store.enqueue(&pipeline, write("r", 1, 1, []))).await;
-    let stream = stream.expect("streams have room of their own").expect("has a place");
+    let stream = std::sync::Arc::default();
+    let queued_write = store.engine.enqueue(Source::NODE, write("r", 1, 1, []), &stream);
+    let pending = timeout(BOUND, queued_write).await;
+    let pending = pending.expect("streams have room of their own").expect("has a place");
     backend.release();
     let queued = waiting.len() as u64;
     while let Some(written) = waiting.join_next().await {
         written.expect("does not panic").expect("had its place in the queue");
     }
-    store.outcome(stream).await.expect("had its place in the queue");
+    pending.outcome().await.expect("had its place in the queue");
     assert_eq!(store.counters().await.expect("reads").revision, queued + 1);
-    keeper.stop().await.expect("closes");
+    store.stop().await.expect("closes");
 }
 
 #[tokio::test]
 async fn what_gathers_while_the_disk_syncs_shares_the_next_commit() {
-    let (backend, store, keeper) = store(1_000);
-    let pipeline = Pipeline::default();
+    let (backend, store) = store(1_000);
+    let stream = std::sync::Arc::default();
     let before = commits(&store).await;
     backend.hold();
     let mut pending = Vec::new();
     for sequence in 1..=50 {
-        pending.push(store.enqueue(&pipeline, write("r", 1, sequence, [append("k", "x")])).await);
+        let write = write("r", 1, sequence, [append("k", "x")]);
+        pending.push(store.engine.enqueue(Source::NODE, write, &stream).await);
     }
     backend.release();
     for (at, pending) in (1..).zip(pending) {
-        let written = store.outcome(pending.expect("has room")).await.expect("accepted");
+        let written = pending.expect("has room").outcome().await.expect("accepted");
         assert_eq!(written.revision, at, "in the order they were queued");
     }
     let made = commits(&store).await - before;
     assert!((1..=2).contains(&made), "fifty writes made {made} commits");
-    keeper.stop().await.expect("closes");
+    store.stop().await.expect("closes");
 }
 
 #[tokio::test]
 async fn reads_that_wait_for_the_sync_of_their_marks_hold_no_permit() {
-    let (backend, store, keeper) = store(100);
+    let (backend, store) = store(100);
     let (permits, (entered, mut count)) = (Semaphore::new(1), watch::channel(0));
     let enter = || async {
         let permit = permits.acquire().await.expect("open");
@@ -124,10 +121,8 @@ async fn reads_that_wait_for_the_sync_of_their_marks_hold_no_permit() {
         Ok(permit)
     };
     let read = async |number: u64| {
-        let resource = ResourceName::new(&format!("r{number}")).expect("a good name");
-        let (key, token) = ("k".to_owned(), Some(token(1)));
-        let ask = CheckedStoreGet { resource, key, token, cluster_id: None };
-        drop(store.get_with(ask, enter).await.expect("accepted"));
+        let query = query(&format!("r{number}"), "k", Some(1));
+        drop(store.read(Source::NODE, query, enter).await.expect("accepted"));
     };
     backend.hold();
     let release = async {
@@ -136,28 +131,32 @@ async fn reads_that_wait_for_the_sync_of_their_marks_hold_no_permit() {
         all_entered
     };
     assert!(tokio::join!(release, read(1), read(2), read(3)).0);
-    keeper.stop().await.expect("closes");
+    store.stop().await.expect("closes");
 }
 
 #[tokio::test]
 async fn a_stop_answers_what_is_queued_and_refuses_what_comes_after() {
-    let (backend, store, keeper) = store(100);
-    let pipeline = Pipeline::default();
+    let (backend, store) = store(100);
+    let stream = std::sync::Arc::default();
     backend.hold();
     let mut pending = Vec::new();
     for sequence in 1..=3 {
-        pending.push(store.enqueue(&pipeline, write("r", 1, sequence, [append("k", "x")])).await);
+        let write = write("r", 1, sequence, [append("k", "x")]);
+        pending.push(store.engine.enqueue(Source::NODE, write, &stream).await);
     }
-    let stop = tokio::spawn(keeper.stop());
+    let stop = tokio::spawn({
+        let store = store.clone();
+        async move { store.stop().await }
+    });
     backend.release();
     for pending in pending {
-        store.outcome(pending.expect("has room")).await.expect("accepted");
+        pending.expect("has room").outcome().await.expect("accepted");
     }
     stop.await.expect("does not panic").expect("closes");
     let gone = Problem::Fault(Fault::ShuttingDown);
     assert_eq!(store.write(checked("r", 1, 4, [])).await, Err(gone.clone()));
     assert_eq!(
-        store.enqueue(&pipeline, write("r", 1, 4, [])).await.map(drop),
+        store.engine.enqueue(Source::NODE, write("r", 1, 4, []), &stream).await.map(drop),
         Err(Fault::ShuttingDown.into())
     );
     assert_eq!(get(&store, "r", "k", None).await, Err(gone.clone()));
@@ -168,9 +167,9 @@ async fn a_stop_answers_what_is_queued_and_refuses_what_comes_after() {
 
 #[tokio::test]
 async fn after_the_disk_failed_everything_is_answered_with_that() {
-    let (backend, store, keeper) = store(100);
+    let (backend, store) = store(100);
     store.write(checked("r", 1, 1, [put("k", "v")])).await.expect("accepted");
-    assert_eq!(store.fault(), None);
+    assert_eq!(store.health.check(), Ok(()));
     backend.fail_at(backend.syncs() + 1);
     let is_storage = |problem: &Problem| matches!(problem, Problem::Fault(Fault::Storage { .. }));
     for sequence in 2..5 {
@@ -181,31 +180,31 @@ async fn after_the_disk_failed_everything_is_answered_with_that() {
     assert!(is_storage(&answer), "{answer}");
     let why = timeout(BOUND, store.failed()).await.expect("it has failed");
     assert!(why.contains("the power is cut"), "{why}");
-    keeper.stop().await.expect_err("says how it ended");
+    store.stop().await.expect_err("says how it ended");
 }
 
 /// Queues sixty large writes on twenty connections, then a small one. Returns how many large ones
 /// were served before the small one.
 async fn served_before(honest: Source) -> u64 {
-    let (backend, store, keeper) = store(1_000);
+    let (backend, store) = store(1_000);
     backend.hold();
     let value = "x".repeat(100_000);
     let mut flood = JoinSet::new();
     for number in 0..60 {
-        let store = store.of(Source { caller: Caller::from_number(1), connection: number % 20 });
+        let source = Source { caller: Caller::from_number(1), connection: number % 20 };
+        let engine = store.engine.clone();
         let large = [put(&number.to_string(), &value), put("k", &value)];
-        flood.spawn(async move { store.write(checked("flood", 1, 0, large)).await });
+        flood.spawn(async move { engine.apply(source, write("flood", 1, 0, large)).await });
         tokio::task::yield_now().await;
     }
-    let store = store.of(honest);
-    let mut small = Box::pin(store.write(checked("flood", 1, 1, [])));
+    let mut small = store.engine.apply(honest, write("flood", 1, 1, []));
     assert!(timeout(Duration::from_millis(20), &mut small).await.is_err(), "the disk is held");
     backend.release();
     let revision = small.await.expect("accepted").revision;
     for written in flood.join_all().await {
         written.expect("accepted");
     }
-    keeper.stop().await.expect("closes");
+    store.stop().await.expect("closes");
     revision - 1
 }
 
@@ -222,24 +221,24 @@ async fn a_small_write_is_in_the_next_commit_however_many_large_ones_wait() {
 
 #[tokio::test]
 async fn a_caller_that_hangs_up_withdraws_nothing() {
-    let (backend, store, keeper) = store(100);
+    let (backend, store) = store(100);
     backend.hold();
     let mut write = Box::pin(store.write(checked("r", 1, 1, [put("k", "v")])));
     assert!(timeout(Duration::from_millis(20), &mut write).await.is_err(), "the disk is held");
     drop(write);
     backend.release();
-    keeper.stop().await.expect("closes");
+    store.stop().await.expect("closes");
     let store = open(&backend, &options()).expect("opens again");
     assert_eq!(value_of(&store, "r", "k").as_deref(), Some("v"));
 }
 
 #[tokio::test]
 async fn a_read_with_a_token_raises_the_mark_once_and_then_costs_no_sync() {
-    let (backend, store, keeper) = store(100);
+    let (backend, store) = store(100);
     store.write(checked("r", 5, 1, [put("k", "v")])).await.expect("accepted");
     let read = get(&store, "r", "k", Some(7)).await.expect("is the newest");
     assert_eq!(read.mark, mark(7, 0));
-    assert_eq!(read.found.map(|entry| (entry.version, entry.token)), Some((1, 5)));
+    assert_eq!((read.entries[0].version, read.entries[0].token), (1, 5));
     let stale = store.write(checked("r", 5, 2, [])).await.expect_err("7 was here");
     assert_eq!(Problem::from(stale_token(5, 7, 0).expect_err("a refusal")), stale);
     let syncs = backend.syncs();
@@ -247,10 +246,9 @@ async fn a_read_with_a_token_raises_the_mark_once_and_then_costs_no_sync() {
     let stale = get(&store, "r", "k", Some(6)).await.expect_err("7 was here");
     assert_eq!(Problem::from(stale_token(6, 7, 0).expect_err("a refusal")), stale);
     assert_eq!(backend.syncs(), syncs);
-    assert_eq!(store.stale_refused(), 2, "one write, one read");
     let untold = get(&store, "r", "k", None).await.expect("asks for nothing");
     assert_eq!(untold.mark, mark(7, 0));
-    keeper.stop().await.expect("closes");
+    store.stop().await.expect("closes");
 }
 
 async fn page(store: &Store, prefix: &str, page_size: usize, after: Option<&str>) -> Page {
@@ -262,7 +260,7 @@ async fn page(store: &Store, prefix: &str, page_size: usize, after: Option<&str>
         token: None,
         cluster_id: None,
     };
-    store.list(ask).await.expect("reads").found
+    store.list(ask).await.expect("reads")
 }
 
 fn keys(page: &Page) -> Vec<&str> {
@@ -271,7 +269,7 @@ fn keys(page: &Page) -> Vec<&str> {
 
 #[tokio::test]
 async fn pages_follow_the_bytes_of_the_keys_and_stay_in_their_resource_and_prefix() {
-    let (_, store, keeper) = store(100);
+    let (_, store) = store(100);
     let own = ["a", "a/1", "a/10", "a/2", "a0", "b", "ba", "ä"];
     store.write(checked("r", 1, 1, own.map(|key| put(key, key)))).await.expect("accepted");
     for other in ["q", "r/", "r0", "s"] {
@@ -289,12 +287,23 @@ async fn pages_follow_the_bytes_of_the_keys_and_stay_in_their_resource_and_prefi
             }
         }
     }
-    keeper.stop().await.expect("closes");
+    store.stop().await.expect("closes");
+}
+
+#[tokio::test]
+async fn a_get_finds_only_its_own_key() {
+    let (_, store) = store(100);
+    let own = ["a", "a ", "a/1", "b"];
+    store.write(checked("r", 1, 1, own.map(|key| put(key, key)))).await.expect("accepted");
+    for key in own.into_iter().chain(["0", "a/", "a/10", "c"]) {
+        let found = get(&store, "r", key, None).await.expect("reads");
+        assert_eq!(keys(&found), Vec::from_iter(own.contains(&key).then_some(key)));
+    }
 }
 
 #[tokio::test]
 async fn a_page_ends_early_before_it_outgrows_a_message() {
-    let (_, store, keeper) = store(100);
+    let (_, store) = store(100);
     let value = "x".repeat(leasehold_types::VALUE_BYTES_MAX - 1);
     for number in 0..4 {
         let one = [put(&number.to_string(), &value)];
@@ -304,5 +313,5 @@ async fn a_page_ends_early_before_it_outgrows_a_message() {
     assert_eq!((keys(&first), first.more), (vec!["0", "1", "2"], true));
     let second = page(&store, "", 1_000, Some("2")).await;
     assert_eq!((keys(&second), second.more), (vec!["3"], false));
-    keeper.stop().await.expect("closes");
+    store.stop().await.expect("closes");
 }

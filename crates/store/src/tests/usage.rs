@@ -12,7 +12,7 @@ use super::*;
 const ANNA: Caller = Caller::from_number(1);
 const BEN: Caller = Caller::from_number(2);
 
-fn limited(bytes: u64) -> Options {
+fn limited(bytes: usize) -> Options {
     Options { bytes_per_client_max: Some(bytes), ..options() }
 }
 
@@ -24,7 +24,7 @@ fn opened(backend: &Backend, options: &Options) -> Storage {
 fn writes(store: &mut Storage, requests: &[(Caller, Request)]) -> Vec<bool> {
     let accepted = |outcome: Outcome| match outcome {
         Ok(_) => true,
-        Err(StoreRefusal::TooManyBytes { limit: 10, .. }) => false,
+        Err(StoreRefusal::TooManyBytes { reached, .. }) if reached.limit == 10 => false,
         Err(other) => panic!("{other}"),
     };
     store
@@ -117,7 +117,8 @@ proptest! {
                     (writer, write(resource, 1, 0, [change]))
                 };
                 let requests: Vec<_> = steps.iter().map(request).collect();
-                let expected: Vec<_> = steps.iter().map(|it| model.accepts(*it, has_limit)).collect();
+                let accepts = |step: &Step| model.accepts(*step, has_limit);
+                let expected: Vec<_> = steps.iter().map(accepts).collect();
                 prop_assert_eq!(writes(&mut store, &requests), expected);
             }
             store.close().expect("closes");

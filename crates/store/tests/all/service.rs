@@ -47,6 +47,12 @@ async fn every_refusal_is_a_status_with_its_reason_and_facts() {
     assert_eq!(failure(&status).metadata["cluster_id"], "home");
     let status = refused(write("another", 7, 1, [])).await;
     assert_refused(&status, Code::ResourceExhausted, "TOO_MANY_RESOURCES");
+    let limit_in = |status: &Status| {
+        let facts = failure(status).metadata;
+        assert!(status.message().contains(&facts["name"]), "{status}");
+        ["name", "limit", "per_caller"].map(|fact| facts[fact].clone())
+    };
+    assert_eq!(limit_in(&status), ["resources_max", "1", "false"]);
 
     let compare = pb::Mutation { expected_version: Some(5), ..put("k", "w") };
     let status = refused(write("r", 7, 3, [compare])).await;
@@ -57,6 +63,7 @@ async fn every_refusal_is_a_status_with_its_reason_and_facts() {
     let full = put("full", vec![0; 1 << 20]);
     let status = refused(write("r", 7, 4, [full, append("full", "x")])).await;
     assert_refused(&status, Code::ResourceExhausted, "VALUE_TOO_LARGE");
+    assert_eq!(limit_in(&status), ["value_bytes_max", "1048576", "true"]);
 
     let stale = pb::GetRequest { token: Some(6), ..get("r", "k") };
     let status = store.client.get(stale).await.expect_err("is refused");
@@ -64,6 +71,8 @@ async fn every_refusal_is_a_status_with_its_reason_and_facts() {
     let stale = pb::ListRequest { token: Some(6), ..list("r") };
     let status = store.client.list(stale).await.expect_err("is refused");
     assert_refused(&status, Code::FailedPrecondition, "STALE_TOKEN");
+    let status = store.client.status(pb::StatusRequest::default()).await.expect("answers");
+    assert_eq!(status.get_ref().stale_refused, 4, "two writes, two reads");
     store.stop().await.expect("stops");
 
     let floor = leasehold_fence::Floor::new(100);

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use leasehold_fence::Mark;
+use leasehold_limits::table::STORE_RESOURCES;
 use leasehold_store::WriteResult;
 use leasehold_store::fuzz::StoreRequest;
 use leasehold_types::{CheckedMutation, ClusterId, MutationKind, StoreRefusal};
@@ -89,7 +90,8 @@ impl Model {
         }
         let limit = self.resources_max;
         if before.is_none() && self.resources.len() as u64 >= limit {
-            return Err(StoreRefusal::TooManyResources { limit });
+            let reached = STORE_RESOURCES.with(limit as usize).reached();
+            return Err(StoreRefusal::TooManyResources { reached });
         }
         self.cluster_id = self.cluster_id.take().or_else(|| cluster_id.clone());
         if token > mark_token {

@@ -37,7 +37,7 @@ pub(crate) async fn run(boot: Boot) {
     let execution = Execution::Tasks { commit, runtime: Arc::new(SimProcesses) };
     let config = Config { queue_max, ..Config::default() };
     let opened = Store::open_on(file.mount(), &config, execution);
-    let (store, _keeper) = match opened {
+    let store = match opened {
         Ok(opened) => opened,
         Err(error) => return reporter.say(Seen::StoreFailed { why: with_causes(&error) }),
     };

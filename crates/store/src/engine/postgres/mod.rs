@@ -1,9 +1,9 @@
-//! The storage engine "postgres": the data lives in a PostgreSQL database, and the store keeps
-//! nothing. So any number of stores can serve one database.
+//! The engine "postgres": the data lives in a PostgreSQL database, and the store keeps nothing. So
+//! any number of stores can serve one database.
 //!
-//! `crates/fence/postgresql.sql` makes the tables. A transaction locks the marks of its resources,
-//! then [`crate::rules`] decides about the requests, as for every engine. No decision rests on what
-//! another transaction could still change or lose:
+//! `crates/fence/postgresql.sql` makes the tables. A transaction locks the high-water marks of its
+//! resources, then [`crate::rules`] decides about the requests, as for every engine. No decision
+//! rests on what another transaction could still change or lose:
 //!
 //! * A mark is locked before anything else is read, and each statement sees what was committed
 //!   before it began.
@@ -12,37 +12,260 @@
 //! * A commit that brings a warning counts as unknown. PostgreSQL warns, but reports success, if
 //!   the wait for the standby was cancelled. The store itself never cancels anything.
 
+mod connection;
 mod connector;
-mod reads;
+mod error;
 mod rows;
 mod tls;
 mod transaction;
 mod url;
 mod writer;
 
-pub(crate) use connector::Connector;
-pub use connector::OpenError;
-pub(crate) use reads::{Range, Reads};
-pub(crate) use url::configure;
-pub(crate) use writer::write_for;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-use std::time::Duration;
+use leasehold_api::Problem;
+use leasehold_limits::FairSemaphore;
+use leasehold_limits::table::STORE_READS_WAITING;
+use leasehold_types::{BadField, Fault, Source};
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+use tracing::warn;
 
-use leasehold_types::BadField;
+use crate::engine::health::Health;
+use crate::engine::queue::{self, Pending, StreamState};
+use crate::engine::{AnyError, Backup, Counters, Engine, Lookup, PostgresConfig};
+use crate::rules::{Page, Query, Request, WriteResult, check_cluster};
+use connection::{Connection, number};
+use connector::Connector;
+use error::TransactionError;
+use rows::{read_metadata, read_page};
+use transaction::{BACKOFF, TRIES_MAX, WAIT_AFTER, busy, transact, wait_for_mark};
 
-use crate::rules::Request;
-
+/// Limit on concurrent reads of each kind. Each has a connection.
+const READS_MAX: usize = 8;
+/// How often a read is tried again after the database has refused it. Another transaction can be
+/// the reason.
+const ERRORS_MAX: u32 = 5;
+/// How often an adoption looks whether older transactions have ended: for about five seconds.
+const ADOPT_TRIES: u32 = 250;
+/// For how long the sizes of the tables are kept. They are counted row by row.
+const SIZES_KEPT: Duration = Duration::from_secs(1);
 /// How long a stopping store waits for the last commits. They can wait for ever if no standby
 /// answers.
-pub(crate) const STOP_MAX: Duration = Duration::from_secs(5);
+const STOP_MAX: Duration = Duration::from_secs(5);
+
+#[derive(Debug)]
+struct Postgres {
+    connector: Connector,
+    queue: queue::Sender,
+    idle: Arc<Mutex<Vec<Connection>>>,
+    reads: FairSemaphore,
+    /// Reads with a token have their own limit, because they may wait for a standby.
+    fenced_reads: FairSemaphore,
+    /// Half of these reads may wait for a locked mark, so that reads of other resources go on.
+    lock_waits: Arc<Semaphore>,
+    sizes: Arc<tokio::sync::Mutex<Option<Sizes>>>,
+}
+
+/// The result of the statement `sizes`, with the time and the number of resets when it ran.
+type Sizes = (Instant, u64, [u64; 4]);
+
+/// Checks the section `[postgres]`, without a connection.
+pub(crate) fn check(config: &PostgresConfig) -> Result<(), BadField> {
+    url::configure(config).map(drop)
+}
+
+/// Connects, to see whether the database is fit for the store, and starts the writer.
+pub(crate) async fn open(
+    config: &PostgresConfig,
+    queue_max: usize,
+    health: &Health,
+) -> Result<Arc<dyn Engine>, AnyError> {
+    let connector = Connector::new(config)?;
+    let idle = Arc::new(Mutex::new(vec![connector.connect(None, true).await?]));
+    let (queue, jobs) = queue::channel(queue_max, health);
+    writer::start(jobs, connector.clone());
+    Ok(Arc::new(Postgres {
+        connector,
+        queue,
+        idle,
+        reads: FairSemaphore::new(READS_MAX, STORE_READS_WAITING),
+        fenced_reads: FairSemaphore::new(READS_MAX, STORE_READS_WAITING),
+        lock_waits: Arc::new(Semaphore::new(READS_MAX / 2)),
+        sizes: Arc::default(),
+    }))
+}
+
+#[tonic::async_trait]
+impl Engine for Postgres {
+    fn database_id(&self) -> u64 {
+        self.connector.database_id()
+    }
+
+    async fn apply(&self, source: Source, request: Request) -> Result<WriteResult, Problem> {
+        check_numbers(&request)?;
+        if let Request::Adopt { .. } = request {
+            let adopted = self.run(source, true, |connection| adopt(connection, request)).await;
+            return adopted.map_err(Fault::from)?;
+        }
+        self.queue.call(source, request)?.outcome().await
+    }
+
+    async fn enqueue(
+        &self,
+        source: Source,
+        request: Request,
+        stream: &Arc<StreamState>,
+    ) -> Result<Pending, Problem> {
+        check_numbers(&request)?;
+        Ok(self.queue.stream(source, request, stream).await?)
+    }
+
+    async fn read(&self, source: Source, query: Arc<Query>) -> Result<Lookup, Problem> {
+        if let Some(raise) = query.raise() {
+            return self.raise_and_read(source, raise, query).await.map(Lookup::Page);
+        }
+        let presented = query.cluster_id.clone();
+        let read = self.run(source, false, |connection| async move {
+            connection.read(read_page(&connection, &query)).await
+        });
+        let (page, pinned) = read.await.map_err(Fault::from)?;
+        check_cluster(pinned.as_ref(), presented.as_ref())?;
+        Ok(Lookup::Page(page))
+    }
+
+    async fn counters(&self, source: Source) -> Result<Counters, Fault> {
+        let (sizes, store_id) = (self.sizes.clone(), self.database_id());
+        let counters = self.run(source, false, move |connection| async move {
+            let (client, sql) = (&connection.client, &connection.sql);
+            let state = read_metadata(&connection.read(client.query_one(&sql.state, &[])).await?)?;
+            let mut sizes = sizes.lock().await;
+            let [revision, resources, highest_token, keys] = match *sizes {
+                // A reset can lower the highest token.
+                Some((at, resets, it)) if at.elapsed() < SIZES_KEPT && resets == state.resets => it,
+                _ => {
+                    let row = connection.read(client.query_one(&sql.sizes, &[])).await?;
+                    let found = [0, 1, 2, 3].map(|column: usize| number(&row, column));
+                    sizes.insert((Instant::now(), state.resets, found)).2
+                }
+            };
+            Ok(Counters {
+                cluster_id: state.cluster_id,
+                floor: state.floor,
+                revision,
+                resources,
+                keys,
+                highest_token,
+                mark_resets: state.resets,
+                store_id,
+                commits: 0,
+            })
+        });
+        Ok(counters.await?)
+    }
+
+    async fn backup(&self, _: Source) -> Result<Option<Backup>, Fault> {
+        Ok(None)
+    }
+
+    async fn stop(&self) {
+        if tokio::time::timeout(STOP_MAX, self.queue.close()).await.is_err() {
+            warn!("the database does not answer; clients must repeat their last writes");
+        }
+    }
+}
+
+impl Postgres {
+    /// Raises the mark and reads, in one transaction.
+    async fn raise_and_read(
+        &self,
+        source: Source,
+        raise: Request,
+        query: Arc<Query>,
+    ) -> Result<Page, Problem> {
+        check_numbers(&raise)?;
+        let (mut errors, mut has_waited, began) = (0, false, Instant::now());
+        for _ in 0..TRIES_MAX {
+            let may_wait = began.elapsed() >= WAIT_AFTER && !has_waited;
+            let wait = may_wait.then(|| self.lock_waits.clone().try_acquire_owned().ok()).flatten();
+            has_waited |= wait.is_some();
+            let (raise, query) = (raise.clone(), query.clone());
+            let done = self.run(source, true, |connection| async move {
+                if let Some(_permit) = wait {
+                    wait_for_mark(&connection, raise.resource()).await?;
+                }
+                transact(&connection, &[&raise], Some(&query)).await
+            });
+            match done.await {
+                Ok((mut outcomes, page)) => match (outcomes.pop(), page) {
+                    (Some(Ok(Ok(raised))), Some(page)) => {
+                        return Ok(Page { mark: raised.mark, ..page });
+                    }
+                    (Some(Ok(Err(refusal))), _) => return Err(refusal.into()),
+                    _ => {}
+                },
+                Err(TransactionError::RolledBack(_)) if errors < ERRORS_MAX => errors += 1,
+                Err(lost) => return Err(Fault::from(lost).into()),
+            }
+            tokio::time::sleep(BACKOFF).await;
+        }
+        Err(busy().into())
+    }
+
+    /// Runs `work` on a connection, in a task of its own. A client can give up while a commit waits
+    /// for a standby, but its connection must not be closed then: the server would keep its
+    /// process, and repeated requests could use up all of them.
+    async fn run<T: Send + 'static, F>(
+        &self,
+        source: Source,
+        for_writes: bool,
+        work: impl FnOnce(Connection) -> F + Send + 'static,
+    ) -> Result<T, TransactionError>
+    where
+        F: Future<Output = Result<T, TransactionError>> + Send + 'static,
+    {
+        let permits = if for_writes { &self.fenced_reads } else { &self.reads };
+        let permit = permits.acquire(source).await.map_err(TransactionError::Lost)?;
+        let (connector, idle) = (self.connector.clone(), self.idle.clone());
+        let done = tokio::spawn(async move {
+            let (_permit, reused) = (permit, idle.lock().pop());
+            let connection = connector.connect(reused, for_writes).await?;
+            let done = connector.watch(&connection, work(connection.clone())).await;
+            if !matches!(done, Err(TransactionError::Lost(_))) && connector.is_current(&connection)
+            {
+                idle.lock().push(connection);
+            }
+            done
+        });
+        done.await
+            .unwrap_or_else(|_| Err(TransactionError::unknown("the store is stopping".into())))
+    }
+}
+
+/// Makes the store follow another cluster. New transactions see the new floor at once. This waits
+/// for those that have read the old one, without holding up others.
+async fn adopt(
+    connection: Connection,
+    request: Request,
+) -> Result<Result<WriteResult, Problem>, TransactionError> {
+    let outcome = transact(&connection, &[&request], None).await?.0.pop();
+    let Some(Ok(outcome)) = outcome else { return Ok(Err(busy().into())) };
+    let (client, sql) = (&connection.client, &connection.sql);
+    let begun: Vec<String> = connection.read(client.query_one(&sql.writers, &[])).await?.get(0);
+    for _ in 0..ADOPT_TRIES {
+        if connection.read(client.query(&sql.still_open, &[&begun])).await?.is_empty() {
+            return Ok(outcome.map_err(Problem::from));
+        }
+        tokio::time::sleep(10 * BACKOFF).await;
+    }
+    let why = "a transaction that has begun before is still open; end it, and repeat the call";
+    Err(TransactionError::not_applied(why.into()))
+}
 
 /// Refuses numbers that the database cannot store. No cluster grants such tokens.
-pub(crate) fn check(request: &Request) -> Result<(), BadField> {
-    let sequence = match request {
-        Request::Write(write) => write.sequence,
-        _ => 0,
-    };
-    for (field, number) in [("token", request.token().get()), ("sequence", sequence)] {
+fn check_numbers(request: &Request) -> Result<(), BadField> {
+    for (field, number) in [("token", request.token().get()), ("sequence", request.sequence())] {
         if i64::try_from(number).is_err() {
             return Err(BadField::new(field, number.to_string(), "at most 9223372036854775807"));
         }

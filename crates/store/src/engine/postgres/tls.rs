@@ -155,43 +155,43 @@ fn names_host(name: &str, host: &ServerName<'_>) -> bool {
 }
 
 impl MakeTlsConnect<Socket> for Tls {
-    type Stream = Encrypted;
-    type TlsConnect = TlsTo;
+    type Stream = TlsSocket;
+    type TlsConnect = Handshake;
     type Error = io::Error;
 
-    fn make_tls_connect(&mut self, host: &str) -> io::Result<TlsTo> {
-        Ok(TlsTo { tls: self.0.get().into(), host: host.to_owned() })
+    fn make_tls_connect(&mut self, host: &str) -> io::Result<Handshake> {
+        Ok(Handshake { tls: self.0.get().into(), host: host.to_owned() })
     }
 }
 
-pub(super) struct TlsTo {
+pub(super) struct Handshake {
     tls: TlsConnector,
     host: String,
 }
 
-impl TlsConnect<Socket> for TlsTo {
-    type Stream = Encrypted;
+impl TlsConnect<Socket> for Handshake {
+    type Stream = TlsSocket;
     type Error = io::Error;
-    type Future = BoxFuture<'static, io::Result<Encrypted>>;
+    type Future = BoxFuture<'static, io::Result<TlsSocket>>;
 
     fn connect(self, socket: Socket) -> Self::Future {
         async move {
             let host = ServerName::try_from(self.host).map_err(io::Error::other)?;
-            self.tls.connect(host, socket).await.map(Encrypted)
+            self.tls.connect(host, socket).await.map(TlsSocket)
         }
         .boxed()
     }
 }
 
-pub(super) struct Encrypted(tokio_rustls::client::TlsStream<Socket>);
+pub(super) struct TlsSocket(tokio_rustls::client::TlsStream<Socket>);
 
-impl TlsStream for Encrypted {
+impl TlsStream for TlsSocket {
     fn channel_binding(&self) -> ChannelBinding {
         ChannelBinding::none()
     }
 }
 
-impl AsyncRead for Encrypted {
+impl AsyncRead for TlsSocket {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -201,7 +201,7 @@ impl AsyncRead for Encrypted {
     }
 }
 
-impl AsyncWrite for Encrypted {
+impl AsyncWrite for TlsSocket {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

@@ -5,248 +5,245 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future;
-use leasehold_types::{ClusterId, Fault, with_causes};
+use leasehold_types::{CheckedMutation, ClusterId, Fault, MutationKind, with_causes};
 use tokio_postgres::Error;
-use tokio_postgres::error::{Severity, SqlState};
+use tokio_postgres::error::SqlState;
 
-use super::connector::{Link, OpenError, SETTINGS, begin, explain};
-use super::reads::{PageAndMark, Range};
-use super::rows::{GlobalChange, Group, needs_stat, signed};
-use crate::fault::StorageFault;
-use crate::rules::{Outcome, Request};
+use super::connection::{SETTINGS, Session, begin, signed};
+use super::error::{ConnectError, TransactionError, explain};
+use super::rows::{Columns, LockedRows, read_metadata, read_page};
+use crate::engine::group::Group;
+use crate::engine::queue::GROUP_BYTES_MAX;
+use crate::rules::{Decision, Outcome, Page, Query, Request};
 
-/// Why no request of a transaction has an outcome.
-#[derive(Debug)]
-pub(super) enum TransactionError {
-    /// The database has refused the transaction. Nothing was applied. Another transaction can be
-    /// the cause, or one of the requests.
-    RolledBack(String),
-    /// The connection cannot be used any more.
-    Lost(Fault),
-}
+/// How often a request is tried while another transaction holds its resource. This takes one to
+/// three seconds.
+pub(super) const TRIES_MAX: u32 = 1_000;
+pub(super) const BACKOFF: Duration = Duration::from_millis(2);
+/// A request uses [`wait_for_mark`] after this many tries or, if the database is slow, after this
+/// time.
+pub(super) const TRIES_BEFORE_WAIT: u32 = 25;
+pub(super) const WAIT_AFTER: Duration = Duration::from_millis(100);
+/// A request that writes no more than this always has room, so that large ones cannot hold it up.
+const SMALL_BYTES_MAX: u64 = 4 << 10;
 
-/// The outcome of a request, or why the transaction left it out.
-pub(super) type Tried = Result<Outcome, NotTried>;
+/// For each request its outcome, or why the transaction left it out.
+pub(super) type Outcomes = Vec<Result<Outcome, Skip>>;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum NotTried {
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Skip {
     /// Another transaction holds the resource.
     Busy,
     /// The transaction was too large already.
     NoRoom,
 }
 
-pub(super) const BUSY: &str = "another transaction holds the resource; try again, or end that transaction (see pg_stat_activity)";
-/// How often a request is tried while another transaction holds its resource. This takes one to
-/// three seconds.
-pub(super) const TRIES_MAX: u32 = 1_000;
-pub(super) const PAUSE: Duration = Duration::from_millis(2);
-/// A request uses [`wait_for_mark`] after this many tries or, if the database is slow, after this
-/// time.
-pub(super) const TRIES_BEFORE_WAIT: u32 = 25;
-pub(super) const WAIT_AFTER: Duration = Duration::from_millis(100);
+/// The fault after [`TRIES_MAX`] tries.
+pub(super) fn busy() -> Fault {
+    let why = "another transaction holds the resource; try again, or end that transaction (see \
+               pg_stat_activity)";
+    Fault::Database { why: why.into() }
+}
 
-/// Waits a few seconds in the database's queue for the lock on a mark. If the result is true, the
-/// connection holds the lock, and the next [`transact`] continues this transaction.
+/// Waits a few seconds in the database's queue for the lock on a high-water mark. If the result is
+/// true, the connection holds the lock, and the next [`transact`] continues this transaction.
 ///
 /// Retries alone can starve, because an old holder can begin each transaction just after the
 /// previous one.
-pub(super) async fn wait_for_mark(link: &Link, resource: &str) -> Result<bool, TransactionError> {
+pub(super) async fn wait_for_mark(
+    session: &Session,
+    resource: &str,
+) -> Result<bool, TransactionError> {
+    let client = &session.client;
     let lost = |error: Error| TransactionError::not_applied(explain(&error));
-    let limits =
-        link.client.batch_execute("set local lock_timeout = 0; set local statement_timeout = '2s'");
-    future::try_join(begin(&link.client, "read write"), limits).await.map_err(lost)?;
-    let is_locked = match lock_mark(link, resource).await {
-        Ok(exists) => exists,
+    let limits = "set local lock_timeout = 0; set local statement_timeout = '2s'";
+    future::try_join(begin(client, "read write"), client.batch_execute(limits))
+        .await
+        .map_err(lost)?;
+    let is_locked = match lock_mark(session, resource).await {
         Err(error) if error.code() == Some(&SqlState::QUERY_CANCELED) => false,
-        Err(error) => return Err(lost(error)),
+        exists => exists.map_err(lost)?,
     };
     // SETTINGS restores the time limits, because a timeout must not cancel the commit.
-    link.client.batch_execute(if is_locked { SETTINGS } else { "rollback" }).await.map_err(lost)?;
-    link.holds_mark.store(is_locked, Ordering::SeqCst);
+    client.batch_execute(if is_locked { SETTINGS } else { "rollback" }).await.map_err(lost)?;
+    session.holds_mark.store(is_locked, Ordering::SeqCst);
     Ok(is_locked)
 }
 
 /// Returns false if the resource has no mark.
-async fn lock_mark(link: &Link, resource: &str) -> Result<bool, Error> {
-    if link.client.execute(&link.sql.lock_one, &[&resource]).await? == 1 {
+async fn lock_mark(Session { client, sql, .. }: &Session, resource: &str) -> Result<bool, Error> {
+    if client.execute(&sql.lock_one, &[&resource]).await? == 1 {
         return Ok(true);
     }
     // A first mark is invisible until its transaction commits.
-    link.client.execute(&link.sql.lock_name, &[&resource]).await?;
-    Ok(link.client.execute(&link.sql.lock_one, &[&resource]).await? == 1)
+    client.execute(&sql.lock_name, &[&resource]).await?;
+    Ok(client.execute(&sql.lock_one, &[&resource]).await? == 1)
 }
 
-/// Applies requests in one transaction, and returns the outcome of each. Also reads a range, if all
-/// were accepted. The connection can be used again, unless the error is [`TransactionError::Lost`].
+/// Applies requests in one transaction. Also reads a page, if all were accepted. The connection can
+/// be used again, unless the error is [`TransactionError::Lost`].
 pub(super) async fn transact(
-    link: &Link,
+    session: &Session,
     requests: &[&Request],
-    range: Option<&Range>,
-) -> Result<(Vec<Tried>, Option<PageAndMark>), TransactionError> {
-    let done = attempt(link, requests, range).await;
+    query: Option<&Query>,
+) -> Result<(Outcomes, Option<Page>), TransactionError> {
+    let done = attempt(session, requests, query).await;
     if let Err(TransactionError::RolledBack(_)) = done {
-        let ended = link.client.batch_execute("rollback").await;
+        let ended = session.client.batch_execute("rollback").await;
         ended.map_err(|error| TransactionError::not_applied(with_causes(&error)))?;
     }
     done
 }
 
 async fn attempt(
-    link: &Link,
+    session: &Session,
     requests: &[&Request],
-    range: Option<&Range>,
-) -> Result<(Vec<Tried>, Option<PageAndMark>), TransactionError> {
-    let not_applied = |error: Error| error_of(&error, TransactionError::not_applied);
+    query: Option<&Query>,
+) -> Result<(Outcomes, Option<Page>), TransactionError> {
+    let (mut group, mut skips) = lock(session, requests).await?;
+    let mut outcomes = Vec::new();
+    for request in requests {
+        if let Some(skip) = skips.get(request.resource()) {
+            outcomes.push(Err(*skip));
+            continue;
+        }
+        outcomes.push(match group.decide(request)? {
+            Decision::Answer(outcome) => Ok(outcome),
+            Decision::Effect(effect) if has_room(group.bytes, group.growth(&effect)) => {
+                Ok(group.apply(request, effect))
+            }
+            // The later requests of this resource, too, so that they keep their order.
+            Decision::Effect(_) => {
+                Err(*skips.entry(request.resource().into()).or_insert(Skip::NoRoom))
+            }
+        });
+    }
+    let adopts = requests.iter().any(|request| matches!(request, Request::Adopt { .. }));
+    if !write_metadata(session, &group, adopts).await.map_err(not_applied)? {
+        return Err(TransactionError::RolledBack("another store was faster".into()));
+    }
+    let query = query.filter(|_| outcomes.iter().all(|outcome| matches!(outcome, Ok(Ok(_)))));
+    Ok((outcomes, commit(session, &Columns::of(&group), query).await?))
+}
+
+fn has_room(bytes: u64, more: u64) -> bool {
+    more <= SMALL_BYTES_MAX || bytes == 0 || bytes + more <= GROUP_BYTES_MAX
+}
+
+/// Begins the transaction, locks the resources, and reads what the rules need. Also returns the
+/// resources that other transactions hold.
+async fn lock(
+    session: &Session,
+    requests: &[&Request],
+) -> Result<(Group<LockedRows>, BTreeMap<String, Skip>), TransactionError> {
+    let (client, sql) = (&session.client, &session.sql);
     let resources: BTreeSet<_> = requests.iter().map(|request| request.resource()).collect();
-    let resources: Vec<_> = resources.into_iter().filter(|name| !name.is_empty()).collect();
+    let mut resources: Vec<_> = resources.into_iter().filter(|name| !name.is_empty()).collect();
     let (mut of, mut keys) = (Vec::new(), Vec::new());
     for request in requests {
         let Request::Write(write) = request else { continue };
-        for mutation in write.mutations.iter().filter(|mutation| needs_stat(mutation)) {
-            of.push(request.resource());
-            keys.push(mutation.key.as_str());
+        for CheckedMutation { key, expected_version, kind } in &write.mutations {
+            // Only these mutations depend on the stored value.
+            if expected_version.is_some() || matches!(kind, MutationKind::Append(_)) {
+                of.push(request.resource());
+                keys.push(key);
+            }
         }
     }
     // They are sent at once, and run one after the other.
-    let (begun, locked, state, stats) = future::join4(
+    let (begun, marks, state, stats) = future::join4(
         async {
-            match link.holds_mark.swap(false, Ordering::SeqCst) {
+            match session.holds_mark.swap(false, Ordering::SeqCst) {
                 true => Ok(()),
-                false => begin(&link.client, "read write").await,
+                false => begin(client, "read write").await,
             }
         },
-        link.client.query(&link.sql.lock, &[&resources]),
-        link.client.query_one(&link.sql.state, &[]),
+        client.query(&sql.lock, &[&resources]),
+        client.query_one(&sql.state, &[]),
         async {
             match keys.is_empty() {
                 true => Ok(Vec::new()),
-                false => link.client.query(&link.sql.stats, &[&of, &keys]).await,
+                false => client.query(&sql.stats, &[&of, &keys]).await,
             }
         },
     )
     .await;
-    begun.map_err(not_applied)?;
-    let (locked, state) = (locked.map_err(not_applied)?, state.map_err(not_applied)?);
-    if !link.waits_for_standby(state.get("standbys")) {
-        return Err(OpenError::Single.into());
+    let (marks, state) = (begun.and(marks).map_err(not_applied)?, state.map_err(not_applied)?);
+    if !session.waits_for_standby(state.get("standbys")) {
+        return Err(ConnectError::Single.into());
     }
-    let damaged = |fault: StorageFault| TransactionError::RolledBack(with_causes(&fault));
-    let mut group = Group::new(&state, &locked, &stats.map_err(not_applied)?).map_err(damaged)?;
-    let missing: Vec<_> = resources.into_iter().filter(|name| !group.knows(name)).collect();
-    let mut left_out = BTreeMap::new();
-    if !missing.is_empty() {
+    let rows = LockedRows::new(&marks, &stats.map_err(not_applied)?)?;
+    resources.retain(|name| !rows.records.contains_key(*name));
+    let mut skips = BTreeMap::new();
+    if !resources.is_empty() {
         let (locked, known) = future::join(
-            link.client.query(&link.sql.locked_names, &[&missing]),
-            link.client.query(&link.sql.known, &[&missing]),
+            client.query(&sql.locked_names, &[&resources]),
+            client.query(&sql.known, &[&resources]),
         )
         .await;
-        for busy in [locked.map_err(not_applied)?, known.map_err(not_applied)?].iter().flatten() {
-            left_out.insert(busy.get::<_, String>(0), NotTried::Busy);
-        }
+        let busy = locked.map_err(not_applied)?.into_iter().chain(known.map_err(not_applied)?);
+        skips.extend(busy.map(|row| (row.get(0), Skip::Busy)));
     }
+    // The number of resources is not limited: counting them would take too long, and the disk is
+    // not the store's.
+    Ok((Group::new(rows, read_metadata(&state)?, usize::MAX), skips))
+}
 
-    let mut outcomes = Vec::new();
-    for request in requests {
-        let resource = request.resource();
-        if !group.has_room_for(request) {
-            // The later requests of this resource, too, so that they keep their order.
-            left_out.entry(resource.to_owned()).or_insert(NotTried::NoRoom);
+/// Writes the changes that concern the whole store. Returns false if another store has changed the
+/// same fact meanwhile.
+async fn write_metadata(
+    Session { client, sql, .. }: &Session,
+    Group { before, metadata, resets, .. }: &Group<LockedRows>,
+    adopts: bool,
+) -> Result<bool, Error> {
+    // A repeated adoption changes nothing. It writes the row again, because only then does its
+    // commit wait for the standby.
+    if adopts || metadata.cluster_id != before.cluster_id {
+        let [from, to] = [before, metadata].map(|it| it.cluster_id.as_ref().map(ClusterId::as_str));
+        if client.execute(&sql.set_cluster, &[&to, &from]).await? == 0 {
+            return Ok(false);
         }
-        outcomes.push(match left_out.get(resource) {
-            Some(why) => Err(*why),
-            None => Ok(group.apply(request).map_err(damaged)?),
-        });
     }
-    for change in &group.global_changes {
-        write_global(link, change).await?;
+    if metadata.floor != before.floor {
+        client.execute(&sql.raise_floor, &[&signed(metadata.floor.get())]).await?;
     }
-    let rows = group.rows();
-    rows.write_rare(link).await.map_err(not_applied)?;
-    let accepted = outcomes.iter().all(|outcome| matches!(outcome, Ok(Ok(_))));
-    let warnings = link.warnings.load(Ordering::SeqCst);
-    let (written, found, committed, standbys) = future::join4(
-        rows.write(link),
-        async {
-            match range.filter(|_| accepted) {
-                Some(range) => range.read(link).await.map(Some),
-                None => Ok(None),
-            }
-        },
-        link.client.batch_execute("commit"),
+    for (resource, token) in resets {
+        client.execute(&sql.lower_tokens, &[resource, &signed(*token)]).await?;
+    }
+    let (from, to) = (signed(before.resets), signed(metadata.resets));
+    Ok(from == to || client.execute(&sql.set_resets, &[&to, &from]).await? > 0)
+}
+
+/// Writes the rows, reads the page, and commits.
+async fn commit(
+    session: &Session,
+    columns: &Columns<'_>,
+    query: Option<&Query>,
+) -> Result<Option<Page>, TransactionError> {
+    columns.write_rare(session).await.map_err(not_applied)?;
+    let warnings = session.warnings.load(Ordering::SeqCst);
+    let (written, page, committed, standbys) = future::join4(
+        columns.write(session),
+        future::OptionFuture::from(query.map(|query| read_page(session, query))),
+        session.client.batch_execute("commit"),
         // If an operator empties this setting, PostgreSQL ends the wait for a standby without a
         // warning. So it is read again, in a message of its own, because a server process reloads
         // its settings only between two messages.
-        link.client.query_one(&link.sql.standbys, &[]),
+        session.client.query_one(&session.sql.standbys, &[]),
     )
     .await;
-    let unknown = |error: Error| error_of(&error, TransactionError::unknown);
-    written.map_err(unknown)?;
-    let found = found.map_err(unknown)?;
+    let page = written.and(page.transpose());
+    let page = page.map_err(|it| TransactionError::of_statement(&it, TransactionError::unknown))?;
     let standbys = committed.and(standbys);
     let standbys = standbys.map_err(|error| TransactionError::unknown(explain(&error)))?;
-    let is_safe = link.waits_for_standby(standbys.get(0));
-    if !is_safe || link.warnings.load(Ordering::SeqCst) != warnings {
+    let is_safe = session.waits_for_standby(standbys.get(0));
+    if !is_safe || session.warnings.load(Ordering::SeqCst) != warnings {
         let why = "the database has committed it, but perhaps no standby has it; see its log";
         return Err(TransactionError::unknown(why.into()));
     }
-    Ok((outcomes, found))
+    Ok(page.map(|(page, _)| page))
 }
 
-async fn write_global(link: &Link, change: &GlobalChange) -> Result<(), TransactionError> {
-    let (client, sql) = (&link.client, &link.sql);
-    let changed = match change {
-        GlobalChange::Cluster { from, to } => {
-            let (from, to) = (from.as_ref().map(ClusterId::as_str), to.as_str());
-            client.execute(&sql.set_cluster, &[&to, &from]).await
-        }
-        GlobalChange::Floor(floor) => {
-            client.execute(&sql.raise_floor, &[&signed(floor.get())]).await
-        }
-        GlobalChange::Reset { resource, to, resets } => {
-            let lowered = client.execute(&sql.lower_tokens, &[resource, &signed(*to)]).await;
-            match lowered {
-                Ok(_) => client.execute(&sql.set_resets, &[&signed(*resets)]).await,
-                failed => failed,
-            }
-        }
-    };
-    match changed {
-        Ok(0) => Err(TransactionError::RolledBack("another store was faster".into())),
-        Ok(_) => Ok(()),
-        Err(error) => Err(error_of(&error, TransactionError::not_applied)),
-    }
-}
-
-impl TransactionError {
-    pub(super) fn not_applied(why: String) -> Self {
-        Self::Lost(Fault::Database { why })
-    }
-
-    pub(super) fn unknown(why: String) -> Self {
-        Self::Lost(Fault::OutcomeUnknown { why })
-    }
-}
-
-impl From<OpenError> for TransactionError {
-    fn from(error: OpenError) -> Self {
-        Self::Lost(error.into())
-    }
-}
-
-impl From<TransactionError> for Fault {
-    fn from(error: TransactionError) -> Self {
-        match error {
-            TransactionError::RolledBack(why) => Self::Database { why },
-            TransactionError::Lost(fault) => fault,
-        }
-    }
-}
-
-/// For errors of statements before the commit. One that does not end the connection undoes the
-/// transaction, even if the commit was sent already.
-fn error_of(error: &Error, lost: fn(String) -> TransactionError) -> TransactionError {
-    let severity = error.as_db_error().and_then(|error| error.parsed_severity());
-    let why = format!("the database failed: {}", explain(error));
-    if severity == Some(Severity::Error) { TransactionError::RolledBack(why) } else { lost(why) }
+fn not_applied(error: Error) -> TransactionError {
+    TransactionError::of_statement(&error, TransactionError::not_applied)
 }

@@ -1,71 +1,64 @@
 //! Reads the setting `postgres.url`. No error quotes it, because it can have a password in it.
 
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::Path;
 
 use leasehold_types::{BadField, with_causes};
 use tokio_postgres::Config;
 use tokio_postgres::config::{Host, SslMode};
 
 use super::tls::Tls;
-use crate::config::PostgresConfig;
+use crate::engine::PostgresConfig;
 
 const FIELD: &str = "postgres.url";
-const ALLOWED: &str = "the database, such as \"postgresql://store:password@db-1,db-2/orders?sslrootcert=ca.pem\", with special \
-                       characters percent-encoded (%40 for @); sslcert, sslkey, passfile and service are not supported";
+const ALLOWED: &str = "the database, such as \
+    \"postgresql://store:password@db-1,db-2/orders?sslrootcert=ca.pem\", with special characters \
+    percent-encoded (%40 for @); sslcert, sslkey, passfile and service are not supported";
 
 /// Checks the section `[postgres]`, and reads the file of the CA.
 ///
 /// With a CA, every connection is encrypted and checked. Without one, the URL must name only this
 /// machine, or say `sslmode=disable`. The store never falls back from one to the other, because an
 /// attacker could cause that.
-pub(crate) fn configure(
-    url: Option<&str>,
-    ca: Option<PathBuf>,
-    single: bool,
-) -> Result<PostgresConfig, BadField> {
-    let url = url.ok_or_else(|| BadField::new(FIELD, "nothing", ALLOWED))?;
-    let (mut url, mode, root) = parse(url).ok_or_else(|| {
-        BadField::new(
-            FIELD,
-            "a text that cannot be read (hidden, because it can contain a password)",
-            ALLOWED,
-        )
-    })?;
-    let root = root.map(PathBuf::from);
+pub(super) fn configure(config: &PostgresConfig) -> Result<(Config, Option<Tls>), BadField> {
+    let bad_url = |got, allowed| BadField::new(FIELD, got, allowed);
+    let url = config.url.as_deref().ok_or_else(|| bad_url("nothing", ALLOWED))?;
+    let hidden = "a text that cannot be read (hidden, because it can contain a password)";
+    let (mut url, mode, root) = parse(url).ok_or_else(|| bad_url(hidden, ALLOWED))?;
+    let (ca, root) = (config.ca.as_deref(), root.as_deref().map(Path::new));
     if root.is_some() && ca.is_some() && root != ca {
         let allowed = "either `sslrootcert` or `postgres.ca`";
-        return Err(BadField::new(FIELD, "another file than `postgres.ca`", allowed));
+        return Err(bad_url("another file than `postgres.ca`", allowed));
     }
-    let ca = ca.or(root);
-    let no_ca = |allowed| Err(BadField::new("postgres.ca", "nothing", allowed));
-    match (mode.as_deref().unwrap_or("prefer"), &ca) {
-        ("disable", None) => {}
+    let no_ca = |why| {
+        let allowed = format!("the file with the CA of the server's certificate, because {why}");
+        Err(BadField::new("postgres.ca", "nothing", allowed))
+    };
+    let tls = match (mode.as_deref().unwrap_or("prefer"), ca.or(root)) {
+        ("disable", None) => None,
         ("disable", Some(_)) => {
             let allowed = "`sslmode=verify-full`, or no `postgres.ca` and no `sslrootcert`";
-            return Err(BadField::new(FIELD, "sslmode=disable", allowed));
+            return Err(bad_url("sslmode=disable", allowed));
         }
-        ("allow" | "prefer", None) if is_local(&url) => {}
+        ("allow" | "prefer", None) if is_local(&url) => None,
         ("allow" | "prefer", None) => {
             return no_ca(
-                "the file with the CA of the server's certificate, because the database is on another machine; \
-                 for plain text, add `sslmode=disable` to postgres.url",
+                "the database is on another machine; for plain text, add `sslmode=disable` to \
+                 postgres.url",
             );
         }
         ("require" | "verify-ca" | "verify-full", None) => {
-            return no_ca(
-                "the file with the CA of the server's certificate, because postgres.url asks for TLS",
-            );
+            return no_ca("postgres.url asks for TLS");
         }
         ("allow" | "prefer" | "require" | "verify-ca" | "verify-full", Some(file)) => {
-            Tls::load(file).map_err(|error| {
+            Some(Tls::load(file).map_err(|error| {
                 BadField::new("postgres.ca", with_causes(&error), "the path of a PEM file")
-            })?;
+            })?)
         }
-        _ => return Err(BadField::new(FIELD, "an unknown sslmode", "verify-full or disable")),
-    }
-    url.ssl_mode(if ca.is_some() { SslMode::Require } else { SslMode::Disable });
-    Ok(PostgresConfig { url: Box::new(url), single, ca })
+        _ => return Err(bad_url("an unknown sslmode", "verify-full or disable")),
+    };
+    url.ssl_mode(if tls.is_some() { SslMode::Require } else { SslMode::Disable });
+    Ok((url, tls))
 }
 
 pub(super) fn uses_tcp(url: &Config) -> bool {
@@ -143,10 +136,15 @@ fn split_pairs(mut text: &str) -> Vec<&str> {
 mod tests {
     use super::*;
 
+    fn section(url: &str) -> PostgresConfig {
+        PostgresConfig { url: Some(url.to_owned()), ..PostgresConfig::default() }
+    }
+
     #[test]
     fn both_forms_give_their_tls_options_and_keep_the_password() {
         for text in [
-            "postgresql://u:a?sslmode=x'%20b@db/d?sslmode=verify-full&connect_timeout=1&sslrootcert=my%20ca",
+            "postgresql://u:a?sslmode=x'%20b@db/d?sslmode=verify-full&connect_timeout=1\
+             &sslrootcert=my%20ca",
             r"host=db sslmode = verify-full password='a?sslmode=x\' b' sslrootcert=my\ ca",
         ] {
             let (config, mode, root) = parse(text).expect(text);
@@ -167,7 +165,7 @@ mod tests {
             ("host=localhost sslmode=verify_full", false),
             ("host=localhost sslmode=disable sslrootcert=ca.pem", false),
         ] {
-            assert_eq!(configure(Some(url), None, false).is_ok(), is_allowed, "{url}");
+            assert_eq!(configure(&section(url)).is_ok(), is_allowed, "{url}");
         }
     }
 
@@ -181,10 +179,10 @@ mod tests {
             "host=localhost user= password=secret",
             "host=localhost password=a secret=b",
         ] {
-            let refused = configure(Some(url), None, false).expect_err(url);
+            let refused = configure(&section(url)).expect_err(url);
             assert!(!format!("{refused:?}").contains("secret"), "{refused}");
         }
-        let config = configure(Some("postgresql://u:secret@localhost/d"), None, false);
+        let config = configure(&section("postgresql://u:secret@localhost/d"));
         assert!(!format!("{:?}", config.expect("is valid")).contains("secret"));
     }
 }

@@ -1,9 +1,9 @@
-//! The marker: a second file that records the last commit, to detect a database that has lost
-//! commits.
+//! The commit marker: a second file that records the last commit, to detect a database that has
+//! lost commits.
 //!
 //! One bit in redb's file says which of its last two commits is the current one. If that bit flips,
-//! the store goes back by one commit. All checksums are still right, but a mark may have decreased.
-//! An old copy of the file has the same effect.
+//! the store goes back by one commit. All checksums are still right, but a high-water mark may have
+//! decreased. An old copy of the file has the same effect.
 //!
 //! So the store also writes the number of each commit to the marker, after the commit is durable
 //! and before its requests are answered. A database that is behind its marker is refused (F1). The
@@ -14,17 +14,14 @@
 //! harmless. A damaged marker is ignored and written anew.
 
 use std::fs::File;
-use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::io::{self, Read, Seek, Write};
 use std::path::Path;
 
 const MAGIC: [u8; 4] = *b"LHW2";
 const BYTES: usize = 24;
 
 #[derive(Debug)]
-pub(crate) struct CommitMarker {
-    file: File,
-    store: u64,
-}
+pub(super) struct CommitMarker(File);
 
 /// The content of a commit marker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,46 +36,38 @@ pub(crate) enum LastCommit {
 
 impl CommitMarker {
     /// Opens the file, locks it against other processes, and returns its content. Creates an empty
-    /// file if there is none. The caller must call [`Self::tells_of`] before it writes to the file.
+    /// file if there is none.
     ///
     /// # Errors
     /// `WouldBlock` if another process has locked the file.
-    pub(crate) fn open(path: &Path) -> io::Result<(Self, LastCommit)> {
-        let mut file = leasehold_disk::open_private(path)?;
+    pub(super) fn open(path: &Path) -> io::Result<(Self, LastCommit)> {
+        let file = leasehold_disk::open_private(path)?;
         file.try_lock()?;
-        let last_commit = read(&mut file)?;
-        Ok((Self { file, store: 0 }, last_commit))
+        read(&file).map(|last| (Self(file), last))
     }
 
-    /// Sets the id of the store whose commits are recorded.
-    pub(crate) fn tells_of(&mut self, store: u64) {
-        self.store = store;
-    }
-
-    /// Reads a commit marker without locking it.
-    pub(crate) fn read(path: &Path) -> io::Result<LastCommit> {
+    /// Reads a marker without locking it.
+    pub(super) fn read(path: &Path) -> io::Result<LastCommit> {
         match File::open(path) {
-            Ok(mut file) => read(&mut file),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(LastCommit::None),
-            Err(error) => Err(error),
+            file => read(&file?),
         }
     }
 
     /// Records the last durable commit, without a sync.
-    pub(crate) fn note(&mut self, commits: u64) -> io::Result<()> {
-        self.file.seek(SeekFrom::Start(0))?;
-        self.file.write_all(&encode(self.store, commits))
+    pub(super) fn record(&mut self, store: u64, commits: u64) -> io::Result<()> {
+        self.0.rewind()?;
+        self.0.write_all(&encode(store, commits))
     }
 
-    /// As [`Self::note`], but with a sync.
-    pub(crate) fn note_durably(&mut self, commits: u64) -> io::Result<()> {
-        self.note(commits)?;
-        self.file.set_len(BYTES as u64)?;
-        self.file.sync_all()
+    pub(super) fn record_durably(&mut self, store: u64, commits: u64) -> io::Result<()> {
+        self.record(store, commits)?;
+        self.0.set_len(BYTES as u64)?;
+        self.0.sync_all()
     }
 }
 
-fn read(file: &mut File) -> io::Result<LastCommit> {
+fn read(file: &File) -> io::Result<LastCommit> {
     let mut bytes = Vec::new();
     file.take(BYTES as u64 + 1).read_to_end(&mut bytes)?;
     Ok(decode(&bytes))
@@ -95,17 +84,12 @@ fn encode(store: u64, commits: u64) -> [u8; BYTES] {
 }
 
 fn decode(bytes: &[u8]) -> LastCommit {
-    if bytes.is_empty() {
-        return LastCommit::None;
-    }
-    let number = |at: usize| {
-        let bytes = bytes.get(at..)?.first_chunk::<8>()?;
-        Some(u64::from_le_bytes(*bytes))
-    };
+    let number = |at: usize| bytes.get(at..)?.first_chunk().copied().map(u64::from_le_bytes);
     match (number(8), number(16)) {
         (Some(store), Some(commits)) if encode(store, commits) == bytes => {
             LastCommit::At { store, commits }
         }
+        _ if bytes.is_empty() => LastCommit::None,
         _ => LastCommit::Unreadable,
     }
 }
@@ -115,20 +99,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_noted_last_is_read_back() {
+    fn what_was_recorded_last_is_read_back() {
         let dir = tempfile::tempdir().expect("a directory for the test");
         let path = dir.path().join("marker");
         let (mut marker, nothing) = CommitMarker::open(&path).expect("opens");
         assert_eq!(nothing, LastCommit::None);
-        marker.tells_of(5);
-        marker.note_durably(7).expect("writes");
-        marker.note(8).expect("writes");
-        let last_commit = LastCommit::At { store: 5, commits: 8 };
-        assert_eq!(CommitMarker::read(&path).expect("reads"), last_commit);
+        marker.record_durably(5, 7).expect("writes");
+        marker.record(5, 8).expect("writes");
+        let last = LastCommit::At { store: 5, commits: 8 };
+        assert_eq!(CommitMarker::read(&path).expect("reads"), last);
         let second = CommitMarker::open(&path).expect_err("is locked");
         assert_eq!(second.kind(), io::ErrorKind::WouldBlock);
         drop(marker);
-        assert_eq!(CommitMarker::open(&path).expect("opens").1, last_commit);
+        assert_eq!(CommitMarker::open(&path).expect("opens").1, last);
     }
 
     #[test]

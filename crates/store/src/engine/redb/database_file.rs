@@ -1,4 +1,5 @@
-//! The database's file. On a full disk its writes wait for space instead of failing: see [`Reserve`].
+//! The database's file. On a full disk its writes wait for space instead of failing: see
+//! [`Reserve`].
 
 use std::fs::OpenOptions;
 use std::io::{self, ErrorKind};
@@ -9,24 +10,24 @@ use std::sync::Arc;
 use redb::backends::FileBackend;
 use redb::{BackendError, DatabaseError, StorageBackend};
 
-use crate::engine::redb::reserve::Reserve;
+use super::reserve::Reserve;
 
 /// redb's own file backend, except that writes go through [`Reserve::write`].
 #[derive(Debug)]
-pub(crate) struct DatabaseFile {
+pub(super) struct DatabaseFile {
     file: FileBackend,
-    space: Arc<Reserve>,
+    reserve: Arc<Reserve>,
 }
 
 impl DatabaseFile {
     /// Opens an existing database. Refuses an empty file, because redb would silently create a new
     /// database in it.
-    pub(crate) fn open(path: &Path, space: Arc<Reserve>) -> Result<Self, DatabaseError> {
+    pub(super) fn open(path: &Path, reserve: Arc<Reserve>) -> Result<Self, DatabaseError> {
         let file = OpenOptions::new().read(true).write(true).open(path)?;
         if file.metadata()?.len() == 0 {
             return Err(io::Error::new(ErrorKind::InvalidData, "the file is empty").into());
         }
-        Ok(Self { file: FileBackend::new(file)?, space })
+        Ok(Self { file: FileBackend::new(file)?, reserve })
     }
 }
 
@@ -40,7 +41,7 @@ impl StorageBackend for DatabaseFile {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.space.write(|| self.file.set_len(len))
+        self.reserve.write(|| self.file.set_len(len))
     }
 
     fn sync_data(&self) -> io::Result<()> {
@@ -48,7 +49,7 @@ impl StorageBackend for DatabaseFile {
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.space.write(|| self.file.write(offset, data))
+        self.reserve.write(|| self.file.write(offset, data))
     }
 
     fn close(&self) -> io::Result<()> {

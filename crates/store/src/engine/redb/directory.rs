@@ -1,15 +1,11 @@
-//! The names of the files in the data directory.
+//! The files in the data directory.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-pub(crate) const DATABASE: &str = "store.redb";
-/// File name of the marker, which records the last commit.
-pub(crate) const COMMIT_MARKER: &str = "store.commit-marker";
-
 pub(crate) fn database(dir: &Path) -> PathBuf {
-    dir.join(DATABASE)
+    dir.join("store.redb")
 }
 
 /// The temporary path of a database that is being created.
@@ -18,16 +14,22 @@ pub(crate) fn unfinished(dir: &Path) -> PathBuf {
 }
 
 pub(crate) fn commit_marker(dir: &Path) -> PathBuf {
-    dir.join(COMMIT_MARKER)
+    dir.join("store.commit-marker")
 }
 
-/// The reserve: a file that only occupies disk space. If a commit finds the disk full, the store
-/// frees this space for it.
 pub(crate) fn reserve(dir: &Path) -> PathBuf {
     dir.join("store.reserve")
 }
 
+/// Deletes the unfinished database, if there is one.
+pub(super) fn discard_unfinished(dir: &Path) -> io::Result<()> {
+    match fs::remove_file(unfinished(dir)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}
+
 /// Makes the entries of a directory durable.
-pub(crate) fn sync(dir: &Path) -> io::Result<()> {
+pub(super) fn sync(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }

@@ -1,180 +1,160 @@
-//! Reads of the embedded engine. They run in parallel on blocking threads, a bounded number at a
-//! time, each on its own snapshot of the last durable commit.
+//! The engine "embedded": redb, in the data directory.
+//!
+//! * `writer` is the one thread that changes the database, through `storage` and `transaction`.
+//! * Reads run in parallel on blocking threads, each on its own `snapshot`.
+//! * `tables`, `commit_marker` and `directory` define the files. `open`, `verify` and `restore`
+//!   check and make them.
+//! * `reserve` keeps disk space, so that a full disk makes writes fail but does not stop the store.
 
 pub(crate) mod commit_marker;
-pub(crate) mod contents;
-pub(crate) mod database_file;
+mod database_file;
 pub(crate) mod directory;
 pub(crate) mod open;
 pub(crate) mod open_error;
-pub(crate) mod reserve;
+mod reserve;
 pub(crate) mod restore;
-pub(crate) mod setup;
 pub(crate) mod snapshot;
 pub(crate) mod storage;
 pub(crate) mod tables;
-pub(crate) mod transaction;
-pub(crate) mod usage;
+mod transaction;
+mod usage;
 pub(crate) mod verify;
-pub(crate) mod writer;
+mod writer;
 
 use std::sync::{Arc, Weak};
 
+use futures_util::stream::{StreamExt, try_unfold};
 use leasehold_api::Problem;
 use leasehold_limits::FairSemaphore;
 use leasehold_limits::table::STORE_READS_WAITING;
-use leasehold_types::{ClusterId, Fault, FencingToken, Source, with_causes};
+use leasehold_types::{Fault, Source};
 use redb::Database;
-use tracing::error;
 
-use crate::engine::health::Latch;
-use crate::engine::redb::reserve::Reserve;
-use crate::engine::redb::snapshot::Snapshot;
-use crate::engine::redb::storage::Storage;
+use crate::engine::health::Health;
+use crate::engine::queue::{self, Pending, StreamState};
+use crate::engine::{Backup, Counters, Engine, Lookup};
 use crate::execution::Execution;
 use crate::fault::StorageFault;
-use crate::rules::{Decision, Effect, Request, Rules, decide, pass_cluster};
-use crate::store::Read;
+use crate::rules::{Query, Request, WriteResult};
+use reserve::Reserve;
+use snapshot::Snapshot;
+use storage::Storage;
+use writer::Writer;
 
 /// Limit on concurrent reads of the database. A small number is enough, because most reads find
 /// their data in memory.
 const READS_MAX: usize = 16;
 
 #[derive(Debug)]
-pub(crate) struct Embedded {
+pub(crate) struct Redb {
+    store_id: u64,
+    resources_max: usize,
+    reserve: Arc<Reserve>,
+    queue: queue::Sender,
+    reader: Arc<Reader>,
+}
+
+impl Redb {
+    /// Starts the writer.
+    pub(crate) fn start(
+        storage: Storage,
+        queue_max: usize,
+        health: &Health,
+        execution: &Execution,
+    ) -> std::io::Result<Self> {
+        let Storage { store_id, resources_max, .. } = storage;
+        let reserve = storage.reserve.clone();
+        reserve.set_may_wait(matches!(execution, Execution::Threads));
+        let reader = Arc::new(Reader {
+            database: Arc::downgrade(&storage.database),
+            permits: FairSemaphore::new(READS_MAX, STORE_READS_WAITING),
+            health: health.clone(),
+            execution: execution.clone(),
+        });
+        let (queue, jobs) = queue::channel(queue_max, health);
+        Writer { storage, queue: jobs }.start(execution)?;
+        Ok(Self { store_id, resources_max, reserve, queue, reader })
+    }
+}
+
+#[tonic::async_trait]
+impl Engine for Redb {
+    fn database_id(&self) -> u64 {
+        self.store_id
+    }
+
+    async fn apply(&self, source: Source, request: Request) -> Result<WriteResult, Problem> {
+        self.reserve.check()?;
+        self.queue.call(source, request)?.outcome().await
+    }
+
+    async fn enqueue(
+        &self,
+        source: Source,
+        request: Request,
+        stream: &Arc<StreamState>,
+    ) -> Result<Pending, Problem> {
+        Ok(self.queue.stream(source, request, stream).await?)
+    }
+
+    async fn read(&self, source: Source, query: Arc<Query>) -> Result<Lookup, Problem> {
+        let resources_max = self.resources_max;
+        let read = move |database: &_| Snapshot::take(database)?.look_up(&query, resources_max);
+        Ok(self.reader.run(source, read).await??)
+    }
+
+    async fn counters(&self, source: Source) -> Result<Counters, Fault> {
+        self.reader.run(source, |database| Snapshot::take(database)?.counters()).await
+    }
+
+    async fn backup(&self, source: Source) -> Result<Option<Backup>, Fault> {
+        let snapshot = Arc::new(self.reader.run(source, Snapshot::take).await?);
+        let reader = self.reader.clone();
+        // The state is the resource and key after which the next part begins; `None` at the end.
+        let parts = try_unfold(Some((String::new(), String::new())), move |after| {
+            let (reader, snapshot) = (reader.clone(), snapshot.clone());
+            async move {
+                let Some(after) = after else { return Ok(None) };
+                let part = reader.run(source, move |_| snapshot.part(&after)).await?;
+                let last = part.entries.last().map(|(of, entry)| (of.clone(), entry.key.clone()));
+                Ok(Some((part, last)))
+            }
+        });
+        Ok(Some(parts.boxed()))
+    }
+
+    async fn stop(&self) {
+        self.reader.permits.close().await;
+        self.reserve.set_may_wait(false);
+        self.queue.close().await;
+    }
+}
+
+#[derive(Debug)]
+struct Reader {
     database: Weak<Database>,
-    rules: Rules,
-    pub(crate) space: Arc<Reserve>,
-    turns: FairSemaphore,
-    latch: Latch,
+    permits: FairSemaphore,
+    health: Health,
     execution: Execution,
 }
 
-impl Embedded {
-    pub(crate) fn new(storage: &Storage, latch: Latch, execution: Execution) -> Self {
-        let space = storage.space().clone();
-        space.set_may_wait(matches!(execution, Execution::Threads));
-        let database = Arc::downgrade(storage.database());
-        let turns = FairSemaphore::new(READS_MAX, STORE_READS_WAITING);
-        Self { database, rules: storage.rules(), space, turns, latch, execution }
-    }
-
-    /// All data as it is now. Later writes do not change it.
-    ///
-    /// # Errors
-    /// Any fault.
-    pub(crate) async fn snapshot(&self, source: Source) -> Result<Snapshot, Fault> {
-        self.on_database(source, Snapshot::take).await
-    }
-
-    /// Reads the newest data.
-    pub(crate) async fn read<T: Send + 'static>(
-        &self,
-        source: Source,
-        read: impl FnOnce(&Snapshot) -> Result<T, StorageFault> + Send + 'static,
-    ) -> Result<T, Fault> {
-        self.on_database(source, |database| read(&Snapshot::take(database)?)).await
-    }
-
-    pub(crate) async fn look<T: Send + 'static>(
-        &self,
-        source: Source,
-        guard: Guard,
-        find: impl FnOnce(&Snapshot) -> Result<T, StorageFault> + Send + 'static,
-    ) -> Result<Lookup<T>, Fault> {
-        let rules = self.rules;
-        self.read(source, move |snapshot| guard.look(rules, snapshot, find)).await
-    }
-
-    /// Runs one read. If the disk fails, closes the [`Latch`], which stops the store.
-    pub(crate) async fn on_database<T: Send + 'static>(
+impl Reader {
+    /// Runs one read. If it fails, the store stops.
+    async fn run<T: Send + 'static>(
         &self,
         source: Source,
         read: impl FnOnce(&Database) -> Result<T, StorageFault> + Send + 'static,
     ) -> Result<T, Fault> {
-        if let Some(fault) = self.latch.fault() {
-            return Err(fault);
-        }
-        let turn = self.turns.acquire(source).await.map_err(|fault| match fault {
-            Fault::ShuttingDown => self.gone(),
-            full => full,
-        })?;
-        let (database, latch) = (self.database.clone(), self.latch.clone());
+        self.health.check()?;
+        let permit = self.permits.acquire(source).await?;
+        let (database, health) = (self.database.clone(), self.health.clone());
         let done = self.execution.run(move || {
-            let result = match database.upgrade() {
-                Some(database) => read(&database),
-                None => return Err(latch.fault().unwrap_or(Fault::ShuttingDown)),
-            };
-            // Drop the permit last. `Keeper::stop` waits for all permits, because the database can
-            // be closed only when no read uses it.
-            drop(turn);
-            result.map_err(|fault| {
-                let why = with_causes(&fault);
-                error!(why, "the disk failed: the store is stopping");
-                latch.close(why);
-                fault.to_fault()
-            })
+            // Dropped last: a stop waits for all permits, because the database can be closed only
+            // when no read uses it.
+            let _permit = permit;
+            let database = database.upgrade().ok_or_else(|| health.stopped())?;
+            read(&database).map_err(|fault| health.fail(&fault))
         });
-        done.await.unwrap_or_else(|_| {
-            self.latch.close(String::from("a read panicked"));
-            Err(self.gone())
-        })
-    }
-
-    fn gone(&self) -> Fault {
-        self.latch.fault().unwrap_or(Fault::ShuttingDown)
-    }
-
-    /// Waits until no read uses the database, and refuses new ones.
-    pub(crate) async fn close(&self) {
-        self.turns.close().await;
-        self.space.set_may_wait(false);
-    }
-}
-
-/// The part of a read request that is checked before anything is read.
-#[derive(Clone, Debug)]
-pub(crate) struct Guard {
-    pub(crate) resource: String,
-    pub(crate) token: Option<FencingToken>,
-    pub(crate) cluster_id: Option<ClusterId>,
-}
-
-pub(crate) enum Lookup<T> {
-    Found(Read<T>),
-    Refused(Problem),
-    /// The writer must first raise the mark with this request.
-    MarkIsBelow(Request),
-}
-
-impl Guard {
-    fn look<T>(
-        self,
-        rules: Rules,
-        snapshot: &Snapshot,
-        find: impl FnOnce(&Snapshot) -> Result<T, StorageFault>,
-    ) -> Result<Lookup<T>, StorageFault> {
-        let (metadata, record) = (snapshot.metadata()?, snapshot.record(&self.resource)?);
-        let Self { resource, token, cluster_id } = self;
-        match token {
-            None => {
-                if let Err(refusal) =
-                    pass_cluster(metadata.cluster_id.as_ref(), cluster_id.as_ref())
-                {
-                    return Ok(Lookup::Refused(refusal.into()));
-                }
-            }
-            Some(token) => {
-                let raise = Request::Raise { resource, token, cluster_id };
-                match decide(rules, &metadata, &record, &raise, |_| Ok(None))? {
-                    Decision::Answer(Err(refusal)) => return Ok(Lookup::Refused(refusal.into())),
-                    Decision::Effect(Effect { record: Some(_), .. }) => {
-                        return Ok(Lookup::MarkIsBelow(raise));
-                    }
-                    Decision::Answer(Ok(_)) | Decision::Effect(_) => {}
-                }
-            }
-        }
-        Ok(Lookup::Found(Read { found: find(snapshot)?, mark: record.mark }))
+        done.await.unwrap_or_else(|_| Err(self.health.fail(&StorageFault::Panicked)))
     }
 }

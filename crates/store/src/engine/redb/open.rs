@@ -1,135 +1,189 @@
-//! Opens a store: prepares the directory, then checks the database and its marker.
+//! Opens a store: prepares the directory, checks the database, and stores the configured floor and
+//! cluster id.
 
 use std::fs;
-use std::io;
+use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 
 use leasehold_disk::{make_directory, open_private};
+use leasehold_fence::Floor;
+use leasehold_types::ClusterId;
 use redb::backends::FileBackend;
-use redb::{Builder, Database};
-use tracing::info;
+use redb::{Database, ReadableDatabase};
+use tracing::warn;
 
-use crate::engine::redb::commit_marker::{CommitMarker, LastCommit};
-use crate::engine::redb::contents::broken_invariants;
-use crate::engine::redb::database_file::DatabaseFile;
-use crate::engine::redb::directory;
-use crate::engine::redb::open_error::{OpenError, from_database_error};
-use crate::engine::redb::reserve::Reserve;
-use crate::engine::redb::setup::{Options, first_transaction, refuse_if_behind};
-use crate::engine::redb::snapshot::Snapshot;
-use crate::engine::redb::storage::Storage;
-use crate::rules::Rules;
+use super::commit_marker::{CommitMarker, LastCommit};
+use super::database_file::DatabaseFile;
+use super::directory;
+use super::open_error::OpenError;
+use super::reserve::Reserve;
+use super::storage::{Storage, commit};
+use super::tables::{Tables, number, read_number, rows_of};
+use super::usage::Usage;
+use super::verify::{builder, check, check_last_commit};
+use crate::fault::StorageFault;
 
-/// Size of the database's page cache. It can be small, because the kernel caches the same pages.
-const CACHE_BYTES: usize = 128 << 20;
+/// The settings of [`crate::Config`] that only this engine uses.
+#[derive(Clone, Debug)]
+pub(crate) struct Options {
+    pub(crate) floor: Floor,
+    pub(crate) cluster_id: Option<ClusterId>,
+    pub(crate) resources_max: usize,
+    pub(crate) bytes_per_client_max: Option<usize>,
+    pub(crate) verify: bool,
+}
+
+impl Options {
+    /// Refuses a database that belongs to another cluster than the configured one.
+    pub(super) fn check_cluster(
+        &self,
+        path: &Path,
+        pinned: Option<ClusterId>,
+    ) -> Result<(), OpenError> {
+        match (self.cluster_id.clone(), pinned) {
+            (Some(configured), Some(pinned)) if configured != pinned => {
+                Err(OpenError::WrongCluster { path: path.to_owned(), configured, pinned })
+            }
+            _ => Ok(()),
+        }
+    }
+}
 
 /// Opens the store in a directory. Creates both if they are missing.
 pub(crate) fn open_directory(dir: &Path, options: &Options) -> Result<Storage, OpenError> {
-    let at_directory = |source| OpenError::Directory { path: dir.to_owned(), source };
-    make_directory(dir).map_err(at_directory)?;
-    let path = directory::database(dir);
-    let space = Arc::new(Reserve::open(dir).map_err(at_directory)?);
-    let (mut marker, last_commit) = open_marker(dir)?;
+    let (path, at_directory) = (directory::database(dir), OpenError::directory(dir));
+    let (marker, last) = lock_directory(dir)?;
+    let reserve = Arc::new(Reserve::open(dir).map_err(at_directory)?);
     if !path.try_exists().map_err(at_directory)? {
-        refuse_if_behind(&path, None, 0, last_commit)?;
-        make_database(dir)?;
+        check_last_commit(&path, None, 0, last)?;
+        finish_database(dir, begin_database(dir)?)?;
     }
-    let database = DatabaseFile::open(&path, space.clone())
+    let database = DatabaseFile::open(&path, reserve.clone())
         .and_then(|file| builder(options.verify).create_with_backend(file))
-        .map_err(|error| from_database_error(error, &path))?;
-    let mut storage = prepare(database, &path, options, last_commit, space.clone())?;
+        .map_err(OpenError::database(&path))?;
+    let mut storage = prepare(database, &path, options, last, reserve)?;
     // Reserves disk space now, so that the first write need not wait for it. On a full disk the
     // store still opens, and refuses writes.
-    let _full = space.hold(0);
-    marker.tells_of(storage.store_id());
-    space.write(|| marker.note_durably(storage.commits())).map_err(at_directory)?;
-    storage.set_marker(marker);
-    // Without this sync, a power cut could remove the new files from the directory.
-    directory::sync(dir).map_err(at_directory)?;
+    let _has_room = storage.reserve.hold(0);
+    storage.marker = Some(marker);
+    // Without the second sync, a power cut could remove the new files from the directory.
+    storage.sync_marker().and_then(|()| directory::sync(dir)).map_err(at_directory)?;
     Ok(storage)
 }
 
-/// Opens the commit marker. Its lock keeps other processes away from the directory.
-pub(crate) fn open_marker(dir: &Path) -> Result<(CommitMarker, LastCommit), OpenError> {
-    CommitMarker::open(&directory::commit_marker(dir)).map_err(|source| match source.kind() {
-        io::ErrorKind::WouldBlock => OpenError::InUse { path: directory::database(dir) },
+/// Opens a store on any redb backend, without a commit marker and a reserve.
+pub(crate) fn open_backend(
+    backend: impl redb::StorageBackend,
+    options: &Options,
+    last: LastCommit,
+) -> Result<Storage, OpenError> {
+    let path = Path::new("(a backend)");
+    let database = builder(options.verify).create_with_backend(backend);
+    prepare(database.map_err(OpenError::database(path))?, path, options, last, Arc::default())
+}
+
+/// Creates the directory if it is missing, and opens the commit marker. The marker's lock keeps
+/// other processes away.
+pub(super) fn lock_directory(dir: &Path) -> Result<(CommitMarker, LastCommit), OpenError> {
+    let opened =
+        make_directory(dir).and_then(|()| CommitMarker::open(&directory::commit_marker(dir)));
+    opened.map_err(|source| match source.kind() {
+        ErrorKind::WouldBlock => OpenError::InUse { path: directory::database(dir) },
         _ => OpenError::Directory { path: dir.to_owned(), source },
     })
 }
 
-fn make_database(dir: &Path) -> Result<(), OpenError> {
-    finish_database(dir, begin_database(dir)?)
-}
-
 /// Creates an empty database under a temporary name, in place of an earlier unfinished one. A power
 /// cut would otherwise leave a partial file, which redb cannot open.
-pub(crate) fn begin_database(dir: &Path) -> Result<Database, OpenError> {
+pub(super) fn begin_database(dir: &Path) -> Result<Database, OpenError> {
     let unfinished = directory::unfinished(dir);
-    let file = discard_unfinished(dir).and_then(|()| open_private(&unfinished));
-    let file = file.map_err(|source| OpenError::Directory { path: dir.to_owned(), source })?;
-    FileBackend::new(file)
+    let file = directory::discard_unfinished(dir).and_then(|()| open_private(&unfinished));
+    FileBackend::new(file.map_err(OpenError::directory(dir))?)
         .and_then(|file| builder(false).create_with_backend(file))
-        .map_err(|error| from_database_error(error, &unfinished))
-}
-
-/// Deletes the unfinished database, if there is one.
-pub(crate) fn discard_unfinished(dir: &Path) -> io::Result<()> {
-    match fs::remove_file(directory::unfinished(dir)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed,
-    }
+        .map_err(OpenError::database(&unfinished))
 }
 
 /// Gives a complete database its name.
-pub(crate) fn finish_database(dir: &Path, database: Database) -> Result<(), OpenError> {
+pub(super) fn finish_database(dir: &Path, database: Database) -> Result<(), OpenError> {
     let unfinished = directory::unfinished(dir);
-    database.close().map_err(|error| from_database_error(error, &unfinished))?;
+    database.close().map_err(OpenError::database(&unfinished))?;
     let renamed = fs::rename(&unfinished, directory::database(dir));
-    let at_directory = |source| OpenError::Directory { path: dir.to_owned(), source };
-    renamed.and_then(|()| directory::sync(dir)).map_err(at_directory)
+    renamed.and_then(|()| directory::sync(dir)).map_err(OpenError::directory(dir))
 }
 
-/// Opens a store on any redb backend, without a commit marker that records its commits.
-pub(crate) fn open_backend(
-    backend: impl redb::StorageBackend,
-    options: &Options,
-    last_commit: LastCommit,
-) -> Result<Storage, OpenError> {
-    let path = Path::new("(a backend)");
-    let database = builder(options.verify)
-        .create_with_backend(backend)
-        .map_err(|error| from_database_error(error, path))?;
-    prepare(database, path, options, last_commit, Arc::new(Reserve::unbounded()))
-}
-
-pub(crate) fn builder(verify: bool) -> Builder {
-    let mut builder = Database::builder();
-    builder.set_cache_size(CACHE_BYTES).set_check_integrity_on_open(verify);
-    builder.set_repair_callback(|session| {
-        info!(progress = session.progress(), "reading the whole database to check it");
-    });
-    builder
-}
-
+/// All checks come before the first transaction, so that a refused start changes nothing.
 fn prepare(
     database: Database,
     path: &Path,
     options: &Options,
-    last_commit: LastCommit,
-    space: Arc<Reserve>,
+    last: LastCommit,
+    reserve: Arc<Reserve>,
 ) -> Result<Storage, OpenError> {
-    let usage = first_transaction(&database, path, options, last_commit)?;
-    let rules = Rules { resources_max: options.resources_max };
-    let at_path = |source| OpenError::storage(source, path);
-    let snapshot = Snapshot::take(&database).map_err(at_path)?;
-    if options.verify {
-        let broken = broken_invariants(&snapshot).map_err(at_path)?;
-        if !broken.is_empty() {
-            return Err(OpenError::Damaged { path: path.to_owned(), broken });
-        }
+    let at_path = OpenError::database(path);
+    let (store_id, commits) = if is_empty(&database).map_err(at_path)? {
+        check_last_commit(path, None, 0, last)?;
+        (getrandom::u64().map_err(StorageFault::Random).map_err(at_path)?, 1)
+    } else {
+        let counters = check(&database, path, last, options.verify)?;
+        options.check_cluster(path, counters.cluster_id)?;
+        (counters.store_id, counters.commits.saturating_add(1))
+    };
+    let numbers = [(number::STORE_ID, store_id), (number::COMMITS, commits)];
+    let usage = first_transaction(&database, options, &numbers).map_err(at_path)?;
+    let (database, resources_max) = (Arc::new(database), options.resources_max);
+    Ok(Storage { database, store_id, commits, reserve, resources_max, marker: None, usage })
+}
+
+fn is_empty(database: &Database) -> Result<bool, StorageFault> {
+    Ok(database.begin_read()?.list_tables()?.next().is_none())
+}
+
+fn first_transaction(
+    database: &Database,
+    options: &Options,
+    numbers: &[(&str, u64)],
+) -> Result<Option<Usage>, StorageFault> {
+    let txn = database.begin_write()?;
+    let mut tables = Tables::open(&txn)?;
+    tables.set(numbers, options.cluster_id.as_ref())?;
+    raise_floor(tables, options.floor)?;
+    let usage = Usage::open(&txn, options.bytes_per_client_max)?;
+    commit(txn).map(|()| usage)
+}
+
+/// Raises the stored floor. A smaller setting does not lower it.
+///
+/// High-water marks below the floor are deleted, because the floor refuses every token that they
+/// would refuse. A resource with keys keeps its mark, because the store counts resources by their
+/// marks.
+fn raise_floor(tables: Tables<'_>, configured: Floor) -> Result<(), StorageFault> {
+    let Tables { mut numbers, mut marks, values, .. } = tables;
+    let stored = Floor::new(read_number(&numbers, number::FLOOR)?);
+    if configured < stored && configured != Floor::NONE {
+        warn!(
+            %configured, %stored,
+            "the setting `floor` is ignored, because the stored floor is higher"
+        );
     }
-    let counters = snapshot.counters().map_err(at_path)?;
-    drop(snapshot);
-    Ok(Storage::new(Arc::new(database), rules, counters.store_id, counters.commits, space, usage))
+    let floor = stored.raised_to(configured).get();
+    if floor == read_number(&numbers, number::TIDIED_FLOOR)? {
+        return Ok(());
+    }
+    numbers.insert(number::FLOOR, floor)?;
+    numbers.insert(number::TIDIED_FLOOR, floor)?;
+    let has_keys = |resource: &str| Ok(rows_of(&values, resource)?.next().transpose()?.is_some());
+    let mut failed = None;
+    // So that no version comes back of a resource whose mark is deleted.
+    let mut first_revision = read_number(&numbers, number::FIRST_REVISION)?;
+    marks.retain(|resource, (token, _, revision, _)| {
+        let stays =
+            token >= floor || has_keys(resource).map_err(|fault| failed = Some(fault)) != Ok(false);
+        if !stays {
+            first_revision = first_revision.max(revision);
+        }
+        stays
+    })?;
+    numbers.insert(number::FIRST_REVISION, first_revision)?;
+    failed.map_or(Ok(()), Err)
 }

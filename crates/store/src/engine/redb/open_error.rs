@@ -1,158 +1,80 @@
-//! Errors on opening a store.
+//! Errors on opening the data directory.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use leasehold_types::ClusterId;
-use redb::DatabaseError;
 
-use crate::config::{Config, Engine};
-use crate::engine::redb::tables::FORMAT;
+use super::tables::FORMAT;
+use crate::engine::USE_DATABASE_TOOLS;
 use crate::fault::StorageFault;
 
 /// The advice for a damaged database. Only a backup helps, because the store has no replica.
-const ADVICE: &str = "move the files out of the data directory, and make a new store from a backup with `leasehold data \
-                      restore`, which sets a new floor";
+const ADVICE: &str = "move the files out of the data directory, and make a new store from a \
+                      backup with `leasehold data restore`, which sets a new floor";
 
 /// Why a store cannot be opened, or did not pass [`crate::verify()`]. No stored data was changed.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
+#[expect(missing_docs, reason = "the message of each variant explains it")]
 pub enum OpenError {
-    /// The directory cannot be created, opened or synced.
-    #[error("the data directory {} cannot be used", .path.display())]
-    Directory {
-        /// The directory.
-        path: PathBuf,
-        /// The system's error.
-        source: io::Error,
-    },
-    /// Another process has the store open.
-    #[error("{} is in use by another process; stop that process first", .path.display())]
-    InUse {
-        /// The database file.
-        path: PathBuf,
-    },
-    /// The command works only with the engine "embedded".
-    #[error(
-        "the data of this store is in PostgreSQL: use the tools of that database, such as pg_dump; after a restore, keep \
-         clients away until `select leasehold.raise_floor(TOKEN)` has run with a new token"
-    )]
+    #[error("the data directory {path} cannot be used")]
+    Directory { path: PathBuf, source: io::Error },
+    #[error("{path} is in use by another process; stop that process first")]
+    InUse { path: PathBuf },
+    #[error("{USE_DATABASE_TOOLS}")]
     NotEmbedded,
-    /// There is no database to verify.
-    #[error("the database {} does not exist; check `data_dir`", .path.display())]
-    Missing {
-        /// The database file.
-        path: PathBuf,
-    },
-    /// The file was made by a later version of this program.
+    #[error("the database {path} does not exist; check `data_dir`")]
+    Missing { path: PathBuf },
     #[error(
-        "{} has format {found}, but this program reads only format {FORMAT}: use the version that made it. To move the data to \
-         another version, use `leasehold data backup` and `restore`. If no other version ever ran here, the file is damaged: \
-         {ADVICE}", .path.display()
+        "{path} has format {found}, but this program reads only format {FORMAT}: use the version \
+         that made it. To move the data to another version, use `leasehold data backup` and \
+         `restore`. If no other version ever ran here, the file is damaged: {ADVICE}"
     )]
-    Format {
-        /// The database file.
-        path: PathBuf,
-        /// The format it has.
-        found: u64,
-    },
-    /// The file is a database, but not a store.
-    #[error("{} is not the database of a store; {ADVICE}", .path.display())]
-    NotAStore {
-        /// The database file.
-        path: PathBuf,
-    },
-    /// The directory belongs to another lease cluster than the configured one.
+    Format { path: PathBuf, found: u64 },
+    #[error("{path} is not the database of a store; {ADVICE}")]
+    NotAStore { path: PathBuf },
     #[error(
-        "cluster_id: {configured:?} is not allowed: {} belongs to cluster {pinned:?}; use that id or \
-         another `data_dir`", .path.display()
+        "cluster_id: {configured:?} is not allowed: {path} belongs to cluster {pinned:?}; use that \
+         id or another `data_dir`"
     )]
-    WrongCluster {
-        /// The database file.
-        path: PathBuf,
-        /// The configured cluster.
-        configured: ClusterId,
-        /// The stored cluster.
-        pinned: ClusterId,
-    },
-    /// The database lacks commits that the commit marker records: it is damaged, or an old copy.
+    WrongCluster { path: PathBuf, configured: ClusterId, pinned: ClusterId },
     #[error(
-        "{} ends at commit {found}, but it had reached commit {answered}: it is missing, damaged or \
-         an old copy. To use it anyway, set `floor` above every token issued so far and delete {}",
-        .path.display(), .marker.display()
+        "{path} ends at commit {found}, but it had reached commit {answered}: it is missing, \
+         damaged or an old copy. To use it anyway, set `floor` above every token issued so far and \
+         delete {marker}"
     )]
-    Behind {
-        /// The database file.
-        path: PathBuf,
-        /// The file that records the last commit.
-        marker: PathBuf,
-        /// The last commit in the database.
-        found: u64,
-        /// The last commit recorded in the commit marker.
-        answered: u64,
-    },
-    /// The database and its commit marker, which records the last commit, belong to different
-    /// stores. So one of them was replaced.
+    Behind { path: PathBuf, marker: PathBuf, found: u64, answered: u64 },
     #[error(
-        "{} and {} belong to different stores, so one of them was replaced; {ADVICE}",
-        .path.display(), .marker.display()
+        "{path} and {marker} belong to different stores, so one of them was replaced; {ADVICE}"
     )]
-    OtherStore {
-        /// The database file.
-        path: PathBuf,
-        /// The file that records the last commit.
-        marker: PathBuf,
-    },
-    /// Rows of the database are inconsistent.
-    #[error("{} is damaged: {}; {ADVICE}", .path.display(), .broken.join("; "))]
-    Damaged {
-        /// The database file.
-        path: PathBuf,
-        /// A description of each violated invariant.
-        broken: Vec<String>,
-    },
-    /// The disk is full, and the store must write to the database when it starts.
+    OtherStore { path: PathBuf, marker: PathBuf },
+    /// `broken` describes each violated invariant.
+    #[error("{path} is damaged: {}; {ADVICE}", .broken.join("; "))]
+    Damaged { path: PathBuf, broken: Vec<String> },
     #[error(
-        "the disk is full, but the store cannot start without writing to {} (free 4 MiB there)",
-        .path.display()
+        "the disk is full, but the store cannot start without writing to {path} (free 4 MiB there)"
     )]
-    DiskFull {
-        /// The database file.
-        path: PathBuf,
-        /// What failed.
-        source: StorageFault,
-    },
-    /// The PostgreSQL database cannot be used.
-    #[cfg(feature = "postgres")]
-    #[error(transparent)]
-    Postgres(#[from] crate::engine::postgres::OpenError),
-    /// The database could not read, write or sync.
-    #[error("the database {} cannot be used (if it is damaged, {ADVICE})", .path.display())]
-    Storage {
-        /// The database file.
-        path: PathBuf,
-        /// What failed.
-        source: StorageFault,
-    },
+    DiskFull { path: PathBuf, source: StorageFault },
+    #[error("the database {path} cannot be used (if it is damaged, {ADVICE})")]
+    Storage { path: PathBuf, source: StorageFault },
 }
 
 impl OpenError {
-    pub(crate) fn unless_embedded(config: &Config) -> Result<(), Self> {
-        if config.engine == Engine::Embedded { Ok(()) } else { Err(Self::NotEmbedded) }
+    /// Converts errors of the directory `dir`.
+    pub(crate) fn directory(dir: &Path) -> impl Fn(io::Error) -> Self + Copy {
+        |source| Self::Directory { path: dir.to_owned(), source }
     }
 
-    pub(crate) fn storage(source: StorageFault, path: &Path) -> Self {
-        let path = path.to_owned();
-        match source.is_about_space() {
-            true => Self::DiskFull { path, source },
-            false => Self::Storage { path, source },
+    /// Converts errors of the database at `path`.
+    pub(super) fn database<E: Into<StorageFault>>(path: &Path) -> impl Fn(E) -> Self + Copy {
+        |error| match (error.into(), path.to_owned()) {
+            (StorageFault::Database(error), path)
+                if matches!(*error, redb::Error::DatabaseAlreadyOpen) =>
+            {
+                Self::InUse { path }
+            }
+            (source, path) if source.is_disk_full() => Self::DiskFull { path, source },
+            (source, path) => Self::Storage { path, source },
         }
-    }
-}
-
-pub(crate) fn from_database_error(error: DatabaseError, path: &Path) -> OpenError {
-    match error {
-        DatabaseError::DatabaseAlreadyOpen => OpenError::InUse { path: path.to_owned() },
-        error => OpenError::storage(error.into(), path),
     }
 }

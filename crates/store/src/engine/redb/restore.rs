@@ -1,21 +1,18 @@
 //! Makes a new store from a backup.
 
-use std::fs::File;
-use std::io::BufReader;
 use std::path::{Path, PathBuf};
 
 use leasehold_api::pb::store::v1 as pb;
-use leasehold_disk::make_directory;
 use leasehold_types::{ClusterId, FencingToken};
 use redb::{Database, Durability, ReadableTable};
 
+use super::directory;
+use super::open::{Options, begin_database, finish_database, lock_directory};
+use super::open_error::OpenError;
+use super::storage::commit;
+use super::tables::{Tables, number};
 use crate::backup_file::{BackupReader, BadBackup};
-use crate::config::Config;
-use crate::engine::redb::directory;
-use crate::engine::redb::open::{begin_database, discard_unfinished, finish_database, open_marker};
-use crate::engine::redb::open_error::OpenError;
-use crate::engine::redb::storage::commit;
-use crate::engine::redb::tables::{FORMAT, MARKS, NAMES, NUMBERS, VALUES, name, number};
+use crate::engine::AnyError;
 use crate::fault::StorageFault;
 use crate::rules::answer::StoredAnswer;
 
@@ -30,80 +27,47 @@ const REVISIONS_SKIPPED_AT_RANDOM: u64 = 1 << 44;
 /// Why a backup was not restored. The data directory holds no store then, unless it held one
 /// before.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
+#[expect(missing_docs, reason = "the message of each variant explains it")]
 pub enum RestoreError {
-    /// The file is not a whole backup.
-    #[error("{} cannot be restored", .path.display())]
-    Backup {
-        /// The file.
-        path: PathBuf,
-        /// What is wrong with it.
-        #[source]
-        source: Box<dyn std::error::Error + Send + Sync>,
-    },
-    /// There is a store in the data directory.
-    #[error("{} is a store already; to replace it, move the files out of its data directory first", .path.display())]
-    NotEmpty {
-        /// The database file.
-        path: PathBuf,
-    },
-    /// The floor would accept tokens that were issued before the backup.
+    #[error("{path} cannot be restored")]
+    Backup { path: PathBuf, source: AnyError },
     #[error(
-        "floor: {floor} is not allowed; it must be above every token issued so far, and {highest} is in the backup"
+        "{path} is a store already; to replace it, move the files out of its data directory first"
     )]
-    Floor {
-        /// The floor asked for.
-        floor: FencingToken,
-        /// The largest token that the store had seen, or refused because of its floor.
-        highest: u64,
-    },
-    /// The data directory cannot be used.
+    NotEmpty { path: PathBuf },
+    /// `highest` is the largest token that the store had seen, or refused because of its floor.
+    #[error(
+        "floor: {floor} is not allowed; it must be above every token issued so far, and {highest} \
+         is in the backup"
+    )]
+    Floor { floor: FencingToken, highest: u64 },
     #[error(transparent)]
     Open(#[from] OpenError),
 }
 
-/// Makes a store in the configured data directory, with all values of the backup. The store refuses
-/// all tokens below `floor`, which must be above every token issued so far. It belongs to
-/// `cluster_id`, or to the first cluster that a request names. Returns the number of keys.
-///
-/// # Errors
-/// [`RestoreError`].
-pub fn restore(
-    config: &Config,
+/// See [`crate::restore()`].
+pub(crate) fn restore_directory(
+    dir: &Path,
+    options: &Options,
     backup: &Path,
     floor: FencingToken,
     cluster_id: Option<&ClusterId>,
 ) -> Result<u64, RestoreError> {
-    let bad = |source: BadBackup| bad_backup(backup, source);
-    let file = File::open(backup).map_err(|error| bad(BadBackup::Read(error)))?;
-    let mut parts = BackupReader::new(BufReader::new(file)).map_err(bad)?;
-
-    OpenError::unless_embedded(config)?;
-    let dir = &config.data_dir;
-    let at_directory = |source| OpenError::Directory { path: dir.clone(), source };
-    make_directory(dir).map_err(at_directory)?;
-    let path = directory::database(dir);
-    let (mut marker, _) = open_marker(dir)?;
+    let bad = |why: BadBackup| RestoreError::Backup { path: backup.to_owned(), source: why.into() };
+    let mut parts = BackupReader::open(backup).map_err(bad)?;
+    let (path, unfinished) = (directory::database(dir), directory::unfinished(dir));
+    let (at_directory, at_path) = (OpenError::directory(dir), OpenError::database(&unfinished));
+    let (mut marker, _) = lock_directory(dir)?;
     if path.try_exists().map_err(at_directory)? {
         return Err(RestoreError::NotEmpty { path });
     }
-    if let (Some(configured), Some(pinned)) = (config.cluster_id.as_ref(), cluster_id)
-        && configured != pinned
-    {
-        let (configured, pinned) = (configured.clone(), pinned.clone());
-        return Err(OpenError::WrongCluster { path, configured, pinned }.into());
-    }
-    let unfinished = directory::unfinished(dir);
-    let at_path = |source: StorageFault| OpenError::storage(source, &unfinished);
+    options.check_cluster(&path, cluster_id.cloned())?;
+    let store_id = getrandom::u64().map_err(StorageFault::Random).map_err(at_path)?;
     // Until the database is there, this keeps the store from starting with nothing, and without a
     // floor.
-    let store_id = getrandom::u64().map_err(|error| at_path(StorageFault::Random(error)))?;
-    marker.tells_of(store_id);
-    marker.note_durably(1).map_err(at_directory)?;
-    directory::sync(dir).map_err(at_directory)?;
-    let _unfinished = Unfinished(dir);
-    let database = begin_database(dir)?;
-    let mut keys = 0;
+    marker.record_durably(store_id, 1).and_then(|()| directory::sync(dir)).map_err(at_directory)?;
+    let _cleanup = Cleanup(dir);
+    let (database, mut keys) = (begin_database(dir)?, 0);
     let end = loop {
         let pb::BackupResponse { entries, end } = parts.next().map_err(bad)?;
         if let Some(end) = end {
@@ -113,8 +77,7 @@ pub fn restore(
         store_entries(&database, entries).map_err(at_path)?;
     };
     if keys != end.keys {
-        let why = format!("it has {keys} keys, but says that they are {}", end.keys);
-        return Err(bad_backup(backup, why));
+        return Err(bad(BadBackup::KeyCount { found: keys, expected: end.keys }));
     }
     let highest = end.highest_token.max(end.floor.saturating_sub(1));
     if floor.get() <= highest {
@@ -123,7 +86,6 @@ pub fn restore(
     let skipped = REVISIONS_SKIPPED + store_id % REVISIONS_SKIPPED_AT_RANDOM;
     let first_revision = end.revision.saturating_add(skipped);
     let numbers = [
-        (number::FORMAT, FORMAT),
         (number::STORE_ID, store_id),
         (number::COMMITS, 1),
         (number::REVISION, first_revision),
@@ -131,66 +93,41 @@ pub fn restore(
         (number::HIGHEST_TOKEN, end.highest_token),
         (number::FLOOR, floor.get()),
     ];
-    finish(&database, &numbers, cluster_id).map_err(at_path)?;
+    let committed = database.begin_write().map_err(StorageFault::from).and_then(|txn| {
+        Tables::open(&txn)?.set(&numbers, cluster_id)?;
+        commit(txn)
+    });
+    committed.map_err(at_path)?;
     finish_database(dir, database)?;
     Ok(keys)
 }
 
 /// Deletes the unfinished database of a failed restore when it is dropped.
-struct Unfinished<'a>(&'a Path);
+struct Cleanup<'a>(&'a Path);
 
-impl Drop for Unfinished<'_> {
+impl Drop for Cleanup<'_> {
     fn drop(&mut self) {
-        if let Err(error) = discard_unfinished(self.0) {
+        if let Err(error) = directory::discard_unfinished(self.0) {
             tracing::warn!(%error, "the unfinished database cannot be deleted");
         }
     }
 }
 
-fn bad_backup(
-    path: &Path,
-    source: impl Into<Box<dyn std::error::Error + Send + Sync>>,
-) -> RestoreError {
-    RestoreError::Backup { path: path.to_owned(), source: source.into() }
-}
-
-/// Stores values, and for each resource the mark of its newest one. The last transaction makes them
-/// durable.
+/// Stores values, and for each resource the high-water mark of its newest one. The last transaction
+/// makes them durable.
 fn store_entries(database: &Database, entries: Vec<pb::BackupEntry>) -> Result<(), StorageFault> {
     let mut txn = database.begin_write()?;
-    txn.set_durability(Durability::None)
-        .map_err(|error| StorageFault::Database(Box::new(error.into())))?;
-    {
-        let (mut marks, mut values) = (txn.open_table(MARKS)?, txn.open_table(VALUES)?);
-        let answer = StoredAnswer::Nothing.to_bytes();
-        for pb::BackupEntry { resource, entry } in entries {
-            let pb::Entry { key, value, version, token } = entry.unwrap_or_default();
-            let known = marks.get(resource.as_str())?.map(|row| (row.value().0, row.value().2));
-            let (highest, revision) = known.unwrap_or_default();
-            let row = (token.max(highest), 0, version.max(revision), &answer[..]);
-            marks.insert(resource.as_str(), row)?;
-            values.insert((resource.as_str(), key.as_str()), (version, token, &value[..]))?;
-        }
+    txn.set_durability(Durability::None)?;
+    let (mut tables, answer) = (Tables::open(&txn)?, StoredAnswer::Nothing.to_bytes());
+    for pb::BackupEntry { resource, entry } in entries {
+        let pb::Entry { key, value, version, token } = entry.unwrap_or_default();
+        let known = tables.marks.get(&*resource)?.map(|row| (row.value().0, row.value().2));
+        let (highest, revision) = known.unwrap_or_default();
+        tables
+            .marks
+            .insert(&*resource, (token.max(highest), 0, version.max(revision), &*answer))?;
+        tables.values.insert((&*resource, &*key), (version, token, &*value))?;
     }
+    drop(tables);
     Ok(txn.commit()?)
-}
-
-fn finish(
-    database: &Database,
-    counters: &[(&str, u64)],
-    cluster_id: Option<&ClusterId>,
-) -> Result<(), StorageFault> {
-    let txn = database.begin_write()?;
-    {
-        let (mut numbers, mut names) = (txn.open_table(NUMBERS)?, txn.open_table(NAMES)?);
-        // An empty backup has made no other table.
-        drop((txn.open_table(MARKS)?, txn.open_table(VALUES)?));
-        for (name, value) in counters {
-            numbers.insert(*name, *value)?;
-        }
-        if let Some(id) = cluster_id {
-            names.insert(name::CLUSTER_ID, id.as_str())?;
-        }
-    }
-    commit(txn)
 }

@@ -4,40 +4,42 @@
 //! |---|---|---|
 //! | `numbers` | a name of [`number`] | `u64` |
 //! | `names` | a name of [`name`] | text |
-//! | `marks` | resource | token, sequence, revision, the remembered answer (see [`crate::rules::answer`]) |
+//! | `marks` | resource | high-water mark (token, sequence), revision, stored answer |
 //! | `values` | resource, key | version, token, bytes |
-//! | `owners` | resource | the client that owns its data, and its bytes (only with a limit, see [`crate::engine::redb::usage`]) |
+//! | `owners` | resource | the client that owns its data, and its bytes (only with a limit) |
 //!
 //! `values` is sorted by resource, then by the bytes of the key, so that a list reads one range.
 //! Every resource with a key also has a mark, so `marks` has one row for each resource.
 
-use redb::TableDefinition;
+use leasehold_fence::{Floor, Mark};
+use leasehold_types::ClusterId;
+use redb::{Range, ReadableTable, Table, TableDefinition, WriteTransaction};
+
+use crate::engine::group::Base;
+use crate::fault::StorageFault;
+use crate::rules::mutations::ValueStat;
+use crate::rules::{Metadata, Record};
 
 /// The version of this layout. The store refuses to open a database with a later version.
 pub(crate) const FORMAT: u64 = 2;
 
-/// Token, sequence, revision and remembered answer, as stored.
 pub(crate) type MarkRow = (u64, u64, u64, &'static [u8]);
-
-/// Version, token and bytes, as stored.
+pub(crate) type ValueKey = (&'static str, &'static str);
 pub(crate) type ValueRow = (u64, u64, &'static [u8]);
-
-/// The owner's number and the bytes, as stored.
 pub(crate) type OwnerRow = (u64, u64);
 
 pub(crate) const NUMBERS: TableDefinition<&str, u64> = TableDefinition::new("numbers");
 pub(crate) const NAMES: TableDefinition<&str, &str> = TableDefinition::new("names");
 pub(crate) const MARKS: TableDefinition<&str, MarkRow> = TableDefinition::new("marks");
-pub(crate) const VALUES: TableDefinition<(&str, &str), ValueRow> = TableDefinition::new("values");
+pub(crate) const VALUES: TableDefinition<ValueKey, ValueRow> = TableDefinition::new("values");
 pub(crate) const OWNERS: TableDefinition<&str, OwnerRow> = TableDefinition::new("owners");
 
 /// Keys of the table `numbers`. A missing key counts as 0.
 pub(crate) mod number {
     pub(crate) const FORMAT: &str = "format";
-    /// A random id. The commit marker contains it too, so that the store notices a replaced
-    /// database.
+    /// A random id. The commit marker has it too, so that the store notices a replaced database.
     pub(crate) const STORE_ID: &str = "store_id";
-    /// Commits since the store was created. The commit marker contains this number too, so that the
+    /// Commits since the store was created. The commit marker has this number too, so that the
     /// store notices an old copy of the database.
     pub(crate) const COMMITS: &str = "commits";
     /// Accepted writes since the store was created.
@@ -58,4 +60,91 @@ pub(crate) mod number {
 pub(crate) mod name {
     /// The lease cluster that the store belongs to. Absent until one is known.
     pub(crate) const CLUSTER_ID: &str = "cluster_id";
+}
+
+/// The tables of a write transaction.
+pub(super) struct Tables<'txn> {
+    pub(super) numbers: Table<'txn, &'static str, u64>,
+    pub(super) names: Table<'txn, &'static str, &'static str>,
+    pub(super) marks: Table<'txn, &'static str, MarkRow>,
+    pub(super) values: Table<'txn, ValueKey, ValueRow>,
+}
+
+impl<'txn> Tables<'txn> {
+    /// Creates the tables that are missing.
+    pub(super) fn open(txn: &'txn WriteTransaction) -> Result<Self, StorageFault> {
+        let (numbers, names) = (txn.open_table(NUMBERS)?, txn.open_table(NAMES)?);
+        Ok(Self { numbers, names, marks: txn.open_table(MARKS)?, values: txn.open_table(VALUES)? })
+    }
+
+    /// Stores the format, these numbers and, if there is one, the cluster id.
+    pub(super) fn set(
+        &mut self,
+        numbers: &[(&str, u64)],
+        cluster_id: Option<&ClusterId>,
+    ) -> Result<(), StorageFault> {
+        for (name, value) in numbers.iter().chain(&[(number::FORMAT, FORMAT)]) {
+            self.numbers.insert(name, value)?;
+        }
+        if let Some(id) = cluster_id {
+            self.names.insert(name::CLUSTER_ID, id.as_str())?;
+        }
+        Ok(())
+    }
+}
+
+impl Base for Tables<'_> {
+    fn record(&self, resource: &str) -> Result<Record, StorageFault> {
+        read_record(&self.marks, resource)
+    }
+
+    fn stat(&self, resource: &str, key: &str) -> Result<Option<ValueStat>, StorageFault> {
+        Ok(self.values.get((resource, key))?.map(|row| {
+            let (version, _, bytes) = row.value();
+            ValueStat { version, bytes: bytes.len() as u64 }
+        }))
+    }
+}
+
+pub(super) fn read_metadata(
+    numbers: &impl ReadableTable<&'static str, u64>,
+    names: &impl ReadableTable<&'static str, &'static str>,
+    marks: &impl ReadableTable<&'static str, MarkRow>,
+) -> Result<Metadata, StorageFault> {
+    let cluster_id = names.get(name::CLUSTER_ID)?.map(|id| ClusterId::new(id.value()));
+    Ok(Metadata {
+        cluster_id: cluster_id.transpose().map_err(|bad| StorageFault::Damaged(bad.to_string()))?,
+        first_revision: read_number(numbers, number::FIRST_REVISION)?,
+        resources: marks.len()?,
+        floor: Floor::new(read_number(numbers, number::FLOOR)?),
+        resets: read_number(numbers, number::MARK_RESETS)?,
+    })
+}
+
+pub(super) fn read_number(
+    numbers: &impl ReadableTable<&'static str, u64>,
+    name: &str,
+) -> Result<u64, StorageFault> {
+    Ok(numbers.get(name)?.map_or(0, |value| value.value()))
+}
+
+pub(crate) fn read_record(
+    marks: &impl ReadableTable<&'static str, MarkRow>,
+    resource: &str,
+) -> Result<Record, StorageFault> {
+    marks.get(resource)?.map_or(Ok(Record::default()), |row| decode_record(resource, row.value()))
+}
+
+pub(super) fn decode_record(of: &str, row: (u64, u64, u64, &[u8])) -> Result<Record, StorageFault> {
+    Record::decode(row).filter(|record| record.mark != Mark::NONE).ok_or_else(|| {
+        StorageFault::Damaged(format!("the row with the highest token of {of:?} cannot be decoded"))
+    })
+}
+
+/// All values of one resource.
+pub(super) fn rows_of<'a>(
+    values: &'a impl ReadableTable<ValueKey, ValueRow>,
+    resource: &str,
+) -> Result<Range<'a, ValueKey, ValueRow>, StorageFault> {
+    Ok(values.range((resource, "")..(&*format!("{resource}\0"), ""))?)
 }

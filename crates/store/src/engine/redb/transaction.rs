@@ -1,240 +1,151 @@
-//! One transaction of the database, in which a group of requests is applied.
+//! One write transaction: applies requests to a [`Group`], and writes its changes to the tables.
 
-use leasehold_fence::{Floor, Mark};
-use leasehold_types::{Caller, ClusterId};
-use redb::{ReadableTable, ReadableTableMetadata, Table, WriteTransaction};
+use leasehold_types::Caller;
+use redb::{ReadableTable, Table, WriteTransaction};
 
-use crate::engine::Transaction;
-use crate::engine::group::{Changes, Values};
-use crate::engine::redb::reserve::Reserve;
-use crate::engine::redb::tables::{MARKS, MarkRow, NAMES, NUMBERS, VALUES, name, number};
-use crate::engine::redb::usage::{Owners, Usage};
+use super::reserve::Reserve;
+use super::tables::{
+    OWNERS, OwnerRow, Tables, ValueKey, ValueRow, name, number, read_metadata, read_number, rows_of,
+};
+use super::usage::Usage;
+use crate::engine::group::{Group, Value};
 use crate::fault::StorageFault;
-use crate::rules::answer::StoredAnswer;
-use crate::rules::{Decision, Effect, Metadata, Outcome, Record, Request, Rules, decide};
+use crate::rules::{Decision, Outcome, Record, Request};
 
-pub(crate) struct Group<'txn> {
-    rules: Rules,
-    space: &'txn Reserve,
+pub(crate) struct Transaction<'txn> {
+    group: Group<Tables<'txn>>,
+    reserve: &'txn Reserve,
     /// The smallest size for which the disk had no room, in bytes of values. Requests that need as
     /// much or more are refused without another attempt.
-    no_room_for: Option<u64>,
-    numbers: Table<'txn, &'static str, u64>,
-    names: Table<'txn, &'static str, &'static str>,
-    marks: Table<'txn, &'static str, MarkRow>,
-    values: Values<'txn>,
-    changes: Changes,
-    owners: Option<Owners<'txn>>,
-    metadata: Metadata,
-    writes: u64,
-    highest_token: u64,
-    changed: bool,
+    no_room_for: u64,
+    usage: Option<(&'txn mut Usage, Table<'txn, &'static str, OwnerRow>)>,
 }
 
-impl<'txn> Group<'txn> {
-    pub(crate) fn open(
+impl<'txn> Transaction<'txn> {
+    pub(super) fn open(
         txn: &'txn WriteTransaction,
-        rules: Rules,
-        space: &'txn Reserve,
-        usage: &'txn mut Usage,
+        resources_max: usize,
+        reserve: &'txn Reserve,
+        usage: Option<&'txn mut Usage>,
     ) -> Result<Self, StorageFault> {
-        let (numbers, names) = (txn.open_table(NUMBERS)?, txn.open_table(NAMES)?);
-        let (marks, values) = (txn.open_table(MARKS)?, txn.open_table(VALUES)?);
-        Ok(Self {
-            rules,
-            space,
-            no_room_for: None,
-            changes: Changes::default(),
-            owners: Owners::open(txn, usage)?,
-            metadata: read_metadata(&numbers, &names, &marks)?,
-            writes: read_number(&numbers, number::REVISION)?,
-            highest_token: read_number(&numbers, number::HIGHEST_TOKEN)?,
-            changed: false,
-            numbers,
-            names,
-            marks,
-            values,
-        })
+        let tables = Tables::open(txn)?;
+        let metadata = read_metadata(&tables.numbers, &tables.names, &tables.marks)?;
+        let usage = usage.map(|usage| txn.open_table(OWNERS).map(|owners| (usage, owners)));
+        let group = Group::new(tables, metadata, resources_max);
+        Ok(Self { group, reserve, no_room_for: u64::MAX, usage: usage.transpose()? })
     }
 
-    /// Writes the collected values and counters to the tables. Returns the number of the new
-    /// commit, or `None` if nothing changed.
-    pub(crate) fn finish(mut self) -> Result<Option<u64>, StorageFault> {
-        if !self.changed {
+    /// Bytes of values that the commit will write.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.group.bytes
+    }
+
+    /// Applies a request, if the rules, the disk and the client's limit allow it. All three are
+    /// asked first, because a refused request must leave no change in the transaction.
+    pub(crate) fn apply(
+        &mut self,
+        caller: Caller,
+        request: &Request,
+    ) -> Result<Outcome, StorageFault> {
+        let effect = match self.group.decide(request)? {
+            Decision::Answer(outcome) => return Ok(outcome),
+            Decision::Effect(effect) => effect,
+        };
+        let bytes = self.group.bytes + self.group.growth(&effect);
+        if bytes >= self.no_room_for || !self.reserve.hold(bytes) {
+            self.no_room_for = self.no_room_for.min(bytes);
+            return Ok(Err(self.reserve.refusal(bytes)));
+        }
+        if let (Some((usage, owners)), Some((_, stats))) = (&mut self.usage, &effect.values)
+            && let Err(refusal) =
+                usage.count(owners, &self.group, caller, request.resource(), stats)?
+        {
+            return Ok(Err(refusal));
+        }
+        Ok(self.group.apply(request, effect))
+    }
+
+    /// Writes all changes to the tables. Returns the number of the new commit, or `None` if nothing
+    /// changed.
+    pub(super) fn finish(self) -> Result<Option<u64>, StorageFault> {
+        let Group { base, before, metadata, records, values: changes, resets, writes, .. } =
+            self.group;
+        let Tables { mut numbers, mut names, mut marks, mut values } = base;
+        if metadata != before {
+            numbers.insert(number::FLOOR, metadata.floor.get())?;
+            numbers.insert(number::MARK_RESETS, metadata.resets)?;
+            if let Some(id) = metadata.cluster_id {
+                names.insert(name::CLUSTER_ID, id.as_str())?;
+            }
+        } else if records.is_empty() {
             return Ok(None);
         }
-        self.changes.move_to(&mut self.values)?;
-        let commits = read_number(&self.numbers, number::COMMITS)?
-            .checked_add(1)
-            .ok_or(StorageFault::Exhausted { counter: number::COMMITS })?;
-        self.numbers.insert(number::COMMITS, commits)?;
-        self.numbers.insert(number::REVISION, self.writes)?;
-        self.numbers.insert(number::HIGHEST_TOKEN, self.highest_token)?;
+        for (resource, token) in &resets {
+            lower_tokens(&mut values, resource, *token)?;
+        }
+        for (resource, keys) in changes {
+            for (key, value) in keys {
+                write_value(&mut values, (&resource, &key), value)?;
+            }
+        }
+        let mut highest = read_number(&numbers, number::HIGHEST_TOKEN)?;
+        for (resource, Record { mark, revision, answer }) in records {
+            let (token, sequence) = mark.to_parts();
+            marks.insert(&*resource, (token, sequence, revision, &*answer.to_bytes()))?;
+            highest = highest.max(token);
+        }
+        if !resets.is_empty() {
+            // Reads all high-water marks, which takes long in a large store. But this is rare, and
+            // the old value would refuse each later restore.
+            highest =
+                marks.iter()?.try_fold(0, |it, row| row.map(|row| row.1.value().0.max(it)))?;
+        }
+        let revision = read_number(&numbers, number::REVISION)? + writes;
+        let commits = read_number(&numbers, number::COMMITS)?.checked_add(1);
+        let commits = commits.ok_or(StorageFault::Exhausted(number::COMMITS))?;
+        numbers.insert(number::COMMITS, commits)?;
+        numbers.insert(number::REVISION, revision)?;
+        numbers.insert(number::HIGHEST_TOKEN, highest)?;
         Ok(Some(commits))
     }
-
-    fn change(
-        &mut self,
-        client: Caller,
-        resource: &str,
-        change: Effect<'_>,
-    ) -> Result<Outcome, StorageFault> {
-        let Effect { outcome, record, values, cluster_id, floor, reset_to } = change;
-        let bytes = match &values {
-            Some((_, stats)) => self.changes.bytes_with(resource, stats),
-            None => self.changes.bytes(),
-        };
-        if !self.has_space(bytes) {
-            return Ok(Err(self.space.refusal(bytes)));
-        }
-        if let (Some(owners), Some((_, stats))) = (&mut self.owners, &values) {
-            let data = (&self.values, &self.changes);
-            if let Err(refusal) = owners.count(client, resource, stats, data)? {
-                return Ok(Err(refusal));
-            }
-        }
-        if let Some(id) = cluster_id {
-            self.names.insert(name::CLUSTER_ID, id.as_str())?;
-            self.metadata.cluster_id = Some(id.clone());
-            self.changed = true;
-        }
-        if floor != self.metadata.floor {
-            self.numbers.insert(number::FLOOR, floor.get())?;
-            self.metadata.floor = floor;
-            self.changed = true;
-        }
-        if let Some(Record { mark, revision, answer }) = record {
-            if let Some((write, _)) = values {
-                self.changes.apply(&self.values, write, revision)?;
-                self.writes += 1;
-            }
-            let (token, sequence) = mark.to_parts();
-            let row = (token, sequence, revision, &answer.to_bytes()[..]);
-            let is_new = self.marks.insert(resource, row)?.is_none();
-            self.metadata.resources += u64::from(is_new);
-            self.highest_token = self.highest_token.max(token);
-            self.changed = true;
-        }
-        if let Some(token) = reset_to {
-            self.lower_tokens(resource, token.get())?;
-            self.metadata.resets += 1;
-            self.numbers.insert(number::MARK_RESETS, self.metadata.resets)?;
-            // Reads all marks, which takes long in a large store. But this is rare, and the old
-            // value would refuse each later restore.
-            self.highest_token = 0;
-            for row in self.marks.iter()? {
-                self.highest_token = self.highest_token.max(row?.1.value().0);
-            }
-        }
-        Ok(outcome)
-    }
-
-    /// Values that were written under a forged token stay. From now on they count as written under
-    /// `token`, because no value has a larger token than the mark of its resource.
-    fn lower_tokens(&mut self, resource: &str, token: u64) -> Result<(), StorageFault> {
-        self.changes.lower_tokens(resource, token);
-        let mut forged = Vec::new();
-        for row in self.values.range((resource, "")..)? {
-            let (place, value) = row?;
-            let (of, key) = place.value();
-            if of != resource {
-                break;
-            }
-            if value.value().1 > token {
-                forged.push(key.to_owned());
-            }
-        }
-        for key in forged {
-            let place = (resource, key.as_str());
-            let Some((version, bytes)) =
-                self.values.get(place)?.map(|row| (row.value().0, row.value().2.to_vec()))
-            else {
-                continue;
-            };
-            self.values.insert(place, (version, token, &bytes[..]))?;
-        }
-        Ok(())
-    }
-
-    /// Reserves disk space for `bytes` of values. Returns false if the disk is full. The caller
-    /// must do this before a request changes the transaction, because a refused request must leave
-    /// no change in it.
-    fn has_space(&mut self, bytes: u64) -> bool {
-        if self.no_room_for.is_some_and(|refused| bytes >= refused) {
-            return false;
-        }
-        let has_space = self.space.hold(bytes).is_ok();
-        if !has_space {
-            self.no_room_for = Some(bytes);
-        }
-        has_space
-    }
 }
 
-impl Transaction for Group<'_> {
-    fn apply(&mut self, client: Caller, request: &Request) -> Result<Outcome, StorageFault> {
-        let resource = request.resource();
-        let record = read_record(&self.marks, resource)?;
-        let find = |key: &str| self.changes.find(&self.values, resource, key);
-        match decide(self.rules, &self.metadata, &record, request, find)? {
-            Decision::Answer(outcome) => Ok(outcome),
-            Decision::Effect(change) => self.change(client, resource, change),
-        }
+fn write_value(
+    values: &mut Table<'_, ValueKey, ValueRow>,
+    key: (&str, &str),
+    mut value: Value,
+) -> Result<(), StorageFault> {
+    if value.is_append()
+        && let Some(row) = values.get(key)?
+    {
+        value.tail = [row.value().2, &value.tail].concat();
     }
-
-    fn bytes(&self) -> u64 {
-        self.changes.bytes()
-    }
+    match value.stat {
+        Some(stat) => values.insert(key, (stat.version, value.token, &*value.tail))?,
+        None => values.remove(key)?,
+    };
+    Ok(())
 }
 
-pub(crate) fn read_metadata(
-    numbers: &impl ReadableTable<&'static str, u64>,
-    names: &impl ReadableTable<&'static str, &'static str>,
-    marks: &impl ReadableTableMetadata,
-) -> Result<Metadata, StorageFault> {
-    Ok(Metadata {
-        cluster_id: read_cluster_id(names)?,
-        first_revision: read_number(numbers, number::FIRST_REVISION)?,
-        resources: marks.len()?,
-        floor: Floor::new(read_number(numbers, number::FLOOR)?),
-        resets: read_number(numbers, number::MARK_RESETS)?,
-    })
-}
-
-pub(crate) fn read_record(
-    marks: &impl ReadableTable<&'static str, MarkRow>,
+/// Values that were written under a forged token stay, and count as written under `token`.
+fn lower_tokens(
+    values: &mut Table<'_, ValueKey, ValueRow>,
     resource: &str,
-) -> Result<Record, StorageFault> {
-    match marks.get(resource)? {
-        Some(row) => decode_record(resource, row.value()),
-        None => Ok(Record::NONE),
+    token: u64,
+) -> Result<(), StorageFault> {
+    let mut forged = Vec::new();
+    for row in rows_of(values, resource)? {
+        let (key, value) = row?;
+        if value.value().1 > token {
+            forged.push(key.value().1.to_owned());
+        }
     }
-}
-
-pub(crate) fn decode_record(
-    resource: &str,
-    (token, sequence, revision, answer): (u64, u64, u64, &[u8]),
-) -> Result<Record, StorageFault> {
-    let mark = Mark::from_parts(token, sequence).filter(|mark| *mark != Mark::NONE);
-    match (mark, StoredAnswer::from_bytes(answer)) {
-        (Some(mark), Some(answer)) => Ok(Record { mark, revision, answer }),
-        _ => Err(StorageFault::damaged(format!(
-            "the row with the highest token of {resource:?} cannot be decoded"
-        ))),
+    for key in &forged {
+        let row =
+            values.get((resource, &**key))?.map(|row| (row.value().0, row.value().2.to_vec()));
+        if let Some((version, bytes)) = row {
+            values.insert((resource, &**key), (version, token, &*bytes))?;
+        }
     }
-}
-
-/// A missing row counts as 0.
-pub(crate) fn read_number(
-    numbers: &impl ReadableTable<&'static str, u64>,
-    name: &str,
-) -> Result<u64, StorageFault> {
-    Ok(numbers.get(name)?.map_or(0, |value| value.value()))
-}
-
-pub(crate) fn read_cluster_id(
-    names: &impl ReadableTable<&'static str, &'static str>,
-) -> Result<Option<ClusterId>, StorageFault> {
-    let stored = names.get(name::CLUSTER_ID)?.map(|id| ClusterId::new(id.value()));
-    stored.transpose().map_err(|bad| StorageFault::damaged(bad.to_string()))
+    Ok(())
 }

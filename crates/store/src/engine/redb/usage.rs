@@ -6,109 +6,87 @@
 
 use std::collections::HashMap;
 
+use leasehold_limits::Limit;
+use leasehold_limits::table::STORE_BYTES_PER_CLIENT;
 use leasehold_types::{Caller, StoreRefusal};
 use redb::{ReadableTable, Table, WriteTransaction};
 
-use crate::engine::group::{Changes, Values};
-use crate::engine::redb::tables::{OWNERS, OwnerRow};
+use super::tables::{OWNERS, OwnerRow, Tables, rows_of};
+use crate::engine::group::Group;
 use crate::fault::StorageFault;
-use crate::rules::mutations::ValueStats;
+use crate::rules::mutations::{ValueStat, ValueStats};
 
-/// The bytes of each client. Owned by the storage engine for as long as the store runs.
-#[derive(Debug, Default)]
-pub(crate) struct Usage {
-    /// `None`: no limit.
-    limit: Option<u64>,
+/// The bytes of each client.
+#[derive(Debug)]
+pub(super) struct Usage {
+    limit: Limit,
     bytes: HashMap<Caller, u64>,
 }
 
 impl Usage {
     /// Reads who owns what. Without a limit, forgets it.
-    pub(crate) fn open(txn: &WriteTransaction, limit: Option<u64>) -> Result<Self, StorageFault> {
-        let mut usage = Self { limit, bytes: HashMap::new() };
-        if limit.is_none() {
-            txn.delete_table(OWNERS)?;
-            return Ok(usage);
-        }
+    pub(super) fn open(
+        txn: &WriteTransaction,
+        limit: Option<usize>,
+    ) -> Result<Option<Self>, StorageFault> {
+        let Some(limit) = limit else { return Ok(txn.delete_table(OWNERS).map(|_| None)?) };
+        let mut usage = Self { limit: STORE_BYTES_PER_CLIENT.with(limit), bytes: HashMap::new() };
         for row in txn.open_table(OWNERS)?.iter()? {
             let (owner, bytes) = row?.1.value();
             *usage.bytes.entry(Caller::from_number(owner)).or_default() += bytes;
         }
-        Ok(usage)
-    }
-}
-
-/// The open table of owners, in one transaction.
-pub(crate) struct Owners<'txn> {
-    usage: &'txn mut Usage,
-    limit: u64,
-    table: Table<'txn, &'static str, OwnerRow>,
-}
-
-impl<'txn> Owners<'txn> {
-    /// `None` if there is no limit.
-    pub(crate) fn open(
-        txn: &'txn WriteTransaction,
-        usage: &'txn mut Usage,
-    ) -> Result<Option<Self>, StorageFault> {
-        let Some(limit) = usage.limit else { return Ok(None) };
-        Ok(Some(Self { usage, limit, table: txn.open_table(OWNERS)? }))
+        Ok(Some(usage))
     }
 
     /// Counts a write, before it is applied. A refused write is not counted.
-    pub(crate) fn count(
+    pub(super) fn count(
         &mut self,
+        owners: &mut Table<'_, &'static str, OwnerRow>,
+        group: &Group<Tables<'_>>,
         writer: Caller,
         resource: &str,
         stats: &ValueStats<'_>,
-        (values, changes): (&Values<'_>, &Changes),
     ) -> Result<Result<(), StoreRefusal>, StorageFault> {
         let (mut before, mut after) = (0, 0);
         for (key, stat) in stats {
-            let bytes = |value: u64| key.len() as u64 + value;
-            before += changes.find(values, resource, key)?.map_or(0, |stat| bytes(stat.bytes));
-            after += stat.map_or(0, |stat| bytes(stat.bytes));
+            before += size(key, group.stat(resource, key)?);
+            after += size(key, *stat);
         }
         if before == after {
             return Ok(Ok(()));
         }
-        let known = self.table.get(resource)?.map(|row| row.value());
-        let (owner, owned, counted) = match known {
+        let (owner, owned, counted) = match owners.get(resource)?.map(|row| row.value()) {
             Some((owner, owned)) => (Caller::from_number(owner), owned, owned),
-            None => (writer, stored(values, changes, resource)?, 0),
+            None => (writer, stored(group, resource)?, 0),
         };
         let owned = (owned + after).saturating_sub(before);
-        let others = self.usage.bytes.get(&owner).map_or(0, |all| all.saturating_sub(counted));
-        if after > before && others + owned > self.limit {
-            return Ok(Err(StoreRefusal::TooManyBytes {
-                resource: resource.to_owned(),
-                limit: self.limit,
-            }));
+        let others = self.bytes.get(&owner).map_or(0, |all| all.saturating_sub(counted));
+        if after > before && others + owned > self.limit.value as u64 {
+            let (resource, reached) = (resource.to_owned(), self.limit.reached());
+            return Ok(Err(StoreRefusal::TooManyBytes { resource, reached }));
         }
         match owned {
-            0 => drop(self.table.remove(resource)?),
-            _ => drop(self.table.insert(resource, (owner.number(), owned))?),
-        }
+            0 => owners.remove(resource)?,
+            _ => owners.insert(resource, (owner.number(), owned))?,
+        };
         match others + owned {
-            0 => drop(self.usage.bytes.remove(&owner)),
-            all => drop(self.usage.bytes.insert(owner, all)),
-        }
+            0 => self.bytes.remove(&owner),
+            all => self.bytes.insert(owner, all),
+        };
         Ok(Ok(()))
     }
 }
 
+fn size(key: &str, stat: Option<ValueStat>) -> u64 {
+    stat.map_or(0, |stat| key.len() as u64 + stat.bytes)
+}
+
 /// The bytes of a resource without an owner. It has no keys that this transaction has added,
 /// because these would have one.
-fn stored(values: &Values<'_>, changes: &Changes, resource: &str) -> Result<u64, StorageFault> {
-    let mut bytes = 0;
-    for row in values.range((resource, "")..)? {
-        let place = row?.0;
-        let (of, key) = place.value();
-        if of != resource {
-            break;
-        }
-        let stat = changes.find(values, resource, key)?;
-        bytes += stat.map_or(0, |stat| key.len() as u64 + stat.bytes);
-    }
-    Ok(bytes)
+fn stored(group: &Group<Tables<'_>>, resource: &str) -> Result<u64, StorageFault> {
+    rows_of(&group.base.values, resource)?.try_fold(0, |bytes, row| {
+        let row = row?;
+        let (_, key) = row.0.value();
+        Ok(bytes + size(key, group.stat(resource, key)?))
+    })
 }

@@ -83,7 +83,7 @@ impl Story {
         let mut rounds = write_rounds(seed);
         let later = rounds.split_off(rounds.len() / 2);
         for (nth, rounds) in [rounds, later].into_iter().enumerate() {
-            let (store, keeper) = open(dir.path())?;
+            let store = open(dir.path())?;
             if nth == 1 {
                 yesterday = files(dir.path());
             }
@@ -91,13 +91,12 @@ impl Story {
                 runtime.block_on(store.write(write)).map_err(failed)?;
             }
             if nth == 0 {
-                stop(&runtime, keeper)?;
+                stop(&runtime, &store)?;
                 continue;
             }
             let known = runtime.block_on(look(&store)).map_err(failed)?;
             let killed = files(dir.path());
-            drop(store);
-            stop(&runtime, keeper)?;
+            stop(&runtime, &store)?;
             let (stopped, other) = (files(dir.path()), another(seed)?);
             return Ok(Self { killed, stopped, yesterday, other, known });
         }
@@ -165,15 +164,14 @@ impl Story {
         for (name, bytes) in files {
             fs::write(dir.path().join(name), bytes).map_err(|error| error.to_string())?;
         }
-        let (store, keeper) = match open(dir.path()) {
+        let store = match open(dir.path()) {
             Ok(opened) => opened,
             Err(why) => return tells_what_to_do(why).map(Verdict::Detected),
         };
         let runtime = runtime();
         let judged = runtime.block_on(self.everything_is_there(&store));
-        drop(store);
         judged?;
-        stop(&runtime, keeper)?;
+        stop(&runtime, &store)?;
         Ok(Verdict::Harmless)
     }
 

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use leasehold_api::Problem;
 use leasehold_fence::Mark;
-use leasehold_store::{Config, Entry, Execution, Keeper, Store};
+use leasehold_store::{Config, Entry, Execution, Store};
 use leasehold_types::{
     CheckedMutation, CheckedStoreList, CheckedWrite, FencingToken, MutationKind, ResourceName,
 };
@@ -48,13 +48,13 @@ pub(super) fn runtime() -> Runtime {
         .expect("a runtime without drivers needs nothing of the system")
 }
 
-pub(super) fn open(dir: &Path) -> Result<(Store, Keeper), String> {
+pub(super) fn open(dir: &Path) -> Result<Store, String> {
     let config = Config { data_dir: dir.to_owned(), ..Config::default() };
     Store::open(&config, Execution::Threads).map_err(|error| error.to_string())
 }
 
-pub(super) fn stop(runtime: &Runtime, keeper: Keeper) -> Result<(), String> {
-    runtime.block_on(keeper.stop()).map_err(|fault| format!("it does not stop: {fault}"))
+pub(super) fn stop(runtime: &Runtime, store: &Store) -> Result<(), String> {
+    runtime.block_on(store.stop()).map_err(|fault| format!("it does not stop: {fault}"))
 }
 
 pub(super) fn files(dir: &Path) -> Files {
@@ -66,7 +66,7 @@ pub(super) fn files(dir: &Path) -> Files {
 /// commits.
 pub(super) fn another(seed: u64) -> Result<Files, String> {
     let (runtime, dir) = (runtime(), tempfile::tempdir().map_err(|error| error.to_string())?);
-    let (store, keeper) = open(dir.path())?;
+    let store = open(dir.path())?;
     for _ in 0..3 {
         for mut write in write_rounds(seed ^ 1) {
             write.sequence = 0;
@@ -79,8 +79,7 @@ pub(super) fn another(seed: u64) -> Result<Files, String> {
         let written = runtime.block_on(store.write(put(&more, 1, sequence, "commit")));
         written.map_err(|why| format!("{why:?}"))?;
     }
-    drop(store);
-    stop(&runtime, keeper)?;
+    stop(&runtime, &store)?;
     Ok(files(dir.path()))
 }
 
@@ -133,7 +132,7 @@ pub(super) async fn look(store: &Store) -> Result<Known, Problem> {
             cluster_id: None,
         };
         let read = store.list(ask).await?;
-        resources.insert(resource, (read.found.entries, read.mark));
+        resources.insert(resource, (read.entries, read.mark));
     }
     let counters = store.counters().await?;
     Ok(Known { resources, revision: counters.revision, highest_token: counters.highest_token })

@@ -1,0 +1,186 @@
+//! A connection to the database, with its prepared statements.
+
+use std::fmt::Display;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+
+use futures_util::future::{join3, try_join_all};
+use tokio_postgres::row::RowIndex;
+use tokio_postgres::{Client, Error, Row, Statement};
+
+use super::error::{TransactionError, explain};
+
+/// The settings of each transaction. None outlives it, because a pooler can give the session to
+/// another application.
+///
+/// * The owner of the database chooses the default search path, and its functions must not run with
+///   the rights of the store.
+/// * The wait for the standby must not depend on the user's settings, nor be cut short.
+/// * The tables have indexes for every statement, but the planner prefers to read small tables
+///   whole, and would keep this plan when they have grown. JIT is off, because the estimated cost
+///   of a disabled plan would trigger it.
+/// * Each statement is planned once, because its best plan does not depend on its arguments.
+/// * A transaction waits for a lock only if another one has just made the same resource, and must
+///   not hold up all others.
+/// * A frozen store must not keep its locks, because the other stores need them.
+pub(super) const SETTINGS: &str = "
+    set local statement_timeout = 0;
+    set local search_path = pg_catalog, pg_temp;
+    set local synchronous_commit = on;
+    set local client_min_messages = warning;
+    set local lock_timeout = '20ms';
+    set local idle_in_transaction_session_timeout = '5s';
+    set local jit = off;
+    set local plan_cache_mode = force_generic_plan;
+    set local enable_seqscan = off;
+    set local enable_hashjoin = off;
+    set local enable_mergejoin = off";
+
+/// A handle to an open session. Dropping the last one closes it, and releases its locks.
+pub(super) type Connection = Arc<Session>;
+
+#[derive(Debug)]
+pub(super) struct Session {
+    pub(super) client: Client,
+    pub(super) sql: Statements,
+    /// How many warnings the server has sent. They come before the answer that they are about.
+    pub(super) warnings: Arc<AtomicU64>,
+    /// Whether `wait_for_mark` has begun the next transaction.
+    pub(super) holds_mark: AtomicBool,
+    /// The setting `postgres.single`.
+    pub(super) single: bool,
+    /// The server's `synchronous_standby_names` when the session began.
+    pub(super) standbys: String,
+    /// The timeline of the primary. 0: the server is a standby.
+    pub(super) timeline: u64,
+}
+
+impl Session {
+    /// Runs one prepared statement in a read-only transaction, in one round trip. After an error,
+    /// the connection must be closed.
+    pub(super) async fn read<T>(
+        &self,
+        query: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, TransactionError> {
+        let commit = self.client.batch_execute("commit");
+        let (begun, found, ended) = join3(begin(&self.client, "read only"), query, commit).await;
+        let found = begun.and(found).and_then(|found| ended.map(|()| found));
+        found.map_err(|error| TransactionError::not_applied(explain(&error)))
+    }
+
+    /// Whether a commit is safe, given the server's `synchronous_standby_names`. It can change at
+    /// any time.
+    pub(super) fn waits_for_standby(&self, standbys: &str) -> bool {
+        self.single || !standbys.trim().is_empty()
+    }
+}
+
+/// Begins a transaction with the [`SETTINGS`]. `access` is "read only" or "read write".
+pub(super) async fn begin(client: &Client, access: &str) -> Result<(), Error> {
+    let begin = format!("begin isolation level read committed {access}; {SETTINGS}");
+    client.batch_execute(&begin).await
+}
+
+/// A counter in the database, where numbers are signed. Null counts as 0.
+pub(super) fn number(row: &Row, column: impl RowIndex + Display) -> u64 {
+    row.get::<_, Option<i64>>(column).and_then(|number| number.try_into().ok()).unwrap_or(0)
+}
+
+pub(super) fn signed(number: u64) -> i64 {
+    i64::try_from(number).expect("the engine refuses requests with larger numbers")
+}
+
+macro_rules! statements {
+    ($($(#[doc = $about:literal])* $name:ident: $sql:literal;)+) => {
+        #[derive(Debug)]
+        pub(super) struct Statements { $($(#[doc = $about])* pub(super) $name: Statement),+ }
+
+        impl Statements {
+            pub(super) async fn prepare(client: &Client) -> Result<Self, Error> {
+                let all = try_join_all([$($sql),+].map(|sql| client.prepare(sql))).await?;
+                let mut all = all.into_iter();
+                Ok(Self { $($name: all.next().expect("each text was prepared")),+ })
+            }
+        }
+    };
+}
+
+statements! {
+    /// Locks the high-water marks of resources, except those that others have locked.
+    lock: "select resource, token, store_sequence, revision, answer from leasehold.mark
+           where resource = any($1) order by resource for update skip locked";
+    /// Waits for the lock on one mark.
+    lock_one: "select from leasehold.mark where resource = $1 for update";
+    /// Waits for a transaction that makes the first mark of a resource.
+    lock_name: "select pg_advisory_xact_lock(hashtextextended($1, 7300))";
+    /// Reserves the names of new resources, and returns those that others have reserved. `fence`
+    /// does the same.
+    locked_names: "select n.resource from unnest($1::text[]) as n(resource)
+                   where not pg_try_advisory_xact_lock(hashtextextended(n.resource, 7300))";
+    /// Which of these resources have a mark.
+    known: "select resource from leasehold.mark where resource = any($1)";
+    /// Settings and counters of the whole store.
+    state: "select database_id, cluster_id, resets, first_revision,
+              (select last_value from leasehold.floor) as floor,
+              current_setting('synchronous_standby_names') as standbys from leasehold.store";
+    /// The only statement that runs outside a transaction, and so without [`SETTINGS`].
+    standbys: "select pg_catalog.current_setting('synchronous_standby_names')";
+    /// The versions and lengths of values. The limit forces one index look-up for each key, even if
+    /// the table is still small.
+    stats: "select v.resource, v.key, v.version, octet_length(v.bytes)::int8
+            from unnest($1::text[], $2::text[]) as u(resource, key), lateral (
+              select * from leasehold.value where resource = u.resource and key = u.key limit 1) v";
+    /// Fails if another transaction has made one of them.
+    add_marks: "insert into leasehold.mark (resource, token, store_sequence, revision, answer)
+                select * from unnest($1::text[], $2::int8[], $3::int8[], $4::int8[], $5::bytea[])";
+    /// Changes marks ($1 to $5) and sets values ($6 to $10). `fence` counts its writes anew under
+    /// another token.
+    ///
+    /// It changes existing rows by upserts. An update would need a join, and the planner can choose
+    /// a slow one.
+    write: "with marks as (
+              insert into leasehold.mark as m (resource, token, store_sequence, revision, answer)
+              select * from unnest($1::text[], $2::int8[], $3::int8[], $4::int8[], $5::bytea[])
+              on conflict (resource) do update
+              set token = excluded.token, store_sequence = excluded.store_sequence,
+                  revision = excluded.revision, answer = excluded.answer,
+                  sequence = case when m.token = excluded.token then m.sequence else 0 end)
+            insert into leasehold.value
+            select * from unnest($6::text[], $7::text[], $8::int8[], $9::int8[], $10::bytea[])
+            on conflict (resource, key) do update
+            set version = excluded.version, token = excluded.token, bytes = excluded.bytes";
+    append: "insert into leasehold.value as v
+             select * from unnest($1::text[], $2::text[], $3::int8[], $4::int8[], $5::bytea[])
+             on conflict (resource, key) do update set version = excluded.version,
+               token = excluded.token, bytes = v.bytes || excluded.bytes";
+    delete: "delete from leasehold.value v using unnest($1::text[], $2::text[]) as d(resource, key),
+               lateral (select ctid from leasehold.value
+                        where resource = d.resource and key = d.key limit 1) as found
+             where v.ctid = found.ctid";
+    /// The keys of a resource from $2 on and after $3, up to $4, and its mark. At most $5 of them.
+    /// The values after the first $6 bytes are null.
+    read: "select s.cluster_id, m.token, m.store_sequence, v.key, v.version, v.token,
+                  case when v.total <= $6 then v.bytes end
+           from leasehold.store s left join leasehold.mark m on m.resource = $1
+           left join lateral (
+             select *, sum(octet_length(key) + octet_length(bytes)) over (order by key) as total
+             from (select key, version, token, bytes from leasehold.value
+                   where resource = $1 and key >= $2 and key > $3 and key < $4
+                   order by key limit $5) p) v on true
+           order by v.key";
+    set_cluster: "update leasehold.store set cluster_id = $1
+                  where cluster_id is not distinct from $2";
+    set_resets: "update leasehold.store set resets = $1 where resets = $2";
+    raise_floor: "select setval('leasehold.floor', greatest($1, last_value)) from leasehold.floor";
+    /// No value has a larger token than the mark of its resource.
+    lower_tokens: "update leasehold.value set token = $2 where resource = $1 and token > $2";
+    /// The transactions that lock or change marks now, and those of them that are still open.
+    writers: "select coalesce(array_agg(distinct virtualtransaction), '{}') from pg_locks
+              where relation = 'leasehold.mark'::regclass and pid <> pg_backend_pid()
+                and database = (select oid from pg_database where datname = current_database())
+                and mode not in ('AccessShareLock', 'ShareUpdateExclusiveLock')";
+    still_open: "select 1 from pg_locks where virtualtransaction = any($1) limit 1";
+    /// Accepted writes, marks, the highest token, and values.
+    sizes: "select least(coalesce(sum(revision), 0), 9223372036854775807)::int8, count(*),
+                   max(token), (select count(*) from leasehold.value) from leasehold.mark";
+}

@@ -1,0 +1,151 @@
+//! Errors of the database, with advice for the operator.
+
+use std::time::Duration;
+
+use leasehold_types::{Fault, with_causes};
+use tokio_postgres::Error;
+use tokio_postgres::error::{Severity, SqlState};
+
+use crate::fault::StorageFault;
+
+const POOLER: &str = "postgres.url names a connection pooler that does not keep prepared \
+                      statements: connect to PostgreSQL directly, use `pool_mode = session`, or \
+                      set `max_prepared_statements` in PgBouncer 1.21 or later";
+const GRANTS: &str = "`leasehold data install-sql` prints the grants that";
+
+/// Why the store has no usable connection.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ConnectError {
+    #[error(
+        "no server of postgres.url accepts writes: they are standbys, or another one has taken over"
+    )]
+    Standby,
+    /// The primary has an older timeline than one that the store has used.
+    #[error(
+        "a server of postgres.url was replaced in a failover, and its successor does not answer; \
+         after a restore, restart the store"
+    )]
+    Replaced,
+    #[error("the user in postgres.url lacks rights: {GRANTS} it needs")]
+    Rights(#[source] Error),
+    #[error("no server of postgres.url can be used")]
+    Connect(#[source] Error),
+    #[error("no server of postgres.url answers within {0:.1?}")]
+    Silence(Duration),
+    #[error(
+        "the database has no tables for the store, or those of another version: run \
+         `leasehold data install-sql URL` as their owner"
+    )]
+    Tables(#[source] Error),
+    #[error(
+        "the database does not wait for a standby, so writes would be lost with the primary: set \
+         `synchronous_standby_names` there, or `postgres.single = true` here if it has no standby"
+    )]
+    Single,
+    #[error(
+        "the servers of postgres.url do not have the same database: name only a primary and its \
+         standbys, and restart the store after a restore"
+    )]
+    OtherDatabase,
+    /// Transactions of one connection run in different sessions, which lack its statements.
+    #[error("{POOLER}")]
+    Pooler(#[source] Option<Error>),
+    #[error(
+        "the user in postgres.url is a superuser or can create roles, but the role {0} owns \
+         objects of the fence, and its code would run with these rights: use an ordinary user; \
+         {GRANTS} it needs"
+    )]
+    Superuser(String),
+    /// The server is too old, or cannot store every name.
+    #[error("the database has {0}, but the store needs {1}")]
+    Unfit(String, &'static str),
+}
+
+impl From<Error> for ConnectError {
+    fn from(error: Error) -> Self {
+        match error.code() {
+            _ if is_from_pooler(&error) => Self::Pooler(Some(error)),
+            Some(&SqlState::INSUFFICIENT_PRIVILEGE) => Self::Rights(error),
+            Some(
+                &SqlState::UNDEFINED_TABLE
+                | &SqlState::UNDEFINED_COLUMN
+                | &SqlState::INVALID_SCHEMA_NAME,
+            ) => Self::Tables(error),
+            _ => Self::Connect(error),
+        }
+    }
+}
+
+/// Whether the session has other prepared statements than this connection has made, or the pooler
+/// allows no transactions.
+fn is_from_pooler(error: &Error) -> bool {
+    error.as_db_error().is_some_and(|error| match *error.code() {
+        SqlState::DUPLICATE_PSTATEMENT | SqlState::INVALID_SQL_STATEMENT_NAME => true,
+        // PgBouncer uses this one code for all of its own errors, so only the text tells them
+        // apart. It chooses only the advice, and nothing else depends on it.
+        SqlState::PROTOCOL_VIOLATION => error.message().contains("pooling mode"),
+        _ => false,
+    })
+}
+
+/// The error of a statement with its causes, and what to do about it.
+pub(super) fn explain(error: &Error) -> String {
+    let why = with_causes(error);
+    match error.code() {
+        _ if is_from_pooler(error) => format!("{why}; {POOLER}"),
+        Some(&SqlState::INSUFFICIENT_PRIVILEGE) => format!("{why}; {GRANTS} the store needs"),
+        Some(&SqlState::LOCK_NOT_AVAILABLE) => format!(
+            "{why}; try again, or end the transaction that holds the lock (see pg_stat_activity)"
+        ),
+        _ => why,
+    }
+}
+
+/// Why no request of a transaction has an outcome.
+#[derive(Debug)]
+pub(super) enum TransactionError {
+    /// The database has refused the transaction. Nothing was applied. Another transaction can be
+    /// the cause, or one of the requests.
+    RolledBack(String),
+    /// The connection cannot be used any more.
+    Lost(Fault),
+}
+
+impl TransactionError {
+    pub(super) fn not_applied(why: String) -> Self {
+        Self::Lost(Fault::Database { why })
+    }
+
+    pub(super) fn unknown(why: String) -> Self {
+        Self::Lost(Fault::OutcomeUnknown { why })
+    }
+
+    /// For errors of statements before the commit. One that does not end the connection undoes the
+    /// transaction, even if the commit was sent already. `lost` converts the others.
+    pub(super) fn of_statement(error: &Error, lost: fn(String) -> Self) -> Self {
+        let severity = error.as_db_error().and_then(|error| error.parsed_severity());
+        let why = format!("the database failed: {}", explain(error));
+        if severity == Some(Severity::Error) { Self::RolledBack(why) } else { lost(why) }
+    }
+}
+
+impl From<ConnectError> for TransactionError {
+    fn from(error: ConnectError) -> Self {
+        Self::not_applied(with_causes(&error))
+    }
+}
+
+impl From<StorageFault> for TransactionError {
+    fn from(damage: StorageFault) -> Self {
+        Self::RolledBack(with_causes(&damage))
+    }
+}
+
+impl From<TransactionError> for Fault {
+    fn from(error: TransactionError) -> Self {
+        match error {
+            TransactionError::RolledBack(why) => Self::Database { why },
+            TransactionError::Lost(fault) => fault,
+        }
+    }
+}

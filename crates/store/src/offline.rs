@@ -1,0 +1,41 @@
+//! What operators do with the data directory of a stopped store.
+
+use std::path::Path;
+
+use leasehold_types::{ClusterId, FencingToken};
+
+use crate::config::{Config, EngineConfig};
+use crate::engine::Counters;
+use crate::engine::redb::open_error::OpenError;
+use crate::engine::redb::restore::{RestoreError, restore_directory};
+use crate::engine::redb::verify::verify_directory;
+
+/// Reads and checks the whole database: the checksum of every page, every row, and the invariants
+/// between rows. Changes no data. After a crash it also completes the repair that the next start
+/// would do.
+///
+/// # Errors
+/// [`OpenError::InUse`] if the store is running, [`OpenError::Missing`] if there is none, and other
+/// errors for damage.
+pub fn verify(config: &Config) -> Result<Counters, OpenError> {
+    verify_directory(directory(config)?)
+}
+
+/// Makes a store with all values of the backup. The store refuses all tokens below `floor`, which
+/// must be above every token issued so far. It belongs to `cluster_id`, or to the first cluster
+/// that a request names. Returns the number of keys.
+pub fn restore(
+    config: &Config,
+    backup: &Path,
+    floor: FencingToken,
+    cluster_id: Option<&ClusterId>,
+) -> Result<u64, RestoreError> {
+    restore_directory(directory(config)?, &config.redb_options(), backup, floor, cluster_id)
+}
+
+fn directory(config: &Config) -> Result<&Path, OpenError> {
+    match config.engine {
+        EngineConfig::Embedded => Ok(&config.data_dir),
+        EngineConfig::Postgres(_) => Err(OpenError::NotEmbedded),
+    }
+}

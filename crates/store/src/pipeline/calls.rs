@@ -1,0 +1,230 @@
+//! The calls of the store's API, each in one place.
+
+use std::sync::atomic::Ordering;
+
+use futures_util::stream::{BoxStream, StreamExt};
+use leasehold_access::rpcs;
+use leasehold_api::Problem;
+use leasehold_api::pb::store::v1 as pb;
+use leasehold_fence::Mark;
+use leasehold_host::{Context, Protection};
+use leasehold_limits::Permit;
+use leasehold_limits::table::STORE_BACKUPS;
+use leasehold_types::{
+    AccessRefusal, BadField, CheckedStoreGet, CheckedStoreList, ClusterId, FencingToken,
+    ResourceName,
+};
+
+use super::{Answer, Call, Operation, Pipeline};
+use crate::engine::{BackupPart, Counters};
+use crate::rules::{Entry, Query, Request, Reset, WriteResult};
+
+impl Call for pb::WriteRequest {
+    type Operation = Request;
+    type Response = pb::WriteResponse;
+
+    fn authorize(&self, context: &Context, protection: &Protection) -> Result<(), AccessRefusal> {
+        protection.check_write(context, self)
+    }
+
+    fn database_id(&self) -> u64 {
+        self.database_id
+    }
+
+    fn check(self) -> Result<Request, BadField> {
+        self.try_into().map(Request::Write)
+    }
+
+    fn encode(WriteResult { mark, revision }: WriteResult, context: &Context) -> Self::Response {
+        context.call.protect_connection();
+        pb::WriteResponse { mark: encode_mark(mark), revision }
+    }
+}
+
+impl Call for pb::GetRequest {
+    type Operation = Query;
+    type Response = (pb::GetResponse, Permit);
+
+    fn authorize(&self, context: &Context, protection: &Protection) -> Result<(), AccessRefusal> {
+        let (of, by) = ((&*self.cluster_id, &*self.resource), (self.token, &*self.proof));
+        protection.check_read(context, &rpcs::STORE_GET, of, by)
+    }
+
+    fn database_id(&self) -> u64 {
+        self.database_id
+    }
+
+    fn check(self) -> Result<Query, BadField> {
+        CheckedStoreGet::try_from(self).map(Query::from)
+    }
+
+    fn encode((mut page, permit): Answer<Self>, _: &Context) -> Self::Response {
+        let entry = page.entries.pop().map(encode_entry);
+        (pb::GetResponse { entry, mark: encode_mark(page.mark) }, permit)
+    }
+}
+
+impl Call for pb::ListRequest {
+    type Operation = Query;
+    type Response = (pb::ListResponse, Permit);
+
+    fn authorize(&self, context: &Context, protection: &Protection) -> Result<(), AccessRefusal> {
+        let (of, by) = ((&*self.cluster_id, &*self.resource), (self.token, &*self.proof));
+        protection.check_read(context, &rpcs::STORE_LIST, of, by)
+    }
+
+    fn database_id(&self) -> u64 {
+        self.database_id
+    }
+
+    fn check(self) -> Result<Query, BadField> {
+        CheckedStoreList::try_from(self).map(Query::from)
+    }
+
+    fn encode((page, permit): Answer<Self>, _: &Context) -> Self::Response {
+        let last = page.entries.last().filter(|_| page.more);
+        let next_page_token = last.map_or_else(String::new, |entry| entry.key.clone());
+        let entries = page.entries.into_iter().map(encode_entry).collect();
+        (pb::ListResponse { entries, next_page_token, mark: encode_mark(page.mark) }, permit)
+    }
+}
+
+impl Call for pb::AdoptRequest {
+    type Operation = Request;
+    type Response = pb::AdoptResponse;
+
+    fn authorize(&self, context: &Context, _: &Protection) -> Result<(), AccessRefusal> {
+        context.authorize(&rpcs::STORE_ADOPT, "")
+    }
+
+    fn check(self) -> Result<Request, BadField> {
+        let cluster_id = ClusterId::new(&self.cluster_id)?;
+        Ok(Request::Adopt { cluster_id, first_token: FencingToken::from_wire(self.first_token)? })
+    }
+
+    fn encode(_: WriteResult, _: &Context) -> Self::Response {
+        pb::AdoptResponse {}
+    }
+}
+
+impl Call for pb::ResetMarkRequest {
+    type Operation = Request;
+    type Response = pb::ResetMarkResponse;
+
+    fn authorize(&self, context: &Context, _: &Protection) -> Result<(), AccessRefusal> {
+        context.authorize(&rpcs::STORE_RESET_MARK, "")
+    }
+
+    fn check(self) -> Result<Request, BadField> {
+        let from = self.from.and_then(|from| Mark::from_parts(from.token, from.sequence));
+        Ok(Request::Reset(Reset {
+            resource: ResourceName::new(&self.resource)?.to_string(),
+            from: from.unwrap_or(Mark::NONE),
+            to: FencingToken::from_wire(self.token)?,
+            resets: self.mark_resets,
+        }))
+    }
+
+    fn encode(_: WriteResult, _: &Context) -> Self::Response {
+        pb::ResetMarkResponse {}
+    }
+}
+
+impl Call for pb::StatusRequest {
+    type Operation = Self;
+    type Response = pb::StatusResponse;
+
+    fn authorize(&self, context: &Context, _: &Protection) -> Result<(), AccessRefusal> {
+        context.authorize(&rpcs::STORE_STATUS, "")
+    }
+
+    fn check(self) -> Result<Self, BadField> {
+        Ok(self)
+    }
+
+    fn encode(status: Answer<Self>, _: &Context) -> Self::Response {
+        status
+    }
+}
+
+impl Operation for pb::StatusRequest {
+    type Answer = pb::StatusResponse;
+
+    async fn run(self, pipeline: &Pipeline, context: &Context) -> Result<Self::Answer, Problem> {
+        let Pipeline { store, protection, stale_refused, .. } = pipeline;
+        if self.only_database_id {
+            let database_id = store.engine.database_id();
+            return Ok(pb::StatusResponse { database_id, ..Default::default() });
+        }
+        let counters = store.engine.counters(context.source()).await?;
+        Ok(pb::StatusResponse {
+            stale_refused: stale_refused.load(Ordering::Relaxed),
+            access_digest: protection.access_digest(),
+            accepts_plain_text: protection.accepts_plain_text,
+            ..encode_counters(counters)
+        })
+    }
+}
+
+impl Call for pb::BackupRequest {
+    type Operation = Self;
+    type Response = Answer<Self>;
+
+    fn authorize(&self, context: &Context, _: &Protection) -> Result<(), AccessRefusal> {
+        context.authorize(&rpcs::STORE_BACKUP, "")
+    }
+
+    fn check(self) -> Result<Self, BadField> {
+        Ok(self)
+    }
+
+    fn encode(parts: Answer<Self>, _: &Context) -> Self::Response {
+        parts
+    }
+}
+
+impl Operation for pb::BackupRequest {
+    /// `None` if the engine makes no backups.
+    type Answer = Option<BoxStream<'static, Result<pb::BackupResponse, Problem>>>;
+
+    async fn run(self, pipeline: &Pipeline, context: &Context) -> Result<Self::Answer, Problem> {
+        let permit = pipeline.backups.clone().try_acquire_owned();
+        let permit = permit.map_err(|_| STORE_BACKUPS.exceeded())?;
+        let parts = pipeline.store.engine.backup(context.source()).await?;
+        let encode = move |part: Result<_, _>| {
+            let _held_by_the_stream = &permit;
+            part.map(encode_part).map_err(Problem::from)
+        };
+        Ok(parts.map(|parts| parts.map(encode).boxed()))
+    }
+}
+
+fn encode_part(part: BackupPart) -> pb::BackupResponse {
+    let row = |(resource, entry)| pb::BackupEntry { resource, entry: Some(encode_entry(entry)) };
+    let entries = part.entries.into_iter().map(row).collect();
+    pb::BackupResponse { entries, end: part.end.map(encode_counters) }
+}
+
+fn encode_counters(counters: Counters) -> pb::StatusResponse {
+    pb::StatusResponse {
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        cluster_id: counters.cluster_id.map_or_else(String::new, |id| id.to_string()),
+        floor: counters.floor.get(),
+        revision: counters.revision,
+        resources: counters.resources,
+        keys: counters.keys,
+        highest_token: counters.highest_token,
+        mark_resets: counters.mark_resets,
+        database_id: counters.store_id,
+        ..Default::default()
+    }
+}
+
+fn encode_entry(Entry { key, value, version, token }: Entry) -> pb::Entry {
+    pb::Entry { key, value, version, token }
+}
+
+fn encode_mark(mark: Mark) -> Option<pb::Mark> {
+    let (token, sequence) = mark.to_parts();
+    Some(pb::Mark { token, sequence })
+}

@@ -1,0 +1,158 @@
+//! The path of every request, whatever its transport:
+//!
+//! ```text
+//! Context -> authorize -> check fields -> admit -> engine -> audit, count, encode
+//!            \------- prepare -------/    \--- run ----/     \----- finish -----/
+//! ```
+//!
+//! [`Pipeline::prepare`] and [`Pipeline::finish`] are synchronous, so neither can wait for the
+//! disk. `calls` says what each step means for each call of the API.
+
+mod calls;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use leasehold_api::Problem;
+use leasehold_host::{Context, Protection};
+use leasehold_limits::table::{STORE_BACKUPS, STORE_READS_WAITING};
+use leasehold_limits::{FairSemaphore, Permit};
+use leasehold_types::{AccessRefusal, BadField, StoreRefusal, exit_code};
+use tokio::sync::Semaphore;
+
+use crate::rules::{Page, Query, Request, Reset, WriteResult};
+use crate::store::Store;
+
+/// Limit on concurrent read calls. Each one needs up to 3 MiB of memory until its answer is sent.
+const READS_AT_ONCE: usize = 4;
+/// The same for reads with a token. They have permits of their own, because in PostgreSQL they wait
+/// until the high-water mark is durable.
+const FENCED_READS_AT_ONCE: usize = 8;
+
+/// A call of the API. Its request message implements this trait.
+pub(crate) trait Call {
+    type Operation: Operation;
+    type Response;
+
+    fn authorize(&self, context: &Context, protection: &Protection) -> Result<(), AccessRefusal>;
+
+    /// The database that the client expects. 0 is not checked.
+    fn database_id(&self) -> u64 {
+        0
+    }
+
+    fn check(self) -> Result<Self::Operation, BadField>;
+
+    fn encode(answer: Answer<Self>, context: &Context) -> Self::Response;
+}
+
+pub(crate) type Answer<C> = <<C as Call>::Operation as Operation>::Answer;
+
+/// The checked form of one or more calls.
+pub(crate) trait Operation {
+    type Answer;
+
+    /// What the audit says about this operation. `None` unless an operator changes something.
+    fn act(&self) -> Option<Act> {
+        None
+    }
+
+    /// Admits the operation within its limits, and passes it to the engine.
+    async fn run(self, pipeline: &Pipeline, context: &Context) -> Result<Self::Answer, Problem>;
+}
+
+/// An act of an operator: what is done, to which resource, and the details.
+pub(crate) struct Act(&'static str, String, String);
+
+#[derive(Debug)]
+pub(crate) struct Pipeline {
+    pub(crate) store: Store,
+    pub(crate) protection: Protection,
+    reads: FairSemaphore,
+    fenced_reads: FairSemaphore,
+    backups: Arc<Semaphore>,
+    /// Writes and reads that were refused as stale since the start.
+    stale_refused: AtomicU64,
+}
+
+impl Pipeline {
+    pub(crate) fn new(store: Store, protection: Protection) -> Self {
+        Self {
+            store,
+            protection,
+            reads: FairSemaphore::new(READS_AT_ONCE, STORE_READS_WAITING),
+            fenced_reads: FairSemaphore::new(FENCED_READS_AT_ONCE, STORE_READS_WAITING),
+            backups: Arc::new(Semaphore::new(STORE_BACKUPS.value)),
+            stale_refused: AtomicU64::new(0),
+        }
+    }
+
+    /// Takes one request through all steps.
+    pub(crate) async fn call<C: Call>(
+        &self,
+        context: &Context,
+        message: C,
+    ) -> Result<C::Response, Problem> {
+        let operation = self.prepare(context, message)?;
+        let act = operation.act();
+        self.finish::<C>(context, act, operation.run(self, context).await)
+    }
+
+    pub(crate) fn prepare<C: Call>(
+        &self,
+        context: &Context,
+        message: C,
+    ) -> Result<C::Operation, Problem> {
+        message.authorize(context, &self.protection)?;
+        if ![0, self.store.engine.database_id()].contains(&message.database_id()) {
+            return Err(StoreRefusal::WrongDatabase.into());
+        }
+        Ok(message.check()?)
+    }
+
+    pub(crate) fn finish<C: Call>(
+        &self,
+        context: &Context,
+        act: Option<Act>,
+        answer: Result<Answer<C>, Problem>,
+    ) -> Result<C::Response, Problem> {
+        if let Some(Act(what, resource, details)) = act {
+            context.audit_act(what, &resource, &details, &answer);
+        }
+        if answer.as_ref().is_err_and(|problem| problem.codes().exit_code == exit_code::STALE) {
+            self.stale_refused.fetch_add(1, Ordering::Relaxed);
+        }
+        answer.map(|answer| C::encode(answer, context))
+    }
+}
+
+impl Operation for Request {
+    type Answer = WriteResult;
+
+    fn act(&self) -> Option<Act> {
+        let (what, details) = match self {
+            Self::Write(_) | Self::Raise { .. } => return None,
+            Self::Adopt { cluster_id, first_token } => {
+                ("adopts a cluster", format!("{cluster_id} from token {first_token}"))
+            }
+            Self::Reset(Reset { from, to, .. }) => {
+                ("resets a mark", format!("from {from} to token {to}"))
+            }
+        };
+        Some(Act(what, self.resource().to_owned(), details))
+    }
+
+    async fn run(self, pipeline: &Pipeline, context: &Context) -> Result<WriteResult, Problem> {
+        pipeline.store.engine.apply(context.source(), self).await
+    }
+}
+
+impl Operation for Query {
+    /// The transport keeps the permit until it begins to send the page.
+    type Answer = (Page, Permit);
+
+    async fn run(self, pipeline: &Pipeline, context: &Context) -> Result<Self::Answer, Problem> {
+        let reads = if self.token.is_some() { &pipeline.fenced_reads } else { &pipeline.reads };
+        pipeline.store.read(context.source(), self, || context.call.permit_to_answer(reads)).await
+    }
+}

@@ -1,0 +1,97 @@
+//! Reads, and what they return. `Get` and `List` are the same query: a range of keys.
+
+use bytes::Bytes;
+use leasehold_fence::Mark;
+use leasehold_types::{
+    CheckedStoreGet, CheckedStoreList, ClusterId, FencingToken, KEY_BYTES_MAX, ResourceName,
+};
+
+use super::request::Request;
+
+/// The first keys of a resource that are at least `from`, above `after` and below `end`.
+#[derive(Clone, Debug)]
+pub(crate) struct Query {
+    pub(crate) resource: ResourceName,
+    pub(crate) token: Option<FencingToken>,
+    pub(crate) cluster_id: Option<ClusterId>,
+    pub(crate) from: String,
+    pub(crate) after: String,
+    pub(crate) end: String,
+    pub(crate) page_size: usize,
+}
+
+/// The answer to a read.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Page {
+    /// The entries, in byte order of their keys.
+    pub entries: Vec<Entry>,
+    /// Whether more entries follow the last of these.
+    pub more: bool,
+    /// The resource's high-water mark at the time of the read.
+    pub mark: Mark,
+}
+
+/// A stored value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Entry {
+    /// Its key.
+    pub key: String,
+    /// Its bytes.
+    pub value: Bytes,
+    /// The revision of the write that last changed it.
+    pub version: u64,
+    /// The token under which it was written.
+    pub token: u64,
+}
+
+impl Query {
+    /// The request that raises the mark to this read's token. `None` for a read without a token.
+    pub(crate) fn raise(&self) -> Option<Request> {
+        let (token, cluster_id) = (self.token?, self.cluster_id.clone());
+        Some(Request::Raise { resource: self.resource.to_string(), token, cluster_id })
+    }
+}
+
+impl From<CheckedStoreGet> for Query {
+    fn from(CheckedStoreGet { resource, key, token, cluster_id }: CheckedStoreGet) -> Self {
+        // No key has control characters, so none lies between.
+        let end = format!("{key}\u{1}");
+        Self { resource, token, cluster_id, from: key, after: String::new(), end, page_size: 1 }
+    }
+}
+
+impl From<CheckedStoreList> for Query {
+    fn from(list: CheckedStoreList) -> Self {
+        let CheckedStoreList { resource, prefix, page_size, after, token, cluster_id } = list;
+        // PostgreSQL has no such character in texts, and no key has a control character.
+        let without_nul = |text: String| text.replace('\0', "\u{1}");
+        let (from, after) = (without_nul(prefix), without_nul(after.unwrap_or_default()));
+        Self { resource, token, cluster_id, end: end_of(&from), from, after, page_size }
+    }
+}
+
+/// A text after all keys with this prefix, and before all others that come after them.
+fn end_of(prefix: &str) -> String {
+    let mut end = prefix.to_owned();
+    while let Some(last) = end.pop() {
+        // The range leaves out the numbers that are no characters.
+        if let Some(next) = (last..=char::MAX).nth(1) {
+            end.push(next);
+            return end;
+        }
+    }
+    char::MAX.to_string().repeat(KEY_BYTES_MAX / char::MAX.len_utf8() + 1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::end_of;
+
+    #[test]
+    fn a_prefix_ends_before_the_next_one() {
+        assert_eq!(end_of("jobs/"), "jobs0");
+        assert_eq!(end_of("a\u{d7ff}"), "a\u{e000}");
+        assert_eq!(end_of("a\u{10ffff}"), "b");
+        assert!(end_of("").as_str() > "\u{10ffff}".repeat(256).as_str());
+    }
+}

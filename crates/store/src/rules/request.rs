@@ -1,0 +1,79 @@
+//! Requests that change the store, and their outcomes.
+
+use leasehold_fence::Mark;
+use leasehold_types::{CheckedWrite, ClusterId, FencingToken, StoreRefusal};
+
+/// Bytes that are added to the size of each request and of each mutation, for their cost beyond
+/// keys and values.
+const OVERHEAD_BYTES: usize = 256;
+
+#[derive(Clone, Debug)]
+pub(crate) enum Request {
+    /// Raise the high-water mark and change data.
+    Write(CheckedWrite),
+    /// Raise the mark only. A read with a token needs this.
+    Raise { resource: String, token: FencingToken, cluster_id: Option<ClusterId> },
+    /// Follow another lease cluster, and refuse all tokens before its first one.
+    Adopt { cluster_id: ClusterId, first_token: FencingToken },
+    /// Set a mark back that no lease has set.
+    Reset(Reset),
+}
+
+/// A mark that is set back.
+///
+/// The operator has first read `resets` and `from`, and then acquired the resource with the token
+/// `to`. If neither has changed since then, the resource was locked all the time. So every token
+/// that the store has accepted is smaller than `to`.
+#[derive(Clone, Debug)]
+pub(crate) struct Reset {
+    pub(crate) resource: String,
+    /// The mark that locks everybody out.
+    pub(crate) from: Mark,
+    /// The token that becomes the mark.
+    pub(crate) to: FencingToken,
+    /// How many marks had been reset before `to` was granted.
+    pub(crate) resets: u64,
+}
+
+impl Request {
+    /// The size that counts against the limits of the queue and of a transaction.
+    pub(crate) fn bytes(&self) -> usize {
+        let Self::Write(write) = self else { return OVERHEAD_BYTES };
+        let mutations = write.mutations.iter().map(|mutation| OVERHEAD_BYTES + mutation.bytes());
+        OVERHEAD_BYTES + mutations.sum::<usize>()
+    }
+
+    /// Empty if the request concerns no single resource.
+    pub(crate) fn resource(&self) -> &str {
+        match self {
+            Self::Write(write) => write.resource.as_str(),
+            Self::Raise { resource, .. } | Self::Reset(Reset { resource, .. }) => resource,
+            Self::Adopt { .. } => "",
+        }
+    }
+
+    pub(crate) fn token(&self) -> FencingToken {
+        match self {
+            Self::Write(write) => write.token,
+            Self::Raise { token, .. }
+            | Self::Adopt { first_token: token, .. }
+            | Self::Reset(Reset { to: token, .. }) => *token,
+        }
+    }
+
+    /// 0 if the request has no sequence.
+    pub(crate) fn sequence(&self) -> u64 {
+        if let Self::Write(write) = self { write.sequence } else { 0 }
+    }
+}
+
+/// The answer to an accepted request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WriteResult {
+    /// The resource's high-water mark after the request.
+    pub mark: Mark,
+    /// The resource's revision after the request. A retry gets the same number again.
+    pub revision: u64,
+}
+
+pub(crate) type Outcome = Result<WriteResult, StoreRefusal>;
