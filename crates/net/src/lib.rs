@@ -19,7 +19,7 @@ mod stream;
 mod tls;
 mod window;
 
-pub use accept::call::{CallInfo, HeldBytes, respond_with};
+pub use accept::call::{CallInfo, HeldBytes};
 pub use accept::files::{TooFewFiles, connections_within_files};
 pub use accept::serve::{Incoming, PortOptions, serve};
 pub use accept::source::{ConnectionInfo, Remote};

@@ -13,8 +13,8 @@ use leasehold_api::Problem;
 use leasehold_limits::{FairSemaphore, Limit, Permit};
 use leasehold_types::{Fault, Source};
 use parking_lot::Mutex;
+use tonic::Request;
 use tonic::body::Body;
-use tonic::{Request, Response};
 
 use crate::accept::slot::{ConnectionSlot, Full, MemoryUser};
 
@@ -217,17 +217,11 @@ impl CallInfo {
         attached.unwrap_or_else(|| Self::without_port(Principal::ANONYMOUS, None, Source::NODE))
     }
 
-    /// Waits until the service may build a large answer. The call keeps the permit until its answer
-    /// begins, because the answer takes much memory.
-    ///
-    /// # Errors
-    /// Those of [`FairSemaphore::acquire`].
-    pub async fn admit_large_answer(&self, answers: &FairSemaphore) -> Result<(), Fault> {
-        let permit = self.permit_to_answer(answers).await?;
+    /// Keeps the permit for a large answer until the answer begins, because it takes much memory.
+    pub fn keep_until_answered(&self, permit: Permit) {
         if let Some(call) = &self.call {
             call.answer.lock().permit = Some(permit);
         }
-        Ok(())
     }
 
     /// Waits for a permit to build a large answer. Also waits until the client has read the earlier
@@ -264,15 +258,6 @@ impl CallInfo {
             None => Ok(HeldBytes { call: None, bytes }),
         }
     }
-}
-
-/// A response that keeps a permit until HTTP/2 begins to send it. This is for large answers,
-/// because they take much memory.
-pub fn respond_with<T>(permit: Permit, message: T) -> Response<T> {
-    let mut response = Response::new(message);
-    // In an `Arc`, because extensions must be cloneable.
-    response.extensions_mut().insert(Arc::new(permit));
-    response
 }
 
 /// The error for a client that does not read its answers. The outcome is unknown, because the

@@ -43,7 +43,8 @@ impl Call for pb::GetRequest {
         if answer.state.as_ref().map_or(0, crowd) <= CROWD_SMALL as u64 {
             return Ok(answer);
         }
-        context.call.admit_large_answer(&pipeline.large_answers).await?;
+        let permit = context.call.permit_to_answer(&pipeline.large_answers).await?;
+        context.call.keep_until_answered(permit);
         Ok(look_at(pipeline, &resource, CROWD_MAX).await?)
     }
 }
@@ -64,7 +65,8 @@ impl Call for pb::ListRequest {
     ) -> Result<Self::Response, Problem> {
         let CheckedList { prefix, page_size, after } = self.try_into()?;
         catch_up(pipeline, &context).await?;
-        context.call.admit_large_answer(&pipeline.large_answers).await?;
+        let permit = context.call.permit_to_answer(&pipeline.large_answers).await?;
+        context.call.keep_until_answered(permit);
         // Asks for one more than the page holds, to learn whether there is a next page.
         let read = move |state: &LeaseState| {
             let after = after.as_ref().map(ResourceName::as_str);

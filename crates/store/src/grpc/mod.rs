@@ -9,7 +9,6 @@ use futures_util::StreamExt;
 use leasehold_api::pb::store::v1 as pb;
 use leasehold_host::{Protection, Stopping};
 use leasehold_limits::table::STORE_MESSAGE_BYTES;
-use leasehold_net::respond_with;
 use pb::store_admin_service_server::{StoreAdminService, StoreAdminServiceServer};
 use pb::store_service_server::{StoreService, StoreServiceServer};
 use tokio::sync::mpsc;
@@ -52,16 +51,16 @@ pub(crate) struct Service {
 }
 
 impl Service {
-    async fn call<C: Call>(&self, request: Request<C>) -> Result<C::Response, Status> {
+    async fn call<C: Call>(&self, request: Request<C>) -> Reply<C::Response> {
         let context = self.pipeline.protection.context(&request);
-        Ok(self.pipeline.call(&context, request.into_inner()).await?)
+        Ok(Response::new(self.pipeline.call(&context, request.into_inner()).await?))
     }
 }
 
 #[tonic::async_trait]
 impl StoreService for Service {
     async fn write(&self, request: Request<pb::WriteRequest>) -> Reply<pb::WriteResponse> {
-        self.call(request).await.map(Response::new)
+        self.call(request).await
     }
 
     type WriteStreamStream = ReceiverStream<Result<pb::WriteStreamResponse, Status>>;
@@ -74,15 +73,15 @@ impl StoreService for Service {
     }
 
     async fn get(&self, request: Request<pb::GetRequest>) -> Reply<pb::GetResponse> {
-        self.call(request).await.map(|(entry, permit)| respond_with(permit, entry))
+        self.call(request).await
     }
 
     async fn list(&self, request: Request<pb::ListRequest>) -> Reply<pb::ListResponse> {
-        self.call(request).await.map(|(page, permit)| respond_with(permit, page))
+        self.call(request).await
     }
 
     async fn status(&self, request: Request<pb::StatusRequest>) -> Reply<pb::StatusResponse> {
-        self.call(request).await.map(Response::new)
+        self.call(request).await
     }
 }
 
@@ -92,7 +91,7 @@ impl StoreAdminService for Service {
 
     /// The stream ends too early if the client does not read it, or if the store stops.
     async fn backup(&self, request: Request<pb::BackupRequest>) -> Reply<Self::BackupStream> {
-        let parts = self.call(request).await?;
+        let parts = self.call(request).await?.into_inner();
         let mut parts = parts.ok_or_else(|| Status::unimplemented(USE_DATABASE_TOOLS))?;
         let ((sender, stream), stopping) = (mpsc::channel(1), self.stopping.clone());
         let send_all = async move {
@@ -112,13 +111,13 @@ impl StoreAdminService for Service {
     }
 
     async fn adopt(&self, request: Request<pb::AdoptRequest>) -> Reply<pb::AdoptResponse> {
-        self.call(request).await.map(Response::new)
+        self.call(request).await
     }
 
     async fn reset_mark(
         &self,
         request: Request<pb::ResetMarkRequest>,
     ) -> Reply<pb::ResetMarkResponse> {
-        self.call(request).await.map(Response::new)
+        self.call(request).await
     }
 }

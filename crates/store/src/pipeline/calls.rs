@@ -8,7 +8,6 @@ use leasehold_api::Problem;
 use leasehold_api::pb::store::v1 as pb;
 use leasehold_fence::Mark;
 use leasehold_host::{Context, Protection};
-use leasehold_limits::Permit;
 use leasehold_limits::table::STORE_BACKUPS;
 use leasehold_types::{
     AccessRefusal, BadField, CheckedStoreGet, CheckedStoreList, ClusterId, FencingToken,
@@ -43,7 +42,7 @@ impl Call for pb::WriteRequest {
 
 impl Call for pb::GetRequest {
     type Operation = Query;
-    type Response = (pb::GetResponse, Permit);
+    type Response = pb::GetResponse;
 
     fn authorize(&self, context: &Context, protection: &Protection) -> Result<(), AccessRefusal> {
         let (of, by) = ((&*self.cluster_id, &*self.resource), (self.token, &*self.proof));
@@ -58,15 +57,15 @@ impl Call for pb::GetRequest {
         CheckedStoreGet::try_from(self).map(Query::from)
     }
 
-    fn encode((mut page, permit): Answer<Self>, _: &Context) -> Self::Response {
+    fn encode(mut page: Answer<Self>, _: &Context) -> Self::Response {
         let entry = page.entries.pop().map(encode_entry);
-        (pb::GetResponse { entry, mark: encode_mark(page.mark) }, permit)
+        pb::GetResponse { entry, mark: encode_mark(page.mark) }
     }
 }
 
 impl Call for pb::ListRequest {
     type Operation = Query;
-    type Response = (pb::ListResponse, Permit);
+    type Response = pb::ListResponse;
 
     fn authorize(&self, context: &Context, protection: &Protection) -> Result<(), AccessRefusal> {
         let (of, by) = ((&*self.cluster_id, &*self.resource), (self.token, &*self.proof));
@@ -81,11 +80,11 @@ impl Call for pb::ListRequest {
         CheckedStoreList::try_from(self).map(Query::from)
     }
 
-    fn encode((page, permit): Answer<Self>, _: &Context) -> Self::Response {
+    fn encode(page: Answer<Self>, _: &Context) -> Self::Response {
         let last = page.entries.last().filter(|_| page.more);
         let next_page_token = last.map_or_else(String::new, |entry| entry.key.clone());
         let entries = page.entries.into_iter().map(encode_entry).collect();
-        (pb::ListResponse { entries, next_page_token, mark: encode_mark(page.mark) }, permit)
+        pb::ListResponse { entries, next_page_token, mark: encode_mark(page.mark) }
     }
 }
 

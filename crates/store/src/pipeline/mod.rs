@@ -15,8 +15,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use leasehold_api::Problem;
 use leasehold_host::{Context, Protection};
+use leasehold_limits::FairSemaphore;
 use leasehold_limits::table::{STORE_BACKUPS, STORE_READS_WAITING};
-use leasehold_limits::{FairSemaphore, Permit};
 use leasehold_types::{AccessRefusal, BadField, StoreRefusal, exit_code};
 use tokio::sync::Semaphore;
 
@@ -148,11 +148,13 @@ impl Operation for Request {
 }
 
 impl Operation for Query {
-    /// The transport keeps the permit until it begins to send the page.
-    type Answer = (Page, Permit);
+    type Answer = Page;
 
     async fn run(self, pipeline: &Pipeline, context: &Context) -> Result<Self::Answer, Problem> {
         let reads = if self.token.is_some() { &pipeline.fenced_reads } else { &pipeline.reads };
-        pipeline.store.read(context.source(), self, || context.call.permit_to_answer(reads)).await
+        let permit = || context.call.permit_to_answer(reads);
+        let (page, permit) = pipeline.store.read(context.source(), self, permit).await?;
+        context.call.keep_until_answered(permit);
+        Ok(page)
     }
 }
