@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use leasehold_testkit::Outcome;
 use serde::Deserialize;
 
-use crate::Outcome;
 use crate::memory::Bytes;
+use crate::requests::{Figure, Figures};
 
 /// Instructions per command, for each part.
 pub(crate) type Counts = BTreeMap<String, u64>;
@@ -16,6 +17,9 @@ const ABOVE_PERCENT: u64 = 10;
 /// How much a count may be below its budget, in percent. If a budget is too high, the loss of an
 /// earlier gain goes unnoticed.
 const BELOW_PERCENT: u64 = 20;
+/// The same for a whole request, as a share of its budget. It is wide because a faster machine
+/// makes larger batches.
+const REQUEST_RATIO_MIN: f64 = 0.5;
 
 /// The content of `budgets.toml`.
 #[derive(Debug, Deserialize)]
@@ -23,6 +27,7 @@ const BELOW_PERCENT: u64 = 20;
 pub(crate) struct Budgets {
     bytes_per_lease_max: u64,
     instructions: Counts,
+    requests: BTreeMap<String, f64>,
     shapes: Vec<Shape>,
 }
 
@@ -63,6 +68,24 @@ impl Budgets {
         wrong
     }
 
+    /// All problems with whole requests, one sentence each.
+    pub(crate) fn judge_requests(&self, figures: &Figures) -> Vec<String> {
+        let judge =
+            |(name, &Figure { value, ratio_max }): (&String, _)| match self.requests.get(name) {
+                None => Some(format!("{name} has no budget; it is {value:.3}")),
+                Some(budget) if value > budget * ratio_max => Some(format!(
+                    "{name} is {value:.3}, more than {ratio_max} times its budget of {budget}"
+                )),
+                Some(budget) if value < budget * REQUEST_RATIO_MIN => {
+                    Some(format!("{name} is {value:.3}; lower its budget of {budget}"))
+                }
+                Some(_) => None,
+            };
+        let uncounted = self.requests.keys().filter(|name| !figures.contains_key(*name));
+        let uncounted = uncounted.map(|name| format!("{name} has a budget and was not counted"));
+        figures.iter().filter_map(judge).chain(uncounted).collect()
+    }
+
     /// The problem with the memory of a lease, if there is one.
     pub(crate) fn judge_memory(&self, bytes: Bytes) -> Option<String> {
         let (takes, most) = (bytes.state, self.bytes_per_lease_max);
@@ -94,6 +117,7 @@ mod tests {
         Budgets {
             bytes_per_lease_max: 300,
             instructions: counts(&[("a", 1_000), ("b", 100)]),
+            requests: [("r".to_owned(), 2.0)].into(),
             shapes: vec![Shape { large: "a".into(), small: "b".into(), ratio_max: 10.5 }],
         }
     }
@@ -127,6 +151,20 @@ mod tests {
                 "b has a budget and was not counted",
                 "a and b are to be compared and were not both counted",
             ]
+        );
+    }
+
+    #[test]
+    fn a_request_outside_its_margin_or_without_a_budget_is_named() {
+        let judged = |name: &str, value| {
+            budgets().judge_requests(&[(name.to_owned(), Figure { value, ratio_max: 1.5 })].into())
+        };
+        assert_eq!([judged("r", 1.0), judged("r", 3.0)].concat(), [""; 0]);
+        assert_eq!(judged("r", 3.1), ["r is 3.100, more than 1.5 times its budget of 2"]);
+        assert_eq!(judged("r", 0.9), ["r is 0.900; lower its budget of 2"]);
+        assert_eq!(
+            judged("s", 2.0),
+            ["s has no budget; it is 2.000", "r has a budget and was not counted"]
         );
     }
 

@@ -6,7 +6,8 @@
 use std::path::Path;
 use std::process::{Command, Output};
 
-use crate::Outcome;
+use leasehold_testkit::Outcome;
+
 use crate::parts::Part;
 
 /// An environment variable that is set for processes whose instructions are counted.

@@ -1,5 +1,5 @@
-//! `leasehold-cost`: counts the instructions of one command in each part of a node, and compares
-//! them with the committed budgets.
+//! `leasehold-cost`: counts the instructions of one command in each part of a node, and the cost
+//! of a whole request in a real node ([`requests`]). Compares them with the committed budgets.
 //!
 //! Times on a shared machine vary too much for a useful limit. The number of instructions, counted
 //! by valgrind's callgrind, is the same in every run of a build. It does not measure time, because
@@ -12,35 +12,41 @@
 
 mod budgets;
 mod callgrind;
+mod load;
 mod memory;
 mod parts;
+mod requests;
 
-use std::error::Error;
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+use leasehold_testkit::Outcome;
 
 use budgets::Budgets;
 use parts::Part;
 
-/// Counts the instructions of one command, for each part.
+/// Counts the instructions of one command in each part, and the cost of whole requests.
 #[derive(Debug, Parser)]
 #[command(name = "leasehold-cost", version)]
 struct Options {
     #[command(subcommand)]
     command: What,
+    /// The `leasehold` program for whole requests. By default the one beside this program.
+    #[arg(long, global = true)]
+    program: Option<PathBuf>,
 }
 
 #[derive(Debug, Subcommand)]
 enum What {
-    /// Compares the instructions of all parts and the memory of a lease with their budgets. Needs
-    /// valgrind.
+    /// Compares the instructions of all parts, the cost of whole requests and the memory of a lease
+    /// with their budgets. Needs valgrind and strace.
     Check,
     /// Measures the memory of a live lease, without comparing it with the budget.
     Memory,
-    /// Counts the instructions of all parts, or of the named ones. Use this for new budgets.
+    /// Counts all parts and the whole requests, or what is named. Use this for new budgets.
     Count {
-        /// Names of parts.
+        /// Names of parts, or `requests`.
         parts: Vec<String>,
     },
     /// Runs the commands of one part. `count` and `check` start this in a process that is counted.
@@ -53,7 +59,8 @@ enum What {
     },
 }
 
-type Outcome<T> = Result<T, Box<dyn Error>>;
+/// The name by which `count` selects the whole requests.
+const REQUESTS: &str = "requests";
 
 fn main() -> ExitCode {
     match run(&Options::parse()) {
@@ -66,15 +73,22 @@ fn main() -> ExitCode {
 }
 
 fn run(options: &Options) -> Outcome<ExitCode> {
+    let program = || match &options.program {
+        Some(program) => Ok(program.clone()),
+        None => std::env::current_exe().map(|own| own.with_file_name("leasehold")),
+    };
     match &options.command {
         What::Work { part, times } => {
             Part::named(part)?.work(*times, callgrind::begin);
             Ok(ExitCode::SUCCESS)
         }
         What::Count { parts } => {
-            let named: Vec<&Part> =
-                parts.iter().map(|name| Part::named(name)).collect::<Result<_, _>>()?;
-            count(if named.is_empty() { parts::ALL.iter().collect() } else { named })?;
+            let named = parts.iter().filter(|name| *name != REQUESTS);
+            let named = named.map(|name| Part::named(name)).collect::<Result<_, _>>()?;
+            count(if parts.is_empty() { parts::ALL.iter().collect() } else { named })?;
+            if parts.is_empty() || parts.iter().any(|name| name == REQUESTS) {
+                requests::count(&program()?)?;
+            }
             Ok(ExitCode::SUCCESS)
         }
         What::Memory => {
@@ -85,6 +99,7 @@ fn run(options: &Options) -> Outcome<ExitCode> {
             let budgets = Budgets::committed()?;
             let mut complaints = budgets.judge(&count(parts::ALL.iter().collect())?);
             complaints.extend(budgets.judge_memory(weigh()?));
+            complaints.extend(budgets.judge_requests(&requests::count(&program()?)?));
             complaints.iter().for_each(|complaint| println!("WRONG: {complaint}"));
             Ok(if complaints.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
         }

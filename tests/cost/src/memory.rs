@@ -3,7 +3,8 @@
 
 use std::hint::black_box;
 
-use crate::Outcome;
+use leasehold_testkit::Outcome;
+
 use crate::parts::{NAMES_BYTES, state_with};
 
 const LEASES: u64 = 1_000_000;
