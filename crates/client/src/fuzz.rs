@@ -8,11 +8,11 @@ use std::time::Duration;
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_types::{BadField, NodeId, RequestId};
 
-pub use crate::claim::{News, Settings};
-pub use crate::claims::{ClaimKey, Claims};
-pub use crate::message::{Command, Reply};
-pub use crate::timeouts::Timeouts;
-use crate::wire;
+pub use crate::lease::claim::{News, Settings};
+pub use crate::lease::claims::{ClaimKey, Claims};
+pub use crate::lease::message::{Command, Reply};
+use crate::lease::wire;
+pub use crate::transport::timeouts::Timeouts;
 
 /// A message that a node sent on the Session stream.
 #[derive(Clone, Debug, PartialEq)]

@@ -121,60 +121,40 @@
     allow(unreachable_pub, reason = "what the fuzz targets need is reachable with their feature")
 )]
 
-mod acquire;
-mod acquire_all;
-mod attempts;
-mod backoff;
-mod belief;
-mod caller;
-mod channel;
-mod claim;
-mod claims;
-mod client;
 mod config;
-mod connection;
-mod election;
-mod endpoints;
-mod errors;
-mod fenced;
+mod error;
 #[cfg(feature = "fuzz")]
 #[doc(hidden)]
 pub mod fuzz;
-mod guard;
-mod identity;
-mod message;
-mod owners;
+mod lease;
 mod random;
-mod session;
+mod recipes;
 mod store;
 #[cfg(test)]
 mod tests;
-mod timeouts;
-mod unary;
-mod validity;
-mod watch;
-mod wire;
-mod writers;
+mod transport;
 
-use claim::News;
+use lease::claim::News;
 
-pub use acquire::AcquireBuilder;
-pub use acquire_all::LeaseSet;
-pub use client::Client;
 pub use config::ClientConfig;
-pub use election::{Campaign, Leader, Leadership, Observer};
-pub use errors::{AcquireError, RequestError, StoreError, WatchError};
-pub use fenced::FencedStore;
-pub use guard::LeaseGuard;
+pub use error::{AcquireError, RequestError, StoreError, WatchError};
+pub use lease::acquire::AcquireBuilder;
+pub use lease::client::Client;
+pub use lease::guard::LeaseGuard;
+pub use lease::unary::{Cancelled, LeaseStatus, Listing, Released, ResourceStatus};
+pub use lease::validity::{LeaseState, LostReason, Moment, Validity, proven_until};
+pub use lease::watch::{Watch, WatchEvent, WatchEventKind};
+pub use lease::wire::NodeStatus;
 pub use leasehold_net::{
     Channel, Connector, LoadError, Runtime, TcpConnector, TlsConnector, TlsFiles, Tokio,
 };
 pub use random::{Random, SystemRandom};
-pub use store::{Entry, Got, Mark, Mutation, StoreClient, StoreConfig, StoreStatus, Written};
-pub use unary::{Cancelled, LeaseStatus, Listing, Released, ResourceStatus};
-pub use validity::{LeaseState, LostReason, Moment, Validity, proven_until};
-pub use watch::{Watch, WatchEvent, WatchEventKind};
-pub use wire::NodeStatus;
+pub use recipes::acquire_all::LeaseSet;
+pub use recipes::election::{Campaign, Leader, Leadership, Observer};
+pub use store::client::{
+    Entry, Got, Mark, Mutation, StoreClient, StoreConfig, StoreStatus, Written,
+};
+pub use store::fenced::FencedStore;
 
 /// Types shared by client, cluster and store: names, tokens, refusals and faults.
 pub use leasehold_types as types;

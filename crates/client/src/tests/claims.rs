@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::claim::{GAP_MIN, News, Settings};
-use crate::claims::{ClaimKey, Claims};
-use crate::message::{Command, Reply};
+use crate::lease::claim::{GAP_MIN, News, Settings};
+use crate::lease::claims::{ClaimKey, Claims};
+use crate::lease::message::{Command, Reply};
 use crate::{AcquireError, LostReason};
 use leasehold_api::Problem;
 use leasehold_clock::Reading;

@@ -15,9 +15,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::claim::{News, Settings};
-use crate::claims::{ClaimKey, Claims};
-use crate::message::{Command, Reply};
+use crate::lease::claim::{News, Settings};
+use crate::lease::claims::{ClaimKey, Claims};
+use crate::lease::message::{Command, Reply};
 use crate::{AcquireError, Random, Validity};
 use leasehold_clock::Reading;
 use leasehold_types::{

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::support::fake_lease::{CLUSTER_ID, FakeCluster};
 use super::support::{ManualClock, client, ms, until, until_as_time_passes, within};
-use crate::message::{Command, Reply};
+use crate::lease::message::{Command, Reply};
 use crate::{AcquireError, LeaseState, LostReason};
 use leasehold_clock::Clock;
 use leasehold_types::{

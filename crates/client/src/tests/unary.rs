@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::support::fake_lease::{CLUSTER_ID, FakeCluster};
 use super::support::{client, ms, until, within};
-use crate::message::Command;
+use crate::lease::message::Command;
 use crate::{Client, ClientConfig, RequestError};
 use leasehold_types::{
     Acquire, Caller, EndReason, FencingToken, Holder, LeaseTtl, NodeId, Refusal, RequestId,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::message::{Command, Reply};
+use crate::lease::message::{Command, Reply};
 use leasehold_api::Problem;
 use leasehold_types::{
     Acquire, ClaimAnswer, EndReason, FencingToken, HeldBy, Refusal, RequestId, Standing,

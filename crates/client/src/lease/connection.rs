@@ -12,9 +12,9 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-use crate::channel::KEEPALIVE;
-use crate::message::Command;
-use crate::wire::{self, NodeMessage, NodeStatus, unreadable};
+use crate::lease::message::Command;
+use crate::lease::wire::{self, NodeMessage, NodeStatus, unreadable};
+use crate::transport::channels::KEEPALIVE;
 
 /// Capacity of the send queue. If the node or the network is slow, the queue fills up and attempts
 /// time out.

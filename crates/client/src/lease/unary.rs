@@ -11,9 +11,9 @@ use leasehold_types::{
 };
 
 use crate::config::{self, CheckedConfig};
-use crate::connection::node_status;
-use crate::identity::Purpose;
-use crate::wire::{NodeStatus, unreadable};
+use crate::lease::connection::node_status;
+use crate::lease::wire::{NodeStatus, unreadable};
+use crate::transport::identity::Purpose;
 use crate::{Client, RequestError};
 
 /// The result of a release.

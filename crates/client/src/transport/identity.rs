@@ -27,9 +27,9 @@ use leasehold_types::{Address, ClusterId, Fault};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::channel::{CONNECT_TIMEOUTS_MAX, KEEPALIVE, is_looked_up};
 use crate::config::CheckedConfig;
-use crate::wire::NodeStatus;
+use crate::lease::wire::NodeStatus;
+use crate::transport::channels::{CONNECT_TIMEOUTS_MAX, KEEPALIVE, is_looked_up};
 
 /// When most endpoints have answered, the others get this long, plus the time that the last answer
 /// took. So a node that hangs delays a new client only a little.

@@ -9,12 +9,12 @@ use leasehold_net::Channel;
 use leasehold_types::BadField;
 use tonic::{Response, Status};
 
-use crate::acquire::AcquireBuilder;
-use crate::claims::ClaimKey;
 use crate::config::CheckedConfig;
-use crate::identity::{Identity, Purpose};
-use crate::session::SessionHandle;
-use crate::{ClientConfig, caller::Caller};
+use crate::lease::acquire::AcquireBuilder;
+use crate::lease::claims::ClaimKey;
+use crate::lease::session::SessionHandle;
+use crate::transport::identity::{Identity, Purpose};
+use crate::{ClientConfig, transport::retry::Caller};
 
 /// A client of one lease cluster. Cheap to clone. Use it inside a tokio runtime.
 ///

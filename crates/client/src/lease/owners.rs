@@ -9,11 +9,11 @@ use leasehold_net::Runtime;
 use leasehold_types::{ClusterId, Fault, LeaseKind, ResourceName};
 use tokio::sync::oneshot;
 
-use crate::belief::SharedBelief;
-use crate::claim::News;
-use crate::claims::ClaimKey;
-use crate::guard::HeldLease;
-use crate::writers::Writers;
+use crate::lease::claim::News;
+use crate::lease::claims::ClaimKey;
+use crate::lease::guard::HeldLease;
+use crate::lease::view::SharedBelief;
+use crate::lease::writers::Writers;
 use crate::{AcquireError, LeaseState, LostReason, Validity};
 
 /// The owners of all claims that are not over.
@@ -23,7 +23,7 @@ pub(crate) struct Owners {
     runtime: Arc<dyn Runtime>,
     /// The cluster of the last session, which has granted the new leases.
     pub(crate) cluster_id: Option<ClusterId>,
-    /// See [`Identity::leases`](crate::identity::Identity::leases).
+    /// See [`Identity::leases`](crate::transport::identity::Identity::leases).
     hold: Weak<()>,
     owners: BTreeMap<ClaimKey, Owner>,
 }

@@ -15,9 +15,9 @@ use leasehold_types::{
 };
 use tonic::Streaming;
 
-use crate::backoff::Backoff;
-use crate::identity::Purpose;
-use crate::wire::unreadable;
+use crate::lease::wire::unreadable;
+use crate::transport::backoff::Backoff;
+use crate::transport::identity::Purpose;
 use crate::{Client, WatchError};
 
 const PAUSE_FIRST: Duration = Duration::from_millis(20);

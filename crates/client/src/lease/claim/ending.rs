@@ -6,7 +6,7 @@ use std::time::Duration;
 use leasehold_types::{Acquire, FencingToken, LeaseKind};
 
 use super::{Claim, Phase, Turn};
-use crate::message::Command;
+use crate::lease::message::Command;
 use crate::{AcquireError, LostReason, News};
 
 /// A Release or Cancel under way.

@@ -25,10 +25,10 @@ use leasehold_api::proof_to_wire;
 use leasehold_types::{Address, BadField, CheckedWrite, Fault, FencingToken, LeaseKind};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::belief::SharedBelief;
-use crate::guard::HeldLease;
-use crate::store::{Entry, Mutation, StoreClient, Written, cluster_id_to_wire};
-use crate::writers::Job;
+use crate::lease::guard::HeldLease;
+use crate::lease::view::SharedBelief;
+use crate::lease::writers::Job;
+use crate::store::client::{Entry, Mutation, StoreClient, Written, cluster_id_to_wire};
 use crate::{LeaseGuard, LeaseState, LostReason, StoreError};
 
 /// Capacity of a writer's queue. When the queue is full, callers wait.

@@ -21,13 +21,13 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::{Response, Status};
 
-use crate::backoff::Backoff;
-use crate::channel::{Channels, known_addresses};
 use crate::config::CheckedConfig;
-use crate::endpoints::named_nodes;
-use crate::identity::{Identity, Purpose};
 use crate::random::Random;
-use crate::timeouts::Timeouts;
+use crate::transport::backoff::Backoff;
+use crate::transport::channels::{Channels, known_addresses};
+use crate::transport::endpoints::named_nodes;
+use crate::transport::identity::{Identity, Purpose};
+use crate::transport::timeouts::Timeouts;
 
 const PAUSE_FIRST: Duration = Duration::from_millis(20);
 const ANSWER_OF_EACH_MIN: Duration = Duration::from_secs(1);

@@ -9,7 +9,7 @@ use leasehold_api::{
 };
 use leasehold_types::{Acquire, Address, BadField, ClusterId, Fault, NodeId, RequestId, Terms};
 
-use crate::message::{Command, Reply};
+use crate::lease::message::{Command, Reply};
 
 /// A message that a node sent on the Session stream.
 #[derive(Debug)]

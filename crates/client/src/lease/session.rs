@@ -26,19 +26,19 @@ use leasehold_types::{Acquire, Address, Fault};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::AcquireError;
-use crate::backoff::Backoff;
-use crate::channel::{CONNECT_TIMEOUTS_MAX, is_looked_up, known_addresses};
-use crate::claim::{News, Settings};
-use crate::claims::{ClaimKey, Claims};
 use crate::config::CheckedConfig;
-use crate::connection::Connection;
-use crate::endpoints::Endpoints;
-use crate::guard::{Ending, HeldLease, LOOK_EVERY};
-use crate::identity::Identity;
-use crate::message::{Command, Reply};
-use crate::owners::Owners;
+use crate::lease::claim::{News, Settings};
+use crate::lease::claims::{ClaimKey, Claims};
+use crate::lease::connection::Connection;
+use crate::lease::guard::{Ending, HeldLease, LOOK_EVERY};
+use crate::lease::message::{Command, Reply};
+use crate::lease::owners::Owners;
+use crate::lease::wire::{NodeMessage, NodeStatus};
 use crate::random::number_below;
-use crate::wire::{NodeMessage, NodeStatus};
+use crate::transport::backoff::Backoff;
+use crate::transport::channels::{CONNECT_TIMEOUTS_MAX, is_looked_up, known_addresses};
+use crate::transport::endpoints::Endpoints;
+use crate::transport::identity::Identity;
 
 /// Capacity of the queue of new acquires.
 const REQUESTS_MAX: usize = 1_024;

@@ -10,9 +10,9 @@ use leasehold_types::{
 };
 use tokio::sync::{oneshot, watch};
 
-use crate::belief::SharedBelief;
-use crate::claims::ClaimKey;
-use crate::writers::Writers;
+use crate::lease::claims::ClaimKey;
+use crate::lease::view::SharedBelief;
+use crate::lease::writers::Writers;
 use crate::{Client, LeaseState, LostReason, Moment, RequestError};
 
 /// How often the client reads the clock while it has claims. Timers are not enough, because they do

@@ -10,10 +10,10 @@ use leasehold_types::{
 };
 use tokio::sync::{mpsc, oneshot};
 
-use crate::claims::ClaimKey;
-use crate::guard::Ending;
-use crate::identity::Purpose;
-use crate::session::Request;
+use crate::lease::claims::ClaimKey;
+use crate::lease::guard::Ending;
+use crate::lease::session::Request;
+use crate::transport::identity::Purpose;
 use crate::{AcquireError, Client, LeaseGuard};
 
 const TTL_DEFAULT: Duration = Duration::from_secs(30);

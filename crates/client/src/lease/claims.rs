@@ -15,11 +15,11 @@ use leasehold_clock::Reading;
 use leasehold_types::{Acquire, Address, ClaimAnswer, Fault, RequestId};
 
 use crate::AcquireError;
-use crate::attempts::{Answered, Attempts};
-use crate::claim::{Claim, News, Settings, ToSend, Turn};
-use crate::message::{Command, Reply};
+use crate::lease::attempts::{Answered, Attempts};
+use crate::lease::claim::{Claim, News, Settings, ToSend, Turn};
+use crate::lease::message::{Command, Reply};
 use crate::random::Random;
-use crate::timeouts::Timeouts;
+use crate::transport::timeouts::Timeouts;
 
 /// Identifies a claim within this process. Unlike the request id, it never changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -462,7 +462,7 @@ enum Item {
 
 fn per_item(answer: Reply, to_send: ToSend, count: usize) -> (Vec<Item>, Option<Duration>) {
     let out_of_place = || {
-        let answer: Problem = crate::errors::out_of_place(&"wrong type or count of results").into();
+        let answer: Problem = crate::error::out_of_place(&"wrong type or count of results").into();
         (0..count).map(|_| Item::Problem(answer.clone())).collect()
     };
     let items = match (to_send, answer) {

@@ -19,10 +19,10 @@ use leasehold_types::{
 };
 
 use crate::StoreError;
-use crate::caller::Caller;
-use crate::channel::Channels;
 use crate::config::{self, connect_timeout_within, request_timeout_within};
 use crate::random::{Random, SystemRandom};
+use crate::transport::channels::Channels;
+use crate::transport::retry::Caller;
 
 const PAGE_SIZE: u32 = 1_000;
 /// Maximum size of an answer. The store ends a page after the entry that exceeds

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::StoreError;
-use crate::store::Written;
+use crate::store::client::Written;
 
 /// The writers of one lease, one for each store, and their counter of sequence numbers.
 #[derive(Debug, Default)]

@@ -1,0 +1,4 @@
+//! Patterns that are built on leases.
+
+pub(crate) mod acquire_all;
+pub(crate) mod election;
