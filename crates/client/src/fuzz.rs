@@ -8,7 +8,7 @@ use std::time::Duration;
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_types::{BadField, NodeId, RequestId};
 
-pub use crate::lease::claim::{News, Settings};
+pub use crate::lease::claim::{ClaimEvent, Settings};
 pub use crate::lease::claims::{ClaimKey, Claims};
 pub use crate::lease::message::{Command, Reply};
 use crate::lease::wire;

@@ -134,14 +134,14 @@ mod store;
 mod tests;
 mod transport;
 
-use lease::claim::News;
+use lease::claim::ClaimEvent;
 
 pub use config::ClientConfig;
 pub use error::{AcquireError, RequestError, StoreError, WatchError};
 pub use lease::acquire::AcquireBuilder;
 pub use lease::client::Client;
 pub use lease::guard::LeaseGuard;
-pub use lease::unary::{Cancelled, LeaseStatus, Listing, Released, ResourceStatus};
+pub use lease::unary::{CancelResult, LeaseStatus, Listing, ReleaseResult, ResourceStatus};
 pub use lease::validity::{LeaseState, LostReason, Moment, Validity, proven_until};
 pub use lease::watch::{Watch, WatchEvent, WatchEventKind};
 pub use lease::wire::NodeStatus;
@@ -152,7 +152,7 @@ pub use random::{Random, SystemRandom};
 pub use recipes::acquire_all::LeaseSet;
 pub use recipes::election::{Campaign, Leader, Leadership, Observer};
 pub use store::client::{
-    Entry, Got, Mark, Mutation, StoreClient, StoreConfig, StoreStatus, Written,
+    Entry, Mark, Mutation, ReadResult, StoreClient, StoreConfig, StoreStatus, WriteResult,
 };
 pub use store::fenced::FencedStore;
 

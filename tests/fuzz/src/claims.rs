@@ -13,7 +13,7 @@ use std::time::Duration;
 use arbitrary::Arbitrary;
 use leasehold_api::Problem;
 use leasehold_client::Random;
-use leasehold_client::fuzz::{ClaimKey, Claims, Command, News, Reply, Settings};
+use leasehold_client::fuzz::{ClaimEvent, ClaimKey, Claims, Command, Reply, Settings};
 use leasehold_clock::Reading;
 use leasehold_types::{
     Acquire, BadField, Caller, ClaimAnswer, EndReason, Fault, FencingToken, HeldBy, Holder,
@@ -312,12 +312,12 @@ impl World {
     }
 
     fn listen(&mut self) {
-        for (key, change) in self.claims.take_changes() {
+        for (key, change) in self.claims.take_events() {
             let best = self.longest_proof(key);
             let told = self.told.get_mut(&key).expect("a claim that was asked for");
             assert!(!told.over, "nothing comes after the end: {change:?}");
             match change {
-                News::Granted { token, validity, .. } => {
+                ClaimEvent::Granted { token, validity, .. } => {
                     assert!(told.granted.is_none() && !told.failed, "one fate");
                     let named = self.tokens.contains(&(name(key.0), token));
                     assert!(named, "no answer named token {token}");
@@ -325,19 +325,19 @@ impl World {
                     assert!(!validity.bound().has_come(&self.now), "granted, and over already");
                     told.granted = Some(token);
                 }
-                News::Proven(validity) => {
+                ClaimEvent::Proven(validity) => {
                     assert!(told.granted.is_some() && !told.lost, "lost is lost");
                     assert!(validity.bound().remaining(&self.now) <= best, "longer than proven");
                 }
-                News::Failed(_) => {
+                ClaimEvent::Failed(_) => {
                     assert!(told.granted.is_none() && !told.failed, "one fate");
                     told.failed = true;
                 }
-                News::Lost(_) => {
+                ClaimEvent::Lost(_) => {
                     assert!(told.granted.is_some() && !told.lost, "lost once");
                     told.lost = true;
                 }
-                News::Over(_) => told.over = true,
+                ClaimEvent::Over(_) => told.over = true,
             }
         }
     }

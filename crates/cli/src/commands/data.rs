@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use leasehold_api::pb::store::v1::StatusResponse;
-use leasehold_client::{Entry, Mutation, StoreClient, Written};
+use leasehold_client::{Entry, Mutation, StoreClient, WriteResult};
 use leasehold_types::{FencingToken, GrantProof};
 use serde::Serialize;
 
@@ -397,7 +397,7 @@ impl Store<'_> {
             None => mutation,
         });
         let client = self.client()?;
-        let Written { mark, revision } = client
+        let WriteResult { mark, revision } = client
             .write_with(resource, token, write.sequence, mutations.into_iter().collect())
             .await?;
         let wrote = Wrote { resource, token: mark.token, sequence: mark.sequence, revision };

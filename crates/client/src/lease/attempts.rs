@@ -31,7 +31,7 @@ struct Open<T> {
 
 /// An attempt that was answered.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Answered<T> {
+pub(crate) struct AnsweredAttempt<T> {
     /// The clock reading from just before the attempt was sent.
     pub(crate) sent: Reading,
     /// The data that the caller gave to [`Attempts::open`].
@@ -62,10 +62,10 @@ impl<T> Attempts<T> {
 
     /// Removes and returns the attempt with this number. `None` if it was answered before or does
     /// not exist.
-    pub(crate) fn answered(&mut self, number: u64) -> Option<Answered<T>> {
+    pub(crate) fn answered(&mut self, number: u64) -> Option<AnsweredAttempt<T>> {
         let Open { sent, times_out_at, about } = self.open.remove(&number)?;
         self.timeouts.remove(&(times_out_at, number));
-        Some(Answered { sent, about })
+        Some(AnsweredAttempt { sent, about })
     }
 
     /// Returns the attempts that have timed out since the last call. Their answers are still
@@ -129,11 +129,17 @@ mod tests {
         let mut attempts = Attempts::default();
         let first = attempts.open(sent(1), SECOND, |_| "first");
         let second = attempts.open(sent(2), SECOND, |_| "second");
-        assert_eq!(attempts.answered(second), Some(Answered { sent: sent(2), about: "second" }));
+        assert_eq!(
+            attempts.answered(second),
+            Some(AnsweredAttempt { sent: sent(2), about: "second" })
+        );
         assert_eq!(attempts.answered(second), None, "a duplicate");
         assert_eq!(attempts.answered(0), None, "a push");
         assert_eq!(attempts.answered(99), None, "nobody's");
-        assert_eq!(attempts.answered(first), Some(Answered { sent: sent(1), about: "first" }));
+        assert_eq!(
+            attempts.answered(first),
+            Some(AnsweredAttempt { sent: sent(1), about: "first" })
+        );
     }
 
     #[test]

@@ -3,7 +3,7 @@
 //!
 //! It combines due renewals into one message, matches answers to attempts, measures round trips,
 //! and detects a broken stream. The background task or a simulator reads the clock, transports the
-//! messages, and reports the changes to the application before it sends anything new.
+//! messages, and reports the events to the application before it sends anything new.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -15,13 +15,13 @@ use leasehold_clock::Reading;
 use leasehold_types::{Acquire, Address, ClaimAnswer, Fault, RequestId};
 
 use crate::AcquireError;
-use crate::lease::attempts::{Answered, Attempts};
-use crate::lease::claim::{Claim, News, Settings, ToSend, Turn};
+use crate::lease::attempts::{AnsweredAttempt, Attempts};
+use crate::lease::claim::{Claim, ClaimEvent, Settings, Step, ToSend};
 use crate::lease::message::{Command, Reply};
 use crate::random::Random;
 use crate::transport::timeouts::Timeouts;
 
-/// Identifies a claim within this process. Unlike the request id, it never changes.
+/// Identifies a claim within this process. Unlike the request id, it never events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClaimKey(pub u64);
 
@@ -37,7 +37,7 @@ pub struct Claims {
     started: Reading,
     /// Time from the start of the client to the latest call. It never decreases.
     at: Duration,
-    entries: BTreeMap<ClaimKey, Tracked>,
+    entries: BTreeMap<ClaimKey, IndexedClaim>,
     by_request: BTreeMap<RequestId, ClaimKey>,
     sends: BTreeSet<(Duration, ClaimKey)>,
     ticks: BTreeSet<(Duration, ClaimKey)>,
@@ -48,12 +48,12 @@ pub struct Claims {
     suspect: bool,
     /// Why the last attempt to connect failed. `None` after one that succeeded.
     unreachable: Option<Fault>,
-    changes: Vec<(ClaimKey, News)>,
+    events: Vec<(ClaimKey, ClaimEvent)>,
 }
 
 /// A claim, with its current keys in the indexes `by_request`, `sends` and `ticks`.
 #[derive(Debug)]
-struct Tracked {
+struct IndexedClaim {
     claim: Claim,
     request: RequestId,
     send_at: Option<Duration>,
@@ -86,7 +86,7 @@ impl Claims {
             timeouts_in_a_row: 0,
             suspect: false,
             unreachable: None,
-            changes: Vec::new(),
+            events: Vec::new(),
         }
     }
 
@@ -98,10 +98,10 @@ impl Claims {
     /// Adds a claim. Its Acquire is sent with the next [`Self::take_messages`].
     pub fn acquire(&mut self, key: ClaimKey, acquire: Acquire, now: Reading) {
         self.move_to(&now);
-        let mut changes = Vec::new();
-        let claim = Claim::new(acquire, &self.turn(now, &mut changes));
+        let mut events = Vec::new();
+        let claim = Claim::new(acquire, &self.step(now, &mut events));
         let request = claim.request();
-        self.entries.insert(key, Tracked { claim, request, send_at: None, tick_at: None });
+        self.entries.insert(key, IndexedClaim { claim, request, send_at: None, tick_at: None });
         self.by_request.insert(request, key);
         self.touch(key, now, |_, _| {});
     }
@@ -110,20 +110,20 @@ impl Claims {
     /// no such claim.
     pub fn give_up(&mut self, key: ClaimKey, now: Reading) -> bool {
         self.move_to(&now);
-        self.touch(key, now, |claim, turn| claim.give_up(turn))
+        self.touch(key, now, |claim, step| claim.give_up(step))
     }
 
     /// Releases a lease, because the application has said that its work has stopped. Returns false
     /// if there is no such claim.
     pub fn finish(&mut self, key: ClaimKey, now: Reading) -> bool {
         self.move_to(&now);
-        self.touch(key, now, |claim, turn| claim.finish(turn))
+        self.touch(key, now, |claim, step| claim.finish(step))
     }
 
     /// Forgets a claim without ending it, so that the lease outlives this client.
     pub fn leave(&mut self, key: ClaimKey, now: Reading) {
         self.move_to(&now);
-        self.touch(key, now, |claim, turn| claim.leave(turn));
+        self.touch(key, now, |claim, step| claim.leave(step));
     }
 
     /// Handles a new stream. Renews all claims at once, because a node pushes only events of claims
@@ -137,7 +137,7 @@ impl Claims {
         self.suspect = false;
         self.unreachable = None;
         for key in self.entries.keys().copied().collect::<Vec<_>>() {
-            self.touch(key, now, |claim, turn| claim.ask_soon(turn));
+            self.touch(key, now, |claim, step| claim.ask_soon(step));
         }
     }
 
@@ -160,7 +160,7 @@ impl Claims {
     pub fn refuse_unsent(&mut self, error: &AcquireError, now: Reading) {
         self.move_to(&now);
         for key in self.entries.keys().copied().collect::<Vec<_>>() {
-            self.touch(key, now, |claim, turn| claim.refuse_unsent(error, turn));
+            self.touch(key, now, |claim, step| claim.refuse_unsent(error, step));
         }
     }
 
@@ -221,7 +221,7 @@ impl Claims {
     pub fn pushed(&mut self, request: RequestId, now: Reading) {
         self.heard(now);
         if let Some(key) = self.by_request.get(&request) {
-            self.touch(*key, now, |claim, turn| claim.ask_soon(turn));
+            self.touch(*key, now, |claim, step| claim.ask_soon(step));
         }
     }
 
@@ -252,20 +252,26 @@ impl Claims {
         }
     }
 
-    fn settle(&mut self, number: u64, answered: Answered<Attempt>, answer: Reply, now: Reading) {
+    fn settle(
+        &mut self,
+        number: u64,
+        answered: AnsweredAttempt<Attempt>,
+        answer: Reply,
+        now: Reading,
+    ) {
         let Attempt { to_send, about, .. } = answered.about;
         let (items, retry_after) = per_item(answer, to_send, about.len());
         for ((key, request), item) in about.into_iter().zip(items) {
             if self.by_request.get(&request) == Some(&key) {
-                self.touch(key, now, |claim, turn| {
-                    deliver(claim, number, answered.sent, to_send, &item, retry_after, turn);
+                self.touch(key, now, |claim, step| {
+                    deliver(claim, number, answered.sent, to_send, &item, retry_after, step);
                 });
             }
         }
     }
 
     /// Handles deadlines that have passed: attempts that timed out, leases that are no longer
-    /// valid, requests that took too long. Report the changes to the application before you send
+    /// valid, requests that took too long. Report the events to the application before you send
     /// anything.
     pub fn tick(&mut self, now: Reading) {
         self.move_to(&now);
@@ -275,7 +281,7 @@ impl Claims {
         let later = self.ticks.split_off(&(self.at + Duration::from_nanos(1), ClaimKey(0)));
         let due = std::mem::replace(&mut self.ticks, later);
         for (_, key) in due {
-            self.touch(key, now, |claim, turn| claim.tick(turn));
+            self.touch(key, now, |claim, step| claim.tick(step));
         }
     }
 
@@ -316,9 +322,9 @@ impl Claims {
         Some(next.saturating_sub(self.at))
     }
 
-    /// Takes the changes to report to the application, in order.
-    pub fn take_changes(&mut self) -> Vec<(ClaimKey, News)> {
-        std::mem::take(&mut self.changes)
+    /// Takes the events to report to the application, in order.
+    pub fn take_events(&mut self) -> Vec<(ClaimKey, ClaimEvent)> {
+        std::mem::take(&mut self.events)
     }
 
     fn due(&self) -> Vec<(ClaimKey, ToSend)> {
@@ -352,8 +358,8 @@ impl Claims {
         let ids = about.iter().map(|(_, request)| *request).collect();
         let number = self.open(ToSend::Renew, about, now);
         for key in keys {
-            self.touch(*key, now, |claim, turn| {
-                claim.sending(number, turn);
+            self.touch(*key, now, |claim, step| {
+                claim.sending(number, step);
             });
         }
         (number, Command::Renew(ids))
@@ -368,7 +374,7 @@ impl Claims {
         let request = self.entries.get(&key)?.request;
         let number = self.open(to_send, vec![(key, request)], now);
         let mut command = None;
-        self.touch(key, now, |claim, turn| command = claim.sending(number, turn));
+        self.touch(key, now, |claim, step| command = claim.sending(number, step));
         command.map(|command| (number, command))
     }
 
@@ -407,8 +413,8 @@ impl Claims {
     ) {
         for (key, request) in about {
             if self.by_request.get(&request) == Some(&key) {
-                self.touch(key, now, |claim, turn| {
-                    claim.unanswered_attempt(number, in_doubt, turn)
+                self.touch(key, now, |claim, step| {
+                    claim.unanswered_attempt(number, in_doubt, step)
                 });
             }
         }
@@ -418,31 +424,31 @@ impl Claims {
         self.at = self.at.max(now.holder_elapsed_since(&self.started));
     }
 
-    fn turn<'a>(&'a self, now: Reading, changes: &'a mut Vec<News>) -> Turn<'a> {
+    fn step<'a>(&'a self, now: Reading, events: &'a mut Vec<ClaimEvent>) -> Step<'a> {
         let Self { at, settings, random, unreachable, .. } = self;
         let unreachable = unreachable.as_ref();
-        Turn { now, at: *at, settings, random: &**random, unreachable, changes }
+        Step { now, at: *at, settings, random: &**random, unreachable, events }
     }
 
-    /// Applies `step` to a claim and updates the indexes. Returns false if there is no such claim.
+    /// Applies `change` to a claim and updates the indexes. Returns false if there is no such claim.
     fn touch(
         &mut self,
         key: ClaimKey,
         now: Reading,
-        step: impl FnOnce(&mut Claim, &mut Turn<'_>),
+        change: impl FnOnce(&mut Claim, &mut Step<'_>),
     ) -> bool {
         let Some(mut entry) = self.entries.remove(&key) else { return false };
         let known = |at: Option<Duration>| at.map(|at| (at, key));
         known(entry.send_at).inspect(|known| _ = self.sends.remove(known));
         known(entry.tick_at).inspect(|known| _ = self.ticks.remove(known));
         self.by_request.remove(&entry.request);
-        let mut changes = Vec::new();
-        let mut turn = self.turn(now, &mut changes);
-        step(&mut entry.claim, &mut turn);
+        let mut events = Vec::new();
+        let mut step = self.step(now, &mut events);
+        change(&mut entry.claim, &mut step);
         entry.request = entry.claim.request();
         entry.send_at = entry.claim.send_at();
-        entry.tick_at = entry.claim.tick_at(&turn);
-        self.changes.extend(changes.into_iter().map(|change| (key, change)));
+        entry.tick_at = entry.claim.tick_at(&step);
+        self.events.extend(events.into_iter().map(|event| (key, event)));
         if entry.claim.to_send().is_some() {
             self.sends.extend(known(entry.send_at));
             self.ticks.extend(known(entry.tick_at));
@@ -488,15 +494,15 @@ fn deliver(
     to_send: ToSend,
     item: &Item,
     retry_after: Option<Duration>,
-    turn: &mut Turn<'_>,
+    step: &mut Step<'_>,
 ) {
     match (to_send, item) {
-        (ToSend::Acquire, Item::Stands(answer)) => claim.acquired(number, sent, answer, turn),
-        (ToSend::Acquire, Item::Problem(no)) => claim.not_acquired(number, no, retry_after, turn),
-        (ToSend::Renew, Item::Stands(answer)) => claim.renewed(number, sent, answer, turn),
-        (ToSend::Renew, Item::Problem(no)) => claim.not_renewed(number, no, retry_after, turn),
-        (ToSend::End, Item::Ended(now)) => claim.end_answered(number, Ok(*now), retry_after, turn),
-        (ToSend::End, Item::Problem(no)) => claim.end_answered(number, Err(no), retry_after, turn),
+        (ToSend::Acquire, Item::Stands(answer)) => claim.acquired(number, sent, answer, step),
+        (ToSend::Acquire, Item::Problem(no)) => claim.not_acquired(number, no, retry_after, step),
+        (ToSend::Renew, Item::Stands(answer)) => claim.renewed(number, sent, answer, step),
+        (ToSend::Renew, Item::Problem(no)) => claim.not_renewed(number, no, retry_after, step),
+        (ToSend::End, Item::Ended(now)) => claim.end_answered(number, Ok(*now), retry_after, step),
+        (ToSend::End, Item::Problem(no)) => claim.end_answered(number, Err(no), retry_after, step),
         (ToSend::Acquire | ToSend::Renew, Item::Ended(_)) | (ToSend::End, Item::Stands(_)) => {
             unreachable!("`per_item` accepts only answers that fit the request")
         }

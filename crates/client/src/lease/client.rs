@@ -14,7 +14,7 @@ use crate::lease::acquire::AcquireBuilder;
 use crate::lease::claims::ClaimKey;
 use crate::lease::session::SessionHandle;
 use crate::transport::identity::{Identity, Purpose};
-use crate::{ClientConfig, transport::retry::Caller};
+use crate::{ClientConfig, transport::retry::Retrier};
 
 /// A client of one lease cluster. Cheap to clone. Use it inside a tokio runtime.
 ///
@@ -35,7 +35,7 @@ struct Inner {
     identity: Arc<Identity>,
     session: OnceLock<SessionHandle>,
     next_key: AtomicU64,
-    caller: Caller,
+    retrier: Retrier,
 }
 
 impl Client {
@@ -45,10 +45,10 @@ impl Client {
     /// [`BadField`], naming the field of [`ClientConfig`] whose value is not allowed.
     pub fn new(config: ClientConfig) -> Result<Self, BadField> {
         let config = CheckedConfig::try_from(config)?;
-        let caller = Caller::of_cluster(&config);
+        let retrier = Retrier::of_cluster(&config);
         let (session, next_key) = (OnceLock::new(), AtomicU64::new(1));
         let identity = Arc::new(Identity::new(config.clone()));
-        Ok(Self { inner: Arc::new(Inner { config, identity, session, next_key, caller }) })
+        Ok(Self { inner: Arc::new(Inner { config, identity, session, next_key, retrier }) })
     }
 
     /// Requests a lease on `resource`. Set ttl and wait on the builder, then `.await` it.
@@ -85,8 +85,8 @@ impl Client {
     where
         Fut: Future<Output = Result<Response<T>, Status>>,
     {
-        let Inner { identity, caller, .. } = &*self.inner;
-        match caller.call_with(Some((identity, purpose)), ask, |_| true).await {
+        let Inner { identity, retrier, .. } = &*self.inner;
+        match retrier.call_with(Some((identity, purpose)), ask, |_| true).await {
             Err(Problem::Fault(fault)) => Err(identity.explain(fault, purpose).into()),
             answer => answer,
         }

@@ -11,7 +11,7 @@ use leasehold_types::{
 use tokio::sync::{oneshot, watch};
 
 use crate::lease::claims::ClaimKey;
-use crate::lease::view::SharedBelief;
+use crate::lease::view::SharedView;
 use crate::lease::writers::Writers;
 use crate::{Client, LeaseState, LostReason, Moment, RequestError};
 
@@ -64,23 +64,23 @@ pub(crate) struct HeldLease {
     pub(crate) token: FencingToken,
     pub(crate) ttl: Duration,
     pub(crate) cluster_id: Option<ClusterId>,
-    pub(crate) belief: Arc<SharedBelief>,
+    pub(crate) view: Arc<SharedView>,
     pub(crate) runtime: Arc<dyn Runtime>,
     pub(crate) writers: Writers,
 }
 
 impl HeldLease {
     pub(crate) fn check(&self) -> Result<FencingToken, LostReason> {
-        match self.belief.look() {
+        match self.view.look() {
             LeaseState::Held { .. } | LeaseState::Uncertain { .. } => Ok(self.token),
             LeaseState::Lost { reason } => Err(reason),
         }
     }
 
     pub(crate) async fn lost(&self) -> LostReason {
-        let mut changes = self.belief.changes();
+        let mut changes = self.view.changes();
         loop {
-            let remaining = match self.belief.look() {
+            let remaining = match self.view.look() {
                 LeaseState::Lost { reason } => return reason,
                 LeaseState::Held { remaining } | LeaseState::Uncertain { remaining } => remaining,
             };
@@ -159,7 +159,7 @@ impl LeaseGuard {
     /// The proof of the grant, for stores that check it. `None` if the cluster makes no proofs.
     /// Renewals can bring a new one.
     pub fn proof(&self) -> Option<GrantProof> {
-        self.lease.belief.proof()
+        self.lease.view.proof()
     }
 
     /// Returns the token if the lease is valid now. Reads the clock on each call.
@@ -172,7 +172,7 @@ impl LeaseGuard {
 
     /// The state of the lease at this moment.
     pub fn state(&self) -> LeaseState {
-        self.lease.belief.look()
+        self.lease.view.look()
     }
 
     /// The moment until which the lease is valid. Each successful renewal moves it forward.
@@ -180,13 +180,13 @@ impl LeaseGuard {
     /// To get the time left, also in another process on this machine:
     /// `guard.bound().remaining(&MachineClock.read())`.
     pub fn bound(&self) -> Moment {
-        self.lease.belief.bound()
+        self.lease.view.bound()
     }
 
     /// A watch channel that receives the [`state`](Self::state) each time it changes to another
     /// variant. The time left in it is from the moment of that change.
     pub fn changes(&self) -> watch::Receiver<LeaseState> {
-        self.lease.belief.changes()
+        self.lease.view.changes()
     }
 
     /// Waits until the lease is lost, because the cluster ended it or no renewal succeeded in time.
@@ -236,7 +236,7 @@ impl LeaseGuard {
     /// exit.
     pub fn leave(self) -> Moment {
         let bound = self.bound();
-        self.lease.belief.lose(LostReason::Released);
+        self.lease.view.lose(LostReason::Released);
         // Fails only if the runtime was shut down. Then nothing renews the lease anyway.
         let _ = self.client.session().endings.send(Ending::Leave(self.lease.key));
         bound
@@ -247,7 +247,7 @@ impl LeaseGuard {
         work_stopped: bool,
         reply: Option<oneshot::Sender<Result<bool, Fault>>>,
     ) {
-        self.lease.belief.lose(LostReason::Released);
+        self.lease.view.lose(LostReason::Released);
         // Fails only if the runtime was shut down. Then the lease expires by itself.
         let _ = self.client.session().endings.send(Ending::Release {
             key: self.lease.key,
@@ -288,7 +288,7 @@ mod tests {
     async fn a_loss_is_noticed_after_a_suspension_even_if_nobody_else_looks() {
         let clock = Arc::new(TestClock::default());
         let validity = Validity::proven(clock.read(), HOUR, HOUR);
-        let belief = Arc::new(SharedBelief::new(clock.clone(), validity));
+        let view = Arc::new(SharedView::new(clock.clone(), validity));
         let resource = ResourceName::new("r").expect("a name");
         let token = FencingToken::new(1).expect("not zero");
         let lease = HeldLease {
@@ -301,7 +301,7 @@ mod tests {
             token,
             ttl: HOUR,
             cluster_id: None,
-            belief,
+            view,
             runtime: Arc::new(Tokio),
             writers: Writers::default(),
         };

@@ -9,10 +9,10 @@ use leasehold_net::Runtime;
 use leasehold_types::{ClusterId, Fault, LeaseKind, ResourceName};
 use tokio::sync::oneshot;
 
-use crate::lease::claim::News;
+use crate::lease::claim::ClaimEvent;
 use crate::lease::claims::ClaimKey;
 use crate::lease::guard::HeldLease;
-use crate::lease::view::SharedBelief;
+use crate::lease::view::SharedView;
 use crate::lease::writers::Writers;
 use crate::{AcquireError, LeaseState, LostReason, Validity};
 
@@ -41,7 +41,7 @@ struct Owner {
 #[derive(Debug)]
 enum Role {
     Waiting(oneshot::Sender<Result<Arc<HeldLease>, AcquireError>>),
-    Holding(Arc<SharedBelief>),
+    Holding(Arc<SharedView>),
     Done,
 }
 
@@ -62,7 +62,7 @@ impl Owners {
 
     /// Registers a caller that waits for the result of a release. Answers at once if the claim is
     /// already over.
-    pub(crate) fn wants_to_know(
+    pub(crate) fn await_release(
         &mut self,
         key: ClaimKey,
         reply: Option<oneshot::Sender<Result<bool, Fault>>>,
@@ -74,15 +74,15 @@ impl Owners {
         }
     }
 
-    /// Reports a change to the application. Returns false if the guard already considers the lease
+    /// Reports an event to the application. Returns false if the guard already considers the lease
     /// lost. Then the claim must be given up, because the application no longer uses the lease.
     #[must_use]
-    pub(crate) fn tell(&mut self, key: ClaimKey, change: News) -> bool {
+    pub(crate) fn report(&mut self, key: ClaimKey, event: ClaimEvent) -> bool {
         let Some(owner) = self.owners.get_mut(&key) else { return true };
-        match change {
-            News::Granted { token, slot, request, ttl, validity } => {
+        match event {
+            ClaimEvent::Granted { token, slot, request, ttl, validity } => {
                 owner._hold = self.hold.upgrade();
-                let belief = Arc::new(SharedBelief::new(Arc::clone(&self.clock), validity));
+                let view = Arc::new(SharedView::new(Arc::clone(&self.clock), validity));
                 let lease = Arc::new(HeldLease {
                     key,
                     resource: owner.resource.clone(),
@@ -93,31 +93,31 @@ impl Owners {
                     token,
                     ttl: ttl.as_duration(),
                     cluster_id: self.cluster_id.clone(),
-                    belief: Arc::clone(&belief),
+                    view: Arc::clone(&view),
                     runtime: Arc::clone(&self.runtime),
                     writers: Writers::default(),
                 });
                 if let Role::Waiting(reply) =
-                    std::mem::replace(&mut owner.role, Role::Holding(belief))
+                    std::mem::replace(&mut owner.role, Role::Holding(view))
                 {
                     // Fails only if the caller has stopped waiting. Then it has also given up the
                     // claim.
                     let _ = reply.send(Ok(lease));
                 }
             }
-            News::Failed(error) => {
+            ClaimEvent::Failed(error) => {
                 if let Role::Waiting(reply) = std::mem::replace(&mut owner.role, Role::Done) {
                     // Fails only if the caller has stopped waiting.
                     let _ = reply.send(Err(error));
                 }
             }
-            News::Proven(validity) => return owner.prove(validity),
-            News::Lost(reason) => {
-                if let Role::Holding(belief) = &owner.role {
-                    belief.lose(reason);
+            ClaimEvent::Proven(validity) => return owner.prove(validity),
+            ClaimEvent::Lost(reason) => {
+                if let Role::Holding(view) = &owner.role {
+                    view.lose(reason);
                 }
             }
-            News::Over(outcome) => {
+            ClaimEvent::Over(outcome) => {
                 if let Some(reply) = self.owners.remove(&key).and_then(|owner| owner.release) {
                     answer(reply, outcome);
                 }
@@ -132,9 +132,9 @@ impl Owner {
         match &self.role {
             // After a release, the guard's own message says how the claim ends: with or without its
             // lock-delay, or not at all.
-            Role::Holding(belief) => {
-                belief.prove(validity)
-                    || belief.look() == LeaseState::Lost { reason: LostReason::Released }
+            Role::Holding(view) => {
+                view.prove(validity)
+                    || view.look() == LeaseState::Lost { reason: LostReason::Released }
             }
             Role::Waiting(_) | Role::Done => true,
         }
@@ -175,22 +175,22 @@ mod tests {
         let (reply, mut answer) = oneshot::channel();
         let resource = ResourceName::new("r").expect("a name");
         owners.add(KEY, (resource, LeaseKind::Exclusive), reply);
-        let granted = News::Granted {
+        let granted = ClaimEvent::Granted {
             token: FencingToken::new(1).expect("not zero"),
             slot: None,
             request: RequestId::from_bytes([1; 16]),
             ttl: LeaseTtl::from_duration(TTL).expect("within bounds"),
             validity: Validity::proven(clock.read(), TTL, TTL),
         };
-        assert!(owners.tell(KEY, granted));
+        assert!(owners.report(KEY, granted));
         (clock, owners, answer.try_recv().expect("answered").expect("granted"))
     }
 
     #[test]
     fn a_renewal_between_a_release_and_its_message_does_not_give_up_the_claim() {
         let (clock, mut owners, guard) = granted();
-        guard.belief.lose(LostReason::Released);
-        assert!(owners.tell(KEY, News::Proven(Validity::proven(clock.read(), TTL, TTL))));
+        guard.view.lose(LostReason::Released);
+        assert!(owners.report(KEY, ClaimEvent::Proven(Validity::proven(clock.read(), TTL, TTL))));
         assert_eq!(guard.check(), Err(LostReason::Released));
     }
 
@@ -200,7 +200,7 @@ mod tests {
         let later = Reading { monotonic: TTL, raw: TTL, boot: TTL };
         *clock.0.lock() = later;
         assert_eq!(guard.check(), Err(LostReason::BoundPassed));
-        assert!(!owners.tell(KEY, News::Proven(Validity::proven(later, TTL, TTL))));
+        assert!(!owners.report(KEY, ClaimEvent::Proven(Validity::proven(later, TTL, TTL))));
         assert_eq!(guard.check(), Err(LostReason::BoundPassed));
     }
 }

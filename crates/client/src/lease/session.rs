@@ -27,7 +27,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::AcquireError;
 use crate::config::CheckedConfig;
-use crate::lease::claim::{News, Settings};
+use crate::lease::claim::{ClaimEvent, Settings};
 use crate::lease::claims::{ClaimKey, Claims};
 use crate::lease::connection::Connection;
 use crate::lease::guard::{Ending, HeldLease, LOOK_EVERY};
@@ -83,10 +83,10 @@ impl SessionHandle {
     }
 }
 
-type Dialled = (Address, Result<(Connection, NodeStatus), Problem>);
-type LateDial = BoxFuture<'static, Dialled>;
+type DialResult = (Address, Result<(Connection, NodeStatus), Problem>);
+type LateDial = BoxFuture<'static, DialResult>;
 /// Ends at the connect timeout at the latest, and then also returns the unfinished attempt.
-type Dial = BoxFuture<'static, (Dialled, Option<LateDial>)>;
+type Dial = BoxFuture<'static, (DialResult, Option<LateDial>)>;
 
 /// A stream that the session has left, with the numbers of its attempts.
 type OldStream = (Connection, Range<u64>);
@@ -127,7 +127,7 @@ enum Event {
     NodeMessage(Result<NodeMessage, Fault>),
     /// A message on the old stream with this index.
     LateMessage(usize, Result<NodeMessage, Fault>),
-    Dialled(Box<Dialled>),
+    DialResult(Box<DialResult>),
     /// A timer has fired, or the full send queue has room again.
     Woken,
 }
@@ -201,12 +201,12 @@ impl Session {
             (dialled, unfinished) = finish(dial) => {
                 *dial = None;
                 late_dials.extend(unfinished);
-                Event::Dialled(Box::new(dialled))
+                Event::DialResult(Box::new(dialled))
             }
-            Some(dialled) = late_dials.next() => Event::Dialled(Box::new(dialled)),
+            Some(dialled) = late_dials.next() => Event::DialResult(Box::new(dialled)),
             ending = receive_ending(endings) => Event::Ending(ending),
             late = listen_to_old(old_streams), if !old_streams.is_empty() => late,
-            said = listen(connection, idle) => said,
+            event = listen(connection, idle) => event,
             request = receive_request(requests) => Event::Requested(request),
             () = wake => Event::Woken,
         }
@@ -229,7 +229,7 @@ impl Session {
             Event::Requested(Some(request)) => self.requested(request, now),
             Event::Requested(None) => self.requests = None,
             Event::Ending(Some(Ending::Release { key, work_stopped, reply })) => {
-                self.owners.wants_to_know(key, reply);
+                self.owners.await_release(key, reply);
                 if work_stopped {
                     self.claims.finish(key, now);
                 } else {
@@ -256,7 +256,7 @@ impl Session {
             // The current stream brings the same events.
             Event::LateMessage(_, Ok(_)) => {}
             Event::LateMessage(at, Err(_)) => self.claims.forget(self.old_streams.remove(at).1),
-            Event::Dialled(dialled) => self.dialled(*dialled, now),
+            Event::DialResult(dialled) => self.dialled(*dialled, now),
             Event::Woken => self.follow(now),
         }
     }
@@ -269,7 +269,7 @@ impl Session {
             self.leave(&Fault::OutcomeUnknown { why: "the node does not answer".into() }, now);
         }
         self.close_other_cluster(now);
-        self.tell(now);
+        self.report(now);
         self.old_streams.retain(|(_, numbers)| self.claims.awaits(numbers.clone()));
         let needs_stream = self.connection.is_none() || self.is_leaving;
         if needs_stream && self.dial.is_none() && !self.claims.is_empty() {
@@ -325,15 +325,15 @@ impl Session {
         }
     }
 
-    fn tell(&mut self, now: Reading) {
+    fn report(&mut self, now: Reading) {
         loop {
-            let changes = self.claims.take_changes();
-            if changes.is_empty() {
+            let events = self.claims.take_events();
+            if events.is_empty() {
                 return;
             }
-            for (key, mut change) in changes {
-                self.name_slowness(&mut change);
-                if !self.owners.tell(key, change) {
+            for (key, mut event) in events {
+                self.name_slowness(&mut event);
+                if !self.owners.report(key, event) {
                     self.claims.give_up(key, now);
                 }
             }
@@ -341,17 +341,17 @@ impl Session {
     }
 
     /// Adds the slow node and the measured times to an error, or logs them when a lease ends.
-    fn name_slowness(&mut self, change: &mut News) {
+    fn name_slowness(&mut self, event: &mut ClaimEvent) {
         let old = self.old_streams.iter().map(|(old, numbers)| (old, numbers.clone()));
         let mut streams = old.chain(self.connection.iter().map(|current| (current, 0..u64::MAX)));
         let mut find = || streams.find_map(|(it, its)| self.claims.slowness(&it.address, its));
-        match change {
-            News::Failed(AcquireError::Fault(Fault::OutcomeUnknown { why }))
-            | News::Over(Err(Fault::OutcomeUnknown { why })) => {
+        match event {
+            ClaimEvent::Failed(AcquireError::Fault(Fault::OutcomeUnknown { why }))
+            | ClaimEvent::Over(Err(Fault::OutcomeUnknown { why })) => {
                 why.extend(find().map(|slowness| format!(": {slowness}")));
             }
             // The application can give up a lease just before its validity runs out.
-            News::Lost(_) if !self.is_slowness_logged => {
+            ClaimEvent::Lost(_) if !self.is_slowness_logged => {
                 let Some(slowness) = find() else { return };
                 tracing::error!("a lease ends without an answer to its renewal: {slowness}");
                 self.is_slowness_logged = true;
@@ -417,7 +417,7 @@ impl Session {
         }
     }
 
-    fn dialled(&mut self, (address, outcome): Dialled, now: Reading) {
+    fn dialled(&mut self, (address, outcome): DialResult, now: Reading) {
         match outcome {
             Ok((connection, welcome)) => self.opened(&address, connection, &welcome, now),
             Err(problem) => {
@@ -448,7 +448,7 @@ impl Session {
         now: Reading,
     ) {
         // Leases that the previous stream has granted belong to its cluster.
-        self.tell(now);
+        self.report(now);
         self.close_other_cluster(now);
         self.owners.cluster_id = Some(welcome.cluster_id.clone());
         if let Some(old) = self.connection.replace(connection) {
@@ -574,7 +574,7 @@ async fn receive_ending(endings: &mut Option<mpsc::UnboundedReceiver<Ending>>) -
     }
 }
 
-async fn finish(dial: &mut Option<Dial>) -> (Dialled, Option<LateDial>) {
+async fn finish(dial: &mut Option<Dial>) -> (DialResult, Option<LateDial>) {
     match dial {
         Some(dial) => dial.await,
         None => std::future::pending().await,

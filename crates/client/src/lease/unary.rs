@@ -18,7 +18,7 @@ use crate::{Client, RequestError};
 
 /// The result of a release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Released {
+pub struct ReleaseResult {
     /// False when the lease had ended before.
     pub was_held: bool,
     /// The revision of the cluster's state after the request.
@@ -27,7 +27,7 @@ pub struct Released {
 
 /// The result of a cancel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Cancelled {
+pub struct CancelResult {
     /// False if the claim had already ended, or if the cluster does not know its request id.
     pub was_live: bool,
     /// The token of the lease, if the claim was held.
@@ -122,7 +122,7 @@ impl Client {
         &self,
         resource: &str,
         token: FencingToken,
-    ) -> Result<Released, RequestError> {
+    ) -> Result<ReleaseResult, RequestError> {
         self.release_with(resource, token, false).await
     }
 
@@ -135,7 +135,7 @@ impl Client {
         resource: &str,
         token: FencingToken,
         work_stopped: bool,
-    ) -> Result<Released, RequestError> {
+    ) -> Result<ReleaseResult, RequestError> {
         let resource = ResourceName::new(resource)?.to_string();
         let request = pb::ReleaseRequest { resource, token: token.get(), work_stopped };
         let call = self.ask(Purpose::Claim, |mut client| {
@@ -143,7 +143,7 @@ impl Client {
             async move { client.release(request).await }
         });
         let answer = call.await?;
-        Ok(Released { was_held: answer.was_held, revision: Revision(answer.revision) })
+        Ok(ReleaseResult { was_held: answer.was_held, revision: Revision(answer.revision) })
     }
 
     /// Ends a claim, waiting or held, by its request id. If the cluster does not know the id yet,
@@ -151,7 +151,7 @@ impl Client {
     ///
     /// # Errors
     /// [`RequestError`].
-    pub async fn cancel(&self, request: RequestId) -> Result<Cancelled, RequestError> {
+    pub async fn cancel(&self, request: RequestId) -> Result<CancelResult, RequestError> {
         self.cancel_with(request, false).await
     }
 
@@ -163,7 +163,7 @@ impl Client {
         &self,
         request: RequestId,
         work_stopped: bool,
-    ) -> Result<Cancelled, RequestError> {
+    ) -> Result<CancelResult, RequestError> {
         let request =
             pb::CancelRequest { request_id: request.as_bytes().to_vec().into(), work_stopped };
         let call = self.ask(Purpose::Claim, |mut client| {
@@ -171,7 +171,7 @@ impl Client {
             async move { client.cancel(request).await }
         });
         let answer = call.await?;
-        Ok(Cancelled {
+        Ok(CancelResult {
             was_live: answer.was_live,
             released_token: FencingToken::new(answer.released_token),
             revision: Revision(answer.revision),

@@ -19,20 +19,20 @@ use crate::{LeaseState, LostReason, Moment, Validity};
 
 /// The client's view of one lease, shared by guard, fenced stores and background task.
 #[derive(Debug)]
-pub(crate) struct SharedBelief {
+pub(crate) struct SharedView {
     clock: Arc<dyn Clock>,
-    belief: Mutex<Belief>,
+    view: Mutex<View>,
     changes: watch::Sender<LeaseState>,
 }
 
 #[derive(Debug)]
-struct Belief {
+struct View {
     validity: Validity,
     lost: Option<LostReason>,
     announced: LeaseState,
 }
 
-impl Belief {
+impl View {
     fn state(&self, now: &Reading) -> LeaseState {
         match self.lost {
             Some(reason) => LeaseState::Lost { reason },
@@ -41,58 +41,58 @@ impl Belief {
     }
 }
 
-impl SharedBelief {
+impl SharedView {
     pub(crate) fn new(clock: Arc<dyn Clock>, validity: Validity) -> Self {
         let announced = validity.state(&clock.read());
-        let belief = Mutex::new(Belief { validity, lost: None, announced });
-        Self { clock, belief, changes: watch::Sender::new(announced) }
+        let view = Mutex::new(View { validity, lost: None, announced });
+        Self { clock, view, changes: watch::Sender::new(announced) }
     }
 
     /// The state of the lease at this moment.
     pub(crate) fn look(&self) -> LeaseState {
-        self.settle(self.belief.lock())
+        self.settle(self.view.lock())
     }
 
     /// Sets a new validity. Returns false if the lease is already lost, because the old validity
     /// ran out first.
     pub(crate) fn prove(&self, validity: Validity) -> bool {
-        let mut belief = self.belief.lock();
+        let mut view = self.view.lock();
         // Once the validity has run out, a late renewal must not revive the lease, even if nobody
         // has read its state.
-        if belief.state(&self.clock.read()).may_act() {
-            belief.validity = validity;
+        if view.state(&self.clock.read()).may_act() {
+            view.validity = validity;
         }
-        self.settle(belief).may_act()
+        self.settle(view).may_act()
     }
 
     /// Marks the lease as lost. If it was lost before, it keeps its first reason.
     pub(crate) fn lose(&self, reason: LostReason) {
-        let mut belief = self.belief.lock();
-        belief.lost.get_or_insert(reason);
-        self.settle(belief);
+        let mut view = self.view.lock();
+        view.lost.get_or_insert(reason);
+        self.settle(view);
     }
 
     /// The moment until which the lease is or was valid.
     pub(crate) fn bound(&self) -> Moment {
-        self.belief.lock().validity.bound()
+        self.view.lock().validity.bound()
     }
 
     /// The newest proof of the grant.
     pub(crate) fn proof(&self) -> Option<GrantProof> {
-        self.belief.lock().validity.proof()
+        self.view.lock().validity.proof()
     }
 
     pub(crate) fn changes(&self) -> watch::Receiver<LeaseState> {
         self.changes.subscribe()
     }
 
-    fn settle(&self, mut belief: MutexGuard<'_, Belief>) -> LeaseState {
-        let state = belief.state(&self.clock.read());
+    fn settle(&self, mut view: MutexGuard<'_, View>) -> LeaseState {
+        let state = view.state(&self.clock.read());
         if let LeaseState::Lost { reason } = state {
-            belief.lost = Some(reason);
+            view.lost = Some(reason);
         }
-        if belief.announced.differs_in_kind(&state) {
-            belief.announced = state;
+        if view.announced.differs_in_kind(&state) {
+            view.announced = state;
             self.changes.send_replace(state);
         }
         state
@@ -124,51 +124,51 @@ mod tests {
         }
     }
 
-    fn believing() -> (Arc<TestClock>, SharedBelief) {
+    fn shared_view() -> (Arc<TestClock>, SharedView) {
         let clock = Arc::new(TestClock::default());
         let validity = Validity::proven(clock.read(), TTL, TTL);
-        (Arc::clone(&clock), SharedBelief::new(clock, validity))
+        (Arc::clone(&clock), SharedView::new(clock, validity))
     }
 
     #[test]
     fn whoever_looks_after_the_bound_makes_the_loss_final() {
-        let (clock, belief) = believing();
+        let (clock, view) = shared_view();
         clock.advance(TTL);
-        assert_eq!(belief.look(), LeaseState::Lost { reason: LostReason::BoundPassed });
-        assert!(!belief.prove(Validity::proven(clock.read(), TTL, TTL)));
-        assert!(!belief.look().may_act());
+        assert_eq!(view.look(), LeaseState::Lost { reason: LostReason::BoundPassed });
+        assert!(!view.prove(Validity::proven(clock.read(), TTL, TTL)));
+        assert!(!view.look().may_act());
     }
 
     #[test]
     fn a_proof_that_comes_after_the_bound_is_too_late_even_if_nobody_looked() {
-        let (clock, belief) = believing();
+        let (clock, view) = shared_view();
         clock.advance(TTL);
-        assert!(!belief.prove(Validity::proven(clock.read(), TTL, TTL)));
-        assert!(!belief.look().may_act());
+        assert!(!view.prove(Validity::proven(clock.read(), TTL, TTL)));
+        assert!(!view.look().may_act());
     }
 
     #[test]
     fn the_first_reason_stays() {
-        let (clock, belief) = believing();
-        belief.lose(LostReason::Released);
+        let (clock, view) = shared_view();
+        view.lose(LostReason::Released);
         clock.advance(TTL);
-        belief.lose(LostReason::NotHolder);
-        assert_eq!(belief.look(), LeaseState::Lost { reason: LostReason::Released });
+        view.lose(LostReason::NotHolder);
+        assert_eq!(view.look(), LeaseState::Lost { reason: LostReason::Released });
     }
 
     #[test]
     fn each_change_of_kind_is_announced_once() {
-        let (clock, belief) = believing();
-        let mut changes = belief.changes();
-        belief.look();
+        let (clock, view) = shared_view();
+        let mut changes = view.changes();
+        view.look();
         assert!(!changes.has_changed().expect("open"));
         clock.advance(TTL / 2);
-        belief.look();
-        belief.look();
+        view.look();
+        view.look();
         assert!(matches!(*changes.borrow_and_update(), LeaseState::Uncertain { .. }));
-        assert!(belief.prove(Validity::proven(clock.read(), TTL, TTL)));
+        assert!(view.prove(Validity::proven(clock.read(), TTL, TTL)));
         assert!(matches!(*changes.borrow_and_update(), LeaseState::Held { .. }));
-        belief.look();
+        view.look();
         assert!(!changes.has_changed().expect("open"));
     }
 }

@@ -133,7 +133,7 @@ impl Client {
         exact: bool,
         after: Option<Revision>,
     ) -> Result<Watch, WatchError> {
-        let mut watching = Watching {
+        let mut cursor = Cursor {
             client: self.clone(),
             prefix: prefix.to_owned(),
             exact,
@@ -142,12 +142,12 @@ impl Client {
             events: Vec::new().into_iter(),
             covered: None,
         };
-        watching.open().await?;
-        let started_after = watching.after.unwrap_or_default();
-        let events = futures_util::stream::unfold(Some(watching), |watching| async move {
-            let mut watching = watching?;
-            match watching.next().await {
-                Ok(event) => Some((Ok(event), Some(watching))),
+        cursor.open().await?;
+        let started_after = cursor.after.unwrap_or_default();
+        let events = futures_util::stream::unfold(Some(cursor), |cursor| async move {
+            let mut cursor = cursor?;
+            match cursor.next().await {
+                Ok(event) => Some((Ok(event), Some(cursor))),
                 Err(error) => Some((Err(error), None)),
             }
         });
@@ -155,7 +155,7 @@ impl Client {
     }
 }
 
-struct Watching {
+struct Cursor {
     client: Client,
     prefix: String,
     exact: bool,
@@ -167,7 +167,7 @@ struct Watching {
     covered: Option<Revision>,
 }
 
-impl Watching {
+impl Cursor {
     async fn next(&mut self) -> Result<WatchEvent, WatchError> {
         loop {
             for raw in self.events.by_ref() {

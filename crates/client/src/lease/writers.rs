@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::StoreError;
-use crate::store::client::Written;
+use crate::store::client::WriteResult;
 
 /// The writers of one lease, one for each store, and their counter of sequence numbers.
 #[derive(Debug, Default)]
@@ -23,5 +23,5 @@ pub(crate) struct Writers {
 #[derive(Debug)]
 pub(crate) struct Job {
     pub(crate) mutations: Vec<pb::Mutation>,
-    pub(crate) reply: oneshot::Sender<Result<Written, StoreError>>,
+    pub(crate) reply: oneshot::Sender<Result<WriteResult, StoreError>>,
 }

@@ -22,7 +22,7 @@ use crate::StoreError;
 use crate::config::{self, connect_timeout_within, request_timeout_within};
 use crate::random::{Random, SystemRandom};
 use crate::transport::channels::Channels;
-use crate::transport::retry::Caller;
+use crate::transport::retry::Retrier;
 
 const PAGE_SIZE: u32 = 1_000;
 /// Maximum size of an answer. The store ends a page after the entry that exceeds
@@ -121,7 +121,7 @@ pub struct Mark {
 
 /// The result of an accepted write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Written {
+pub struct WriteResult {
     /// The mark of the resource after the write.
     pub mark: Mark,
     /// The resource's revision after the write, which is also the new version of every key that it
@@ -144,7 +144,7 @@ pub struct Entry {
 
 /// The answer to a read of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Got {
+pub struct ReadResult {
     /// The entry. `None` if the key does not exist.
     pub entry: Option<Entry>,
     /// The mark of the resource after the read. A read with a token raises the mark to that token.
@@ -193,7 +193,7 @@ pub struct StoreClient {
 struct Inner {
     addresses: Vec<Address>,
     cluster_id: Option<ClusterId>,
-    caller: Caller,
+    retrier: Retrier,
     /// Of the database that all stores must have. Empty until they were asked.
     database_id: OnceLock<u64>,
 }
@@ -231,8 +231,8 @@ impl StoreClient {
         let connect_timeout = connect_timeout_within(connect_timeout)?;
         let cluster_id = ClusterId::if_told(&cluster_id)?;
         let channels = Channels::new(connector, connect_timeout);
-        let caller = Caller::new(addresses.clone(), channels, request_timeout, random, runtime);
-        let inner = Inner { addresses, cluster_id, caller, database_id: OnceLock::new() };
+        let retrier = Retrier::new(addresses.clone(), channels, request_timeout, random, runtime);
+        let inner = Inner { addresses, cluster_id, retrier, database_id: OnceLock::new() };
         Ok(Self { inner: Arc::new(inner), proof: None })
     }
 
@@ -251,19 +251,19 @@ impl StoreClient {
     /// [`StoreRefusal::WrongDatabase`] if the stores have different databases, or another
     /// [`StoreError`].
     pub async fn database_id(&self) -> Result<u64, StoreError> {
-        let Inner { caller, database_id, .. } = &*self.inner;
+        let Inner { retrier, database_id, .. } = &*self.inner;
         match database_id.get() {
             Some(id) => return Ok(*id),
-            None if !caller.has_several_addresses().await? => return Ok(0),
+            None if !retrier.has_several_addresses().await? => return Ok(0),
             None => {}
         }
         let request = pb::StatusRequest { only_database_id: true };
         let status = |channel| async move { client(channel).status(request).await };
-        let mut found = caller.ask_each(status).await;
+        let mut found = retrier.ask_each(status).await;
         if found.is_empty() {
             // The stores may only be slow. This call measures how long the second round must wait.
-            found.push(caller.call(status, |_| true).await?);
-            found.extend(caller.ask_each(status).await);
+            found.push(retrier.call(status, |_| true).await?);
+            found.extend(retrier.ask_each(status).await);
         }
         let id = found[0].database_id;
         if found.iter().any(|other| other.database_id != id) {
@@ -286,7 +286,7 @@ impl StoreClient {
         token: FencingToken,
         sequence: u64,
         mutations: Vec<Mutation>,
-    ) -> Result<Written, StoreError> {
+    ) -> Result<WriteResult, StoreError> {
         let request = pb::WriteRequest {
             resource: resource.to_owned(),
             token: token.get(),
@@ -309,10 +309,10 @@ impl StoreClient {
         &self,
         request: pb::WriteRequest,
         keep_on: impl Fn(&Fault) -> bool,
-    ) -> Result<Written, StoreError> {
+    ) -> Result<WriteResult, StoreError> {
         let request = pb::WriteRequest { database_id: self.database_id().await?, ..request };
         let in_doubt = AtomicBool::new(false);
-        let call = self.inner.caller.call(
+        let call = self.inner.retrier.call(
             |channel| {
                 let request = request.clone();
                 async move { client(channel).write(request).await }
@@ -324,7 +324,7 @@ impl StoreClient {
             },
         );
         match call.await.map_err(StoreError::from) {
-            Ok(answer) => Ok(Written { mark: mark(answer.mark), revision: answer.revision }),
+            Ok(answer) => Ok(WriteResult { mark: mark(answer.mark), revision: answer.revision }),
             Err(no) if no.is_stale() && in_doubt.into_inner() => {
                 let why = format!("an earlier attempt got no answer; the retry was refused: {no}");
                 Err(Fault::OutcomeUnknown { why }.into())
@@ -343,7 +343,7 @@ impl StoreClient {
         resource: &str,
         key: &str,
         token: Option<FencingToken>,
-    ) -> Result<Got, StoreError> {
+    ) -> Result<ReadResult, StoreError> {
         self.get_as(resource, key, token, self.inner.cluster_id.as_ref()).await
     }
 
@@ -353,7 +353,7 @@ impl StoreClient {
         key: &str,
         token: Option<FencingToken>,
         cluster_id: Option<&ClusterId>,
-    ) -> Result<Got, StoreError> {
+    ) -> Result<ReadResult, StoreError> {
         let request = pb::GetRequest {
             resource: resource.to_owned(),
             key: key.to_owned(),
@@ -362,7 +362,7 @@ impl StoreClient {
             proof: self.proof.map(proof_to_wire).unwrap_or_default(),
             database_id: self.database_id().await?,
         };
-        let call = self.inner.caller.call(
+        let call = self.inner.retrier.call(
             |channel| {
                 let request = request.clone();
                 async move { client(channel).get(request).await }
@@ -370,7 +370,7 @@ impl StoreClient {
             |_| true,
         );
         let answer = call.await?;
-        Ok(Got { entry: answer.entry.map(Entry::from), mark: mark(answer.mark) })
+        Ok(ReadResult { entry: answer.entry.map(Entry::from), mark: mark(answer.mark) })
     }
 
     /// Reads all keys that start with `prefix`. A token has the same effect as in
@@ -407,7 +407,7 @@ impl StoreClient {
                 proof: self.proof.map(proof_to_wire).unwrap_or_default(),
                 database_id: self.database_id().await?,
             };
-            let call = self.inner.caller.call(
+            let call = self.inner.retrier.call(
                 |channel| {
                     let request = request.clone();
                     async move { client(channel).list(request).await }
@@ -433,7 +433,7 @@ impl StoreClient {
     /// # Errors
     /// [`StoreError::Fault`].
     pub async fn status(&self) -> Result<StoreStatus, StoreError> {
-        let call = self.inner.caller.call(
+        let call = self.inner.retrier.call(
             |channel| async move { client(channel).status(pb::StatusRequest::default()).await },
             |_| true,
         );

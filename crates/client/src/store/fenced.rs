@@ -26,9 +26,9 @@ use leasehold_types::{Address, BadField, CheckedWrite, Fault, FencingToken, Leas
 use tokio::sync::{mpsc, oneshot};
 
 use crate::lease::guard::HeldLease;
-use crate::lease::view::SharedBelief;
+use crate::lease::view::SharedView;
 use crate::lease::writers::Job;
-use crate::store::client::{Entry, Mutation, StoreClient, Written, cluster_id_to_wire};
+use crate::store::client::{Entry, Mutation, StoreClient, WriteResult, cluster_id_to_wire};
 use crate::{LeaseGuard, LeaseState, LostReason, StoreError};
 
 /// Capacity of a writer's queue. When the queue is full, callers wait.
@@ -69,7 +69,7 @@ impl FencedStore {
     ///
     /// # Errors
     /// [`StoreError`].
-    pub async fn put(&self, key: &str, value: impl Into<Bytes>) -> Result<Written, StoreError> {
+    pub async fn put(&self, key: &str, value: impl Into<Bytes>) -> Result<WriteResult, StoreError> {
         self.write(vec![Mutation::put(key, value)]).await
     }
 
@@ -77,7 +77,7 @@ impl FencedStore {
     ///
     /// # Errors
     /// [`StoreError`].
-    pub async fn delete(&self, key: &str) -> Result<Written, StoreError> {
+    pub async fn delete(&self, key: &str) -> Result<WriteResult, StoreError> {
         self.write(vec![Mutation::delete(key)]).await
     }
 
@@ -86,7 +86,11 @@ impl FencedStore {
     ///
     /// # Errors
     /// [`StoreError`].
-    pub async fn append(&self, key: &str, value: impl Into<Bytes>) -> Result<Written, StoreError> {
+    pub async fn append(
+        &self,
+        key: &str,
+        value: impl Into<Bytes>,
+    ) -> Result<WriteResult, StoreError> {
         self.write(vec![Mutation::append(key, value)]).await
     }
 
@@ -101,7 +105,7 @@ impl FencedStore {
     /// * [`StoreError::StaleToken`]: the store has seen the token of a newer lease.
     /// * [`StoreError::Fault`]: the outcome is unknown. After the store has accepted a later write,
     ///   this one cannot be applied any more.
-    pub async fn write(&self, mutations: Vec<Mutation>) -> Result<Written, StoreError> {
+    pub async fn write(&self, mutations: Vec<Mutation>) -> Result<WriteResult, StoreError> {
         let mutations: Vec<_> = mutations.into_iter().map(pb::Mutation::from).collect();
         // Checked before the write is queued, so that an invalid write does not use up a sequence
         // number.
@@ -138,13 +142,13 @@ impl FencedStore {
         let result = work.await?;
         // Also after a loss of the lease, because the store accepts the record until the next
         // holder has looked for it.
-        let proof = self.lease.belief.proof().map(proof_to_wire).unwrap_or_default();
+        let proof = self.lease.view.proof().map(proof_to_wire).unwrap_or_default();
         self.store.write_while(pb::WriteRequest { proof, ..record }, |_| true).await?;
         Ok(Some(result))
     }
 
     fn proving_store(&self) -> StoreClient {
-        self.store.with_proof(self.lease.belief.proof())
+        self.store.with_proof(self.lease.view.proof())
     }
 
     /// Reads one key. The store first raises the resource's mark to the token of this lease. So no
@@ -210,7 +214,7 @@ fn writer(store: &StoreClient, lease: &HeldLease) -> mpsc::Sender<Job> {
     let (sender, jobs) = mpsc::channel(QUEUE_MAX);
     let writer = Writer {
         store: store.clone(),
-        belief: Arc::clone(&lease.belief),
+        view: Arc::clone(&lease.view),
         template: lease.write_request(Vec::new(), 0),
         sequences: Arc::clone(&lease.writers.sequences),
         jobs,
@@ -225,7 +229,7 @@ fn writer(store: &StoreClient, lease: &HeldLease) -> mpsc::Sender<Job> {
 /// lease, which owns the queue.
 struct Writer {
     store: StoreClient,
-    belief: Arc<SharedBelief>,
+    view: Arc<SharedView>,
     template: pb::WriteRequest,
     sequences: Arc<AtomicU64>,
     jobs: mpsc::Receiver<Job>,
@@ -243,14 +247,14 @@ impl Writer {
         }
     }
 
-    async fn write(&self, mutations: Vec<pb::Mutation>) -> Result<Written, StoreError> {
+    async fn write(&self, mutations: Vec<pb::Mutation>) -> Result<WriteResult, StoreError> {
         if let Some(reason) = self.lost() {
             return Err(StoreError::Lost(reason));
         }
         // Relaxed ordering is enough, because numbers must increase only within one store, and each
         // store has one writer task.
         let sequence = self.sequences.fetch_add(1, Ordering::Relaxed) + 1;
-        let proof = self.belief.proof().map(proof_to_wire).unwrap_or_default();
+        let proof = self.view.proof().map(proof_to_wire).unwrap_or_default();
         let request = pb::WriteRequest { sequence, mutations, proof, ..self.template.clone() };
         let outcome = self.store.write_while(request, |_| self.lost().is_none()).await;
         match (outcome, self.lost()) {
@@ -262,7 +266,7 @@ impl Writer {
     }
 
     fn lost(&self) -> Option<LostReason> {
-        match self.belief.look() {
+        match self.view.look() {
             LeaseState::Held { .. } | LeaseState::Uncertain { .. } => None,
             LeaseState::Lost { reason } => Some(reason),
         }

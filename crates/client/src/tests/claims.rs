@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::lease::claim::{GAP_MIN, News, Settings};
+use crate::lease::claim::{ClaimEvent, GAP_MIN, Settings};
 use crate::lease::claims::{ClaimKey, Claims};
 use crate::lease::message::{Command, Reply};
 use crate::{AcquireError, LostReason};
@@ -82,13 +82,13 @@ impl Desk {
         panic!("nothing was ever sent");
     }
 
-    fn answer(&mut self, attempt: u64, answer: Reply) -> Vec<News> {
+    fn answer(&mut self, attempt: u64, answer: Reply) -> Vec<ClaimEvent> {
         self.claims.answered(attempt, answer, self.now);
         self.changes()
     }
 
-    fn changes(&mut self) -> Vec<News> {
-        self.claims.take_changes().into_iter().map(|(_, change)| change).collect()
+    fn changes(&mut self) -> Vec<ClaimEvent> {
+        self.claims.take_events().into_iter().map(|(_, change)| change).collect()
     }
 
     /// A client that holds a lease with token 5, granted at time 0.
@@ -96,7 +96,7 @@ impl Desk {
         let mut desk = Self::asking(0);
         let (attempt, command) = desk.one_at(0);
         let changes = desk.answer(attempt, acquired(&command, held(5), TTL));
-        assert!(matches!(changes[..], [News::Granted { .. }]), "{changes:?}");
+        assert!(matches!(changes[..], [ClaimEvent::Granted { .. }]), "{changes:?}");
         desk
     }
 }
@@ -177,7 +177,7 @@ fn story_1_a_lost_answer_is_asked_for_again_under_the_same_id_and_counts_from_it
     assert_eq!(id_of(&first), id_of(&again));
     assert_eq!(second_at, 1_000, "the first timeout");
     let changes = desk.answer(second, acquired(&again, held(5), TTL - 1_000));
-    let [News::Granted { validity, .. }] = changes[..] else { panic!("{changes:?}") };
+    let [ClaimEvent::Granted { validity, .. }] = changes[..] else { panic!("{changes:?}") };
     assert!(validity.bound().has_come(&at(TTL)), "from the first attempt, not the second");
     assert!(!validity.bound().has_come(&at(TTL - 100)));
 }
@@ -189,7 +189,7 @@ fn a_late_answer_to_the_first_attempt_still_proves_what_it_proves() {
     desk.at(1_000);
     desk.now = at(1_200);
     let changes = desk.answer(first, acquired(&command, held(5), TTL));
-    let [News::Granted { validity, .. }] = changes[..] else { panic!("{changes:?}") };
+    let [ClaimEvent::Granted { validity, .. }] = changes[..] else { panic!("{changes:?}") };
     assert!(validity.bound().has_come(&at(TTL)));
     assert!(!validity.bound().has_come(&at(TTL - 100)));
 }
@@ -204,7 +204,7 @@ fn a_claim_that_may_wait_also_waits_until_a_new_cluster_grants() {
         let (when, (attempt, command)) = desk.next_message();
         if when > 4_000 {
             let changes = desk.answer(attempt, acquired(&command, held(5), TTL));
-            assert!(matches!(changes[..], [News::Granted { .. }]), "{changes:?}");
+            assert!(matches!(changes[..], [ClaimEvent::Granted { .. }]), "{changes:?}");
             break;
         }
         assert!(when == 0 || when > last, "it pauses");
@@ -216,7 +216,7 @@ fn a_claim_that_may_wait_also_waits_until_a_new_cluster_grants() {
     let mut desk = Desk::asking(0);
     let (attempt, _) = desk.one_at(0);
     let refused = desk.answer(attempt, failed(closed.clone()));
-    assert_eq!(refused[0], News::Failed(AcquireError::Refused(closed)));
+    assert_eq!(refused[0], ClaimEvent::Failed(AcquireError::Refused(closed)));
 }
 
 #[test]
@@ -232,7 +232,7 @@ fn a_duplicate_answer_proves_nothing_more() {
     let mut desk = Desk::holding();
     let (attempt, command) = desk.next_message().1;
     let answer = renewed(&command, held(5), TTL);
-    assert!(matches!(desk.answer(attempt, answer.clone())[..], [News::Proven(_)]));
+    assert!(matches!(desk.answer(attempt, answer.clone())[..], [ClaimEvent::Proven(_)]));
     assert_eq!(desk.answer(attempt, answer), []);
 }
 
@@ -284,7 +284,7 @@ fn a_wait_becomes_a_lease_only_after_a_renewal_proved_the_pushed_grant() {
     assert_eq!(desk.changes(), [], "a push is a hint");
     let (attempt, command) = desk.one_at(1_000);
     let changes = desk.answer(attempt, renewed(&command, held(6), TTL));
-    let [News::Granted { token, .. }] = changes[..] else { panic!("{changes:?}") };
+    let [ClaimEvent::Granted { token, .. }] = changes[..] else { panic!("{changes:?}") };
     assert_eq!(token.get(), 6);
 }
 
@@ -296,7 +296,7 @@ fn story_6_a_grant_whose_push_was_lost_is_found_by_the_next_renewal() {
     let (sent_at, (attempt, command)) = desk.next_message();
     assert!(sent_at <= TTL / 3);
     let changes = desk.answer(attempt, renewed(&command, held(6), TTL));
-    assert!(matches!(changes[..], [News::Granted { .. }]));
+    assert!(matches!(changes[..], [ClaimEvent::Granted { .. }]));
 }
 
 #[test]
@@ -324,7 +324,7 @@ fn a_grant_that_is_too_old_when_it_is_heard_of_is_renewed_first() {
     let (attempt, command) = desk.next_message().1;
     assert!(matches!(command, Command::Renew(_)));
     let changes = desk.answer(attempt, renewed(&command, held(6), TTL));
-    assert!(matches!(changes[..], [News::Granted { .. }]));
+    assert!(matches!(changes[..], [ClaimEvent::Granted { .. }]));
 }
 
 #[test]
@@ -337,7 +337,7 @@ fn silence_makes_a_lease_uncertain_and_at_the_bound_lost_and_then_it_is_released
         for change in desk.changes() {
             seen.push((ms, change));
         }
-        if let Some((_, News::Lost(_))) = seen.last() {
+        if let Some((_, ClaimEvent::Lost(_))) = seen.last() {
             let release = Command::Release {
                 resource: ResourceName::new("r").unwrap(),
                 token: token(5),
@@ -347,7 +347,9 @@ fn silence_makes_a_lease_uncertain_and_at_the_bound_lost_and_then_it_is_released
             break;
         }
     }
-    let [(doubted_at, News::Proven(validity)), (lost_at, News::Lost(reason))] = &seen[..] else {
+    let [(doubted_at, ClaimEvent::Proven(validity)), (lost_at, ClaimEvent::Lost(reason))] =
+        &seen[..]
+    else {
         panic!("{seen:?}")
     };
     assert!(validity.is_doubted());
@@ -361,7 +363,7 @@ fn silence_makes_a_lease_uncertain_and_at_the_bound_lost_and_then_it_is_released
 fn lost_is_said_before_the_release_is_sent() {
     let mut desk = Desk::holding();
     desk.claims.give_up(KEY, at(100));
-    assert_eq!(desk.changes(), [News::Lost(LostReason::Released)]);
+    assert_eq!(desk.changes(), [ClaimEvent::Lost(LostReason::Released)]);
     assert!(matches!(desk.one_at(100).1, Command::Release { .. }));
 }
 
@@ -372,7 +374,7 @@ fn an_answer_that_comes_after_the_bound_does_not_revive_a_lease() {
     // The process was paused until after the bound. Meanwhile the answer waited in its socket.
     desk.now = at(TTL + 1_000);
     let changes = desk.answer(attempt, renewed(&command, held(5), TTL));
-    assert_eq!(changes, [News::Lost(LostReason::BoundPassed)]);
+    assert_eq!(changes, [ClaimEvent::Lost(LostReason::BoundPassed)]);
     assert!(matches!(desk.one_at(TTL + 1_000).1, Command::Release { .. }));
 }
 
@@ -386,7 +388,7 @@ fn the_clusters_word_that_a_lease_has_ended_is_final() {
         let mut desk = Desk::holding();
         let (attempt, _) = desk.next_message().1;
         let changes = desk.answer(attempt, not_renewed(refusal));
-        assert_eq!(changes, [News::Lost(reason), News::Over(Ok(false))]);
+        assert_eq!(changes, [ClaimEvent::Lost(reason), ClaimEvent::Over(Ok(false))]);
         assert!(desk.claims.is_empty());
     }
 }
@@ -408,7 +410,7 @@ fn a_taken_resource_is_a_definite_no_at_once_when_only_one_attempt_was_made() {
     let (attempt, _) = desk.one_at(0);
     let changes = desk.answer(attempt, failed(refused_held()));
     let no = AcquireError::Refused(refused_held());
-    assert_eq!(changes, [News::Failed(no), News::Over(Ok(false))]);
+    assert_eq!(changes, [ClaimEvent::Failed(no), ClaimEvent::Over(Ok(false))]);
 }
 
 #[test]
@@ -421,7 +423,7 @@ fn story_5_a_no_is_said_only_after_a_cancel_when_another_attempt_may_still_wake_
     assert_eq!(command, Command::Cancel { request: id_of(&first), work_stopped: true });
     let changes = desk.answer(cancel, Reply::Cancelled { was_live: false });
     let no = AcquireError::Refused(refused_held());
-    assert_eq!(changes, [News::Failed(no), News::Over(Ok(false))]);
+    assert_eq!(changes, [ClaimEvent::Failed(no), ClaimEvent::Over(Ok(false))]);
 }
 
 #[test]
@@ -522,7 +524,7 @@ fn a_wait_that_is_over_is_a_definite_no() {
     assert!((2_000..=2_100).contains(&asked_at), "it asks when its wait should be over");
     let over = not_renewed(Refusal::Ended { why: EndReason::WaitOver });
     let no = AcquireError::Refused(Refusal::WaitOver);
-    assert_eq!(desk.answer(attempt, over), [News::Failed(no), News::Over(Ok(false))]);
+    assert_eq!(desk.answer(attempt, over), [ClaimEvent::Failed(no), ClaimEvent::Over(Ok(false))]);
 }
 
 #[test]
@@ -534,11 +536,11 @@ fn no_answer_at_all_is_a_fault_and_never_a_no() {
         desk.at(ms);
         for change in desk.changes() {
             match change {
-                News::Failed(AcquireError::Fault(fault)) => {
+                ClaimEvent::Failed(AcquireError::Fault(fault)) => {
                     assert!(!fault.surely_not_applied());
                     failed_at = Some(ms);
                 }
-                News::Over(outcome) => {
+                ClaimEvent::Over(outcome) => {
                     assert!(outcome.is_err());
                     assert_eq!(
                         failed_at,
@@ -559,7 +561,7 @@ fn no_answer_at_all_is_a_fault_and_never_a_no() {
 fn a_wish_that_was_never_sent_ends_without_a_message() {
     let mut desk = Desk::asking(0);
     desk.claims.give_up(KEY, desk.now);
-    assert_eq!(desk.changes(), [News::Over(Ok(false))]);
+    assert_eq!(desk.changes(), [ClaimEvent::Over(Ok(false))]);
     assert_eq!(desk.at(0), []);
 }
 
@@ -574,7 +576,7 @@ fn a_dropped_wish_is_cancelled_until_there_is_a_definite_answer() {
     let (_, (cancel, command)) = desk.next_message();
     assert!(matches!(command, Command::Cancel { .. }));
     let changes = desk.answer(cancel, Reply::Cancelled { was_live: true });
-    assert_eq!(changes, [News::Over(Ok(true))]);
+    assert_eq!(changes, [ClaimEvent::Over(Ok(true))]);
 }
 
 #[test]
@@ -586,7 +588,7 @@ fn a_release_is_repeated_until_definite_or_until_the_lease_has_surely_ended() {
     for ms in 0..60_000 {
         sent += desk.at(ms).len();
         if let Some(change) = desk.changes().pop() {
-            assert!(matches!(change, News::Over(Err(_))), "{change:?}");
+            assert!(matches!(change, ClaimEvent::Over(Err(_))), "{change:?}");
             assert_eq!(ms, TTL + 10_000);
             assert!(sent > 3, "{sent}");
             return;
@@ -605,7 +607,7 @@ fn a_release_that_is_answered_with_a_fault_is_repeated() {
     let (_, (release, command)) = desk.next_message();
     assert!(matches!(command, Command::Release { .. }), "{command:?}");
     let changes = desk.answer(release, Reply::Released { was_held: true });
-    assert_eq!(changes, [News::Over(Ok(true))]);
+    assert_eq!(changes, [ClaimEvent::Over(Ok(true))]);
 }
 
 #[test]
@@ -618,7 +620,7 @@ fn a_lease_is_released_by_its_request_id_if_the_client_has_a_new_name() {
     let (_, (cancel, command)) = desk.next_message();
     assert!(matches!(command, Command::Cancel { .. }), "{command:?}");
     let changes = desk.answer(cancel, Reply::Cancelled { was_live: true });
-    assert_eq!(changes, [News::Over(Ok(true))]);
+    assert_eq!(changes, [ClaimEvent::Over(Ok(true))]);
 }
 
 #[test]
@@ -628,14 +630,14 @@ fn a_release_that_finds_nothing_to_release_is_done() {
     desk.changes();
     let (attempt, _) = desk.one_at(20);
     let changes = desk.answer(attempt, failed(Refusal::TokenNotFound { token: token(5) }));
-    assert_eq!(changes, [News::Over(Ok(false))]);
+    assert_eq!(changes, [ClaimEvent::Over(Ok(false))]);
 }
 
 #[test]
 fn a_lease_that_is_left_is_neither_renewed_nor_released() {
     let mut desk = Desk::holding();
     desk.claims.leave(KEY, at(20));
-    assert_eq!(desk.changes(), [News::Over(Ok(false))]);
+    assert_eq!(desk.changes(), [ClaimEvent::Over(Ok(false))]);
     assert_eq!(desk.at(TTL), []);
 }
 
@@ -645,7 +647,7 @@ fn what_was_asked_on_a_lost_stream_is_asked_again_on_the_next_at_once() {
     let (sent_at, (lost, command)) = desk.next_message();
     desk.claims.stream_lost(desk.now);
     let changes = desk.changes();
-    assert!(matches!(changes[..], [News::Proven(validity)] if validity.is_doubted()));
+    assert!(matches!(changes[..], [ClaimEvent::Proven(validity)] if validity.is_doubted()));
     desk.claims.stream_opened(Duration::from_secs(60), desk.now);
     let (again, repeated) = desk.one_at(sent_at + 10);
     assert_eq!(repeated, command);

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::lease::claim::{News, Settings};
+use crate::lease::claim::{ClaimEvent, Settings};
 use crate::lease::claims::{ClaimKey, Claims};
 use crate::lease::message::{Command, Reply};
 use crate::{AcquireError, Random, Validity};
@@ -259,25 +259,25 @@ impl World {
 
     fn tell(&mut self, client: usize) {
         let machine = &mut self.machines[client];
-        for (key, change) in machine.claims.take_changes() {
+        for (key, change) in machine.claims.take_events() {
             if key != machine.key {
                 continue;
             }
             match change {
-                News::Granted { token, validity, .. } => {
+                ClaimEvent::Granted { token, validity, .. } => {
                     machine.belief = Some((token, validity));
                     machine.may_work = true;
                     self.grants += 1;
                 }
-                News::Proven(validity) => {
+                ClaimEvent::Proven(validity) => {
                     if let Some((_, known)) = &mut machine.belief {
                         *known = validity;
                     }
                 }
-                News::Lost(_) => machine.belief = None,
-                News::Failed(AcquireError::Refused(_)) => self.denied.extend(machine.request),
-                News::Failed(_) => {}
-                News::Over(_) => machine.asked = false,
+                ClaimEvent::Lost(_) => machine.belief = None,
+                ClaimEvent::Failed(AcquireError::Refused(_)) => self.denied.extend(machine.request),
+                ClaimEvent::Failed(_) => {}
+                ClaimEvent::Over(_) => machine.asked = false,
             }
         }
     }

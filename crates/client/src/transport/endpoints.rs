@@ -2,7 +2,7 @@
 //!
 //! The leader is the best choice, because other nodes must forward requests to it. But its address
 //! may be unreachable from here (a firewall, a container network). So a node that failed is avoided
-//! for a while, and the configured nodes are tried in turn, without limit.
+//! for a while, and the configured nodes are tried in rotation, without limit.
 //!
 //! If all configured nodes have failed lately, the client tries the members that the last node has
 //! named. So it finds a cluster of which every configured node was replaced. Every second attempt
@@ -22,7 +22,7 @@ const AVOIDED_FOR: Duration = Duration::from_secs(3);
 const MOVE_GAP: Duration = Duration::from_millis(250);
 /// Maximum number of avoided addresses. A full list is cleared. A cluster has at most 9 nodes, so
 /// the list fills up only if their addresses change often.
-const LEFT_ALONE_MAX: usize = 64;
+const AVOIDED_MAX: usize = 64;
 
 #[derive(Debug)]
 pub(crate) struct Endpoints {
@@ -34,7 +34,7 @@ pub(crate) struct Endpoints {
     picked_other: bool,
     leader: Option<Address>,
     /// Nodes to avoid: the address of each, and until when to avoid it.
-    left_alone: BTreeMap<Address, Duration>,
+    avoided: BTreeMap<Address, Duration>,
     moved_at: Option<Duration>,
 }
 
@@ -48,7 +48,7 @@ impl Endpoints {
             next: first,
             picked_other: false,
             leader: None,
-            left_alone: BTreeMap::new(),
+            avoided: BTreeMap::new(),
             moved_at: None,
         }
     }
@@ -81,8 +81,8 @@ impl Endpoints {
         let first = self.next % self.configured.len();
         let (before, after) = self.configured.split_at(first);
         let others = self.others.iter().filter(|_| !self.picked_other);
-        let mut in_turn = after.iter().chain(before).chain(others);
-        let address = in_turn.find(|address| self.may_try(address, at)).unwrap_or(&after[0]);
+        let mut in_order = after.iter().chain(before).chain(others);
+        let address = in_order.find(|address| self.may_try(address, at)).unwrap_or(&after[0]);
         let address = address.clone();
         (self.next, self.picked_other) = (first + 1, !self.configured.contains(&address));
         address
@@ -100,7 +100,7 @@ impl Endpoints {
 
     /// Records an open stream to this address, and whether its node leads.
     pub(crate) fn opened(&mut self, address: &Address, leads: bool) {
-        self.left_alone.remove(address);
+        self.avoided.remove(address);
         self.leader = leads.then(|| address.clone());
     }
 
@@ -110,14 +110,14 @@ impl Endpoints {
         if self.leader.as_ref() == Some(address) {
             self.leader = None;
         }
-        if self.left_alone.len() >= LEFT_ALONE_MAX {
-            self.left_alone.clear();
+        if self.avoided.len() >= AVOIDED_MAX {
+            self.avoided.clear();
         }
-        self.left_alone.insert(address.clone(), at + AVOIDED_FOR);
+        self.avoided.insert(address.clone(), at + AVOIDED_FOR);
     }
 
     fn may_try(&self, address: &Address, at: Duration) -> bool {
-        self.left_alone.get(address).is_none_or(|until| at >= *until)
+        self.avoided.get(address).is_none_or(|until| at >= *until)
     }
 }
 
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn configured_nodes_are_tried_in_turn_without_end() {
+    fn configured_nodes_are_tried_in_rotation_without_end() {
         let mut endpoints = endpoints();
         let picked: Vec<_> = (0..4).map(|_| endpoints.pick(SECOND).to_string()).collect();
         assert_eq!(picked, ["b:1", "c:1", "a:1", "b:1"]);

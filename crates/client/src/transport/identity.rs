@@ -276,8 +276,8 @@ impl Identity {
                     }
                     if let (true, (seen, None)) = (names_cluster, self.judge(&answers)) {
                         let are_most = commonest(&seen).is_some_and(|(_, count)| count > answers.len() / 2);
-                        let rest = took + if are_most { STRAGGLERS } else { *connect_timeout };
-                        until = until.map(|until| until.min(runtime.now() + rest));
+                        let wait = took + if are_most { STRAGGLERS } else { *connect_timeout };
+                        until = until.map(|until| until.min(runtime.now() + wait));
                     }
                 }
                 () = runtime.sleep_until(until.unwrap_or(again).min(again)) => {

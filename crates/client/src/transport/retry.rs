@@ -37,7 +37,7 @@ const PAUSE_LONGEST: Duration = Duration::from_millis(500);
 const OPEN_ATTEMPTS_MAX: usize = 4;
 
 #[derive(Debug)]
-pub(crate) struct Caller {
+pub(crate) struct Retrier {
     endpoints: Vec<Address>,
     channels: Channels,
     request_timeout: Duration,
@@ -50,7 +50,7 @@ pub(crate) struct Caller {
     started: Instant,
 }
 
-impl Caller {
+impl Retrier {
     pub(crate) fn new(
         endpoints: Vec<Address>,
         channels: Channels,
@@ -233,7 +233,7 @@ impl Caller {
 /// An attempt under way.
 struct Attempt<F> {
     address: Address,
-    /// The index of the endpoint whose turn it was.
+    /// The index of the endpoint that the route had reached.
     endpoint: usize,
     sent: Instant,
     answer: Pin<Box<F>>,

@@ -14,8 +14,8 @@ use std::time::Duration;
 use leasehold_types::Address;
 
 const FIRST: Duration = Duration::from_secs(1);
-const FLOOR: Duration = Duration::from_millis(200);
-const CEILING: Duration = Duration::from_secs(5);
+const SHORTEST: Duration = Duration::from_millis(200);
+const LONGEST: Duration = Duration::from_secs(5);
 const GRAIN: Duration = Duration::from_millis(1);
 /// An estimate of this age is replaced by the next round trip. The RFC's averages alone would
 /// remember past slowness for minutes, because a holder measures only three round trips in a ttl.
@@ -24,13 +24,13 @@ const ESTIMATE_AGE_MAX: Duration = Duration::from_secs(30);
 /// Estimates the timeout for the next attempt.
 #[derive(Clone, Debug, Default)]
 pub struct Timeouts {
-    measured: Option<Measured>,
+    measured: Option<Estimate>,
     /// Twice the longest timeout that has passed since the last measurement.
     doubled: Duration,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Measured {
+struct Estimate {
     smoothed: Duration,
     variation: Duration,
     last: Duration,
@@ -43,7 +43,7 @@ impl Timeouts {
     /// nodes.
     pub fn within(&self, left: Duration) -> Duration {
         let base = self.measured.map_or(FIRST, |it| it.smoothed + GRAIN.max(it.variation * 4));
-        base.max(self.doubled).min(left / 3).clamp(FLOOR, CEILING)
+        base.max(self.doubled).min(left / 3).clamp(SHORTEST, LONGEST)
     }
 
     /// Records the round trip of an attempt that got a definite answer. `at` is the time since the
@@ -52,8 +52,8 @@ impl Timeouts {
         let last = round_trip.min(Duration::from_secs(3_600));
         self.measured =
             Some(match self.measured.filter(|it| at < it.began_at + ESTIMATE_AGE_MAX) {
-                None => Measured { smoothed: last, variation: last / 2, last, began_at: at },
-                Some(Measured { smoothed, variation, began_at, .. }) => Measured {
+                None => Estimate { smoothed: last, variation: last / 2, last, began_at: at },
+                Some(Estimate { smoothed, variation, began_at, .. }) => Estimate {
                     variation: variation * 3 / 4 + smoothed.abs_diff(last) / 4,
                     smoothed: smoothed * 7 / 8 + last / 8,
                     last,
@@ -116,37 +116,37 @@ mod tests {
                 let round_trip = if renewal < slow_renewals { ms(2_500) } else { ms(2) };
                 timeouts.answered(round_trip, ms(10_000) * renewal);
             }
-            assert_eq!(timeouts.current(), FLOOR, "after {slow_renewals} slow renewals");
+            assert_eq!(timeouts.current(), SHORTEST, "after {slow_renewals} slow renewals");
         }
     }
 
     #[test]
-    fn a_steady_path_comes_down_to_the_floor() {
+    fn a_steady_path_comes_down_to_the_shortest_timeout() {
         let mut timeouts = Timeouts::default();
         (0..50).for_each(|_| timeouts.answered(ms(2), ms(0)));
-        assert_eq!(timeouts.current(), FLOOR);
+        assert_eq!(timeouts.current(), SHORTEST);
     }
 
     #[test]
     fn a_timeout_stays_doubled_until_a_round_trip_is_measured() {
         let mut timeouts = Timeouts::default();
         (0..50).for_each(|_| timeouts.answered(ms(2), ms(0)));
-        (0..10).for_each(|_| timeouts.timed_out(FLOOR));
-        assert_eq!(timeouts.current(), FLOOR * 2, "ten attempts that were sent together");
-        timeouts.timed_out(FLOOR * 2);
-        assert_eq!(timeouts.current(), FLOOR * 4);
+        (0..10).for_each(|_| timeouts.timed_out(SHORTEST));
+        assert_eq!(timeouts.current(), SHORTEST * 2, "ten attempts that were sent together");
+        timeouts.timed_out(SHORTEST * 2);
+        assert_eq!(timeouts.current(), SHORTEST * 4);
         timeouts.answered(ms(2), ms(0));
-        assert_eq!(timeouts.current(), FLOOR);
+        assert_eq!(timeouts.current(), SHORTEST);
     }
 
     #[test]
     fn doubling_ends_at_the_ceiling_and_extremes_do_not_overflow() {
         let mut timeouts = Timeouts::default();
         (0..100).for_each(|_| timeouts.timed_out(timeouts.current()));
-        assert_eq!(timeouts.current(), CEILING);
+        assert_eq!(timeouts.current(), LONGEST);
         timeouts.answered(Duration::MAX, ms(0));
         timeouts.answered(Duration::ZERO, ms(0));
-        assert_eq!(timeouts.current(), CEILING);
+        assert_eq!(timeouts.current(), LONGEST);
     }
 
     #[test]

@@ -5,7 +5,7 @@
 //! its name.
 
 use leasehold_client::{
-    Entry, FencedStore, LeaseGuard, Mutation, StoreClient, StoreError, Written,
+    Entry, FencedStore, LeaseGuard, Mutation, StoreClient, StoreError, WriteResult,
 };
 use leasehold_types::{FencingToken, StoreRefusal};
 
@@ -148,7 +148,7 @@ impl Tenure<'_> {
         Ok(acknowledged)
     }
 
-    async fn send(&self, mutations: Vec<Mutation>) -> Result<Written, StoreError> {
+    async fn send(&self, mutations: Vec<Mutation>) -> Result<WriteResult, StoreError> {
         let resource = self.guard.resource();
         match self.manner {
             Manner::Library => self.fenced.write(mutations).await,

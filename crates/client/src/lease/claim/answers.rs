@@ -6,8 +6,8 @@ use leasehold_api::Problem;
 use leasehold_clock::Reading;
 use leasehold_types::{ClaimAnswer, EndReason, Fault, Refusal, Standing};
 
-use super::{Claim, Phase, Turn};
-use crate::{AcquireError, LostReason, News, Validity};
+use super::{Claim, Phase, Step};
+use crate::{AcquireError, ClaimEvent, LostReason, Validity};
 
 impl Claim {
     /// Handles the answer to the Acquire that was sent at `sent`.
@@ -16,12 +16,12 @@ impl Claim {
         attempt: u64,
         sent: Reading,
         answer: &ClaimAnswer,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
     ) {
         self.arrived(attempt);
         self.met_old_member = false;
         self.unsettled = self.unsettled.saturating_sub(1);
-        self.stands(sent, answer, turn);
+        self.stands(sent, answer, step);
     }
 
     /// Handles an Acquire that was refused or failed.
@@ -30,7 +30,7 @@ impl Claim {
         attempt: u64,
         problem: &Problem,
         retry_after: Option<Duration>,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
     ) {
         let awaited = self.arrived(attempt);
         let is_too_old = matches!(problem, Problem::Fault(Fault::OldMember));
@@ -43,28 +43,28 @@ impl Claim {
         }
         match problem {
             // The claim with this request id has ended, which is final in every phase.
-            Problem::Refusal(Refusal::Ended { why }) => self.id_ended(*why, turn),
+            Problem::Refusal(Refusal::Ended { why }) => self.id_ended(*why, step),
             // The refusal is outdated: a repeated Acquire was granted or queued, or the claim is
             // already ending.
             Problem::Refusal(_) if !matches!(self.phase, Phase::Asking) => {}
             // A new cluster grants nothing at first. The application waits for that, too.
             Problem::Refusal(Refusal::GracePeriod { .. })
-                if !self.acquire.wait.is_none() && !self.wait_is_over(turn.at) =>
+                if !self.acquire.wait.is_none() && !self.wait_is_over(step.at) =>
             {
                 if !std::mem::replace(&mut self.met_grace_period, true) {
                     tracing::error!(resource = %self.acquire.resource, "a claim waits, because {problem}");
                 }
                 if awaited {
-                    self.plan_retry(retry_after, turn);
+                    self.plan_retry(retry_after, step);
                 }
             }
-            Problem::Refusal(refusal) => self.refuse(refusal.clone(), turn),
+            Problem::Refusal(refusal) => self.refuse(refusal.clone(), step),
             Problem::BadField(bad) if matches!(self.phase, Phase::Asking) => {
-                self.fail(AcquireError::BadField(bad.clone()), turn);
-                self.over(Ok(false), turn);
+                self.fail(AcquireError::BadField(bad.clone()), step);
+                self.over(Ok(false), step);
             }
             Problem::Access(refusal) if matches!(self.phase, Phase::Asking) => {
-                self.refuse(refusal.clone(), turn);
+                self.refuse(refusal.clone(), step);
             }
             Problem::BadField(_)
             | Problem::Access(_)
@@ -73,7 +73,7 @@ impl Claim {
             | Problem::Members(_)
             | Problem::Fault(_) => {
                 if awaited {
-                    self.plan_retry(retry_after, turn);
+                    self.plan_retry(retry_after, step);
                 }
             }
         }
@@ -85,10 +85,10 @@ impl Claim {
         attempt: u64,
         sent: Reading,
         answer: &ClaimAnswer,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
     ) {
         self.arrived(attempt);
-        self.stands(sent, answer, turn);
+        self.stands(sent, answer, step);
     }
 
     /// Handles a renewal that was refused or failed.
@@ -97,15 +97,15 @@ impl Claim {
         attempt: u64,
         problem: &Problem,
         retry_after: Option<Duration>,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
     ) {
         let awaited = self.arrived(attempt);
         match problem {
-            Problem::Refusal(Refusal::Ended { why }) => self.id_ended(*why, turn),
-            Problem::Refusal(Refusal::NotHolder { .. }) => self.not_known(turn),
+            Problem::Refusal(Refusal::Ended { why }) => self.id_ended(*why, step),
+            Problem::Refusal(Refusal::NotHolder { .. }) => self.not_known(step),
             _ if awaited => {
-                self.doubt(turn);
-                self.plan_retry(retry_after, turn);
+                self.doubt(step);
+                self.plan_retry(retry_after, step);
             }
             // A late fault says nothing about the attempts that have followed.
             _ => {}
@@ -118,18 +118,18 @@ impl Claim {
         attempt: u64,
         answer: Result<bool, &Problem>,
         retry_after: Option<Duration>,
-        turn: &mut Turn<'_>,
+        step: &mut Step<'_>,
     ) {
         let awaited = self.arrived(attempt);
         if !self.is_ending() {
             return;
         }
         match answer {
-            Ok(ended_now) => self.ended(ended_now, turn),
-            Err(Problem::Refusal(Refusal::NotOwner { .. })) => self.end_by_request_id(turn),
+            Ok(ended_now) => self.ended(ended_now, step),
+            Err(Problem::Refusal(Refusal::NotOwner { .. })) => self.end_by_request_id(step),
             // The token was never issued, belongs to another resource, or its lease has ended:
             // there is nothing left to end.
-            Err(Problem::Refusal(_) | Problem::BadField(_)) => self.ended(false, turn),
+            Err(Problem::Refusal(_) | Problem::BadField(_)) => self.ended(false, step),
             Err(
                 Problem::Store(_)
                 | Problem::Watch(_)
@@ -138,7 +138,7 @@ impl Claim {
                 | Problem::Fault(_),
             ) => {
                 if awaited {
-                    self.plan_retry(retry_after, turn);
+                    self.plan_retry(retry_after, step);
                 }
             }
         }
@@ -152,17 +152,17 @@ impl Claim {
         awaited
     }
 
-    fn stands(&mut self, sent: Reading, answer: &ClaimAnswer, turn: &mut Turn<'_>) {
+    fn stands(&mut self, sent: Reading, answer: &ClaimAnswer, step: &mut Step<'_>) {
         if answer.request != self.acquire.request {
             return;
         }
         // If the validity has run out, the lease is lost although this answer would extend it,
         // because the application may have seen the loss.
-        self.lose_past_bound(turn);
+        self.lose_past_bound(step);
         if matches!(self.phase, Phase::Ending(_) | Phase::Over) {
             return;
         }
-        self.prove(sent, answer, turn);
+        self.prove(sent, answer, step);
         match (&self.phase, answer.standing) {
             (Phase::Asking, Standing::Waiting { .. }) => self.phase = Phase::Accepted,
             // The claim was granted from the queue and still has the short deadline of a waiting
@@ -173,64 +173,64 @@ impl Claim {
                 self.phase = Phase::Accepted;
             }
             (Phase::Asking | Phase::Accepted, Standing::Held { token }) => {
-                self.hold(token, answer.slot, turn);
+                self.hold(token, answer.slot, step);
             }
             (Phase::Held { token }, Standing::Held { token: other }) if *token != other => {
-                self.not_known(turn);
+                self.not_known(step);
             }
             // The claim still waits, or this answer is from before the grant.
             _ => {}
         }
-        self.plan_renewal(turn);
+        self.plan_renewal(step);
     }
 
-    fn prove(&mut self, sent: Reading, answer: &ClaimAnswer, turn: &mut Turn<'_>) {
+    fn prove(&mut self, sent: Reading, answer: &ClaimAnswer, step: &mut Step<'_>) {
         self.ttl = answer.ttl;
         let valid_for = Duration::from_millis(answer.valid_for_ms);
         let fresh = Validity::proven(sent, valid_for, self.ttl.as_duration());
         let fresh = fresh.with_proof(answer.proof);
         let improved = match &mut self.validity {
-            Some(known) => known.improve(fresh, &turn.now),
+            Some(known) => known.improve(fresh, &step.now),
             none => {
                 *none = Some(fresh);
                 true
             }
         };
         if let (Phase::Held { .. }, true, Some(validity)) = (&self.phase, improved, self.validity) {
-            turn.changes.push(News::Proven(validity));
+            step.events.push(ClaimEvent::Proven(validity));
         }
     }
 
     /// Handles the end of the claim with the current request id. No attempt with this id can be
     /// granted any more.
-    fn id_ended(&mut self, why: EndReason, turn: &mut Turn<'_>) {
+    fn id_ended(&mut self, why: EndReason, step: &mut Step<'_>) {
         self.unsettled = 0;
         match (&self.phase, why) {
-            (Phase::Ending(_), _) => self.ended(false, turn),
+            (Phase::Ending(_), _) => self.ended(false, step),
             (Phase::Over, _) => {}
-            (Phase::Held { .. }, _) => self.lost(LostReason::Ended(why), turn),
+            (Phase::Held { .. }, _) => self.lost(LostReason::Ended(why), step),
             // The claim expired before the client could renew it. The application still waits, so
             // acquire again.
-            (Phase::Asking | Phase::Accepted, EndReason::Expired) => self.ask_again(turn),
+            (Phase::Asking | Phase::Accepted, EndReason::Expired) => self.ask_again(step),
             (Phase::Asking | Phase::Accepted, EndReason::WaitOver) => {
-                self.refuse(Refusal::WaitOver, turn);
+                self.refuse(Refusal::WaitOver, step);
             }
             (Phase::Asking | Phase::Accepted, EndReason::Released | EndReason::Cancelled) => {
-                self.refuse(Refusal::Ended { why }, turn);
+                self.refuse(Refusal::Ended { why }, step);
             }
         }
     }
 
-    fn not_known(&mut self, turn: &mut Turn<'_>) {
+    fn not_known(&mut self, step: &mut Step<'_>) {
         match &self.phase {
-            Phase::Held { .. } => self.lost(LostReason::NotHolder, turn),
-            Phase::Accepted => self.ask_again(turn),
+            Phase::Held { .. } => self.lost(LostReason::NotHolder, step),
+            Phase::Accepted => self.ask_again(step),
             Phase::Asking | Phase::Ending(_) | Phase::Over => {}
         }
     }
 
-    fn lost(&mut self, reason: LostReason, turn: &mut Turn<'_>) {
-        turn.changes.push(News::Lost(reason));
-        self.over(Ok(false), turn);
+    fn lost(&mut self, reason: LostReason, step: &mut Step<'_>) {
+        step.events.push(ClaimEvent::Lost(reason));
+        self.over(Ok(false), step);
     }
 }

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use leasehold_types::{Acquire, FencingToken, LeaseKind};
 
-use super::{Claim, Phase, Turn};
+use super::{Claim, Phase, Step};
 use crate::lease::message::Command;
-use crate::{AcquireError, LostReason, News};
+use crate::{AcquireError, ClaimEvent, LostReason};
 
 /// A Release or Cancel under way.
 #[derive(Debug)]
@@ -43,24 +43,24 @@ impl Ending {
 
 impl Claim {
     /// Releases the lease, because the application has said that its work has stopped.
-    pub(crate) fn finish(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn finish(&mut self, step: &mut Step<'_>) {
         if matches!(self.phase, Phase::Held { .. }) {
             self.may_work = false;
         }
-        self.give_up(turn);
+        self.give_up(step);
     }
 
     /// Releases or cancels the claim, because the application no longer needs it.
-    pub(crate) fn give_up(&mut self, turn: &mut Turn<'_>) {
-        self.told = true;
-        let until = self.surely_ended_at(turn);
+    pub(crate) fn give_up(&mut self, step: &mut Step<'_>) {
+        self.has_reported = true;
+        let until = self.surely_ended_at(step);
         match &mut self.phase {
-            Phase::Asking if self.first_sent.is_none() => self.over(Ok(false), turn),
-            Phase::Asking | Phase::Accepted => self.cancel_then(Then::Forget, turn),
+            Phase::Asking if self.first_sent.is_none() => self.over(Ok(false), step),
+            Phase::Asking | Phase::Accepted => self.cancel_then(Then::Forget, step),
             Phase::Held { token } => {
                 let token = *token;
-                turn.changes.push(News::Lost(LostReason::Released));
-                self.release(token, turn);
+                step.events.push(ClaimEvent::Lost(LostReason::Released));
+                self.release(token, step);
             }
             Phase::Ending(ending) => {
                 ending.then = Then::Forget;
@@ -71,81 +71,81 @@ impl Claim {
     }
 
     /// Forgets the claim without ending it, because another process takes over the lease.
-    pub(crate) fn leave(&mut self, turn: &mut Turn<'_>) {
-        self.told = true;
-        self.over(Ok(false), turn);
+    pub(crate) fn leave(&mut self, step: &mut Step<'_>) {
+        self.has_reported = true;
+        self.over(Ok(false), step);
     }
 
-    pub(super) fn release(&mut self, token: FencingToken, turn: &Turn<'_>) {
+    pub(super) fn release(&mut self, token: FencingToken, step: &Step<'_>) {
         // Other leases can have the token of a shared one.
         let token = Some(token).filter(|_| self.acquire.terms.kind != LeaseKind::Shared);
-        self.end(token, Then::Forget, turn);
+        self.end(token, Then::Forget, step);
     }
 
-    pub(super) fn cancel_then(&mut self, then: Then, turn: &Turn<'_>) {
-        self.end(None, then, turn);
+    pub(super) fn cancel_then(&mut self, then: Then, step: &Step<'_>) {
+        self.end(None, then, step);
     }
 
     /// Handles a refusal of the Acquire. If another attempt can still be granted, cancels the
     /// request id first and reports the refusal afterwards.
-    pub(super) fn refuse(&mut self, refusal: impl Into<AcquireError>, turn: &mut Turn<'_>) {
+    pub(super) fn refuse(&mut self, refusal: impl Into<AcquireError>, step: &mut Step<'_>) {
         let refusal = refusal.into();
         if self.unsettled == 0 {
-            self.fail(refusal, turn);
-            self.over(Ok(false), turn);
+            self.fail(refusal, step);
+            self.over(Ok(false), step);
         } else {
-            self.cancel_then(Then::Refuse(refusal), turn);
+            self.cancel_then(Then::Refuse(refusal), step);
         }
     }
 
     /// Ends the claim with this error, unless its first Acquire was sent.
-    pub(crate) fn refuse_unsent(&mut self, refusal: &AcquireError, turn: &mut Turn<'_>) {
+    pub(crate) fn refuse_unsent(&mut self, refusal: &AcquireError, step: &mut Step<'_>) {
         if matches!(self.phase, Phase::Asking) && self.first_sent.is_none() {
-            self.refuse(refusal.clone(), turn);
+            self.refuse(refusal.clone(), step);
         }
     }
 
     /// Handles the confirmed end of the claim. `ended_now` is true if our Release or Cancel ended
     /// it.
-    pub(super) fn ended(&mut self, ended_now: bool, turn: &mut Turn<'_>) {
+    pub(super) fn ended(&mut self, ended_now: bool, step: &mut Step<'_>) {
         let Phase::Ending(Ending { then, .. }) = std::mem::replace(&mut self.phase, Phase::Over)
         else {
-            return self.over(Ok(ended_now), turn);
+            return self.over(Ok(ended_now), step);
         };
         match then {
-            Then::Forget => self.over(Ok(ended_now), turn),
+            Then::Forget => self.over(Ok(ended_now), step),
             Then::Refuse(refusal) => {
-                self.fail(refusal, turn);
-                self.over(Ok(ended_now), turn);
+                self.fail(refusal, step);
+                self.over(Ok(ended_now), step);
             }
-            Then::AskAgain => self.ask_again(turn),
+            Then::AskAgain => self.ask_again(step),
         }
     }
 
     /// Ends the lease by its request id, because the cluster refused the token. That happens if
     /// this client has proven another name since the lease was granted, for example with a new
     /// certificate.
-    pub(super) fn end_by_request_id(&mut self, turn: &Turn<'_>) {
+    pub(super) fn end_by_request_id(&mut self, step: &Step<'_>) {
         if let Phase::Ending(ending) = &mut self.phase {
             ending.token = None;
-            self.send_at = turn.at;
+            self.send_at = step.at;
         }
     }
 
-    fn end(&mut self, token: Option<FencingToken>, then: Then, turn: &Turn<'_>) {
-        let until = self.surely_ended_at(turn);
+    fn end(&mut self, token: Option<FencingToken>, then: Then, step: &Step<'_>) {
+        let until = self.surely_ended_at(step);
         self.phase = Phase::Ending(Ending { token, then, until });
         self.in_flight = None;
-        self.send_at = turn.at;
-        self.not_before = turn.at;
+        self.send_at = step.at;
+        self.not_before = step.at;
         self.backoff.reset();
     }
 
     /// When the claim must have expired: after its ttl, plus the request timeout in case there is
     /// no leader for a while.
-    fn surely_ended_at(&self, turn: &Turn<'_>) -> Duration {
+    fn surely_ended_at(&self, step: &Step<'_>) -> Duration {
         let ttl = self.ttl().max(self.acquire.ttl.as_duration());
-        turn.at + ttl + turn.settings.request_timeout
+        step.at + ttl + step.settings.request_timeout
     }
 
     pub(super) const fn is_ending(&self) -> bool {

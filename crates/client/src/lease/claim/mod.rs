@@ -2,7 +2,7 @@
 //! it is granted, and is then called a lease.
 //!
 //! The state machine decides what to send next, what an answer means, and when a lease is lost. It
-//! does no IO: time and randomness are arguments, messages and changes are results.
+//! does no IO: time and randomness are arguments, messages and events are results.
 //!
 //! ```text
 //! Asking --accepted--> Accepted --valid lease--> Held --released or expired--> Ending --confirmed--> Over
@@ -61,10 +61,10 @@ pub struct Settings {
     pub request_memory: Duration,
 }
 
-/// The inputs of one step of a claim's state machine, and the list for the changes that the step
+/// The inputs of one step of a claim's state machine, and the list for the events that the step
 /// causes.
 #[derive(Debug)]
-pub(crate) struct Turn<'a> {
+pub(crate) struct Step<'a> {
     /// The clock reading, to decide whether a lease is valid.
     pub(crate) now: Reading,
     /// Time since the client started, to schedule messages.
@@ -75,13 +75,13 @@ pub(crate) struct Turn<'a> {
     pub(crate) random: &'a dyn Random,
     /// Why no node can be reached, if that is so.
     pub(crate) unreachable: Option<&'a Fault>,
-    /// Changes to report to the application, in order.
-    pub(crate) changes: &'a mut Vec<News>,
+    /// Events to report to the application, in order.
+    pub(crate) events: &'a mut Vec<ClaimEvent>,
 }
 
 /// A change of a claim that the application must learn about.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum News {
+pub enum ClaimEvent {
     /// The claim was granted, and the lease is valid.
     Granted {
         /// The fencing token.
@@ -123,7 +123,7 @@ pub(crate) struct Claim {
     acquire: Acquire,
     asked_at: Duration,
     /// The application has its result, or no longer waits for one.
-    told: bool,
+    has_reported: bool,
     /// The application has got the lease, and has not said that its work has stopped.
     may_work: bool,
     phase: Phase,
@@ -165,10 +165,10 @@ enum Phase {
 
 impl Claim {
     /// Creates a claim whose Acquire is due at once.
-    pub(crate) fn new(acquire: Acquire, turn: &Turn<'_>) -> Self {
+    pub(crate) fn new(acquire: Acquire, step: &Step<'_>) -> Self {
         Self {
-            asked_at: turn.at,
-            told: false,
+            asked_at: step.at,
+            has_reported: false,
             may_work: false,
             phase: Phase::Asking,
             ttl: acquire.ttl,
@@ -180,8 +180,8 @@ impl Claim {
             met_grace_period: false,
             in_flight: None,
             must_ask_again: false,
-            send_at: turn.at,
-            not_before: turn.at,
+            send_at: step.at,
+            not_before: step.at,
             backoff: Backoff::new(PAUSE_FIRST, PAUSE_LONGEST),
         }
     }
@@ -222,17 +222,17 @@ impl Claim {
     /// Records that the next message is now sent, with the number `attempt`. Returns the message,
     /// or `None` for a renewal, because the caller combines the renewals of many claims into one
     /// message.
-    pub(crate) fn sending(&mut self, attempt: u64, turn: &Turn<'_>) -> Option<Command> {
+    pub(crate) fn sending(&mut self, attempt: u64, step: &Step<'_>) -> Option<Command> {
         self.in_flight = Some(attempt);
         self.must_ask_again = false;
-        self.send_at = turn.at;
-        self.not_before = turn.at + GAP_MIN;
+        self.send_at = step.at;
+        self.not_before = step.at + GAP_MIN;
         match &self.phase {
             Phase::Asking => {
-                self.first_sent.get_or_insert(turn.at);
+                self.first_sent.get_or_insert(step.at);
                 self.unsettled = self.unsettled.saturating_add(1);
                 Some(Command::Acquire(Acquire {
-                    wait: self.wait_left(turn.at),
+                    wait: self.wait_left(step.at),
                     ..self.acquire.clone()
                 }))
             }
@@ -248,19 +248,19 @@ impl Claim {
     }
 
     /// When [`Self::tick`] must be called next.
-    pub(crate) fn tick_at(&self, turn: &Turn<'_>) -> Option<Duration> {
-        let timeout_at = (!self.told).then(|| self.times_out_at(turn.settings));
+    pub(crate) fn tick_at(&self, step: &Step<'_>) -> Option<Duration> {
+        let timeout_at = (!self.has_reported).then(|| self.times_out_at(step.settings));
         let own = match &self.phase {
-            Phase::Asking => self.id_too_old_at(turn.settings),
+            Phase::Asking => self.id_too_old_at(step.settings),
             Phase::Accepted => None,
             Phase::Held { .. } => self.validity.map(|validity| {
                 let next = match validity.is_doubted() {
                     true => validity.bound(),
                     false => validity.overdue_at(),
                 };
-                turn.at + next.remaining(&turn.now)
+                step.at + next.remaining(&step.now)
             }),
-            Phase::Ending(ending) => self.told.then_some(ending.until),
+            Phase::Ending(ending) => self.has_reported.then_some(ending.until),
             Phase::Over => return None,
         };
         timeout_at.into_iter().chain(own).min()
@@ -268,19 +268,19 @@ impl Claim {
 
     /// Handles deadlines that have passed: reports a lease as lost when it is no longer valid, and
     /// gives up a request that took too long.
-    pub(crate) fn tick(&mut self, turn: &mut Turn<'_>) {
-        self.lose_past_bound(turn);
-        self.doubt_overdue(turn);
-        if !self.told && turn.at >= self.times_out_at(turn.settings) {
-            self.fail(self.unanswered(turn).into(), turn);
-            self.give_up(turn);
+    pub(crate) fn tick(&mut self, step: &mut Step<'_>) {
+        self.lose_past_bound(step);
+        self.doubt_overdue(step);
+        if !self.has_reported && step.at >= self.times_out_at(step.settings) {
+            self.fail(self.unanswered(step).into(), step);
+            self.give_up(step);
         }
         match &self.phase {
-            Phase::Asking if self.id_too_old_at(turn.settings).is_some_and(|at| turn.at >= at) => {
-                self.cancel_then(ending::Then::AskAgain, turn);
+            Phase::Asking if self.id_too_old_at(step.settings).is_some_and(|at| step.at >= at) => {
+                self.cancel_then(ending::Then::AskAgain, step);
             }
-            Phase::Ending(ending) if self.told && turn.at >= ending.until => {
-                self.over(Err(self.unanswered(turn)), turn);
+            Phase::Ending(ending) if self.has_reported && step.at >= ending.until => {
+                self.over(Err(self.unanswered(step)), step);
             }
             _ => {}
         }
@@ -288,125 +288,125 @@ impl Claim {
 
     /// Handles an attempt that timed out or whose stream broke. With `in_doubt` the lease becomes
     /// uncertain.
-    pub(crate) fn unanswered_attempt(&mut self, attempt: u64, in_doubt: bool, turn: &mut Turn<'_>) {
+    pub(crate) fn unanswered_attempt(&mut self, attempt: u64, in_doubt: bool, step: &mut Step<'_>) {
         if self.in_flight != Some(attempt) {
             return;
         }
         self.in_flight = None;
         if in_doubt {
-            self.doubt(turn);
+            self.doubt(step);
         }
     }
 
     /// Renews the claim as soon as possible, because the node has pushed an event about it or a new
     /// stream was opened.
-    pub(crate) fn ask_soon(&mut self, turn: &Turn<'_>) {
+    pub(crate) fn ask_soon(&mut self, step: &Step<'_>) {
         let is_accepted = matches!(self.phase, Phase::Accepted | Phase::Held { .. });
         if is_accepted {
-            self.send_at = self.send_at.min(turn.at);
+            self.send_at = self.send_at.min(step.at);
         }
         self.must_ask_again = is_accepted || self.in_flight.is_none();
     }
 
-    fn hold(&mut self, token: FencingToken, slot: Option<u32>, turn: &mut Turn<'_>) {
+    fn hold(&mut self, token: FencingToken, slot: Option<u32>, step: &mut Step<'_>) {
         let Some(validity) = self.validity else { return };
-        if validity.bound().has_come(&turn.now) {
+        if validity.bound().has_come(&step.now) {
             self.phase = Phase::Accepted;
             return;
         }
         self.phase = Phase::Held { token };
-        (self.told, self.may_work) = (true, true);
+        (self.has_reported, self.may_work) = (true, true);
         let (ttl, request) = (self.ttl, self.acquire.request);
-        turn.changes.push(News::Granted { token, slot, request, ttl, validity });
+        step.events.push(ClaimEvent::Granted { token, slot, request, ttl, validity });
     }
 
-    fn lose_past_bound(&mut self, turn: &mut Turn<'_>) {
-        let passed = self.validity.is_none_or(|validity| validity.bound().has_come(&turn.now));
+    fn lose_past_bound(&mut self, step: &mut Step<'_>) {
+        let passed = self.validity.is_none_or(|validity| validity.bound().has_come(&step.now));
         if let (Phase::Held { token }, true) = (&self.phase, passed) {
             let token = *token;
-            turn.changes.push(News::Lost(LostReason::BoundPassed));
-            self.release(token, turn);
+            step.events.push(ClaimEvent::Lost(LostReason::BoundPassed));
+            self.release(token, step);
         }
     }
 
-    fn doubt_overdue(&mut self, turn: &mut Turn<'_>) {
-        if self.validity.is_some_and(|validity| validity.overdue_at().has_come(&turn.now)) {
-            self.doubt(turn);
+    fn doubt_overdue(&mut self, step: &mut Step<'_>) {
+        if self.validity.is_some_and(|validity| validity.overdue_at().has_come(&step.now)) {
+            self.doubt(step);
         }
     }
 
-    fn doubt(&mut self, turn: &mut Turn<'_>) {
+    fn doubt(&mut self, step: &mut Step<'_>) {
         let Some(validity) = self.validity.as_mut().filter(|validity| !validity.is_doubted())
         else {
             return;
         };
         validity.doubt();
         if matches!(self.phase, Phase::Held { .. }) {
-            turn.changes.push(News::Proven(*validity));
+            step.events.push(ClaimEvent::Proven(*validity));
         }
     }
 
     /// Schedules the next renewal: a third of the ttl after the last successful one, minus a random
     /// part. If that time has already passed, schedules the renewal after a backoff.
-    fn plan_renewal(&mut self, turn: &Turn<'_>) {
+    fn plan_renewal(&mut self, step: &Step<'_>) {
         let Some(validity) = self.validity else { return };
-        let due = validity.renew_at().remaining(&turn.now);
+        let due = validity.renew_at().remaining(&step.now);
         let pause = if due.is_zero() {
-            self.backoff.pause(turn.random)
+            self.backoff.pause(step.random)
         } else {
             self.backoff.reset();
             let most = u64::try_from((self.ttl() / 30).as_nanos()).unwrap_or(u64::MAX);
-            due.saturating_sub(Duration::from_nanos(number_below(turn.random, most)))
+            due.saturating_sub(Duration::from_nanos(number_below(step.random, most)))
         };
-        self.send_at = if self.must_ask_again { turn.at } else { turn.at + pause };
+        self.send_at = if self.must_ask_again { step.at } else { step.at + pause };
         let wait_over = self.asked_at + wait_of(&self.acquire) + WAIT_OVER_MARGIN;
-        if matches!(self.phase, Phase::Accepted) && turn.at < wait_over {
+        if matches!(self.phase, Phase::Accepted) && step.at < wait_over {
             self.send_at = self.send_at.min(wait_over);
         }
     }
 
     /// Schedules a retry after an exponential backoff.
-    fn plan_retry(&mut self, retry_after: Option<Duration>, turn: &Turn<'_>) {
-        let pause = self.backoff.pause(turn.random).max(retry_after.unwrap_or_default());
-        self.send_at = turn.at + pause.min(PAUSE_LONGEST).min(self.ttl() / 8);
+    fn plan_retry(&mut self, retry_after: Option<Duration>, step: &Step<'_>) {
+        let pause = self.backoff.pause(step.random).max(retry_after.unwrap_or_default());
+        self.send_at = step.at + pause.min(PAUSE_LONGEST).min(self.ttl() / 8);
     }
 
-    fn ask_again(&mut self, turn: &mut Turn<'_>) {
-        if !self.acquire.wait.is_none() && self.wait_is_over(turn.at) {
-            self.fail(Refusal::WaitOver.into(), turn);
-            self.over(Ok(false), turn);
+    fn ask_again(&mut self, step: &mut Step<'_>) {
+        if !self.acquire.wait.is_none() && self.wait_is_over(step.at) {
+            self.fail(Refusal::WaitOver.into(), step);
+            self.over(Ok(false), step);
             return;
         }
-        self.acquire.request = RequestId::from_bytes(turn.random.draw());
+        self.acquire.request = RequestId::from_bytes(step.random.draw());
         self.phase = Phase::Asking;
         self.ttl = self.acquire.ttl;
         self.validity = None;
         self.first_sent = None;
         self.unsettled = 0;
         self.in_flight = None;
-        self.plan_retry(None, turn);
+        self.plan_retry(None, step);
     }
 
-    fn fail(&mut self, error: AcquireError, turn: &mut Turn<'_>) {
-        if !self.told {
-            self.told = true;
-            turn.changes.push(News::Failed(error));
+    fn fail(&mut self, error: AcquireError, step: &mut Step<'_>) {
+        if !self.has_reported {
+            self.has_reported = true;
+            step.events.push(ClaimEvent::Failed(error));
         }
     }
 
-    fn over(&mut self, outcome: Result<bool, Fault>, turn: &mut Turn<'_>) {
+    fn over(&mut self, outcome: Result<bool, Fault>, step: &mut Step<'_>) {
         self.phase = Phase::Over;
-        turn.changes.push(News::Over(outcome));
+        step.events.push(ClaimEvent::Over(outcome));
     }
 
     /// The fault to report when the time limit has passed.
-    fn unanswered(&self, turn: &Turn<'_>) -> Fault {
+    fn unanswered(&self, step: &Step<'_>) -> Fault {
         match self.first_sent {
             Some(_) if self.met_old_member && self.unsettled == 0 => Fault::OldMember,
             Some(_) => {
                 Fault::OutcomeUnknown { why: "no definite answer within the time limit".into() }
             }
-            None => turn.unreachable.cloned().unwrap_or(Fault::NoLeader { leader_address: None }),
+            None => step.unreachable.cloned().unwrap_or(Fault::NoLeader { leader_address: None }),
         }
     }
 
