@@ -4,7 +4,7 @@
 use leasehold_api::Problem;
 use leasehold_types::{AccessRefusal, BadField, Fault, Refusal, StoreRefusal, WatchRefusal};
 
-use crate::LostReason;
+use crate::lease::validity::LostReason;
 
 /// Why an acquire did not give a lease.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -958,9 +958,6 @@ pub struct SessionWelcome {
     /// configured with has been replaced.
     #[prost(string, repeated, tag = "6")]
     pub member_addresses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Whether this node knows `kind`, `lock_delay` and `note`. An older node ignores them, and grants a plain exclusive lease.
-    #[prost(bool, tag = "7")]
-    pub knows_kinds: bool,
 }
 /// Who may hold a resource at the same time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]

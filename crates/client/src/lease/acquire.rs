@@ -10,11 +10,12 @@ use leasehold_types::{
 };
 use tokio::sync::{mpsc, oneshot};
 
+use crate::error::AcquireError;
 use crate::lease::claims::ClaimKey;
-use crate::lease::guard::Ending;
+use crate::lease::client::Client;
+use crate::lease::guard::{Ending, LeaseGuard};
 use crate::lease::session::Request;
 use crate::transport::identity::Purpose;
-use crate::{AcquireError, Client, LeaseGuard};
 
 const TTL_DEFAULT: Duration = Duration::from_secs(30);
 

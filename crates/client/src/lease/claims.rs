@@ -14,7 +14,7 @@ use leasehold_api::{Problem, RENEW_ITEMS_MAX};
 use leasehold_clock::Reading;
 use leasehold_types::{Acquire, Address, ClaimAnswer, Fault, RequestId};
 
-use crate::AcquireError;
+use crate::error::AcquireError;
 use crate::lease::attempts::{AnsweredAttempt, Attempts};
 use crate::lease::claim::{Claim, ClaimEvent, Settings, Step, ToSend};
 use crate::lease::message::{Command, Reply};

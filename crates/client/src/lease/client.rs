@@ -9,12 +9,12 @@ use leasehold_net::Channel;
 use leasehold_types::BadField;
 use tonic::{Response, Status};
 
-use crate::config::CheckedConfig;
+use crate::config::{CheckedConfig, ClientConfig};
 use crate::lease::acquire::AcquireBuilder;
 use crate::lease::claims::ClaimKey;
 use crate::lease::session::SessionHandle;
 use crate::transport::identity::{Identity, Purpose};
-use crate::{ClientConfig, transport::retry::Retrier};
+use crate::transport::retry::Retrier;
 
 /// A client of one lease cluster. Cheap to clone. Use it inside a tokio runtime.
 ///

@@ -13,7 +13,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
 use crate::lease::message::Command;
-use crate::lease::wire::{self, NodeMessage, NodeStatus, unreadable};
+use crate::lease::wire::{NodeMessage, NodeStatus, unreadable};
 use crate::transport::channels::KEEPALIVE;
 
 /// Capacity of the send queue. If the node or the network is slow, the queue fills up and attempts
@@ -24,8 +24,6 @@ const OUTGOING_MAX: usize = 256;
 #[derive(Debug)]
 pub(crate) struct Connection {
     pub(crate) address: Address,
-    /// As in [`NodeStatus`].
-    pub(crate) knows_kinds: bool,
     outgoing: mpsc::Sender<pb::SessionRequest>,
     incoming: Streaming<pb::SessionResponse>,
 }
@@ -62,10 +60,7 @@ impl Connection {
         };
         let (incoming, first) = runtime.timeout(limit, greet).await.ok_or_else(late)??;
         match read(first)? {
-            NodeMessage::Welcome(welcome) => Ok((
-                Self { address, knows_kinds: welcome.knows_kinds, outgoing, incoming },
-                welcome,
-            )),
+            NodeMessage::Welcome(welcome) => Ok((Self { address, outgoing, incoming }, welcome)),
             NodeMessage::Answered(..) | NodeMessage::Pushed(_) => {
                 let why = format!("the first message from {address} was not a welcome message");
                 Err(unknown(why).into())

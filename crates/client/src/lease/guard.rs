@@ -10,10 +10,12 @@ use leasehold_types::{
 };
 use tokio::sync::{oneshot, watch};
 
+use crate::error::RequestError;
 use crate::lease::claims::ClaimKey;
+use crate::lease::client::Client;
+use crate::lease::validity::{LeaseState, LostReason, Moment};
 use crate::lease::view::SharedView;
 use crate::lease::writers::Writers;
-use crate::{Client, LeaseState, LostReason, Moment, RequestError};
 
 /// How often the client reads the clock while it has claims. Timers are not enough, because they do
 /// not count the time during which the machine is suspended.

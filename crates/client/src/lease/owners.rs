@@ -9,12 +9,13 @@ use leasehold_net::Runtime;
 use leasehold_types::{ClusterId, Fault, LeaseKind, ResourceName};
 use tokio::sync::oneshot;
 
+use crate::error::AcquireError;
 use crate::lease::claim::ClaimEvent;
 use crate::lease::claims::ClaimKey;
 use crate::lease::guard::HeldLease;
+use crate::lease::validity::{LeaseState, LostReason, Validity};
 use crate::lease::view::SharedView;
 use crate::lease::writers::Writers;
-use crate::{AcquireError, LeaseState, LostReason, Validity};
 
 /// The owners of all claims that are not over.
 #[derive(Debug)]

@@ -25,8 +25,8 @@ use leasehold_net::no_answer;
 use leasehold_types::{Acquire, Address, Fault};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::AcquireError;
 use crate::config::CheckedConfig;
+use crate::error::AcquireError;
 use crate::lease::claim::{ClaimEvent, Settings};
 use crate::lease::claims::{ClaimKey, Claims};
 use crate::lease::connection::Connection;
@@ -288,20 +288,17 @@ impl Session {
             let before = self.config.clock.read();
             let (conflict, mut is_stopped) = (self.identity.conflict(), false);
             for (attempt, command) in self.claims.take_messages(before, connection.room()) {
-                let fault = match &command {
-                    // An old node would ignore the terms, and grant a lease without its lock-delay.
-                    Command::Acquire(it) if !it.terms.are_plain() && !connection.knows_kinds => {
-                        Some(Fault::OldMember)
+                match (&command, &conflict) {
+                    (Command::Acquire(_), Some(fault)) => {
+                        let problem = fault.clone().into();
+                        self.claims.not_sent(
+                            attempt,
+                            Reply::Failed { problem, retry_after: None },
+                            before,
+                        );
+                        is_stopped = true;
                     }
-                    Command::Acquire(_) => conflict.clone().inspect(|_| is_stopped = true),
-                    _ => None,
-                };
-                match fault {
-                    None => connection.send(attempt, command),
-                    Some(fault) => {
-                        let failed = Reply::Failed { problem: fault.into(), retry_after: None };
-                        self.claims.not_sent(attempt, failed, before);
-                    }
+                    _ => connection.send(attempt, command),
                 }
             }
             // Only a survey shows that a conflict is over.

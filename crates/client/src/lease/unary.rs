@@ -10,11 +10,12 @@ use leasehold_types::{
     RequestId, ResourceName, Revision,
 };
 
-use crate::config::{self, CheckedConfig};
+use crate::config::CheckedConfig;
+use crate::error::RequestError;
+use crate::lease::client::Client;
 use crate::lease::connection::node_status;
 use crate::lease::wire::{NodeStatus, unreadable};
 use crate::transport::identity::Purpose;
-use crate::{Client, RequestError};
 
 /// The result of a release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -332,8 +333,7 @@ fn resource_status(state: pb::ResourceState) -> Result<ResourceStatus, BadField>
         note: Note::new(state.lease.as_ref().map_or("", |lease| &lease.note))?,
         held_for: duration("held_for", state.held_for)?,
         queue_length: state.queue_length,
-        // An old node does not count the holders.
-        holders: state.holders.max(state.lease.is_some().into()),
+        holders: state.holders,
         other_leases: state.other_leases.iter().map(other).collect::<Result<_, BadField>>()?,
         queue: state.queue.into_iter().map(waiting).collect::<Result<_, _>>()?,
         in_lock_delay: state.in_lock_delay,

@@ -15,7 +15,7 @@ use leasehold_types::GrantProof;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
-use crate::{LeaseState, LostReason, Moment, Validity};
+use crate::lease::validity::{LeaseState, LostReason, Moment, Validity};
 
 /// The client's view of one lease, shared by guard, fenced stores and background task.
 #[derive(Debug)]

@@ -15,10 +15,11 @@ use leasehold_types::{
 };
 use tonic::Streaming;
 
+use crate::error::WatchError;
+use crate::lease::client::Client;
 use crate::lease::wire::unreadable;
 use crate::transport::backoff::Backoff;
 use crate::transport::identity::Purpose;
-use crate::{Client, WatchError};
 
 const PAUSE_FIRST: Duration = Duration::from_millis(20);
 const PAUSE_LONGEST: Duration = Duration::from_secs(1);

@@ -9,7 +9,7 @@ use leasehold_api::{
 };
 use leasehold_types::{Acquire, Address, BadField, ClusterId, Fault, NodeId, RequestId, Terms};
 
-use crate::lease::message::{Command, Reply};
+use crate::lease::message::Reply;
 
 /// A message that a node sent on the Session stream.
 #[derive(Debug)]
@@ -34,8 +34,6 @@ pub struct NodeStatus {
     pub request_memory: Duration,
     /// The addresses of all members for clients.
     pub members: Vec<Address>,
-    /// Whether the node is new enough for shared leases, slots, lock-delays and notes.
-    pub knows_kinds: bool,
 }
 
 pub(crate) fn request(attempt: u64, command: Command) -> pb::SessionRequest {
@@ -133,7 +131,6 @@ fn welcome(raw: pb::SessionWelcome) -> Result<NodeStatus, BadField> {
         leader_address,
         request_memory,
         member_addresses,
-        knows_kinds,
     } = raw;
     let memory = request_memory
         .ok_or_else(|| BadField::new("request_memory", "nothing", "a duration"))
@@ -144,7 +141,6 @@ fn welcome(raw: pb::SessionWelcome) -> Result<NodeStatus, BadField> {
         leader_id: (leader_id != 0).then_some(NodeId(leader_id)),
         leader_address: Address::new("leader_address", &leader_address).ok(),
         request_memory: memory,
-        knows_kinds,
         members: member_addresses
             .iter()
             .filter_map(|address| Address::new("member_addresses", address).ok())

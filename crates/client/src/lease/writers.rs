@@ -8,7 +8,7 @@ use leasehold_types::Address;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::StoreError;
+use crate::error::StoreError;
 use crate::store::client::WriteResult;
 
 /// The writers of one lease, one for each store, and their counter of sequence numbers.

@@ -11,7 +11,11 @@ use futures_util::future::{BoxFuture, join_all, select_all};
 use leasehold_types::{BadField, Fault, Refusal, ResourceName, WaitLimit};
 use tokio::time::Instant;
 
-use crate::{AcquireBuilder, AcquireError, Client, LeaseGuard, LostReason};
+use crate::error::AcquireError;
+use crate::lease::acquire::AcquireBuilder;
+use crate::lease::client::Client;
+use crate::lease::guard::LeaseGuard;
+use crate::lease::validity::LostReason;
 
 impl Client {
     /// Requests leases on all `resources`. The wait limit counts for all of them together. If one

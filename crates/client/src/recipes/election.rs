@@ -8,9 +8,11 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use leasehold_types::{Fault, FencingToken, Holder, LeaseKind, Note, Refusal, Standing, WaitLimit};
 
-use crate::{
-    AcquireBuilder, AcquireError, Client, LeaseGuard, Watch, WatchError, WatchEvent, WatchEventKind,
-};
+use crate::error::{AcquireError, WatchError};
+use crate::lease::acquire::AcquireBuilder;
+use crate::lease::client::Client;
+use crate::lease::guard::LeaseGuard;
+use crate::lease::watch::{Watch, WatchEvent, WatchEventKind};
 
 /// How long an observer pauses before it reads the election anew.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -165,10 +167,8 @@ impl Observer {
         while let Some(watch) = &mut self.watch
             && let Some(event) = watch.next().await
         {
-            let WatchEvent { resource, kind, lease_kind, holder, note, .. } = event?;
+            let WatchEvent { kind, lease_kind, holder, note, .. } = event?;
             match kind {
-                // An old node also sends the events of longer names.
-                _ if resource.as_str() != self.name => {}
                 _ if lease_kind != LeaseKind::Exclusive => {}
                 WatchEventKind::Granted { token, .. }
                 | WatchEventKind::NoteSet { token: Some(token) } => {

@@ -18,8 +18,8 @@ use leasehold_types::{
     StoreRefusal,
 };
 
-use crate::StoreError;
-use crate::config::{self, connect_timeout_within, request_timeout_within};
+use crate::config::{connect_timeout_within, request_timeout_within};
+use crate::error::StoreError;
 use crate::random::{Random, SystemRandom};
 use crate::transport::channels::Channels;
 use crate::transport::retry::Retrier;

@@ -25,11 +25,12 @@ use leasehold_api::proof_to_wire;
 use leasehold_types::{Address, BadField, CheckedWrite, Fault, FencingToken, LeaseKind};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::lease::guard::HeldLease;
+use crate::error::StoreError;
+use crate::lease::guard::{HeldLease, LeaseGuard};
+use crate::lease::validity::{LeaseState, LostReason};
 use crate::lease::view::SharedView;
 use crate::lease::writers::Job;
 use crate::store::client::{Entry, Mutation, StoreClient, WriteResult, cluster_id_to_wire};
-use crate::{LeaseGuard, LeaseState, LostReason, StoreError};
 
 /// Capacity of a writer's queue. When the queue is full, callers wait.
 const QUEUE_MAX: usize = 64;

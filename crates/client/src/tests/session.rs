@@ -152,21 +152,6 @@ async fn the_options_of_a_campaign_reach_the_cluster_and_its_notes_are_numbered(
 }
 
 #[tokio::test]
-async fn a_node_that_would_ignore_the_terms_of_a_claim_is_not_asked_for_it() {
-    let (cluster, clock) = FakeCluster::start(1).await;
-    cluster.harm(1, |faults| faults.old = true);
-    let client = client(cluster.endpoints(), &clock);
-    within(client.acquire("plain").ttl(TTL)).await.unwrap().leave();
-    let ask = || client.acquire("r");
-    let asks = [ask().lock_delay(TTL), ask().shared(), ask().slots(2), ask().note("n")];
-    for asked in asks.map(|ask| tokio::spawn(ask.into_future())) {
-        until_as_time_passes("the answer", &clock, ms(500), || yes(asked.is_finished())).await;
-        assert_eq!(asked.await.unwrap().unwrap_err(), Fault::OldMember.into());
-    }
-    assert_eq!(cluster.acquires().len(), 1);
-}
-
-#[tokio::test]
 async fn a_release_that_fails_is_repeated() {
     let (cluster, clock) = FakeCluster::start(2).await;
     let client = client(cluster.endpoints(), &clock);

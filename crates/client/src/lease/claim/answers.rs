@@ -6,8 +6,9 @@ use leasehold_api::Problem;
 use leasehold_clock::Reading;
 use leasehold_types::{ClaimAnswer, EndReason, Fault, Refusal, Standing};
 
-use super::{Claim, Phase, Step};
-use crate::{AcquireError, ClaimEvent, LostReason, Validity};
+use crate::error::AcquireError;
+use crate::lease::claim::{Claim, ClaimEvent, Step};
+use crate::lease::validity::{LostReason, Validity};
 
 impl Claim {
     /// Handles the answer to the Acquire that was sent at `sent`.

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use leasehold_types::{Acquire, FencingToken, LeaseKind};
 
-use super::{Claim, Phase, Step};
+use crate::error::AcquireError;
+use crate::lease::claim::{Claim, ClaimEvent, Step};
 use crate::lease::message::Command;
-use crate::{AcquireError, ClaimEvent, LostReason};
+use crate::lease::validity::LostReason;
 
 /// A Release or Cancel under way.
 #[derive(Debug)]

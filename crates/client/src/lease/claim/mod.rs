@@ -38,10 +38,11 @@ use std::time::Duration;
 use leasehold_clock::Reading;
 use leasehold_types::{Acquire, Fault, FencingToken, LeaseTtl, Refusal, RequestId, WaitLimit};
 
+use crate::error::AcquireError;
 use crate::lease::message::Command;
+use crate::lease::validity::{LostReason, Validity};
 use crate::random::{Random, number_below};
 use crate::transport::backoff::Backoff;
-use crate::{AcquireError, LostReason, Validity};
 
 /// Minimum time between two messages of one claim. The first Release or Cancel does not wait for
 /// it.

@@ -50,8 +50,6 @@ pub struct Faults {
     pub no_pushes: bool,
     /// Refuses new streams.
     pub down: bool,
-    /// Runs a version without kinds of leases.
-    pub old: bool,
 }
 
 /// A command, and the node that received it.
@@ -243,7 +241,6 @@ impl FakeCluster {
             leader_address: shared.said_address.clone().or(address).unwrap_or_default(),
             request_memory: Some(duration_from_ms(60_000)),
             member_addresses: Vec::new(),
-            knows_kinds: !shared.nodes[&node].faults.old,
         };
         pb::SessionResponse {
             attempt: 0,

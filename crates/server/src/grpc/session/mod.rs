@@ -326,7 +326,6 @@ impl Session {
             leader_id,
             leader_address,
             request_memory: Some(duration_from_ms(memory_ms.unwrap_or(settings.ended_memory_ms))),
-            knows_kinds: true,
             member_addresses: members.iter().map(|one| one.client_address.to_string()).collect(),
         };
         replies.push(0, Message::Welcome(welcome))
