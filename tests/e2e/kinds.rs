@@ -5,9 +5,8 @@ use std::fs::{File, read_to_string};
 use std::process::Stdio;
 use std::time::Duration;
 
-use leasehold_client::{
-    AcquireError, Client, ClientConfig, LeaseGuard, Mutation, Observer, StoreClient, StoreError,
-};
+use leasehold_client::types::StoreRefusal;
+use leasehold_client::{Client, ClientConfig, Error, LeaseGuard, Mutation, Observer, StoreClient};
 use leasehold_types::Refusal;
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -38,9 +37,9 @@ async fn until_counts(client: &Client, name: &str, holders: u64, waiting: u64) {
     .await;
 }
 
-fn reason<T: std::fmt::Debug>(answer: Result<T, AcquireError>) -> &'static str {
+fn reason<T: std::fmt::Debug>(answer: Result<T, Error>) -> &'static str {
     match answer {
-        Err(AcquireError::Refused(refusal)) => Refusal::reason(&refusal),
+        Err(Error::Refused(refusal)) => Refusal::reason(&refusal),
         other => panic!("not refused: {other:?}"),
     }
 }
@@ -66,8 +65,8 @@ async fn readers_hold_together_only_read_and_do_not_overtake_a_writer() {
             .fenced(lease)
             .once::<(), _>("", async { panic!("a reader cannot record it") })
             .await;
-        assert!(matches!(job, Err(StoreError::BadField(_))));
-        assert!(matches!(store.fenced(lease).put("key", "x").await, Err(StoreError::BadField(_))));
+        assert!(matches!(job, Err(Error::BadField(_))));
+        assert!(matches!(store.fenced(lease).put("key", "x").await, Err(Error::BadField(_))));
     }
     let writer = tokio::spawn(client.acquire("file").wait(HOUR).into_future());
     until_counts(&client, "file", 2, 1).await;
@@ -105,13 +104,10 @@ async fn a_late_write_to_a_slot_harms_neither_its_next_holder_nor_an_exclusive_l
     assert_eq!((first.fenced_as(), second.fenced_as()), ("pool#0", "pool#1"));
     assert_eq!(reason(slot().await), "HELD");
     assert_eq!(reason(client.acquire("pool").wait(HOUR).await), "KIND_MISMATCH");
-    assert!(matches!(client.acquire("pool#0").await, Err(AcquireError::BadField(_))));
+    assert!(matches!(client.acquire("pool#0").await, Err(Error::BadField(_))));
     let token = first.token();
     for lease in [second, first] {
-        assert_eq!(
-            store.fenced(&lease).once("", async { Ok::<_, StoreError>(()) }).await,
-            Ok(Some(()))
-        );
+        assert_eq!(store.fenced(&lease).once("", async { Ok::<_, Error>(()) }).await, Ok(Some(())));
         store.fenced(&lease).put("key", "in time").await.unwrap();
         assert_eq!(store.fenced(&lease).list("").await.unwrap().len(), 2);
         lease.release().await.unwrap();
@@ -127,7 +123,7 @@ async fn a_late_write_to_a_slot_harms_neither_its_next_holder_nor_an_exclusive_l
 
     let next = slot().await.unwrap();
     store.fenced(&next).get("key").await.unwrap();
-    assert!(matches!(late_write().await, Err(StoreError::StaleToken { .. })));
+    assert!(matches!(late_write().await, Err(Error::Store(StoreRefusal::StaleToken { .. }))));
 }
 
 #[tokio::test]

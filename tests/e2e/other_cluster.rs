@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use leasehold_api::pb::lease::v1::NodeRole;
 use leasehold_client::types::{Fault, WatchRefusal};
-use leasehold_client::{Client, ClientConfig, RequestError, WatchError};
+use leasehold_client::{Client, ClientConfig, Error};
 
 use crate::harness::patient::{status, until};
 use crate::harness::{Cluster, Options, TIMEOUT, text, wire};
@@ -168,16 +168,13 @@ async fn after_a_restore_only_a_client_without_a_lease_and_without_an_id_follows
     let observed = observer.next().await.unwrap();
     assert!(observed.is_none_or(|next| next.token > leader.token()));
     let ended = watch.next().await.unwrap();
-    assert!(
-        matches!(ended, Err(WatchError::Refused(WatchRefusal::NotRetained { .. }))),
-        "{ended:?}"
-    );
+    assert!(matches!(ended, Err(Error::Watch(WatchRefusal::NotRetained { .. }))), "{ended:?}");
     assert!(tokio::task::spawn_blocking(move || standby.wait()).await.unwrap().unwrap().success());
     assert_eq!(free.acquire("r").await.unwrap().cluster_id(), new);
 
     let both = Fault::OtherCluster { address, found: new, expected: lost };
-    assert_eq!(stuck.next().await, Err(WatchError::Fault(both.clone())));
-    assert_eq!(holder.set_note(leader.request_id(), "x").await, Err(RequestError::Fault(both)));
+    assert_eq!(stuck.next().await, Err(Error::Fault(both.clone())));
+    assert_eq!(holder.set_note(leader.request_id(), "x").await, Err(Error::Fault(both)));
 }
 
 #[tokio::test(flavor = "multi_thread")]

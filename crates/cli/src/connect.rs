@@ -1,16 +1,13 @@
-//! Creates clients from the common options, and maps the clients' errors to exit codes.
+//! Creates clients from the common options.
 //!
 //! A process makes all its connections with one identity. So there is one connector, which is set
 //! at the start.
 
 use std::sync::{Arc, OnceLock};
 
-use leasehold_client::{
-    AcquireError, Client, ClientConfig, RequestError, StoreClient, StoreConfig, StoreError,
-    WatchError,
-};
+use leasehold_client::{Client, ClientConfig, StoreClient, StoreConfig};
 use leasehold_net::{Connector, TcpConnector, TlsConnector, TlsFiles};
-use leasehold_types::{FencingToken, StoreRefusal, with_causes};
+use leasehold_types::{FencingToken, with_causes};
 
 use crate::common::{Common, Tls};
 use crate::exit::Failure;
@@ -99,52 +96,4 @@ fn default_holder() -> String {
 /// Checks a token from the command line.
 pub(crate) fn token(value: u64) -> Result<FencingToken, Failure> {
     Ok(FencingToken::from_wire(value)?)
-}
-
-impl From<AcquireError> for Failure {
-    fn from(error: AcquireError) -> Self {
-        match error {
-            AcquireError::BadField(bad) => bad.into(),
-            AcquireError::Denied(refusal) => refusal.into(),
-            AcquireError::Refused(refusal) => refusal.into(),
-            AcquireError::Fault(fault) => fault.into(),
-        }
-    }
-}
-
-impl From<RequestError> for Failure {
-    fn from(error: RequestError) -> Self {
-        match error {
-            RequestError::BadField(bad) => bad.into(),
-            RequestError::Denied(refusal) => refusal.into(),
-            RequestError::Refused(refusal) => refusal.into(),
-            RequestError::Fault(fault) => fault.into(),
-        }
-    }
-}
-
-impl From<WatchError> for Failure {
-    fn from(error: WatchError) -> Self {
-        match error {
-            WatchError::BadField(bad) => bad.into(),
-            WatchError::Denied(refusal) => refusal.into(),
-            WatchError::Refused(refusal) => refusal.into(),
-            WatchError::Fault(fault) => fault.into(),
-        }
-    }
-}
-
-impl From<StoreError> for Failure {
-    fn from(error: StoreError) -> Self {
-        match error {
-            StoreError::BadField(bad) => bad.into(),
-            StoreError::Denied(refusal) => refusal.into(),
-            StoreError::StaleToken { token, mark_token, mark_sequence } => {
-                StoreRefusal::StaleToken { token, mark_token, mark_sequence }.into()
-            }
-            StoreError::Refused(refusal) => refusal.into(),
-            StoreError::Lost(reason) => Self::lease_lost(format!("the lease is lost: {reason}")),
-            StoreError::Fault(fault) => fault.into(),
-        }
-    }
 }

@@ -1,31 +1,14 @@
 //! Exit codes are part of the interface: scripts branch on them, so they never change meaning.
 //!
-//! | code | meaning |
-//! |---|---|
-//! | 0 | done |
-//! | CMD's own | `lock`, `once`, `elect`, `dev`: CMD's status; 128 + N if signal N ended it; 126 or 127 if it cannot run |
-//! | 1 | any other failure, such as the address of a wrong server, or a missing cluster member |
-//! | 2 | wrong usage: an unknown flag, or a value that this program or the server does not allow |
-//! | 69 | no answer from a majority, or the outcome is unknown: the request may have taken effect; or a restored cluster grants nothing yet |
-//! | 71 | a limit of the cluster is reached, so the claim was refused although the resource may be free |
-//! | 73 | the store refused the write, because its token or sequence number is too old: nothing was written |
-//! | 75 | not acquired in time, because another client holds the resource; `lock -E` chooses another status |
-//! | 76 | the lease is lost: stop acting under its token |
-//! | 77 | the server does not let this client do it |
-//! | 78 | bad config: the message names the key |
-//!
+//! [`HELP`] lists them.
 //! 69 to 78 are taken from BSD's `sysexits.h`.
 
-use std::error::Error;
 use std::fmt;
 use std::process::ExitCode;
 
-use leasehold_api::Problem;
+use leasehold_client::Error;
 pub(crate) use leasehold_types::exit_code::*;
-use leasehold_types::{
-    AccessRefusal, BadField, Codes, Fault, MembersRefusal, Refusal, StoreRefusal, WatchRefusal,
-    with_causes,
-};
+use leasehold_types::{BadField, Fault, Refusal, StoreRefusal, with_causes};
 
 /// The shell's code for a command that was found but cannot be run.
 pub(crate) const COMMAND_NOT_RUNNABLE: u8 = 126;
@@ -79,11 +62,13 @@ pub(crate) struct Failure {
     /// The reason as in gRPC errors, such as `STALE_TOKEN`.
     pub(crate) reason: &'static str,
     pub(crate) message: String,
+    /// Whether a request failed with an unknown outcome.
+    pub(crate) may_have_applied: bool,
 }
 
 impl Failure {
     pub(crate) fn new(code: u8, reason: &'static str, message: impl fmt::Display) -> Self {
-        Self { code, reason, message: message.to_string() }
+        Self { code, reason, message: message.to_string(), may_have_applied: false }
     }
 
     /// A failure with exit code 1.
@@ -92,7 +77,7 @@ impl Failure {
     }
 
     /// A failure with exit code 1. Its message has all causes of `error`.
-    pub(crate) fn because(error: impl Error) -> Self {
+    pub(crate) fn because(error: impl std::error::Error) -> Self {
         Self::other(with_causes(&error))
     }
 
@@ -129,10 +114,10 @@ impl From<std::io::Error> for Failure {
     }
 }
 
-impl From<Problem> for Failure {
-    fn from(problem: Problem) -> Self {
-        let Codes { exit_code, reason, .. } = problem.codes();
-        Self::new(exit_code, reason, problem)
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        let may_have_applied = matches!(&error, Error::Fault(fault) if !fault.surely_not_applied());
+        Self { may_have_applied, ..Self::new(error.exit_code(), error.reason(), error) }
     }
 }
 
@@ -140,10 +125,10 @@ macro_rules! from_problems {
     ($($kind:ty),*) => {
         $(impl From<$kind> for Failure {
             fn from(kind: $kind) -> Self {
-                Problem::from(kind).into()
+                Error::from(kind).into()
             }
         })*
     };
 }
 
-from_problems!(AccessRefusal, BadField, Refusal, StoreRefusal, WatchRefusal, MembersRefusal, Fault);
+from_problems!(BadField, Refusal, StoreRefusal, Fault);

@@ -7,9 +7,10 @@ use leasehold_clock::{Clock, MachineClock};
 use leasehold_net::{Connector, Runtime, TcpConnector, Tokio};
 use leasehold_types::{Address, BadField, ClusterId, Holder};
 
+use crate::error::Error;
 use crate::random::{Random, SystemRandom};
 
-/// Configuration of a [`Client`](crate::Client).
+/// Configuration of a [`Client`](crate::Client) or an [`Admin`](crate::Admin).
 #[derive(Clone, Debug)]
 pub struct ClientConfig {
     /// Addresses of 1 to 64 nodes, as `host:port`, `http://host:port` or, with TLS,
@@ -43,9 +44,12 @@ pub struct ClientConfig {
 
 impl Default for ClientConfig {
     fn default() -> Self {
+        let cluster_id = std::env::var_os("LEASEHOLD_CLUSTER_ID").unwrap_or_default();
         Self {
             endpoints: Vec::new(),
-            cluster_id: cluster_id_of_environment(),
+            // A value that is not UTF-8 becomes an id that no cluster has, so it cannot switch the
+            // check off.
+            cluster_id: cluster_id.to_string_lossy().into_owned(),
             holder: format!("pid/{}", std::process::id()),
             request_timeout: Duration::from_secs(10),
             connect_timeout: Duration::from_secs(1),
@@ -57,10 +61,14 @@ impl Default for ClientConfig {
     }
 }
 
-/// A value that is not UTF-8 becomes an id that no cluster has, so it cannot switch the check off.
-pub(crate) fn cluster_id_of_environment() -> String {
-    std::env::var_os("LEASEHOLD_CLUSTER_ID").unwrap_or_default().to_string_lossy().into_owned()
-}
+/// Configuration of a [`StoreClient`](crate::StoreClient), which ignores `holder` and `clock`.
+///
+/// * `endpoints` are stores with the same database. Only stores whose data is in PostgreSQL can
+///   share one.
+/// * `cluster_id` names the cluster that issues the tokens, because a store refuses those of other
+///   clusters. Empty skips this check. A [`FencedStore`](crate::FencedStore) uses the id from its
+///   lease instead.
+pub type StoreConfig = ClientConfig;
 
 /// A checked [`ClientConfig`].
 #[derive(Clone, Debug)]
@@ -82,37 +90,35 @@ impl TryFrom<ClientConfig> for CheckedConfig {
     type Error = BadField;
 
     fn try_from(raw: ClientConfig) -> Result<Self, BadField> {
-        let ClientConfig {
-            endpoints,
-            cluster_id,
-            holder,
-            request_timeout,
-            connect_timeout,
-            clock,
-            random,
-            connector,
-            runtime,
-        } = raw;
+        if !(1..=ENDPOINTS_MAX).contains(&raw.endpoints.len()) {
+            let got = format!("{} endpoints", raw.endpoints.len());
+            return Err(BadField::new("endpoints", got, "1 to 64"));
+        }
+        let parse = |(at, text)| parse_endpoint(at, text, &*raw.connector);
+        let (hour, minute) = (Duration::from_secs(3_600), Duration::from_secs(60));
         Ok(Self {
-            endpoints: self::endpoints(&endpoints, &*connector)?,
-            cluster_id: ClusterId::if_told(&cluster_id)?,
-            holder: Holder::new(&holder)?,
-            request_timeout: request_timeout_within(request_timeout)?,
-            connect_timeout: connect_timeout_within(connect_timeout)?,
-            clock,
-            random,
-            connector,
-            runtime,
+            endpoints: raw
+                .endpoints
+                .iter()
+                .map(String::as_str)
+                .enumerate()
+                .map(parse)
+                .collect::<Result<_, _>>()?,
+            cluster_id: ClusterId::if_told(&raw.cluster_id)?,
+            holder: Holder::new(&raw.holder)?,
+            request_timeout: within("request_timeout", raw.request_timeout, hour, "1 ms to 1 h")?,
+            connect_timeout: within(
+                "connect_timeout",
+                raw.connect_timeout,
+                minute,
+                "1 ms to 1 min",
+            )?,
+            clock: raw.clock,
+            random: raw.random,
+            connector: raw.connector,
+            runtime: raw.runtime,
         })
     }
-}
-
-pub(crate) fn request_timeout_within(got: Duration) -> Result<Duration, BadField> {
-    within("request_timeout", got, Duration::from_secs(3_600), "1 ms to 1 h")
-}
-
-pub(crate) fn connect_timeout_within(got: Duration) -> Result<Duration, BadField> {
-    within("connect_timeout", got, Duration::from_secs(60), "1 ms to 1 min")
 }
 
 fn within(
@@ -127,32 +133,15 @@ fn within(
     }
 }
 
-/// Parses the field `endpoints`.
-pub(crate) fn endpoints(
-    texts: &[String],
-    connector: &dyn Connector,
-) -> Result<Vec<Address>, BadField> {
-    if !(1..=ENDPOINTS_MAX).contains(&texts.len()) {
-        return Err(BadField::new("endpoints", format!("{} endpoints", texts.len()), "1 to 64"));
-    }
-    let each = texts.iter().enumerate();
-    each.map(|(at, text)| endpoint(&format!("endpoints[{at}]"), text, connector)).collect()
-}
-
 /// Parses `host:port`, perhaps with the scheme that fits the connector: `http://` without TLS,
 /// `https://` with it.
-pub(crate) fn endpoint(
-    field: &str,
-    text: &str,
-    connector: &dyn Connector,
-) -> Result<Address, BadField> {
-    let bad = |allowed: &'static str| BadField::new(field.to_owned(), format!("{text:?}"), allowed);
+fn parse_endpoint(at: usize, text: &str, connector: &dyn Connector) -> Result<Address, BadField> {
+    let bad = |allowed| BadField::new(format!("endpoints[{at}]"), format!("{text:?}"), allowed);
     let bare = match (text.split_once("://"), connector.is_encrypted()) {
         (Some(("http", bare)), false) | (Some(("https", bare)), true) => bare,
         (Some(("https", _)), false) => {
-            return Err(bad(
-                "http://host:port, or a connector with TLS: the CA of the server's certificate is needed",
-            ));
+            return Err(bad("http://host:port, or a connector with TLS: the CA of the server's \
+                 certificate is needed"));
         }
         (Some(("http", _)), true) => {
             return Err(bad("https://host:port, because this client uses TLS"));
@@ -160,10 +149,7 @@ pub(crate) fn endpoint(
         _ => text,
     };
     let bare = bare.strip_suffix('/').unwrap_or(bare);
-    Address::new(field.to_owned(), bare).map_err(|wrong| BadField {
-        got: format!("{text:?}"),
-        allowed: "host:port, http://host:port or https://host:port, with a port of 1 to 65535"
-            .into(),
-        ..wrong
+    Address::new("endpoints", bare).map_err(|_| {
+        bad("host:port, http://host:port or https://host:port, with a port of 1 to 65535")
     })
 }

@@ -1,179 +1,142 @@
-//! Errors that keep three cases apart: a bad field (the request is not valid), a refusal (a
-//! definite no), and a fault (no definite answer).
+//! [`Error`], the error of every call of this library.
 
 use leasehold_api::Problem;
-use leasehold_types::{AccessRefusal, BadField, Fault, Refusal, StoreRefusal, WatchRefusal};
+use leasehold_types::{
+    AccessRefusal, BadField, Codes, EndReason, Fault, MembersRefusal, Refusal, StoreRefusal,
+    WatchRefusal, exit_code,
+};
 
-use crate::lease::validity::LostReason;
-
-/// Why an acquire did not give a lease.
+/// Why a call failed. A refusal is a definite no, and a fault is no definite answer.
+///
+/// Only the calls of [`Admin`](crate::Admin) return the variants after [`Self::Lost`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum AcquireError {
-    /// A field has a value that is not allowed. Nothing was claimed.
+pub enum Error {
+    /// A field has a value that is not allowed. Nothing was changed.
     #[error(transparent)]
     BadField(#[from] BadField),
-    /// A definite no. No earlier attempt of this acquire can be granted later.
+    /// The cluster refused the request. No earlier attempt of an acquire can be granted later.
     #[error(transparent)]
     Refused(#[from] Refusal),
+    /// The store refused the request, and no attempt of it was applied.
+    #[error(transparent)]
+    Store(#[from] StoreRefusal),
+    /// The cluster no longer keeps the events after a revision, or has not reached it yet.
+    #[error(transparent)]
+    Watch(#[from] WatchRefusal),
+    /// The cluster refused its initialisation, or a change of its members.
+    #[error(transparent)]
+    Members(#[from] MembersRefusal),
     /// The server does not let this client make the request.
     #[error(transparent)]
     Denied(#[from] AccessRefusal),
-    /// No definite answer within the time limit. The client cancels the claim in the background. If
-    /// no node can be reached, the claim expires within its ttl.
+    /// There was no definite answer within the time limit. The client cancels the claim of an
+    /// acquire in the background. A write may still be applied, until the store accepts a later one.
     #[error(transparent)]
     Fault(#[from] Fault),
-}
-
-impl From<Problem> for AcquireError {
-    fn from(problem: Problem) -> Self {
-        match RequestError::from(problem) {
-            RequestError::BadField(bad) => Self::BadField(bad),
-            RequestError::Refused(refusal) => Self::Refused(refusal),
-            RequestError::Denied(refusal) => Self::Denied(refusal),
-            RequestError::Fault(fault) => Self::Fault(fault),
-        }
-    }
-}
-
-/// Why a single request to the lease cluster failed.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum RequestError {
-    /// A field has a value that is not allowed.
-    #[error(transparent)]
-    BadField(#[from] BadField),
-    /// A definite no.
-    #[error(transparent)]
-    Refused(#[from] Refusal),
-    /// The server does not let this client make the request.
-    #[error(transparent)]
-    Denied(#[from] AccessRefusal),
-    /// No definite answer within the time limit. The request may have been applied. Repeating it is
-    /// safe.
-    #[error(transparent)]
-    Fault(#[from] Fault),
-}
-
-impl From<Problem> for RequestError {
-    fn from(problem: Problem) -> Self {
-        match problem {
-            Problem::BadField(bad) => Self::BadField(bad),
-            Problem::Access(refusal) => Self::Denied(refusal),
-            Problem::Refusal(refusal) => Self::Refused(refusal),
-            Problem::Fault(fault) => Self::Fault(fault),
-            Problem::Store(other) => Self::Fault(out_of_place(&other)),
-            Problem::Watch(other) => Self::Fault(out_of_place(&other)),
-            Problem::Members(other) => Self::Fault(out_of_place(&other)),
-        }
-    }
-}
-
-/// Why a watch ended.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum WatchError {
-    /// A field has a value that is not allowed.
-    #[error(transparent)]
-    BadField(#[from] BadField),
-    /// The cluster no longer keeps the events after the requested revision, or has not reached that
-    /// revision yet.
-    #[error(transparent)]
-    Refused(#[from] WatchRefusal),
-    /// The server does not let this client make the request.
-    #[error(transparent)]
-    Denied(#[from] AccessRefusal),
-    /// The watch could not be started within the time limit, or a node sent an event that is not
-    /// valid.
-    #[error(transparent)]
-    Fault(#[from] Fault),
-}
-
-impl From<Problem> for WatchError {
-    fn from(problem: Problem) -> Self {
-        match problem {
-            Problem::BadField(bad) => Self::BadField(bad),
-            Problem::Access(refusal) => Self::Denied(refusal),
-            Problem::Watch(refusal) => Self::Refused(refusal),
-            Problem::Members(other) => Self::Fault(out_of_place(&other)),
-            Problem::Fault(fault) => Self::Fault(fault),
-            Problem::Refusal(other) => Self::Fault(out_of_place(&other)),
-            Problem::Store(other) => Self::Fault(out_of_place(&other)),
-        }
-    }
-}
-
-/// Why a request to a store failed.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum StoreError {
-    /// A field has a value that is not allowed. The store was not changed.
-    #[error(transparent)]
-    BadField(#[from] BadField),
-    /// The store has seen a larger token, so this lease is over. The request was not applied. If an
-    /// earlier attempt went unanswered, the error is [`Self::Fault`] instead.
-    #[error("token {token} is stale: the store has seen token {mark_token}; acquire a new lease")]
-    StaleToken {
-        /// The token of this request.
-        token: u64,
-        /// The largest token seen for the resource.
-        mark_token: u64,
-        /// The highest sequence number seen under that token.
-        mark_sequence: u64,
-    },
-    /// Any other refusal by the store.
-    #[error(transparent)]
-    Refused(StoreRefusal),
-    /// The server does not let this client make the request.
-    #[error(transparent)]
-    Denied(#[from] AccessRefusal),
-    /// The client itself considers the lease lost. The request was not applied.
+    /// The client itself considers the lease lost.
     #[error("the lease is lost ({0}), so the request was not applied; acquire a new lease")]
     Lost(LostReason),
-    /// There was no definite answer within the time limit. The write may have been applied. It may
-    /// also be applied later, unless the store first accepts a newer write for the same resource.
-    #[error(transparent)]
-    Fault(#[from] Fault),
+    /// One server gave no useful answer. The text says why.
+    #[error("{0}")]
+    NoAnswer(String),
+    /// The server is not a lease node, but for example a store.
+    #[error("not a lease node")]
+    WrongService,
+    /// An operation stood still for the request timeout. Repeating it completes what is left.
+    #[error("{0}")]
+    NoProgress(String),
+    /// The arguments do not fit the state of the servers. The text says what to do.
+    #[error("{0}")]
+    Usage(String),
+    /// An operation failed for another reason. The text says what to do.
+    #[error("{0}")]
+    Failed(String),
 }
 
-impl StoreError {
-    /// Whether the store refused the request because its token or sequence is old. An earlier
-    /// attempt may still have been applied, before the store saw the newer token or sequence.
-    pub(crate) const fn is_stale(&self) -> bool {
-        use StoreRefusal::{BelowFloor, StaleSequence, StaleToken};
-        match self {
-            Self::StaleToken { .. } => true,
-            Self::Refused(no) => {
-                matches!(no, StaleToken { .. } | StaleSequence { .. } | BelowFloor { .. })
-            }
-            Self::BadField(_) | Self::Denied(_) | Self::Lost(_) | Self::Fault(_) => false,
-        }
+impl Error {
+    /// The stable name of the error, such as `HELD`.
+    pub fn reason(&self) -> &'static str {
+        self.reason_and_exit_code().0
+    }
+
+    /// The status with which a command exits after this error, see [`exit_code`].
+    pub fn exit_code(&self) -> u8 {
+        self.reason_and_exit_code().1
+    }
+
+    fn reason_and_exit_code(&self) -> (&'static str, u8) {
+        let Codes { reason, exit_code, .. } = match self {
+            Self::BadField(bad) => bad.codes(),
+            Self::Refused(refusal) => refusal.codes(),
+            Self::Store(refusal) => refusal.codes(),
+            Self::Watch(refusal) => refusal.codes(),
+            Self::Members(refusal) => refusal.codes(),
+            Self::Denied(refusal) => refusal.codes(),
+            Self::Fault(fault) => fault.codes(),
+            Self::Lost(_) => return ("LEASE_LOST", exit_code::LEASE_LOST),
+            Self::NoAnswer(_) => return ("NO_ANSWER", exit_code::UNAVAILABLE),
+            Self::WrongService => return ("WRONG_SERVER", exit_code::OTHER),
+            Self::NoProgress(_) => return ("NO_PROGRESS", exit_code::UNAVAILABLE),
+            Self::Usage(_) => return ("USAGE", exit_code::USAGE),
+            Self::Failed(_) => return ("FAILED", exit_code::OTHER),
+        };
+        (reason, exit_code)
+    }
+
+    /// Whether this is a fault that can end without an operator.
+    pub(crate) const fn is_outage(&self) -> bool {
+        matches!(self, Self::Fault(fault) if !matches!(fault, Fault::OtherCluster { .. }))
     }
 }
 
-impl From<StoreRefusal> for StoreError {
-    fn from(refusal: StoreRefusal) -> Self {
-        match refusal {
-            StoreRefusal::StaleToken { token, mark_token, mark_sequence } => {
-                Self::StaleToken { token, mark_token, mark_sequence }
-            }
-            other => Self::Refused(other),
-        }
-    }
-}
-
-impl From<Problem> for StoreError {
+impl From<Problem> for Error {
     fn from(problem: Problem) -> Self {
         match problem {
-            Problem::BadField(bad) => Self::BadField(bad),
-            Problem::Access(refusal) => Self::Denied(refusal),
+            Problem::BadField(bad) => bad.into(),
+            Problem::Refusal(refusal) => refusal.into(),
             Problem::Store(refusal) => refusal.into(),
-            Problem::Fault(fault) => Self::Fault(fault),
-            Problem::Refusal(other) => Self::Fault(out_of_place(&other)),
-            Problem::Watch(other) => Self::Fault(out_of_place(&other)),
-            Problem::Members(other) => Self::Fault(out_of_place(&other)),
+            Problem::Watch(refusal) => refusal.into(),
+            Problem::Members(refusal) => refusal.into(),
+            Problem::Access(refusal) => refusal.into(),
+            Problem::Fault(fault) => fault.into(),
         }
     }
 }
 
-/// The fault for an answer that does not fit the request. The outcome of the request is then
-/// unknown.
-pub(crate) fn out_of_place(answer: &impl std::fmt::Display) -> Fault {
-    Fault::OutcomeUnknown { why: format!("the answer does not fit the request: {answer}") }
+impl From<tonic::Status> for Error {
+    fn from(status: tonic::Status) -> Self {
+        Problem::from(&status).into()
+    }
+}
+
+/// Why a lease is lost.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
+pub enum LostReason {
+    /// No renewal succeeded before the validity ran out. The client also releases the lease in the
+    /// background, because the cluster may still have it.
+    #[error("no renewal was answered in time")]
+    BoundPassed,
+    /// The cluster reported that the lease has ended.
+    #[error("the cluster ended the lease: {0}")]
+    Ended(EndReason),
+    /// The cluster has no lease for this claim.
+    #[error("the cluster has no such lease")]
+    NotHolder,
+    /// This process released the lease or dropped its guard.
+    #[error("this process released the lease")]
+    Released,
+}
+
+pub(crate) fn outcome_unknown(why: impl Into<String>) -> Fault {
+    Fault::OutcomeUnknown { why: why.into() }
+}
+
+/// The fault for an invalid answer, which no Leasehold server sends.
+pub(crate) fn unreadable(bad: BadField) -> Fault {
+    outcome_unknown(format!("the answer is not valid: {bad}"))
+}
+
+/// The error for a request whose background task has ended.
+pub(crate) fn shut_down() -> Error {
+    outcome_unknown("the client's runtime was shut down").into()
 }

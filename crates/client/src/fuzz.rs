@@ -26,7 +26,7 @@ pub fn node_message(response: pb::SessionResponse) -> Result<NodeMessage, BadFie
     Ok(match wire::node_message(response)? {
         wire::NodeMessage::Answered(attempt, answer) => NodeMessage::Answered(attempt, answer),
         wire::NodeMessage::Pushed(request) => NodeMessage::Pushed(request),
-        wire::NodeMessage::Welcome(wire::NodeStatus { leader_id, request_memory, .. }) => {
+        wire::NodeMessage::Welcome(wire::Welcome { leader_id, request_memory, .. }) => {
             NodeMessage::Welcome { leader_id, request_memory }
         }
     })

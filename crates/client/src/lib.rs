@@ -137,7 +137,7 @@ mod transport;
 use lease::claim::ClaimEvent;
 
 pub use config::ClientConfig;
-pub use error::{AcquireError, RequestError, StoreError, WatchError};
+pub use error::Error;
 pub use lease::acquire::AcquireBuilder;
 pub use lease::client::Client;
 pub use lease::guard::LeaseGuard;

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
 use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
-use leasehold_client::{AcquireError, Client, LeaseGuard, LeaseState};
+use leasehold_client::{Client, LeaseGuard, LeaseState};
 
 use crate::error::Error;
 use crate::figures::{Figures, OK, Row, UNFINISHED};
@@ -92,13 +92,7 @@ fn count_lost(held: &[LeaseGuard], figures: &Figures) {
 /// is dropped.
 async fn next_grant(run: &Run, client: &Client, resource: &str, figures: &Figures) {
     while let Err(error) = client.acquire(resource).ttl(run.settings.ttl).await {
-        let reason = match error {
-            AcquireError::BadField(_) => "BAD_FIELD",
-            AcquireError::Refused(refusal) => refusal.reason(),
-            AcquireError::Denied(refusal) => refusal.reason(),
-            AcquireError::Fault(fault) => fault.reason(),
-        };
-        figures.count("grant", reason, 1);
+        figures.count("grant", error.reason(), 1);
         tokio::time::sleep(PAUSE).await;
     }
 }

@@ -5,7 +5,7 @@ use std::io::{self, IsTerminal};
 use std::pin::pin;
 use std::time::Duration;
 
-use leasehold_client::{AcquireError, Client, LeaseGuard};
+use leasehold_client::{Client, Error, LeaseGuard};
 use leasehold_types::{Fault, LeaseKind, Refusal, SlotCount};
 use rustix::process::Signal;
 
@@ -119,7 +119,7 @@ impl ClaimArgs {
                 }
             };
             match answer {
-                Ok(Err(AcquireError::Refused(Refusal::WaitOver))) => {
+                Ok(Err(Error::Refused(Refusal::WaitOver))) => {
                     left = left.saturating_sub(wait);
                     if left.is_zero() {
                         let message =
@@ -127,16 +127,16 @@ impl ClaimArgs {
                         return Err(Failure { message, ..Refusal::WaitOver.into() });
                     }
                 }
-                Ok(Err(AcquireError::Fault(fault @ Fault::OtherCluster { .. }))) => {
+                Ok(Err(Error::Fault(fault @ Fault::OtherCluster { .. }))) => {
                     return Err(fault.into());
                 }
                 // This part of the wait has ended during an outage or a grace period.
-                Ok(Err(
-                    AcquireError::Fault(_) | AcquireError::Refused(Refusal::GracePeriod { .. }),
-                )) if left > wait => {
+                Ok(Err(Error::Fault(_) | Error::Refused(Refusal::GracePeriod { .. })))
+                    if left > wait =>
+                {
                     left -= wait;
                 }
-                Ok(Err(AcquireError::Refused(Refusal::Held { resource, by })))
+                Ok(Err(Error::Refused(Refusal::Held { resource, by })))
                     if kind != LeaseKind::Exclusive =>
                 {
                     let why = match (by.queue_length, kind.is_slot()) {
@@ -192,7 +192,7 @@ fn wait(text: &str) -> Result<Duration, String> {
 /// # Errors
 /// The reason why the release was not confirmed. The lease then ends after its ttl.
 pub(super) async fn confirm(
-    release: impl Future<Output = Result<bool, Fault>>,
+    release: impl Future<Output = Result<bool, Error>>,
     timeout: Duration,
 ) -> Result<(), String> {
     match tokio::time::timeout(timeout, release).await {

@@ -1,7 +1,7 @@
 //! `leasehold force-release`: ends the lease of another client.
 
 use leasehold_api::pb::admin::v1::ForceReleaseRequest;
-use leasehold_client::RequestError;
+use leasehold_client::Error;
 use leasehold_types::{FencingToken, Standing};
 use serde::Serialize;
 
@@ -90,7 +90,7 @@ async fn refuse_if_readers_hold(
 ) -> Result<(), Failure> {
     let status = match common.client()?.get(name).await {
         // The right to force is enough for the release itself.
-        Err(RequestError::Denied(_)) => return Ok(()),
+        Err(Error::Denied(_)) => return Ok(()),
         status => status?,
     };
     let is_held = status.lease.is_some_and(|lease| lease.standing == Standing::Held { token });

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leasehold_client::{Client, ResourceStatus};
+use leasehold_client::{Client, Error, ResourceStatus};
 use leasehold_types::{ClaimAnswer, LeaseInLockDelay, LeaseKind, Note, Standing, resource_of_slot};
 use serde::Serialize;
 
@@ -193,11 +193,11 @@ impl Show for Details {
 }
 
 /// Reads a resource. The name of a slot is an error, because the slot would always seem free.
-pub(super) async fn status_of(client: &Client, name: &str) -> Result<ResourceStatus, Failure> {
+pub(super) async fn status_of(client: &Client, name: &str) -> Result<ResourceStatus, Error> {
     let status = client.get(name).await?;
     match (resource_of_slot(name), &status.lease) {
         (Some(whole), None) => {
-            Err(Failure::usage(format!("{name} is a slot; name its resource, {whole}")))
+            Err(Error::Usage(format!("{name} is a slot; name its resource, {whole}")))
         }
         _ => Ok(status),
     }

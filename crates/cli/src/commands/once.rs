@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leasehold_client::StoreError;
+use leasehold_client::Error;
 use leasehold_types::{LeaseKind, check_text};
 
 use super::claim::{ClaimResult, confirm};
@@ -49,11 +49,11 @@ pub(crate) struct OnceArgs {
 /// Why the job was not recorded.
 enum JobError {
     NotCompleted,
-    Store(StoreError),
+    Store(Error),
 }
 
-impl From<StoreError> for JobError {
-    fn from(error: StoreError) -> Self {
+impl From<Error> for JobError {
+    fn from(error: Error) -> Self {
         Self::Store(error)
     }
 }
@@ -114,7 +114,7 @@ pub(crate) async fn run(common: &Common, args: &OnceArgs) -> Result<Exit, Failur
     }
 }
 
-fn explained(what: &str, error: StoreError) -> Failure {
+fn explained(what: &str, error: Error) -> Failure {
     let failure = Failure::from(error);
     Failure { message: format!("{what}: {failure}"), ..failure }
 }

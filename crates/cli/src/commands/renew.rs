@@ -1,6 +1,7 @@
 //! `leasehold renew`: extends a lease.
 
-use leasehold_types::Standing;
+use leasehold_client::Error;
+use leasehold_types::{Fault, Standing};
 use serde::Serialize;
 
 use super::get::status_of;
@@ -75,9 +76,9 @@ pub(crate) async fn run(common: &Common, args: &RenewArgs) -> Result<Exit, Failu
 
 /// Endpoints of two clusters stop a read, but must not stop a renewal. Its answer shows the
 /// resource, too.
-fn unless_two_clusters<T>(read: Result<T, Failure>) -> Result<Option<T>, Failure> {
+fn unless_two_clusters<T>(read: Result<T, Error>) -> Result<Option<T>, Error> {
     match read {
-        Err(failure) if failure.reason == "OTHER_CLUSTER" => Ok(None),
+        Err(Error::Fault(Fault::OtherCluster { .. })) => Ok(None),
         read => read.map(Some),
     }
 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use futures_util::future::try_join_all;
-use leasehold_client::{StoreError, StoreStatus};
+use leasehold_client::{Error, StoreStatus};
 use leasehold_types::{Fault, StoreRefusal};
 use serde::Serialize;
 
@@ -101,7 +101,7 @@ pub(crate) async fn run(common: &Common, _args: &StatusArgs) -> Result<Exit, Fai
         stores.iter().filter_map(|(_, asked)| Some(asked.as_ref().ok()?.database_id)).collect();
     let mut store = match databases.len() {
         0 | 1 => Ok(()),
-        _ => Err(StoreError::from(StoreRefusal::WrongDatabase).into()),
+        _ => Err(Error::from(StoreRefusal::WrongDatabase).into()),
     };
     let cluster_id = Some(common.cluster_id.as_str()).filter(|id| !id.is_empty());
     let cluster_id = cluster_id.or(members.cluster_id());

@@ -5,19 +5,26 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use leasehold_types::{
-    Acquire, BadField, Caller, Fault, Holder, LeaseKind, LeaseTtl, LockDelay, Note, Refusal,
-    RequestId, ResourceName, SlotCount, Terms, WaitLimit,
+    Acquire, BadField, Caller, Holder, LeaseKind, LeaseTtl, LockDelay, Note, Refusal, RequestId,
+    ResourceName, SlotCount, Terms, WaitLimit,
 };
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 
-use crate::error::AcquireError;
+use crate::error::{Error, shut_down};
 use crate::lease::claims::ClaimKey;
 use crate::lease::client::Client;
-use crate::lease::guard::{Ending, LeaseGuard};
-use crate::lease::session::Request;
+use crate::lease::guard::LeaseGuard;
+use crate::lease::session::{EndRequest, Request, SessionHandle};
 use crate::transport::identity::Purpose;
 
 const TTL_DEFAULT: Duration = Duration::from_secs(30);
+
+impl Client {
+    /// Requests a lease on `resource`. Set ttl and wait on the builder, then `.await` it.
+    pub fn acquire(&self, resource: &str) -> AcquireBuilder {
+        AcquireBuilder::new(self.clone(), resource.to_owned())
+    }
+}
 
 /// A request for a lease. Set the options that differ from the defaults, then `.await` it.
 ///
@@ -105,16 +112,12 @@ impl<T> AcquireBuilder<T> {
     }
 
     /// Acquires one resource with these options.
-    pub(crate) async fn claim(
-        &self,
-        resource: &str,
-        wait: Duration,
-    ) -> Result<LeaseGuard, AcquireError> {
+    pub(crate) async fn claim(&self, resource: &str, wait: Duration) -> Result<LeaseGuard, Error> {
         let runtime = &self.client.config().runtime;
         let (began, mut ttl, mut left) = (runtime.now(), self.ttl.unwrap_or(TTL_DEFAULT), wait);
         loop {
             match self.claim_with(resource, ttl, left).await {
-                Err(AcquireError::Refused(Refusal::TtlTooLong { ttl_max_ms, .. }))
+                Err(Error::Refused(Refusal::TtlTooLong { ttl_max_ms, .. }))
                     if self.ttl.is_none() && Duration::from_millis(ttl_max_ms) < ttl =>
                 {
                     ttl = Duration::from_millis(ttl_max_ms);
@@ -132,7 +135,7 @@ impl<T> AcquireBuilder<T> {
         resource: &str,
         ttl: Duration,
         wait: Duration,
-    ) -> Result<LeaseGuard, AcquireError> {
+    ) -> Result<LeaseGuard, Error> {
         let config = self.client.config();
         let acquire = Acquire {
             resource: ResourceName::new(resource)?,
@@ -153,17 +156,13 @@ impl<T> AcquireBuilder<T> {
         let (reply, answer) = oneshot::channel();
         let session = self.client.session();
         let key = self.client.next_key();
-        let endings = session.endings.clone();
-        let sent = session.requests.send(Request { key, acquire, reply }).await;
-        if sent.is_err() {
-            return Err(client_stopped().into());
-        }
-        let mut pending = PendingClaim { key, endings: Some(endings) };
-        let outcome = answer.await.unwrap_or_else(|_| Err(client_stopped().into()));
-        pending.endings = None;
+        session.requests.send(Request { key, acquire, reply }).await.map_err(|_| shut_down())?;
+        let mut pending = PendingClaim { key, session: Some(session) };
+        let outcome = answer.await.unwrap_or_else(|_| Err(shut_down()));
+        pending.session = None;
         match outcome {
             Ok(lease) => Ok(LeaseGuard::new(lease, self.client.clone())),
-            Err(AcquireError::Fault(fault)) => {
+            Err(Error::Fault(fault)) => {
                 Err(self.client.identity().explain(fault, Purpose::Claim).into())
             }
             Err(refusal) => Err(refusal),
@@ -172,7 +171,7 @@ impl<T> AcquireBuilder<T> {
 }
 
 impl IntoFuture for AcquireBuilder {
-    type Output = Result<LeaseGuard, AcquireError>;
+    type Output = Result<LeaseGuard, Error>;
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
     fn into_future(self) -> Self::IntoFuture {
@@ -180,24 +179,17 @@ impl IntoFuture for AcquireBuilder {
     }
 }
 
-fn client_stopped() -> Fault {
-    Fault::OutcomeUnknown { why: "the client's runtime was shut down".into() }
-}
-
-/// Cancels the claim if the caller drops the future before the answer arrives. If the claim was
+/// Cancels the claim if the application drops the future before the answer arrives. If the claim was
 /// granted in the meantime, this releases the lease.
-struct PendingClaim {
+struct PendingClaim<'a> {
     key: ClaimKey,
-    endings: Option<mpsc::UnboundedSender<Ending>>,
+    session: Option<&'a SessionHandle>,
 }
 
-impl Drop for PendingClaim {
+impl Drop for PendingClaim<'_> {
     fn drop(&mut self) {
-        if let Some(endings) = self.endings.take() {
-            // Fails only if the runtime was shut down. Then nothing renews the claim, and it
-            // expires by itself.
-            let _ =
-                endings.send(Ending::Release { key: self.key, work_stopped: true, reply: None });
+        if let Some(session) = self.session {
+            session.end(EndRequest::Release { key: self.key, work_stopped: true, reply: None });
         }
     }
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use leasehold_clock::Reading;
 
-/// The unanswered attempts of all streams. Each one carries data `T` of the caller, which is
+/// The unanswered attempts of all streams. Each one carries data `T`, which is
 /// returned with the answer.
 #[derive(Debug)]
 pub(crate) struct Attempts<T> {
@@ -34,7 +34,7 @@ struct Open<T> {
 pub(crate) struct AnsweredAttempt<T> {
     /// The clock reading from just before the attempt was sent.
     pub(crate) sent: Reading,
-    /// The data that the caller gave to [`Attempts::open`].
+    /// The data that was given to [`Attempts::open`].
     pub(crate) about: T,
 }
 

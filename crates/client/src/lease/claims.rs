@@ -14,7 +14,7 @@ use leasehold_api::{Problem, RENEW_ITEMS_MAX};
 use leasehold_clock::Reading;
 use leasehold_types::{Acquire, Address, ClaimAnswer, Fault, RequestId};
 
-use crate::error::AcquireError;
+use crate::error::{Error, outcome_unknown};
 use crate::lease::attempts::{AnsweredAttempt, Attempts};
 use crate::lease::claim::{Claim, ClaimEvent, Settings, Step, ToSend};
 use crate::lease::message::{Command, Reply};
@@ -157,7 +157,7 @@ impl Claims {
     }
 
     /// Ends the claims that were never sent, with this error.
-    pub fn refuse_unsent(&mut self, error: &AcquireError, now: Reading) {
+    pub fn refuse_unsent(&mut self, error: &Error, now: Reading) {
         self.move_to(&now);
         for key in self.entries.keys().copied().collect::<Vec<_>>() {
             self.touch(key, now, |claim, step| claim.refuse_unsent(error, step));
@@ -468,7 +468,8 @@ enum Item {
 
 fn per_item(answer: Reply, to_send: ToSend, count: usize) -> (Vec<Item>, Option<Duration>) {
     let out_of_place = || {
-        let answer: Problem = crate::error::out_of_place(&"wrong type or count of results").into();
+        let why = "the answer does not fit the request: wrong type or count of results";
+        let answer = Problem::from(outcome_unknown(why));
         (0..count).map(|_| Item::Problem(answer.clone())).collect()
     };
     let items = match (to_send, answer) {

@@ -3,14 +3,13 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use leasehold_api::Problem;
 use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
 use leasehold_net::Channel;
 use leasehold_types::BadField;
 use tonic::{Response, Status};
 
 use crate::config::{CheckedConfig, ClientConfig};
-use crate::lease::acquire::AcquireBuilder;
+use crate::error::Error;
 use crate::lease::claims::ClaimKey;
 use crate::lease::session::SessionHandle;
 use crate::transport::identity::{Identity, Purpose};
@@ -31,7 +30,6 @@ pub struct Client {
 
 #[derive(Debug)]
 struct Inner {
-    config: CheckedConfig,
     identity: Arc<Identity>,
     session: OnceLock<SessionHandle>,
     next_key: AtomicU64,
@@ -45,56 +43,54 @@ impl Client {
     /// [`BadField`], naming the field of [`ClientConfig`] whose value is not allowed.
     pub fn new(config: ClientConfig) -> Result<Self, BadField> {
         let config = CheckedConfig::try_from(config)?;
-        let retrier = Retrier::of_cluster(&config);
-        let (session, next_key) = (OnceLock::new(), AtomicU64::new(1));
-        let identity = Arc::new(Identity::new(config.clone()));
-        Ok(Self { inner: Arc::new(Inner { config, identity, session, next_key, retrier }) })
-    }
-
-    /// Requests a lease on `resource`. Set ttl and wait on the builder, then `.await` it.
-    pub fn acquire(&self, resource: &str) -> AcquireBuilder {
-        AcquireBuilder::new(self.clone(), resource.to_owned())
+        let inner = Inner {
+            identity: Arc::new(Identity::new(config.clone())),
+            session: OnceLock::new(),
+            next_key: AtomicU64::new(1),
+            retrier: Retrier::new(config),
+        };
+        Ok(Self { inner: Arc::new(inner) })
     }
 
     pub(crate) fn config(&self) -> &CheckedConfig {
-        &self.inner.config
+        &self.inner.retrier.config
     }
 
     pub(crate) fn identity(&self) -> &Identity {
         &self.inner.identity
     }
 
-    /// Calls the lease service of this client's cluster, with retries.
-    pub(crate) async fn ask<T, Fut>(
+    /// Sends a request to the lease service of this client's cluster, with retries.
+    pub(crate) async fn ask<R: Clone, T, Fut: Future<Output = Result<Response<T>, Status>>>(
         &self,
         purpose: Purpose,
-        ask: impl Fn(LeaseServiceClient<Channel>) -> Fut,
-    ) -> Result<T, Problem>
-    where
-        Fut: Future<Output = Result<Response<T>, Status>>,
-    {
-        self.call(purpose, |channel| ask(LeaseServiceClient::new(channel))).await
+        request: R,
+        send: impl Fn(LeaseServiceClient<Channel>, R) -> Fut,
+    ) -> Result<T, Error> {
+        let attempt = |channel| {
+            let answer = send(LeaseServiceClient::new(channel), request.clone());
+            async move { Ok(answer.await?.into_inner()) }
+        };
+        self.call(purpose, attempt).await
     }
 
     /// Like [`ask`](Self::ask), for any service.
-    pub(crate) async fn call<T, Fut>(
+    pub(crate) async fn call<T, Fut: Future<Output = Result<T, Error>>>(
         &self,
         purpose: Purpose,
-        ask: impl Fn(Channel) -> Fut,
-    ) -> Result<T, Problem>
-    where
-        Fut: Future<Output = Result<Response<T>, Status>>,
-    {
+        attempt: impl Fn(Channel) -> Fut,
+    ) -> Result<T, Error> {
         let Inner { identity, retrier, .. } = &*self.inner;
-        match retrier.call_with(Some((identity, purpose)), ask, |_| true).await {
-            Err(Problem::Fault(fault)) => Err(identity.explain(fault, purpose).into()),
+        match retrier.call(Some((identity, purpose)), |link| attempt(link.channel), |_| true).await
+        {
+            Err(Error::Fault(fault)) => Err(identity.explain(fault, purpose).into()),
             answer => answer,
         }
     }
 
     pub(crate) fn session(&self) -> &SessionHandle {
-        let Inner { config, identity, session, .. } = &*self.inner;
-        session.get_or_init(|| SessionHandle::start(config.clone(), Arc::clone(identity)))
+        let Inner { identity, session, .. } = &*self.inner;
+        session.get_or_init(|| SessionHandle::start(self.config().clone(), Arc::clone(identity)))
     }
 
     pub(crate) fn next_key(&self) -> ClaimKey {

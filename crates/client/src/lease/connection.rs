@@ -12,8 +12,9 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
+use crate::error::{outcome_unknown, unreadable};
 use crate::lease::message::Command;
-use crate::lease::wire::{NodeMessage, NodeStatus, unreadable};
+use crate::lease::wire::{NodeMessage, Welcome};
 use crate::transport::channels::KEEPALIVE;
 
 /// Capacity of the send queue. If the node or the network is slow, the queue fills up and attempts
@@ -39,7 +40,7 @@ impl Connection {
         runtime: &dyn Runtime,
         address: Address,
         limit: Duration,
-    ) -> Result<(Self, NodeStatus), Problem> {
+    ) -> Result<(Self, Welcome), Problem> {
         let unreachable = |why| Fault::Unreachable { why };
         let late = || unreachable(no_answer(&address));
         connector.addresses(&address).await;
@@ -63,7 +64,7 @@ impl Connection {
             NodeMessage::Welcome(welcome) => Ok((Self { address, outgoing, incoming }, welcome)),
             NodeMessage::Answered(..) | NodeMessage::Pushed(_) => {
                 let why = format!("the first message from {address} was not a welcome message");
-                Err(unknown(why).into())
+                Err(outcome_unknown(why).into())
             }
         }
     }
@@ -100,22 +101,11 @@ impl Connection {
     }
 }
 
-/// Reads the welcome message of one node.
-pub(crate) async fn node_status(
-    connector: &dyn Connector,
-    runtime: &dyn Runtime,
-    address: &Address,
-    limit: Duration,
-) -> Result<NodeStatus, Problem> {
-    let dial = runtime.timeout(limit, Connection::dial(connector, runtime, address.clone(), limit));
-    Ok(dial.await.ok_or_else(|| Fault::Unreachable { why: no_answer(address) })??.1)
-}
-
 fn read(message: Option<Result<pb::SessionResponse, tonic::Status>>) -> Result<NodeMessage, Fault> {
     match message {
         Some(Ok(response)) => wire::node_message(response).map_err(unreadable),
         Some(Err(status)) => Err(fault(&status)),
-        None => Err(unknown("the node closed the stream".into())),
+        None => Err(outcome_unknown("the node closed the stream")),
     }
 }
 
@@ -123,10 +113,6 @@ fn read(message: Option<Result<pb::SessionResponse, tonic::Status>>) -> Result<N
 fn fault(status: &tonic::Status) -> Fault {
     match Problem::from(status) {
         Problem::Fault(fault) => fault,
-        other => unknown(other.to_string()),
+        other => outcome_unknown(other.to_string()),
     }
-}
-
-fn unknown(why: String) -> Fault {
-    Fault::OutcomeUnknown { why }
 }

@@ -4,22 +4,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use leasehold_net::Runtime;
-use leasehold_types::{
-    ClusterId, Fault, FencingToken, GrantProof, LeaseKind, RequestId, ResourceName,
-};
+use leasehold_types::{ClusterId, FencingToken, GrantProof, LeaseKind, RequestId};
 use tokio::sync::{oneshot, watch};
 
-use crate::error::RequestError;
-use crate::lease::claims::ClaimKey;
+use crate::error::{Error, LostReason, shut_down};
 use crate::lease::client::Client;
-use crate::lease::validity::{LeaseState, LostReason, Moment};
-use crate::lease::view::SharedView;
-use crate::lease::writers::Writers;
-
-/// How often the client reads the clock while it has claims. Timers are not enough, because they do
-/// not count the time during which the machine is suspended.
-pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(200);
+use crate::lease::held::HeldLease;
+use crate::lease::owners::ReleaseReply;
+use crate::lease::session::EndRequest;
+use crate::lease::validity::{LeaseState, Moment};
 
 /// A held lease. The client renews it in the background until the guard is dropped.
 ///
@@ -35,65 +28,6 @@ pub struct LeaseGuard {
     client: Client,
     /// Number of calls of [`Self::set_note`].
     notes: AtomicU64,
-}
-
-/// Tells the background task that the application no longer needs a claim.
-///
-/// The channel for these messages is unbounded, but its queue stays short: a claim sends at most
-/// three of them, and the number of new claims is limited by a bounded channel.
-#[derive(Debug)]
-pub(crate) enum Ending {
-    /// Cancel or release the claim, then report the result.
-    Release {
-        key: ClaimKey,
-        work_stopped: bool,
-        reply: Option<oneshot::Sender<Result<bool, Fault>>>,
-    },
-    /// Stop renewing the lease without releasing it.
-    Leave(ClaimKey),
-}
-
-/// State shared by a guard and its fenced stores.
-#[derive(Debug)]
-pub(crate) struct HeldLease {
-    pub(crate) key: ClaimKey,
-    pub(crate) resource: ResourceName,
-    pub(crate) kind: LeaseKind,
-    pub(crate) slot: Option<u32>,
-    /// The name of the slot, or else of the resource.
-    pub(crate) fenced_as: ResourceName,
-    pub(crate) request: RequestId,
-    pub(crate) token: FencingToken,
-    pub(crate) ttl: Duration,
-    pub(crate) cluster_id: Option<ClusterId>,
-    pub(crate) view: Arc<SharedView>,
-    pub(crate) runtime: Arc<dyn Runtime>,
-    pub(crate) writers: Writers,
-}
-
-impl HeldLease {
-    pub(crate) fn check(&self) -> Result<FencingToken, LostReason> {
-        match self.view.look() {
-            LeaseState::Held { .. } | LeaseState::Uncertain { .. } => Ok(self.token),
-            LeaseState::Lost { reason } => Err(reason),
-        }
-    }
-
-    pub(crate) async fn lost(&self) -> LostReason {
-        let mut changes = self.view.changes();
-        loop {
-            let remaining = match self.view.look() {
-                LeaseState::Lost { reason } => return reason,
-                LeaseState::Held { remaining } | LeaseState::Uncertain { remaining } => remaining,
-            };
-            tokio::select! {
-                biased;
-                // The sender lives in `self`, so this cannot fail.
-                _ = changes.changed() => {}
-                () = self.runtime.sleep(remaining.min(LOOK_EVERY)) => {}
-            }
-        }
-    }
 }
 
 impl LeaseGuard {
@@ -136,8 +70,8 @@ impl LeaseGuard {
     /// the note of a later call.
     ///
     /// # Errors
-    /// [`RequestError`]. If the lease has ended, the refusal says so.
-    pub async fn set_note(&self, note: &str) -> Result<(), RequestError> {
+    /// If the lease has ended, the refusal says so.
+    pub async fn set_note(&self, note: &str) -> Result<(), Error> {
         let sequence = self.notes.fetch_add(1, Ordering::Relaxed) + 1;
         self.client.set_note_numbered(self.lease.request, note, sequence).await
     }
@@ -211,7 +145,7 @@ impl LeaseGuard {
     /// # Errors
     /// The fault, if no definite answer came within the ttl plus the request timeout. The lease has
     /// then expired, or will expire once the cluster has a leader.
-    pub async fn release(self) -> Result<bool, Fault> {
+    pub async fn release(self) -> Result<bool, Error> {
         let work_stopped = self.check().is_ok();
         self.end_and_wait(work_stopped).await
     }
@@ -221,16 +155,14 @@ impl LeaseGuard {
     ///
     /// # Errors
     /// As for `release`.
-    pub async fn abandon(self) -> Result<bool, Fault> {
+    pub async fn abandon(self) -> Result<bool, Error> {
         self.end_and_wait(false).await
     }
 
-    async fn end_and_wait(self, work_stopped: bool) -> Result<bool, Fault> {
+    async fn end_and_wait(self, work_stopped: bool) -> Result<bool, Error> {
         let (reply, answer) = oneshot::channel();
         self.end(work_stopped, Some(reply));
-        answer.await.unwrap_or_else(|_| {
-            Err(Fault::OutcomeUnknown { why: "the client's runtime was shut down".into() })
-        })
+        answer.await.unwrap_or_else(|_| Err(shut_down()))
     }
 
     /// Stops renewing, but does not release: the lease remains held until its ttl runs out. Returns
@@ -239,83 +171,18 @@ impl LeaseGuard {
     pub fn leave(self) -> Moment {
         let bound = self.bound();
         self.lease.view.lose(LostReason::Released);
-        // Fails only if the runtime was shut down. Then nothing renews the lease anyway.
-        let _ = self.client.session().endings.send(Ending::Leave(self.lease.key));
+        self.client.session().end(EndRequest::Leave(self.lease.key));
         bound
     }
 
-    pub(crate) fn end(
-        &self,
-        work_stopped: bool,
-        reply: Option<oneshot::Sender<Result<bool, Fault>>>,
-    ) {
+    pub(crate) fn end(&self, work_stopped: bool, reply: Option<ReleaseReply>) {
         self.lease.view.lose(LostReason::Released);
-        // Fails only if the runtime was shut down. Then the lease expires by itself.
-        let _ = self.client.session().endings.send(Ending::Release {
-            key: self.lease.key,
-            work_stopped,
-            reply,
-        });
+        self.client.session().end(EndRequest::Release { key: self.lease.key, work_stopped, reply });
     }
 }
 
 impl Drop for LeaseGuard {
     fn drop(&mut self) {
         self.end(false, None);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-
-    use leasehold_clock::{Clock, Reading};
-    use leasehold_net::Tokio;
-    use parking_lot::Mutex;
-
-    use super::*;
-    use crate::Validity;
-
-    const HOUR: Duration = Duration::from_secs(3_600);
-
-    #[derive(Debug, Default)]
-    struct TestClock(Mutex<Reading>);
-
-    impl Clock for TestClock {
-        fn read(&self) -> Reading {
-            *self.0.lock()
-        }
-    }
-
-    #[tokio::test]
-    async fn a_loss_is_noticed_after_a_suspension_even_if_nobody_else_looks() {
-        let clock = Arc::new(TestClock::default());
-        let validity = Validity::proven(clock.read(), HOUR, HOUR);
-        let view = Arc::new(SharedView::new(clock.clone(), validity));
-        let resource = ResourceName::new("r").expect("a name");
-        let token = FencingToken::new(1).expect("not zero");
-        let lease = HeldLease {
-            key: ClaimKey(1),
-            fenced_as: resource.clone(),
-            resource,
-            kind: LeaseKind::Exclusive,
-            slot: None,
-            request: RequestId::HIDDEN,
-            token,
-            ttl: HOUR,
-            cluster_id: None,
-            view,
-            runtime: Arc::new(Tokio),
-            writers: Writers::default(),
-        };
-        let waiting = lease.lost();
-        tokio::pin!(waiting);
-        tokio::select! {
-            biased;
-            reason = &mut waiting => panic!("{reason}"),
-            () = tokio::task::yield_now() => {}
-        }
-        clock.0.lock().boot += HOUR;
-        let noticed = tokio::time::timeout(Duration::from_secs(30), waiting).await;
-        assert_eq!(noticed, Ok(LostReason::BoundPassed));
     }
 }

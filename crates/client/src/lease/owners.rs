@@ -1,5 +1,5 @@
 //! Reports the results of claims to the application. Each claim has an *owner*: the channel of the
-//! waiting caller or, after the grant, the state shared with the guard.
+//! waiting acquire or, after the grant, the state shared with the guard.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -9,13 +9,15 @@ use leasehold_net::Runtime;
 use leasehold_types::{ClusterId, Fault, LeaseKind, ResourceName};
 use tokio::sync::oneshot;
 
-use crate::error::AcquireError;
+use crate::error::{Error, LostReason};
 use crate::lease::claim::ClaimEvent;
 use crate::lease::claims::ClaimKey;
-use crate::lease::guard::HeldLease;
-use crate::lease::validity::{LeaseState, LostReason, Validity};
+use crate::lease::held::{HeldLease, Writers};
+use crate::lease::validity::{LeaseState, Validity};
 use crate::lease::view::SharedView;
-use crate::lease::writers::Writers;
+
+/// Receives the result of a release: whether it has ended the lease.
+pub(crate) type ReleaseReply = oneshot::Sender<Result<bool, Error>>;
 
 /// The owners of all claims that are not over.
 #[derive(Debug)]
@@ -36,12 +38,12 @@ struct Owner {
     role: Role,
     /// Keeps the client with its cluster, from the grant until the claim is over.
     _hold: Option<Arc<()>>,
-    release: Option<oneshot::Sender<Result<bool, Fault>>>,
+    release: Option<ReleaseReply>,
 }
 
 #[derive(Debug)]
 enum Role {
-    Waiting(oneshot::Sender<Result<Arc<HeldLease>, AcquireError>>),
+    Waiting(oneshot::Sender<Result<Arc<HeldLease>, Error>>),
     Holding(Arc<SharedView>),
     Done,
 }
@@ -55,19 +57,15 @@ impl Owners {
         &mut self,
         key: ClaimKey,
         (resource, kind): (ResourceName, LeaseKind),
-        reply: oneshot::Sender<Result<Arc<HeldLease>, AcquireError>>,
+        reply: oneshot::Sender<Result<Arc<HeldLease>, Error>>,
     ) {
         let role = Role::Waiting(reply);
         self.owners.insert(key, Owner { resource, kind, role, _hold: None, release: None });
     }
 
-    /// Registers a caller that waits for the result of a release. Answers at once if the claim is
+    /// Registers a guard that waits for the result of a release. Answers at once if the claim is
     /// already over.
-    pub(crate) fn await_release(
-        &mut self,
-        key: ClaimKey,
-        reply: Option<oneshot::Sender<Result<bool, Fault>>>,
-    ) {
+    pub(crate) fn await_release(&mut self, key: ClaimKey, reply: Option<ReleaseReply>) {
         match (self.owners.get_mut(&key), reply) {
             (Some(owner), Some(reply)) => owner.release = Some(reply),
             (None, Some(reply)) => answer(reply, Ok(false)),
@@ -101,14 +99,14 @@ impl Owners {
                 if let Role::Waiting(reply) =
                     std::mem::replace(&mut owner.role, Role::Holding(view))
                 {
-                    // Fails only if the caller has stopped waiting. Then it has also given up the
+                    // Fails only if the application has stopped waiting. Then it has also given up the
                     // claim.
                     let _ = reply.send(Ok(lease));
                 }
             }
             ClaimEvent::Failed(error) => {
                 if let Role::Waiting(reply) = std::mem::replace(&mut owner.role, Role::Done) {
-                    // Fails only if the caller has stopped waiting.
+                    // Fails only if the application has stopped waiting.
                     let _ = reply.send(Err(error));
                 }
             }
@@ -142,9 +140,9 @@ impl Owner {
     }
 }
 
-fn answer(reply: oneshot::Sender<Result<bool, Fault>>, outcome: Result<bool, Fault>) {
-    // Fails only if the caller has stopped waiting.
-    let _ = reply.send(outcome);
+fn answer(reply: ReleaseReply, outcome: Result<bool, Fault>) {
+    // Fails only if the application has stopped waiting.
+    let _ = reply.send(outcome.map_err(Error::from));
 }
 
 #[cfg(test)]

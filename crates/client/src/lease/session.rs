@@ -26,16 +26,16 @@ use leasehold_types::{Acquire, Address, Fault};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::config::CheckedConfig;
-use crate::error::AcquireError;
+use crate::error::{Error, outcome_unknown};
 use crate::lease::claim::{ClaimEvent, Settings};
 use crate::lease::claims::{ClaimKey, Claims};
 use crate::lease::connection::Connection;
-use crate::lease::guard::{Ending, HeldLease, LOOK_EVERY};
+use crate::lease::held::{HeldLease, LOOK_EVERY};
 use crate::lease::message::{Command, Reply};
-use crate::lease::owners::Owners;
-use crate::lease::wire::{NodeMessage, NodeStatus};
+use crate::lease::owners::{Owners, ReleaseReply};
+use crate::lease::wire::{NodeMessage, Welcome};
 use crate::random::number_below;
-use crate::transport::backoff::Backoff;
+use crate::transport::backoff::{Backoff, PAUSE_LONGEST};
 use crate::transport::channels::{CONNECT_TIMEOUTS_MAX, is_looked_up, known_addresses};
 use crate::transport::endpoints::Endpoints;
 use crate::transport::identity::Identity;
@@ -51,8 +51,6 @@ const EVENTS_TOGETHER: usize = 256;
 const REQUEST_MEMORY_DEFAULT: Duration = Duration::from_secs(60);
 /// How long to sleep without claims, when nothing depends on the time.
 const IDLE: Duration = Duration::from_secs(3_600);
-const PAUSE_FIRST: Duration = Duration::from_millis(20);
-const PAUSE_LONGEST: Duration = Duration::from_secs(1);
 /// The client leaves a node after this many consecutive answers with a fault.
 const FAULTS_IN_A_ROW_MAX: u32 = 3;
 /// Limit on the old streams. The oldest ones stay, because a slow cluster answers them first.
@@ -62,14 +60,26 @@ const OLD_STREAMS_MAX: usize = 4;
 pub(crate) struct Request {
     pub(crate) key: ClaimKey,
     pub(crate) acquire: Acquire,
-    pub(crate) reply: oneshot::Sender<Result<Arc<HeldLease>, AcquireError>>,
+    pub(crate) reply: oneshot::Sender<Result<Arc<HeldLease>, Error>>,
+}
+
+/// Tells the background task that the application no longer needs a claim.
+///
+/// The channel for these messages is unbounded, but its queue stays short: a claim sends at most
+/// three of them, and the number of new claims is limited by a bounded channel.
+#[derive(Debug)]
+pub(crate) enum EndRequest {
+    /// Cancel or release the claim, then report the result.
+    Release { key: ClaimKey, work_stopped: bool, reply: Option<ReleaseReply> },
+    /// Stop renewing the lease without releasing it.
+    Leave(ClaimKey),
 }
 
 /// The channels to the background task.
 #[derive(Debug)]
 pub(crate) struct SessionHandle {
     pub(crate) requests: mpsc::Sender<Request>,
-    pub(crate) endings: mpsc::UnboundedSender<Ending>,
+    endings: mpsc::UnboundedSender<EndRequest>,
 }
 
 impl SessionHandle {
@@ -81,9 +91,14 @@ impl SessionHandle {
         runtime.spawn(Session::new(config, identity, received, ended).run().boxed());
         Self { requests, endings }
     }
+
+    pub(crate) fn end(&self, request: EndRequest) {
+        // Fails only if the runtime was shut down. Then nothing renews the claim, and it expires.
+        let _ = self.endings.send(request);
+    }
 }
 
-type DialResult = (Address, Result<(Connection, NodeStatus), Problem>);
+type DialResult = (Address, Result<(Connection, Welcome), Problem>);
 type LateDial = BoxFuture<'static, DialResult>;
 /// Ends at the connect timeout at the latest, and then also returns the unfinished attempt.
 type Dial = BoxFuture<'static, (DialResult, Option<LateDial>)>;
@@ -95,7 +110,7 @@ struct Session {
     config: CheckedConfig,
     identity: Arc<Identity>,
     requests: Option<mpsc::Receiver<Request>>,
-    endings: Option<mpsc::UnboundedReceiver<Ending>>,
+    endings: Option<mpsc::UnboundedReceiver<EndRequest>>,
     claims: Claims,
     owners: Owners,
     started: Reading,
@@ -123,7 +138,7 @@ struct Session {
 
 enum Event {
     Requested(Option<Request>),
-    Ending(Option<Ending>),
+    Ending(Option<EndRequest>),
     NodeMessage(Result<NodeMessage, Fault>),
     /// A message on the old stream with this index.
     LateMessage(usize, Result<NodeMessage, Fault>),
@@ -137,7 +152,7 @@ impl Session {
         config: CheckedConfig,
         identity: Arc<Identity>,
         requests: mpsc::Receiver<Request>,
-        endings: mpsc::UnboundedReceiver<Ending>,
+        endings: mpsc::UnboundedReceiver<EndRequest>,
     ) -> Self {
         let started = config.clock.read();
         let settings = Settings {
@@ -163,7 +178,7 @@ impl Session {
             is_slowness_logged: false,
             dial: None,
             late_dials: FuturesUnordered::new(),
-            redial: Backoff::new(PAUSE_FIRST, PAUSE_LONGEST),
+            redial: Backoff::up_to(PAUSE_LONGEST),
             redial_pause: Duration::ZERO,
             leader_elsewhere: None,
             faults_in_a_row: 0,
@@ -198,16 +213,18 @@ impl Session {
         let Self { requests, endings, connection, old_streams, dial, late_dials, .. } = self;
         tokio::select! {
             biased;
-            (dialled, unfinished) = finish(dial) => {
+            (dialled, unfinished) = or_pending(dial.as_mut()) => {
                 *dial = None;
                 late_dials.extend(unfinished);
                 Event::DialResult(Box::new(dialled))
             }
             Some(dialled) = late_dials.next() => Event::DialResult(Box::new(dialled)),
-            ending = receive_ending(endings) => Event::Ending(ending),
+            ending = or_pending(endings.as_mut().map(|it| it.recv())) => Event::Ending(ending),
             late = listen_to_old(old_streams), if !old_streams.is_empty() => late,
             event = listen(connection, idle) => event,
-            request = receive_request(requests) => Event::Requested(request),
+            request = or_pending(requests.as_mut().map(|it| it.recv())) => {
+                Event::Requested(request)
+            }
             () = wake => Event::Woken,
         }
     }
@@ -228,7 +245,7 @@ impl Session {
         match event {
             Event::Requested(Some(request)) => self.requested(request, now),
             Event::Requested(None) => self.requests = None,
-            Event::Ending(Some(Ending::Release { key, work_stopped, reply })) => {
+            Event::Ending(Some(EndRequest::Release { key, work_stopped, reply })) => {
                 self.owners.await_release(key, reply);
                 if work_stopped {
                     self.claims.finish(key, now);
@@ -236,7 +253,7 @@ impl Session {
                     self.claims.give_up(key, now);
                 }
             }
-            Event::Ending(Some(Ending::Leave(key))) => self.claims.leave(key, now),
+            Event::Ending(Some(EndRequest::Leave(key))) => self.claims.leave(key, now),
             Event::Ending(None) => self.endings = None,
             Event::NodeMessage(Ok(NodeMessage::Answered(attempt, answer))) => {
                 self.answered(attempt, answer, now)
@@ -266,7 +283,7 @@ impl Session {
         let now = self.config.clock.read();
         self.claims.tick(now);
         if self.claims.is_stream_suspect() {
-            self.leave(&Fault::OutcomeUnknown { why: "the node does not answer".into() }, now);
+            self.leave(&outcome_unknown("the node does not answer"), now);
         }
         self.close_other_cluster(now);
         self.report(now);
@@ -310,7 +327,7 @@ impl Session {
 
     fn survey_in_background(&self) {
         let identity = Arc::clone(&self.identity);
-        self.config.runtime.spawn(async move { identity.survey(None).await }.boxed());
+        self.config.runtime.spawn(async move { identity.survey().await }.boxed());
     }
 
     /// Closes all streams if the client has followed a new cluster, which a read or a dial can
@@ -343,7 +360,7 @@ impl Session {
         let mut streams = old.chain(self.connection.iter().map(|current| (current, 0..u64::MAX)));
         let mut find = || streams.find_map(|(it, its)| self.claims.slowness(&it.address, its));
         match event {
-            ClaimEvent::Failed(AcquireError::Fault(Fault::OutcomeUnknown { why }))
+            ClaimEvent::Failed(Error::Fault(Fault::OutcomeUnknown { why }))
             | ClaimEvent::Over(Err(Fault::OutcomeUnknown { why })) => {
                 why.extend(find().map(|slowness| format!(": {slowness}")));
             }
@@ -359,7 +376,7 @@ impl Session {
 
     fn requested(&mut self, request: Request, now: Reading) {
         let Request { key, acquire, reply } = request;
-        // Skips a request whose caller no longer waits. Its `Ending` message may have arrived
+        // Skips a request whose acquire was dropped. Its `EndRequest` message may have arrived
         // before the request, and then nothing would ever end this claim.
         if !reply.is_closed() {
             self.owners.add(key, (acquire.resource.clone(), acquire.terms.kind), reply);
@@ -441,7 +458,7 @@ impl Session {
         &mut self,
         address: &Address,
         connection: Connection,
-        welcome: &NodeStatus,
+        welcome: &Welcome,
         now: Reading,
     ) {
         // Leases that the previous stream has granted belong to its cluster.
@@ -467,7 +484,7 @@ impl Session {
         self.welcomed(welcome, now);
     }
 
-    fn welcomed(&mut self, welcome: &NodeStatus, now: Reading) {
+    fn welcomed(&mut self, welcome: &Welcome, now: Reading) {
         let elsewhere = welcome.leader_id.is_some_and(|leader| leader != welcome.node_id);
         self.leader_elsewhere = welcome.leader_address.clone().filter(|_| elsewhere);
         // This starts the look-ups of their names, so that a failover need not wait for them.
@@ -517,9 +534,10 @@ impl Session {
         let limit = connect_timeout * CONNECT_TIMEOUTS_MAX;
         let (dialler, has_enough) = (connector.clone(), self.late_dials.len() >= endpoints.len());
         let dial = async move { Connection::dial(&*dialler, &*timers, to, limit).await };
-        let admit = async move |address, outcome: Result<(Connection, NodeStatus), Problem>| {
+        let admit = async move |address, outcome: Result<(Connection, Welcome), Problem>| {
             let Ok((connection, welcome)) = outcome else { return (address, outcome) };
-            let admitted = identity.admit(&address, &welcome).await;
+            let admitted =
+                identity.admit(&address, &welcome.cluster_id, welcome.members.len()).await;
             (address, admitted.map(|()| (connection, welcome)).map_err(Problem::from))
         };
         self.dial = Some(Box::pin(async move {
@@ -557,23 +575,9 @@ async fn listen_to_old(streams: &mut [OldStream]) -> Event {
     Event::LateMessage(at, message)
 }
 
-async fn receive_request(requests: &mut Option<mpsc::Receiver<Request>>) -> Option<Request> {
-    match requests {
-        Some(requests) => requests.recv().await,
-        None => std::future::pending().await,
-    }
-}
-
-async fn receive_ending(endings: &mut Option<mpsc::UnboundedReceiver<Ending>>) -> Option<Ending> {
-    match endings {
-        Some(endings) => endings.recv().await,
-        None => std::future::pending().await,
-    }
-}
-
-async fn finish(dial: &mut Option<Dial>) -> (DialResult, Option<LateDial>) {
-    match dial {
-        Some(dial) => dial.await,
+async fn or_pending<F: Future>(future: Option<F>) -> F::Output {
+    match future {
+        Some(future) => future.await,
         None => std::future::pending().await,
     }
 }

@@ -1,21 +1,22 @@
-//! Single requests to the lease cluster, for command lines and tools. All but `status` are
+//! Single requests to the lease cluster, for command lines and tools. Each is
 //! repeated, with the same ids, until the outcome is known or the request timeout passes.
 
 use std::time::Duration;
 
 use leasehold_api::pb::lease::v1::cluster_service_client::ClusterServiceClient;
-use leasehold_api::{Failure, Problem, answer_from_claim, answer_from_lease, pb::lease::v1 as pb};
+use leasehold_api::{
+    Problem, answer_from_claim, answer_from_lease, id_to_wire, pb::lease::v1 as pb,
+};
 use leasehold_types::{
     BadField, ClaimAnswer, ClusterId, Fault, FencingToken, Holder, LeaseInLockDelay, Note, Refusal,
     RequestId, ResourceName, Revision,
 };
 
-use crate::config::CheckedConfig;
-use crate::error::RequestError;
+use crate::error::{Error, outcome_unknown, unreadable};
 use crate::lease::client::Client;
-use crate::lease::connection::node_status;
-use crate::lease::wire::{NodeStatus, unreadable};
+use crate::lease::wire::renewed;
 use crate::transport::identity::Purpose;
+use crate::transport::pages::{PAGE_SIZE, next_page};
 
 /// The result of a release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,26 +90,24 @@ impl Client {
     /// for each item, first for the tokens, then for the request ids, in order.
     ///
     /// # Errors
-    /// [`RequestError`], if the whole request failed. The result of a single claim that has ended
+    /// Only if the whole request failed. The result of a single claim that has ended
     /// is a [`Refusal`].
     pub async fn renew(
         &self,
         tokens: &[FencingToken],
         request_ids: &[RequestId],
-    ) -> Result<Vec<Result<ClaimAnswer, Refusal>>, RequestError> {
+    ) -> Result<Vec<Result<ClaimAnswer, Refusal>>, Error> {
         let request = pb::RenewRequest {
             tokens: tokens.iter().map(|token| token.get()).collect(),
-            request_ids: request_ids.iter().map(|id| id.as_bytes().to_vec().into()).collect(),
+            request_ids: request_ids.iter().copied().map(id_to_wire).collect(),
         };
-        let call = self.ask(Purpose::Claim, |mut client| {
-            let request = request.clone();
-            async move { client.renew(request).await }
-        });
+        let call =
+            self.ask(Purpose::Claim, request, |mut to, it| async move { to.renew(it).await });
         let answer = call.await?;
         let asked = tokens.len() + request_ids.len();
         if answer.results.len() != asked {
             let why = format!("the server sent {} results for {asked} items", answer.results.len());
-            return Err(Fault::OutcomeUnknown { why }.into());
+            return Err(outcome_unknown(why).into());
         }
         answer.results.into_iter().map(renewed_item).collect()
     }
@@ -118,59 +117,46 @@ impl Client {
     ///
     /// # Errors
     /// [`Refusal::TokenNotFound`] if the token was never issued, [`Refusal::WrongResource`] if it
-    /// belongs to another resource, or another [`RequestError`].
+    /// belongs to another resource.
     pub async fn release(
         &self,
         resource: &str,
         token: FencingToken,
-    ) -> Result<ReleaseResult, RequestError> {
+    ) -> Result<ReleaseResult, Error> {
         self.release_with(resource, token, false).await
     }
 
     /// Like [`release`](Self::release). With `work_stopped` there is no lock-delay.
-    ///
-    /// # Errors
-    /// As for `release`.
+
     pub async fn release_with(
         &self,
         resource: &str,
         token: FencingToken,
         work_stopped: bool,
-    ) -> Result<ReleaseResult, RequestError> {
+    ) -> Result<ReleaseResult, Error> {
         let resource = ResourceName::new(resource)?.to_string();
         let request = pb::ReleaseRequest { resource, token: token.get(), work_stopped };
-        let call = self.ask(Purpose::Claim, |mut client| {
-            let request = request.clone();
-            async move { client.release(request).await }
-        });
+        let call =
+            self.ask(Purpose::Claim, request, |mut to, it| async move { to.release(it).await });
         let answer = call.await?;
         Ok(ReleaseResult { was_held: answer.was_held, revision: Revision(answer.revision) })
     }
 
     /// Ends a claim, waiting or held, by its request id. If the cluster does not know the id yet,
     /// it refuses an Acquire that arrives later with this id.
-    ///
-    /// # Errors
-    /// [`RequestError`].
-    pub async fn cancel(&self, request: RequestId) -> Result<CancelResult, RequestError> {
+    pub async fn cancel(&self, request: RequestId) -> Result<CancelResult, Error> {
         self.cancel_with(request, false).await
     }
 
     /// Like [`cancel`](Self::cancel). With `work_stopped` there is no lock-delay.
-    ///
-    /// # Errors
-    /// [`RequestError`].
     pub async fn cancel_with(
         &self,
         request: RequestId,
         work_stopped: bool,
-    ) -> Result<CancelResult, RequestError> {
-        let request =
-            pb::CancelRequest { request_id: request.as_bytes().to_vec().into(), work_stopped };
-        let call = self.ask(Purpose::Claim, |mut client| {
-            let request = request.clone();
-            async move { client.cancel(request).await }
-        });
+    ) -> Result<CancelResult, Error> {
+        let request = pb::CancelRequest { request_id: id_to_wire(request), work_stopped };
+        let call =
+            self.ask(Purpose::Claim, request, |mut to, it| async move { to.cancel(it).await });
         let answer = call.await?;
         Ok(CancelResult {
             was_live: answer.was_live,
@@ -183,8 +169,8 @@ impl Client {
     /// [`LeaseGuard::set_note`](crate::LeaseGuard::set_note) prevents that.
     ///
     /// # Errors
-    /// [`Refusal::Ended`] if the claim has ended, or another [`RequestError`].
-    pub async fn set_note(&self, request: RequestId, note: &str) -> Result<(), RequestError> {
+    /// [`Refusal::Ended`] if the claim has ended.
+    pub async fn set_note(&self, request: RequestId, note: &str) -> Result<(), Error> {
         self.set_note_numbered(request, note, 0).await
     }
 
@@ -193,35 +179,27 @@ impl Client {
         request: RequestId,
         note: &str,
         sequence: u64,
-    ) -> Result<(), RequestError> {
-        let (request_id, note) = (request.as_bytes().to_vec().into(), Note::new(note)?.to_string());
+    ) -> Result<(), Error> {
+        let (request_id, note) = (id_to_wire(request), Note::new(note)?.to_string());
         let request = pb::SetNoteRequest { request_id, note, sequence };
-        let call = self.ask(Purpose::Claim, |mut client| {
-            let request = request.clone();
-            async move { client.set_note(request).await }
-        });
+        let call =
+            self.ask(Purpose::Claim, request, |mut to, it| async move { to.set_note(it).await });
         call.await?;
         Ok(())
     }
 
     /// Reads one resource, linearizably.
-    ///
-    /// # Errors
-    /// [`RequestError`].
-    pub async fn get(&self, resource: &str) -> Result<ResourceStatus, RequestError> {
+    pub async fn get(&self, resource: &str) -> Result<ResourceStatus, Error> {
         Ok(self.get_with_revision(resource).await?.0)
     }
 
     pub(crate) async fn get_with_revision(
         &self,
         resource: &str,
-    ) -> Result<(ResourceStatus, Revision), Problem> {
+    ) -> Result<(ResourceStatus, Revision), Error> {
         let resource = ResourceName::new(resource)?;
         let request = pb::GetRequest { resource: resource.to_string() };
-        let call = self.ask(Purpose::Read, |mut client| {
-            let request = request.clone();
-            async move { client.get(request).await }
-        });
+        let call = self.ask(Purpose::Read, request, |mut to, it| async move { to.get(it).await });
         let pb::GetResponse { state, revision } = call.await?;
         let named =
             pb::ResourceState { resource: resource.to_string(), ..state.unwrap_or_default() };
@@ -230,34 +208,23 @@ impl Client {
 
     /// Lists the resources that have live claims and whose names start with `prefix`. Reads all
     /// pages: each is linearizable, but two can be from different moments.
-    ///
-    /// # Errors
-    /// [`RequestError`].
-    pub async fn list(&self, prefix: &str) -> Result<Listing, RequestError> {
+    pub async fn list(&self, prefix: &str) -> Result<Listing, Error> {
         let mut resources = Vec::new();
         let mut first_revision = None;
         let mut page_token = String::new();
         loop {
             let (prefix, token) = (prefix.to_owned(), page_token.clone());
             let request = pb::ListRequest { prefix, page_size: PAGE_SIZE, page_token: token };
-            let call = self.ask(Purpose::Read, |mut client| {
-                let request = request.clone();
-                async move { client.list(request).await }
-            });
+            let call =
+                self.ask(Purpose::Read, request, |mut to, it| async move { to.list(it).await });
             let page = call.await?;
             let revision = *first_revision.get_or_insert(Revision(page.revision));
             for state in page.resources {
                 resources.push(resource_status(state).map_err(unreadable)?);
             }
-            if page.next_page_token.is_empty() {
+            if !next_page(&mut page_token, page.next_page_token)? {
                 return Ok(Listing { resources, revision });
             }
-            // Without this check, a server that repeats a page would make this loop endless.
-            if page.next_page_token <= page_token {
-                let why = "the server repeated a page of the list".into();
-                return Err(Fault::OutcomeUnknown { why }.into());
-            }
-            page_token = page.next_page_token;
         }
     }
 
@@ -265,46 +232,22 @@ impl Client {
     ///
     /// # Errors
     /// [`Fault::OtherCluster`] if the endpoints belong to several clusters, or not to the
-    /// configured one. Or another [`RequestError`].
-    pub async fn cluster_id(&self) -> Result<ClusterId, RequestError> {
+    /// configured one.
+    pub async fn cluster_id(&self) -> Result<ClusterId, Error> {
         let call = self.call(Purpose::Read, |channel| async move {
             let answer = ClusterServiceClient::new(channel).status(pb::StatusRequest {}).await?;
-            let uninitialised = |_| Problem::from(Fault::NoLeader { leader_address: None });
-            Ok(tonic::Response::new(
-                ClusterId::new(&answer.get_ref().cluster_id).map_err(uninitialised)?,
-            ))
+            let uninitialised = |_| Fault::NoLeader { leader_address: None }.into();
+            ClusterId::new(&answer.get_ref().cluster_id).map_err(uninitialised)
         });
-        Ok(call.await?)
-    }
-
-    /// Asks one node, given as `host:port`, about itself and the leader. Does not retry or ask
-    /// other nodes.
-    ///
-    /// # Errors
-    /// [`RequestError::BadField`] if `endpoint` is not an address, or the fault if the node does
-    /// not answer within the request timeout.
-    pub async fn status(&self, endpoint: &str) -> Result<NodeStatus, RequestError> {
-        let address = config::endpoint("endpoint", endpoint, &*self.config().connector)?;
-        let CheckedConfig { connector, runtime, request_timeout, .. } = self.config();
-        let status = node_status(&**connector, &**runtime, &address, *request_timeout);
-        Ok(status.await?)
+        call.await
     }
 }
 
-const PAGE_SIZE: u32 = 1_000;
-
-fn renewed_item(result: pb::RenewResult) -> Result<Result<ClaimAnswer, Refusal>, RequestError> {
-    match result.result {
-        Some(pb::renew_result::Result::Claim(claim)) => {
-            Ok(Ok(answer_from_claim(&claim).map_err(unreadable)?))
-        }
-        Some(pb::renew_result::Result::Refused(failure)) => {
-            match Failure::from(failure).problem() {
-                Problem::Refusal(refusal) => Ok(Err(refusal)),
-                other => Err(other.into()),
-            }
-        }
-        None => Err(Fault::OutcomeUnknown { why: "an item has no result".into() }.into()),
+fn renewed_item(raw: pb::RenewResult) -> Result<Result<ClaimAnswer, Refusal>, Error> {
+    match renewed(raw).map_err(unreadable)? {
+        Ok(claim) => Ok(Ok(claim)),
+        Err(Problem::Refusal(refusal)) => Ok(Err(refusal)),
+        Err(other) => Err(other.into()),
     }
 }
 

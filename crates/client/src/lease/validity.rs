@@ -20,7 +20,9 @@
 use std::time::Duration;
 
 use leasehold_clock::Reading;
-use leasehold_types::{EndReason, GrantProof};
+use leasehold_types::GrantProof;
+
+use crate::error::LostReason;
 
 /// Largest error of a clock's rate, in parts of [`RATE_PARTS`]: 0.1 %.
 const RATE_ERROR: u128 = 1;
@@ -93,24 +95,6 @@ impl LeaseState {
     pub(crate) fn differs_in_kind(&self, other: &Self) -> bool {
         std::mem::discriminant(self) != std::mem::discriminant(other)
     }
-}
-
-/// Why a lease is lost.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
-pub enum LostReason {
-    /// No renewal succeeded before the validity ran out. The client also releases the lease in the
-    /// background, because the cluster may still have it.
-    #[error("no renewal was answered in time")]
-    BoundPassed,
-    /// The cluster reported that the lease has ended.
-    #[error("the cluster ended the lease: {0}")]
-    Ended(EndReason),
-    /// The cluster has no lease for this claim.
-    #[error("the cluster has no such lease")]
-    NotHolder,
-    /// This process released the lease or dropped its guard.
-    #[error("this process released the lease")]
-    Released,
 }
 
 /// Until when a claim is valid, when to renew it, and whether a renewal went unanswered.

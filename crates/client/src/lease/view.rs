@@ -15,7 +15,8 @@ use leasehold_types::GrantProof;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
-use crate::lease::validity::{LeaseState, LostReason, Moment, Validity};
+use crate::error::LostReason;
+use crate::lease::validity::{LeaseState, Moment, Validity};
 
 /// The client's view of one lease, shared by guard, fenced stores and background task.
 #[derive(Debug)]

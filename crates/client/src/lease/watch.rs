@@ -9,20 +9,15 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
-use leasehold_api::{Problem, kind_from_wire, pb::lease::v1 as pb, std_from_duration};
-use leasehold_types::{
-    BadField, Fault, FencingToken, Holder, LeaseKind, Note, ResourceName, Revision,
-};
+use leasehold_api::{kind_from_wire, pb::lease::v1 as pb, std_from_duration};
+use leasehold_types::{BadField, FencingToken, Holder, LeaseKind, Note, ResourceName, Revision};
 use tonic::Streaming;
 
-use crate::error::WatchError;
+use crate::config::CheckedConfig;
+use crate::error::{Error, outcome_unknown, unreadable};
 use crate::lease::client::Client;
-use crate::lease::wire::unreadable;
-use crate::transport::backoff::Backoff;
+use crate::transport::backoff::{Backoff, PAUSE_LONGEST};
 use crate::transport::identity::Purpose;
-
-const PAUSE_FIRST: Duration = Duration::from_millis(20);
-const PAUSE_LONGEST: Duration = Duration::from_secs(1);
 
 /// A change of a claim.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -84,7 +79,7 @@ pub enum WatchEventKind {
 /// retries without limit. It ends with an error if the cluster no longer keeps the next events, or
 /// if another cluster answers in its place, as after a restore.
 pub struct Watch {
-    events: Pin<Box<dyn Stream<Item = Result<WatchEvent, WatchError>> + Send>>,
+    events: Pin<Box<dyn Stream<Item = Result<WatchEvent, Error>> + Send>>,
     started_after: Revision,
 }
 
@@ -101,13 +96,13 @@ impl Watch {
     }
 
     /// The next event; `None` after an error ended the watch. Cancel safe.
-    pub async fn next(&mut self) -> Option<Result<WatchEvent, WatchError>> {
+    pub async fn next(&mut self) -> Option<Result<WatchEvent, Error>> {
         self.events.next().await
     }
 }
 
 impl Stream for Watch {
-    type Item = Result<WatchEvent, WatchError>;
+    type Item = Result<WatchEvent, Error>;
 
     fn poll_next(
         mut self: Pin<&mut Self>,
@@ -120,10 +115,7 @@ impl Stream for Watch {
 impl Client {
     /// Watches the claims on resources whose names start with `prefix`. Delivers the events after
     /// revision `after`, or from now on if it is `None`. Returns when a node has started the watch.
-    ///
-    /// # Errors
-    /// [`WatchError`].
-    pub async fn watch(&self, prefix: &str, after: Option<Revision>) -> Result<Watch, WatchError> {
+    pub async fn watch(&self, prefix: &str, after: Option<Revision>) -> Result<Watch, Error> {
         self.start_watch(prefix, false, after).await
     }
 
@@ -133,17 +125,9 @@ impl Client {
         prefix: &str,
         exact: bool,
         after: Option<Revision>,
-    ) -> Result<Watch, WatchError> {
-        let mut cursor = Cursor {
-            client: self.clone(),
-            prefix: prefix.to_owned(),
-            exact,
-            after,
-            messages: None,
-            events: Vec::new().into_iter(),
-            covered: None,
-        };
-        cursor.open().await?;
+    ) -> Result<Watch, Error> {
+        let request = pb::WatchRequest { prefix: prefix.to_owned(), exact, after_revision: None };
+        let cursor = Cursor::open(self, &request, after).await?;
         let started_after = cursor.after.unwrap_or_default();
         let events = futures_util::stream::unfold(Some(cursor), |cursor| async move {
             let mut cursor = cursor?;
@@ -156,20 +140,42 @@ impl Client {
     }
 }
 
+/// An open stream, and the position in it.
 struct Cursor {
     client: Client,
-    prefix: String,
-    exact: bool,
+    request: pb::WatchRequest,
     /// All events up to this revision were delivered.
     after: Option<Revision>,
-    messages: Option<Streaming<pb::WatchResponse>>,
+    messages: Streaming<pb::WatchResponse>,
     events: std::vec::IntoIter<pb::Event>,
     /// The value that `after` gets when all of `events` are delivered.
-    covered: Option<Revision>,
+    covered: Revision,
 }
 
 impl Cursor {
-    async fn next(&mut self) -> Result<WatchEvent, WatchError> {
+    /// Opens a stream of the events after the revision `after`.
+    async fn open(
+        client: &Client,
+        request: &pb::WatchRequest,
+        after: Option<Revision>,
+    ) -> Result<Self, Error> {
+        let after_revision = after.map(|revision| revision.0);
+        let request = pb::WatchRequest { after_revision, ..request.clone() };
+        // Waits for the first message too, because a node can accept the stream and then refuse the
+        // watch.
+        let call = client.ask(Purpose::Read, request.clone(), |mut to, it| async move {
+            let mut messages = to.watch(it).await?.into_inner();
+            Ok(tonic::Response::new((messages.message().await?, messages)))
+        });
+        let (first, messages) = call.await?;
+        let first = first.ok_or_else(closed)?;
+        let covered = Revision(first.revision);
+        let after = after.or(first.events.is_empty().then_some(covered));
+        let (client, events) = (client.clone(), first.events.into_iter());
+        Ok(Self { client, request, after, messages, events, covered })
+    }
+
+    async fn next(&mut self) -> Result<WatchEvent, Error> {
         loop {
             for raw in self.events.by_ref() {
                 let event = event(raw).map_err(unreadable)?;
@@ -178,87 +184,44 @@ impl Cursor {
                     return Ok(event);
                 }
             }
-            self.after = self.after.max(self.covered.take());
-            self.receive().await?;
+            self.after = self.after.max(Some(self.covered));
+            match self.messages.message().await {
+                Ok(Some(pb::WatchResponse { events, revision, .. })) => {
+                    (self.events, self.covered) = (events.into_iter(), Revision(revision));
+                }
+                Ok(None) => self.resume(closed()).await?,
+                Err(status) => self.resume(status.into()).await?,
+            }
         }
     }
 
-    /// Receives one message. If the stream has broken, opens a new one first.
-    async fn receive(&mut self) -> Result<(), WatchError> {
-        let mut backoff = Backoff::new(PAUSE_FIRST, PAUSE_LONGEST);
-        let mut is_reported = false;
-        loop {
-            let is_reconnecting = self.messages.is_none();
-            let outcome = match &mut self.messages {
-                Some(messages) => read(messages.next().await),
-                None => match self.open().await {
-                    Ok(()) => return Ok(()),
-                    Err(error) => Err(error),
-                },
-            };
-            match outcome {
-                Ok(message) => {
-                    self.take(message);
+    /// Replaces the stream that has ended with `error`. Waits for the end of an outage.
+    async fn resume(&mut self, mut error: Error) -> Result<(), Error> {
+        let CheckedConfig { runtime, random, .. } = self.client.config().clone();
+        let (mut backoff, mut is_logged) = (Backoff::up_to(PAUSE_LONGEST), false);
+        while error.is_outage() {
+            tracing::debug!(%error, "a watch lost its connection and connects again");
+            runtime.sleep(backoff.pause(&*random)).await;
+            error = match Self::open(&self.client, &self.request, self.after).await {
+                Ok(cursor) => {
+                    *self = cursor;
                     return Ok(());
                 }
-                Err(WatchError::Fault(fault)) if !matches!(fault, Fault::OtherCluster { .. }) => {
-                    tracing::debug!(%fault, "a watch lost its connection and connects again");
-                    if is_reconnecting && !std::mem::replace(&mut is_reported, true) {
-                        tracing::error!(%fault, "a watch reaches no node, so its last event may be outdated; it keeps trying");
-                    }
-                    self.messages = None;
-                    let pause = backoff.pause(&*self.client.config().random);
-                    self.client.config().runtime.sleep(pause).await;
-                }
-                Err(definite) => return Err(definite),
+                Err(error) => error,
+            };
+            if error.is_outage() && !std::mem::replace(&mut is_logged, true) {
+                tracing::error!(
+                    fault = %error,
+                    "a watch reaches no node, so its last event may be outdated; it keeps trying"
+                );
             }
         }
-    }
-
-    /// Opens a stream that continues after the last delivered event, and takes its first message.
-    async fn open(&mut self) -> Result<(), WatchError> {
-        let request = pb::WatchRequest {
-            prefix: self.prefix.clone(),
-            exact: self.exact,
-            after_revision: self.after.map(|revision| revision.0),
-        };
-        // Waits for the first message too, because a node can accept the stream and then refuse the
-        // watch.
-        let call = self.client.ask(Purpose::Read, |mut client| {
-            let request = request.clone();
-            async move {
-                let (metadata, mut messages, extensions) =
-                    client.watch(request).await?.into_parts();
-                let first = messages.next().await.transpose()?;
-                Ok(tonic::Response::from_parts(metadata, (messages, first), extensions))
-            }
-        });
-        let (messages, first) = call.await?;
-        let first = first.ok_or_else(|| Fault::OutcomeUnknown {
-            why: "the node closed the watch before its first message".into(),
-        })?;
-        self.messages = Some(messages);
-        self.take(first);
-        if self.after.is_none() {
-            self.after = self.covered.filter(|_| self.events.as_slice().is_empty());
-        }
-        Ok(())
-    }
-
-    fn take(&mut self, message: pb::WatchResponse) {
-        self.covered = Some(Revision(message.revision));
-        self.events = message.events.into_iter();
+        Err(error)
     }
 }
 
-fn read(
-    message: Option<Result<pb::WatchResponse, tonic::Status>>,
-) -> Result<pb::WatchResponse, WatchError> {
-    match message {
-        Some(Ok(message)) => Ok(message),
-        Some(Err(status)) => Err(Problem::from(&status).into()),
-        None => Err(Fault::OutcomeUnknown { why: "the node closed the watch".into() }.into()),
-    }
+fn closed() -> Error {
+    outcome_unknown("the node closed the watch").into()
 }
 
 fn event(raw: pb::Event) -> Result<WatchEvent, BadField> {

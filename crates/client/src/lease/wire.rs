@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::{
-    Failure, Problem, answer_from_claim, duration_from_ms, kind_to_wire, std_from_duration,
+    Failure, Problem, answer_from_claim, duration_from_ms, id_to_wire, kind_to_wire,
+    std_from_duration,
 };
-use leasehold_types::{Acquire, Address, BadField, ClusterId, Fault, NodeId, RequestId, Terms};
+use leasehold_types::{
+    Acquire, Address, BadField, ClaimAnswer, ClusterId, NodeId, RequestId, Terms,
+};
 
 use crate::lease::message::Reply;
 
@@ -16,24 +18,19 @@ use crate::lease::message::Reply;
 pub(crate) enum NodeMessage {
     Answered(u64, Reply),
     Pushed(RequestId),
-    Welcome(NodeStatus),
+    Welcome(Welcome),
 }
 
-/// What a node reports about itself and its cluster.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NodeStatus {
-    /// The cluster's id.
-    pub cluster_id: ClusterId,
-    /// The id of the node.
-    pub node_id: NodeId,
-    /// The id of the leader, if the node knows it.
-    pub leader_id: Option<NodeId>,
-    /// The address of the leader for clients, if the node knows it.
-    pub leader_address: Option<Address>,
+/// What a node reports about itself and its cluster. Addresses are those for clients.
+#[derive(Debug)]
+pub(crate) struct Welcome {
+    pub(crate) cluster_id: ClusterId,
+    pub(crate) node_id: NodeId,
+    pub(crate) leader_id: Option<NodeId>,
+    pub(crate) leader_address: Option<Address>,
     /// How long the cluster remembers the request id of a claim that has ended.
-    pub request_memory: Duration,
-    /// The addresses of all members for clients.
-    pub members: Vec<Address>,
+    pub(crate) request_memory: Duration,
+    pub(crate) members: Vec<Address>,
 }
 
 pub(crate) fn request(attempt: u64, command: Command) -> pb::SessionRequest {
@@ -42,7 +39,7 @@ pub(crate) fn request(attempt: u64, command: Command) -> pb::SessionRequest {
         Command::Acquire(acquire) => Wire::Acquire(acquire_to_wire(&acquire)),
         Command::Renew(requests) => Wire::Renew(pb::RenewRequest {
             tokens: Vec::new(),
-            request_ids: requests.iter().map(|request| id(*request)).collect(),
+            request_ids: requests.into_iter().map(id_to_wire).collect(),
         }),
         Command::Release { resource, token, work_stopped } => Wire::Release(pb::ReleaseRequest {
             resource: resource.to_string(),
@@ -50,7 +47,7 @@ pub(crate) fn request(attempt: u64, command: Command) -> pb::SessionRequest {
             work_stopped,
         }),
         Command::Cancel { request, work_stopped } => {
-            Wire::Cancel(pb::CancelRequest { request_id: id(request), work_stopped })
+            Wire::Cancel(pb::CancelRequest { request_id: id_to_wire(request), work_stopped })
         }
     };
     pb::SessionRequest { attempt, command: Some(command) }
@@ -62,7 +59,7 @@ fn acquire_to_wire(acquire: &Acquire) -> pb::AcquireRequest {
     pb::AcquireRequest {
         resource: acquire.resource.to_string(),
         holder: acquire.holder.to_string(),
-        request_id: id(acquire.request),
+        request_id: id_to_wire(acquire.request),
         ttl: Some(duration_from_ms(acquire.ttl.as_ms())),
         wait: (!acquire.wait.is_none()).then(|| duration_from_ms(acquire.wait.as_ms())),
         kind,
@@ -70,10 +67,6 @@ fn acquire_to_wire(acquire: &Acquire) -> pb::AcquireRequest {
         lock_delay: (!lock_delay.is_none()).then(|| duration_from_ms(lock_delay.as_ms())),
         note: note.as_str().to_owned(),
     }
-}
-
-fn id(request: RequestId) -> Bytes {
-    Bytes::copy_from_slice(request.as_bytes())
 }
 
 /// Converts a protobuf message that a node sent.
@@ -113,9 +106,7 @@ pub(crate) fn node_message(response: pb::SessionResponse) -> Result<NodeMessage,
     Ok(NodeMessage::Answered(response.attempt, answer))
 }
 
-fn renewed(
-    raw: pb::RenewResult,
-) -> Result<Result<leasehold_types::ClaimAnswer, Problem>, BadField> {
+pub(crate) fn renewed(raw: pb::RenewResult) -> Result<Result<ClaimAnswer, Problem>, BadField> {
     match raw.result {
         Some(pb::renew_result::Result::Claim(claim)) => Ok(Ok(answer_from_claim(&claim)?)),
         Some(pb::renew_result::Result::Refused(raw)) => Ok(Err(Failure::from(raw).problem())),
@@ -123,32 +114,16 @@ fn renewed(
     }
 }
 
-fn welcome(raw: pb::SessionWelcome) -> Result<NodeStatus, BadField> {
-    let pb::SessionWelcome {
-        cluster_id,
-        node_id,
-        leader_id,
-        leader_address,
-        request_memory,
-        member_addresses,
-    } = raw;
-    let memory = request_memory
-        .ok_or_else(|| BadField::new("request_memory", "nothing", "a duration"))
-        .and_then(|raw| std_from_duration("request_memory", &raw))?;
-    Ok(NodeStatus {
-        cluster_id: ClusterId::new(&cluster_id)?,
-        node_id: NodeId(node_id),
-        leader_id: (leader_id != 0).then_some(NodeId(leader_id)),
-        leader_address: Address::new("leader_address", &leader_address).ok(),
-        request_memory: memory,
-        members: member_addresses
-            .iter()
-            .filter_map(|address| Address::new("member_addresses", address).ok())
-            .collect(),
+fn welcome(raw: pb::SessionWelcome) -> Result<Welcome, BadField> {
+    let no_memory = || BadField::new("request_memory", "nothing", "a duration");
+    let request_memory = raw.request_memory.ok_or_else(no_memory)?;
+    let address = |text: &String| Address::new("address", text).ok();
+    Ok(Welcome {
+        request_memory: std_from_duration("request_memory", &request_memory)?,
+        cluster_id: ClusterId::new(&raw.cluster_id)?,
+        node_id: NodeId(raw.node_id),
+        leader_id: (raw.leader_id != 0).then_some(NodeId(raw.leader_id)),
+        leader_address: address(&raw.leader_address),
+        members: raw.member_addresses.iter().filter_map(address).collect(),
     })
-}
-
-/// The fault for an invalid answer, which no Leasehold server sends.
-pub(crate) fn unreadable(bad: BadField) -> Fault {
-    Fault::OutcomeUnknown { why: format!("the answer is not valid: {bad}") }
 }

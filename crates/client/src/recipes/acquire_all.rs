@@ -8,14 +8,13 @@ use std::future::IntoFuture;
 use std::ops::Deref;
 
 use futures_util::future::{BoxFuture, join_all, select_all};
-use leasehold_types::{BadField, Fault, Refusal, ResourceName, WaitLimit};
+use leasehold_types::{BadField, Refusal, ResourceName, WaitLimit};
 use tokio::time::Instant;
 
-use crate::error::AcquireError;
+use crate::error::{Error, LostReason};
 use crate::lease::acquire::AcquireBuilder;
 use crate::lease::client::Client;
 use crate::lease::guard::LeaseGuard;
-use crate::lease::validity::LostReason;
 
 impl Client {
     /// Requests leases on all `resources`. The wait limit counts for all of them together. If one
@@ -60,7 +59,7 @@ impl LeaseSet {
     ///
     /// # Errors
     /// The first fault. The other leases are still released.
-    pub async fn release(self) -> Result<(), Fault> {
+    pub async fn release(self) -> Result<(), Error> {
         let answers = join_all(self.0.into_iter().map(LeaseGuard::release)).await;
         answers.into_iter().try_for_each(|answer| answer.map(drop))
     }
@@ -91,7 +90,7 @@ impl Drop for UnusedLeases {
 }
 
 impl AcquireBuilder<BTreeSet<String>> {
-    async fn claim_all(self) -> Result<LeaseSet, AcquireError> {
+    async fn claim_all(self) -> Result<LeaseSet, Error> {
         if self.target.is_empty() {
             return Err(BadField::new("resources", "none", "at least one").into());
         }
@@ -117,11 +116,7 @@ impl AcquireBuilder<BTreeSet<String>> {
         }
     }
 
-    async fn claim_each(
-        &self,
-        deadline: Instant,
-        leases: &mut UnusedLeases,
-    ) -> Result<(), AcquireError> {
+    async fn claim_each(&self, deadline: Instant, leases: &mut UnusedLeases) -> Result<(), Error> {
         for name in &self.target {
             let wait = deadline.saturating_duration_since(self.client.config().runtime.now());
             leases.0.push(self.claim(name, wait).await?);
@@ -131,7 +126,7 @@ impl AcquireBuilder<BTreeSet<String>> {
 }
 
 impl IntoFuture for AcquireBuilder<BTreeSet<String>> {
-    type Output = Result<LeaseSet, AcquireError>;
+    type Output = Result<LeaseSet, Error>;
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {

@@ -6,9 +6,9 @@ use std::ops::Deref;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use leasehold_types::{Fault, FencingToken, Holder, LeaseKind, Note, Refusal, Standing, WaitLimit};
+use leasehold_types::{FencingToken, Holder, LeaseKind, Note, Refusal, Standing, WaitLimit};
 
-use crate::error::{AcquireError, WatchError};
+use crate::error::Error;
 use crate::lease::acquire::AcquireBuilder;
 use crate::lease::client::Client;
 use crate::lease::guard::LeaseGuard;
@@ -62,7 +62,7 @@ impl Campaign {
 }
 
 impl IntoFuture for Campaign {
-    type Output = Result<Leadership, AcquireError>;
+    type Output = Result<Leadership, Error>;
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
@@ -70,14 +70,10 @@ impl IntoFuture for Campaign {
         Box::pin(async move {
             loop {
                 match self.0.claim(&self.0.target, wait).await {
-                    Err(AcquireError::Refused(Refusal::WaitOver | Refusal::GracePeriod { .. })) => {
-                    }
-                    Err(error @ AcquireError::Fault(Fault::OtherCluster { .. })) => {
-                        return Err(error);
-                    }
+                    Err(Error::Refused(Refusal::WaitOver | Refusal::GracePeriod { .. })) => {}
                     // The wait has ended during an outage.
-                    Err(AcquireError::Fault(_))
-                        if !self.0.client.session().requests.is_closed() => {}
+                    Err(error)
+                        if error.is_outage() && !self.0.client.session().requests.is_closed() => {}
                     answer => return answer.map(Leadership),
                 }
             }
@@ -92,10 +88,8 @@ pub struct Leadership(LeaseGuard);
 
 impl Leadership {
     /// Lets the next candidate lead. See [`LeaseGuard::release`].
-    ///
-    /// # Errors
-    /// As for `release`.
-    pub async fn resign(self) -> Result<bool, Fault> {
+
+    pub async fn resign(self) -> Result<bool, Error> {
         self.0.release().await
     }
 }
@@ -141,20 +135,18 @@ impl Observer {
     /// # Errors
     /// If the name is not valid, or this client may not inspect it. Only the first result can be a
     /// fault: afterwards the observer retries without limit. The exception is
-    /// [`Fault::OtherCluster`]: another cluster answers in place of the own one, and the client may
+    /// `OTHER_CLUSTER`: another cluster answers in place of the own one, and the client may
     /// not follow it. The last leader is then out of date.
-    pub async fn next(&mut self) -> Result<Option<Leader>, WatchError> {
+    pub async fn next(&mut self) -> Result<Option<Leader>, Error> {
         loop {
             match self.next_state().await {
                 Ok(leader) if self.reported.as_ref() == Some(&leader) => {}
                 Ok(leader) => return Ok(self.reported.insert(leader).clone()),
                 Err(error) => {
                     self.watch = None;
-                    match error {
-                        WatchError::Refused(_) => {}
-                        WatchError::Fault(Fault::OtherCluster { .. }) => return Err(error),
-                        WatchError::Fault(_) if self.reported.is_some() => {}
-                        _ => return Err(error),
+                    let is_retried = error.is_outage() && self.reported.is_some();
+                    if !is_retried && !matches!(error, Error::Watch(_)) {
+                        return Err(error);
                     }
                     tracing::debug!(%error, "an observer reads the election anew");
                     self.client.config().runtime.sleep(PAUSE).await;
@@ -163,7 +155,7 @@ impl Observer {
         }
     }
 
-    async fn next_state(&mut self) -> Result<Option<Leader>, WatchError> {
+    async fn next_state(&mut self) -> Result<Option<Leader>, Error> {
         while let Some(watch) = &mut self.watch
             && let Some(event) = watch.next().await
         {

@@ -1,18 +1,13 @@
 //! Writes to a store under a lease. The store refuses them once it has seen the token of a newer
 //! lease.
 //!
-//! The store accepts a write only if its (token, sequence) is above the resource's mark, which is
-//! the highest pair that the store has seen. This module assigns the sequence numbers. Each lease
-//! has one writer task per store, which sends one write at a time. The task repeats a write under
-//! the same number until the outcome is known, and only then numbers the next write. So a delayed
-//! copy is never above the mark, and is not applied again.
+//! The store accepts a write only if its (token, sequence) is above the resource's high-water mark.
+//! This module assigns the sequence numbers. Each lease has one writer task per store. The task
+//! numbers all writes that are waiting, and sends them as one pipelined batch. It numbers the next
+//! batch only when it has settled or given up this one. So a retry never meets a later write of its
+//! own lease, unless that was in the same batch.
 //!
-//! Writes are not pipelined, because the store remembers only the last answer for each resource. If
-//! the connection broke after two writes were applied, the first answer would be lost for good. So
-//! each write takes a full round trip. To save round trips, put several changes into one
-//! [`FencedStore::write`].
-//!
-//! The writer also checks the lease before each write, but only to fail early: the process can be
+//! The writer also checks the lease before each batch, but only to fail early: the process can be
 //! paused right after the check.
 
 use std::sync::Arc;
@@ -21,19 +16,23 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use leasehold_api::pb::store::v1 as pb;
-use leasehold_api::proof_to_wire;
-use leasehold_types::{Address, BadField, CheckedWrite, Fault, FencingToken, LeaseKind};
+
+use leasehold_types::{Address, BadField, CheckedMutation, CheckedWrite, FencingToken, LeaseKind};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::error::StoreError;
-use crate::lease::guard::{HeldLease, LeaseGuard};
-use crate::lease::validity::{LeaseState, LostReason};
+use crate::error::{Error, LostReason, shut_down};
+use crate::lease::guard::LeaseGuard;
+use crate::lease::held::{HeldLease, QueuedWrite};
+use crate::lease::validity::LeaseState;
 use crate::lease::view::SharedView;
-use crate::lease::writers::Job;
-use crate::store::client::{Entry, Mutation, StoreClient, WriteResult, cluster_id_to_wire};
+use crate::store::client::{StoreClient, write_request};
+use crate::store::types::{Entry, Mutation, WriteResult};
+use crate::transport::write_stream::WriteAnswer;
 
-/// Capacity of a writer's queue. When the queue is full, callers wait.
-const QUEUE_MAX: usize = 64;
+/// Capacity of a writer's queue, and the largest batch. A store reads no more writes ahead.
+const QUEUE_MAX: usize = 256;
+/// A batch takes no further write from this size on, because all its writes share one timeout.
+const BATCH_BYTES: usize = 256 << 10;
 
 /// Reads and writes a store under one lease. All clones share one queue of writes.
 ///
@@ -43,7 +42,7 @@ const QUEUE_MAX: usize = 64;
 pub struct FencedStore {
     store: StoreClient,
     lease: Arc<HeldLease>,
-    writer: mpsc::Sender<Job>,
+    writer: mpsc::Sender<QueuedWrite>,
 }
 
 impl StoreClient {
@@ -51,70 +50,56 @@ impl StoreClient {
     /// number and the cluster id to each request. Writes keep their order, even if the same lease
     /// has several handles. Call this method inside a tokio runtime.
     pub fn fenced(&self, guard: &LeaseGuard) -> FencedStore {
-        FencedStore::new(self.clone(), Arc::clone(guard.lease()))
+        let lease = Arc::clone(guard.lease());
+        let store = self.clone().with_cluster(lease.cluster_id.clone());
+        FencedStore { writer: writer(&store, &lease), store, lease }
     }
 }
 
 impl FencedStore {
-    pub(crate) fn new(store: StoreClient, lease: Arc<HeldLease>) -> Self {
-        let writer = writer(&store, &lease);
-        Self { store, lease, writer }
-    }
-
     /// The fencing token that is sent with each write and read.
     pub fn token(&self) -> FencingToken {
         self.lease.token
     }
 
     /// Sets a value. See [`write`](Self::write).
-    ///
-    /// # Errors
-    /// [`StoreError`].
-    pub async fn put(&self, key: &str, value: impl Into<Bytes>) -> Result<WriteResult, StoreError> {
+    pub async fn put(&self, key: &str, value: impl Into<Bytes>) -> Result<WriteResult, Error> {
         self.write(vec![Mutation::put(key, value)]).await
     }
 
     /// Removes a key. See [`write`](Self::write).
-    ///
-    /// # Errors
-    /// [`StoreError`].
-    pub async fn delete(&self, key: &str) -> Result<WriteResult, StoreError> {
+    pub async fn delete(&self, key: &str) -> Result<WriteResult, Error> {
         self.write(vec![Mutation::delete(key)]).await
     }
 
     /// Adds bytes to the end of a value. If the request is repeated, the bytes are still added only
     /// once. See [`write`](Self::write).
-    ///
-    /// # Errors
-    /// [`StoreError`].
-    pub async fn append(
-        &self,
-        key: &str,
-        value: impl Into<Bytes>,
-    ) -> Result<WriteResult, StoreError> {
+    pub async fn append(&self, key: &str, value: impl Into<Bytes>) -> Result<WriteResult, Error> {
         self.write(vec![Mutation::append(key, value)]).await
     }
 
     /// Applies mutations atomically, after all earlier writes of this lease to this store. An empty
     /// list changes no data, but makes the store refuse smaller tokens from now on.
     ///
+    /// Concurrent writes are pipelined. If the connection breaks under several of them, the outcome
+    /// of all but the last can stay unknown. Await each write to avoid that.
+    ///
     /// If the future is dropped, the write may or may not be applied, but never after a later
     /// write.
     ///
     /// # Errors
-    /// * [`StoreError::Lost`] and [`StoreError::BadField`]: the write was not applied.
-    /// * [`StoreError::StaleToken`]: the store has seen the token of a newer lease.
-    /// * [`StoreError::Fault`]: the outcome is unknown. After the store has accepted a later write,
+    /// * [`Error::Lost`] and [`Error::BadField`]: the write was not applied.
+    /// * [`Error::Store`]: the store has refused it, for example because it has seen the token of a
+    ///   newer lease.
+    /// * [`Error::Fault`]: the outcome is unknown. After the store has accepted a later write,
     ///   this one cannot be applied any more.
-    pub async fn write(&self, mutations: Vec<Mutation>) -> Result<WriteResult, StoreError> {
-        let mutations: Vec<_> = mutations.into_iter().map(pb::Mutation::from).collect();
+    pub async fn write(&self, mutations: Vec<Mutation>) -> Result<WriteResult, Error> {
         // Checked before the write is queued, so that an invalid write does not use up a sequence
         // number.
-        self.lease.checked_write(mutations.clone(), 1)?;
+        let (request, bytes) = self.checked_write(mutations)?;
         let (reply, answer) = oneshot::channel();
-        let stopped = || Fault::OutcomeUnknown { why: "the client's runtime was shut down".into() };
-        self.writer.send(Job { mutations, reply }).await.map_err(|_| stopped())?;
-        answer.await.unwrap_or_else(|_| Err(stopped().into()))
+        self.writer.send(QueuedWrite { request, bytes, reply }).await.map_err(|_| shut_down())?;
+        Ok(answer.await.map_err(|_| shut_down())??.into())
     }
 
     /// Does `work`, unless the store has recorded this `run` as done. Returns `None` in that case.
@@ -126,8 +111,8 @@ impl FencedStore {
     /// [check](LeaseGuard::check) the lease.
     ///
     /// # Errors
-    /// The error of `work`, or a [`StoreError`].
-    pub async fn once<T, E: From<StoreError>>(
+    /// The error of `work`, or a [`Error`].
+    pub async fn once<T, E: From<Error>>(
         &self,
         run: &str,
         work: impl Future<Output = Result<T, E>>,
@@ -135,16 +120,15 @@ impl FencedStore {
         let key = format!("once/{run}");
         // The record has no sequence, because child processes of the work may have used any.
         // Repeating it does no harm.
-        let record = self.lease.checked_write(vec![Mutation::put(&key, "done").into()], 0)?;
+        let (record, _) = self.checked_write(vec![Mutation::put(&key, "done")])?;
         if self.get(&key).await?.is_some() {
             return Ok(None);
         }
-        self.lease.check().map_err(StoreError::Lost)?;
+        self.lease.check().map_err(Error::Lost)?;
         let result = work.await?;
         // Also after a loss of the lease, because the store accepts the record until the next
         // holder has looked for it.
-        let proof = self.lease.view.proof().map(proof_to_wire).unwrap_or_default();
-        self.store.write_while(pb::WriteRequest { proof, ..record }, |_| true).await?;
+        self.proving_store().write_all(vec![record], |_| true).await.remove(0)?;
         Ok(Some(result))
     }
 
@@ -154,74 +138,47 @@ impl FencedStore {
 
     /// Reads one key. The store first raises the resource's mark to the token of this lease. So no
     /// earlier holder can change the value after the read, which makes read-modify-write safe.
-    ///
-    /// # Errors
-    /// [`StoreError`].
-    pub async fn get(&self, key: &str) -> Result<Option<Entry>, StoreError> {
-        let token = self.lease.check().map_err(StoreError::Lost)?;
-        let (resource, cluster_id) =
-            (self.lease.fenced_as.as_str(), self.lease.cluster_id.as_ref());
-        Ok(self.proving_store().get_as(resource, key, Some(token), cluster_id).await?.entry)
+    pub async fn get(&self, key: &str) -> Result<Option<Entry>, Error> {
+        let token = self.lease.check().map_err(Error::Lost)?;
+        Ok(self.proving_store().get(self.lease.fenced_as.as_str(), key, Some(token)).await?.entry)
     }
 
     /// Reads all keys that start with `prefix`. The store first raises the mark, as in
     /// [`get`](Self::get).
-    ///
-    /// # Errors
-    /// [`StoreError`].
-    pub async fn list(&self, prefix: &str) -> Result<Vec<Entry>, StoreError> {
-        let token = self.lease.check().map_err(StoreError::Lost)?;
-        let (resource, cluster_id) =
-            (self.lease.fenced_as.as_str(), self.lease.cluster_id.as_ref());
-        self.proving_store().list_as(resource, prefix, Some(token), cluster_id).await
+    pub async fn list(&self, prefix: &str) -> Result<Vec<Entry>, Error> {
+        let token = self.lease.check().map_err(Error::Lost)?;
+        self.proving_store().list(self.lease.fenced_as.as_str(), prefix, Some(token)).await
     }
-}
 
-impl HeldLease {
-    fn checked_write(
-        &self,
-        mutations: Vec<pb::Mutation>,
-        sequence: u64,
-    ) -> Result<pb::WriteRequest, StoreError> {
-        if self.kind == LeaseKind::Shared {
+    /// A valid write without a sequence, and the size of its keys and values.
+    fn checked_write(&self, mutations: Vec<Mutation>) -> Result<(pb::WriteRequest, usize), Error> {
+        if self.lease.kind == LeaseKind::Shared {
             let allowed = "an exclusive lease or a slot, because a shared lease allows only reads";
             return Err(BadField::new("lease", "a shared lease", allowed).into());
         }
-        let request = self.write_request(mutations, sequence);
-        CheckedWrite::try_from(request.clone())?;
-        Ok(request)
-    }
-
-    fn write_request(&self, mutations: Vec<pb::Mutation>, sequence: u64) -> pb::WriteRequest {
-        pb::WriteRequest {
-            resource: self.fenced_as.to_string(),
-            token: self.token.get(),
-            sequence,
-            mutations,
-            cluster_id: cluster_id_to_wire(self.cluster_id.as_ref()),
-            proof: Bytes::new(),
-            database_id: 0,
-        }
+        let request = write_request(self.lease.fenced_as.as_str(), self.lease.token, 0, mutations);
+        let checked = CheckedWrite::try_from(request.clone())?;
+        Ok((request, checked.mutations.iter().map(CheckedMutation::bytes).sum()))
     }
 }
 
 /// The queue of the lease's writer for this store. Starts the writer if necessary.
-fn writer(store: &StoreClient, lease: &HeldLease) -> mpsc::Sender<Job> {
-    let mut open = lease.writers.open.lock();
-    let is_same = |known: &[Address]| known.iter().any(|one| store.addresses().contains(one));
-    if let Some((_, writer)) = open.iter().find(|(addresses, _)| is_same(addresses)) {
+fn writer(store: &StoreClient, lease: &HeldLease) -> mpsc::Sender<QueuedWrite> {
+    let (mut open, addresses) = (lease.writers.open.lock(), &store.retrier().config.endpoints);
+    let is_same = |known: &[Address]| known.iter().any(|one| addresses.contains(one));
+    if let Some((_, writer)) = open.iter().find(|(known, _)| is_same(known)) {
         return writer.clone();
     }
-    let (sender, jobs) = mpsc::channel(QUEUE_MAX);
+    let (sender, queue) = mpsc::channel(QUEUE_MAX);
     let writer = Writer {
         store: store.clone(),
         view: Arc::clone(&lease.view),
-        template: lease.write_request(Vec::new(), 0),
+
         sequences: Arc::clone(&lease.writers.sequences),
-        jobs,
+        queue,
     };
     lease.runtime.spawn(writer.run().boxed());
-    open.push((store.addresses().to_vec(), sender.clone()));
+    open.push((addresses.clone(), sender.clone()));
     sender
 }
 
@@ -231,39 +188,52 @@ fn writer(store: &StoreClient, lease: &HeldLease) -> mpsc::Sender<Job> {
 struct Writer {
     store: StoreClient,
     view: Arc<SharedView>,
-    template: pb::WriteRequest,
+
     sequences: Arc<AtomicU64>,
-    jobs: mpsc::Receiver<Job>,
+    queue: mpsc::Receiver<QueuedWrite>,
 }
 
 impl Writer {
     async fn run(mut self) {
-        while let Some(Job { mutations, reply }) = self.jobs.recv().await {
-            // The caller has stopped waiting, and the write was not sent yet: skip it.
-            if reply.is_closed() {
-                continue;
+        while let Some(first) = self.queue.recv().await {
+            let (mut bytes, mut batch) = (first.bytes, vec![first]);
+            while bytes < BATCH_BYTES
+                && batch.len() < QUEUE_MAX
+                && let Ok(next) = self.queue.try_recv()
+            {
+                bytes += next.bytes;
+                batch.push(next);
             }
-            let outcome = self.write(mutations).await;
-            let _ = reply.send(outcome);
+            // A write whose future was dropped is skipped, because it was not sent yet.
+            let awaited = batch.into_iter().filter(|write| !write.reply.is_closed());
+            let (requests, replies): (_, Vec<_>) = awaited.map(|it| (it.request, it.reply)).unzip();
+            if !replies.is_empty() {
+                for (reply, answer) in replies.into_iter().zip(self.write(requests).await) {
+                    // Fails only if the future of the write was dropped.
+                    let _ = reply.send(answer);
+                }
+            }
         }
     }
 
-    async fn write(&self, mutations: Vec<pb::Mutation>) -> Result<WriteResult, StoreError> {
+    async fn write(&self, mut requests: Vec<pb::WriteRequest>) -> Vec<WriteAnswer> {
         if let Some(reason) = self.lost() {
-            return Err(StoreError::Lost(reason));
+            return vec![Err(Error::Lost(reason)); requests.len()];
         }
-        // Relaxed ordering is enough, because numbers must increase only within one store, and each
-        // store has one writer task.
-        let sequence = self.sequences.fetch_add(1, Ordering::Relaxed) + 1;
-        let proof = self.view.proof().map(proof_to_wire).unwrap_or_default();
-        let request = pb::WriteRequest { sequence, mutations, proof, ..self.template.clone() };
-        let outcome = self.store.write_while(request, |_| self.lost().is_none()).await;
-        match (outcome, self.lost()) {
-            (Err(StoreError::Fault(fault)), Some(reason)) if fault.surely_not_applied() => {
-                Err(StoreError::Lost(reason))
+        for request in &mut requests {
+            // Relaxed ordering is enough, because numbers must increase only within one store, and
+            // each store has one writer task.
+            request.sequence = self.sequences.fetch_add(1, Ordering::Relaxed) + 1;
+        }
+        let store = self.store.with_proof(self.view.proof());
+        let answers = store.write_all(requests, |_| self.lost().is_none()).await;
+        let explain = |answer| match answer {
+            Err(Error::Fault(fault)) if fault.surely_not_applied() => {
+                Err(self.lost().map_or(fault.into(), Error::Lost))
             }
-            (outcome, _) => outcome,
-        }
+            answer => answer,
+        };
+        answers.into_iter().map(explain).collect()
     }
 
     fn lost(&self) -> Option<LostReason> {

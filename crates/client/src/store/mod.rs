@@ -1,4 +1,6 @@
 //! The client of the fenced store.
 
+mod batch;
 pub(crate) mod client;
 pub(crate) mod fenced;
+pub(crate) mod types;

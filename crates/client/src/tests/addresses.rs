@@ -15,7 +15,7 @@ use tonic::transport::Endpoint;
 use super::support::fake_lease::{CLUSTER_ID, FakeCluster};
 use super::support::fake_store::FakeStore;
 use super::support::{ManualClock, ms, within};
-use crate::{Client, ClientConfig, StoreClient, StoreConfig, StoreError};
+use crate::{Client, ClientConfig, Error, StoreClient, StoreConfig};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(200);
 const TTL: Duration = Duration::from_secs(9);
@@ -136,5 +136,5 @@ async fn two_databases_behind_one_name_are_an_error_even_if_they_are_slow() {
     let store = StoreClient::with(StoreConfig { endpoints, connector: name, ..Default::default() });
     let written =
         within(store.unwrap().write_with("r", FencingToken::new(5).unwrap(), 1, vec![])).await;
-    assert_eq!(written, Err(StoreError::Refused(StoreRefusal::WrongDatabase)));
+    assert_eq!(written, Err(Error::Store(StoreRefusal::WrongDatabase)));
 }

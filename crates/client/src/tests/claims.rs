@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::lease::claim::{ClaimEvent, GAP_MIN, Settings};
 use crate::lease::claims::{ClaimKey, Claims};
 use crate::lease::message::{Command, Reply};
-use crate::{AcquireError, LostReason};
+use crate::{Error, LostReason};
 use leasehold_api::Problem;
 use leasehold_clock::Reading;
 use leasehold_types::{
@@ -216,7 +216,7 @@ fn a_claim_that_may_wait_also_waits_until_a_new_cluster_grants() {
     let mut desk = Desk::asking(0);
     let (attempt, _) = desk.one_at(0);
     let refused = desk.answer(attempt, failed(closed.clone()));
-    assert_eq!(refused[0], ClaimEvent::Failed(AcquireError::Refused(closed)));
+    assert_eq!(refused[0], ClaimEvent::Failed(Error::Refused(closed)));
 }
 
 #[test]
@@ -409,7 +409,7 @@ fn a_taken_resource_is_a_definite_no_at_once_when_only_one_attempt_was_made() {
     let mut desk = Desk::asking(0);
     let (attempt, _) = desk.one_at(0);
     let changes = desk.answer(attempt, failed(refused_held()));
-    let no = AcquireError::Refused(refused_held());
+    let no = Error::Refused(refused_held());
     assert_eq!(changes, [ClaimEvent::Failed(no), ClaimEvent::Over(Ok(false))]);
 }
 
@@ -422,7 +422,7 @@ fn story_5_a_no_is_said_only_after_a_cancel_when_another_attempt_may_still_wake_
     let (cancel, command) = desk.one_at(1_010);
     assert_eq!(command, Command::Cancel { request: id_of(&first), work_stopped: true });
     let changes = desk.answer(cancel, Reply::Cancelled { was_live: false });
-    let no = AcquireError::Refused(refused_held());
+    let no = Error::Refused(refused_held());
     assert_eq!(changes, [ClaimEvent::Failed(no), ClaimEvent::Over(Ok(false))]);
 }
 
@@ -523,7 +523,7 @@ fn a_wait_that_is_over_is_a_definite_no() {
     let (asked_at, (attempt, _)) = desk.next_message();
     assert!((2_000..=2_100).contains(&asked_at), "it asks when its wait should be over");
     let over = not_renewed(Refusal::Ended { why: EndReason::WaitOver });
-    let no = AcquireError::Refused(Refusal::WaitOver);
+    let no = Error::Refused(Refusal::WaitOver);
     assert_eq!(desk.answer(attempt, over), [ClaimEvent::Failed(no), ClaimEvent::Over(Ok(false))]);
 }
 
@@ -536,7 +536,7 @@ fn no_answer_at_all_is_a_fault_and_never_a_no() {
         desk.at(ms);
         for change in desk.changes() {
             match change {
-                ClaimEvent::Failed(AcquireError::Fault(fault)) => {
+                ClaimEvent::Failed(Error::Fault(fault)) => {
                     assert!(!fault.surely_not_applied());
                     failed_at = Some(ms);
                 }

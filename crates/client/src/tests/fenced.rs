@@ -4,12 +4,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt};
 
 use super::support::fake_lease::{CLUSTER_ID, FakeCluster};
 use super::support::fake_store::{FakeStore, Fate};
 use super::support::{ManualClock, client, ms, until, within};
-use crate::{LeaseGuard, LostReason, Mutation, StoreClient, StoreConfig, StoreError};
+use crate::{Error, LeaseGuard, LostReason, Mutation, StoreClient, StoreConfig};
 use leasehold_types::{FencingToken, StoreRefusal};
 
 const TTL: Duration = Duration::from_secs(9);
@@ -86,6 +87,41 @@ async fn writes_of_all_handles_of_one_lease_share_one_order() {
 }
 
 #[tokio::test]
+async fn concurrent_writes_are_sent_without_waiting_for_answers() {
+    let Scene { store, client, guard, .. } = scene().await;
+    let fenced = client.fenced(&guard);
+    store.meets([Fate::AnsweredWithNext; 2]);
+    let answers = within(join_all(["a", "b", "c"].map(|it| fenced.append("k", it)))).await;
+    let sequences: Vec<_> = answers.into_iter().map(|it| it.unwrap().mark.sequence).collect();
+    assert_eq!((sequences, store.value()), (vec![1, 2, 3], "abc".into()));
+    assert_eq!(store.sequences()[..3], [1, 2, 3]);
+}
+
+#[tokio::test]
+async fn writes_whose_answers_are_lost_with_their_stream_are_not_reported_as_refused() {
+    let Scene { store, client, guard, .. } = scene().await;
+    let fenced = client.fenced(&guard);
+    store.meets([Fate::AnsweredWithNext, Fate::AppliedThenStreamBreaks]);
+    let answers = within(join_all(["a", "b", "c"].map(|it| fenced.append("k", it)))).await;
+    assert!(matches!(&answers[0], Err(Error::Fault(fault)) if !fault.surely_not_applied()));
+    assert!(answers[1].is_ok() && answers[2].is_ok(), "{answers:?}");
+    assert_eq!(store.value(), "abc");
+}
+
+#[tokio::test]
+async fn a_replaced_bearer_token_is_presented_on_a_new_stream() {
+    let Scene { store, client, guard, .. } = scene().await;
+    let fenced = client.fenced(&guard);
+    within(fenced.append("k", "a")).await.unwrap();
+    store.meets([Fate::NotAuthenticated]);
+    within(fenced.append("k", "b")).await.unwrap();
+    assert!(store.streams() > 1);
+    store.meets([Fate::NotAuthenticated; 2]);
+    assert!(matches!(within(fenced.append("k", "c")).await, Err(Error::Denied(_))));
+    assert_eq!(store.value(), "ab");
+}
+
+#[tokio::test]
 async fn story_8_a_dropped_write_is_settled_before_the_next_one_gets_a_number() {
     let Scene { store, client, guard, .. } = scene().await;
     let fenced = client.fenced(&guard);
@@ -101,7 +137,7 @@ async fn story_8_a_dropped_write_is_settled_before_the_next_one_gets_a_number() 
     // A late duplicate of the first attempt.
     let token = FencingToken::new(1).unwrap();
     let late = client.write_with("r", token, 1, vec![Mutation::append("k", "a")]).await;
-    let stale = matches!(late, Err(StoreError::Refused(StoreRefusal::StaleSequence { .. })));
+    let stale = matches!(late, Err(Error::Store(StoreRefusal::StaleSequence { .. })));
     assert!(stale, "{late:?}");
     assert_eq!(store.value(), "ab");
 }
@@ -111,7 +147,8 @@ async fn a_stale_token_is_an_error_of_its_own_with_the_mark() {
     let Scene { store, client, guard, .. } = scene().await;
     let fenced = client.fenced(&guard);
     store.raise_mark(7);
-    let stale = StoreError::StaleToken { token: 1, mark_token: 7, mark_sequence: 0 };
+    let stale =
+        Error::Store(StoreRefusal::StaleToken { token: 1, mark_token: 7, mark_sequence: 0 });
     assert_eq!(within(fenced.put("k", "a")).await, Err(stale.clone()));
     assert_eq!(within(fenced.get("k")).await, Err(stale.clone()));
     assert_eq!(within(fenced.list("")).await, Err(stale));
@@ -123,7 +160,7 @@ async fn a_write_that_is_found_stale_after_an_attempt_without_an_answer_stays_un
     let Scene { store, client, guard, .. } = scene().await;
     store.meets([Fate::AppliedAnswerLostThenOvertaken]);
     match within(client.fenced(&guard).append("k", "a")).await {
-        Err(StoreError::Fault(fault)) => assert!(!fault.surely_not_applied()),
+        Err(Error::Fault(fault)) => assert!(!fault.surely_not_applied()),
         other => panic!("it was applied, and the client is told {other:?}"),
     }
     assert_eq!((store.sequences(), store.value()), (vec![1, 1], "a".into()));
@@ -134,15 +171,19 @@ async fn a_write_that_is_found_stale_after_attempts_that_were_surely_not_applied
     let Scene { store, client, guard, .. } = scene().await;
     store.meets([Fate::NotApplied, Fate::NotApplied]);
     store.raise_mark(7);
-    let stale = StoreError::StaleToken { token: 1, mark_token: 7, mark_sequence: 0 };
+    let stale =
+        Error::Store(StoreRefusal::StaleToken { token: 1, mark_token: 7, mark_sequence: 0 });
     assert_eq!(within(client.fenced(&guard).put("k", "a")).await, Err(stale));
     assert_eq!((store.sequences(), store.value()), (vec![1, 1, 1], String::new()));
 }
 
-/// Five writes that meet random faults, with a lease or with numbers of their own. Returns how many
+/// Five writes that meet random faults, with a lease, with numbers of their own, or all at
+/// once. Returns how many
 /// of them were definitely written or not.
 async fn series(seed: u64) -> usize {
-    const FATES: [Fate; 7] = [
+    const FATES: [Fate; 9] = [
+        Fate::AnsweredWithNext,
+        Fate::AppliedThenStreamBreaks,
         Fate::AppliedAnswerLost,
         Fate::AppliedAnswerLost,
         Fate::LostUnknown,
@@ -160,15 +201,21 @@ async fn series(seed: u64) -> usize {
     let client = StoreClient::with(config).unwrap();
     let fenced = client.fenced(&guard);
     let (mut written, mut refused) = (String::new(), Vec::new());
-    for (sequence, letter) in (1..).zip(["a", "b", "c", "d", "e"]) {
+    let (letters, mut answers) = (["a", "b", "c", "d", "e"], Vec::new());
+    if seed % 3 == 2 {
+        answers = within(join_all(letters.map(|letter| fenced.append("k", letter)))).await;
+    }
+    for (sequence, letter) in (1..).zip(letters).skip(answers.len()) {
         let append = vec![Mutation::append("k", letter)];
-        let answer = match seed % 2 {
+        answers.push(match seed % 3 {
             0 => within(fenced.write(append)).await,
             _ => within(client.write_with("r", guard.token(), sequence, append)).await,
-        };
+        });
+    }
+    for (letter, answer) in letters.into_iter().zip(answers) {
         match answer {
             Ok(_) => written.push_str(letter),
-            Err(StoreError::Fault(fault)) if !fault.surely_not_applied() => {}
+            Err(Error::Fault(fault)) if !fault.surely_not_applied() => {}
             Err(_) => refused.push(letter),
         }
     }
@@ -192,7 +239,7 @@ async fn after_the_lease_is_lost_nothing_is_sent() {
     let Scene { store, client, guard, clock, .. } = scene().await;
     let fenced = client.fenced(&guard);
     clock.suspend(TTL);
-    let lost = StoreError::Lost(LostReason::BoundPassed);
+    let lost = Error::Lost(LostReason::BoundPassed);
     assert_eq!(within(fenced.put("k", "a")).await, Err(lost.clone()));
     assert_eq!(within(fenced.get("k")).await, Err(lost.clone()));
     assert_eq!(within(fenced.list("")).await, Err(lost));
@@ -204,7 +251,7 @@ async fn a_dropped_guard_ends_writing_at_once() {
     let Scene { store, client, guard, .. } = scene().await;
     let fenced = client.fenced(&guard);
     drop(guard);
-    assert_eq!(within(fenced.put("k", "a")).await, Err(StoreError::Lost(LostReason::Released)));
+    assert_eq!(within(fenced.put("k", "a")).await, Err(Error::Lost(LostReason::Released)));
     assert!(store.log().is_empty());
 }
 
@@ -216,7 +263,7 @@ async fn a_write_that_was_surely_not_applied_when_the_lease_was_lost_says_lost()
     let writer = tokio::spawn(async move { within(fenced.put("k", "a")).await });
     until("an attempt", || (!store.log().is_empty()).then_some(())).await;
     clock.suspend(TTL);
-    assert_eq!(within(writer).await.unwrap(), Err(StoreError::Lost(LostReason::BoundPassed)));
+    assert_eq!(within(writer).await.unwrap(), Err(Error::Lost(LostReason::BoundPassed)));
 }
 
 #[tokio::test]
@@ -228,7 +275,7 @@ async fn a_write_of_unknown_outcome_when_the_lease_was_lost_stays_unknown() {
     until("an attempt", || (!store.log().is_empty()).then_some(())).await;
     clock.suspend(TTL);
     match within(writer).await.unwrap() {
-        Err(StoreError::Fault(fault)) => assert!(!fault.surely_not_applied()),
+        Err(Error::Fault(fault)) => assert!(!fault.surely_not_applied()),
         other => panic!("{other:?}"),
     }
 }
@@ -238,7 +285,7 @@ async fn a_bad_field_costs_no_number() {
     let Scene { store, client, guard, .. } = scene().await;
     let fenced = client.fenced(&guard);
     match within(fenced.put("", "a")).await {
-        Err(StoreError::BadField(bad)) => assert_eq!(bad.field, "mutations[0].key"),
+        Err(Error::BadField(bad)) => assert_eq!(bad.field, "mutations[0].key"),
         other => panic!("{other:?}"),
     }
     within(fenced.put("k", "a")).await.unwrap();
@@ -266,7 +313,7 @@ async fn a_writer_without_a_sequence_repeats_only_what_was_surely_not_applied() 
     assert_eq!(store.log().len(), 3);
     store.meets([Fate::AppliedAnswerLost]);
     let unknown = client.write_with("r", token, 0, append()).await;
-    assert!(matches!(unknown, Err(StoreError::Fault(_))), "{unknown:?}");
+    assert!(matches!(unknown, Err(Error::Fault(_))), "{unknown:?}");
     assert_eq!((store.log().len(), store.value()), (4, "aa".into()));
 }
 
@@ -278,7 +325,7 @@ async fn a_store_that_cannot_be_reached_is_a_fault_within_the_time_allowed() {
         ..StoreConfig::default()
     };
     let client = StoreClient::with(config).unwrap();
-    assert!(matches!(client.status().await, Err(StoreError::Fault(_))));
+    assert!(matches!(client.status().await, Err(Error::Fault(_))));
 }
 
 #[tokio::test]
@@ -296,7 +343,7 @@ async fn several_stores_are_used_only_if_they_have_the_same_database() {
     assert_eq!(written.iter().map(|write| write.database_id).collect::<Vec<_>>(), [7]);
     second.has_database(8);
     let refused = within(client().unwrap().write_with("r", token, 2, vec![])).await;
-    assert_eq!(refused, Err(StoreError::Refused(StoreRefusal::WrongDatabase)));
+    assert_eq!(refused, Err(Error::Store(StoreRefusal::WrongDatabase)));
     assert_eq!(first.log().len() + second.log().len(), 1, "nothing was sent");
 }
 

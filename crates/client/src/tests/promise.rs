@@ -18,7 +18,7 @@ use std::time::Duration;
 use crate::lease::claim::{ClaimEvent, Settings};
 use crate::lease::claims::{ClaimKey, Claims};
 use crate::lease::message::{Command, Reply};
-use crate::{AcquireError, Random, Validity};
+use crate::{Error, Random, Validity};
 use leasehold_clock::Reading;
 use leasehold_types::{
     Acquire, Caller, Fault, FencingToken, Holder, LeaseKind, LeaseTtl, LockDelay, Note, Refusal,
@@ -275,7 +275,7 @@ impl World {
                     }
                 }
                 ClaimEvent::Lost(_) => machine.belief = None,
-                ClaimEvent::Failed(AcquireError::Refused(_)) => self.denied.extend(machine.request),
+                ClaimEvent::Failed(Error::Refused(_)) => self.denied.extend(machine.request),
                 ClaimEvent::Failed(_) => {}
                 ClaimEvent::Over(_) => machine.asked = false,
             }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::support::fake_lease::{CLUSTER_ID, FakeCluster};
 use super::support::{ManualClock, client, ms, until, until_as_time_passes, within};
 use crate::lease::message::{Command, Reply};
-use crate::{AcquireError, LeaseState, LostReason};
+use crate::{Error, LeaseState, LostReason};
 use leasehold_clock::Clock;
 use leasehold_types::{
     Acquire, Caller, EndReason, Fault, Holder, LeaseTtl, Refusal, RequestId, ResourceName,
@@ -229,7 +229,7 @@ async fn story_5_a_no_comes_after_a_cancel_and_the_attempt_that_wakes_up_later_i
     cluster.apply(&foreign("r", 9, 0));
     until_as_time_passes("an answer", &clock, STEP, || yes(pending.is_finished())).await;
     let no = within(pending).await.unwrap().unwrap_err();
-    assert!(matches!(no, AcquireError::Refused(Refusal::Held { .. })), "{no}");
+    assert!(matches!(no, Error::Refused(Refusal::Held { .. })), "{no}");
     assert_eq!(
         cluster.ends(),
         [Command::Cancel { request: cluster.acquires()[0], work_stopped: true }],
@@ -504,7 +504,7 @@ async fn a_taken_resource_is_refused_with_who_holds_it() {
     cluster.apply(&foreign("r", 9, 0));
     let client = client(cluster.endpoints(), &clock);
     match within(client.acquire("r").ttl(TTL)).await.unwrap_err() {
-        AcquireError::Refused(Refusal::Held { resource, by }) => {
+        Error::Refused(Refusal::Held { resource, by }) => {
             assert_eq!((resource.as_str(), by.token.get()), ("r", 1));
         }
         other => panic!("{other}"),
@@ -520,7 +520,7 @@ async fn a_cluster_that_never_answers_is_a_fault_and_not_a_no() {
     let pending = tokio::spawn(client.acquire("r").ttl(TTL).into_future());
     until_as_time_passes("the timeout ends", &clock, STEP, || yes(pending.is_finished())).await;
     match within(pending).await.unwrap().unwrap_err() {
-        AcquireError::Fault(Fault::OutcomeUnknown { why }) => {
+        Error::Fault(Fault::OutcomeUnknown { why }) => {
             assert!(why.contains(&format!("{} has not answered for", cluster.endpoint(1))), "{why}")
         }
         other => panic!("{other}"),
@@ -637,7 +637,7 @@ async fn a_bad_field_is_named_and_nothing_is_sent() {
     let (cluster, clock) = FakeCluster::start(1).await;
     let client = client(cluster.endpoints(), &clock);
     let field = |error| match error {
-        AcquireError::BadField(bad) => bad.field.into_owned(),
+        Error::BadField(bad) => bad.field.into_owned(),
         other => panic!("{other}"),
     };
     assert_eq!(field(within(client.acquire("")).await.unwrap_err()), "resource");

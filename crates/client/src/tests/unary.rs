@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::support::fake_lease::{CLUSTER_ID, FakeCluster};
 use super::support::{client, ms, until, within};
 use crate::lease::message::Command;
-use crate::{Client, ClientConfig, RequestError};
+use crate::{Client, ClientConfig, Error};
 use leasehold_types::{
     Acquire, Caller, EndReason, FencingToken, Holder, LeaseTtl, NodeId, Refusal, RequestId,
     ResourceName, Revision, WaitLimit,
@@ -43,7 +43,7 @@ async fn a_renewal_is_answered_item_by_item() {
 async fn an_empty_renewal_names_the_field() {
     let (cluster, clock) = FakeCluster::start(1).await;
     let bad = client(cluster.endpoints(), &clock).renew(&[], &[]).await.unwrap_err();
-    assert!(matches!(bad, RequestError::BadField(_)), "{bad}");
+    assert!(matches!(bad, Error::BadField(_)), "{bad}");
 }
 
 #[tokio::test]
@@ -112,7 +112,7 @@ async fn a_cluster_without_a_leader_is_a_fault_that_was_surely_not_applied() {
         ..ClientConfig::default()
     };
     match Client::new(config).unwrap().release("r", token(1)).await.unwrap_err() {
-        RequestError::Fault(fault) => assert!(fault.surely_not_applied(), "{fault}"),
+        Error::Fault(fault) => assert!(fault.surely_not_applied(), "{fault}"),
         other => panic!("{other}"),
     }
     assert!(cluster.log().len() > 1, "it was asked again");
@@ -129,7 +129,7 @@ async fn a_fault_that_may_have_been_applied_outweighs_a_later_one_that_was_not()
     };
     cluster.lead(0);
     match Client::new(config).unwrap().release("r", token(1)).await.unwrap_err() {
-        RequestError::Fault(fault) => assert!(!fault.surely_not_applied(), "{fault}"),
+        Error::Fault(fault) => assert!(!fault.surely_not_applied(), "{fault}"),
         other => panic!("{other}"),
     }
 }
@@ -160,8 +160,8 @@ async fn a_status_is_what_the_node_itself_says() {
     );
     assert_eq!(status.leader_address.map(|at| at.to_string()), Some(cluster.endpoint(1)));
     let bad = client.status("nonsense").await.unwrap_err();
-    assert!(matches!(bad, RequestError::BadField(bad) if bad.field == "endpoint"));
-    assert!(matches!(client.status("127.0.0.1:1").await, Err(RequestError::Fault(_))));
+    assert!(matches!(bad, Error::BadField(bad) if bad.field == "endpoint"));
+    assert!(matches!(client.status("127.0.0.1:1").await, Err(Error::Fault(_))));
 }
 
 #[test]

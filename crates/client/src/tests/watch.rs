@@ -2,7 +2,7 @@
 
 use super::support::fake_lease::FakeCluster;
 use super::support::{client, ms, within};
-use crate::{Client, ClientConfig, WatchError, WatchEventKind};
+use crate::{Client, ClientConfig, Error, WatchEventKind};
 use leasehold_api::Problem;
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_types::{Revision, WatchRefusal};
@@ -83,7 +83,7 @@ async fn events_that_are_no_longer_kept_end_the_watch_with_a_clear_error() {
     cluster.next_watch(vec![message(&[], 10)]);
     cluster.next_watch(vec![Err(Problem::from(refusal).into())]);
     let mut watch = client(cluster.endpoints(), &clock).watch("", None).await.unwrap();
-    assert_eq!(within(watch.next()).await.unwrap(), Err(WatchError::Refused(refusal)));
+    assert_eq!(within(watch.next()).await.unwrap(), Err(Error::Watch(refusal)));
     assert!(within(watch.next()).await.is_none());
 }
 
@@ -93,14 +93,14 @@ async fn a_watch_that_cannot_start_says_why() {
     let refusal = WatchRefusal::InFuture { asked: 99, current: 10 };
     cluster.next_watch(vec![Err(Problem::from(refusal).into())]);
     let outcome = client(cluster.endpoints(), &clock).watch("", Some(Revision(99))).await;
-    assert_eq!(outcome.unwrap_err(), WatchError::Refused(refusal));
+    assert_eq!(outcome.unwrap_err(), Error::Watch(refusal));
     let config = ClientConfig {
         endpoints: cluster.endpoints(),
         request_timeout: ms(100),
         ..ClientConfig::default()
     };
     let outcome = Client::new(config).unwrap().watch("", None).await;
-    assert!(matches!(outcome, Err(WatchError::Fault(_))));
+    assert!(matches!(outcome, Err(Error::Fault(_))));
 }
 
 #[tokio::test]

@@ -4,19 +4,21 @@ use std::time::Duration;
 
 use crate::random::{Random, number_below};
 
-/// Each pause between retries is twice as long as the one before, from `first` up to `longest`. A
+const PAUSE_FIRST: Duration = Duration::from_millis(20);
+pub(crate) const PAUSE_LONGEST: Duration = Duration::from_secs(1);
+
+/// Each pause between retries is twice as long as the one before, from 20 ms up to `longest`. A
 /// random part of up to one half is then taken off, so that clients that failed at the same time do
 /// not retry at the same time.
 #[derive(Clone, Debug)]
 pub(crate) struct Backoff {
-    first: Duration,
     longest: Duration,
     due: Duration,
 }
 
 impl Backoff {
-    pub(crate) const fn new(first: Duration, longest: Duration) -> Self {
-        Self { first, longest, due: first }
+    pub(crate) const fn up_to(longest: Duration) -> Self {
+        Self { longest, due: PAUSE_FIRST }
     }
 
     pub(crate) fn pause(&mut self, random: &dyn Random) -> Duration {
@@ -29,12 +31,12 @@ impl Backoff {
 
     /// Records a success: the next pause is the first one again.
     pub(crate) fn reset(&mut self) {
-        self.due = self.first;
+        self.due = PAUSE_FIRST;
     }
 
     /// Whether nothing has failed since the last success.
     pub(crate) const fn is_reset(&self) -> bool {
-        self.due.as_nanos() == self.first.as_nanos()
+        self.due.as_nanos() == PAUSE_FIRST.as_nanos()
     }
 }
 
@@ -42,7 +44,6 @@ impl Backoff {
 mod tests {
     use super::*;
 
-    const FIRST: Duration = Duration::from_millis(20);
     const LONGEST: Duration = Duration::from_millis(100);
 
     /// Returns the same bytes on every call.
@@ -57,11 +58,11 @@ mod tests {
 
     #[test]
     fn pauses_double_up_to_the_longest_and_are_drawn_from_their_upper_half() {
-        let mut least = Backoff::new(FIRST, LONGEST);
+        let mut least = Backoff::up_to(LONGEST);
         let pauses = [10, 20, 40, 50, 50].map(Duration::from_millis);
         assert_eq!(pauses.map(|_| least.pause(&Drawn([0; 16]))), pauses);
         for byte in 0..=u8::MAX {
-            let mut drawn = Backoff::new(FIRST, LONGEST);
+            let mut drawn = Backoff::up_to(LONGEST);
             for least in pauses {
                 let pause = drawn.pause(&Drawn([byte; 16]));
                 assert!((least..2 * least).contains(&pause), "{byte}: {pause:?} of {least:?}");
@@ -71,13 +72,13 @@ mod tests {
 
     #[test]
     fn clients_that_failed_together_do_not_return_together() {
-        let pause = |byte| Backoff::new(FIRST, LONGEST).pause(&Drawn([byte; 16]));
+        let pause = |byte| Backoff::up_to(LONGEST).pause(&Drawn([byte; 16]));
         assert_ne!(pause(1), pause(2));
     }
 
     #[test]
     fn after_a_success_the_next_pause_is_a_first_one() {
-        let mut backoff = Backoff::new(FIRST, LONGEST);
+        let mut backoff = Backoff::up_to(LONGEST);
         assert!(backoff.is_reset());
         let first = backoff.pause(&Drawn([0; 16]));
         assert!(!backoff.is_reset() && backoff.pause(&Drawn([0; 16])) > first);

@@ -1,14 +1,16 @@
-//! gRPC channels for unary calls, one for each address.
+//! The connections for calls, one for each address.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use leasehold_net::{Channel, Connector, endpoint};
+use leasehold_net::{Channel, Connector, Runtime, endpoint};
 use leasehold_types::{Address, Fault};
 use parking_lot::Mutex;
 use tokio::time::Instant;
+
+use crate::transport::write_stream::WriteStream;
 
 /// Interval of keepalive probes, and time limit for their answers. A peer that vanished is noticed
 /// within twice this time.
@@ -30,12 +32,29 @@ pub(crate) fn is_looked_up(connector: &dyn Connector, address: &Address) -> bool
     connector.addresses(address).now_or_never().is_some()
 }
 
-/// The channel of each address, and when it was created. The lock is never held across an await.
+/// The connection to one address.
+#[derive(Clone, Debug)]
+pub(crate) struct Link {
+    pub(crate) channel: Channel,
+    write_stream: Arc<Mutex<Option<Arc<WriteStream>>>>,
+}
+
+impl Link {
+    /// The stream that all writes to this store share. Opens a new one if necessary.
+    pub(crate) fn write_stream(&self, runtime: &dyn Runtime) -> Arc<WriteStream> {
+        let mut stream = self.write_stream.lock();
+        stream.take_if(|stream| stream.is_retired());
+        let open = || Arc::new(WriteStream::open(self.channel.clone(), runtime));
+        Arc::clone(stream.get_or_insert_with(open))
+    }
+}
+
+/// The link to each address, and when it was created. The lock is never held across an await.
 #[derive(Debug)]
 pub(crate) struct Channels {
-    pub(crate) connector: Arc<dyn Connector>,
+    connector: Arc<dyn Connector>,
     connect_timeout: Duration,
-    open: Mutex<BTreeMap<Address, (Channel, Instant)>>,
+    open: Mutex<BTreeMap<Address, (Link, Instant)>>,
 }
 
 /// Maximum number of channels. When the map is full, it is cleared. The number is above the limit
@@ -47,13 +66,16 @@ impl Channels {
         Self { connector, connect_timeout, open: Mutex::default() }
     }
 
-    pub(crate) fn to(&self, address: &Address, now: Instant) -> Channel {
+    pub(crate) fn to(&self, address: &Address, now: Instant) -> Link {
         let mut open = self.open.lock();
         if open.len() >= CHANNELS_MAX && !open.contains_key(address) {
             open.clear();
         }
-        let endpoint = || endpoint(address, self.connect_timeout, KEEPALIVE);
-        let create = || (self.connector.connect_lazily(endpoint()), now);
+        let create = || {
+            let endpoint = endpoint(address, self.connect_timeout, KEEPALIVE);
+            let channel = self.connector.connect_lazily(endpoint);
+            (Link { channel, write_stream: Arc::default() }, now)
+        };
         open.entry(address.clone()).or_insert_with(create).0.clone()
     }
 

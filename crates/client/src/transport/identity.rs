@@ -15,6 +15,7 @@
 //! an endpoint.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -28,7 +29,6 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::config::CheckedConfig;
-use crate::lease::wire::NodeStatus;
 use crate::transport::channels::{CONNECT_TIMEOUTS_MAX, KEEPALIVE, is_looked_up};
 
 /// When most endpoints have answered, the others get this long, plus the time that the last answer
@@ -47,6 +47,7 @@ pub(crate) enum Purpose {
 }
 
 /// What a survey knows about one address.
+#[derive(Clone)]
 enum Answer {
     Silence,
     /// The address refuses, or its node belongs to no cluster.
@@ -61,8 +62,8 @@ enum Answer {
 /// The cluster that has answered at each address.
 type Seen = BTreeMap<Address, ClusterId>;
 
-/// A welcome message that the client has just got, and the address of its node.
-type Known<'a> = Option<(&'a Address, &'a NodeStatus)>;
+/// The answer that the client has just got in a welcome message, and the address of its node.
+type Known<'a> = Option<(&'a Address, Answer)>;
 
 /// The cluster of one client. See the [module](self).
 #[derive(Debug)]
@@ -120,9 +121,8 @@ impl Identity {
     /// The error for an endpoint at which another cluster has answered.
     pub(crate) fn conflict(&self) -> Option<Fault> {
         let state = self.state.lock();
-        let expected = state.own.as_ref().or_else(|| state.seen.values().next())?;
-        let (address, found) = state.seen.iter().find(|(_, found)| *found != expected)?;
-        Some(other_cluster(address, found, expected))
+        let seen = state.seen.iter().map(|(address, id)| (address, id.as_str()));
+        find_conflict(state.own.as_ref().map(ClusterId::as_str), seen)
     }
 
     /// Adds the conflict, if there is one, to the fault of a request that got no definite answer.
@@ -152,16 +152,22 @@ impl Identity {
         is_endpoint
     }
 
-    /// Decides whether the client may use a session with the node at `address`.
+    /// Decides whether the client may use a session with the node at `address`, which
+    /// has named the cluster `found` and listed this many members.
     ///
     /// # Errors
     /// [`Fault::OtherCluster`], or [`Fault::Unreachable`] if too few endpoints answer.
-    pub(crate) async fn admit(&self, address: &Address, welcome: &NodeStatus) -> Result<(), Fault> {
-        let found = &welcome.cluster_id;
+    pub(crate) async fn admit(
+        &self,
+        address: &Address,
+        found: &ClusterId,
+        members: usize,
+    ) -> Result<(), Fault> {
         let is_endpoint = self.saw(address, found);
         // A holder makes no survey, because its renewals wait for a session.
         if !self.is_confirmed() || is_endpoint && !self.is_own(found) && self.may_follow() {
-            self.survey(Some((address, welcome))).await;
+            let answer = Answer::Cluster { id: found.clone(), members, is_removed: false };
+            self.survey_with(Some((address, answer))).await;
         }
         if self.is_confirmed() && self.is_own(found) {
             return Ok(());
@@ -172,11 +178,13 @@ impl Identity {
             let silence = || Fault::Unreachable { why: "no endpoint has named its cluster".into() };
             return Err(conflict.or_else(|| state.doubt.clone()).unwrap_or_else(silence));
         };
-        let fault = conflict.unwrap_or_else(|| other_cluster(address, found, &expected));
+        let fault =
+            conflict.unwrap_or_else(|| other_cluster(address, found.as_str(), expected.as_str()));
         if state.is_confirmed && state.logged.replace(fault.clone()).as_ref() != Some(&fault) {
             let check = if is_endpoint { "the endpoints" } else { "the nodes' `client_address`" };
             tracing::error!(
-                "cluster {found} answers at {address}, and the client stays with {expected}; check {check}"
+                "cluster {found} answers at {address}, and the client stays with {expected}; \
+                 check {check}"
             );
         }
         Err(fault)
@@ -193,7 +201,7 @@ impl Identity {
         deadline: Instant,
     ) -> Result<Option<ClusterId>, Fault> {
         if purpose == Purpose::Read || self.state.lock().own.is_none() {
-            let surveyed = self.config.runtime.timeout_at(deadline, self.survey(None)).await;
+            let surveyed = self.config.runtime.timeout_at(deadline, self.survey()).await;
             if surveyed.is_none() && !self.is_confirmed() {
                 return Err(Fault::Unreachable { why: no_answer(&self.config.endpoints[0]) });
             }
@@ -205,7 +213,11 @@ impl Identity {
     }
 
     /// Asks all endpoints for their cluster, unless that is settled.
-    pub(crate) async fn survey(&self, known: Known<'_>) {
+    pub(crate) async fn survey(&self) {
+        self.survey_with(None).await;
+    }
+
+    async fn survey_with(&self, known: Known<'_>) {
         let (runtime, before) = (&self.config.runtime, self.state.lock().surveyed_at);
         let is_needed = || match self.conflict() {
             None => !self.is_confirmed(),
@@ -229,7 +241,9 @@ impl Identity {
             if let (true, Some(old), Some(new)) = (state.is_confirmed, &state.own, commonest)
                 && old != new
             {
-                tracing::warn!(%old, %new, "all endpoints belong to a new cluster, and the client follows it");
+                tracing::warn!(
+                    %old, %new, "all endpoints belong to a new cluster, and the client follows it"
+                );
             }
             state.own = commonest.cloned();
         }
@@ -261,21 +275,21 @@ impl Identity {
                     again = runtime.now() + *connect_timeout;
                     answers.remove(name);
                     for address in addresses {
-                        let welcome = known.filter(|(at, _)| **at == address);
-                        let answer = welcome.map_or(Answer::Silence, |(_, it)| Answer::Cluster {
-                            id: it.cluster_id.clone(), members: it.members.len(), is_removed: false,
-                        });
+                        let known = known.clone().filter(|(at, _)| **at == address);
+                        let answer = known.map_or(Answer::Silence, |(_, answer)| answer);
                         answers.insert(address.clone(), answer);
                         asked.push(self.ask(address));
                     }
                 }
                 Some((address, answer, took)) = asked.next() => {
                     let names_cluster = matches!(answer, Answer::Cluster { .. });
-                    if let Some(old @ (Answer::Silence | Answer::NoCluster)) = answers.get_mut(&address) {
+                    let old = answers.get_mut(&address);
+                    if let Some(old @ (Answer::Silence | Answer::NoCluster)) = old {
                         *old = answer;
                     }
                     if let (true, (seen, None)) = (names_cluster, self.judge(&answers)) {
-                        let are_most = commonest(&seen).is_some_and(|(_, count)| count > answers.len() / 2);
+                        let count = commonest(&seen).map_or(0, |(_, count)| count);
+                        let are_most = count > answers.len() / 2;
                         let wait = took + if are_most { STRAGGLERS } else { *connect_timeout };
                         until = until.map(|until| until.min(runtime.now() + wait));
                     }
@@ -285,8 +299,10 @@ impl Identity {
                         break;
                     }
                     again = runtime.now() + *connect_timeout;
-                    let open = answers.iter().filter(|(_, it)| !matches!(it, Answer::Cluster { .. }));
-                    let open = open.filter(|(address, _)| is_looked_up(&**connector, address));
+                    let open = answers.iter().filter(|(address, answer)| {
+                        !matches!(answer, Answer::Cluster { .. })
+                            && is_looked_up(&**connector, address)
+                    });
                     asked.extend(open.map(|(address, _)| self.ask(address.clone())));
                 }
             }
@@ -315,8 +331,9 @@ impl Identity {
         let is_too_small = !self.is_pinned() && silent * 2 > all && members * 2 < all;
         let doubt = commonest(&seen).filter(|_| is_too_small).map(|(id, _)| Fault::Unreachable {
             why: format!(
-                "{silent} of {all} endpoints do not answer, and cluster {id} is too small to be theirs; if it is the right \
-                 cluster, name only its nodes, or set LEASEHOLD_CLUSTER_ID"
+                "{silent} of {all} endpoints do not answer, and cluster {id} is too small to be \
+                 theirs; if it is the right cluster, name only its nodes, or set \
+                 LEASEHOLD_CLUSTER_ID"
             ),
         });
         (seen, doubt)
@@ -357,7 +374,17 @@ fn commonest(seen: &Seen) -> Option<(&ClusterId, usize)> {
     counted().all(|(id, count)| id == first || count < most).then_some((first, most))
 }
 
-fn other_cluster(address: &Address, found: &ClusterId, expected: &ClusterId) -> Fault {
+/// The fault for the first address at which another cluster than `expected` has answered. Without
+/// `expected`, all must have answered for the same cluster. `seen` has addresses and cluster ids.
+pub(crate) fn find_conflict<'a>(
+    mut expected: Option<&'a str>,
+    mut seen: impl Iterator<Item = (impl Display, &'a str)>,
+) -> Option<Fault> {
+    let (address, found) = seen.find(|(_, found)| *expected.get_or_insert(found) != *found)?;
+    Some(other_cluster(address, found, expected?))
+}
+
+fn other_cluster(address: impl Display, found: &str, expected: &str) -> Fault {
     let (address, found, expected) = (address.to_string(), found.to_string(), expected.to_string());
     Fault::OtherCluster { address, found, expected }
 }

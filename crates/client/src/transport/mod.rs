@@ -4,5 +4,7 @@ pub(crate) mod backoff;
 pub(crate) mod channels;
 pub(crate) mod endpoints;
 pub(crate) mod identity;
+pub(crate) mod pages;
 pub(crate) mod retry;
 pub(crate) mod timeouts;
+pub(crate) mod write_stream;

@@ -1,5 +1,6 @@
-//! Unary calls that follow the leader, with retries until there is a definite answer or the
-//! deadline passes.
+//! The retry loop of this library. It repeats a call until there is a definite answer or the
+//! deadline passes, and follows the leader. Only claims retry elsewhere, in their state machine,
+//! which does no IO.
 //!
 //! Retries are safe, because every request is idempotent: a claim has a request id, a release names
 //! its token, a write has a sequence number, and a read changes nothing.
@@ -9,40 +10,35 @@
 
 use std::future::{Future, pending};
 use std::pin::Pin;
-use std::sync::Arc;
+
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::future::{join_all, select_all};
-use leasehold_api::Problem;
-use leasehold_net::{Channel, Runtime, for_cluster, no_answer, slow_look_up};
+
+use leasehold_net::{for_cluster, no_answer, slow_look_up};
 use leasehold_types::{Address, ClusterId, Fault};
 use parking_lot::Mutex;
 use tokio::time::Instant;
-use tonic::{Response, Status};
 
 use crate::config::CheckedConfig;
-use crate::random::Random;
+use crate::error::Error;
 use crate::transport::backoff::Backoff;
-use crate::transport::channels::{Channels, known_addresses};
+use crate::transport::channels::{Channels, Link, known_addresses};
 use crate::transport::endpoints::named_nodes;
 use crate::transport::identity::{Identity, Purpose};
 use crate::transport::timeouts::Timeouts;
 
-const PAUSE_FIRST: Duration = Duration::from_millis(20);
 const ANSWER_OF_EACH_MIN: Duration = Duration::from_secs(1);
-const PAUSE_LONGEST: Duration = Duration::from_millis(500);
+const BACKOFF_LONGEST: Duration = Duration::from_millis(500);
 /// Limit on the unanswered attempts of one call. The oldest ones stay, because a slow node answers
 /// them first.
 const OPEN_ATTEMPTS_MAX: usize = 4;
 
 #[derive(Debug)]
 pub(crate) struct Retrier {
-    endpoints: Vec<Address>,
+    pub(crate) config: CheckedConfig,
     channels: Channels,
-    request_timeout: Duration,
-    random: Arc<dyn Random>,
-    runtime: Arc<dyn Runtime>,
     /// Index of the endpoint that answered last: a hint, so relaxed ordering is enough.
     preferred: AtomicUsize,
     /// Computes timeouts from the round trips of all calls. The lock is never held across an await.
@@ -51,65 +47,32 @@ pub(crate) struct Retrier {
 }
 
 impl Retrier {
-    pub(crate) fn new(
-        endpoints: Vec<Address>,
-        channels: Channels,
-        request_timeout: Duration,
-        random: Arc<dyn Random>,
-        runtime: Arc<dyn Runtime>,
-    ) -> Self {
+    pub(crate) fn new(config: CheckedConfig) -> Self {
         Self {
-            endpoints,
-            channels,
-            request_timeout,
-            random,
-            started: runtime.now(),
-            runtime,
+            channels: Channels::new(config.connector.clone(), config.connect_timeout),
             preferred: AtomicUsize::new(0),
             timeouts: Mutex::default(),
+            started: config.runtime.now(),
+            config,
         }
-    }
-
-    pub(crate) fn of_cluster(config: &CheckedConfig) -> Self {
-        Self::new(
-            config.endpoints.clone(),
-            Channels::new(Arc::clone(&config.connector), config.connect_timeout),
-            config.request_timeout,
-            Arc::clone(&config.random),
-            Arc::clone(&config.runtime),
-        )
     }
 
     /// Repeats a call until there is a definite answer, the request timeout passes, or `keep_on`
     /// returns false after a fault or timeout. In the last case it still waits for the attempts
-    /// under way.
+    /// under way. With a `cluster`, only its nodes accept the request.
     ///
     /// If there is no definite answer, returns the first fault after which the request may have
     /// been applied. If there is no such fault, returns the last one.
-    pub(crate) async fn call<T, Fut>(
-        &self,
-        ask: impl Fn(Channel) -> Fut,
-        keep_on: impl Fn(&Fault) -> bool,
-    ) -> Result<T, Problem>
-    where
-        Fut: Future<Output = Result<Response<T>, Status>>,
-    {
-        self.call_with(None, ask, keep_on).await
-    }
-
-    /// Like [`call`](Self::call). With a `cluster`, only its nodes accept the request.
-    pub(crate) async fn call_with<T, Fut>(
+    pub(crate) async fn call<T, Fut: Future<Output = Result<T, Error>>>(
         &self,
         cluster: Option<(&Identity, Purpose)>,
-        ask: impl Fn(Channel) -> Fut,
+        ask: impl Fn(Link) -> Fut,
         keep_on: impl Fn(&Fault) -> bool,
-    ) -> Result<T, Problem>
-    where
-        Fut: Future<Output = Result<Response<T>, Status>>,
-    {
-        let runtime = &*self.runtime;
-        let deadline = runtime.now() + self.request_timeout;
-        let mut backoff = Backoff::new(PAUSE_FIRST, PAUSE_LONGEST);
+    ) -> Result<T, Error> {
+        let CheckedConfig { endpoints, request_timeout, random, connector, runtime, .. } =
+            &self.config;
+        let deadline = runtime.now() + *request_timeout;
+        let mut backoff = Backoff::up_to(BACKOFF_LONGEST);
         let mut timeouts = self.timeouts.lock().clone();
         let mut route = Route::new(self.preferred.load(Ordering::Relaxed));
         let mut unknown: Option<Fault> = None;
@@ -125,11 +88,12 @@ impl Retrier {
                 unknown.get_or_insert_with(|| self.silence(&open[0]));
                 open.pop();
             }
-            let addresses = known_addresses(&*self.channels.connector, &self.endpoints);
+            let addresses = known_addresses(&**connector, endpoints);
             let address = route.address(&addresses);
-            let channel = self.channels.to(&address, runtime.now());
-            let answer = Box::pin(ask(for_cluster(channel, own.as_ref())));
-            let (sent, timeout) = (runtime.now(), timeouts.within(self.request_timeout));
+            let mut link = self.channels.to(&address, runtime.now());
+            link.channel = for_cluster(link.channel, own.as_ref());
+            let answer = Box::pin(ask(link));
+            let (sent, timeout) = (runtime.now(), timeouts.within(*request_timeout));
             open.push(Attempt { address: address.clone(), endpoint: route.at, sent, answer });
             let (mut until, mut is_backing_off) = (deadline.min(sent + timeout), false);
             loop {
@@ -138,13 +102,9 @@ impl Retrier {
                         let now = runtime.now();
                         self.timeouts.lock().answered(now - open[at].sent, now - self.started);
                         self.preferred.store(open[at].endpoint, Ordering::Relaxed);
-                        return Ok(response.into_inner());
+                        return Ok(response);
                     }
-                    Some((at, Err(status))) => {
-                        let fault = match Problem::from(&status) {
-                            Problem::Fault(fault) => fault,
-                            definite => return Err(definite),
-                        };
+                    Some((at, Err(Error::Fault(fault)))) => {
                         if !fault.surely_not_applied() {
                             unknown.get_or_insert_with(|| fault.clone());
                         }
@@ -155,6 +115,7 @@ impl Retrier {
                         }
                         fault
                     }
+                    Some((_, Err(definite))) => return Err(definite),
                     None if is_backing_off => break,
                     None => {
                         timeouts.timed_out(timeout);
@@ -179,7 +140,7 @@ impl Retrier {
                 // Without the cluster's id, nothing would show that another cluster answers at the
                 // leader's address.
                 route.after(&fault, own.is_some());
-                let again = runtime.now() + backoff.pause(&*self.random);
+                let again = runtime.now() + backoff.pause(&**random);
                 is_backing_off = again < deadline && keep_on(&fault);
                 if !is_backing_off && (open.is_empty() || runtime.now() >= deadline) {
                     return Err(self.give_up(unknown, &open, fault));
@@ -190,12 +151,12 @@ impl Retrier {
     }
 
     /// The error of a call without a definite answer. An unanswered attempt may still be applied.
-    fn give_up<F>(&self, unknown: Option<Fault>, open: &[Attempt<F>], last: Fault) -> Problem {
+    fn give_up<F>(&self, unknown: Option<Fault>, open: &[Attempt<F>], last: Fault) -> Error {
         unknown.or_else(|| open.first().map(|oldest| self.silence(oldest))).unwrap_or(last).into()
     }
 
     fn silence<F>(&self, attempt: &Attempt<F>) -> Fault {
-        let waited = self.runtime.now() - attempt.sent;
+        let waited = self.config.runtime.now() - attempt.sent;
         let mut why = self.timeouts.lock().describe(&attempt.address, waited);
         why.extend(slow_look_up(&attempt.address).map(|slowness| format!(": {slowness}")));
         Fault::OutcomeUnknown { why }
@@ -203,30 +164,30 @@ impl Retrier {
 
     /// Whether the endpoints stand for more than one address. Waits for the look-up of a single
     /// name.
-    pub(crate) async fn has_several_addresses(&self) -> Result<bool, Problem> {
-        let [only] = &self.endpoints[..] else { return Ok(true) };
-        let look_up = self.channels.connector.addresses(only);
-        let addresses = self.runtime.timeout(self.request_timeout, look_up).await;
+    pub(crate) async fn has_several_addresses(&self) -> Result<bool, Fault> {
+        let CheckedConfig { endpoints, request_timeout, connector, runtime, .. } = &self.config;
+        let [only] = &endpoints[..] else { return Ok(true) };
+        let addresses = runtime.timeout(*request_timeout, connector.addresses(only)).await;
         Ok(addresses.ok_or_else(|| Fault::Unreachable { why: no_answer(only) })?.len() > 1)
     }
 
     /// Calls every address once. Returns the answers that come within a second, or within the
     /// measured timeout if that is longer. The next call begins with an address that has answered.
-    pub(crate) async fn ask_each<T, Fut>(&self, ask: impl Fn(Channel) -> Fut) -> Vec<T>
-    where
-        Fut: Future<Output = Result<Response<T>, Status>>,
-    {
-        let (now, measured) =
-            (self.runtime.now(), self.timeouts.lock().within(self.request_timeout));
-        let until = now + ANSWER_OF_EACH_MIN.max(measured).min(self.request_timeout);
-        let asked = known_addresses(&*self.channels.connector, &self.endpoints)
+    pub(crate) async fn ask_each<T, Fut: Future<Output = Result<T, Error>>>(
+        &self,
+        ask: impl Fn(Link) -> Fut,
+    ) -> Vec<T> {
+        let CheckedConfig { endpoints, request_timeout, connector, runtime, .. } = &self.config;
+        let (now, measured) = (runtime.now(), self.timeouts.lock().within(*request_timeout));
+        let until = now + ANSWER_OF_EACH_MIN.max(measured).min(*request_timeout);
+        let asked = known_addresses(&**connector, endpoints)
             .into_iter()
-            .map(|address| self.runtime.timeout_at(until, ask(self.channels.to(&address, now))));
+            .map(|address| runtime.timeout_at(until, ask(self.channels.to(&address, now))));
         let answers = join_all(asked).await;
         if let Some(at) = answers.iter().position(|answer| matches!(answer, Some(Ok(_)))) {
             self.preferred.store(at, Ordering::Relaxed);
         }
-        answers.into_iter().flatten().flatten().map(Response::into_inner).collect()
+        answers.into_iter().flatten().flatten().collect()
     }
 }
 
@@ -249,12 +210,12 @@ async fn first_answer<F: Future>(open: &mut [Attempt<F>]) -> (usize, F::Output) 
 }
 
 /// Chooses the node for the next attempt: the leader if a node has named it, otherwise the
-/// endpoints in turn.
+/// endpoints in rotation.
 struct Route {
     at: usize,
     leader: Option<Address>,
     asked_leader: bool,
-    /// How many named nodes were asked, so that several take turns.
+    /// How many named nodes were asked, so that the route rotates through them.
     hints: usize,
 }
 

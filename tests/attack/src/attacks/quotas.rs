@@ -4,7 +4,7 @@ use std::future::IntoFuture as _;
 use std::time::Duration;
 
 use leasehold_api::pb::lease::v1 as pb;
-use leasehold_client::{AcquireError, LeaseGuard};
+use leasehold_client::{Error, LeaseGuard};
 use leasehold_types::Refusal;
 
 use crate::Outcome;
@@ -118,7 +118,7 @@ pub(crate) async fn fill_a_queue(target: Target) -> Outcome<()> {
         let waits = other.acquire(RESOURCE).wait(Duration::from_secs(1)).into_future().await;
         match waits {
             // This is right, because the resource is held.
-            Err(AcquireError::Refused(Refusal::WaitOver)) => {}
+            Err(Error::Refused(Refusal::WaitOver)) => {}
             Err(error) => target.evidence.harm("not queued", &format!("{RESOURCE}: {error}")),
             Ok(_) => target.evidence.harm("two holders", RESOURCE),
         }

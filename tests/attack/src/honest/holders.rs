@@ -60,7 +60,7 @@ pub(super) async fn acquire(
     client: &Client,
     resource: &str,
     ttl: Duration,
-) -> Result<LeaseGuard, leasehold_client::AcquireError> {
+) -> Result<LeaseGuard, leasehold_client::Error> {
     let journal = &context.journal;
     let mut call = Acquire {
         client: resource.to_owned(),

@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use leasehold_client::{AcquireError, Client, LeaseGuard, StoreClient};
+use leasehold_client::{Client, Error, LeaseGuard, StoreClient};
 use leasehold_history::record::{self, Outcome as Answer, Record, Write, Written};
 use tokio::task::JoinSet;
 
@@ -77,7 +77,7 @@ impl Jobs {
                 let now_ns = self.context.journal.now();
                 release(&self.context, guard, now_ns).await;
             }
-            Err(AcquireError::Refused(no)) => self.harm("acquire refused", &resource, &no),
+            Err(Error::Refused(no)) => self.harm("acquire refused", &resource, &no),
             Err(error) => self.harm("acquire unanswered", &resource, &error),
         }
     }

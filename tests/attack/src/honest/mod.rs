@@ -11,7 +11,7 @@ mod plain;
 use std::path::Path;
 use std::time::Duration;
 
-use leasehold_client::{AcquireError, Client, ClientConfig, StoreError};
+use leasehold_client::{Client, ClientConfig, Error};
 use leasehold_history::record::{Outcome as Answer, Refused};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -121,18 +121,18 @@ pub(crate) fn client(endpoints: Vec<String>) -> Outcome<Client> {
     Ok(Client::new(ClientConfig { endpoints, holder, ..ClientConfig::default() })?)
 }
 
-fn refusal_of_acquire<T>(error: &AcquireError) -> Answer<T> {
+fn refusal_of_acquire<T>(error: &Error) -> Answer<T> {
     match error {
-        AcquireError::Refused(no) => Answer::Refused(Refused::because(no.reason())),
-        AcquireError::Denied(no) => Answer::Refused(Refused::because(no.reason())),
-        AcquireError::BadField(_) | AcquireError::Fault(_) => Answer::Unknown,
+        Error::Refused(no) => Answer::Refused(Refused::because(no.reason())),
+        Error::Denied(no) => Answer::Refused(Refused::because(no.reason())),
+        _ => Answer::Unknown,
     }
 }
 
 /// Only a refusal is a definite no. After any other error, the write may have been applied.
-fn refusal_of_store<T>(error: &StoreError) -> Answer<T> {
+fn refusal_of_store<T>(error: &Error) -> Answer<T> {
     match error {
-        StoreError::Refused(no) => Answer::Refused(Refused::because(no.reason())),
+        Error::Store(no) => Answer::Refused(Refused::because(no.reason())),
         _ => Answer::Unknown,
     }
 }

@@ -235,10 +235,6 @@ where
     });
     let answering = async {
         let Ok(answer) = service.call(request).await;
-        let answer = match &bug {
-            Some(bug) => bug.answer(answer),
-            None => answer,
-        };
         let (head, body) = answer.into_parts();
         tap.as_ref().inspect(|tap| tap.headers(&head.headers));
         response.send(Part::Head(Box::new(head)));

@@ -11,10 +11,6 @@ use leasehold_api::pb::lease::v1::session_response::Message;
 use leasehold_api::pb::store::v1 as store;
 use leasehold_types::RequestId;
 use parking_lot::Mutex;
-use prost::Message as _;
-use tonic::Status;
-use tonic::body::Body;
-use tonic::codegen::http;
 
 use super::plan::Mutation;
 
@@ -52,6 +48,8 @@ struct CallNotes {
     path: String,
     resource: String,
     claims: BTreeSet<RequestId>,
+    /// The resource of each unanswered write on a WriteStream, by its attempt.
+    writes: BTreeMap<u64, String>,
 }
 
 impl Bug {
@@ -87,7 +85,11 @@ impl Bug {
     pub(crate) fn request(&self, data: Bytes) -> Bytes {
         match self.path().as_str() {
             "Session" => rewrite(data, |message: &mut lease::SessionRequest| self.note(message)),
-            "Write" => rewrite(data, |write: &mut store::WriteRequest| self.write(write)),
+            "WriteStream" => rewrite(data, |message: &mut store::WriteStreamRequest| {
+                let Some(write) = &mut message.write else { return };
+                self.call.lock().writes.insert(message.attempt, write.resource.clone());
+                self.write(write);
+            }),
             "Get" if is_of_store(self.mutation) => rewrite(data, |get: &mut store::GetRequest| {
                 self.call.lock().resource.clone_from(&get.resource);
                 if self.mutation == Mutation::StoreReadsRaiseNothing {
@@ -114,7 +116,6 @@ impl Bug {
 
     /// Makes the store accept a write that it would refuse: as a write just above the mark.
     fn write(&self, write: &mut store::WriteRequest) {
-        self.call.lock().resource.clone_from(&write.resource);
         let memory = self.memory.lock();
         let Some((token, sequence)) = memory.marks.get(&write.resource).copied() else { return };
         let is_old = write.token < token;
@@ -136,11 +137,10 @@ impl Bug {
     pub(crate) fn response(&self, data: Bytes) -> Bytes {
         match self.path().as_str() {
             "Session" => rewrite(data, |message: &mut lease::SessionResponse| self.say(message)),
-            "Write" => rewrite(data, |written: &mut store::WriteResponse| {
-                self.remember(written.mark.as_ref());
-            }),
+            "WriteStream" => rewrite(data, |message| self.answer_write(message)),
             "Get" if is_of_store(self.mutation) => rewrite(data, |got: &mut store::GetResponse| {
-                self.remember(got.mark.as_ref());
+                let resource = self.call.lock().resource.clone();
+                self.remember(resource, got.mark.as_ref());
                 if let (Mutation::StoreKeepsAnotherToken, Some(entry)) =
                     (self.mutation, &mut got.entry)
                 {
@@ -166,8 +166,7 @@ impl Bug {
         }
     }
 
-    fn remember(&self, mark: Option<&store::Mark>) {
-        let resource = self.call.lock().resource.clone();
+    fn remember(&self, resource: String, mark: Option<&store::Mark>) {
         if let Some(mark) = mark {
             let mark = (mark.token, mark.sequence);
             let mut memory = self.memory.lock();
@@ -204,46 +203,20 @@ impl Bug {
         }
     }
 
-    /// Turns the refusal of a write into a success.
-    pub(crate) fn answer(&self, answer: http::Response<Body>) -> http::Response<Body> {
-        let is_refused = Status::from_header_map(answer.headers()).is_some();
-        if self.mutation != Mutation::StoreSaysYesToStale || self.path() != "Write" || !is_refused {
-            return answer;
+    /// Remembers the mark of an accepted write, or turns the refusal of a write into a success.
+    fn answer_write(&self, response: &mut store::WriteStreamResponse) {
+        use store::write_stream_response::Result as Answer;
+        let resource = self.call.lock().writes.remove(&response.attempt).unwrap_or_default();
+        match &response.result {
+            Some(Answer::Written(written)) => self.remember(resource, written.mark.as_ref()),
+            _ if self.mutation == Mutation::StoreSaysYesToStale => {
+                let (token, sequence) =
+                    self.memory.lock().marks.get(&resource).copied().unwrap_or_default();
+                let mark = Some(store::Mark { token, sequence });
+                response.result = Some(Answer::Written(store::WriteResponse { mark, revision: 1 }));
+            }
+            _ => {}
         }
-        let resource = self.call.lock().resource.clone();
-        let (token, sequence) =
-            self.memory.lock().marks.get(&resource).copied().unwrap_or_default();
-        let mark = Some(store::Mark { token, sequence });
-        let written = store::WriteResponse { mark, revision: 1 };
-        success(written.encode_to_vec())
-    }
-}
-
-/// A response of the gRPC library with one message.
-fn success(message: Vec<u8>) -> http::Response<Body> {
-    let mut data = BytesMut::new();
-    put(&mut data, 0, &message);
-    let mut trailers = http::HeaderMap::new();
-    trailers.insert("grpc-status", http::HeaderValue::from_static("0"));
-    let frames = [http_body::Frame::data(data.freeze()), http_body::Frame::trailers(trailers)];
-    let mut response = http::Response::new(Body::new(Frames(frames.into_iter())));
-    let kind = http::HeaderValue::from_static("application/grpc");
-    response.headers_mut().insert(http::header::CONTENT_TYPE, kind);
-    response
-}
-
-/// A body that is already complete.
-struct Frames(std::array::IntoIter<http_body::Frame<Bytes>, 2>);
-
-impl http_body::Body for Frames {
-    type Data = Bytes;
-    type Error = Status;
-
-    fn poll_frame(
-        mut self: std::pin::Pin<&mut Self>,
-        _: &mut std::task::Context<'_>,
-    ) -> std::task::Poll<Option<Result<http_body::Frame<Bytes>, Status>>> {
-        std::task::Poll::Ready(self.0.next().map(Ok))
     }
 }
 

@@ -4,7 +4,8 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use leasehold_client::{LostReason, Mutation, StoreClient, StoreError};
+use leasehold_client::types::StoreRefusal;
+use leasehold_client::{Error, LostReason, Mutation, StoreClient};
 
 use crate::hosts::{NODES, STORE};
 use crate::lab::World;
@@ -60,12 +61,14 @@ fn a_write_of_a_holder_that_was_cut_off_is_refused_once_another_has_written() {
         lab.say("cut off");
         assert_eq!(lease.lost().await, LostReason::BoundPassed);
         let late = store.fenced(&lease).put("k", "by the library").await;
-        assert!(matches!(late, Err(StoreError::Lost(_))), "{late:?}");
+        assert!(matches!(late, Err(Error::Lost(_))), "{late:?}");
         lab.hear("written by another").await;
         // Skips the check of the client library, like a process that was paused between the check
         // and the write.
         let late = store.write_with("r", token, 2, vec![Mutation::put("k", "too late")]).await;
-        let Err(StoreError::StaleToken { mark_token, .. }) = late else { panic!("{late:?}") };
+        let Err(Error::Store(StoreRefusal::StaleToken { mark_token, .. })) = late else {
+            panic!("{late:?}")
+        };
         assert!(mark_token > token.get());
         assert_eq!(value(&store, "r", "k").await, "second");
         assert!(store.status().await.expect("answers").stale_refused > 0);

@@ -4,9 +4,7 @@
 //! increment's name to a log. So a lost increment can be found in two ways: in the count, and by
 //! its name.
 
-use leasehold_client::{
-    Entry, FencedStore, LeaseGuard, Mutation, StoreClient, StoreError, WriteResult,
-};
+use leasehold_client::{Entry, Error, FencedStore, LeaseGuard, Mutation, StoreClient, WriteResult};
 use leasehold_types::{FencingToken, StoreRefusal};
 
 use super::Outcome;
@@ -148,7 +146,7 @@ impl Tenure<'_> {
         Ok(acknowledged)
     }
 
-    async fn send(&self, mutations: Vec<Mutation>) -> Result<WriteResult, StoreError> {
+    async fn send(&self, mutations: Vec<Mutation>) -> Result<WriteResult, Error> {
         let resource = self.guard.resource();
         match self.manner {
             Manner::Library => self.fenced.write(mutations).await,
@@ -189,31 +187,32 @@ pub(super) fn found(entry: Option<Entry>) -> line::Found {
 /// The store's answer as a history records it. A fault is unknown, unless it says that nothing was
 /// applied.
 pub(super) fn answered<T, A>(
-    answer: Result<T, StoreError>,
+    answer: Result<T, Error>,
     say: impl FnOnce(T) -> A,
 ) -> Outcome<Answer<A>> {
     Ok(match answer {
         Ok(answer) => Answer::Ok(say(answer)),
-        Err(StoreError::StaleToken { mark_token, mark_sequence, .. }) => Answer::Refused(Refused {
-            mark_token: Token::new(mark_token),
-            mark_sequence: Some(mark_sequence),
-            ..Refused::because("STALE_TOKEN")
-        }),
-        Err(StoreError::Refused(StoreRefusal::StaleSequence {
-            mark_token, mark_sequence, ..
-        })) => Answer::Refused(Refused {
-            mark_token: Token::new(mark_token),
-            mark_sequence: Some(mark_sequence),
-            ..Refused::because("STALE_SEQUENCE")
-        }),
-        Err(StoreError::Refused(no)) => Answer::Refused(Refused::because(no.reason())),
-        Err(StoreError::Lost(_)) => Answer::Refused(Refused::because("NOT_SENT")),
-        Err(StoreError::Fault(fault)) if fault.surely_not_applied() => {
+        Err(Error::Store(StoreRefusal::StaleToken { mark_token, mark_sequence, .. })) => {
+            Answer::Refused(Refused {
+                mark_token: Token::new(mark_token),
+                mark_sequence: Some(mark_sequence),
+                ..Refused::because("STALE_TOKEN")
+            })
+        }
+        Err(Error::Store(StoreRefusal::StaleSequence { mark_token, mark_sequence, .. })) => {
+            Answer::Refused(Refused {
+                mark_token: Token::new(mark_token),
+                mark_sequence: Some(mark_sequence),
+                ..Refused::because("STALE_SEQUENCE")
+            })
+        }
+        Err(Error::Store(no)) => Answer::Refused(Refused::because(no.reason())),
+        Err(Error::Lost(_)) => Answer::Refused(Refused::because("NOT_SENT")),
+        Err(Error::Fault(fault)) if fault.surely_not_applied() => {
             Answer::Refused(Refused::because("NOT_APPLIED"))
         }
-        Err(StoreError::Fault(_)) => Answer::Unknown,
-        Err(StoreError::BadField(bad)) => return Err(bad.into()),
-        Err(StoreError::Denied(no)) => return Err(no.into()),
+        Err(Error::Fault(_)) => Answer::Unknown,
+        Err(other) => return Err(other.into()),
     })
 }
 

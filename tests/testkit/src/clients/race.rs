@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use leasehold_client::{Entry, Mutation, StoreClient, StoreError};
+use leasehold_client::{Entry, Error, Mutation, StoreClient};
 use leasehold_history::record as line;
 use leasehold_history::record::{Outcome as Answer, Record, Token};
 use leasehold_types::FencingToken;
@@ -131,7 +131,7 @@ async fn record_read(
     journal: &Journal,
     keys: &[&str],
     token: Option<FencingToken>,
-    read: impl Future<Output = Result<Vec<Entry>, StoreError>>,
+    read: impl Future<Output = Result<Vec<Entry>, Error>>,
 ) -> Outcome<()> {
     let mut calls = Vec::new();
     for key in keys {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use leasehold_client::{AcquireError, Client, LeaseGuard, StoreClient};
+use leasehold_client::{Client, Error, LeaseGuard, StoreClient};
 
 use super::increments::{Manner, Tenure};
 use super::journal::Journal;
@@ -287,12 +287,9 @@ impl Worker {
                 let (token, slot) = (Some(guard.token().into()), guard.slot());
                 (Answer::Ok(Standing { token, slot, ..Standing::default() }), Some(Arc::new(guard)))
             }
-            Err(AcquireError::Refused(no)) => {
-                (Answer::Refused(Refused::because(no.reason())), None)
-            }
-            Err(AcquireError::Fault(_)) => (Answer::Unknown, None),
-            Err(AcquireError::BadField(bad)) => return Err(bad.into()),
-            Err(AcquireError::Denied(no)) => return Err(no.into()),
+            Err(Error::Refused(no)) => (Answer::Refused(Refused::because(no.reason())), None),
+            Err(Error::Fault(_)) => (Answer::Unknown, None),
+            Err(other) => return Err(other.into()),
         };
         call.outcome = outcome;
         self.journal.write(&Record::Acquire(call))?;

@@ -8,7 +8,8 @@ use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
-use leasehold_client::{LeaseGuard, LeaseState, Mutation, StoreError};
+use leasehold_client::types::StoreRefusal;
+use leasehold_client::{Error, LeaseGuard, LeaseState, Mutation};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines, stdin};
 use tokio::process::ChildStdout;
@@ -153,7 +154,7 @@ async fn write(common: &Common, lease: &LeaseGuard, text: String) -> Result<Repo
     let mutations = vec![Mutation::put(KEY, text)];
     match store.write_with(lease.resource(), lease.token(), 0, mutations).await {
         Ok(_) => Ok(Report::Written),
-        Err(StoreError::StaleToken { token, mark_token, .. }) => {
+        Err(Error::Store(StoreRefusal::StaleToken { token, mark_token, .. })) => {
             Ok(Report::Stale(token, mark_token))
         }
         Err(error) => Err(error.into()),

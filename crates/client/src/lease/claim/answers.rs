@@ -6,9 +6,9 @@ use leasehold_api::Problem;
 use leasehold_clock::Reading;
 use leasehold_types::{ClaimAnswer, EndReason, Fault, Refusal, Standing};
 
-use crate::error::AcquireError;
-use crate::lease::claim::{Claim, ClaimEvent, Step};
-use crate::lease::validity::{LostReason, Validity};
+use crate::error::{Error, LostReason};
+use crate::lease::claim::{Claim, ClaimEvent, Phase, Step};
+use crate::lease::validity::Validity;
 
 impl Claim {
     /// Handles the answer to the Acquire that was sent at `sent`.
@@ -36,7 +36,7 @@ impl Claim {
         let awaited = self.arrived(attempt);
         let is_too_old = matches!(problem, Problem::Fault(Fault::OldMember));
         if is_too_old && !self.met_old_member && !self.acquire.wait.is_none() {
-            tracing::error!(resource = %self.acquire.resource, "a claim waits, because {problem}");
+            self.log_wait(problem);
         }
         self.met_old_member = is_too_old;
         if problem.surely_not_applied() {
@@ -53,7 +53,7 @@ impl Claim {
                 if !self.acquire.wait.is_none() && !self.wait_is_over(step.at) =>
             {
                 if !std::mem::replace(&mut self.met_grace_period, true) {
-                    tracing::error!(resource = %self.acquire.resource, "a claim waits, because {problem}");
+                    self.log_wait(problem);
                 }
                 if awaited {
                     self.plan_retry(retry_after, step);
@@ -61,7 +61,7 @@ impl Claim {
             }
             Problem::Refusal(refusal) => self.refuse(refusal.clone(), step),
             Problem::BadField(bad) if matches!(self.phase, Phase::Asking) => {
-                self.fail(AcquireError::BadField(bad.clone()), step);
+                self.fail(Error::BadField(bad.clone()), step);
                 self.over(Ok(false), step);
             }
             Problem::Access(refusal) if matches!(self.phase, Phase::Asking) => {
@@ -151,6 +151,10 @@ impl Claim {
             self.in_flight = None;
         }
         awaited
+    }
+
+    fn log_wait(&self, problem: &Problem) {
+        tracing::error!(resource = %self.acquire.resource, "a claim waits, because {problem}");
     }
 
     fn stands(&mut self, sent: Reading, answer: &ClaimAnswer, step: &mut Step<'_>) {

@@ -3,44 +3,10 @@
 
 use std::time::Duration;
 
-use leasehold_types::{Acquire, FencingToken, LeaseKind};
+use leasehold_types::{FencingToken, LeaseKind};
 
-use crate::error::AcquireError;
-use crate::lease::claim::{Claim, ClaimEvent, Step};
-use crate::lease::message::Command;
-use crate::lease::validity::LostReason;
-
-/// A Release or Cancel under way.
-#[derive(Debug)]
-pub(super) struct Ending {
-    /// The token of the lease to release. `None`: cancel the claim by its request id.
-    token: Option<FencingToken>,
-    /// What to do after a definite answer.
-    then: Then,
-    /// When to stop repeating the message, if the application already has its result.
-    pub(super) until: Duration,
-}
-
-#[derive(Debug)]
-pub(super) enum Then {
-    /// Remove the claim: the application has its result.
-    Forget,
-    /// Report this refusal, which was held back until no attempt can be granted any more.
-    Refuse(AcquireError),
-    /// Acquire again with a new request id.
-    AskAgain,
-}
-
-impl Ending {
-    pub(super) fn command(&self, acquire: &Acquire, work_stopped: bool) -> Command {
-        match self.token {
-            Some(token) => {
-                Command::Release { resource: acquire.resource.clone(), token, work_stopped }
-            }
-            None => Command::Cancel { request: acquire.request, work_stopped },
-        }
-    }
-}
+use crate::error::{Error, LostReason};
+use crate::lease::claim::{Claim, ClaimEvent, Ending, Phase, Step, Then};
 
 impl Claim {
     /// Releases the lease, because the application has said that its work has stopped.
@@ -89,7 +55,7 @@ impl Claim {
 
     /// Handles a refusal of the Acquire. If another attempt can still be granted, cancels the
     /// request id first and reports the refusal afterwards.
-    pub(super) fn refuse(&mut self, refusal: impl Into<AcquireError>, step: &mut Step<'_>) {
+    pub(super) fn refuse(&mut self, refusal: impl Into<Error>, step: &mut Step<'_>) {
         let refusal = refusal.into();
         if self.unsettled == 0 {
             self.fail(refusal, step);
@@ -100,7 +66,7 @@ impl Claim {
     }
 
     /// Ends the claim with this error, unless its first Acquire was sent.
-    pub(crate) fn refuse_unsent(&mut self, refusal: &AcquireError, step: &mut Step<'_>) {
+    pub(crate) fn refuse_unsent(&mut self, refusal: &Error, step: &mut Step<'_>) {
         if matches!(self.phase, Phase::Asking) && self.first_sent.is_none() {
             self.refuse(refusal.clone(), step);
         }

@@ -5,7 +5,7 @@
 //! does no IO: time and randomness are arguments, messages and events are results.
 //!
 //! ```text
-//! Asking --accepted--> Accepted --valid lease--> Held --released or expired--> Ending --confirmed--> Over
+//! Asking --accepted--> Accepted --valid lease--> Held --released or expired--> Ending --> Over
 //!    |                    |                                                      ^
 //!    +--given up, refused while an attempt is unanswered, or request id too old--+
 //! ```
@@ -38,17 +38,15 @@ use std::time::Duration;
 use leasehold_clock::Reading;
 use leasehold_types::{Acquire, Fault, FencingToken, LeaseTtl, Refusal, RequestId, WaitLimit};
 
-use crate::error::AcquireError;
+use crate::error::{Error, LostReason, outcome_unknown};
 use crate::lease::message::Command;
-use crate::lease::validity::{LostReason, Validity};
+use crate::lease::validity::Validity;
 use crate::random::{Random, number_below};
-use crate::transport::backoff::Backoff;
+use crate::transport::backoff::{Backoff, PAUSE_LONGEST};
 
 /// Minimum time between two messages of one claim. The first Release or Cancel does not wait for
 /// it.
 pub(crate) const GAP_MIN: Duration = Duration::from_millis(10);
-const PAUSE_FIRST: Duration = Duration::from_millis(20);
-const PAUSE_LONGEST: Duration = Duration::from_secs(1);
 /// If a claim still waits this long after its wait limit, the client renews it to learn its state,
 /// because the event about its end may have been lost.
 const WAIT_OVER_MARGIN: Duration = Duration::from_millis(50);
@@ -97,7 +95,7 @@ pub enum ClaimEvent {
         validity: Validity,
     },
     /// The acquire has failed.
-    Failed(AcquireError),
+    Failed(Error),
     /// The validity of the lease has changed: it was extended, or a renewal went unanswered.
     Proven(Validity),
     /// The lease is lost.
@@ -151,7 +149,7 @@ pub(crate) struct Claim {
 }
 
 #[derive(Debug)]
-enum Phase {
+pub(super) enum Phase {
     /// The Acquire is not answered yet.
     Asking,
     /// The cluster has the claim: it waits, or it is granted but must be renewed before it counts
@@ -160,8 +158,40 @@ enum Phase {
     Held {
         token: FencingToken,
     },
-    Ending(ending::Ending),
+    Ending(Ending),
     Over,
+}
+
+/// A Release or Cancel under way.
+#[derive(Debug)]
+pub(super) struct Ending {
+    /// The token of the lease to release. `None`: cancel the claim by its request id.
+    token: Option<FencingToken>,
+    /// What to do after a definite answer.
+    then: Then,
+    /// When to stop repeating the message, if the application already has its result.
+    until: Duration,
+}
+
+#[derive(Debug)]
+pub(super) enum Then {
+    /// Remove the claim: the application has its result.
+    Forget,
+    /// Report this refusal, which was held back until no attempt can be granted any more.
+    Refuse(Error),
+    /// Acquire again with a new request id.
+    AskAgain,
+}
+
+impl Ending {
+    fn command(&self, acquire: &Acquire, work_stopped: bool) -> Command {
+        match self.token {
+            Some(token) => {
+                Command::Release { resource: acquire.resource.clone(), token, work_stopped }
+            }
+            None => Command::Cancel { request: acquire.request, work_stopped },
+        }
+    }
 }
 
 impl Claim {
@@ -183,7 +213,7 @@ impl Claim {
             must_ask_again: false,
             send_at: step.at,
             not_before: step.at,
-            backoff: Backoff::new(PAUSE_FIRST, PAUSE_LONGEST),
+            backoff: Backoff::up_to(PAUSE_LONGEST),
         }
     }
 
@@ -221,7 +251,7 @@ impl Claim {
     }
 
     /// Records that the next message is now sent, with the number `attempt`. Returns the message,
-    /// or `None` for a renewal, because the caller combines the renewals of many claims into one
+    /// or `None` for a renewal, because `Claims` combines the renewals of many claims into one
     /// message.
     pub(crate) fn sending(&mut self, attempt: u64, step: &Step<'_>) -> Option<Command> {
         self.in_flight = Some(attempt);
@@ -278,7 +308,7 @@ impl Claim {
         }
         match &self.phase {
             Phase::Asking if self.id_too_old_at(step.settings).is_some_and(|at| step.at >= at) => {
-                self.cancel_then(ending::Then::AskAgain, step);
+                self.cancel_then(Then::AskAgain, step);
             }
             Phase::Ending(ending) if self.has_reported && step.at >= ending.until => {
                 self.over(Err(self.unanswered(step)), step);
@@ -388,7 +418,7 @@ impl Claim {
         self.plan_retry(None, step);
     }
 
-    fn fail(&mut self, error: AcquireError, step: &mut Step<'_>) {
+    fn fail(&mut self, error: Error, step: &mut Step<'_>) {
         if !self.has_reported {
             self.has_reported = true;
             step.events.push(ClaimEvent::Failed(error));
@@ -404,9 +434,7 @@ impl Claim {
     fn unanswered(&self, step: &Step<'_>) -> Fault {
         match self.first_sent {
             Some(_) if self.met_old_member && self.unsettled == 0 => Fault::OldMember,
-            Some(_) => {
-                Fault::OutcomeUnknown { why: "no definite answer within the time limit".into() }
-            }
+            Some(_) => outcome_unknown("no definite answer within the time limit"),
             None => step.unreachable.cloned().unwrap_or(Fault::NoLeader { leader_address: None }),
         }
     }

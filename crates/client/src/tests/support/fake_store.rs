@@ -5,14 +5,15 @@ use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use futures_util::Stream;
-use leasehold_api::Problem;
+use futures_util::{Stream, StreamExt};
 use leasehold_api::pb::store::v1 as pb;
 use leasehold_api::pb::store::v1::store_service_server::{StoreService, StoreServiceServer};
-use leasehold_types::{Fault, StoreRefusal};
+use leasehold_api::pb::store::v1::write_stream_response::Result as Answer;
+use leasehold_api::{Failure, Problem};
+use leasehold_types::{AccessRefusal, Fault, StoreRefusal};
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
-use tokio_stream::wrappers::TcpListenerStream;
+use tokio_stream::wrappers::{TcpListenerStream, UnboundedReceiverStream};
 use tonic::{Request, Response, Status, Streaming};
 
 /// A fault to simulate for one write.
@@ -30,11 +31,23 @@ pub enum Fate {
     NotAppliedThenOvertaken,
     /// The write is applied, but there is no answer.
     AppliedThenSilence,
+    /// The write is applied, and the stream breaks before any answer that is not sent yet.
+    AppliedThenStreamBreaks,
+    /// The write is applied. It is answered together with the next write that the stream brings.
+    AnsweredWithNext,
+    /// The write is refused, because the bearer token of its stream is no longer accepted.
+    NotAuthenticated,
 }
 
 impl Fate {
     fn applies(self) -> bool {
-        !matches!(self, Self::LostUnknown | Self::NotApplied | Self::NotAppliedThenOvertaken)
+        !matches!(
+            self,
+            Self::LostUnknown
+                | Self::NotApplied
+                | Self::NotAppliedThenOvertaken
+                | Self::NotAuthenticated
+        )
     }
 
     fn overtakes(self) -> bool {
@@ -51,6 +64,7 @@ struct Shared {
     log: Vec<pb::WriteRequest>,
     fates: VecDeque<Fate>,
     database_id: u64,
+    streams: usize,
 }
 
 /// A handle with which the test inspects and controls the store.
@@ -81,6 +95,10 @@ impl FakeStore {
 
     pub fn has_database(&self, id: u64) {
         self.shared.lock().database_id = id;
+    }
+
+    pub fn streams(&self) -> usize {
+        self.shared.lock().streams
     }
 
     pub fn value(&self) -> String {
@@ -147,8 +165,30 @@ fn mark((token, sequence): (u64, u64)) -> pb::Mark {
     pb::Mark { token, sequence }
 }
 
-fn unknown() -> Status {
-    Problem::from(Fault::OutcomeUnknown { why: "the answer was lost".into() }).into()
+impl FakeStore {
+    fn write_with_fate(
+        &self,
+        write: pb::WriteRequest,
+    ) -> (Option<Fate>, Result<pb::WriteResponse, Problem>) {
+        let mut shared = self.shared.lock();
+        shared.log.push(write.clone());
+        let fate = shared.fates.pop_front();
+        let outcome = fate.is_none_or(Fate::applies).then(|| shared.write(&write));
+        if fate.is_some_and(Fate::overtakes) {
+            shared.mark = (write.token + 1, 0);
+        }
+        let answer = match (fate, outcome) {
+            (None | Some(Fate::AnsweredWithNext), Some(outcome)) => outcome.map_err(Problem::from),
+            (Some(Fate::NotApplied | Fate::NotAppliedThenOvertaken), _) => {
+                Err(Fault::Database { why: "it is busy".into() }.into())
+            }
+            (Some(Fate::NotAuthenticated), _) => {
+                Err(AccessRefusal::NotAuthenticated { why: "it was replaced".into() }.into())
+            }
+            _ => Err(Fault::OutcomeUnknown { why: "the answer was lost".into() }.into()),
+        };
+        (fate, answer)
+    }
 }
 
 #[tonic::async_trait]
@@ -158,44 +198,39 @@ impl StoreService for FakeStore {
 
     async fn write(
         &self,
-        request: Request<pb::WriteRequest>,
+        _: Request<pb::WriteRequest>,
     ) -> Result<Response<pb::WriteResponse>, Status> {
-        let write = request.into_inner();
-        let (fate, outcome) = {
-            let mut shared = self.shared.lock();
-            shared.log.push(write.clone());
-            let fate = shared.fates.pop_front();
-            let outcome = fate.is_none_or(Fate::applies).then(|| shared.write(&write));
-            if fate.is_some_and(Fate::overtakes) {
-                shared.mark = (write.token + 1, 0);
-            }
-            (fate, outcome)
-        };
-        match (fate, outcome) {
-            (Some(Fate::AppliedThenSilence), _) => std::future::pending().await,
-            (Some(Fate::NotApplied | Fate::NotAppliedThenOvertaken), _) => {
-                Err(Problem::from(Fault::QueueFull {
-                    reached: leasehold_types::LimitReached {
-                        name: "any_max".into(),
-                        limit: 1,
-                        unit: "things".into(),
-                        per_caller: true,
-                    },
-                })
-                .into())
-            }
-            (Some(Fate::AppliedAnswerLost | Fate::LostUnknown), _) | (None, None) => Err(unknown()),
-            (Some(Fate::AppliedAnswerLostThenOvertaken), _) => Err(unknown()),
-            (None, Some(Ok(written))) => Ok(Response::new(written)),
-            (None, Some(Err(refusal))) => Err(Problem::from(refusal).into()),
-        }
+        Err(Status::unimplemented("the library writes only on streams"))
     }
 
+    /// As in a real store, all writes behind a fault fail too.
     async fn write_stream(
         &self,
-        _: Request<Streaming<pb::WriteStreamRequest>>,
+        request: Request<Streaming<pb::WriteStreamRequest>>,
     ) -> Result<Response<Self::WriteStreamStream>, Status> {
-        Err(Status::unimplemented("not used"))
+        self.shared.lock().streams += 1;
+        let (store, mut requests) = (self.clone(), request.into_inner());
+        let (sender, answers) = tokio::sync::mpsc::unbounded_channel();
+        tokio::spawn(async move {
+            let (mut unsent, mut has_failed) = (Vec::new(), false);
+            while let Some(Ok(pb::WriteStreamRequest { attempt, write })) = requests.next().await {
+                let (fate, answer) = match has_failed {
+                    true => (None, Err(Fault::Database { why: "an earlier write".into() }.into())),
+                    false => store.write_with_fate(write.expect("a write")),
+                };
+                has_failed = matches!(answer, Err(Problem::Fault(_)));
+                let failed = |problem| Answer::Failed(Failure::from(&problem).into());
+                let result = Some(answer.map_or_else(failed, Answer::Written));
+                unsent.push(pb::WriteStreamResponse { attempt, result });
+                match fate {
+                    Some(Fate::AppliedThenSilence) => std::future::pending().await,
+                    Some(Fate::AppliedThenStreamBreaks) => return,
+                    Some(Fate::AnsweredWithNext) => {}
+                    _ => unsent.drain(..).for_each(|answer| _ = sender.send(Ok(answer))),
+                }
+            }
+        });
+        Ok(Response::new(UnboundedReceiverStream::new(answers).boxed()))
     }
 
     async fn get(

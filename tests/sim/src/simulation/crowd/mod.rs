@@ -19,7 +19,7 @@ use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
 use leasehold_api::pb::store::v1::store_service_client::StoreServiceClient;
 use leasehold_client::{
-    Channel, Client, LeaseGuard, Random, StoreClient, StoreError, Watch, WatchEvent,
+    Channel, Client, Error, LeaseGuard, Random, StoreClient, Watch, WatchEvent,
 };
 use leasehold_fake_disk::FakeDisk;
 use leasehold_net::Connector;
@@ -223,7 +223,7 @@ impl Scene {
         self.first.acquire("start").wait(LONG).await.map(drop).map_err(wrong("the first lease"))
     }
 
-    async fn write(&self, lease: &LeaseGuard) -> Result<(), StoreError> {
+    async fn write(&self, lease: &LeaseGuard) -> Result<(), Error> {
         let fenced = self.store.fenced(lease);
         // A write whose caller leaves at once, and then two at the same time.
         drop(fenced.append("log", "z").now_or_never());

@@ -188,6 +188,11 @@ impl Tap {
             Method::Write => rewrite(data, |it: &mut store::WriteRequest| {
                 prove(Some(it.token), &mut it.cluster_id, &mut it.proof);
             }),
+            Method::WriteStream => rewrite(data, |it: &mut store::WriteStreamRequest| {
+                if let Some(it) = &mut it.write {
+                    prove(Some(it.token), &mut it.cluster_id, &mut it.proof);
+                }
+            }),
             Method::StoreGet => rewrite(data, |it: &mut store::GetRequest| {
                 prove(it.token, &mut it.cluster_id, &mut it.proof);
             }),

@@ -1,0 +1,111 @@
+//! Sends a batch of writes on a WriteStream, and finds out the outcome of each.
+//!
+//! Each attempt sends all writes whose outcome is open, in the order of their sequences, without
+//! waiting for answers. The store keeps the order of a stream, and ignores a sequence that is not
+//! above the high-water mark. So however the streams of several attempts interleave, even at
+//! several stores of one database, each write is applied at most once, and never after a later one.
+//!
+//! The store remembers only the last answer for each resource. So if the answers to several applied
+//! writes are lost, a retry gets the last answer again, and the earlier writes are refused as stale.
+//! Their outcome stays unknown.
+
+use std::time::Duration;
+
+use leasehold_api::pb::store::v1 as pb;
+use leasehold_net::Runtime;
+use leasehold_types::{Fault, StoreRefusal};
+use parking_lot::Mutex;
+
+use crate::error::{Error, outcome_unknown};
+use crate::transport::channels::Link;
+use crate::transport::retry::Retrier;
+use crate::transport::write_stream::WriteAnswer;
+
+/// How long an attempt waits for late answers to the other attempts, if only those can show whether
+/// a write was applied.
+const LATE_ANSWERS: Duration = Duration::from_millis(200);
+
+/// Repeats the writes until each has a definite answer, the request timeout passes, or `keep_on`
+/// returns false. Returns one answer for each write.
+pub(super) async fn write_batch(
+    retrier: &Retrier,
+    requests: Vec<pb::WriteRequest>,
+    keep_on: impl Fn(&Fault) -> bool,
+) -> Vec<WriteAnswer> {
+    let new = |request| Write { request, attempts_in_doubt: 0, answer: None };
+    let writes = Mutex::new(requests.into_iter().map(new).collect::<Vec<_>>());
+    let runtime = &*retrier.config.runtime;
+    let ended = retrier.call(None, |link| attempt(&writes, link, runtime), keep_on).await;
+    let outcome = |write: Write| match (write.is_settled(), write.answer) {
+        (false, Some(Err(refusal))) => {
+            let why = format!("an earlier attempt got no answer; the retry was refused: {refusal}");
+            Err(outcome_unknown(why).into())
+        }
+        (_, Some(answer)) => answer,
+        (_, None) => Err(ended.clone().expect_err("a successful attempt answers all writes")),
+    };
+    writes.into_inner().into_iter().map(outcome).collect()
+}
+
+/// Fails if a write meets a fault: with one that leaves the outcome unknown, if there is one.
+async fn attempt(
+    writes: &Mutex<Vec<Write>>,
+    link: Link,
+    runtime: &dyn Runtime,
+) -> Result<(), Error> {
+    let (stream, mut answers) = (link.write_stream(runtime), Vec::new());
+    for (at, write) in writes.lock().iter_mut().enumerate().filter(|(_, it)| !it.is_settled()) {
+        write.attempts_in_doubt += 1;
+        answers.push((at, stream.send(write.request.clone())));
+    }
+    let mut faults = Vec::new();
+    for (at, answer) in answers {
+        let answer = answer.await;
+        faults.extend(writes.lock()[at].record(answer));
+    }
+    if let Some(fault) = faults.into_iter().min_by_key(Fault::surely_not_applied) {
+        return Err(fault.into());
+    }
+    if !writes.lock().iter().all(Write::is_settled) {
+        runtime.sleep(LATE_ANSWERS).await;
+    }
+    Ok(())
+}
+
+struct Write {
+    request: pb::WriteRequest,
+    /// Number of attempts that may have applied this write.
+    attempts_in_doubt: u32,
+    /// The best answer so far that is not a fault.
+    answer: Option<WriteAnswer>,
+}
+
+impl Write {
+    /// Records the answer to one attempt. Returns it if it is a fault.
+    fn record(&mut self, answer: WriteAnswer) -> Option<Fault> {
+        match answer {
+            Err(Error::Fault(fault)) => {
+                self.attempts_in_doubt -= u32::from(fault.surely_not_applied());
+                return Some(fault);
+            }
+            answer if holds_for_all_attempts(&answer) => self.answer = Some(answer),
+            refusal => {
+                self.attempts_in_doubt -= 1;
+                self.answer.get_or_insert(refusal);
+            }
+        }
+        None
+    }
+
+    fn is_settled(&self) -> bool {
+        let is_final = |answer| holds_for_all_attempts(answer) || self.attempts_in_doubt == 0;
+        self.answer.as_ref().is_some_and(is_final)
+    }
+}
+
+/// Whether this answer has used up the sequence, so that the store repeats it. Any other refusal
+/// says only that one attempt was not applied.
+fn holds_for_all_attempts(answer: &WriteAnswer) -> bool {
+    use StoreRefusal::{ValueTooLarge, VersionMismatch};
+    matches!(answer, Ok(_) | Err(Error::Store(VersionMismatch { .. } | ValueTooLarge { .. })))
+}

@@ -1,0 +1,136 @@
+//! One WriteStream to a store, which the writes of all leases share.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use futures_util::FutureExt;
+use leasehold_api::Failure;
+use leasehold_api::pb::store::v1 as pb;
+use leasehold_api::pb::store::v1::store_service_client::StoreServiceClient;
+use leasehold_api::pb::store::v1::write_stream_response::Result as Answer;
+use leasehold_net::{Channel, Runtime};
+use leasehold_types::{AccessRefusal, Fault};
+use parking_lot::Mutex;
+use tokio::sync::{mpsc, oneshot};
+use tokio_stream::wrappers::UnboundedReceiverStream;
+
+use crate::error::{Error, outcome_unknown};
+
+pub(crate) type WriteAnswer = Result<pb::WriteResponse, Error>;
+
+/// Dropping the stream cancels its call.
+#[derive(Debug)]
+pub(crate) struct WriteStream {
+    /// Unbounded, because each writer waits for its answers, and leaves a stream that is silent.
+    outgoing: mpsc::UnboundedSender<pb::WriteStreamRequest>,
+    state: Arc<Mutex<State>>,
+    _keeps_open: oneshot::Sender<Infallible>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    last_attempt: u64,
+    waiting: BTreeMap<u64, oneshot::Sender<WriteAnswer>>,
+    /// Whether the store has accepted a write of this stream.
+    has_written: bool,
+    /// Whether new attempts need another stream.
+    is_retired: bool,
+    /// The answer to all further writes, after the stream has ended.
+    end: Option<Error>,
+}
+
+impl WriteStream {
+    pub(crate) fn open(channel: Channel, runtime: &dyn Runtime) -> Self {
+        let (outgoing, requests) = mpsc::unbounded_channel();
+        let (keeps_open, dropped) = oneshot::channel();
+        let state = Arc::<Mutex<State>>::default();
+        let shared = Arc::clone(&state);
+        let reader = async move {
+            let end = tokio::select! {
+                biased;
+                _ = dropped => return,
+                end = read_answers(channel, requests, &shared) => end,
+            };
+            let mut state = shared.lock();
+            for reply in std::mem::take(&mut state.waiting).into_values() {
+                // Fails only if the attempt was given up.
+                let _ = reply.send(Err(end.clone()));
+            }
+            (state.is_retired, state.end) = (true, Some(end));
+        };
+        runtime.spawn(reader.boxed());
+        Self { outgoing, state, _keeps_open: keeps_open }
+    }
+
+    pub(crate) fn is_retired(&self) -> bool {
+        self.state.lock().is_retired
+    }
+
+    /// Sends a write at once, behind all earlier ones. The future only waits for its answer.
+    pub(crate) fn send(&self, write: pb::WriteRequest) -> impl Future<Output = WriteAnswer> {
+        let (reply, answer) = oneshot::channel();
+        let mut state = self.state.lock();
+        let end = state.end.clone();
+        if end.is_none() {
+            state.last_attempt += 1;
+            let attempt = state.last_attempt;
+            state.waiting.insert(attempt, reply);
+            // Fails only if the stream is ending. Then the reader answers.
+            let _ = self.outgoing.send(pb::WriteStreamRequest { attempt, write: Some(write) });
+        }
+        answer.map(|answer| answer.unwrap_or_else(|_| Err(end.unwrap_or_else(shut_down))))
+    }
+}
+
+/// Delivers answers until the stream ends. Returns the error for the writes without an answer.
+async fn read_answers(
+    channel: Channel,
+    requests: mpsc::UnboundedReceiver<pb::WriteStreamRequest>,
+    state: &Mutex<State>,
+) -> Error {
+    let mut store = StoreServiceClient::new(channel);
+    let mut answers = match store.write_stream(UnboundedReceiverStream::new(requests)).await {
+        Ok(answers) => answers.into_inner(),
+        Err(status) => return status.into(),
+    };
+    loop {
+        match answers.message().await {
+            Ok(Some(answer)) => state.lock().deliver(answer),
+            Ok(None) => return outcome_unknown("the store closed the stream").into(),
+            // Even a refusal says nothing about the writes that the store has read before.
+            Err(status) => match Error::from(status) {
+                Error::Fault(fault) if !fault.surely_not_applied() => return fault.into(),
+                other => return outcome_unknown(format!("the stream has ended: {other}")).into(),
+            },
+        }
+    }
+}
+
+impl State {
+    fn deliver(&mut self, pb::WriteStreamResponse { attempt, result }: pb::WriteStreamResponse) {
+        let mut answer = match result {
+            Some(Answer::Written(written)) => Ok(written),
+            Some(Answer::Failed(failure)) => Err(Failure::from(failure).problem().into()),
+            None => Err(outcome_unknown("the answer to a write is empty").into()),
+        };
+        match &answer {
+            Ok(_) => self.has_written = true,
+            // The store may now fail all later writes of this stream.
+            Err(Error::Fault(_)) => self.is_retired = true,
+            // A stream presents the bearer token only when it opens. The token may have been
+            // replaced since then, so the write is repeated on a new stream.
+            Err(Error::Denied(refusal @ AccessRefusal::NotAuthenticated { .. })) => {
+                self.is_retired = true;
+                if self.has_written {
+                    answer = Err(Fault::Unreachable { why: refusal.to_string() }.into());
+                }
+            }
+            Err(_) => {}
+        }
+        if let Some(reply) = self.waiting.remove(&attempt) {
+            // Fails only if the attempt was given up.
+            let _ = reply.send(answer);
+        }
+    }
+}
