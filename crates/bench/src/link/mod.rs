@@ -1,4 +1,4 @@
-//! Connections to the cluster and the store. They use the generated gRPC code, not the client
+//! Connections to the cluster. They use the generated gRPC code, not the client
 //! library.
 //!
 //! The client library does more work for each claim, such as renewals and deadline checks. A
@@ -9,7 +9,6 @@
 
 pub(crate) mod dial;
 mod session;
-pub(crate) mod store;
 mod unary;
 pub(crate) mod wire;
 

@@ -1,24 +1,39 @@
 //! `store`: each client sends fenced writes to resources that only it uses. Each write is durable
 //! before its answer.
 //!
-//! Over `session`, the writes are pipelined on WriteStreams. Over `unary`, each is a call. The
+//! Over `session`, the client library pipelines the writes on WriteStreams. Over `unary`, each is a
+//! call, as from a program without the library. The
 //! tokens are real, because each resource is acquired and released once before. The row `write`
 //! shows the latency of the writes.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use leasehold_api::pb::store::v1::mutation::Operation;
-use leasehold_api::pb::store::v1::{Mutation, Put, WriteRequest};
+use leasehold_api::pb::store::v1::store_service_client::StoreServiceClient;
+use leasehold_api::pb::store::v1::{self as pb, Put, WriteRequest};
+use leasehold_client::types::FencingToken;
+use leasehold_client::{Channel, Mutation, StoreClient, StoreConfig};
 
 use super::renew::{Holder, hold_shares, release_all};
 use crate::error::Error;
 use crate::figures::{Row, outcome};
-use crate::link::store::StoreLink;
+use crate::link::dial::connect;
+use crate::link::wire::NOT_ANSWERED;
 use crate::locks::{Failed, Write, Writes};
 use crate::run::Run;
 use crate::settings::Over;
 use crate::time::Clock;
+
+const KEY: &str = "value";
+
+/// A connection to the store, shared by many clients.
+#[derive(Clone, Debug)]
+enum StoreLink {
+    Library(StoreClient),
+    Unary(StoreServiceClient<Channel>, Duration),
+}
 
 pub(crate) async fn run(run: &Run) -> Result<Vec<Row>, Error> {
     let Some(address) = &run.target.store else {
@@ -57,13 +72,24 @@ pub(crate) async fn write_over<W: Writes>(
 }
 
 async fn links(run: &Run, address: &str) -> Result<Vec<StoreLink>, Error> {
+    let unavailable = |why: String| Error::Unavailable(format!("{address}: {why}"));
     let mut links = Vec::new();
     for _ in 0..run.settings.connections.min(run.settings.clients) {
-        let link = match run.settings.over {
-            Over::Session => StoreLink::stream(&run.target, address, run.settings.timeout).await,
-            Over::Unary => StoreLink::unary(&run.target, address, run.settings.timeout).await,
-        };
-        links.push(link.map_err(Error::Unavailable)?);
+        // Also for the library, so that a store that is down ends the run at once.
+        let channel = connect(&run.target, address).await.map_err(unavailable)?;
+        links.push(match run.settings.over {
+            Over::Unary => StoreLink::Unary(StoreServiceClient::new(channel), run.settings.timeout),
+            Over::Session => {
+                let store = StoreClient::with(StoreConfig {
+                    endpoints: vec![address.to_owned()],
+                    cluster_id: String::new(),
+                    request_timeout: run.settings.timeout,
+                    connector: run.target.connector.clone(),
+                    ..StoreConfig::default()
+                });
+                StoreLink::Library(store.map_err(|bad| unavailable(bad.to_string()))?)
+            }
+        });
     }
     Ok(links)
 }
@@ -71,16 +97,22 @@ async fn links(run: &Run, address: &str) -> Result<Vec<StoreLink>, Error> {
 impl Writes for StoreLink {
     async fn write(&self, write: Write<'_>) -> Result<(), Failed> {
         let Write { resource, token, sequence, value } = write;
-        let put = Operation::Put(Put { key: "value".to_owned(), value: value.clone() });
-        self.send(WriteRequest {
-            resource: resource.to_owned(),
-            token,
-            sequence,
-            mutations: vec![Mutation { operation: Some(put), expected_version: None }],
-            cluster_id: String::new(),
-            proof: Bytes::new(),
-            database_id: 0,
-        })
-        .await
+        match self {
+            Self::Library(store) => {
+                let token = FencingToken::new(token).expect("a lease has a token");
+                let put = vec![Mutation::put(KEY, value.clone())];
+                let written = store.write_with(resource, token, sequence, put).await;
+                written.map(drop).map_err(|error| Failed(error.reason()))
+            }
+            Self::Unary(store, timeout) => {
+                let put = Operation::Put(Put { key: KEY.to_owned(), value: value.clone() });
+                let mutations = vec![pb::Mutation { operation: Some(put), expected_version: None }];
+                let (mut store, resource) = (store.clone(), resource.to_owned());
+                let write =
+                    WriteRequest { resource, token, sequence, mutations, ..Default::default() };
+                let written = tokio::time::timeout(*timeout, store.write(write)).await;
+                written.or(Err(NOT_ANSWERED))?.map(drop).map_err(|status| Failed::from(&status))
+            }
+        }
     }
 }
