@@ -36,7 +36,8 @@ impl NewFile {
         let replaces = path.try_exists().map_err(at_path)?;
         if replaces && !may_replace(path, is_backup).map_err(at_path)? {
             return Err(Failure::usage(format!(
-                "{} exists, and is no earlier backup of this command; choose another name, or delete it first",
+                "{} exists, and is no earlier backup of this command; choose another name, or \
+                 delete it first",
                 path.display()
             )));
         }
@@ -148,14 +149,16 @@ impl ClusterBackup {
         };
         if format != FORMAT {
             return Err(bad(&format!(
-                "the backup has format {format}, but this version reads only {FORMAT}; use a newer version"
+                "the backup has format {format}, but this version reads only {FORMAT}; use a newer \
+                 version"
             )));
         }
         let (backup, noted) = (&document["backup"], &document["checksum"]);
         let computed = checksum(backup);
         if noted.as_str() != Some(computed.as_str()) {
             return Err(bad(&format!(
-                "the backup is damaged: its checksum is {noted}, but its content has \"{computed}\"; use another one"
+                "the backup is damaged: its checksum is {noted}, but its content has \
+                 \"{computed}\"; use another one"
             )));
         }
         Self::deserialize(backup).map_err(|error| bad(&error.to_string()))

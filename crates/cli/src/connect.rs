@@ -5,12 +5,13 @@
 
 use std::sync::{Arc, OnceLock};
 
-use leasehold_client::{Client, ClientConfig, StoreClient, StoreConfig};
+use leasehold_client::{Admin, Client, ClientConfig, StoreClient, StoreConfig};
 use leasehold_net::{Connector, TcpConnector, TlsConnector, TlsFiles};
 use leasehold_types::{FencingToken, with_causes};
 
 use crate::common::{Common, Tls};
 use crate::exit::Failure;
+use crate::output::say;
 
 static CONNECTOR: OnceLock<Arc<dyn Connector>> = OnceLock::new();
 
@@ -52,15 +53,28 @@ impl Common {
                 "no lease cluster given: pass --endpoints HOST:PORT,... or set LEASEHOLD_ENDPOINTS",
             ));
         }
-        let config = ClientConfig {
+        Ok(Client::new(self.client_config())?)
+    }
+
+    /// For operations that need no endpoints. Reports their progress on stderr.
+    pub(crate) fn admin(&self) -> Admin {
+        Admin::new(self.client_config()).on_progress(|text| say(&format!("leasehold: {text}")))
+    }
+
+    /// Like [`admin`](Self::admin), but checks the endpoints.
+    pub(crate) fn cluster_admin(&self) -> Result<Admin, Failure> {
+        self.client().map(|_| self.admin())
+    }
+
+    fn client_config(&self) -> ClientConfig {
+        ClientConfig {
             endpoints: self.endpoints.clone(),
             cluster_id: self.cluster_id.clone(),
             holder: default_holder(),
             request_timeout: self.timeout,
             connector: connector(),
             ..ClientConfig::default()
-        };
-        Ok(Client::new(config)?)
+        }
     }
 
     /// The first store, for commands that need only one.
@@ -74,14 +88,8 @@ impl Common {
                 "no store given: pass --store HOST:PORT or set LEASEHOLD_STORE",
             ));
         }
-        let config = StoreConfig {
-            endpoints: self.store.clone(),
-            cluster_id: cluster_id.to_owned(),
-            request_timeout: self.timeout,
-            connector: connector(),
-            ..StoreConfig::default()
-        };
-        Ok(StoreClient::with(config)?)
+        let (endpoints, cluster_id) = (self.store.clone(), cluster_id.to_owned());
+        Ok(StoreClient::with(StoreConfig { endpoints, cluster_id, ..self.client_config() })?)
     }
 }
 

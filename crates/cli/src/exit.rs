@@ -8,7 +8,7 @@ use std::process::ExitCode;
 
 use leasehold_client::Error;
 pub(crate) use leasehold_types::exit_code::*;
-use leasehold_types::{BadField, Fault, Refusal, StoreRefusal, with_causes};
+use leasehold_types::{AccessRefusal, BadField, Fault, Refusal, StoreRefusal, with_causes};
 
 /// The shell's code for a command that was found but cannot be run.
 pub(crate) const COMMAND_NOT_RUNNABLE: u8 = 126;
@@ -131,4 +131,4 @@ macro_rules! from_problems {
     };
 }
 
-from_problems!(BadField, Refusal, StoreRefusal, Fault);
+from_problems!(AccessRefusal, BadField, Refusal, StoreRefusal, Fault);

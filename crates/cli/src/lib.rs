@@ -9,17 +9,14 @@ mod commands;
 mod common;
 mod connect;
 mod dev;
-mod diagnosis;
 mod exit;
 #[cfg(feature = "fuzz")]
 #[doc(hidden)]
 pub mod fuzz;
 mod lock;
-mod members;
 mod output;
 mod process;
 mod signals;
-mod store_admin;
 mod unanswered;
 
 use std::process::ExitCode;

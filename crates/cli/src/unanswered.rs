@@ -6,11 +6,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::{FutureExt, LocalBoxFuture};
+use leasehold_client::Error;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::common::Common;
-use crate::dev::node::{self, NOT_A_LEASE_NODE};
-use crate::diagnosis::Members;
+
 use crate::exit::{Exit, Failure, OTHER, UNAVAILABLE};
 use crate::output::{Format, human, say};
 
@@ -48,7 +48,7 @@ async fn explained(
 ) -> Result<Exit, Failure> {
     let delay = SOON.min(common.timeout / 2);
     // The first search ends when the verb's own timeout does.
-    let rest = Common { timeout: common.timeout - delay, ..common.clone() };
+    let shortened = Common { timeout: common.timeout - delay, ..common.clone() };
     let waits = || !common.has_acquired.load(Ordering::Relaxed);
     // With JSON output, stderr gets exactly one object: the final error.
     let notify = |message: &str| {
@@ -58,7 +58,7 @@ async fn explained(
     };
     let mut first_search = pin!(async {
         sleep(delay).await;
-        let mut search = pin!(waits().then(|| reason(&rest))?);
+        let mut search = pin!(waits().then(|| reason(&shortened))?);
         if let Ok(found) = timeout(SOON * 3, &mut search).await {
             return found;
         }
@@ -96,7 +96,7 @@ impl Failure {
     pub(crate) fn because_of(self, found: Reason) -> Self {
         match found {
             Reason::WrongServer(message) => wrong_server(message),
-            Reason::Silence(message) if self.reason == "OUTCOME_UNKNOWN" => {
+            Reason::Silence(message) if self.may_have_applied => {
                 Self { message: format!("{message}; the request may have taken effect"), ..self }
             }
             Reason::Silence(message) => Self { message, ..self },
@@ -106,37 +106,38 @@ impl Failure {
 
 /// Finds out why the cluster does not answer.
 async fn cluster_reason(common: &Common) -> Option<Reason> {
-    let members = Members::ask(common).await;
+    let diagnosis = common.admin().diagnose().await;
     // The client library reports that itself, and knows whether it stops the request.
-    if members.other_clusters(&common.cluster_id).is_some() {
+    if diagnosis.conflict().is_some() {
         return None;
     }
-    let (first, _) = members.nodes().first()?;
-    let is_other =
-        |answer: &Result<_, String>| answer.as_ref().is_err_and(|why| why == NOT_A_LEASE_NODE);
-    if members.nodes().iter().all(|(_, answer)| is_other(answer)) && is_store(common, first).await {
+    let (first, _) = diagnosis.nodes().first()?;
+    if diagnosis.nodes().iter().all(|(_, answer)| *answer == Err(Error::WrongService))
+        && is_store(common, first).await
+    {
         return Some(Reason::WrongServer(format!(
-            "{first} is a store, not a lease node (it does not serve leasehold.lease.v1.LeaseService); check \
-             --endpoints"
+            "{first} is a store, not a lease node (it does not serve \
+             leasehold.lease.v1.LeaseService); check --endpoints"
         )));
     }
-    let problem = members.problem().filter(|problem| !problem.serves)?;
+    let problem = diagnosis.problem().filter(|problem| !problem.serves)?;
     Some(Reason::Silence(problem.message))
 }
 
 /// Finds out why the store does not answer.
 pub(crate) async fn store_reason(common: &Common) -> Option<Reason> {
     let address = common.store.first()?;
-    match node::ask(address, common.timeout).await {
+    match common.admin().node_status(address).await {
         Ok(node) => Some(Reason::WrongServer(format!(
-            "{address} is the lease node {}, not a store (it does not serve leasehold.store.v1.StoreService); \
-             check --store",
+            "{address} is the lease node {}, not a store (it does not serve \
+             leasehold.store.v1.StoreService); check --store",
             node.name
         ))),
         // The server answered and is a store, so the address is right.
-        Err(why) if why == NOT_A_LEASE_NODE => None,
+        Err(Error::WrongService) => None,
         Err(why) => Some(Reason::Silence(format!(
-            "the store {address} does not answer ({why}); is the address right, and does the store run?"
+            "the store {address} does not answer ({why}); is the address right, and does the store \
+             run?"
         ))),
     }
 }

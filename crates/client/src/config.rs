@@ -7,7 +7,6 @@ use leasehold_clock::{Clock, MachineClock};
 use leasehold_net::{Connector, Runtime, TcpConnector, Tokio};
 use leasehold_types::{Address, BadField, ClusterId, Holder};
 
-use crate::error::Error;
 use crate::random::{Random, SystemRandom};
 
 /// Configuration of a [`Client`](crate::Client) or an [`Admin`](crate::Admin).

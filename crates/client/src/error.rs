@@ -30,7 +30,8 @@ pub enum Error {
     #[error(transparent)]
     Denied(#[from] AccessRefusal),
     /// There was no definite answer within the time limit. The client cancels the claim of an
-    /// acquire in the background. A write may still be applied, until the store accepts a later one.
+    /// acquire in the background. A write may still be applied, until the store accepts a later
+    /// one.
     #[error(transparent)]
     Fault(#[from] Fault),
     /// The client itself considers the lease lost.

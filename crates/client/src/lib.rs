@@ -61,7 +61,8 @@
 //! cluster has no leader for a little less than two thirds of the ttl.
 //!
 //! ```no_run
-//! # async fn work(lease: &leasehold_client::LeaseGuard) -> Result<(), leasehold_client::LostReason> {
+//! # use leasehold_client::{LeaseGuard, LostReason};
+//! # async fn work(lease: &LeaseGuard) -> Result<(), LostReason> {
 //! # async fn next_step() {}
 //! loop {
 //!     lease.check()?;
@@ -81,8 +82,8 @@
 //! number, and a release names its token. Timeouts follow the measured round trips. A timeout
 //! starts another attempt, and a late answer to the first one still counts.
 //!
-//! * A [`Fault`](types::Fault) means that there was no definite answer in time.
-//! * A [`Refusal`](types::Refusal) is a definite no. After it, no earlier attempt of the same
+//! * [`Error::Fault`] means that there was no definite answer in time.
+//! * [`Error::Refused`] is a definite no. After it, no earlier attempt of the same
 //!   request can take effect any more.
 //!
 //! # Which cluster
@@ -109,9 +110,8 @@
 //!
 //! # How it is built
 //!
-//! The protocol logic does no IO and reads no clock, so that tests can drive it. [`proven_until`]
-//! and [`Validity`] compute how long a lease is valid, `claim` is the state machine of one claim,
-//! `claims` manages all claims, and `timeouts` computes timeouts.
+//! `transport` carries requests and retries them. `lease` and `store` are the clients of the two
+//! services, and `recipes` are built on leases. `admin` has the calls for operators: [`Admin`].
 //!
 //! Deliberately absent: one guard for several processes, re-entrant locks, callbacks on the
 //! runtime's threads, and any way to make a guard from a token.
@@ -121,6 +121,7 @@
     allow(unreachable_pub, reason = "what the fuzz targets need is reachable with their feature")
 )]
 
+mod admin;
 mod config;
 mod error;
 #[cfg(feature = "fuzz")]
@@ -134,27 +135,31 @@ mod store;
 mod tests;
 mod transport;
 
-use lease::claim::ClaimEvent;
-
-pub use config::ClientConfig;
-pub use error::Error;
+pub use admin::change::Transfer;
+pub use admin::diagnosis::{Diagnosis, Finding};
+pub use admin::handle::Admin;
+pub use admin::health::ServerKind;
+pub use admin::init::InitOptions;
+pub use admin::membership::ClusterMembers;
+pub use admin::node::{Member, NodeReport, Role};
+pub use admin::store::MarkReset;
+pub use config::{ClientConfig, StoreConfig};
+pub use error::{Error, LostReason};
 pub use lease::acquire::AcquireBuilder;
 pub use lease::client::Client;
 pub use lease::guard::LeaseGuard;
 pub use lease::unary::{CancelResult, LeaseStatus, Listing, ReleaseResult, ResourceStatus};
-pub use lease::validity::{LeaseState, LostReason, Moment, Validity, proven_until};
+pub use lease::validity::{LeaseState, Moment, Validity, proven_until};
 pub use lease::watch::{Watch, WatchEvent, WatchEventKind};
-pub use lease::wire::NodeStatus;
 pub use leasehold_net::{
     Channel, Connector, LoadError, Runtime, TcpConnector, TlsConnector, TlsFiles, Tokio,
 };
 pub use random::{Random, SystemRandom};
 pub use recipes::acquire_all::LeaseSet;
 pub use recipes::election::{Campaign, Leader, Leadership, Observer};
-pub use store::client::{
-    Entry, Mark, Mutation, ReadResult, StoreClient, StoreConfig, StoreStatus, WriteResult,
-};
+pub use store::client::StoreClient;
 pub use store::fenced::FencedStore;
+pub use store::types::{Entry, Mark, Mutation, ReadResult, StoreStatus, WriteResult};
 
 /// Types shared by client, cluster and store: names, tokens, refusals and faults.
 pub use leasehold_types as types;

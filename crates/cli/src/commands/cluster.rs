@@ -6,14 +6,15 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::builder::NonEmptyStringValueParser;
+use leasehold_client::{ClusterMembers, InitOptions, Member, Transfer};
 use leasehold_types::{Address, BadField};
 use serde::Serialize;
 
 use crate::backup::ClusterBackup;
 use crate::common::{Common, duration};
-use crate::dev::node::{Member, bare};
+
 use crate::exit::{Exit, Failure};
-use crate::members::{self, Beginning, Change, ClusterMembers, Progress, endpoints};
+
 use crate::output::{Show, human, say};
 
 /// Initialise a cluster, change its members and settings, back it up and restore it
@@ -39,7 +40,8 @@ Examples:
   leasehold cluster set                              # shows all settings
   leasehold cluster set ttl_min 2s
   leasehold cluster backup cluster.backup
-  leasehold cluster restore cluster.backup 10.0.0.1:7100 10.0.0.2:7100 10.0.0.3:7100 --grace-period 2m")]
+  leasehold cluster restore cluster.backup 10.0.0.1:7100 10.0.0.2:7100 10.0.0.3:7100 \
+--grace-period 2m")]
 pub(crate) struct ClusterArgs {
     #[command(subcommand)]
     verb: Verb,
@@ -84,7 +86,8 @@ enum Verb {
     /// Add nodes to the cluster in --endpoints. They vote when they have the whole log
     Add {
         /// The nodes' addresses for clients
-        #[arg(required = true, value_name = "HOST:PORT", value_delimiter = ',', value_parser = address)]
+        #[arg(required = true, value_name = "HOST:PORT")]
+        #[arg(value_delimiter = ',', value_parser = address)]
         nodes: Vec<String>,
     },
     /// Remove a member, dead or alive. Refused if the others would have no majority
@@ -112,7 +115,8 @@ Examples:
     Readdress {
         /// The present addresses for clients of all nodes that run, also of those that have not
         /// moved
-        #[arg(required = true, value_name = "HOST:PORT", value_delimiter = ',', value_parser = address)]
+        #[arg(required = true, value_name = "HOST:PORT")]
+        #[arg(value_delimiter = ',', value_parser = address)]
         nodes: Vec<String>,
     },
     /// Make another member the leader
@@ -123,7 +127,8 @@ Examples:
     /// Change a setting of the cluster, or show all settings
     Set {
         /// The setting, as the section [cluster] of the config names it
-        #[arg(value_name = "KEY", requires = "value", value_parser = NonEmptyStringValueParser::new())]
+        #[arg(value_name = "KEY", requires = "value")]
+        #[arg(value_parser = NonEmptyStringValueParser::new())]
         key: Option<String>,
         /// The new value, as in the config
         #[arg(value_name = "VALUE")]
@@ -135,7 +140,8 @@ Examples:
 #[derive(Debug, clap::Args)]
 struct FirstNodes {
     /// The addresses for clients of all nodes of the new cluster
-    #[arg(required = true, value_name = "HOST:PORT", value_delimiter = ',', value_parser = address)]
+    #[arg(required = true, value_name = "HOST:PORT")]
+    #[arg(value_delimiter = ',', value_parser = address)]
     nodes: Vec<String>,
     /// Confirm that the cluster has only one node. Never use this on a node that belongs with
     /// others
@@ -144,7 +150,8 @@ struct FirstNodes {
 }
 
 fn address(text: &str) -> Result<String, BadField> {
-    Address::new("address", bare(text.trim())).map(|address| address.to_string())
+    let bare = text.split_once("://").map_or(text, |(_, bare)| bare);
+    Address::new("address", bare.trim()).map(|address| address.to_string())
 }
 
 /// What a new cluster must respect of an earlier one.
@@ -160,13 +167,9 @@ struct AfterArgs {
     above: u64,
 }
 
-#[derive(Debug, Serialize)]
-#[serde(transparent)]
-struct Saved(ClusterBackup);
-
-impl Show for Saved {
+impl Show for ClusterBackup {
     fn text(&self) -> String {
-        let ClusterBackup { cluster_id, next_token, claims, .. } = &self.0;
+        let ClusterBackup { cluster_id, next_token, claims, .. } = self;
         format!("cluster {cluster_id}: {claims} claims, next token {next_token}")
     }
 }
@@ -182,13 +185,7 @@ impl Show for ClusterMembers {
     }
 }
 
-#[derive(Debug, Serialize)]
-struct Leader {
-    leader: String,
-    changed: bool,
-}
-
-impl Show for Leader {
+impl Show for Transfer {
     fn text(&self) -> String {
         format!("{} leads", self.leader)
     }
@@ -206,74 +203,65 @@ impl Show for Settings {
 }
 
 pub(crate) async fn run(common: &Common, args: &ClusterArgs) -> Result<Exit, Failure> {
-    let mut progress = Progress::new(|text| say(&format!("leasehold: {text}")));
-    let change = match &args.verb {
+    let output = common.output;
+    let show_members = |members: ClusterMembers, done: &str| {
+        say_unless(members.changed, done);
+        output.show(&members)
+    };
+    match &args.verb {
         Verb::Init { nodes, after } => {
-            let beginning = Beginning {
-                above: after.above,
-                grace_period: after.grace_period.unwrap_or_default(),
-                ..Beginning::default()
-            };
-            common.output.show(&init(common, nodes, &beginning, &mut progress).await?)?;
-            return Ok(Exit::Done);
+            let (above, grace_period) = (after.above, after.grace_period.unwrap_or_default());
+            let options = InitOptions { above, grace_period, ..InitOptions::default() };
+            output.show(&init(common, nodes, &options).await?)?;
         }
         Verb::Backup { file } => {
-            let backup = members::backup(&endpoints(common).await?, common.timeout).await?;
-            let backup = ClusterBackup::from(backup);
+            let backup = ClusterBackup::from(common.cluster_admin()?.backup().await?);
             backup.write(file)?;
-            common.output.show(&Saved(backup))?;
-            return Ok(Exit::Done);
+            output.show(&backup)?;
         }
         Verb::Restore { backup, nodes, after, holders_stopped } => {
-            let beginning = restored(&ClusterBackup::read(backup)?, after, *holders_stopped)?;
-            let members = init(common, nodes, &beginning, &mut progress).await?;
-            common.output.show(&members)?;
+            let options = restored(&ClusterBackup::read(backup)?, after, *holders_stopped)?;
+            let members = init(common, nodes, &options).await?;
+            output.show(&members)?;
             say(&format!(
-                "leasehold: the cluster grants nothing in its first {}; if a store belonged to the lost cluster, run \
-                 `leasehold data adopt {}`",
-                human(beginning.grace_period),
+                "leasehold: the cluster grants nothing in its first {}; if a store belonged to the \
+                 lost cluster, run `leasehold data adopt {}`",
+                human(options.grace_period),
                 members.cluster_id
             ));
-            return Ok(Exit::Done);
         }
         Verb::Readdress { nodes } => {
-            let members = members::readdress(common, nodes, &mut progress).await?;
-            say_unless(members.changed, "the cluster has these addresses already");
-            common.output.show(&members)?;
-            return Ok(Exit::Done);
+            let members = common.admin().readdress(nodes).await?;
+            show_members(members, "the cluster has these addresses already")?;
         }
         Verb::TransferLeader { member } => {
-            let (endpoints, to) = (&endpoints(common).await?, member.as_deref());
-            let (leader, changed) =
-                members::transfer_leader(endpoints, to, common.timeout, &mut progress).await?;
-            say_unless(changed, &format!("{leader} leads already"));
-            common.output.show(&Leader { leader, changed })?;
-            return Ok(Exit::Done);
+            let transfer = common.cluster_admin()?.transfer_leader(member.as_deref()).await?;
+            say_unless(transfer.changed, &format!("{} leads already", transfer.leader));
+            output.show(&transfer)?;
         }
         Verb::Set { key, value } => {
-            let endpoints = &endpoints(common).await?;
-            let mut settings = members::configure(endpoints, "", "", common.timeout).await?;
+            let admin = common.cluster_admin()?;
+            let mut settings = admin.settings().await?;
             if let (Some(key), Some(value)) = (key, value) {
-                let after = members::configure(endpoints, key, value, common.timeout).await?;
+                let after = admin.set(key, value).await?;
                 say_unless(after != settings, &format!("{key} is {value} already"));
                 settings = after;
             }
-            common.output.show(&Settings(settings))?;
-            return Ok(Exit::Done);
+            output.show(&Settings(settings))?;
         }
-        Verb::Add { nodes } => Change::Add { addresses: nodes },
-        Verb::Remove { member } => Change::Remove { member },
-        Verb::Replace { member, node } => Change::Replace { member, address: node.as_ref() },
-    };
-    let members =
-        members::change(&endpoints(common).await?, change, common.timeout, &mut progress).await?;
-    let done = match change {
-        Change::Add { addresses } => format!("the cluster has {} already", addresses.join(", ")),
-        Change::Remove { member } => format!("{member} was removed already"),
-        Change::Replace { member, .. } => format!("{member} was replaced already"),
-    };
-    say_unless(members.changed, &done);
-    common.output.show(&members)?;
+        Verb::Add { nodes } => {
+            let members = common.cluster_admin()?.add_members(nodes).await?;
+            show_members(members, &format!("the cluster has {} already", nodes.join(", ")))?;
+        }
+        Verb::Remove { member } => {
+            let members = common.cluster_admin()?.remove_member(member).await?;
+            show_members(members, &format!("{member} was removed already"))?;
+        }
+        Verb::Replace { member, node } => {
+            let members = common.cluster_admin()?.replace_member(member, node.as_deref()).await?;
+            show_members(members, &format!("{member} was replaced already"))?;
+        }
+    }
     Ok(Exit::Done)
 }
 
@@ -288,15 +276,15 @@ fn say_unless(changed: bool, done: &str) {
 async fn init(
     common: &Common,
     FirstNodes { nodes, single }: &FirstNodes,
-    beginning: &Beginning,
-    progress: &mut Progress,
+    options: &InitOptions,
 ) -> Result<ClusterMembers, Failure> {
     match (nodes.as_slice(), single) {
         ([node], false) => {
             return Err(Failure::usage(format!(
-                "{node} alone would be a cluster of its own, which grants leases beside the other nodes. Name all nodes \
-                 in one command. If a cluster exists, use `leasehold cluster replace` for a member that lost its disk, \
-                 or `leasehold cluster add` for a new one. Only if there are no other nodes, pass --single"
+                "{node} alone would be a cluster of its own, which grants leases beside the other \
+                 nodes. Name all nodes in one command. If a cluster exists, use `leasehold cluster \
+                 replace` for a member that lost its disk, or `leasehold cluster add` for a new \
+                 one. Only if there are no other nodes, pass --single"
             )));
         }
         ([_, _, ..], true) => {
@@ -306,8 +294,7 @@ async fn init(
         }
         _ => {}
     }
-    let members =
-        members::init(nodes, &common.endpoints, beginning, common.timeout, progress).await?;
+    let members = common.admin().init(nodes, options).await?;
     if *single && members.members.len() > 1 {
         return Err(Failure::usage(format!(
             "{} is not single, but a member of {}; check the address",
@@ -324,18 +311,18 @@ fn restored(
     backup: &ClusterBackup,
     after: &AfterArgs,
     holders_stopped: bool,
-) -> Result<Beginning, Failure> {
+) -> Result<InitOptions, Failure> {
     let Some(grace_period) = after.grace_period else {
         return Err(Failure::usage(format!(
-            "--grace-period is missing: name the time after which surely no client holds a lease of the lost cluster. Leases \
-             granted after the backup are not in it; {}",
+            "--grace-period is missing: name the time after which surely no client holds a lease \
+             of the lost cluster. Leases granted after the backup are not in it; {}",
             backup.describe_ttls()
         )));
     };
     if let Some(longer) = backup.leases_longer_than(grace_period).filter(|_| !holders_stopped) {
         return Err(Failure::usage(format!(
-            "--grace-period {} is too short, because these leases may still be held then: {longer}. Use --grace-period {}, or \
-             stop their holders and add --holders-stopped",
+            "--grace-period {} is too short, because these leases may still be held then: \
+             {longer}. Use --grace-period {}, or stop their holders and add --holders-stopped",
             human(grace_period),
             human(backup.longest_ttl())
         )));
@@ -343,5 +330,5 @@ fn restored(
     let above = after.above.max(backup.next_token.saturating_sub(1));
     let settings = backup.settings.clone();
     let lost_cluster = Some(backup.cluster_id.clone());
-    Ok(Beginning { above, ignores_clock: false, grace_period, settings, lost_cluster })
+    Ok(InitOptions { above, ignores_clock: false, grace_period, settings, lost_cluster })
 }

@@ -1,22 +1,22 @@
 //! `leasehold data`: reads and writes the store, and backs it up.
 
-use std::io::{Read, Write};
-use std::path::PathBuf;
+use std::io::{BufWriter, Read, Write};
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use leasehold_api::pb::store::v1::StatusResponse;
-use leasehold_client::{Entry, Mutation, StoreClient, WriteResult};
-use leasehold_types::{FencingToken, GrantProof};
+use leasehold_client::{Entry, MarkReset, Mutation, StoreClient, StoreStatus, WriteResult};
+use leasehold_store::{BACKUP_HEAD, BackupWriter, Config};
+use leasehold_types::{ClusterId, FencingToken, GrantProof, with_causes};
 use serde::Serialize;
 
+use crate::backup::{NewFile, cannot_write};
 use crate::common::Common;
 use crate::connect;
 use crate::exit::{Exit, Failure, OTHER};
 use crate::lock::environment::OuterLease;
-use crate::members::Progress;
+
 use crate::output::{Format, Show, print_bytes, say};
 use crate::signals;
-use crate::store_admin;
 
 /// Read and write the fenced store
 ///
@@ -263,37 +263,70 @@ pub(crate) async fn run(common: &Common, args: &DataArgs) -> Result<Exit, Failur
         DataVerb::Get(get) => store.get(get).await,
         DataVerb::List(list) => store.list(list).await,
         DataVerb::Backup { file } => {
-            let mut progress = Progress::new(|text| say(&format!("leasehold: {text}")));
             // The signals are caught, so that an interrupted backup deletes its unfinished file.
             let mut signals = signals::ending().map_err(Failure::because)?;
             let end = tokio::select! {
-                end = store_admin::backup(common, file, &mut progress) => end?,
+                end = back_up(common, file) => end?,
                 signal = signals.next() => return Ok(Exit::signalled(signal.as_raw())),
             };
-            let StatusResponse { keys, highest_token, cluster_id, .. } = end;
+            let StoreStatus { keys, highest_token, cluster_id, .. } = end;
             common.output.show(&Saved { keys, highest_token, cluster_id })?;
             Ok(Exit::Done)
         }
         DataVerb::Restore { file, config, floor } => {
-            let keys = store_admin::restore_from(common, config, file, *floor).await?;
+            let keys = restore(common, config, file, *floor).await?;
             common.output.show(&Restored { keys })?;
             Ok(Exit::Done)
         }
         DataVerb::ResetMark { resource } => {
-            let reset = store_admin::reset_mark(common, resource).await?;
+            let reset =
+                common.cluster_admin()?.reset_mark(&common.store_client("")?, resource).await?;
             common.output.show(&reset).map(|()| Exit::Done)
         }
         DataVerb::InstallSql { url: None } => print_bytes(SQL).map(|()| Exit::Done),
         DataVerb::InstallSql { url: Some(url) } => install_sql(common, url).map(|()| Exit::Done),
         DataVerb::Adopt { cluster } => {
-            let floor = store_admin::adopt(common, cluster).await?.get();
+            let (admin, store) = (common.cluster_admin()?, common.store_client("")?);
+            let floor = admin.adopt(&store, cluster).await?.get();
             common.output.show(&Adopted { cluster_id: cluster.clone(), floor })?;
-            say(
-                "leasehold: if the config of the store has a `cluster_id`, change it before the next start",
-            );
+            say("leasehold: if the config of the store has a `cluster_id`, change it before the \
+                 next start");
             Ok(Exit::Done)
         }
     }
+}
+
+async fn back_up(common: &Common, file: &Path) -> Result<StoreStatus, Failure> {
+    let store = common.store_client("")?;
+    let new = NewFile::create(file, |start| start.starts_with(BACKUP_HEAD))?;
+    let at_file = |error: std::io::Error| cannot_write(file, &error);
+    let mut writer = BackupWriter::new(BufWriter::new(&new.file)).map_err(at_file)?;
+    let end =
+        common.admin().back_up_store(&store, |part| writer.write(part).map_err(at_file)).await?;
+    writer.finish().map_err(at_file)?;
+    new.finish().map(|()| end)
+}
+
+/// Makes a store from a backup, while no store runs in its data directory. Returns the number of
+/// keys. Without a floor, asks the lease cluster for its next token.
+async fn restore(
+    common: &Common,
+    config: &Path,
+    file: &Path,
+    floor: Option<u64>,
+) -> Result<u64, Failure> {
+    let config = Config::load(config).map_err(|error| Failure::config(with_causes(&error)))?;
+    let (floor, cluster_id) = match floor {
+        Some(floor) => {
+            (floor, ClusterId::if_told(&common.cluster_id)?.or(config.cluster_id.clone()))
+        }
+        None => {
+            let cluster = common.cluster_admin()?.backup().await?;
+            (cluster.next_token, Some(ClusterId::new(&cluster.cluster_id)?))
+        }
+    };
+    leasehold_store::restore(&config, file, connect::token(floor)?, cluster_id.as_ref())
+        .map_err(Failure::because)
 }
 
 /// The fence for PostgreSQL.
@@ -315,7 +348,8 @@ fn install_sql(common: &Common, url: &str) -> Result<(), Failure> {
         .spawn()
         .map_err(|error| {
             Failure::other(format!(
-                "psql cannot be started ({error}); install it, or run the output of `leasehold data install-sql` in another way"
+                "psql cannot be started ({error}); install it, or run the output of `leasehold \
+                 data install-sql` in another way"
             ))
         })?;
     // If psql cannot read all of it, it says why, and its status counts.
@@ -372,6 +406,18 @@ struct Adopted {
 impl Show for Adopted {
     fn text(&self) -> String {
         format!("the store follows cluster {}", self.cluster_id)
+    }
+}
+
+impl Show for MarkReset {
+    fn text(&self) -> String {
+        let Self { resource, token, was_needed } = self;
+        match was_needed {
+            true => format!("{resource}: the store accepts tokens from {token} on"),
+            false => {
+                format!("{resource}: the store accepts the newest token, so nothing was changed")
+            }
+        }
     }
 }
 
@@ -442,7 +488,8 @@ fn token_for(resource: &str, given: Option<u64>) -> Result<FencingToken, Failure
     match (given, outer) {
         (_, Some(lease)) if lease.resource == resource && lease.is_shared => {
             Err(Failure::usage(format!(
-                "the lease on {resource} is shared, and allows only reads; lock it without --shared to write"
+                "the lease on {resource} is shared, and allows only reads; lock it without \
+                 --shared to write"
             )))
         }
         (_, Some(lease)) if lease.fenced_as == resource => connect::token(lease.token),

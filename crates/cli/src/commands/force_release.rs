@@ -1,14 +1,11 @@
 //! `leasehold force-release`: ends the lease of another client.
 
-use leasehold_api::pb::admin::v1::ForceReleaseRequest;
-use leasehold_client::Error;
-use leasehold_types::{FencingToken, Standing};
 use serde::Serialize;
 
 use crate::common::Common;
 use crate::connect::token;
 use crate::exit::{Exit, Failure, LEASE_LOST};
-use crate::members::{ask_leader, endpoints};
+
 use crate::output::Show;
 
 /// End the lease of another client
@@ -54,51 +51,18 @@ impl Show for Released<'_> {
 }
 
 pub(crate) async fn run(common: &Common, args: &ForceReleaseArgs) -> Result<Exit, Failure> {
-    let token = token(args.token)?;
-    if args.work_stopped {
-        refuse_if_readers_hold(common, &args.name, token).await?;
-    }
-    let request = ForceReleaseRequest {
-        resource: args.name.clone(),
-        token: token.get(),
-        reason: args.reason.clone(),
-        work_stopped: args.work_stopped,
-    };
-    let endpoints = endpoints(common).await?;
-    let answer = ask_leader(&endpoints, common.timeout, async |mut admin| {
-        admin.force_release(request.clone()).await
-    });
-    let answer = answer.await.map_err(|failure| match failure.code {
+    let (token, admin) = (token(args.token)?, common.cluster_admin()?);
+    let answer = admin.force_release(&args.name, token, &args.reason, args.work_stopped).await;
+    let revision = answer.map_err(|error| match error.exit_code() {
         LEASE_LOST if !args.work_stopped => Failure {
             message: format!(
-                "no live lease has token {token}; if it has left a lock-delay, --work-stopped ends that"
+                "no live lease has token {token}; if it has left a lock-delay, --work-stopped ends \
+                 that"
             ),
-            ..failure
+            ..error.into()
         },
-        _ => failure,
+        _ => error.into(),
     })?;
-    let released = Released { resource: &args.name, token: token.get(), revision: answer.revision };
+    let released = Released { resource: &args.name, token: token.get(), revision: revision.0 };
     common.output.show(&released).map(|()| Exit::Done)
-}
-
-/// The lock-delay of a dead reader has the token of the live readers. They would end, too, and
-/// without their lock-delays.
-async fn refuse_if_readers_hold(
-    common: &Common,
-    name: &str,
-    token: FencingToken,
-) -> Result<(), Failure> {
-    let status = match common.client()?.get(name).await {
-        // The right to force is enough for the release itself.
-        Err(Error::Denied(_)) => return Ok(()),
-        status => status?,
-    };
-    let is_held = status.lease.is_some_and(|lease| lease.standing == Standing::Held { token });
-    if is_held && status.lock_delays.iter().any(|lease| lease.token == token) {
-        return Err(Failure::other(format!(
-            "token {token} belongs to a lock-delay, but also to readers that still hold {name}; repeat this command after they \
-             have ended, or end them first without --work-stopped"
-        )));
-    }
-    Ok(())
 }

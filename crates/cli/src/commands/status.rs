@@ -1,16 +1,15 @@
 //! `leasehold status`: shows the state of every node and of the store, and what is wrong with the
 //! cluster.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::try_join_all;
-use leasehold_client::{Error, StoreStatus};
+use leasehold_client::{Diagnosis, Error, Finding, Member, NodeReport, StoreStatus};
 use leasehold_types::{Fault, StoreRefusal};
 use serde::Serialize;
 
 use crate::common::Common;
-use crate::dev::node::{Member, NodeReport};
-use crate::diagnosis::{Members, Problem};
+
 use crate::exit::{Exit, Failure, OTHER, UNAVAILABLE};
 use crate::output::{Format, Show, ms, print_line};
 use crate::unanswered::store_reason;
@@ -48,7 +47,7 @@ struct Node<'a> {
     /// A member that does not answer, as the others know it.
     #[serde(flatten)]
     member: Option<&'a Member>,
-    error: Option<&'a str>,
+    error: Option<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -57,22 +56,8 @@ struct Store<'a> {
     address: &'a str,
     reachable: bool,
     #[serde(flatten)]
-    report: Option<StoreReport>,
+    report: Option<StoreStatus>,
     error: Option<String>,
-}
-
-#[derive(Debug, Serialize)]
-struct StoreReport {
-    cluster_id: String,
-    revision: u64,
-    resources: u64,
-    keys: u64,
-    highest_token: u64,
-    floor: u64,
-    stale_refused: u64,
-    version: String,
-    access_digest: String,
-    accepts_plain_text: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -93,7 +78,8 @@ pub(crate) async fn run(common: &Common, _args: &StatusArgs) -> Result<Exit, Fai
     if !common.endpoints.is_empty() {
         common.client()?;
     }
-    let (members, stores) = tokio::join!(Members::ask(common), ask_stores(common));
+    let admin = common.admin();
+    let (members, stores) = tokio::join!(admin.diagnose(), ask_stores(common));
     let stores = stores?;
     let protection = protection(members.nodes(), &stores);
     let cluster = show_cluster(common, &members);
@@ -101,7 +87,7 @@ pub(crate) async fn run(common: &Common, _args: &StatusArgs) -> Result<Exit, Fai
         stores.iter().filter_map(|(_, asked)| Some(asked.as_ref().ok()?.database_id)).collect();
     let mut store = match databases.len() {
         0 | 1 => Ok(()),
-        _ => Err(Error::from(StoreRefusal::WrongDatabase).into()),
+        _ => Err(StoreRefusal::WrongDatabase.into()),
     };
     let cluster_id = Some(common.cluster_id.as_str()).filter(|id| !id.is_empty());
     let cluster_id = cluster_id.or(members.cluster_id());
@@ -113,7 +99,7 @@ pub(crate) async fn run(common: &Common, _args: &StatusArgs) -> Result<Exit, Fai
         store = store.and(shown);
     }
     if common.output == Format::Text {
-        members.notes().iter().chain(&protection).try_for_each(|line| print_line(line))?;
+        members.remarks().iter().chain(&protection).try_for_each(|line| print_line(line))?;
     }
     match (cluster, store) {
         (Err(cluster), Err(store)) => {
@@ -160,7 +146,9 @@ async fn ask_stores(common: &Common) -> Result<Vec<AskedStore>, Failure> {
         let store = one.store_client("")?;
         // The client would try an address that refuses connections until the timeout.
         let status = tokio::select! {
-            Some(reason) = store_reason(&one) => Err(Failure::from(Fault::Unreachable { why: String::new() }).because_of(reason)),
+            Some(reason) = store_reason(&one) => {
+                Err(Failure::from(Fault::Unreachable { why: String::new() }).because_of(reason))
+            }
             status = store.status() => status.map_err(Failure::from),
         };
         Ok((one, status))
@@ -168,28 +156,26 @@ async fn ask_stores(common: &Common) -> Result<Vec<AskedStore>, Failure> {
     try_join_all(asked).await
 }
 
-fn show_cluster(common: &Common, members: &Members) -> Result<(), Failure> {
+fn show_cluster(common: &Common, members: &Diagnosis) -> Result<(), Failure> {
     if members.nodes().is_empty() {
         return Ok(());
     }
     show_nodes(common.output, members)?;
-    let other_clusters = members.other_clusters(&common.cluster_id);
+    let other_clusters = members.conflict().map(|fault| Failure {
+        message: describe_clusters(members, &common.cluster_id),
+        ..fault.into()
+    });
     let cluster_id = members.cluster_id().filter(|_| other_clusters.is_none());
     let (majority, failure) = match (other_clusters, members.problem(), members.grace_period()) {
         (Some(failure), ..) => (false, Some(failure)),
-        (_, Some(Problem { serves: false, message }), _) => {
+        (_, Some(Finding { serves: false, message }), _) => {
             (false, Some(Failure::new(UNAVAILABLE, "NO_LEADER", message)))
         }
         (_, missing, Some(grace_period)) => {
             let missing =
                 missing.map_or_else(String::new, |problem| format!("; {}", problem.message));
-            (
-                true,
-                Some(Failure {
-                    message: format!("{grace_period}{missing}"),
-                    ..grace_period.into()
-                }),
-            )
+            let message = format!("{grace_period}{missing}");
+            (true, Some(Failure { message, ..grace_period.into() }))
         }
         (_, missing, None) => {
             (true, missing.map(|problem| Failure::new(OTHER, "MEMBER_MISSING", problem.message)))
@@ -198,16 +184,27 @@ fn show_cluster(common: &Common, members: &Members) -> Result<(), Failure> {
     if common.output == Format::Json || cluster_id.is_some() {
         let problem = failure.as_ref().map(|failure| failure.message.as_str());
         let leader_id = members.leader_id().filter(|_| majority);
-        common.output.show(&Cluster {
-            kind: "cluster",
-            cluster_id,
-            leader_id,
-            majority,
-            problem,
-            notes: members.notes(),
-        })?;
+        let (kind, notes) = ("cluster", members.remarks());
+        common.output.show(&Cluster { kind, cluster_id, leader_id, majority, problem, notes })?;
     }
     failure.map_or(Ok(()), Err)
+}
+
+fn describe_clusters(members: &Diagnosis, pinned: &str) -> String {
+    let mut clusters = BTreeMap::<&str, Vec<&str>>::new();
+    members.clusters().for_each(|(address, id)| clusters.entry(id).or_default().push(address));
+    let each = clusters.iter().map(|(id, nodes)| format!("{id} ({})", nodes.join(", ")));
+    let each = each.collect::<Vec<_>>().join(", ");
+    match clusters.len() {
+        1 => format!(
+            "the endpoints belong to cluster {each}, not to {pinned}; check --endpoints and \
+             --cluster-id"
+        ),
+        count => format!(
+            "the endpoints belong to {count} clusters, whose leases do not exclude each other: \
+             {each}; name only the nodes of one, and stop a cluster that was initialised by mistake"
+        ),
+    }
 }
 
 /// `cluster` is the lease cluster, if one was asked or named.
@@ -216,11 +213,11 @@ fn show_store(common: &Common, status: StoreStatus, cluster: Option<&str>) -> Re
     let own = status.cluster_id.clone();
     let problem = cluster.filter(|cluster| !own.is_empty() && **cluster != own).map(|cluster| {
         format!(
-            "the store belongs to cluster {own}, not to {cluster}; if {own} is lost for ever, run `leasehold data adopt \
-             {cluster}`"
+            "the store belongs to cluster {own}, not to {cluster}; if {own} is lost for ever, run \
+             `leasehold data adopt {cluster}`"
         )
     });
-    let (report, error) = (Some(StoreReport::from(status)), problem.clone());
+    let (report, error) = (Some(status), problem.clone());
     common.output.show(&Store { kind: "store", address, reachable: true, report, error })?;
     problem.map_or(Ok(()), |problem| Err(Failure::new(OTHER, "WRONG_CLUSTER", problem)))
 }
@@ -232,25 +229,22 @@ fn show_missing_store(common: &Common, failure: Failure) -> Result<(), Failure> 
     Err(failure)
 }
 
-type Addressed = (String, Result<NodeReport, String>);
+type Addressed = (String, Result<NodeReport, Error>);
 
-fn show_nodes(format: Format, members: &Members) -> Result<(), Failure> {
+fn show_nodes(format: Format, members: &Diagnosis) -> Result<(), Failure> {
     match format {
         Format::Text | Format::Csv => print_line(&table(members)),
         Format::Json => members.nodes().iter().try_for_each(|(address, asked)| {
+            let report = asked.as_ref().ok();
             Format::Json.show(&Node {
                 kind: "node",
                 address,
                 reachable: asked.is_ok(),
                 up: asked.is_ok() || members.is_up(address),
-                commit_ms: asked
-                    .as_ref()
-                    .ok()
-                    .and_then(|node| members.commit_time(node.node_id))
-                    .map(ms),
-                report: asked.as_ref().ok(),
+                commit_ms: report.and_then(|node| members.commit_time(node.node_id)).map(ms),
+                report,
                 member: members.member_at(address).filter(|_| asked.is_err()),
-                error: asked.as_ref().err().map(String::as_str),
+                error: asked.as_ref().err().map(Error::to_string),
             })
         }),
     }
@@ -259,13 +253,13 @@ fn show_nodes(format: Format, members: &Members) -> Result<(), Failure> {
 const HEADER: [&str; 9] =
     ["NODE", "ADDRESS", "ROLE", "TERM", "LEADER", "APPLIED", "CLAIMS", "LAST TOKEN", "COMMIT"];
 
-fn table(members: &Members) -> String {
+fn table(members: &Diagnosis) -> String {
     let none = || "-".to_owned();
     let row = |(address, asked): &Addressed| match asked {
         Ok(node) => [
             node.name.clone(),
             address.clone(),
-            node.role.to_owned(),
+            node.role.to_string(),
             node.term.to_string(),
             node.leader.clone().unwrap_or_else(none),
             node.applied_index.to_string(),
@@ -295,37 +289,6 @@ fn aligned<const N: usize>(rows: &[[String; N]]) -> String {
     rows.iter().map(line).collect::<Vec<_>>().join("\n")
 }
 
-impl From<StoreStatus> for StoreReport {
-    fn from(status: StoreStatus) -> Self {
-        let StoreStatus {
-            version,
-            cluster_id,
-            floor,
-            revision,
-            resources,
-            keys,
-            highest_token,
-            stale_refused,
-            access_digest,
-            accepts_plain_text,
-            mark_resets: _,
-            database_id: _,
-        } = status;
-        Self {
-            cluster_id,
-            revision,
-            resources,
-            keys,
-            highest_token,
-            floor,
-            stale_refused,
-            version,
-            access_digest,
-            accepts_plain_text,
-        }
-    }
-}
-
 impl Show for Node<'_> {
     fn text(&self) -> String {
         String::new()
@@ -342,7 +305,8 @@ impl Show for Store<'_> {
     fn text(&self) -> String {
         match (&self.report, &self.error) {
             (Some(store), _) => format!(
-                "store  {}  {} resources, {} keys, revision {}, highest token {}, {} stale requests refused",
+                "store  {}  {} resources, {} keys, revision {}, highest token {}, {} stale \
+                 requests refused",
                 self.address,
                 store.resources,
                 store.keys,

@@ -9,19 +9,17 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
-use leasehold_client::{Client, ClientConfig, StoreClient, StoreConfig};
+use leasehold_client::{Admin, Client, ClientConfig, InitOptions, NodeReport, StoreClient, StoreConfig};
 use rustix::process::Pid;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
 use super::child::Child;
 use super::layout::{Layout, config_file};
-use super::node::{NodeReport, ask, ask_all};
 use super::ports::Ports;
 use crate::common::Tls;
 use crate::connect::{connector, use_tls};
 use crate::exit::Failure;
-use crate::members::{self, Beginning, Progress};
 
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 const LOOK_EVERY: Duration = Duration::from_millis(20);
@@ -109,14 +107,19 @@ impl Cluster {
     /// The status of the leader. If several nodes say that they lead, the one with the latest term
     /// is the leader.
     pub(crate) async fn leader(&self) -> Option<NodeReport> {
-        let reports = ask_all(&self.endpoints(), NODE_TIMEOUT).await;
-        let leads = |node: &NodeReport| node.leader_id == Some(node.node_id);
-        reports.into_iter().flatten().filter(leads).max_by_key(|node| node.term)
+        let reports =
+            Admin::new(self.client_config(NODE_TIMEOUT)).answering_nodes(NODE_TIMEOUT).await;
+        reports.into_iter().filter(NodeReport::leads).max_by_key(|node| node.term)
+    }
+
+    fn client_config(&self, request_timeout: Duration) -> ClientConfig {
+        let (endpoints, cluster_id, connector) = (self.endpoints(), String::new(), connector());
+        ClientConfig { endpoints, cluster_id, request_timeout, connector, ..Default::default() }
     }
 
     pub(crate) async fn node(&self, name: &str) -> Option<NodeReport> {
         let member = self.layout.members.iter().find(|member| member.name == name)?;
-        ask(&member.client_address, NODE_TIMEOUT).await.ok()
+        Admin::new(self.client_config(NODE_TIMEOUT)).node_status(&member.client_address).await.ok()
     }
 
     fn daemon(&mut self, name: &str) -> Result<&mut Child, Failure> {
@@ -176,10 +179,11 @@ impl Cluster {
     /// answer.
     async fn wait_until_ready(&mut self) -> Result<(), Failure> {
         let (endpoints, (client, store)) = (self.endpoints(), self.clients()?);
+        let config = ClientConfig { endpoints: Vec::new(), ..self.client_config(START_TIMEOUT) };
+        let admin = Admin::new(config);
         let ready = async {
-            let mut progress = Progress::new(|text| tracing::debug!("{text}"));
-            let beginning = Beginning { ignores_clock: true, ..Beginning::default() };
-            members::init(&endpoints, &[], &beginning, START_TIMEOUT, &mut progress).await?;
+            let options = InitOptions { ignores_clock: true, ..InitOptions::default() };
+            admin.init(&endpoints, &options).await?;
             client.get(PROBE).await?;
             store.status().await.map(drop).map_err(Failure::from)
         };

@@ -8,5 +8,4 @@ pub(crate) mod child;
 pub(crate) mod cluster;
 pub(crate) mod demo;
 mod layout;
-pub(crate) mod node;
 mod ports;

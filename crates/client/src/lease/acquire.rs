@@ -179,8 +179,8 @@ impl IntoFuture for AcquireBuilder {
     }
 }
 
-/// Cancels the claim if the application drops the future before the answer arrives. If the claim was
-/// granted in the meantime, this releases the lease.
+/// Cancels the claim if the application drops the future before the answer arrives. If the claim
+/// was granted in the meantime, this releases the lease.
 struct PendingClaim<'a> {
     key: ClaimKey,
     session: Option<&'a SessionHandle>,

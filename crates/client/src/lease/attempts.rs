@@ -47,15 +47,10 @@ impl<T> Default for Attempts<T> {
 impl<T> Attempts<T> {
     /// Registers an attempt and returns its number, which is never used again. `sent` is a clock
     /// reading from just before the attempt is sent.
-    pub(crate) fn open(
-        &mut self,
-        sent: Reading,
-        times_out_at: Duration,
-        about: impl FnOnce(u64) -> T,
-    ) -> u64 {
+    pub(crate) fn open(&mut self, sent: Reading, times_out_at: Duration, about: T) -> u64 {
         self.last += 1;
         let number = self.last;
-        self.open.insert(number, Open { sent, times_out_at, about: about(number) });
+        self.open.insert(number, Open { sent, times_out_at, about });
         self.timeouts.insert((times_out_at, number));
         number
     }
@@ -76,9 +71,9 @@ impl<T> Attempts<T> {
         due.into_iter().map(|(_, number)| number).collect()
     }
 
-    /// The sending time and data of an unanswered attempt.
-    pub(crate) fn get(&self, number: u64) -> Option<(&Reading, &T)> {
-        self.open.get(&number).map(|open| (&open.sent, &open.about))
+    /// The data of an unanswered attempt.
+    pub(crate) fn get(&self, number: u64) -> Option<&T> {
+        self.open.get(&number).map(|open| &open.about)
     }
 
     /// When the next attempt times out.
@@ -127,8 +122,8 @@ mod tests {
     #[test]
     fn an_answer_is_matched_by_number_and_only_once() {
         let mut attempts = Attempts::default();
-        let first = attempts.open(sent(1), SECOND, |_| "first");
-        let second = attempts.open(sent(2), SECOND, |_| "second");
+        let first = attempts.open(sent(1), SECOND, "first");
+        let second = attempts.open(sent(2), SECOND, "second");
         assert_eq!(
             attempts.answered(second),
             Some(AnsweredAttempt { sent: sent(2), about: "second" })
@@ -145,7 +140,7 @@ mod tests {
     #[test]
     fn an_attempt_times_out_once_and_can_still_be_answered_late() {
         let mut attempts = Attempts::default();
-        let number = attempts.open(sent(1), SECOND, |_| ());
+        let number = attempts.open(sent(1), SECOND, ());
         assert_eq!(attempts.take_timed_out(SECOND - Duration::from_nanos(1)), []);
         assert_eq!(attempts.take_timed_out(SECOND), [number]);
         assert_eq!(attempts.take_timed_out(SECOND * 2), []);
@@ -155,11 +150,11 @@ mod tests {
     #[test]
     fn what_was_asked_on_a_lost_stream_is_never_answered_and_its_numbers_never_return() {
         let mut attempts = Attempts::default();
-        let old = attempts.open(sent(1), SECOND, |_| "old");
+        let old = attempts.open(sent(1), SECOND, "old");
         let numbers = attempts.change_stream();
         attempts.forget(numbers);
         assert_eq!(attempts.answered(old), None);
-        assert!(attempts.open(sent(2), SECOND, |_| "new") > old);
+        assert!(attempts.open(sent(2), SECOND, "new") > old);
         assert_eq!(attempts.next_timeout(), Some(SECOND));
     }
 }

@@ -391,11 +391,11 @@ impl Claims {
             .min();
         let timeout = self.timeouts.within(left.unwrap_or(Duration::MAX));
         let sent_at = self.at;
-        self.attempts.open(now, sent_at + timeout, |_| Attempt { sent_at, timeout, to_send, about })
+        self.attempts.open(now, sent_at + timeout, Attempt { sent_at, timeout, to_send, about })
     }
 
     fn timed_out(&mut self, number: u64, now: Reading) {
-        let Some((_, attempt)) = self.attempts.get(number) else { return };
+        let Some(attempt) = self.attempts.get(number) else { return };
         let silent_since = attempt.sent_at >= self.heard_at;
         let about = attempt.about.clone();
         self.timeouts.timed_out(attempt.timeout);
@@ -430,7 +430,8 @@ impl Claims {
         Step { now, at: *at, settings, random: &**random, unreachable, events }
     }
 
-    /// Applies `change` to a claim and updates the indexes. Returns false if there is no such claim.
+    /// Applies `change` to a claim and updates the indexes. Returns false if there is no such
+    /// claim.
     fn touch(
         &mut self,
         key: ClaimKey,

@@ -14,7 +14,7 @@ use tonic::Streaming;
 
 use crate::error::{outcome_unknown, unreadable};
 use crate::lease::message::Command;
-use crate::lease::wire::{NodeMessage, Welcome};
+use crate::lease::wire::{self, NodeMessage, Welcome};
 use crate::transport::channels::KEEPALIVE;
 
 /// Capacity of the send queue. If the node or the network is slow, the queue fills up and attempts

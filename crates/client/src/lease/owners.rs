@@ -99,8 +99,8 @@ impl Owners {
                 if let Role::Waiting(reply) =
                     std::mem::replace(&mut owner.role, Role::Holding(view))
                 {
-                    // Fails only if the application has stopped waiting. Then it has also given up the
-                    // claim.
+                    // Fails only if the application has stopped waiting. Then it has also given up
+                    // the claim.
                     let _ = reply.send(Ok(lease));
                 }
             }

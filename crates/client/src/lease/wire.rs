@@ -11,7 +11,7 @@ use leasehold_types::{
     Acquire, Address, BadField, ClaimAnswer, ClusterId, NodeId, RequestId, Terms,
 };
 
-use crate::lease::message::Reply;
+use crate::lease::message::{Command, Reply};
 
 /// A message that a node sent on the Session stream.
 #[derive(Debug)]

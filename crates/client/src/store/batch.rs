@@ -6,8 +6,8 @@
 //! several stores of one database, each write is applied at most once, and never after a later one.
 //!
 //! The store remembers only the last answer for each resource. So if the answers to several applied
-//! writes are lost, a retry gets the last answer again, and the earlier writes are refused as stale.
-//! Their outcome stays unknown.
+//! writes are lost, a retry gets the last answer again, and the earlier writes are refused as
+//! stale. Their outcome stays unknown.
 
 use std::time::Duration;
 

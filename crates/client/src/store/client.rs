@@ -89,8 +89,8 @@ impl StoreClient {
     }
 
     /// The database that each request names, if there are several stores, or else 0. Two databases
-    /// would have two high-water marks, and an old token that one refuses could be accepted by the other. So
-    /// the first request asks all stores that can be reached.
+    /// would have two high-water marks, and an old token that one refuses could be accepted by the
+    /// other. So the first request asks all stores that can be reached.
     pub(crate) async fn database_id(&self) -> Result<u64, Error> {
         let Inner { retrier, database_id } = &*self.inner;
         match database_id.get() {

@@ -179,8 +179,7 @@ async fn dropping_a_pending_acquire_cancels_it() {
 }
 
 #[tokio::test]
-async fn story_1_a_lost_answer_is_asked_for_again_with_the_same_id_and_the_bound_counts_from_the_first()
- {
+async fn story_1_a_lost_answer_is_repeated_with_its_id_and_the_bound_counts_from_the_first() {
     let (cluster, clock) = FakeCluster::start(1).await;
     let client = client(cluster.endpoints(), &clock);
     cluster.harm(1, |faults| faults.answers_to_lose = 1);

@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use super::support::fake_lease::{CLUSTER_ID, FakeCluster};
+use super::support::fake_store::FakeStore;
 use super::support::{client, ms, until, within};
 use crate::lease::message::Command;
-use crate::{Client, ClientConfig, Error};
+use crate::{Admin, Client, ClientConfig, Error};
 use leasehold_types::{
-    Acquire, Caller, EndReason, FencingToken, Holder, LeaseTtl, NodeId, Refusal, RequestId,
-    ResourceName, Revision, WaitLimit,
+    Acquire, Caller, EndReason, FencingToken, Holder, LeaseTtl, Refusal, RequestId, ResourceName,
+    Revision, WaitLimit,
 };
 
 const ID: RequestId = RequestId::from_bytes([1; 16]);
@@ -151,17 +152,13 @@ async fn a_free_resource_is_an_answer() {
 
 #[tokio::test]
 async fn a_status_is_what_the_node_itself_says() {
-    let (cluster, clock) = FakeCluster::start(2).await;
-    let client = client(cluster.endpoints(), &clock);
-    let status = client.status(&cluster.endpoint(2)).await.unwrap();
-    assert_eq!(
-        (status.cluster_id.as_str(), status.node_id, status.leader_id),
-        (CLUSTER_ID, NodeId(2), Some(NodeId(1)))
-    );
-    assert_eq!(status.leader_address.map(|at| at.to_string()), Some(cluster.endpoint(1)));
-    let bad = client.status("nonsense").await.unwrap_err();
-    assert!(matches!(bad, Error::BadField(bad) if bad.field == "endpoint"));
-    assert!(matches!(client.status("127.0.0.1:1").await, Err(Error::Fault(_))));
+    let (cluster, _) = FakeCluster::start(2).await;
+    let admin = Admin::new(ClientConfig::default());
+    assert_eq!(admin.node_status(&cluster.endpoint(2)).await.unwrap().cluster_id, CLUSTER_ID);
+    let refused = Error::NoAnswer("connection refused".into());
+    assert_eq!(admin.node_status("127.0.0.1:1").await, Err(refused));
+    let (_store, address) = FakeStore::start().await;
+    assert_eq!(admin.node_status(&address).await, Err(Error::WrongService));
 }
 
 #[test]

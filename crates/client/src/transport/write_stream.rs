@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 
-use crate::error::{Error, outcome_unknown};
+use crate::error::{Error, outcome_unknown, shut_down};
 
 pub(crate) type WriteAnswer = Result<pb::WriteResponse, Error>;
 

@@ -9,10 +9,10 @@ use std::time::Duration;
 use leasehold_api::pb::admin::v1::admin_service_client::AdminServiceClient;
 use leasehold_api::pb::admin::v1::{InitRequest, NodeInfoRequest};
 use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
-use leasehold_client::{Client, ClientConfig, Random, StoreClient, StoreConfig};
+use leasehold_client::{Admin, Client, ClientConfig, Random, StoreClient, StoreConfig};
 use leasehold_fake_disk::FakeDisk;
 use leasehold_net::{Channel, Connector, Tokio};
-use leasehold_types::NodeId;
+
 use parking_lot::Mutex;
 use tonic::transport::Endpoint;
 use turmoil::{Builder, Sim};
@@ -330,12 +330,13 @@ impl Lab {
 
     /// Waits until a node says that it leads, and returns its name.
     pub(crate) async fn leader(&self) -> &'static str {
-        let client = self.client("who leads", &NODES);
+        let admin =
+            Admin::new(ClientConfig { connector: self.connector(), ..ClientConfig::default() });
         let mut init = None;
         let leads = async || {
             for (number, node) in (1..).zip(NODES) {
-                let status = client.status(&client_address(node)).await;
-                if status.is_ok_and(|status| status.leader_id == Some(NodeId(number))) {
+                let status = admin.node_status(&client_address(node)).await;
+                if status.is_ok_and(|status| status.leader_id == Some(number)) {
                     init = Some(node);
                 }
             }

@@ -1,0 +1,226 @@
+//! Adds, removes and replaces members, and hands over the leadership. A `member` is the name, the
+//! address or the id of one.
+
+use leasehold_api::pb::admin::v1::TransferLeaderRequest;
+use serde::Serialize;
+
+use crate::admin::handle::{Admin, AdminService, bare};
+use crate::admin::membership::{ClusterMembers, Membership, listing};
+use crate::admin::node::{Contact, Member, NodeReport};
+use crate::admin::node_infos::NodeInfo;
+use crate::admin::progress::{Progress, passing};
+use crate::error::Error;
+
+/// The result of [`Admin::transfer_leader`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Transfer {
+    /// The name of the leader.
+    pub leader: String,
+    /// False if this member led already.
+    pub changed: bool,
+}
+
+impl Admin {
+    /// Adds the nodes at these addresses, and waits until they vote.
+    pub async fn add_members(&self, addresses: &[String]) -> Result<ClusterMembers, Error> {
+        let (admin, progress) = (self.identified().await?, &mut self.progress());
+        let list = admin.membership(progress).await?;
+        let add = admin.new_nodes(addresses, progress).await?;
+        admin.change(list, &add, &[], progress).await
+    }
+
+    /// Removes a member, dead or alive, given by its name, address or id.
+    pub async fn remove_member(&self, member: &str) -> Result<ClusterMembers, Error> {
+        let (admin, progress) = (self.identified().await?, &mut self.progress());
+        let list = admin.membership(progress).await?;
+        let (members, _) = admin.named(&list, member).await?;
+        let remove = at_most_one(member, &members)?.map(|member| member.node_id);
+        admin.change(list, &[], remove.as_slice(), progress).await
+    }
+
+    /// Replaces a member by the node at `address`, or else by a new node at the member's address.
+    pub async fn replace_member(
+        &self,
+        member: &str,
+        address: Option<&str>,
+    ) -> Result<ClusterMembers, Error> {
+        let (admin, progress) = (self.identified().await?, &mut self.progress());
+        let list = admin.membership(progress).await?;
+        let (members, removed) = admin.named(&list, member).await?;
+        let old = members.iter().find(|member| member.is_voter).or(members.first());
+        let old = old.or(removed.first()).expect("`named` finds at least one node");
+        let address = address.unwrap_or(&old.client_address).to_owned();
+        let add = admin.new_nodes(&[address], progress).await?;
+        // Another command may have replaced the member while this one waited for the new node.
+        let list = admin.membership(progress).await?;
+        let (members, removed) = admin.named(&list, member).await?;
+        let remove = replaced(&list, member, &members, !removed.is_empty(), &add[0])?;
+        let voters = list.members.iter().filter(|member| member.is_voter);
+        let expected: Vec<_> = voters.map(|it| it.node_id).chain([add[0].1.node_id]).collect();
+        let after = admin.change(list, &add, &remove, progress).await?;
+        if after.members.iter().any(|it| it.is_voter && !expected.contains(&it.node_id)) {
+            return Err(Error::Failed(format!(
+                "another command has added a member at the same time, so the cluster may have one \
+                 too many: {}; remove it with `leasehold cluster remove`",
+                listing(&after.members)
+            )));
+        }
+        Ok(after)
+    }
+
+    /// Makes the member `to`, or any other one, the leader.
+    pub async fn transfer_leader(&self, to: Option<&str>) -> Result<Transfer, Error> {
+        let (admin, progress) = (self.identified().await?, &mut self.progress());
+        let mut list = admin.membership(progress).await?;
+        let first = list.leader.report.node_id;
+        let to_node_id = match to {
+            None => 0,
+            Some(text) => {
+                let member = at_most_one(text, &admin.named(&list, text).await?.0)?;
+                member.ok_or_else(|| list.no_member(text))?.node_id
+            }
+        };
+        let is_wanted = |id: u64| if to.is_some() { id == to_node_id } else { id != first };
+        if !list.members.iter().any(|member| member.is_voter && is_wanted(member.node_id)) {
+            let why =
+                to.map_or("no other member votes".into(), |to| format!("{to} does not vote yet"));
+            return Err(Error::Usage(format!("{why}; only a member that votes can lead")));
+        }
+        let (began, timeout) = (self.now(), self.timeout());
+        // Another member than the wanted one can win the election, so only the next confirmed
+        // leader counts.
+        loop {
+            let Contact { report: NodeReport { name, node_id, .. }, channel } = list.leader;
+            if is_wanted(node_id) {
+                return Ok(Transfer { leader: name, changed: node_id != first });
+            } else if self.now() > began + timeout {
+                let why = format!("{name} leads after {timeout:?}; check `leasehold status`");
+                return Err(Error::NoProgress(why));
+            }
+            let (mut leader, request) =
+                (AdminService::new(channel), TransferLeaderRequest { to_node_id });
+            if let Err(error) = self.answer(leader.transfer_leader(request)).await {
+                progress.pause(passing(error)?).await;
+            }
+            list = admin.membership(progress).await?;
+        }
+    }
+
+    /// Commits a change, unless `list` shows that it is done.
+    async fn change(
+        &self,
+        list: Membership,
+        add: &[NodeInfo],
+        remove: &[u64],
+        progress: &mut Progress,
+    ) -> Result<ClusterMembers, Error> {
+        if remove.is_empty() && add.iter().all(|(_, node)| list.votes(node.node_id)) {
+            return Ok(list.into_members(false));
+        }
+        Ok(self.commit(add, remove, progress).await?.into_members(true))
+    }
+
+    /// The nodes that have `text` as their name, id or address: first the members, then the removed
+    /// nodes. Fails if there is none.
+    async fn named<'a>(
+        &self,
+        list: &'a Membership,
+        text: &str,
+    ) -> Result<(Vec<&'a Member>, Vec<&'a Member>), Error> {
+        let is_named = |node: &Member| {
+            node.name == text
+                || node.node_id.to_string() == text
+                || node.client_address == bare(text)
+        };
+        // The operator may reach a node at another address than the one that it announces.
+        let mut reached = Vec::new();
+        if text.contains(':') && !list.members.iter().any(is_named) {
+            reached = self.node_infos(&[text.to_owned()]).await?.answering;
+        }
+        let is_reached = |node: &Member| reached.iter().any(|(_, it)| it.node_id == node.node_id);
+        let matches = |node: &&Member| is_named(node) || is_reached(node);
+        let members: Vec<_> = list.members.iter().filter(matches).collect();
+        let removed = list.leavers.iter().rev().filter(|node| list.member(node.node_id).is_none());
+        let removed: Vec<_> = removed.filter(matches).collect();
+        match members.is_empty() && removed.is_empty() {
+            true => Err(list.no_member(text)),
+            false => Ok((members, removed)),
+        }
+    }
+
+    /// Waits until the nodes that are to become members answer. Refuses a node of another cluster.
+    async fn new_nodes(
+        &self,
+        addresses: &[String],
+        progress: &mut Progress,
+    ) -> Result<Vec<NodeInfo>, Error> {
+        let cluster_id = &self.config.cluster_id;
+        // The id of a cluster is its name and a random number.
+        let cluster_name = cluster_id.rsplit_once('-').map_or("", |(name, _)| name);
+        loop {
+            let since = self.now();
+            let nodes = self.node_infos(addresses).await?;
+            for (address, node) in &nodes.answering {
+                if node.cluster_id.is_empty() && node.cluster_name != cluster_name {
+                    return Err(Error::Usage(format!(
+                        "{address} has cluster_name = {:?} in its config, but this cluster is \
+                         {cluster_name:?}; check the address, or correct the config",
+                        node.cluster_name
+                    )));
+                }
+                if !node.cluster_id.is_empty() && node.cluster_id != *cluster_id {
+                    return Err(Error::Usage(format!(
+                        "{address} belongs to cluster {}, not to {cluster_id}; check the address, \
+                         or, to move the node, remove it from its cluster and empty its data \
+                         directory",
+                        node.cluster_id
+                    )));
+                }
+            }
+            let Some(missing) = nodes.missing(&[]) else { return Ok(nodes.answering) };
+            progress.wait(format!("waiting for {missing}"), since).await?;
+        }
+    }
+}
+
+/// Refuses a text that names more than one member.
+fn at_most_one<'a>(text: &str, members: &[&'a Member]) -> Result<Option<&'a Member>, Error> {
+    match members {
+        [] | [_] => Ok(members.first().copied()),
+        _ => Err(Error::Usage(format!(
+            "{text:?} names several members; give the id of one of these: {}",
+            listing(members.iter().copied())
+        ))),
+    }
+}
+
+/// The ids of the members whose place the node `new` takes. Empty if it has taken the place
+/// already. `text` has named `members`, and also a removed node if `was_removed`.
+fn replaced(
+    list: &Membership,
+    text: &str,
+    members: &[&Member],
+    was_removed: bool,
+    (address, new): &NodeInfo,
+) -> Result<Vec<u64>, Error> {
+    // The new node often has the old name. So has a learner that an interrupted command has left.
+    let old = || members.iter().copied().filter(|member| member.node_id != new.node_id);
+    at_most_one(text, &old().filter(|member| member.is_voter).collect::<Vec<_>>())?;
+    let is_leaving = |member: &Member| list.leavers.iter().any(|one| one.node_id == member.node_id);
+    let why = match (old().next(), list.votes(new.node_id)) {
+        (None, _) if !was_removed => format!(
+            "{address} is {text} itself, on its old disk; name another node, or stop this one, \
+             empty its data directory and start it"
+        ),
+        (None, false) => format!(
+            "{text} was removed before, so there is nothing to replace; to add a member, run \
+             `leasehold cluster add {address}`"
+        ),
+        (Some(_), true) if !old().all(is_leaving) => format!(
+            "{address} is another member already; name a new node, or run `leasehold cluster \
+             remove {text}`"
+        ),
+        _ => return Ok(old().map(|member| member.node_id).collect()),
+    };
+    Err(Error::Usage(why))
+}

@@ -1,0 +1,99 @@
+//! The calls for operators that any member serves.
+
+use std::collections::BTreeMap;
+
+use leasehold_api::pb::admin::v1 as pb;
+use leasehold_api::pb::lease::v1::StatusRequest;
+use leasehold_api::pb::lease::v1::cluster_service_client::ClusterServiceClient;
+use leasehold_net::Channel;
+use leasehold_types::{Fault, FencingToken, Revision, Standing};
+use tonic::{Response, Status};
+
+use crate::admin::handle::{Admin, AdminService};
+use crate::admin::node::NodeReport;
+use crate::error::Error;
+use crate::transport::identity::Purpose;
+
+impl Admin {
+    /// The settings of the cluster, written as in a config file.
+    pub async fn settings(&self) -> Result<BTreeMap<String, String>, Error> {
+        self.set("", "").await
+    }
+
+    /// Changes one setting of the cluster. Returns all settings.
+    pub async fn set(&self, setting: &str, value: &str) -> Result<BTreeMap<String, String>, Error> {
+        let request = pb::ConfigureRequest { setting: setting.to_owned(), value: value.to_owned() };
+        let call = self.ask(request, |mut to, it| async move { to.configure(it).await });
+        Ok(call.await?.settings.into_iter().collect())
+    }
+
+    /// What a new cluster must know of this one, should all its disks be lost.
+    pub async fn backup(&self) -> Result<pb::BackupResponse, Error> {
+        self.ask(pb::BackupRequest {}, |mut to, it| async move { to.backup(it).await }).await
+    }
+
+    /// Ends the lease of another client. `reason` goes to the node's log. With `work_stopped` there
+    /// is no lock-delay, and one that has begun ends.
+    pub async fn force_release(
+        &self,
+        resource: &str,
+        token: FencingToken,
+        reason: &str,
+        work_stopped: bool,
+    ) -> Result<Revision, Error> {
+        if work_stopped {
+            self.refuse_if_readers_hold(resource, token).await?;
+        }
+        let (resource, reason) = (resource.to_owned(), reason.to_owned());
+        let request =
+            pb::ForceReleaseRequest { resource, token: token.get(), reason, work_stopped };
+        let call = self.ask(request, |mut to, it| async move { to.force_release(it).await });
+        Ok(Revision(call.await?.revision))
+    }
+
+    /// The lock-delay of a dead reader has the token of the live readers. They would end, too, and
+    /// without their lock-delays.
+    async fn refuse_if_readers_hold(&self, name: &str, token: FencingToken) -> Result<(), Error> {
+        let status = match self.client()?.get(name).await {
+            // The right to force is enough for the release itself.
+            Err(Error::Denied(_)) => return Ok(()),
+            status => status?,
+        };
+        let is_held = status.lease.is_some_and(|lease| lease.standing == Standing::Held { token });
+        if is_held && status.lock_delays.iter().any(|lease| lease.token == token) {
+            return Err(Error::Failed(format!(
+                "token {token} belongs to a lock-delay, but also to readers that still hold \
+                 {name}; repeat this command after they have ended, or end them first without \
+                 --work-stopped"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Sends a request to any member, with retries.
+    ///
+    /// Only one attempt at a time carries the request, because the second of two forced releases
+    /// would be refused. An attempt first asks for the status, so a node that hangs holds up no
+    /// other.
+    pub(super) async fn ask<R: Clone, T, Fut: Future<Output = Result<Response<T>, Status>>>(
+        &self,
+        request: R,
+        send: impl Fn(AdminService, R) -> Fut,
+    ) -> Result<T, Error> {
+        let sending = tokio::sync::Mutex::new(());
+        let attempt = |channel: Channel| async {
+            let status =
+                ClusterServiceClient::new(channel.clone()).status(StatusRequest {}).await?;
+            let node = NodeReport::from(status.into_inner());
+            if node.is_removed() {
+                let others: Vec<_> = node.members.into_iter().map(|it| it.client_address).collect();
+                return Err(Fault::NodeRemoved { others: others.join(",") }.into());
+            } else if node.leader_id.is_none() {
+                return Err(Fault::NoLeader { leader_address: None }.into());
+            }
+            let _sending = sending.lock().await;
+            Ok(send(AdminService::new(channel), request.clone()).await?.into_inner())
+        };
+        self.client()?.call(Purpose::Read, attempt).await
+    }
+}

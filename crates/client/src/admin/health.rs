@@ -1,0 +1,59 @@
+//! Checks whether one server takes requests.
+
+use leasehold_api::pb::lease::v1::lease_service_server;
+use leasehold_api::pb::store::v1::store_service_server;
+use tonic::Code;
+use tonic_health::pb::HealthCheckRequest;
+use tonic_health::pb::health_check_response::ServingStatus;
+use tonic_health::pb::health_client::HealthClient;
+
+use crate::admin::handle::{Admin, human};
+use crate::admin::unreachable::silence;
+use crate::error::Error;
+
+/// The kind of a server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ServerKind {
+    /// A node of a lease cluster.
+    Node,
+    /// A fenced store.
+    Store,
+}
+
+impl Admin {
+    /// Checks that the server at `address` takes requests. For a node, this commits an entry that
+    /// changes nothing.
+    pub async fn health(&self, address: &str) -> Result<ServerKind, Error> {
+        let late = || format!("{} (within {})", silence(address), human(self.timeout()));
+        self.in_time(self.check_server(address)).await.ok_or_else(|| Error::NoAnswer(late()))?
+    }
+
+    async fn check_server(&self, address: &str) -> Result<ServerKind, Error> {
+        let channel = self.channel(address)?;
+        for (kind, service) in [
+            (ServerKind::Node, lease_service_server::SERVICE_NAME),
+            (ServerKind::Store, store_service_server::SERVICE_NAME),
+        ] {
+            let request = HealthCheckRequest { service: service.to_owned() };
+            let status = match HealthClient::new(channel.clone()).check(request).await {
+                Ok(answer) => answer.get_ref().status(),
+                Err(status) if status.code() == Code::NotFound => continue,
+                Err(status) => return Err(self.explain(&status)),
+            };
+            if status != ServingStatus::Serving {
+                let why = "this server knows no leader with a majority, was removed from its \
+                           cluster, or is shutting down";
+                return Err(Error::NoAnswer(why.into()));
+            }
+            if kind == ServerKind::Node {
+                match self.contact_on(channel.clone()).await {
+                    Ok(mut node) => self.test_node(&mut node).await?,
+                    // A client without any right cannot read the node's status.
+                    Err(_) => self.test_commit(channel).await?,
+                };
+            }
+            return Ok(kind);
+        }
+        Err(Error::NoAnswer("neither a lease node nor a store".into()))
+    }
+}

@@ -1,0 +1,307 @@
+//! Initialises a cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use leasehold_api::pb::admin::v1::{InitRequest, NodeInfoResponse};
+use leasehold_clock::{clocks_differ, first_token_now, time_of_first_token};
+use leasehold_types::MembersRefusal;
+
+use crate::admin::diagnosis::MOVED;
+use crate::admin::handle::{Admin, AdminService, human};
+use crate::admin::membership::{ClusterMembers, listing};
+use crate::admin::node::{Contact, Member, NodeReport, straggler_wait};
+use crate::admin::node_infos::{NodeInfo, NodeInfos};
+use crate::admin::progress::passing;
+use crate::error::Error;
+
+/// How many tokens an earlier cluster may have issued after the operator wrote down its last one.
+/// At 100,000 leases a second, this is enough for four months.
+const TOKENS_SKIPPED: u64 = 1 << 40;
+
+/// With what a new cluster begins.
+#[derive(Clone, Debug, Default)]
+pub struct InitOptions {
+    /// Every token is larger than this.
+    pub above: u64,
+    /// The first token is `above` + 1, and the clocks are ignored. Only for clusters whose tokens
+    /// no store has seen before.
+    pub ignores_clock: bool,
+    /// For how long the cluster grants nothing.
+    pub grace_period: Duration,
+    /// Settings that replace those of the nodes' configs.
+    pub settings: BTreeMap<String, String>,
+    /// The id of the cluster whose place the new one takes.
+    pub lost_cluster: Option<String>,
+}
+
+impl InitOptions {
+    /// Fails unless the cluster of this node began as requested.
+    fn check_initialised(&self, address: &str, node: &NodeInfoResponse) -> Result<(), Error> {
+        let grace_period = Duration::from_millis(node.grace_period_ms);
+        let differs =
+            |(name, value): &(&String, &String)| node.first_settings.get(*name) != Some(*value);
+        let why = if self.lost_cluster.as_ref() == Some(&node.cluster_id) {
+            "of which this is a backup".to_owned()
+        } else if node.first_token <= self.above {
+            format!("whose tokens begin with {}", node.first_token)
+        } else if grace_period < self.grace_period {
+            format!("which had a grace period of {}", human(grace_period))
+        } else if let Some((name, value)) = self.settings.iter().find(differs) {
+            format!("which did not begin with {name} = {value}")
+        } else {
+            return Ok(());
+        };
+        Err(Error::Usage(format!(
+            "{address} already belongs to cluster {}, {why}; check the addresses, or, to give that \
+             cluster up, empty the data directories of all its nodes",
+            node.cluster_id
+        )))
+    }
+
+    /// The token of the first grant. It follows from the latest of all clocks, and the clocks must
+    /// agree.
+    fn first_token(&self, nodes: &[NodeInfo]) -> Result<u64, Error> {
+        let after = self.above.saturating_add(1);
+        if self.ignores_clock {
+            return Ok(after);
+        }
+        let mut clocks = vec![("this machine", first_token_now().unwrap_or_default())];
+        clocks.extend(nodes.iter().map(|(address, node)| (address.as_str(), node.first_token_now)));
+        if let Some((wrong, _)) = clocks.iter().find(|(_, token)| *token == 0) {
+            return Err(Error::Usage(format!(
+                "the clock of {wrong} shows a time before this version was built; tokens must be \
+                 larger than those of every earlier cluster, and the first one follows from the \
+                 time: set the clock and try again"
+            )));
+        }
+        clocks.sort_unstable_by_key(|(_, token)| *token);
+        let (early, late) = (clocks[0], clocks[clocks.len() - 1]);
+        if clocks_differ(early.1, late.1) {
+            let show = |(address, token): (&str, u64)| {
+                let time = humantime::format_rfc3339_seconds(time_of_first_token(token));
+                format!("{address} shows {time}")
+            };
+            return Err(Error::Usage(format!(
+                "the clocks differ by more than a minute: {}, {}; the first token follows from the \
+                 time: set the clocks and try again",
+                show(early),
+                show(late)
+            )));
+        }
+        // Otherwise the tokens of an earlier cluster were ahead of the time, and it may have issued
+        // more of them.
+        Ok(if late.1 > self.above { late.1 } else { after.saturating_add(TOKENS_SKIPPED) })
+    }
+}
+
+impl Admin {
+    /// Initialises a cluster of the nodes at these addresses, and waits until it has a leader. If
+    /// they are the members of a cluster already, this changes nothing. The endpoints may lead to
+    /// a cluster that exists.
+    pub async fn init(
+        &self,
+        addresses: &[String],
+        options: &InitOptions,
+    ) -> Result<ClusterMembers, Error> {
+        let (mut progress, mut changed, mut since) = (self.progress(), false, self.now());
+        let (leader, nodes) =
+            futures_util::future::join(self.leader(None), self.node_infos(addresses)).await;
+        let mut nodes = nodes?;
+        // Only once, because later the endpoints may lead to the new cluster.
+        self.refuse_emptied_members(leader, &nodes, straggler_wait(self.now() - since)).await?;
+        loop {
+            refuse_mixed(&nodes)?;
+            let initialised = nodes.answering.iter().find(|(_, node)| !node.cluster_id.is_empty());
+            let state = if let Some((address, node)) = initialised {
+                options.check_initialised(address, node)?;
+                let cluster_id = &node.cluster_id;
+                // The node's own list comes first, because a cluster that has lost its majority
+                // confirms nothing.
+                let report = self.node_status(address).await.ok();
+                let is_cut_off = report.as_ref().is_some_and(|report| is_cut_off(report, &nodes));
+                let listed = report.map(|report| report.members).unwrap_or_default();
+                if listed.is_empty() {
+                    since = self.now();
+                    Some(format!("cluster {cluster_id} is initialised and elects its leader"))
+                } else if let Some(missing) = unlisted(cluster_id, &listed, &nodes)? {
+                    Some(format!("waiting for {missing}"))
+                } else if is_cut_off {
+                    Some(format!("cluster {cluster_id} is initialised, but {MOVED}"))
+                } else {
+                    let list = self.at(addresses, cluster_id).membership(&mut progress).await?;
+                    match unlisted(cluster_id, &list.members, &nodes)? {
+                        None => return Ok(list.into_members(changed)),
+                        Some(missing) => Some(format!("waiting for {missing}")),
+                    }
+                }
+            } else if let Some(missing) = nodes.missing(&[]) {
+                Some(format!("waiting for {missing}"))
+            } else {
+                (changed, since) = (true, self.now());
+                self.start_init(nodes.answering, options).await.err().map(passing).transpose()?
+            };
+            if let Some(state) = state {
+                progress.wait(state, since).await?;
+            }
+            since = self.now();
+            nodes = self.node_infos(addresses).await?;
+        }
+    }
+
+    /// Fails if one of these nodes has taken over the address of a member of the cluster at the
+    /// endpoints. A new cluster at that address would serve the same clients.
+    async fn refuse_emptied_members(
+        &self,
+        leader: Option<Contact>,
+        nodes: &NodeInfos,
+        wait: Duration,
+    ) -> Result<(), Error> {
+        let leader = leader.map(|leader| leader.report);
+        if leader.as_ref().is_some_and(|it| nodes.strangers(&it.members).next().is_none()) {
+            return Ok(());
+        }
+        let alive = self.answering_nodes(wait).await;
+        let answers = |member: &&Member| alive.iter().any(|node| node.node_id == member.node_id);
+        // A cluster whose majority answers is not lost, even if it is electing its leader.
+        let has_majority =
+            |node: &&NodeReport| node.voters().filter(answers).count() > node.voters().count() / 2;
+        let Some(living) = leader.as_ref().or(alive.iter().find(has_majority)) else {
+            return Ok(());
+        };
+        for (address, node) in nodes.strangers(&living.members) {
+            // A member that answers has not lost its disk. Its address only leads elsewhere from
+            // this machine.
+            let mut lost = living.members.iter().filter(|member| !answers(member));
+            let own = node.node.as_ref().map(|node| &node.client_address);
+            if lost.any(|member| Some(&member.client_address) == own) {
+                return Err(initialised_without(&living.cluster_id, &living.members, address));
+            }
+        }
+        Ok(())
+    }
+
+    /// Asks the nodes to initialise the cluster, in the order of their ids. So two commands at the
+    /// same time ask the same node.
+    async fn start_init(
+        &self,
+        mut nodes: Vec<NodeInfo>,
+        options: &InitOptions,
+    ) -> Result<(), Error> {
+        nodes.sort_unstable_by_key(|(_, node)| node.node_id);
+        let request = InitRequest {
+            members: nodes.iter().filter_map(|(_, node)| node.node.clone()).collect(),
+            first_token: options.first_token(&nodes)?,
+            grace_period_ms: u64::try_from(options.grace_period.as_millis()).unwrap_or(u64::MAX),
+            settings: options.settings.clone().into_iter().collect(),
+        };
+        for (address, _) in &nodes {
+            let mut node = AdminService::new(self.channel(address)?);
+            match self.answer(node.init(request.clone())).await {
+                Err(Error::Members(MembersRefusal::HasVoted)) => {}
+                answer => return answer.map(drop),
+            }
+        }
+        Err(MembersRefusal::HasVoted.into())
+    }
+}
+
+/// Whether a node has no leader, and calls one of `nodes` at an old address.
+fn is_cut_off(report: &NodeReport, nodes: &NodeInfos) -> bool {
+    let mut nodes =
+        nodes.answering.iter().filter_map(|(_, it)| Some((it.node_id, it.node.as_ref()?)));
+    report.leader_id.is_none() && nodes.any(|(id, node)| report.misses(id, &node.peer_address))
+}
+
+/// Fails if the nodes cannot form one cluster.
+fn refuse_mixed(NodeInfos { answering, .. }: &NodeInfos) -> Result<(), Error> {
+    let agree = |what: &str, value: fn(&NodeInfoResponse) -> &str| {
+        let values = answering.iter().map(|(_, node)| value(node)).filter(|it| !it.is_empty());
+        if values.collect::<BTreeSet<_>>().len() <= 1 {
+            return Ok(());
+        }
+        let each: Vec<_> =
+            answering.iter().map(|(at, node)| format!("{at}: {:?}", value(node))).collect();
+        Err(Error::Usage(format!("{what}: {}; check the addresses", each.join(", "))))
+    };
+    agree("the nodes belong to different clusters", |node| &node.cluster_id)?;
+    agree("the configs of the nodes name different clusters", |node| &node.cluster_name)
+}
+
+/// Fails if a node answers that is not among `members`. Returns the silent addresses that no member
+/// has.
+fn unlisted(
+    cluster_id: &str,
+    members: &[Member],
+    nodes: &NodeInfos,
+) -> Result<Option<String>, Error> {
+    match nodes.strangers(members).next() {
+        Some((address, _)) => Err(initialised_without(cluster_id, members, address)),
+        None => Ok(nodes.missing(members)),
+    }
+}
+
+fn initialised_without(cluster_id: &str, members: &[Member], address: &str) -> Error {
+    Error::Usage(format!(
+        "cluster {cluster_id} is initialised already, without {address}; its members are {}. If \
+         this node has lost its disk, run `leasehold cluster replace NAME {address}`; if it is \
+         new, run `leasehold cluster add {address}`. To give the cluster up, empty the data \
+         directories of all its nodes",
+        listing(members)
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_token_follows_the_latest_clock_and_is_above_the_earlier_cluster() {
+        let now = first_token_now().expect("the clock is right");
+        let first_token = |above, clocks: [u64; 3]| {
+            let node = |first_token_now| NodeInfoResponse { first_token_now, ..Default::default() };
+            let nodes = clocks.map(|clock| ("node".to_owned(), node(clock)));
+            let options = InitOptions { above, ..InitOptions::default() };
+            options.first_token(&nodes).map_err(|error| error.to_string())
+        };
+        let (late, hour) = (now + (59 << 20), 3_600 << 20);
+        for place in 0..3 {
+            let with = |clock| [0, 1, 2].map(|at| if at == place { clock } else { now });
+            for (above, first) in [(0, late), (late - 1, late), (late, late + 1 + (1 << 40))] {
+                assert_eq!(first_token(above, with(late)), Ok(first));
+            }
+            for (clock, why) in [(0, "was built"), (now - hour, "differ"), (now + hour, "differ")] {
+                assert!(first_token(0, with(clock)).expect_err(why).contains(why));
+            }
+        }
+        assert!(first_token(0, [now - hour; 3]).is_err(), "this machine's clock counts, too");
+    }
+
+    #[test]
+    fn an_initialisation_counts_as_done_only_if_the_cluster_began_as_requested() {
+        let settings = || [("a", "1"), ("b", "2")].map(|(key, value)| (key.into(), value.into()));
+        let node = NodeInfoResponse {
+            cluster_id: "new".to_owned(),
+            first_token: 100,
+            grace_period_ms: 5_000,
+            first_settings: settings().into(),
+            ..NodeInfoResponse::default()
+        };
+        let is_done = |change: fn(&mut InitOptions)| {
+            let mut options = InitOptions {
+                above: 99,
+                ignores_clock: false,
+                grace_period: Duration::from_secs(5),
+                settings: settings().into(),
+                lost_cluster: Some("lost".to_owned()),
+            };
+            change(&mut options);
+            options.check_initialised("node", &node).is_ok()
+        };
+        assert!(is_done(|_| ()) && is_done(|asked| *asked = InitOptions::default()));
+        assert!(!is_done(|asked| asked.above += 1));
+        assert!(!is_done(|asked| asked.grace_period += Duration::from_millis(1)));
+        assert!(!is_done(|asked| drop(asked.settings.insert("b".into(), "3".into()))));
+        assert!(!is_done(|asked| asked.lost_cluster = Some("new".to_owned())));
+    }
+}

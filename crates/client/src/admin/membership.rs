@@ -1,0 +1,190 @@
+//! Finds the leader, and gets the committed list of members from it.
+
+use futures_util::StreamExt;
+use futures_util::future::ready;
+use futures_util::stream::FuturesUnordered;
+use leasehold_api::pb::admin::v1::{ChangeMembersRequest, ChangeMembersResponse, ListedNode};
+use leasehold_net::for_cluster;
+use leasehold_types::{ClusterId, MembersRefusal};
+use serde::Serialize;
+
+use crate::admin::handle::{Admin, AdminService};
+use crate::admin::node::{Contact, Member, NodeReport};
+use crate::admin::node_infos::NodeInfo;
+use crate::admin::progress::{Progress, passing};
+use crate::error::Error;
+
+/// A cluster and its members after an operation.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct ClusterMembers {
+    /// The id of the cluster.
+    pub cluster_id: String,
+    /// The members, in the order of their names.
+    pub members: Vec<Member>,
+    /// False if the operation has found its work done.
+    pub changed: bool,
+}
+
+/// The committed members of a cluster, as its leader has confirmed them.
+pub(super) struct Membership {
+    pub(super) leader: Contact,
+    pub(super) members: Vec<Member>,
+    /// The last nodes whose removal was begun, the oldest first.
+    pub(super) leavers: Vec<Member>,
+}
+
+impl Membership {
+    pub(super) fn member(&self, node_id: u64) -> Option<&Member> {
+        self.members.iter().find(|member| member.node_id == node_id)
+    }
+
+    pub(super) fn votes(&self, node_id: u64) -> bool {
+        self.member(node_id).is_some_and(|member| member.is_voter)
+    }
+
+    pub(super) fn no_member(&self, text: &str) -> Error {
+        Error::Usage(format!(
+            "{text:?} is not a member of cluster {}; give the name, address or id of one of these: \
+             {}",
+            self.leader.report.cluster_id,
+            listing(&self.members)
+        ))
+    }
+
+    pub(super) fn into_members(self, changed: bool) -> ClusterMembers {
+        ClusterMembers { cluster_id: self.leader.report.cluster_id, members: self.members, changed }
+    }
+}
+
+impl Admin {
+    pub(super) async fn membership(&self, progress: &mut Progress) -> Result<Membership, Error> {
+        self.commit(&[], &[], progress).await
+    }
+
+    /// Repeats a change until the leader confirms that it is committed. The change names nodes by
+    /// their ids, so that a retry cannot hit another node with the same name.
+    pub(super) async fn commit(
+        &self,
+        add: &[NodeInfo],
+        remove: &[u64],
+        progress: &mut Progress,
+    ) -> Result<Membership, Error> {
+        let (cluster_id, mut refused_since) = (self.cluster_id()?, None);
+        let request = ChangeMembersRequest {
+            add: add.iter().filter_map(|(_, node)| node.node.clone()).collect(),
+            remove_node_ids: remove.to_vec(),
+        };
+        loop {
+            let (refused_before, began) = (refused_since.take(), self.now());
+            let Some(leader) = self.leader(cluster_id.as_ref()).await else {
+                progress.wait("waiting for a leader".to_owned(), began).await?;
+                continue;
+            };
+            let mut service = AdminService::new(leader.channel.clone());
+            let answer = self.answer(service.change_members(request.clone())).await;
+            // If this leader hangs, the next one gets its own time.
+            let since = self.now();
+            let state = match answer {
+                Ok(answer) if answer.done => {
+                    let (mut members, leavers) = (listed(answer.members), listed(answer.leavers));
+                    members.sort_by(|one, other| one.name.cmp(&other.name));
+                    return Ok(Membership { leader, members, leavers });
+                }
+                Ok(answer) => match self.first_missing(add).await {
+                    Some(missing) => missing,
+                    // A large snapshot can take longer than the timeout, and shows no progress.
+                    None => {
+                        progress.pause(describe_progress(&answer)).await;
+                        continue;
+                    }
+                },
+                // A new leader has not heard from all members yet. An addition is half done by
+                // now, so it is not refused.
+                Err(error @ Error::Members(MembersRefusal::MajorityWouldBeLost { .. }))
+                    if refused_before.is_none_or(|at| since < at + self.timeout() / 2)
+                        || !add.is_empty() =>
+                {
+                    refused_since = refused_before.or(Some(since));
+                    error.to_string()
+                }
+                Err(error) => passing(error)?,
+            };
+            progress.wait(state, since).await?;
+        }
+    }
+
+    /// Names a new member that no longer answers.
+    async fn first_missing(&self, new: &[NodeInfo]) -> Option<String> {
+        for (address, node) in new {
+            match self.node_info(address).await {
+                Ok(now) if now.node_id == node.node_id => {}
+                Ok(_) => return Some(format!("another node answers at {address} now")),
+                Err(why) => return Some(format!("waiting for {address} ({why})")),
+            }
+        }
+        None
+    }
+
+    /// The first node that says that it leads. With a `cluster_id`, ignores other clusters.
+    pub(super) async fn leader(&self, cluster_id: Option<&ClusterId>) -> Option<Contact> {
+        let through = |endpoint| self.leader_through(endpoint, cluster_id);
+        // Hedged, because the nodes may still name a leader that hangs.
+        let endpoints = || self.config.endpoints.iter().map(String::as_str);
+        let search = self.hedged(|| first_found(endpoints().map(through).collect()));
+        let Contact { report, channel } = self.in_time(search).await??;
+        Some(Contact { report, channel: for_cluster(channel, cluster_id) })
+    }
+
+    /// Asks an endpoint, and then the leader that it names. If it names none, asks the members that
+    /// it lists, because all endpoints may have been removed.
+    async fn leader_through(
+        &self,
+        endpoint: &str,
+        cluster_id: Option<&ClusterId>,
+    ) -> Option<Contact> {
+        let first = self.contact(endpoint).await.ok()?;
+        let NodeReport { cluster_id: found, leader_id, members, .. } = &first.report;
+        if cluster_id.is_some_and(|id| id.as_str() != found) {
+            return None;
+        } else if first.report.leads() {
+            return Some(first);
+        }
+        let candidates = members.iter().filter(|member| match leader_id {
+            Some(leader_id) => member.node_id == *leader_id,
+            None => !self.config.endpoints.contains(&member.client_address),
+        });
+        let searches = candidates.map(|member| async {
+            let other = self.contact(&member.client_address).await.ok();
+            other.filter(|other| other.report.leads() && other.report.cluster_id == *found)
+        });
+        let searches = searches.collect();
+        first_found(searches).await
+    }
+}
+
+async fn first_found<T>(searches: FuturesUnordered<impl Future<Output = Option<T>>>) -> Option<T> {
+    searches.filter_map(ready).next().await
+}
+
+pub(super) fn listing<'a>(members: impl IntoIterator<Item = &'a Member>) -> String {
+    let each = members.into_iter().map(|Member { name, client_address, node_id, .. }| {
+        format!("{name} ({client_address}, id {node_id})")
+    });
+    each.collect::<Vec<_>>().join(", ")
+}
+
+fn listed(nodes: Vec<ListedNode>) -> Vec<Member> {
+    let member = |ListedNode { node_id, name, client_address, is_voter }| Member {
+        node_id,
+        name,
+        client_address,
+        is_voter,
+    };
+    nodes.into_iter().map(member).collect()
+}
+
+fn describe_progress(answer: &ChangeMembersResponse) -> String {
+    let lacking = answer.catching_up.iter();
+    let lacking = lacking.map(|it| format!("{} lacks {} log entries", it.name, it.entries_behind));
+    lacking.reduce(|all, one| format!("{all}, {one}")).unwrap_or("changing the members".into())
+}

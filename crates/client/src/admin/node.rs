@@ -1,0 +1,254 @@
+//! Asks one lease node for its status. The answer is only a hint, because the node may be out of
+//! date.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use leasehold_api::pb::lease::v1 as pb;
+use leasehold_api::pb::lease::v1::cluster_service_client::ClusterServiceClient;
+use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
+use leasehold_api::pb::lease::v1::{NodeRole, RenewRequest, StatusRequest, StatusResponse};
+use leasehold_net::Channel;
+use serde::Serialize;
+use tonic::Code;
+
+use crate::admin::handle::Admin;
+use crate::admin::unreachable::silence;
+use crate::error::Error;
+
+/// A disk or a link between nodes is named as slow from this time on, as in the logs of the nodes.
+const SLOW_US: u64 = 50_000;
+/// A node whose sync takes this long counts as failed.
+const HANGS_US: u64 = 5_000_000;
+
+/// What a node does in its cluster. Shown in lower case.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Role(pub(super) NodeRole);
+
+impl fmt::Display for Role {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self.0 {
+            NodeRole::Leader => "leader",
+            NodeRole::Follower => "follower",
+            NodeRole::Candidate => "candidate",
+            NodeRole::Learner => "learner",
+            NodeRole::Stopping => "stopping",
+            NodeRole::Removed => "removed",
+            NodeRole::Unspecified => "unknown",
+        })
+    }
+}
+
+impl Serialize for Role {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+/// The status of a node, from the node's own point of view.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[expect(missing_docs, reason = "the names say what the other fields are")]
+pub struct NodeReport {
+    pub cluster_id: String,
+    pub node_id: u64,
+    pub name: String,
+    pub role: Role,
+    pub term: u64,
+    /// Id and name of the leader, as far as this node knows.
+    pub leader_id: Option<u64>,
+    pub leader: Option<String>,
+    pub applied_index: u64,
+    pub revision: u64,
+    /// Number of claims, held and waiting.
+    pub claims: u64,
+    /// The largest token that the node knows of.
+    pub last_token: u64,
+    /// How many times the node was started.
+    pub incarnation: u64,
+    /// The members of its cluster; none before it is initialised.
+    pub members: Vec<Member>,
+    /// The addresses at which this node calls the members, by their ids. They include its own.
+    #[serde(skip)]
+    pub peer_addresses: BTreeMap<u64, String>,
+    /// How long its last writes to the log took.
+    pub sync_us: u64,
+    /// The round trips to the members that answer it, by their ids.
+    pub round_trips_us: BTreeMap<u64, u64>,
+    pub version: String,
+    /// A hash of the access file. Empty if the node checks no rights.
+    pub access_digest: String,
+    /// Whether the node accepts connections without TLS.
+    pub accepts_plain_text: bool,
+    /// For how much longer a restored cluster grants nothing.
+    pub grace_period_ms: u64,
+}
+
+/// A member of a cluster, as a node reports it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[expect(missing_docs, reason = "the names say what the other fields are")]
+pub struct Member {
+    pub node_id: u64,
+    pub name: String,
+    pub client_address: String,
+    /// False for a new member that does not have the whole log yet.
+    pub is_voter: bool,
+}
+
+impl From<StatusResponse> for NodeReport {
+    fn from(raw: StatusResponse) -> Self {
+        let role = Role(raw.role());
+        let member = |member: pb::Member| Member {
+            node_id: member.node_id,
+            name: member.name,
+            client_address: member.client_address,
+            is_voter: member.is_voter,
+        };
+        let peer_addresses = raw
+            .members
+            .iter()
+            .map(|member| (member.node_id, member.peer_address.clone()))
+            .collect();
+        let mut members: Vec<Member> = raw.members.into_iter().map(member).collect();
+        members.sort_by(|one, other| one.name.cmp(&other.name));
+        let leader = members.iter().find(|member| member.node_id == raw.leader_id);
+        Self {
+            role,
+            leader_id: (raw.leader_id != 0).then_some(raw.leader_id),
+            leader: leader.map(|leader| leader.name.clone()),
+            name: raw.name,
+            cluster_id: raw.cluster_id,
+            node_id: raw.node_id,
+            term: raw.term,
+            applied_index: raw.applied_index,
+            revision: raw.revision,
+            claims: raw.claims,
+            last_token: raw.last_token,
+            incarnation: raw.incarnation,
+            members,
+            peer_addresses,
+            sync_us: raw.sync_us,
+            round_trips_us: raw.round_trips_us.into_iter().collect(),
+            version: raw.version,
+            access_digest: raw.access_digest,
+            accepts_plain_text: raw.accepts_plain_text,
+            grace_period_ms: raw.grace_period_ms,
+        }
+    }
+}
+
+impl NodeReport {
+    /// Whether the node says that it leads.
+    pub fn leads(&self) -> bool {
+        self.leader_id == Some(self.node_id)
+    }
+
+    pub(super) fn is_removed(&self) -> bool {
+        self.role.0 == NodeRole::Removed
+    }
+
+    pub(super) fn voters(&self) -> impl Iterator<Item = &Member> {
+        self.members.iter().filter(|member| member.is_voter)
+    }
+
+    /// Names this node's disk and links if they are slow, with the measured times.
+    pub(super) fn slowness(&self) -> impl Iterator<Item = String> {
+        let links = self.members.iter().filter_map(|Member { node_id, name, .. }| {
+            let took = self.round_trips_us.get(node_id)?;
+            Some((format!("the round trip from {} to {name}", self.name), *took))
+        });
+        let all =
+            [(format!("syncing the disk of {}", self.name), self.sync_us)].into_iter().chain(links);
+        all.filter(|(_, us)| *us >= SLOW_US)
+            .map(|(what, us)| format!("slow: {what} takes {}ms", us / 1_000))
+    }
+
+    /// The members that do not answer this node's calls.
+    pub(super) fn cannot_call(&self) -> impl Iterator<Item = &Member> {
+        let others = self.members.iter().filter(|member| member.node_id != self.node_id);
+        others.filter(|member| !self.round_trips_us.contains_key(&member.node_id))
+    }
+
+    /// Whether this node calls a member at another address than the member has now.
+    pub(super) fn misses(&self, node_id: u64, peer_address: &str) -> bool {
+        self.peer_addresses.get(&node_id).is_some_and(|known| known != peer_address)
+    }
+}
+
+/// A node's status, and the connection on which it came. Further calls use this connection, because
+/// a new one needs another look-up, and a balancer may lead it to another node.
+#[derive(Clone, Debug)]
+pub(super) struct Contact {
+    pub(super) report: NodeReport,
+    pub(super) channel: Channel,
+}
+
+impl Admin {
+    /// Asks the node at `address` for its status. Does not retry or ask other nodes.
+    ///
+    /// # Errors
+    /// [`Error::NoAnswer`] with the reason, or [`Error::WrongService`].
+    pub async fn node_status(&self, address: &str) -> Result<NodeReport, Error> {
+        let contact = self.in_time(self.hedged(|| self.contact(address))).await;
+        Ok(contact.ok_or_else(|| silence(address))??.report)
+    }
+
+    /// The status of each endpoint that answers within `limit`.
+    pub async fn answering_nodes(&self, limit: Duration) -> Vec<NodeReport> {
+        let ask = |address| self.config.runtime.timeout(limit, self.node_status(address));
+        let answers = join_all(self.config.endpoints.iter().map(String::as_str).map(ask)).await;
+        answers.into_iter().flatten().flatten().collect()
+    }
+
+    /// Asks the node at `address`, without a time limit.
+    pub(super) async fn contact(&self, address: &str) -> Result<Contact, Error> {
+        self.contact_on(self.channel(address)?).await
+    }
+
+    pub(super) async fn contact_on(&self, channel: Channel) -> Result<Contact, Error> {
+        match ClusterServiceClient::new(channel.clone()).status(StatusRequest {}).await {
+            Ok(answer) => Ok(Contact { report: answer.into_inner().into(), channel }),
+            Err(status) if status.code() == Code::Unimplemented => Err(Error::WrongService),
+            Err(status) => Err(self.explain(&status)),
+        }
+    }
+
+    /// Commits an entry through a node, and checks that the node stores and applies entries itself.
+    /// Returns how long the commit took, and updates the report.
+    pub(super) async fn test_node(&self, node: &mut Contact) -> Result<Duration, Error> {
+        let before = node.report.applied_index;
+        let committed = self.test_commit(node.channel.clone()).await;
+        let until = self.now() + straggler_wait(committed.clone().unwrap_or_default());
+        let why = loop {
+            // Also after a failure, because the commit may have waited for an election.
+            *node = self.contact_on(node.channel.clone()).await?;
+            let (took, report) = (committed.clone()?, &node.report);
+            if report.sync_us >= HANGS_US {
+                break format!("its disk has not synced for {}s", report.sync_us / 1_000_000);
+            } else if report.applied_index > before {
+                return Ok(took);
+            } else if self.now() > until {
+                break format!("its own log stays at entry {before}");
+            }
+            self.config.runtime.sleep(Duration::from_millis(10)).await;
+        };
+        Err(Error::NoAnswer(why))
+    }
+
+    /// Commits a log entry through the node on `channel`, and returns how long that took. The entry
+    /// renews a request id that no claim has, because that changes nothing and needs no right.
+    pub(super) async fn test_commit(&self, channel: Channel) -> Result<Duration, Error> {
+        let id = self.config.random.draw().to_vec();
+        let request = RenewRequest { tokens: Vec::new(), request_ids: vec![id.into()] };
+        let began = self.now();
+        let renewed = LeaseServiceClient::new(channel).renew(request).await;
+        renewed.map(|_| self.now() - began).map_err(|status| self.explain(&status))
+    }
+}
+
+/// How much longer to wait for stragglers, when the answers that decide a question have taken
+/// `measured`.
+pub(super) fn straggler_wait(measured: Duration) -> Duration {
+    Duration::from_secs(1) + measured * 2
+}

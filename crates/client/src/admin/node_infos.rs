@@ -1,0 +1,81 @@
+//! Asks nodes about themselves, before they become members.
+
+use std::collections::BTreeMap;
+
+use futures_util::future::try_join_all;
+use leasehold_api::pb::admin::v1::{NodeInfoRequest, NodeInfoResponse};
+use tonic::Code;
+
+use crate::admin::handle::{Admin, AdminService, bare};
+use crate::admin::node::Member;
+use crate::admin::unreachable::silence;
+use crate::error::Error;
+
+/// A node's answer, and the address at which it gave it.
+pub(super) type NodeInfo = (String, NodeInfoResponse);
+
+/// The answers of several nodes.
+#[derive(Default)]
+pub(super) struct NodeInfos {
+    pub(super) answering: Vec<NodeInfo>,
+    /// The other addresses, each with the reason.
+    silent: Vec<(String, Error)>,
+}
+
+impl NodeInfos {
+    /// Lists the addresses that do not answer, apart from those of `members`.
+    pub(super) fn missing(&self, members: &[Member]) -> Option<String> {
+        let is_member = |at| members.iter().any(|member| member.client_address == bare(at));
+        let missing = self.silent.iter().filter(|(address, _)| !is_member(address));
+        let each: Vec<_> = missing.map(|(address, why)| format!("{address} ({why})")).collect();
+        (!each.is_empty()).then(|| each.join(", "))
+    }
+
+    /// The nodes that answer and are not among `members`.
+    pub(super) fn strangers(&self, members: &[Member]) -> impl Iterator<Item = &NodeInfo> {
+        let is_member = |id| members.iter().any(|member| member.node_id == id);
+        self.answering.iter().filter(move |(_, node)| !is_member(node.node_id))
+    }
+}
+
+impl Admin {
+    /// Fails if two addresses lead to the same node. Also fails if a node denies the call, because
+    /// a retry cannot help.
+    pub(super) async fn node_infos(&self, addresses: &[String]) -> Result<NodeInfos, Error> {
+        let answers = try_join_all(addresses.iter().map(|address| async {
+            match self.node_info(address).await {
+                Err(denied @ Error::Denied(_)) => Err(denied),
+                answer => Ok(answer),
+            }
+        }));
+        let (mut nodes, mut seen) = (NodeInfos::default(), BTreeMap::new());
+        for (address, answer) in addresses.iter().zip(answers.await?) {
+            if let Some(first) =
+                answer.as_ref().ok().and_then(|it| seen.insert(it.node_id, address))
+            {
+                let why = format!("{first} and {address} are the same node; name each node once");
+                return Err(Error::Usage(why));
+            }
+            match answer {
+                Ok(node) => nodes.answering.push((address.clone(), node)),
+                Err(why) => nodes.silent.push((address.clone(), why)),
+            }
+        }
+        Ok(nodes)
+    }
+
+    pub(super) async fn node_info(&self, address: &str) -> Result<NodeInfoResponse, Error> {
+        let ask = || async {
+            let answer =
+                AdminService::new(self.channel(address)?).node_info(NodeInfoRequest {}).await;
+            answer.map(tonic::Response::into_inner).map_err(|status| match status.code() {
+                Code::PermissionDenied | Code::Unauthenticated => status.into(),
+                Code::Unimplemented => {
+                    Error::NoAnswer("not a lease node's port for clients".into())
+                }
+                _ => self.explain(&status),
+            })
+        };
+        self.in_time(self.hedged(ask)).await.ok_or_else(|| silence(address))?
+    }
+}

@@ -1,0 +1,96 @@
+//! Repairs a cluster whose nodes have returned on new addresses.
+
+use futures_util::future::join_all;
+use leasehold_api::pb::admin::v1::ReaddressRequest;
+use leasehold_net::for_cluster;
+
+use crate::admin::handle::{Admin, AdminService};
+use crate::admin::membership::ClusterMembers;
+use crate::admin::node_infos::NodeInfos;
+use crate::admin::progress::{Progress, passing};
+use crate::admin::unreachable::NO_ANSWER;
+use crate::error::{Error, outcome_unknown};
+use crate::transport::identity::find_conflict;
+
+impl Admin {
+    /// Tells the nodes at these addresses where the others listen now, and waits until the cluster
+    /// has committed the addresses. Leaves out nodes that are silent for the request timeout.
+    pub async fn readdress(&self, addresses: &[String]) -> Result<ClusterMembers, Error> {
+        let progress = &mut self.progress();
+        let nodes = self.nodes_of_one_cluster(addresses, progress).await?;
+        let present: Vec<_> = nodes.answering.iter().map(|(at, _)| at.clone()).collect();
+        let admin = self.at(&present, &nodes.answering[0].1.cluster_id);
+        let cluster_id = admin.cluster_id()?;
+        let moved = nodes.answering.iter().filter_map(|(_, it)| it.node.clone());
+        let request = ReaddressRequest { nodes: moved.collect() };
+        let mut since = None;
+        loop {
+            let answers = join_all(present.iter().map(|address| async {
+                let channel = for_cluster(self.channel(address)?, cluster_id.as_ref());
+                self.answer(AdminService::new(channel).readdress(request.clone())).await
+            }));
+            let answers = answers.await;
+            let is_done = answers.iter().flatten().any(|answer| answer.done);
+            let mut state =
+                "waiting for a leader, which needs the addresses of a majority of the members"
+                    .to_owned();
+            for error in answers.into_iter().filter_map(Result::err) {
+                state = passing(error)?;
+            }
+            if is_done {
+                break;
+            }
+            progress.wait(state, *since.get_or_insert(self.now())).await?;
+        }
+        let list = admin.membership(progress).await?;
+        if let Some((address, _)) = nodes.strangers(&list.members).next() {
+            return Err(list.no_member(address));
+        }
+        let committed = self.in_time(self.test_commit(list.leader.channel.clone())).await;
+        let committed = committed.ok_or_else(|| outcome_unknown(NO_ANSWER))?;
+        committed.map_err(|error| outcome_unknown(error.to_string()))?;
+        Ok(list.into_members(since.is_some()))
+    }
+
+    /// Waits for the nodes behind these names. At least one of them answers.
+    async fn nodes_of_one_cluster(
+        &self,
+        names: &[String],
+        progress: &mut Progress,
+    ) -> Result<NodeInfos, Error> {
+        let (began, pinned) = (self.now(), self.cluster_id()?);
+        let each = self.in_time(join_all(names.iter().map(|name| self.addresses_of(name)))).await;
+        let addresses = each.map_or_else(|| names.to_vec(), |each| each.concat());
+        loop {
+            let nodes = self.node_infos(&addresses).await?;
+            let seen = || nodes.answering.iter().map(|(at, node)| (at, node.cluster_id.as_str()));
+            if let Some((address, _)) = seen().find(|(_, id)| id.is_empty()) {
+                return Err(Error::Usage(format!(
+                    "{address} belongs to no cluster, because its disk is empty; leave it out, and \
+                     give it the place of its member afterwards with `leasehold cluster replace \
+                     NAME {address}`"
+                )));
+            }
+            if let Some(conflict) = find_conflict(pinned.as_ref().map(|id| id.as_str()), seen()) {
+                return Err(conflict.into());
+            }
+            let missing = match nodes.missing(&[]) {
+                None if nodes.answering.is_empty() => {
+                    return Err(Error::Usage("name at least one node".into()));
+                }
+                None => return Ok(nodes),
+                Some(missing) => missing,
+            };
+            match progress.wait(format!("waiting for {missing}"), began).await {
+                Ok(()) => {}
+                Err(late) if nodes.answering.is_empty() => return Err(late),
+                Err(_) => {
+                    progress.report(format!(
+                        "going on without {missing}; run this again when all are back"
+                    ));
+                    return Ok(nodes);
+                }
+            }
+        }
+    }
+}
