@@ -10,7 +10,6 @@ use leasehold_client::Error;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::common::Common;
-
 use crate::exit::{Exit, Failure, OTHER, UNAVAILABLE};
 use crate::output::{Format, human, say};
 

@@ -2,9 +2,8 @@
 //! before its answer.
 //!
 //! Over `session`, the client library pipelines the writes on WriteStreams. Over `unary`, each is a
-//! call, as from a program without the library. The
-//! tokens are real, because each resource is acquired and released once before. The row `write`
-//! shows the latency of the writes.
+//! call, as from a program without the library. The tokens are real, because each resource is
+//! acquired and released once before. The row `write` shows the latency of the writes.
 
 use std::sync::Arc;
 use std::time::Duration;

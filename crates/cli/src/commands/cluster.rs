@@ -12,9 +12,7 @@ use serde::Serialize;
 
 use crate::backup::ClusterBackup;
 use crate::common::{Common, duration};
-
 use crate::exit::{Exit, Failure};
-
 use crate::output::{Show, human, say};
 
 /// Initialise a cluster, change its members and settings, back it up and restore it

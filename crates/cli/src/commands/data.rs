@@ -14,7 +14,6 @@ use crate::common::Common;
 use crate::connect;
 use crate::exit::{Exit, Failure, OTHER};
 use crate::lock::environment::OuterLease;
-
 use crate::output::{Format, Show, print_bytes, say};
 use crate::signals;
 

@@ -5,7 +5,6 @@ use serde::Serialize;
 use crate::common::Common;
 use crate::connect::token;
 use crate::exit::{Exit, Failure, LEASE_LOST};
-
 use crate::output::Show;
 
 /// End the lease of another client

@@ -9,7 +9,6 @@ use leasehold_types::{Fault, StoreRefusal};
 use serde::Serialize;
 
 use crate::common::Common;
-
 use crate::exit::{Exit, Failure, OTHER, UNAVAILABLE};
 use crate::output::{Format, Show, ms, print_line};
 use crate::unanswered::store_reason;

@@ -9,7 +9,9 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
-use leasehold_client::{Admin, Client, ClientConfig, InitOptions, NodeReport, StoreClient, StoreConfig};
+use leasehold_client::{
+    Admin, Client, ClientConfig, InitOptions, NodeReport, StoreClient, StoreConfig,
+};
 use rustix::process::Pid;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
@@ -87,21 +89,9 @@ impl Cluster {
 
     /// Clients of this cluster and its store, whichever cluster the environment names.
     pub(super) fn clients(&self) -> Result<(Client, StoreClient), Failure> {
-        let client = Client::new(ClientConfig {
-            endpoints: self.endpoints(),
-            cluster_id: String::new(),
-            request_timeout: START_TIMEOUT,
-            connector: connector(),
-            ..ClientConfig::default()
-        })?;
-        let store = StoreClient::with(StoreConfig {
-            endpoints: vec![self.store_address().to_owned()],
-            cluster_id: String::new(),
-            request_timeout: START_TIMEOUT,
-            connector: connector(),
-            ..StoreConfig::default()
-        })?;
-        Ok((client, store))
+        let config = self.client_config(START_TIMEOUT);
+        let endpoints = vec![self.store_address().to_owned()];
+        Ok((Client::new(config.clone())?, StoreClient::with(StoreConfig { endpoints, ..config })?))
     }
 
     /// The status of the leader. If several nodes say that they lead, the one with the latest term

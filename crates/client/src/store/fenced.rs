@@ -16,7 +16,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use leasehold_api::pb::store::v1 as pb;
-
 use leasehold_types::{Address, BadField, CheckedMutation, CheckedWrite, FencingToken, LeaseKind};
 use tokio::sync::{mpsc, oneshot};
 

@@ -590,7 +590,7 @@ async fn a_silent_endpoint_keeps_a_client_from_following_a_new_cluster() {
     until("the client has met the new cluster", || client.identity().conflict()).await;
     until_as_time_passes("the claim fails", &clock, STEP, || yes(pending.is_finished())).await;
     let error = pending.await.unwrap().unwrap_err().to_string();
-    assert!(error.contains(&format!("cluster inited anew, not to {CLUSTER_ID}")), "{error}");
+    assert!(error.contains(&format!("cluster initialised anew, not to {CLUSTER_ID}")), "{error}");
     assert!(new.log().is_empty(), "{:?}", new.log());
 }
 

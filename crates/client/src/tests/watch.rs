@@ -121,7 +121,6 @@ async fn an_observer_reports_each_change_of_the_exclusive_lease_and_nothing_else
     let mut script = vec![
         (Granted, "r", Shared, 1, "a reader"),
         (Granted, "r", Slot, 2, "a slot"),
-        (Granted, "r2", Exclusive, 3, "another election"),
         (Granted, "r", Exclusive, 4, "a"),
     ];
     // These are the events of candidates that wait.

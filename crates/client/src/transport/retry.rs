@@ -10,12 +10,10 @@
 
 use std::future::{Future, pending};
 use std::pin::Pin;
-
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::future::{join_all, select_all};
-
 use leasehold_net::{for_cluster, no_answer, slow_look_up};
 use leasehold_types::{Address, ClusterId, Fault};
 use parking_lot::Mutex;

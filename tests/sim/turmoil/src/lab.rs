@@ -12,7 +12,6 @@ use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
 use leasehold_client::{Admin, Client, ClientConfig, Random, StoreClient, StoreConfig};
 use leasehold_fake_disk::FakeDisk;
 use leasehold_net::{Channel, Connector, Tokio};
-
 use parking_lot::Mutex;
 use tonic::transport::Endpoint;
 use turmoil::{Builder, Sim};
