@@ -4,8 +4,9 @@
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
+use futures_util::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 use tonic::transport::server::Connected;
@@ -26,8 +27,37 @@ const FREE_BYTES: usize = 128 << 10;
 /// From a client that is starting calls, this many bytes are read before yielding.
 const TURN_WITH_CALLS: usize = 4 << 10;
 
+/// The byte stream of an accepted connection, which may still be in its TLS handshake.
+///
+/// The task that serves the connection also performs the handshake, with its first read. So a slow
+/// handshake delays nobody else, and has the same deadline as the HTTP/2 preface.
+pub(crate) enum Socket {
+    Handshake(BoxFuture<'static, io::Result<Box<dyn ByteStream>>>),
+    Open(Box<dyn ByteStream>),
+    Refused,
+}
+
+impl Socket {
+    /// Completes the handshake, then calls `poll` with the open stream.
+    fn poll_with<T>(
+        &mut self,
+        context: &mut Context<'_>,
+        poll: impl FnOnce(Pin<&mut Box<dyn ByteStream>>, &mut Context<'_>) -> Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
+        if let Self::Handshake(handshake) = self {
+            let opened = ready!(handshake.as_mut().poll(context));
+            *self = Self::Refused;
+            *self = Self::Open(opened?);
+        }
+        match self {
+            Self::Open(stream) => poll(Pin::new(stream), context),
+            _ => Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into())),
+        }
+    }
+}
+
 pub(crate) struct Connection {
-    stream: Box<dyn ByteStream>,
+    socket: Socket,
     slot: Arc<ConnectionSlot>,
     info: ConnectionInfo,
     beginning: Option<Beginning>,
@@ -80,16 +110,12 @@ struct Beginning {
 }
 
 impl Connection {
-    pub(crate) fn new(
-        stream: Box<dyn ByteStream>,
-        info: ConnectionInfo,
-        needs_accepted_call: bool,
-    ) -> Self {
+    pub(crate) fn new(socket: Socket, info: ConnectionInfo, needs_accepted_call: bool) -> Self {
         let timer = Box::pin(sleep(SILENCE_MAX));
         let beginning =
             Some(Beginning { preface_missing: PREFACE_BYTES, needs_accepted_call, timer });
         let slot = info.slot.clone();
-        Self { stream, slot, info, beginning, turns: ReadTurns::default(), stalled: None }
+        Self { socket, slot, info, beginning, turns: ReadTurns::default(), stalled: None }
     }
 
     fn check_slot(&self, context: &Context<'_>) -> io::Result<()> {
@@ -173,12 +199,12 @@ impl AsyncRead for Connection {
             true => {
                 let room = buffer.remaining().min(TURN_WITH_CALLS);
                 let mut part = ReadBuf::new(buffer.initialize_unfilled_to(room));
-                let read = Pin::new(&mut self.stream).poll_read(context, &mut part);
+                let read = self.socket.poll_with(context, |it, cx| it.poll_read(cx, &mut part));
                 let bytes = part.filled().len();
                 buffer.advance(bytes);
                 read
             }
-            false => Pin::new(&mut self.stream).poll_read(context, buffer),
+            false => self.socket.poll_with(context, |it, cx| it.poll_read(cx, buffer)),
         };
         match read {
             Poll::Ready(_) => {
@@ -202,7 +228,7 @@ impl AsyncWrite for Connection {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         self.check_slot(context)?;
-        let written = Pin::new(&mut self.stream).poll_write(context, bytes);
+        let written = self.socket.poll_with(context, |it, cx| it.poll_write(cx, bytes));
         self.on_write(written, context)
     }
 
@@ -212,20 +238,23 @@ impl AsyncWrite for Connection {
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         self.check_slot(context)?;
-        let written = Pin::new(&mut self.stream).poll_write_vectored(context, slices);
+        let written = self.socket.poll_with(context, |it, cx| it.poll_write_vectored(cx, slices));
         self.on_write(written, context)
     }
 
     fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
+        match &self.socket {
+            Socket::Open(stream) => stream.is_write_vectored(),
+            Socket::Handshake(_) | Socket::Refused => true,
+        }
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(context)
+        self.socket.poll_with(context, |it, cx| it.poll_flush(cx))
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(context)
+        self.socket.poll_with(context, |it, cx| it.poll_shutdown(cx))
     }
 }
 
@@ -247,7 +276,7 @@ mod tests {
         let slot = SlotTable::new(2).take(source(1, 1)).expect("a slot");
         let (client, stream) = duplex(1_000);
         let info = ConnectionInfo { slot, address: None, principal: Arc::default() };
-        (client, Connection::new(Box::new(stream), info, needs_accepted_call))
+        (client, Connection::new(Socket::Open(Box::new(stream)), info, needs_accepted_call))
     }
 
     async fn read(connection: &mut Connection) -> io::Result<usize> {

@@ -26,14 +26,13 @@ use tonic::transport::server::Connected;
 
 use crate::accept::answer::AnswerBody;
 use crate::accept::call::{CallInfo, OpenCall};
-use crate::accept::connection::Connection;
+use crate::accept::connection::{Connection, Socket};
 use crate::accept::request::RequestBody;
 use crate::accept::slot::SlotTable;
 use crate::accept::source::{ConnectionInfo, Remote, source_of_new};
 use crate::reloaded::Reloaded;
-use crate::stream::ByteStream;
 use crate::tls::config::TlsServer;
-use crate::tls::handshake::TlsHandshake;
+use crate::tls::handshake::handshake;
 use crate::window::{CONNECTION_WINDOW_BYTES, MEMBER_WINDOW_BYTES, STREAM_WINDOW_BYTES};
 
 /// The largest headers of a request. Normal ones have a few hundred bytes.
@@ -50,7 +49,7 @@ const AFTER_ERROR: Duration = Duration::from_millis(50);
 pub struct Incoming(BoxStream<'static, io::Result<Accepted>>);
 
 struct Accepted {
-    stream: Box<dyn ByteStream>,
+    socket: Socket,
     address: Option<IpAddr>,
     principal: Arc<OnceLock<Principal>>,
 }
@@ -63,7 +62,7 @@ impl Incoming {
     {
         let accept = |stream: C| {
             let address = stream.connect_info().address();
-            Accepted { stream: Box::new(stream), address, principal: Arc::default() }
+            Accepted { socket: Socket::Open(Box::new(stream)), address, principal: Arc::default() }
         };
         Self(accepted.map(move |accepted| accepted.map(accept)).boxed())
     }
@@ -76,9 +75,8 @@ impl Incoming {
         let accept = move |stream: TcpStream| {
             let address = stream.peer_addr().ok().map(|address| address.ip());
             let principal = Arc::new(OnceLock::new());
-            let stream =
-                Box::new(TlsHandshake::new(stream, server.clone(), address, principal.clone()));
-            Accepted { stream, address, principal }
+            let handshake = handshake(stream, server.clone(), address, principal.clone());
+            Accepted { socket: Socket::Handshake(handshake.boxed()), address, principal }
         };
         Self(accepted.map(move |accepted| accepted.map(&accept)).boxed())
     }
@@ -142,30 +140,25 @@ fn with_slots(
     let members_only = options.members_only;
     stream::unfold((connections, slots), move |(mut connections, slots)| async move {
         loop {
-            let Accepted { stream, address, principal } = next(&mut connections).await?;
+            let Accepted { socket, address, principal } = match connections.0.next().await? {
+                Ok(accepted) => accepted,
+                Err(error) => {
+                    tracing::warn!(%error, "could not accept a connection");
+                    tokio::time::sleep(AFTER_ERROR).await;
+                    continue;
+                }
+            };
             // Other tasks run before the next connection, because a burst of connections must not
             // delay renewals and heartbeats. Connections that just lost their slots can then close
             // their files.
             tokio::task::yield_now().await;
             if let Some(slot) = slots.take(source_of_new(address)) {
                 let info = ConnectionInfo { slot, address, principal };
-                let connection = Connection::new(stream, info, members_only);
+                let connection = Connection::new(socket, info, members_only);
                 return Some((Ok(connection), (connections, slots)));
             }
         }
     })
-}
-
-async fn next(connections: &mut Incoming) -> Option<Accepted> {
-    loop {
-        match connections.0.next().await? {
-            Ok(accepted) => return Some(accepted),
-            Err(error) => {
-                tracing::warn!(%error, "could not accept a connection");
-                tokio::time::sleep(AFTER_ERROR).await;
-            }
-        }
-    }
 }
 
 /// Wraps the routes of a port, and counts the memory that each call uses.
