@@ -133,14 +133,8 @@ impl Queue {
     /// Takes all queued lines. If there are none, waits for some, at most for `timeout`.
     fn take(&self, timeout: Option<Duration>) -> Vec<u8> {
         let empty = |state: &mut State| state.lines.is_empty();
-        let changed = &self.0.changed;
         let mut state = self.0.state.lock();
-        match timeout {
-            Some(timeout) => {
-                changed.wait_while_for(&mut state, empty, timeout);
-            }
-            None => changed.wait_while(&mut state, empty),
-        }
+        self.0.changed.wait_while_for(&mut state, empty, timeout.unwrap_or(Duration::MAX));
         state.writing = !state.lines.is_empty();
         std::mem::take(&mut state.lines)
     }

@@ -26,15 +26,13 @@ pub const TURN_BYTES: usize = 4 << 10;
 const IDLE_CALLERS_MAX: usize = 64;
 
 /// The jobs of a connection, of a caller or of the whole queue, and their total bytes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Used {
     jobs: usize,
     bytes: usize,
 }
 
 impl Used {
-    const EMPTY: Self = Self { jobs: 0, bytes: 0 };
-
     fn add(&mut self, bytes: usize) {
         self.jobs += 1;
         self.bytes += bytes;
@@ -71,15 +69,14 @@ struct List {
     used: Used,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Connections {
     /// Connections with jobs; the first has the next turn.
     order: VecDeque<u64>,
     used: Used,
 }
 
-/// A bounded queue that serves callers round-robin, and also the connections of each
-/// address.
+/// A bounded queue that serves callers round-robin, and also the connections of each caller.
 #[derive(Debug)]
 pub struct FairQueue<T> {
     nodes: Slab<Node<T>>,
@@ -103,7 +100,7 @@ impl<T> FairQueue<T> {
             callers: HashMap::new(),
             order: VecDeque::new(),
             served: 0,
-            used: Used::EMPTY,
+            used: Used::default(),
             jobs_max,
             bytes_max,
         }
@@ -121,7 +118,7 @@ impl<T> FairQueue<T> {
 
     /// The limit that another job would exceed, and its caller if the limit is only that caller's.
     fn exceeded(&self, caller: Caller, bytes: usize) -> Option<(Limit, Option<Caller>)> {
-        let own = self.callers.get(&caller).map_or(Used::EMPTY, |caller| caller.used);
+        let own = self.callers.get(&caller).map_or(Used::default(), |caller| caller.used);
         match own.exceeds(bytes, self.jobs_max.share(), self.bytes_max.share()) {
             Some(share) => Some((share, Some(caller))),
             None => Some((self.used.exceeds(bytes, self.jobs_max, self.bytes_max)?, None)),
@@ -150,7 +147,8 @@ impl<T> FairQueue<T> {
             let victim = of_caller.or_else(|| sizes.max().map(|(_, caller)| caller));
             match victim.and_then(|victim| self.longest_of(victim)) {
                 Some(longest) if self.has_more(longest, source, bytes) => {
-                    displaced.extend(self.take_last(longest).map(|job| (job, limit.exceeded())));
+                    let (newest, _) = self.remove(longest, self.lists[&longest].last);
+                    displaced.push((newest, limit.exceeded()));
                 }
                 Some(_) | None => return Err((job, limit.exceeded())),
             }
@@ -277,9 +275,8 @@ impl<T> FairQueue<T> {
                 list.last = node;
             }
             None => {
-                self.lists.insert(source, List { first: node, last: node, used: Used::EMPTY });
-                let fresh = || Connections { order: VecDeque::new(), used: Used::EMPTY };
-                let connections = self.callers.entry(source.caller).or_insert_with(fresh);
+                self.lists.insert(source, List { first: node, last: node, used: Used::default() });
+                let connections = self.callers.entry(source.caller).or_default();
                 if connections.order.is_empty() {
                     self.order.push_back(source.caller);
                 }
@@ -287,11 +284,6 @@ impl<T> FairQueue<T> {
             }
         }
         self.account(source, |used| used.add(bytes));
-    }
-
-    fn take_last(&mut self, source: Source) -> Option<T> {
-        let last = self.lists.get(&source)?.last;
-        Some(self.remove(source, last).0)
     }
 
     fn remove(&mut self, source: Source, node: usize) -> (T, usize) {
@@ -397,7 +389,7 @@ mod tests {
         put(&mut queue, only, 9);
         let expected: Vec<_> = (0..9).map(|number| (only, number)).collect();
         assert_eq!(take(&mut queue, 100), expected);
-        assert!(queue.is_empty() && queue.used == Used::EMPTY);
+        assert!(queue.is_empty() && queue.used == Used::default());
     }
 
     #[test]
@@ -551,7 +543,7 @@ mod tests {
                 4..7 => drop(queue.take_next()),
                 _ => drop(queue.take_all(|(_, job)| job % 7 == 0)),
             }
-            let used = queue.nodes.iter().fold(Used::EMPTY, |mut used, (_, node)| {
+            let used = queue.nodes.iter().fold(Used::default(), |mut used, (_, node)| {
                 used.add(node.bytes);
                 used
             });

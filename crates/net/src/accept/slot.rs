@@ -44,6 +44,9 @@ const CALLS_PER_ROUND: usize = 32;
 /// How long a new connection counts as busy, so that it has time to start its first call.
 const YOUTH: Duration = Duration::from_secs(1);
 
+/// Replaces the byte count of a connection that was closed to free memory.
+const EVICTED: usize = usize::MAX;
+
 /// The bytes do not fit. No other call or connection holds more, so none is ended to make room.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Full(pub(crate) &'static Limit);
@@ -91,7 +94,8 @@ pub(crate) struct ConnectionSlot {
     port: Arc<SlotTable>,
     caller: Arc<Usage>,
     since: Instant,
-    bytes: Counted,
+    /// The bytes held for this connection, or [`EVICTED`].
+    bytes: AtomicUsize,
     /// The part of `bytes` that belongs to unread answers.
     unread: AtomicUsize,
     /// Notified when the client has read something while more than [`UNREAD_BYTES_MAX`] were
@@ -141,7 +145,7 @@ impl SlotTable {
             port: self.clone(),
             caller,
             since: Instant::now(),
-            bytes: Counted::default(),
+            bytes: AtomicUsize::new(0),
             unread: AtomicUsize::new(0),
             has_been_read: Notify::new(),
             first_to_answer: tokio::sync::Mutex::default(),
@@ -181,7 +185,7 @@ impl SlotTable {
             largest.close();
             // The bytes of a closed connection no longer count, because its tasks free them as soon
             // as they run.
-            largest.release_shared(largest.bytes.close());
+            largest.release_shared(largest.change_bytes(|_| EVICTED).unwrap_or(0));
         }
     }
 }
@@ -290,7 +294,13 @@ impl ConnectionSlot {
     }
 
     pub(crate) fn bytes(&self) -> usize {
-        self.bytes.get()
+        Some(self.bytes.load(Ordering::Relaxed)).filter(|bytes| *bytes != EVICTED).unwrap_or(0)
+    }
+
+    /// Changes the byte count and returns the old one. `None` if the connection was evicted.
+    fn change_bytes(&self, change: impl Fn(usize) -> usize) -> Option<usize> {
+        let unless_evicted = |now| (now != EVICTED).then(|| change(now));
+        self.bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, unless_evicted).ok()
     }
 
     /// Closes the connection: its next read or write fails.
@@ -323,7 +333,7 @@ impl ConnectionSlot {
 
     /// Counts further bytes of `call`. If they do not fit, ends the largest call or connection.
     pub(crate) fn hold(&self, call: &dyn MemoryUser, bytes: usize) -> Result<(), Full> {
-        let own = self.bytes.add(bytes).ok_or(Full(&PORT_BYTES))?;
+        let own = self.change_bytes(|now| now + bytes).ok_or(Full(&PORT_BYTES))? + bytes;
         let caller = self.caller.bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
         let port = self.port.bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
         let mut room = Ok(());
@@ -340,7 +350,7 @@ impl ConnectionSlot {
     }
 
     pub(crate) fn release(&self, bytes: usize) {
-        if self.bytes.remove(bytes) {
+        if self.change_bytes(|now| now - bytes).is_some() {
             self.release_shared(bytes);
         }
     }
@@ -399,46 +409,6 @@ impl ConnectionSlot {
             }
         }
         Ok(())
-    }
-}
-
-/// The bytes held for one connection. They count only until the connection is closed.
-#[derive(Debug, Default)]
-struct Counted(AtomicUsize);
-
-impl Counted {
-    const CLOSED: usize = usize::MAX;
-
-    fn get(&self) -> usize {
-        match self.0.load(Ordering::Relaxed) {
-            Self::CLOSED => 0,
-            bytes => bytes,
-        }
-    }
-
-    /// Adds bytes and returns the new sum. Returns `None` if the connection was closed.
-    fn add(&self, bytes: usize) -> Option<usize> {
-        let before = self.change(|now| now + bytes)?;
-        Some(before + bytes)
-    }
-
-    /// Subtracts bytes. Returns false if the connection was closed, because its bytes no longer
-    /// count.
-    fn remove(&self, bytes: usize) -> bool {
-        self.change(|now| now - bytes).is_some()
-    }
-
-    /// Stops counting. Returns the bytes that were counted until now.
-    fn close(&self) -> usize {
-        match self.0.swap(Self::CLOSED, Ordering::Relaxed) {
-            Self::CLOSED => 0,
-            bytes => bytes,
-        }
-    }
-
-    fn change(&self, change: impl Fn(usize) -> usize) -> Option<usize> {
-        let open = |now| (now != Self::CLOSED).then(|| change(now));
-        self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, open).ok()
     }
 }
 

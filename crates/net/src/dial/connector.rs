@@ -138,9 +138,8 @@ impl Connector for TcpConnector {
 type DialService = BoxService<Uri, TokioIo<Box<dyn ByteStream>>, std::io::Error>;
 
 /// Prepares the endpoint for a [`Dial`], and returns the service that opens its connections.
-fn with_dial(endpoint: Endpoint, tls: Option<&TlsConnector>) -> (Endpoint, DialService) {
-    let (tls, plain_text) = (tls.map(|it| it.tls.clone()), tls.is_some_and(|it| it.plain_text));
-    let dial = Arc::new(Dial::new(endpoint.uri(), endpoint.get_connect_timeout(), tls, plain_text));
+fn with_dial(endpoint: Endpoint, tls: Option<TlsClient>) -> (Endpoint, DialService) {
+    let dial = Arc::new(Dial::new(endpoint.uri(), endpoint.get_connect_timeout(), tls));
     // tonic's own timeout would include the look-up.
     let endpoint = endpoint.origin(dial.origin()).connect_timeout(Duration::MAX);
     let service = tower::service_fn(move |_| {
@@ -159,7 +158,6 @@ fn with_dial(endpoint: Endpoint, tls: Option<&TlsConnector>) -> (Endpoint, DialS
 pub struct TlsConnector {
     tls: TlsClient,
     bearer: Option<Reloaded<HeaderValue>>,
-    plain_text: bool,
 }
 
 impl TlsConnector {
@@ -176,15 +174,16 @@ impl TlsConnector {
             })
         };
         let bearer = bearer.map(|file| Reloaded::load(vec![file], header)).transpose()?;
-        Ok(Self { tls: TlsClient::load(files)?, bearer, plain_text: false })
+        Ok(Self { tls: TlsClient::load(files)?, bearer })
     }
 
     /// Connects without TLS if the other side does not speak it. Only for members of a cluster
     /// while TLS is switched on, because somebody between them could pretend that the other side
     /// does not speak it.
     #[must_use]
-    pub fn or_plain_text(self, plain_text: bool) -> Self {
-        Self { plain_text, ..self }
+    pub fn or_plain_text(mut self, plain_text: bool) -> Self {
+        self.tls.plain_text = plain_text;
+        self
     }
 
     fn channel(&self, tonic: tonic::transport::Channel) -> Channel {
@@ -198,7 +197,7 @@ impl TlsConnector {
 
 impl Connector for TlsConnector {
     fn connect(&self, endpoint: Endpoint) -> Connecting {
-        let (this, (endpoint, dial)) = (self.clone(), with_dial(endpoint, Some(self)));
+        let (this, (endpoint, dial)) = (self.clone(), with_dial(endpoint, Some(self.tls.clone())));
         async move {
             let connected = endpoint.connect_with_connector(dial).await;
             connected.map(|tonic| this.channel(tonic)).map_err(ChannelError::new)
@@ -207,7 +206,7 @@ impl Connector for TlsConnector {
     }
 
     fn connect_lazily(&self, endpoint: Endpoint) -> Channel {
-        let (endpoint, dial) = with_dial(endpoint, Some(self));
+        let (endpoint, dial) = with_dial(endpoint, Some(self.tls.clone()));
         self.channel(endpoint.connect_with_connector_lazy(dial))
     }
 

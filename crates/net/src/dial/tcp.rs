@@ -34,19 +34,13 @@ pub(crate) struct Dial {
     ip: Option<IpAddr>,
     port: u16,
     tls: Option<TlsClient>,
-    or_plain_text: bool,
     connect_timeout: Duration,
     /// How often the connect timeout is doubled.
     doublings: AtomicU32,
 }
 
 impl Dial {
-    pub(crate) fn new(
-        uri: &Uri,
-        connect_timeout: Option<Duration>,
-        tls: Option<TlsClient>,
-        or_plain_text: bool,
-    ) -> Self {
+    pub(crate) fn new(uri: &Uri, connect: Option<Duration>, tls: Option<TlsClient>) -> Self {
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
         let pinned = uri.authority().and_then(|authority| authority.as_str().split_once('@'));
         Self {
@@ -54,8 +48,7 @@ impl Dial {
             ip: host.parse().ok(),
             port: uri.port_u16().unwrap_or(80),
             tls,
-            or_plain_text,
-            connect_timeout: connect_timeout.unwrap_or(CONNECT_CEILING),
+            connect_timeout: connect.unwrap_or(CONNECT_CEILING),
             doublings: AtomicU32::new(0),
         }
     }
@@ -83,8 +76,8 @@ impl Dial {
         loop {
             // Read in each round, because a slow look-up may have found new addresses.
             let mut known = name.known();
-            let turn = first.checked_rem(known.len()).unwrap_or(0);
-            known.rotate_left(turn);
+            let start = first.checked_rem(known.len()).unwrap_or(0);
+            known.rotate_left(start);
             if let Some(next) = known.into_iter().find(|one| !tried.contains(one)) {
                 tried.push(next);
                 attempts.push(self.open_at(next));
@@ -106,7 +99,7 @@ impl Dial {
         let handshake = timeout(HANDSHAKE_MAX, tls.connect(&self.name, stream)).await;
         match handshake.map_err(|_| late("TLS handshake", HANDSHAKE_MAX))? {
             Ok(stream) => Ok(Box::new(stream)),
-            Err(error) if self.or_plain_text && speaks_no_tls(&error) => {
+            Err(error) if tls.plain_text && speaks_no_tls(&error) => {
                 Ok(Box::new(self.tcp(address).await?))
             }
             Err(error) => Err(error),
@@ -182,7 +175,7 @@ pub(crate) mod tests {
     }
 
     fn dial(address: &Address, connect_timeout: Duration) -> Dial {
-        Dial::new(&format!("http://{address}").parse().unwrap(), Some(connect_timeout), None, false)
+        Dial::new(&format!("http://{address}").parse().unwrap(), Some(connect_timeout), None)
     }
 
     /// A port of 127.0.0.2 that drops new connections, because its backlog is full.

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use leasehold_access::Pattern;
-use rustls_pki_types::pem::{self, PemObject};
+use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::client::TlsStream;
@@ -105,10 +105,13 @@ impl TlsServer {
 
 /// The client's side of TLS.
 #[derive(Clone, Debug)]
-pub(crate) struct TlsClient(Reloaded<ClientConfig>);
+pub(crate) struct TlsClient {
+    config: Reloaded<ClientConfig>,
+    /// Whether to connect without TLS if the server does not speak it.
+    pub(crate) plain_text: bool,
+}
 
 impl TlsClient {
-    /// Reads the files.
     pub(crate) fn load(files: &TlsFiles) -> Result<Self, LoadError> {
         let config = load(files, move |pair, ca| {
             let roots = ca.ok_or(BadTls::Missing("the CA of the server's certificate"))?;
@@ -123,7 +126,7 @@ impl TlsClient {
             config.resumption = Resumption::disabled();
             Ok(config)
         })?;
-        Ok(Self(config))
+        Ok(Self { config, plain_text: false })
     }
 
     /// Shakes hands on an open connection. The server's certificate must name `host`.
@@ -132,7 +135,7 @@ impl TlsClient {
         S: AsyncRead + AsyncWrite + Unpin,
     {
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-        tokio_rustls::TlsConnector::from(self.0.get()).connect(name, stream).await
+        tokio_rustls::TlsConnector::from(self.config.get()).connect(name, stream).await
     }
 }
 
@@ -179,9 +182,7 @@ fn pair_from_pem(certificates: &[u8], key: &[u8]) -> Result<Pair, BadTls> {
 /// [`BadTls`] if there is none, or one is damaged.
 pub fn certificates_from_pem(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, BadTls> {
     let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
-    let found =
-        read.and_then(|all| if all.is_empty() { Err(pem::Error::NoItemsFound) } else { Ok(all) });
-    found.map_err(|_| BadTls::Pem { what: "a certificate" })
+    read.ok().filter(|all| !all.is_empty()).ok_or(BadTls::Pem { what: "a certificate" })
 }
 
 fn roots_from_pem(pem: &[u8]) -> Result<RootCertStore, BadTls> {
