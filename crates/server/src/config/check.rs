@@ -11,7 +11,7 @@ use leasehold_limits::NodeLimits;
 use leasehold_raft::{Limits, SnapshotPolicy, Timing};
 use leasehold_types::{BadField, LeaseTtl, Name};
 
-use super::sections::{LOG_FILTER, Raw, RawCluster, RawSnapshots};
+use super::sections::{LOG_FILTER, Raw, RawCluster};
 use super::{Config, TimingSection};
 
 /// Maximum size of a message between members. The leader's answer to a forwarded renewal can have 3
@@ -22,57 +22,35 @@ impl TryFrom<Raw> for Config {
     type Error = BadField;
 
     fn try_from(raw: Raw) -> Result<Self, BadField> {
-        let Raw {
-            cluster_name,
-            name,
-            data_dir,
-            client_listen,
-            peer_listen,
-            client_address,
-            peer_address,
-            runtime_threads,
-            access,
-            grant_keys,
-            tls,
-            peer_tls,
-            timing,
-            limits,
-            snapshots,
-            cluster,
-            log,
-        } = raw;
-        let client_listen = listen("client_listen", &client_listen)?;
-        let peer_listen = listen("peer_listen", &peer_listen)?;
+        let client_listen = listen("client_listen", &raw.client_listen)?;
+        let peer_listen = listen("peer_listen", &raw.peer_listen)?;
         if client_listen == peer_listen {
             let allowed = "an address other than client_listen";
             return Err(BadField::new("peer_listen", peer_listen.to_string(), allowed));
         }
-        timing.check()?;
-        limits.check().map_err(|bad| bad.inside("limits"))?;
-        raft_limits(&limits).check()?;
-        check_files(access.as_deref(), grant_keys.as_deref())?;
+        raw.timing.check()?;
+        raw.limits.check().map_err(|bad| bad.inside("limits"))?;
+        raft_limits(&raw.limits).check()?;
+        check_files(raw.access.as_deref(), raw.grant_keys.as_deref())?;
+        let client_address = raw.client_address.as_deref();
         Ok(Self {
-            cluster_name: Name::new("cluster_name", &cluster_name)?,
-            name: Name::new("name", &name.unwrap_or_else(host_name))?,
-            data_dir: data_directory(data_dir)?,
-            client_address: public_address(
-                "client_address",
-                client_address.as_deref(),
-                client_listen,
-            )?,
-            peer_address: public_address("peer_address", peer_address.as_deref(), peer_listen)?,
-            access,
-            grant_keys,
-            tls: tls.checked(client_listen).map_err(|bad| bad.inside("tls"))?,
-            peer_tls: peer_tls.checked(peer_listen).map_err(|bad| bad.inside("peer_tls"))?,
+            cluster_name: Name::new("cluster_name", &raw.cluster_name)?,
+            name: Name::new("name", &raw.name.unwrap_or_else(host_name))?,
+            data_dir: data_directory(raw.data_dir)?,
+            client_address: public_address("client_address", client_address, client_listen)?,
+            peer_address: public_address("peer_address", raw.peer_address.as_deref(), peer_listen)?,
+            access: raw.access,
+            grant_keys: raw.grant_keys,
+            tls: raw.tls.checked(client_listen).map_err(|bad| bad.inside("tls"))?,
+            peer_tls: raw.peer_tls.checked(peer_listen).map_err(|bad| bad.inside("peer_tls"))?,
             client_listen,
             peer_listen,
-            runtime_threads: within("runtime_threads", runtime_threads, 1, 64)?,
-            timing,
-            limits,
-            snapshots: checked_snapshots(snapshots)?,
-            cluster: checked_cluster(cluster)?,
-            log: log.checked(LOG_FILTER)?,
+            runtime_threads: within("runtime_threads", raw.runtime_threads, 1, 64)?,
+            timing: raw.timing,
+            limits: raw.limits,
+            snapshots: checked_snapshots(raw.snapshots).map_err(|bad| bad.inside("snapshots"))?,
+            cluster: checked_cluster(&raw.cluster).map_err(|bad| bad.inside("cluster"))?,
+            log: raw.log.checked(LOG_FILTER)?,
         })
     }
 }
@@ -84,50 +62,32 @@ fn listen(field: &'static str, text: &str) -> Result<SocketAddr, BadField> {
     Ok(address)
 }
 
-fn checked_snapshots(raw: RawSnapshots) -> Result<SnapshotPolicy, BadField> {
-    let RawSnapshots { entries, bytes, keep } = raw;
-    let parent = |bad: BadField| bad.inside("snapshots");
-    Ok(SnapshotPolicy {
-        entries: within("entries", entries, 1, 1_000_000_000).map_err(parent)?,
-        bytes: within("bytes", bytes, 1 << 16, 1 << 40).map_err(parent)?,
-        keep: within("keep", keep, 0, entries).map_err(parent)?,
-    })
+fn checked_snapshots(policy: SnapshotPolicy) -> Result<SnapshotPolicy, BadField> {
+    within("entries", policy.entries, 1, 1_000_000_000)?;
+    within("bytes", policy.bytes, 1 << 16, 1 << 40)?;
+    within("keep", policy.keep, 0, policy.entries)?;
+    Ok(policy)
 }
 
-pub(super) fn checked_cluster(raw: RawCluster) -> Result<Settings, BadField> {
-    let RawCluster {
-        claims_max,
-        waiters_per_resource_max,
-        claims_per_client_max,
-        waiters_per_client_max,
-        ttl_min,
-        ttl_max,
-        ended_memory,
-        ended_memory_max,
-        stamp_interval,
-        ends_per_entry,
-    } = raw;
+pub(super) fn checked_cluster(raw: &RawCluster) -> Result<Settings, BadField> {
     let ttl = |field, duration| {
         let ms = whole_ms(field, duration)?;
         LeaseTtl::from_ms(ms).map_err(|bad| BadField { field: field.into(), ..bad })
     };
-    let build = || {
-        let settings = Settings {
-            claims_max,
-            waiters_per_resource_max,
-            claims_per_client_max,
-            waiters_per_client_max,
-            ttl_min: ttl("ttl_min", ttl_min)?,
-            ttl_max: ttl("ttl_max", ttl_max)?,
-            ended_memory_ms: whole_ms("ended_memory", ended_memory)?,
-            ended_memory_max,
-            stamp_interval_ms: whole_ms("stamp_interval", stamp_interval)?,
-            ends_per_entry,
-        };
-        settings.check().map_err(as_spelled_in_the_file)?;
-        Ok(settings)
+    let settings = Settings {
+        claims_max: raw.claims_max,
+        waiters_per_resource_max: raw.waiters_per_resource_max,
+        claims_per_client_max: raw.claims_per_client_max,
+        waiters_per_client_max: raw.waiters_per_client_max,
+        ttl_min: ttl("ttl_min", raw.ttl_min)?,
+        ttl_max: ttl("ttl_max", raw.ttl_max)?,
+        ended_memory_ms: whole_ms("ended_memory", raw.ended_memory)?,
+        ended_memory_max: raw.ended_memory_max,
+        stamp_interval_ms: whole_ms("stamp_interval", raw.stamp_interval)?,
+        ends_per_entry: raw.ends_per_entry,
     };
-    build().map_err(|bad: BadField| bad.inside("cluster"))
+    settings.check().map_err(as_spelled_in_the_file)?;
+    Ok(settings)
 }
 
 /// Names a field as in the config file: `stamp_interval` instead of the state machine's

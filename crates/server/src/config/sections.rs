@@ -33,7 +33,7 @@ pub(super) struct Raw {
     #[serde(default)]
     pub(super) limits: NodeLimits,
     #[serde(default)]
-    pub(super) snapshots: RawSnapshots,
+    pub(super) snapshots: SnapshotPolicy,
     #[serde(default)]
     pub(super) cluster: RawCluster,
     #[serde(default)]
@@ -93,21 +93,6 @@ impl Default for TimingSection {
             watch_progress: Duration::from_secs(5),
             replace_emptied: Duration::ZERO,
         }
-    }
-}
-
-#[derive(Debug, PartialEq, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub(super) struct RawSnapshots {
-    pub(super) entries: u64,
-    pub(super) bytes: u64,
-    pub(super) keep: u64,
-}
-
-impl Default for RawSnapshots {
-    fn default() -> Self {
-        let SnapshotPolicy { entries, bytes, keep } = SnapshotPolicy::default();
-        Self { entries, bytes, keep }
     }
 }
 

@@ -55,14 +55,14 @@ pub(crate) fn with_settings<'a>(
             _ => "a whole number",
         };
         let bad = || BadField::new(name.to_owned(), format!("{value:?}"), allowed);
-        let new = match old {
+        *old = match old {
             Value::String(_) => value.into(),
             _ => value.parse::<i64>().map_err(|_| bad())?.into(),
         };
-        *old = new;
         table.clone().try_into::<RawCluster>().map_err(|_| bad())?;
     }
-    checked_cluster(table.try_into().expect("each value was checked"))
+    let raw: RawCluster = table.try_into().expect("each value was checked");
+    checked_cluster(&raw).map_err(|bad| bad.inside("cluster"))
 }
 
 #[cfg(test)]
