@@ -54,7 +54,7 @@ pub(crate) struct StateMachine {
 #[derive(Debug)]
 pub(crate) struct Outputs {
     pub(crate) progress: Publisher<Progress>,
-    pub(crate) feed: broadcast::Sender<Arc<Change>>,
+    pub(crate) feed: broadcast::Sender<Change>,
     pub(crate) identity: ClusterIdentity,
 }
 
@@ -106,7 +106,7 @@ impl StateMachine {
             EntryPayload::Normal(LogData(bytes)) => {
                 let (answered, batch) = self.apply_batch(log_id, &bytes)?;
                 outcomes = answered;
-                change = Some(Change::Batch(batch));
+                change = Some(Change::Batch(Arc::new(batch)));
             }
         }
         self.applied = Some(log_id);
@@ -167,7 +167,7 @@ impl StateMachine {
 
     fn send_change(&self, change: Change) {
         // An error only means that there is no receiver.
-        let _ = self.outputs.feed.send(Arc::new(change));
+        let _ = self.outputs.feed.send(change);
     }
 
     /// Publishes that a snapshot has replaced the state. Receivers never get the changes that it

@@ -1,7 +1,5 @@
 //! Assembles a node: consensus, the two ports, and the background tasks.
 
-use std::sync::Arc;
-
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use leasehold_disk::Identity;
@@ -19,7 +17,7 @@ use crate::client_threads::ClientThreads;
 use crate::config::{Config, raft_limits};
 use crate::error::ServeError;
 use crate::grpc::with_services;
-use crate::hub::{Feed, Hub};
+use crate::hub::Hub;
 use crate::leadership::{self, Cluster};
 use crate::machine::Machine;
 use crate::pipeline::Pipeline;
@@ -45,7 +43,7 @@ pub(crate) struct Started {
     pub(crate) node: Node,
     pub(crate) incarnation: u64,
     /// Receives all changes since the snapshot that the node started from.
-    pub(crate) feed: Feed,
+    pub(crate) feed: broadcast::Receiver<Change>,
 }
 
 /// Records this start on the disk and starts the consensus node.
@@ -72,7 +70,7 @@ pub(crate) async fn start_node(config: &Config, machine: Machine) -> Result<Star
     let node = Node::start_with_feed(runtime, feed, node_config, identity, disk, clock, transport)
         .await
         .map_err(ServeError::Start)?;
-    Ok(Started { node, incarnation, feed: Feed::new(heard) })
+    Ok(Started { node, incarnation, feed: heard })
 }
 
 /// The capacity of the feed. The hub starts to read only after the log was replayed, so the whole
@@ -201,12 +199,12 @@ fn pipeline(
 /// `changes` must be subscribed before the node starts. The caller runs the background tasks.
 pub fn lease_service(
     node: Node,
-    changes: broadcast::Receiver<Arc<Change>>,
+    changes: broadcast::Receiver<Change>,
     config: &Config,
     stopping: &Stopping,
     protection: Protection,
 ) -> (Routes, [BoxFuture<'static, ()>; 4]) {
-    let started = Started { node, incarnation: 1, feed: Feed::new(changes) };
+    let started = Started { node, incarnation: 1, feed: changes };
     let (health, _) = health_reporter();
     let (pipeline, background) = pipeline(started, config, stopping, protection, health);
     (with_services(Routes::default(), pipeline).prepare(), background.map(|(_, task)| task))

@@ -45,7 +45,7 @@ pub(crate) struct Inner {
     pub(crate) consensus: Arc<dyn Consensus>,
     pub(crate) barriers: mpsc::Sender<BarrierWaiter>,
     pub(crate) status: Watched<NodeStatus>,
-    pub(crate) feed: broadcast::Sender<Arc<Change>>,
+    pub(crate) feed: broadcast::Sender<Change>,
     pub(crate) stop: Publisher<bool>,
     pub(crate) handler: Arc<dyn PeerHandler>,
     pub(crate) auth: Arc<PeerAuth>,
@@ -150,7 +150,7 @@ impl Node {
 
     /// Subscribes to all changes of this node's state from now on. A receiver that is too slow gets
     /// [`broadcast::error::RecvError::Lagged`] and must then read the state anew.
-    pub fn applied(&self) -> broadcast::Receiver<Arc<Change>> {
+    pub fn applied(&self) -> broadcast::Receiver<Change> {
         self.inner.feed.subscribe()
     }
 

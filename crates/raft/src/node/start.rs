@@ -105,7 +105,7 @@ impl Runtime {
 
 /// The arguments of [`Node::start_with_feed`].
 struct Startup {
-    feed: broadcast::Sender<Arc<Change>>,
+    feed: broadcast::Sender<Change>,
     config: NodeConfig,
     identity: Identity,
     disk: Arc<dyn Disk>,
@@ -143,7 +143,7 @@ impl Node {
     /// [`StartError`].
     pub async fn start_with_feed(
         runtime: Runtime,
-        feed: broadcast::Sender<Arc<Change>>,
+        feed: broadcast::Sender<Change>,
         config: NodeConfig,
         identity: Identity,
         disk: Arc<dyn Disk>,

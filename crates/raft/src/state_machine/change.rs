@@ -1,5 +1,7 @@
 //! Notifications about changes of the replicated state.
 
+use std::sync::Arc;
+
 use leasehold_core::Event;
 use leasehold_types::{LeaseTime, Revision};
 
@@ -7,8 +9,8 @@ use leasehold_types::{LeaseTime, Revision};
 /// lags far behind gets a snapshot in place of some batches.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// A batch was applied.
-    Batch(AppliedBatch),
+    /// A batch was applied. All receivers share it.
+    Batch(Arc<AppliedBatch>),
     /// A snapshot replaced the whole state. The events that it covers are not reported.
     SnapshotInstalled {
         /// The last log index that the snapshot covers.

@@ -325,7 +325,7 @@ async fn a_new_member_takes_a_snapshot_that_is_older_than_its_own_addition() {
     change(&cluster, &[4], &[]).await;
     let first = feed.recv().await.expect("the listener keeps up");
     let older =
-        matches!(&*first, Change::SnapshotInstalled { log_index, .. } if *log_index <= before);
+        matches!(&first, Change::SnapshotInstalled { log_index, .. } if *log_index <= before);
     assert!(older, "{first:?}");
     until(cluster.node(4), "its vote", |status| status.voters == ids(1..=4)).await;
     cluster.shutdown().await;

@@ -60,7 +60,7 @@ async fn a_replaced_leader_ends_no_lease_that_its_successor_renewed() {
     assert!(is_renewed(&renewed.answer), "{renewed:?}");
     cluster.settle().await;
     while let Ok(change) = feed.try_recv() {
-        let Change::Batch(batch) = &*change else { panic!("no snapshot was due: {change:?}") };
+        let Change::Batch(batch) = &change else { panic!("no snapshot was due: {change:?}") };
         let ended = batch.events.iter().any(|event| matches!(event.kind, EventKind::Ended { .. }));
         assert!(!ended, "{batch:?}");
     }

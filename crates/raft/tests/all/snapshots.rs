@@ -48,8 +48,8 @@ async fn a_follower_far_behind_is_sent_a_snapshot_and_its_listeners_are_told() {
     let mut feed = cluster.node(behind).applied();
     let installed = timeout(BOUND, async {
         loop {
-            let change: Arc<Change> = feed.recv().await.expect("the listener keeps up");
-            if let Change::SnapshotInstalled { log_index, .. } = &*change {
+            let change: Change = feed.recv().await.expect("the listener keeps up");
+            if let Change::SnapshotInstalled { log_index, .. } = &change {
                 return *log_index;
             }
         }

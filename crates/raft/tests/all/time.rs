@@ -11,11 +11,11 @@ use leasehold_types::EndReason;
 use tokio::sync::broadcast::Receiver;
 use tokio::time::timeout;
 
-async fn next_end(feed: &mut Receiver<Arc<Change>>) -> (EndReason, u64) {
+async fn next_end(feed: &mut Receiver<Change>) -> (EndReason, u64) {
     let next = timeout(BOUND, async {
         loop {
             let change = feed.recv().await.expect("the listener keeps up");
-            let Change::Batch(batch) = &*change else { continue };
+            let Change::Batch(batch) = &change else { continue };
             for event in &batch.events {
                 if let EventKind::Ended { why, .. } = event.kind {
                     return (why, event.at.0);
@@ -48,7 +48,7 @@ async fn time_is_committed_while_somebody_waits_for_it_and_stands_still_otherwis
     while stamps.len() < 4 {
         let change =
             timeout(BOUND, feed.recv()).await.expect("pulses come").expect("the listener keeps up");
-        if let Change::Batch(batch) = &*change {
+        if let Change::Batch(batch) = &change {
             stamps.push(batch.at.0);
         }
     }
@@ -78,7 +78,7 @@ async fn stamps_and_revisions_never_run_back_over_changes_of_leader() {
     cluster.settle().await;
     let mut last = (0, 0, 0);
     while let Ok(change) = feed.try_recv() {
-        let Change::Batch(batch) = &*change else { panic!("no snapshot was due: {change:?}") };
+        let Change::Batch(batch) = &change else { panic!("no snapshot was due: {change:?}") };
         let next = (batch.log_index, batch.revision.0, batch.at.0);
         assert!(next.0 > last.0 && next.1 >= last.1 && next.2 >= last.2, "{last:?} then {next:?}");
         last = next;
@@ -150,7 +150,7 @@ async fn what_one_entry_leaves_ends_without_time_moving_on() {
     let mut ends = Vec::new();
     while ends.iter().sum::<usize>() < 20 {
         let change = timeout(BOUND, feed.recv()).await.expect("the rest ends as well");
-        let Change::Batch(batch) = &*change.expect("the listener keeps up") else { continue };
+        let Change::Batch(batch) = &change.expect("the listener keeps up") else { continue };
         let ended = |kind: &EventKind| matches!(kind, EventKind::Ended { .. });
         let count = batch.events.iter().filter(|event| ended(&event.kind)).count();
         ends.extend((count > 0).then_some(count));

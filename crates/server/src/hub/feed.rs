@@ -9,14 +9,14 @@ use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 /// An applied change. `after_gap` is set if changes directly before it were lost.
 #[derive(Debug)]
 pub(super) struct Update {
-    pub(super) change: Arc<Change>,
+    pub(super) change: Change,
     pub(super) after_gap: bool,
 }
 
 /// The receiving end of a node's change feed.
 #[derive(Debug)]
 pub(crate) struct Feed {
-    changes: Receiver<Arc<Change>>,
+    changes: Receiver<Change>,
     /// Whether changes were lost since the last one that was returned.
     missed: bool,
 }
@@ -24,7 +24,7 @@ pub(crate) struct Feed {
 impl Feed {
     /// `changes` must be subscribed before the node starts. Otherwise the feed misses the changes
     /// that the node replays from its log.
-    pub(crate) const fn new(changes: Receiver<Arc<Change>>) -> Self {
+    pub(crate) const fn new(changes: Receiver<Change>) -> Self {
         Self { changes, missed: false }
     }
 
@@ -49,7 +49,7 @@ impl Feed {
         }
     }
 
-    fn update(&mut self, change: Arc<Change>) -> Update {
+    fn update(&mut self, change: Change) -> Update {
         Update { change, after_gap: std::mem::take(&mut self.missed) }
     }
 

@@ -14,22 +14,17 @@
 //! can resume after a restart. Events before the snapshot that the node starts from are gone.
 
 mod batch;
-mod feed;
 mod followers;
 #[cfg(test)]
 mod model;
 mod ring;
 
-use std::sync::Arc;
-
 use leasehold_api::Problem;
 use leasehold_raft::{AppliedBatch, Change};
 use leasehold_types::{Event, EventKind, Fault, RequestId, Revision, WatchRefusal};
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::broadcast::error::{RecvError, TryRecvError};
+use tokio::sync::{broadcast, mpsc, oneshot, watch};
 
-use batch::SharedBatch;
-pub(crate) use feed::Feed;
-use feed::Update;
 use followers::Followers;
 pub(crate) use followers::{Follower, Following};
 pub(crate) use ring::Chunk;
@@ -43,26 +38,33 @@ const REQUESTS_MAX: usize = 1_024;
 struct HubState {
     ring: Ring,
     followers: Followers,
+    /// Whether changes were lost since the last one that arrived.
+    has_gap: bool,
 }
 
 impl HubState {
     fn new(events_max: usize) -> Self {
-        Self { ring: Ring::new(Revision(0), events_max), followers: Followers::new() }
+        let ring = Ring::new(Revision(0), events_max);
+        Self { ring, followers: Followers::new(), has_gap: false }
     }
 
-    fn on_update(&mut self, Update { change, after_gap }: Update) {
-        if let (true, Change::Batch(batch)) = (after_gap, &*change) {
-            self.start_over(before(batch));
-        }
-        self.on_change(change);
+    fn on_lag(&mut self, changes: u64) {
+        tracing::warn!(
+            changes,
+            "the hub fell behind and lost changes; clients must list and watch again"
+        );
+        self.has_gap = true;
     }
 
-    /// Processes a change that directly follows the previous one, without a gap.
-    fn on_change(&mut self, change: Arc<Change>) {
-        if let Change::SnapshotInstalled { revision, .. } = *change {
-            return self.start_over(revision);
+    fn on_change(&mut self, change: Change) {
+        let after_gap = std::mem::take(&mut self.has_gap);
+        let batch = match change {
+            Change::Batch(batch) => batch,
+            Change::SnapshotInstalled { revision, .. } => return self.start_over(revision),
+        };
+        if after_gap {
+            self.start_over(before(&batch));
         }
-        let Some(batch) = SharedBatch::new(change) else { return };
         for event in &batch.events {
             self.followers.send(event);
         }
@@ -116,11 +118,15 @@ pub(crate) struct Hub {
 
 impl Hub {
     /// Creates the hub and its task, which the caller must run with [`Task::run`].
-    pub(crate) fn new(mut feed: Feed, events_max: usize) -> (Self, Task) {
+    pub(crate) fn new(mut feed: broadcast::Receiver<Change>, events_max: usize) -> (Self, Task) {
         let mut state = HubState::new(events_max);
         // Processes the changes from the replayed log before the first request.
-        while let Some(update) = feed.try_next() {
-            state.on_update(update);
+        loop {
+            match feed.try_recv() {
+                Ok(change) => state.on_change(change),
+                Err(TryRecvError::Lagged(changes)) => state.on_lag(changes),
+                Err(TryRecvError::Empty | TryRecvError::Closed) => break,
+            }
         }
         let (requests, inbox) = mpsc::channel(REQUESTS_MAX);
         let (progress, reached) = watch::channel(state.ring.reached());
@@ -130,10 +136,7 @@ impl Hub {
     /// Reads the next events after this revision. The chunk is empty if there are none yet.
     pub(crate) async fn read(&self, after: Revision) -> Result<Chunk, Problem> {
         let (answer, answered) = oneshot::channel();
-        self.requests
-            .send(Request::Read { after, answer })
-            .await
-            .map_err(|_| Fault::ShuttingDown)?;
+        self.send(Request::Read { after, answer }).await?;
         Ok(answered.await.map_err(|_| Fault::ShuttingDown)??)
     }
 
@@ -143,11 +146,11 @@ impl Hub {
         claims: Vec<(RequestId, Revision)>,
         follower: &Follower,
     ) -> Result<(), Fault> {
-        let follower = follower.clone();
-        self.requests
-            .send(Request::Follow { claims, follower })
-            .await
-            .map_err(|_| Fault::ShuttingDown)
+        self.send(Request::Follow { claims, follower: follower.clone() }).await
+    }
+
+    async fn send(&self, request: Request) -> Result<(), Fault> {
+        self.requests.send(request).await.map_err(|_| Fault::ShuttingDown)
     }
 
     /// The latest revision that the hub has received. Changes with every batch.
@@ -158,7 +161,7 @@ impl Hub {
 
 pub(crate) struct Task {
     state: HubState,
-    feed: Feed,
+    feed: broadcast::Receiver<Change>,
     inbox: mpsc::Receiver<Request>,
     progress: watch::Sender<Revision>,
 }
@@ -169,16 +172,18 @@ impl Task {
         loop {
             tokio::select! {
                 biased;
-                update = self.feed.next() => match update {
-                    Some(update) => self.state.on_update(update),
-                    None => return,
+                change = self.feed.recv() => match change {
+                    Ok(change) => self.state.on_change(change),
+                    Err(RecvError::Lagged(changes)) => self.state.on_lag(changes),
+                    Err(RecvError::Closed) => return,
                 },
                 request = self.inbox.recv() => match request {
                     Some(request) => self.on_request(request),
                     None => return,
                 },
             }
-            self.publish_progress();
+            let reached = self.state.ring.reached();
+            self.progress.send_if_modified(|last| std::mem::replace(last, reached) != reached);
         }
     }
 
@@ -195,11 +200,6 @@ impl Task {
             }
         }
     }
-
-    fn publish_progress(&self) {
-        let reached = self.state.ring.reached();
-        self.progress.send_if_modified(|last| std::mem::replace(last, reached) != reached);
-    }
 }
 
 #[cfg(test)]
@@ -208,9 +208,9 @@ mod tests {
     use super::*;
     use leasehold_types::LeaseTime;
 
-    fn batch(revision: u64, events: Vec<Event>) -> Arc<Change> {
+    fn batch(revision: u64, events: Vec<Event>) -> Change {
         let (revision, at) = (Revision(revision), LeaseTime(0));
-        Arc::new(Change::Batch(AppliedBatch { log_index: 0, revision, at, events }))
+        Change::Batch(AppliedBatch { log_index: 0, revision, at, events }.into())
     }
 
     fn count(following: &mut Following) -> usize {
@@ -262,18 +262,18 @@ mod tests {
     }
 
     /// The state of a new hub after these changes went through a feed with room for `room` of them.
-    fn replayed(room: usize, changes: Vec<Arc<Change>>) -> HubState {
+    fn replayed(room: usize, changes: Vec<Change>) -> HubState {
         let (feed, heard) = tokio::sync::broadcast::channel(room);
         for change in changes {
             feed.send(change).expect("there is a receiver");
         }
-        let (_, task) = Hub::new(Feed::new(heard), 100);
+        let (_, task) = Hub::new(heard, 100);
         task.state
     }
 
-    fn snapshot(revision: u64) -> Arc<Change> {
+    fn snapshot(revision: u64) -> Change {
         let (revision, at) = (Revision(revision), LeaseTime(0));
-        Arc::new(Change::SnapshotInstalled { log_index: 9, revision, at })
+        Change::SnapshotInstalled { log_index: 9, revision, at }
     }
 
     fn refused(state: &HubState, after: u64) -> bool {

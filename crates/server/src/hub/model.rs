@@ -12,7 +12,6 @@ use leasehold_types::{
 use proptest::prelude::*;
 use proptest::sample::Index;
 
-use super::feed::Update;
 use super::{Follower, Following, HubState, is_end};
 
 /// Claims with events come from this many places. When the claim of a place has ended, another one
@@ -165,12 +164,13 @@ impl Story {
         }
         let after_gap = std::mem::take(&mut self.has_gap);
         if after_gap {
+            self.hub.on_lag(1);
             self.start_over(if events.is_empty() { self.revision } else { before });
         }
         self.events.extend(events.iter().cloned());
         let batch =
             AppliedBatch { log_index: 0, revision: self.revision, at: LeaseTime(0), events };
-        self.hub.on_update(Update { change: Arc::new(Change::Batch(batch)), after_gap });
+        self.hub.on_change(Change::Batch(Arc::new(batch)));
     }
 
     fn snapshot(&mut self) {
@@ -179,7 +179,7 @@ impl Story {
         self.has_gap = false;
         self.start_over(revision);
         let change = Change::SnapshotInstalled { log_index: 0, revision, at };
-        self.hub.on_update(Update { change: Arc::new(change), after_gap: false });
+        self.hub.on_change(change);
     }
 
     /// One of the last revisions. It can be older than what the hub knows.

@@ -5,11 +5,12 @@
 //! events of one batch.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
-use hashbrown::DefaultHashBuilder;
+use leasehold_raft::AppliedBatch;
 use leasehold_types::{Event, RequestId, Revision, WatchRefusal};
 
-use super::batch::{Kept, SharedBatch};
+use super::batch::{IndexedBatch, events_after};
 
 /// How many events a read returns, unless there are fewer.
 const CHUNK_EVENTS: usize = 1_000;
@@ -17,8 +18,7 @@ const CHUNK_EVENTS: usize = 1_000;
 /// Recent batches, oldest first. Batches without events are not stored.
 #[derive(Debug)]
 pub(super) struct Ring {
-    batches: VecDeque<Kept>,
-    hasher: DefaultHashBuilder,
+    batches: VecDeque<IndexedBatch>,
     events: usize,
     events_max: usize,
     /// The ring has every event after this revision, so a watch can resume here or later. It is the
@@ -30,8 +30,8 @@ pub(super) struct Ring {
 
 impl Ring {
     pub(super) fn new(revision: Revision, events_max: usize) -> Self {
-        let (batches, hasher) = (VecDeque::new(), DefaultHashBuilder::default());
-        Self { batches, hasher, events: 0, events_max, oldest: revision, reached: revision }
+        let batches = VecDeque::new();
+        Self { batches, events: 0, events_max, oldest: revision, reached: revision }
     }
 
     /// Drops all events, because the state jumped to `revision` and the events in between are not
@@ -41,7 +41,7 @@ impl Ring {
     }
 
     /// Adds the next batch. Skips a batch that the starting state already contained.
-    pub(super) fn push(&mut self, batch: SharedBatch) {
+    pub(super) fn push(&mut self, batch: Arc<AppliedBatch>) {
         if batch.revision <= self.reached {
             return;
         }
@@ -50,16 +50,11 @@ impl Ring {
             return;
         }
         self.events += batch.events.len();
-        self.batches.push_back(Kept::new(batch, &self.hasher));
+        self.batches.push_back(IndexedBatch::new(batch));
         while self.batches.len() > 1
             && self.events - self.batches[0].batch.events.len() >= self.events_max
+            && let Some(IndexedBatch { batch, .. }) = self.batches.pop_front()
         {
-            self.forget_oldest();
-        }
-    }
-
-    fn forget_oldest(&mut self) {
-        if let Some(Kept { batch, .. }) = self.batches.pop_front() {
             self.events -= batch.events.len();
             self.oldest = batch.events.last().map_or(self.oldest, |event| event.revision);
         }
@@ -84,7 +79,7 @@ impl Ring {
         }
         let mut events = 0;
         let mut batches = Vec::new();
-        for Kept { batch, .. } in self.batches_after(after) {
+        for IndexedBatch { batch, .. } in self.batches_after(after) {
             if events >= enough {
                 break;
             }
@@ -105,8 +100,7 @@ impl Ring {
         request: RequestId,
         after: Revision,
     ) -> impl Iterator<Item = &Event> {
-        let kept = self.batches_after(after);
-        kept.flat_map(move |kept| kept.events_of(&self.hasher, request, after))
+        self.batches_after(after).flat_map(move |batch| batch.events_of(request, after))
     }
 
     /// Whether all events after this revision are still here.
@@ -114,15 +108,15 @@ impl Ring {
         after >= self.oldest
     }
 
-    fn batches_after(&self, after: Revision) -> impl Iterator<Item = &Kept> {
-        let first = self.batches.partition_point(|kept| kept.batch.revision <= after);
+    fn batches_after(&self, after: Revision) -> impl Iterator<Item = &IndexedBatch> {
+        let first = self.batches.partition_point(|indexed| indexed.batch.revision <= after);
         self.batches.range(first..)
     }
 }
 
 #[derive(Debug)]
 pub(crate) struct Chunk {
-    batches: Vec<SharedBatch>,
+    batches: Vec<Arc<AppliedBatch>>,
     after: Revision,
     reached: Revision,
 }
@@ -134,7 +128,7 @@ impl Chunk {
         let mut found: Vec<&Event> = self
             .batches
             .iter()
-            .flat_map(|batch| batch.events_after(self.after))
+            .flat_map(|batch| events_after(batch, self.after))
             .filter(|event| event.resource.as_str().starts_with(prefix))
             .take(limit.saturating_add(1))
             .collect();
@@ -150,9 +144,7 @@ impl Chunk {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use leasehold_raft::{AppliedBatch, Change};
     use leasehold_types::{EndReason, EventKind, Holder, LeaseTime, ResourceName};
-    use std::sync::Arc;
 
     pub(crate) fn request(number: u8) -> RequestId {
         RequestId::from_bytes([number; 16])
@@ -173,10 +165,10 @@ pub(super) mod tests {
     }
 
     /// A batch that ends at `revision`. Its events have earlier revisions or the same one.
-    pub(crate) fn batch(revision: u64, events: Vec<Event>) -> SharedBatch {
+    pub(crate) fn batch(revision: u64, events: Vec<Event>) -> Arc<AppliedBatch> {
         let (log_index, at) = (revision, LeaseTime(revision));
         let batch = AppliedBatch { log_index, revision: Revision(revision), at, events };
-        SharedBatch::new(Arc::new(Change::Batch(batch))).expect("a batch")
+        Arc::new(batch)
     }
 
     fn ring_of_three() -> Ring {

@@ -112,7 +112,8 @@ impl Fingerprint {
 
     fn change(&mut self, change: &Change) {
         match change {
-            Change::Batch(AppliedBatch { log_index, revision, at, events }) => {
+            Change::Batch(batch) => {
+                let AppliedBatch { log_index, revision, at, events } = &**batch;
                 self.all([1, *log_index, revision.0, at.0, events.len() as u64]);
                 events.iter().for_each(|event| self.event(event));
             }

@@ -92,10 +92,10 @@ pub(crate) async fn run(boot: Boot) {
 
 /// The same changes in a queue with this many places. It loses the oldest change if it is full.
 fn passed_on(
-    mut changes: broadcast::Receiver<Arc<Change>>,
+    mut changes: broadcast::Receiver<Change>,
     places: usize,
     boot: &Boot,
-) -> broadcast::Receiver<Arc<Change>> {
+) -> broadcast::Receiver<Change> {
     if places >= boot.config.limits.feed_lag_max {
         return changes;
     }
@@ -116,7 +116,7 @@ fn passed_on(
 /// Serves clients with the shipped services until the process ends.
 async fn serve_clients(
     node: Node,
-    changes: broadcast::Receiver<Arc<Change>>,
+    changes: broadcast::Receiver<Change>,
     config: &Config,
     protection: Protection,
     mut knocks: mpsc::UnboundedReceiver<Knock>,
@@ -196,7 +196,7 @@ fn service_config(node: &NodeConfig, limits: NodeLimits) -> Config {
     }
 }
 
-async fn start(boot: Boot, feed: broadcast::Sender<Arc<Change>>) -> Result<Node, String> {
+async fn start(boot: Boot, feed: broadcast::Sender<Change>) -> Result<Node, String> {
     let Boot { machine, config, boot, fresh_disk, disk, clocks, network, .. } = boot;
     let identity = Identity::claim(&*disk, fresh_disk, boot).map_err(|error| error.to_string())?;
     let port = Arc::new(Port { network, node: machine });
@@ -246,7 +246,7 @@ pub(crate) async fn leave_in_order(node: Node, id: u64, reporter: Reporter) {
 
 /// Reports each change that a node applies. This task does not belong to the node's process, so
 /// that it also reports the changes from just before a kill.
-fn record(node: u64, mut feed: broadcast::Receiver<Arc<Change>>, reporter: Reporter) {
+fn record(node: u64, mut feed: broadcast::Receiver<Change>, reporter: Reporter) {
     process::spawn_in(WORLD, async move {
         loop {
             match feed.recv().await {
@@ -263,13 +263,13 @@ fn record(node: u64, mut feed: broadcast::Receiver<Arc<Change>>, reporter: Repor
 /// oracles can compare the states.
 async fn audit(
     node: Node,
-    mut feed: broadcast::Receiver<Arc<Change>>,
+    mut feed: broadcast::Receiver<Change>,
     id: u64,
     reporter: Reporter,
     look_every: u64,
 ) {
     while let Ok(change) = feed.recv().await {
-        let revision = match &*change {
+        let revision = match &change {
             Change::Batch(batch) => batch.revision,
             Change::SnapshotInstalled { revision, .. } => *revision,
         };

@@ -148,7 +148,7 @@ impl Measured {
 async fn listen(mut seen: mpsc::UnboundedReceiver<(Duration, Seen)>, shared: Shared) {
     while let Some((_, seen)) = seen.recv().await {
         if let Seen::Applied { change, .. } = seen
-            && let Change::Batch(batch) = &*change
+            && let Change::Batch(batch) = &change
         {
             tally(&shared, |tally| tally.last_index = tally.last_index.max(batch.log_index));
         }

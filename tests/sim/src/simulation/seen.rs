@@ -32,7 +32,7 @@ pub(crate) enum Seen {
     /// A node was shut down.
     LeftInOrder { node: u64 },
     /// A node has applied a change.
-    Applied { node: u64, change: Arc<Change> },
+    Applied { node: u64, change: Change },
     /// The state of a node between two batches.
     State { node: u64, state: StateSeen },
     /// What the disks of the voters durably have at a log index that a node has just applied. There

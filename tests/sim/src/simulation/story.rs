@@ -79,7 +79,7 @@ fn is_worth_telling(seen: &Seen) -> bool {
         | Seen::Leased { .. }
         | Seen::Recorded { .. } => false,
         Seen::Applied { change, .. } => {
-            !matches!(&**change, Change::Batch(batch) if batch.events.is_empty())
+            !matches!(change, Change::Batch(batch) if batch.events.is_empty())
         }
         _ => true,
     }

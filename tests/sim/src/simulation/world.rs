@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use leasehold_disk::DiskId;
 use leasehold_fake_disk::FakeDisk;
-use leasehold_raft::{AppliedBatch, AsyncRuntime, Change, Node, Role};
+use leasehold_raft::{AsyncRuntime, Change, Node, Role};
 use leasehold_types::NodeId;
 use openraft_rt_sim::SimRuntime;
 use parking_lot::Mutex;
@@ -352,7 +352,8 @@ impl World {
     /// Reads from all disks what they durably have of a batch, as soon as the first node has
     /// applied it.
     fn look_at_disks(&mut self, at: Duration, change: &Change) -> Result<(), Violation> {
-        let Change::Batch(AppliedBatch { log_index: index, .. }) = *change else { return Ok(()) };
+        let Change::Batch(batch) = change else { return Ok(()) };
+        let index = batch.log_index;
         if index < self.look_at_disks_from {
             return Ok(());
         }

@@ -20,7 +20,7 @@ pub(super) struct Log {
 impl Log {
     pub(super) fn see(&mut self, seen: &Seen) -> Result<(), String> {
         match seen {
-            Seen::Applied { node, change } => match &**change {
+            Seen::Applied { node, change } => match change {
                 Change::Batch(batch) => self.applied(*node, batch),
                 Change::SnapshotInstalled { .. } => Ok(()),
             },

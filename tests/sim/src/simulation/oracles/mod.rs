@@ -93,7 +93,7 @@ impl Court {
         };
         judge(i5_replicas_agree::NAME, self.log.see(seen))?;
         if let Seen::Applied { change, .. } = seen
-            && let Change::Batch(batch) = &**change
+            && let Change::Batch(batch) = change
             && self.log.is_news(batch)
         {
             for oracle in &mut self.oracles {

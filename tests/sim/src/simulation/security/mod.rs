@@ -236,7 +236,7 @@ impl World {
         let mut monitor = security.monitor.lock();
         match seen {
             Seen::Applied { change, .. } => {
-                if let Change::Batch(batch) = &**change {
+                if let Change::Batch(batch) = change {
                     batch.events.iter().for_each(|event| monitor.applied(event));
                 }
             }
