@@ -1,15 +1,9 @@
 //! The lease daemon, as a library: [`Config::load`], then [`serve()`].
 //!
 //! This crate connects clients to the replicated node (`leasehold-raft`), which turns commands into
-//! outcomes. Modules, in reading order:
-//!
-//! - [`config`](Config): the checked configuration of a node
-//! - `serve`: start and orderly shutdown
-//! - `pipeline`: the one path of every request
-//! - `calls`: what each call does
-//! - `grpc`: the transports, unary calls and sessions
-//! - `hub`: delivers applied events to watches, waiting calls and sessions
-//! - `waiting`: renews the claims of waiting unary calls
+//! outcomes. Reading order: `serve` (start and shutdown), `pipeline` (the one path of every
+//! request), `calls` (what each call does), `grpc` (unary calls and sessions), `hub` (delivers
+//! events), `waiting` (renews the claims of waiting calls).
 //!
 //! Each piece of state has one owner: the node owns the replicated state, the hub the recent events
 //! and the subscriptions, the waiting room the schedule of renewals, and each session its stream.
@@ -39,6 +33,6 @@ pub use config::{Config, TimingSection};
 pub use error::ServeError;
 pub use leasehold_host::{BadConfig, ConfigError};
 pub use leasehold_limits::NodeLimits;
-pub use machine::Machine;
-pub use serve::{Listeners, serve, serve_on, serve_with};
+pub use machine::{Listeners, Machine};
+pub use serve::{serve, serve_on, serve_with};
 pub use start::lease_service;

@@ -4,13 +4,15 @@ use std::sync::Arc;
 
 use leasehold_clock::{Clock, MachineClock};
 use leasehold_disk::{BootId, Disk, DiskId, MachineDisk};
-use leasehold_net::{Connector, TcpConnector};
+use leasehold_host::{incoming, listen};
+use leasehold_net::{Connector, Incoming, TcpConnector};
 use leasehold_raft::{Execution, Runtime};
+use tokio::net::TcpListener;
 
 use crate::config::Config;
 use crate::error::ServeError;
 
-/// What a node uses of its machine, except incoming connections ([`Listeners`](crate::Listeners)).
+/// What a node uses of its machine, except incoming connections ([`Listeners`]).
 /// A simulator passes its own.
 #[derive(Clone, Debug)]
 pub struct Machine {
@@ -50,6 +52,33 @@ impl Machine {
             runtime: Runtime::tokio(),
             execution: Execution::Threads,
         })
+    }
+}
+
+/// The two listening sockets of a node.
+#[derive(Debug)]
+pub struct Listeners {
+    /// Accepts the connections of clients.
+    pub client: Incoming,
+    /// Accepts the connections of peers.
+    pub peer: Incoming,
+}
+
+impl Listeners {
+    /// Binds the two addresses of the config.
+    ///
+    /// # Errors
+    /// [`ServeError::Listen`], [`ServeError::Load`].
+    pub async fn bind(config: &Config) -> Result<Self, ServeError> {
+        let (tls, peer_tls) = (config.tls.server()?, config.peer_tls.server()?);
+        let (_, client) = listen("client_listen", config.client_listen, tls).await?;
+        let (_, peer) = listen("peer_listen", config.peer_listen, peer_tls).await?;
+        Ok(Self { client, peer })
+    }
+
+    /// Uses sockets that the caller has bound, without TLS.
+    pub fn tcp(client: TcpListener, peer: TcpListener) -> Self {
+        Self { client: incoming(client, None), peer: incoming(peer, None) }
     }
 }
 

@@ -3,7 +3,9 @@
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use leasehold_disk::Identity;
-use leasehold_host::{Port, Protection, Stopping, TaskFailure, common_services, supervise};
+use leasehold_host::{
+    Port, Protection, Stopper, Stopping, TaskFailure, common_services, supervise,
+};
 use leasehold_limits::table::READS_WAITING;
 use leasehold_limits::{FairSemaphore, Quota, Rate};
 use leasehold_net::{Incoming, PortOptions, connections_within_files};
@@ -19,7 +21,7 @@ use crate::error::ServeError;
 use crate::grpc::with_services;
 use crate::hub::Hub;
 use crate::leadership::{self, Cluster};
-use crate::machine::Machine;
+use crate::machine::{Listeners, Machine};
 use crate::pipeline::Pipeline;
 use crate::waiting::WaitingRoom;
 
@@ -39,15 +41,68 @@ const LARGE_ANSWERS_AT_ONCE: usize = 2;
 /// longer replay, watches can read only the events of the last batches.
 const REPLAY_MAX: u64 = 1 << 16;
 
-pub(crate) struct Started {
+/// A node that serves its two ports.
+pub(crate) struct Running {
     pub(crate) node: Node,
-    pub(crate) incarnation: u64,
-    /// Receives all changes since the snapshot that the node started from.
-    pub(crate) feed: broadcast::Receiver<Change>,
+    pub(crate) clients: Port,
+    pub(crate) peers: Port,
+    pub(crate) tasks: JoinSet<TaskFailure>,
+    pub(crate) stopper: Stopper,
 }
 
-/// Records this start on the disk and starts the consensus node.
-pub(crate) async fn start_node(config: &Config, machine: Machine) -> Result<Started, ServeError> {
+pub(crate) async fn start(
+    config: &Config,
+    machine: Machine,
+    listeners: Listeners,
+    threads: &ClientThreads,
+) -> Result<Running, ServeError> {
+    let connections_max = client_connections_max(config)?;
+    let accepts_plain_text =
+        config.tls.is_open(config.client_listen) || config.peer_tls.is_open(config.peer_listen);
+    let (access, keys) = (config.access.as_deref(), config.grant_keys.as_deref());
+    let protection = Protection::load(access, keys, accepts_plain_text)?;
+    let options = PortOptions {
+        connections_max,
+        streams_per_connection_max: config.limits.streams_per_connection_max,
+        keepalive: config.timing.client_keepalive,
+        keepalive_timeout: config.timing.client_keepalive_timeout,
+        members_only: false,
+        access: protection.rules.clone(),
+    };
+    let (feed, changes) = broadcast::channel(feed_capacity(config));
+    let (node, incarnation) = start_node(config, machine, feed).await?;
+    let peers = serve_peers(&node, config, listeners.peer);
+
+    let (stopper, stopping) = leasehold_host::stopping();
+    let (health, routes) = common_services();
+    let (pipeline, background) =
+        pipeline(&node, incarnation, changes, config, &stopping, protection, health);
+    let mut tasks = JoinSet::new();
+    let [hub, relay, others @ ..] = background.map(|(name, task)| supervise(name, task));
+    // These two wake the tasks of clients, which is cheap on their own thread. The others must go
+    // on during a flood of client messages.
+    tasks.spawn_on(hub, &threads.runtime);
+    tasks.spawn_on(relay, &threads.runtime);
+    others.into_iter().for_each(|task| drop(tasks.spawn(task)));
+    let _entered = threads.runtime.enter();
+    let clients = Port::open("clients", with_services(routes, pipeline), listeners.client, options);
+    tracing::info!(
+        name = %config.name,
+        node_id = %node.own().node_id(),
+        incarnation,
+        client = %config.client_listen,
+        peer = %config.peer_listen,
+        "listening"
+    );
+    Ok(Running { node, clients, peers, tasks, stopper })
+}
+
+/// Records this start on the disk and starts the consensus node. Also returns its incarnation.
+async fn start_node(
+    config: &Config,
+    machine: Machine,
+    feed: broadcast::Sender<Change>,
+) -> Result<(Node, u64), ServeError> {
     let Machine { disk, fresh_disk, boot, clock, connector, runtime, execution } = machine;
     let identity = Identity::claim(&*disk, fresh_disk, boot)
         .map_err(|source| ServeError::Identity { path: config.data_dir.clone(), source })?;
@@ -66,21 +121,18 @@ pub(crate) async fn start_node(config: &Config, machine: Machine) -> Result<Star
         execution,
         settings: config.cluster.clone(),
     };
-    let (feed, heard) = broadcast::channel(feed_room(config));
-    let node = Node::start_with_feed(runtime, feed, node_config, identity, disk, clock, transport)
-        .await
-        .map_err(ServeError::Start)?;
-    Ok(Started { node, incarnation, feed: heard })
+    let node = Node::start_with_feed(runtime, feed, node_config, identity, disk, clock, transport);
+    Ok((node.await.map_err(ServeError::Start)?, incarnation))
 }
 
 /// The capacity of the feed. The hub starts to read only after the log was replayed, so the whole
 /// replay must fit. A replay has about as many entries as there are between two snapshots.
-fn feed_room(config: &Config) -> usize {
+fn feed_capacity(config: &Config) -> usize {
     let replayed = config.snapshots.entries.min(REPLAY_MAX) as usize;
     raft_limits(&config.limits).feed_lag_max + replayed
 }
 
-pub(crate) fn serve_peers(node: &Node, config: &Config, connections: Incoming) -> Port {
+fn serve_peers(node: &Node, config: &Config, connections: Incoming) -> Port {
     let keepalive = config.timing.of_raft().keepalive;
     let options = PortOptions {
         connections_max: PEER_CONNECTIONS_MAX,
@@ -95,10 +147,7 @@ pub(crate) fn serve_peers(node: &Node, config: &Config, connections: Incoming) -
 }
 
 /// The configured limit of client connections, or fewer if the limit of open files requires it.
-///
-/// # Errors
-/// [`ServeError::Files`].
-pub(crate) fn client_connections_max(config: &Config) -> Result<usize, ServeError> {
+fn client_connections_max(config: &Config) -> Result<usize, ServeError> {
     let possible = connections_within_files()? - PEER_CONNECTIONS_MAX;
     let configured = config.limits.connections_max;
     if possible < configured {
@@ -111,54 +160,21 @@ pub(crate) fn client_connections_max(config: &Config) -> Result<usize, ServeErro
     Ok(possible.min(configured))
 }
 
-/// Serves clients and operators: the public services, health checks and reflection. Also returns
-/// the background tasks of these services.
-pub(crate) fn serve_clients(
-    started: Started,
-    config: &Config,
-    stopping: &Stopping,
-    connections: Incoming,
-    connections_max: usize,
-    protection: Protection,
-    threads: &ClientThreads,
-) -> (Port, JoinSet<TaskFailure>) {
-    let (health, routes) = common_services();
-    let rules = protection.rules.clone();
-    let (pipeline, background) = pipeline(started, config, stopping, protection, health);
-    let mut tasks = JoinSet::new();
-    let [hub, relay, others @ ..] = background.map(|(name, task)| supervise(name, task));
-    // These two wake the tasks of clients, which is cheap on their own thread. The others must go
-    // on during a flood of client messages.
-    tasks.spawn_on(hub, &threads.runtime);
-    tasks.spawn_on(relay, &threads.runtime);
-    others.into_iter().for_each(|task| drop(tasks.spawn(task)));
-    let routes = with_services(routes, pipeline);
-    let options = PortOptions {
-        connections_max,
-        streams_per_connection_max: config.limits.streams_per_connection_max,
-        keepalive: config.timing.client_keepalive,
-        keepalive_timeout: config.timing.client_keepalive_timeout,
-        members_only: false,
-        access: rules,
-    };
-    let _entered = threads.runtime.enter();
-    (Port::open("clients", routes, connections, options), tasks)
-}
-
 /// A background task and its name.
 type Background = (&'static str, BoxFuture<'static, ()>);
 
 /// Creates the pipeline for requests, and the background tasks that it needs.
 fn pipeline(
-    started: Started,
+    node: &Node,
+    incarnation: u64,
+    changes: broadcast::Receiver<Change>,
     config: &Config,
     stopping: &Stopping,
     protection: Protection,
     health: HealthReporter,
 ) -> (Pipeline, [Background; 4]) {
-    let Started { node, incarnation, feed } = started;
     let (relayed, relay) = node.relayed();
-    let (hub, hub_task) = Hub::new(feed, config.limits.events_retained_max);
+    let (hub, hub_task) = Hub::new(changes, config.limits.events_retained_max);
     // If renewals fail for longer than a proposal may take, a waiting call fails, so that its
     // client tries another node.
     let timeout = config.timing.of_raft().proposal_deadline;
@@ -204,8 +220,7 @@ pub fn lease_service(
     stopping: &Stopping,
     protection: Protection,
 ) -> (Routes, [BoxFuture<'static, ()>; 4]) {
-    let started = Started { node, incarnation: 1, feed: changes };
     let (health, _) = health_reporter();
-    let (pipeline, background) = pipeline(started, config, stopping, protection, health);
+    let (pipeline, background) = pipeline(&node, 1, changes, config, stopping, protection, health);
     (with_services(Routes::default(), pipeline).prepare(), background.map(|(_, task)| task))
 }

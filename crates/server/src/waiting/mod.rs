@@ -115,20 +115,13 @@ impl Task {
 
     fn on_arrival(&mut self, Arrival { caller, claim, verdict }: Arrival) {
         let valid_for = Duration::from_millis(claim.valid_for_ms);
-        self.schedule.add(
-            self.node.runtime().now(),
-            caller,
-            claim.request,
-            claim.ttl,
-            valid_for,
-            verdict,
-        );
+        let now = self.node.runtime().now();
+        self.schedule.add(now, caller, claim.request, claim.ttl, valid_for, verdict);
     }
 
     fn renew_what_is_due(&mut self) {
-        let due = self
-            .schedule
-            .take_due(self.node.runtime().now(), CLAIMS_PER_RENEWAL, |waiter| !waiter.is_closed());
+        let now = self.node.runtime().now();
+        let due = self.schedule.take_due(now, CLAIMS_PER_RENEWAL, |waiter| !waiter.is_closed());
         for (caller, claims) in due {
             let renew = Renew { tokens: Vec::new(), requests: claims.clone(), caller };
             let source = Source { caller, ..Source::NODE };
@@ -142,38 +135,27 @@ impl Task {
     }
 
     fn on_answer(&mut self, claims: Vec<RequestId>, outcome: Result<Outcome, Fault>) {
-        match outcome {
-            Ok(Outcome { revision, at, answer: Answer::Renewed(items) }) => {
-                for (request, item) in claims.into_iter().zip(items) {
-                    self.on_item(request, item, at, revision);
-                }
-            }
+        let (revision, at, items) = match outcome {
+            Ok(Outcome { revision, at, answer: Answer::Renewed(items) }) => (revision, at, items),
             Ok(other) => {
                 let why = format!("the answer does not fit a renewal: {:?}", other.answer);
-                self.on_failure(claims, &Fault::OutcomeUnknown { why });
+                return self.on_failure(claims, &Fault::OutcomeUnknown { why });
             }
-            Err(fault) => self.on_failure(claims, &fault),
-        }
-    }
-
-    fn on_item(
-        &mut self,
-        request: RequestId,
-        item: Result<ClaimAnswer, Refusal>,
-        at: LeaseTime,
-        revision: Revision,
-    ) {
-        let verdict = match item {
-            Ok(ClaimAnswer { standing: Standing::Waiting { .. }, .. }) => {
-                return self.schedule.confirmed(self.node.runtime().now(), request);
-            }
-            Ok(claim) => {
-                let deadline = at.plus_ms(claim.valid_for_ms);
-                Verdict::Held { claim, deadline, revision }
-            }
-            Err(refusal) => Verdict::Gone(refusal),
+            Err(fault) => return self.on_failure(claims, &fault),
         };
-        send_to_all(self.schedule.remove(request), &verdict);
+        for (request, item) in claims.into_iter().zip(items) {
+            let verdict = match item {
+                Ok(ClaimAnswer { standing: Standing::Waiting { .. }, .. }) => {
+                    self.schedule.confirmed(self.node.runtime().now(), request);
+                    continue;
+                }
+                Ok(claim) => {
+                    Verdict::Held { deadline: at.plus_ms(claim.valid_for_ms), claim, revision }
+                }
+                Err(refusal) => Verdict::Gone(refusal),
+            };
+            send_to_all(self.schedule.remove(request), &verdict);
+        }
     }
 
     fn on_failure(&mut self, claims: Vec<RequestId>, fault: &Fault) {

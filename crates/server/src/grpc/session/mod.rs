@@ -77,15 +77,15 @@ impl Call for Inbound {
             cluster: pipeline.cluster.clone(),
         };
         let runtime = pipeline.node.runtime().clone();
-        pipeline.node.runtime().spawn(run(session, self, replies, runtime).boxed());
+        let mut inbound = self;
+        pipeline.node.runtime().spawn(Box::pin(async move {
+            if let Err(problem) = session.serve(&mut inbound, &replies, &*runtime).await {
+                replies.fail(problem);
+                discard(inbound, &replies, &*runtime).await;
+            }
+        }));
         Ok(stream)
     }
-}
-
-async fn run(session: Session, mut inbound: Inbound, replies: Replies, runtime: Arc<dyn Runtime>) {
-    let Err(problem) = session.serve(&mut inbound, &replies, &*runtime).await else { return };
-    replies.fail(problem);
-    discard(inbound, &replies, &*runtime).await;
 }
 
 struct Session {

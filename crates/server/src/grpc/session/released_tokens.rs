@@ -39,15 +39,8 @@ impl ReleasedTokens {
     /// Whether the event is the end of a lease that this session released. True only once for each
     /// lease.
     pub(super) fn take(&mut self, event: &Event) -> bool {
-        match event.kind {
-            EventKind::Ended { token: Some(token), why: EndReason::Released } => {
-                self.tokens.remove(&token)
-            }
-            EventKind::Ended { .. }
-            | EventKind::Granted { .. }
-            | EventKind::Queued { .. }
-            | EventKind::NoteSet { .. } => false,
-        }
+        let EventKind::Ended { token: Some(token), why } = &event.kind else { return false };
+        matches!(why, EndReason::Released) && self.tokens.remove(token)
     }
 }
 

@@ -4,10 +4,7 @@
 //! with an error, because a client that does not read must not fill this node's memory. The session
 //! never waits for room, because that would delay the client's renewals.
 
-use std::pin::Pin;
-use std::task::{Context, Poll};
-
-use futures_util::Stream;
+use futures_util::stream::{self, BoxStream, StreamExt};
 use leasehold_api::Problem;
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::session_response::Message;
@@ -31,14 +28,12 @@ pub(super) struct Replies {
 }
 
 /// The receiving end, which the gRPC server sends to the client.
-#[derive(Debug)]
-pub(crate) struct ReplyStream {
-    queue: mpsc::UnboundedReceiver<(Reply, Option<HeldBytes>)>,
-}
+pub(crate) type ReplyStream = BoxStream<'static, Reply>;
 
 pub(super) fn replies(call: CallInfo) -> (Replies, ReplyStream) {
-    let (sender, receiver) = mpsc::unbounded_channel();
-    (Replies { queue: sender, call }, ReplyStream { queue: receiver })
+    let (queue, mut receiver) = mpsc::unbounded_channel();
+    let queued = stream::poll_fn(move |context| receiver.poll_recv(context));
+    (Replies { queue, call }, queued.map(|(reply, _held)| reply).boxed())
 }
 
 impl Replies {
@@ -63,13 +58,5 @@ impl Replies {
     /// Returns when the client is gone.
     pub(super) async fn closed(&self) {
         self.queue.closed().await;
-    }
-}
-
-impl Stream for ReplyStream {
-    type Item = Reply;
-
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Reply>> {
-        self.queue.poll_recv(context).map(|taken| taken.map(|(reply, _)| reply))
     }
 }
