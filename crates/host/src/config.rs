@@ -40,9 +40,6 @@ pub enum BadConfig {
 
 /// Loads and checks a config file. `Raw` is the struct with the file's keys, `C` the checked
 /// config.
-///
-/// # Errors
-/// [`ConfigError`].
 pub fn load_config<Raw, C>(path: &Path) -> Result<C, ConfigError>
 where
     Raw: DeserializeOwned,
@@ -54,9 +51,6 @@ where
 }
 
 /// Like [`load_config`], for the text of a file.
-///
-/// # Errors
-/// [`BadConfig`].
 pub fn parse_config<Raw, C>(text: &str) -> Result<C, BadConfig>
 where
     Raw: DeserializeOwned,
@@ -66,9 +60,6 @@ where
 }
 
 /// Checks that `got` is from `least` to `most`.
-///
-/// # Errors
-/// [`BadField`].
 pub fn within<T>(field: &'static str, got: T, least: T, most: T) -> Result<T, BadField>
 where
     T: PartialOrd + Display + Copy,
@@ -80,9 +71,6 @@ where
 }
 
 /// Parses an address to listen on. Port 0 takes any free port.
-///
-/// # Errors
-/// [`BadField`].
 pub fn listen_address(field: &'static str, text: &str) -> Result<SocketAddr, BadField> {
     let allowed = "an IP address and a port, such as \"0.0.0.0:7100\" or \"[::]:7100\"";
     text.parse().map_err(|_| BadField::new(field, format!("{text:?}"), allowed))
@@ -113,9 +101,6 @@ pub fn host_name() -> String {
 }
 
 /// Checks that `path` is a directory, or does not exist yet.
-///
-/// # Errors
-/// [`BadField`].
 pub fn data_directory(path: PathBuf) -> Result<PathBuf, BadField> {
     let got = format!("{:?}", path.display().to_string());
     if path.as_os_str().is_empty() {

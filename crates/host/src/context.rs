@@ -30,9 +30,6 @@ impl Context {
 
     /// Checks the right that a call needs, and writes a refusal to the audit. `name` is the
     /// resource or the prefix in the request, or empty.
-    ///
-    /// # Errors
-    /// [`AccessRefusal`].
     pub fn authorize(&self, rpc: &Rpc, name: &str) -> Result<(), AccessRefusal> {
         match rpc.needs {
             Needs::Resource(right) => self.require(right, Scope::Resource(name)),

@@ -1,18 +1,7 @@
 //! What all daemons share: config file, log, ports, health checks, and supervision of tasks.
 //!
-//! Modules, in reading order:
-//! * `config`: loads and checks the config file
-//! * `port`: a listening port and the task that serves it
-//! * `security`: TLS for a port
-//! * `protection`: who may do what, and proofs of grants
-//! * `context`: who sent a request, and the audit
-//! * `common_services`: health checks and gRPC reflection
-//! * `stopping`: the shutdown signal
-//! * `stderr`: a queue of log lines and the thread that writes them
-//! * `repeats`: a filter for repeated log lines
-//! * `log`: the log, which uses `stderr` and `repeats`
-//! * `task`: supervision of tasks that the process cannot run without
-//! * `files`: the limit of open files
+//! Reading order: `config`, `port`, `security` (TLS), `protection` (who may do what), `context`
+//! (who sent a request), then `log` with its parts `stderr` and `repeats`.
 //!
 //! Invariants:
 //! * **Logging never blocks and never panics.** If stderr fails or its reader has stopped, log

@@ -95,9 +95,6 @@ pub enum StartLogError {
 
 /// Starts the log of this process, on stderr. From then on, log lines, [`say`](crate::say) and
 /// panics never wait for stderr.
-///
-/// # Errors
-/// [`StartLogError`].
 pub fn start_log(log: &LogConfig) -> Result<(), StartLogError> {
     let filter = parse(&log.filter)?;
     let repeats = Repeats::default();

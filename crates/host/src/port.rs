@@ -30,9 +30,6 @@ pub struct CannotListen {
 
 /// Listens on `address`, with TLS if there is a `tls`. An error names `key`, the config key of the
 /// address. Returns the actual address and the incoming connections.
-///
-/// # Errors
-/// [`CannotListen`].
 pub async fn listen(
     key: &'static str,
     address: SocketAddr,

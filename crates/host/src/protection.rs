@@ -28,9 +28,6 @@ pub struct Protection {
 impl Protection {
     /// Reads the access file and the keys, if there are any. Later versions of the files take
     /// effect by themselves, if they are valid.
-    ///
-    /// # Errors
-    /// [`LoadError`].
     pub fn load(
         access: Option<&Path>,
         grant_keys: Option<&Path>,
@@ -67,9 +64,6 @@ impl Protection {
     }
 
     /// Checks a write to a store, before it reaches the high-water mark of its resource.
-    ///
-    /// # Errors
-    /// [`AccessRefusal`].
     pub fn check_write(
         &self,
         context: &Context,
@@ -83,9 +77,6 @@ impl Protection {
 
     /// Checks a read from a store. One with a token raises the mark, so it needs the right to
     /// write.
-    ///
-    /// # Errors
-    /// [`AccessRefusal`].
     pub fn check_read(
         &self,
         context: &Context,
@@ -118,9 +109,6 @@ impl Protection {
 }
 
 /// Checks the files `access` and `grant_keys` of a daemon's config.
-///
-/// # Errors
-/// [`BadField`].
 pub fn check_files(access: Option<&Path>, grant_keys: Option<&Path>) -> Result<(), BadField> {
     let bad = |field, error: &LoadError| {
         BadField::new(field, leasehold_types::with_causes(error), "the path of a valid file")

@@ -42,9 +42,6 @@ impl Default for PortSecurity {
 
 impl TlsSection {
     /// Checks the section for the port that listens on `listen`. Also reads the files.
-    ///
-    /// # Errors
-    /// [`BadField`].
     pub fn checked(self, listen: SocketAddr) -> Result<PortSecurity, BadField> {
         let Self { certificate, key, ca, certificate_needed, allowed, plain_text } = self;
         let is_local = listen.ip().to_canonical().is_loopback();
@@ -94,9 +91,6 @@ impl PortSecurity {
     }
 
     /// The server side of TLS. `None`: the port accepts only plain text.
-    ///
-    /// # Errors
-    /// [`LoadError`].
     pub fn server(&self) -> Result<Option<TlsServer>, LoadError> {
         let load = |files| {
             let allowed = self.allowed.clone();
@@ -106,9 +100,6 @@ impl PortSecurity {
     }
 
     /// The client side, for connections to others that are protected in the same way.
-    ///
-    /// # Errors
-    /// [`LoadError`].
     pub fn connector(&self) -> Result<Option<TlsConnector>, LoadError> {
         let connector =
             self.tls.as_ref().map(|files| TlsConnector::load(files, None)).transpose()?;

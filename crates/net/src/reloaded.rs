@@ -48,9 +48,6 @@ pub enum LoadError {
 
 impl<T: Send + Sync + 'static> Reloaded<T> {
     /// Reads the files, and makes the value with `read`.
-    ///
-    /// # Errors
-    /// [`LoadError`].
     pub fn load<E>(
         files: Vec<PathBuf>,
         read: impl Fn(&[Vec<u8>]) -> Result<T, E> + Send + 'static,

@@ -184,9 +184,6 @@ impl NodeConfig {
 impl Limits {
     /// Checks that a queue holds a whole batch. The table of `leasehold-limits` has the range of
     /// each value that an operator can set.
-    ///
-    /// # Errors
-    /// [`BadField`].
     pub fn check(&self) -> Result<(), BadField> {
         if self.queue_bytes_max >= self.batch_bytes_max {
             return Ok(());

@@ -26,9 +26,6 @@ struct EntriesMissing {
 /// nothing on the disk.
 ///
 /// Returns `None` if the node belongs to no cluster.
-///
-/// # Errors
-/// [`StartError`].
 pub fn read_stopped(disk: &Arc<dyn Disk>) -> Result<Option<(ClusterId, LeaseState)>, StartError> {
     let Some(disk_id) = Identity::disk_id(&**disk).map_err(storage)? else { return Ok(None) };
     let (mut state, mut members, mut applied) = (None, Membership::default(), None);

@@ -95,9 +95,6 @@ impl<T> Watched<T> {
     }
 
     /// Waits for a change that this receiver has not seen yet. Cancel safe.
-    ///
-    /// # Errors
-    /// [`SenderGone`].
     pub async fn changed(&mut self) -> Result<(), SenderGone> {
         loop {
             // Created before the check, so that a change after the check ends the wait.
@@ -115,9 +112,6 @@ impl<T> Watched<T> {
     }
 
     /// Waits until `wanted` returns true for the value, and returns the value.
-    ///
-    /// # Errors
-    /// [`SenderGone`].
     pub async fn wait_for(&mut self, wanted: impl Fn(&T) -> bool) -> Result<T, SenderGone>
     where
         T: Clone,

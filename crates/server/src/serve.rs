@@ -37,9 +37,6 @@ pub async fn serve(
 }
 
 /// Like [`serve()`], on ports that the caller has bound.
-///
-/// # Errors
-/// As [`serve()`].
 pub async fn serve_on(
     config: Config,
     listeners: Listeners,
@@ -53,9 +50,6 @@ pub async fn serve_on(
 /// Like [`serve_on()`], but the caller provides the [`Machine`]. Its runtime must be tokio
 /// or a wrapper around it, because the gRPC library needs tokio. Data goes to `machine.disk`, not
 /// to `config.data_dir`.
-///
-/// # Errors
-/// As [`serve()`].
 pub async fn serve_with(
     config: Config,
     machine: Machine,

@@ -21,9 +21,6 @@ pub struct TooFewFiles {
 }
 
 /// The number of connections that this process can accept without running out of open files.
-///
-/// # Errors
-/// [`TooFewFiles`].
 pub fn connections_within_files() -> Result<usize, TooFewFiles> {
     let limit = getrlimit(Resource::Nofile).current;
     within(limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX))

@@ -108,9 +108,6 @@ pub struct PortOptions {
 }
 
 /// Serves these connections until `leave` resolves and the calls under way are done.
-///
-/// # Errors
-/// Errors of the gRPC library.
 pub fn serve(
     routes: Routes,
     connections: Incoming,

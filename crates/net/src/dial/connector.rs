@@ -162,9 +162,6 @@ pub struct TlsConnector {
 
 impl TlsConnector {
     /// Reads the files. `bearer` is a file with a bearer token, which is sent with every request.
-    ///
-    /// # Errors
-    /// [`LoadError`].
     pub fn load(files: &TlsFiles, bearer: Option<PathBuf>) -> Result<Self, LoadError> {
         let header = |contents: &[Vec<u8>]| {
             let value = [b"Bearer ", contents[0].trim_ascii()].concat();

@@ -68,9 +68,6 @@ impl TlsServer {
     /// * `certificate_needed`: whether a client must present a certificate, if there is a CA.
     /// * `allowed`: who may connect. `None`: everybody whose certificate is valid.
     /// * `plain_text`: whether connections without TLS are accepted as well.
-    ///
-    /// # Errors
-    /// [`LoadError`].
     pub fn load(
         files: &TlsFiles,
         certificate_needed: bool,

@@ -119,9 +119,6 @@ impl Node {
     ///
     /// On an empty disk, the node waits until [`Node::init`] makes it a member, or
     /// [`Node::change_members`] of another node does.
-    ///
-    /// # Errors
-    /// [`StartError`].
     pub async fn start(
         runtime: Runtime,
         config: NodeConfig,
@@ -138,9 +135,6 @@ impl Node {
     /// to `feed` before the start also gets the changes that the recovery replays: the snapshot, if
     /// there is one, and every batch after it. If there are more changes than the channel holds,
     /// the oldest are lost.
-    ///
-    /// # Errors
-    /// [`StartError`].
     pub async fn start_with_feed(
         runtime: Runtime,
         feed: broadcast::Sender<Change>,

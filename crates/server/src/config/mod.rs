@@ -75,9 +75,6 @@ impl Config {
     }
 
     /// Parses and checks the text of a config file.
-    ///
-    /// # Errors
-    /// [`BadConfig`].
     pub fn parse(text: &str) -> Result<Self, BadConfig> {
         parse_config::<sections::Raw, _>(text)
     }
