@@ -143,8 +143,8 @@ fn has_other_name(certificate: &[u8]) -> bool {
     const SEQUENCE: u8 = 0x30;
     const URI_AND_DNS_NAME: [u8; 2] = [0x86, 0x82];
     // The subject can contain the same bytes, so the function checks every place where they stand.
-    let places = certificate.windows(ALTERNATIVE_NAMES.len()).enumerate();
-    places.filter(|(_, bytes)| *bytes == ALTERNATIVE_NAMES).any(|(at, _)| {
+    let windows = certificate.windows(ALTERNATIVE_NAMES.len()).enumerate();
+    windows.filter(|(_, bytes)| *bytes == ALTERNATIVE_NAMES).any(|(at, _)| {
         let mut rest = &certificate[at + ALTERNATIVE_NAMES.len()..];
         if let Some((BOOLEAN, _, after)) = element(rest) {
             rest = after;

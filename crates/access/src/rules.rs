@@ -30,7 +30,7 @@ impl BearerHash {
 /// One rule: these principals may do this with these resources.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rule {
-    /// Its place in the file, from 1.
+    /// Its position in the file, from 1.
     pub number: usize,
     principals: Vec<Pattern>,
     resources: Vec<String>,

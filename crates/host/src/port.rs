@@ -71,7 +71,7 @@ pub struct PortEnded {
 #[derive(Debug)]
 pub struct Port {
     name: &'static str,
-    leave: Stopper,
+    stopper: Stopper,
     // Always one task. It is in a set, because dropping the set aborts the task.
     task: JoinSet<Result<(), tonic::transport::Error>>,
 }
@@ -84,11 +84,11 @@ impl Port {
         connections: Incoming,
         options: PortOptions,
     ) -> Self {
-        let (leave, leaving) = stopping();
+        let (stopper, signal) = stopping();
         let mut task = JoinSet::new();
-        let leaving = async move { leaving.begun().await }.boxed();
-        task.spawn(serve(routes, connections, options, leaving));
-        Self { name, leave, task }
+        let shutdown = async move { signal.begun().await }.boxed();
+        task.spawn(serve(routes, connections, options, shutdown));
+        Self { name, stopper, task }
     }
 
     /// Waits until the port is no longer served, which happens only after a failure.
@@ -107,7 +107,7 @@ impl Port {
     /// Stops accepting connections and waits for the calls under way. Returns false if that takes
     /// too long.
     pub async fn leave(mut self, within: Duration) -> bool {
-        self.leave.begin();
+        self.stopper.begin();
         tokio::time::timeout(within, self.task.join_next()).await.is_ok()
     }
 }

@@ -75,8 +75,8 @@ impl Protection {
         self.check_proof(context, &[grant], &write.proof)
     }
 
-    /// Checks a read from a store. One with a token raises the mark, so it needs the right to
-    /// write.
+    /// Checks a read from a store. One with a token raises the high-water mark, so it needs the
+    /// right to write.
     pub fn check_read(
         &self,
         context: &Context,

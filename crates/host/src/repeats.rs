@@ -66,7 +66,7 @@ impl<S: Subscriber> Layer<S> for Repeats {
         // Done before the table is locked, because formatting a field may itself log a line.
         let mut line = Line::default();
         event.record(&mut line);
-        let kind = Kind { place: metadata.callsite(), peer: line.peer };
+        let kind = Kind { callsite: metadata.callsite(), peer: line.peer };
         let now = MachineClock.read().monotonic;
         self.0.lock().admit(kind, now, *metadata.level(), line.message)
     }
@@ -102,7 +102,7 @@ impl Visit for Line {
 /// What repeated lines have in common.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Kind {
-    place: callsite::Identifier,
+    callsite: callsite::Identifier,
     peer: Option<u64>,
 }
 
@@ -133,7 +133,7 @@ impl Table {
     /// Counts a line, and returns whether to write it.
     fn admit(&mut self, mut kind: Kind, now: Duration, level: Level, message: String) -> bool {
         if !self.0.contains_key(&kind) {
-            let others = self.0.keys().filter(|other| other.place == kind.place).count();
+            let others = self.0.keys().filter(|other| other.callsite == kind.callsite).count();
             kind.peer = kind.peer.filter(|_| others < PEERS_MAX);
         }
         let window = self.0.entry(kind).or_insert_with(|| Window {
@@ -197,7 +197,7 @@ mod tests {
 
     fn kind(peer: Option<u64>) -> Kind {
         static PLACE: Place = Place;
-        Kind { place: callsite::Identifier(&PLACE), peer }
+        Kind { callsite: callsite::Identifier(&PLACE), peer }
     }
 
     fn written(table: &mut Table, kind: &Kind, at: Duration, lines: usize) -> usize {

@@ -16,7 +16,7 @@ use rustix::event::{PollFd, PollFlags, poll};
 const QUEUED_BYTES_MAX: usize = 1 << 20;
 
 /// How long a process that exits waits for its last lines to be written.
-const LAST_WORDS_MAX: Duration = Duration::from_secs(1);
+const FLUSH_MAX: Duration = Duration::from_secs(1);
 
 /// The queue of this process. Before [`start`], lines are written directly.
 static QUEUE: OnceLock<Queue> = OnceLock::new();
@@ -38,7 +38,7 @@ pub struct LastWords;
 impl Drop for LastWords {
     fn drop(&mut self) {
         if let Some(queue) = QUEUE.get() {
-            queue.flush(LAST_WORDS_MAX);
+            queue.flush(FLUSH_MAX);
         }
     }
 }

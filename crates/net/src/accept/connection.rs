@@ -1,4 +1,4 @@
-//! An accepted connection. It is closed if its client is silent at the beginning, if its client
+//! An accepted connection. It is closed if its client is silent at the start, if its client
 //! does not read, or if the port gives its slot to another one.
 
 use std::io::{self, IoSlice};
@@ -25,7 +25,7 @@ const PROBE_BYTES: usize = 16 << 10;
 /// From a client that is not starting calls, this many bytes are read without yielding.
 const FREE_BYTES: usize = 128 << 10;
 /// From a client that is starting calls, this many bytes are read before yielding.
-const TURN_WITH_CALLS: usize = 4 << 10;
+const READ_BYTES_WITH_CALLS: usize = 4 << 10;
 
 /// The byte stream of an accepted connection, which may still be in its TLS handshake.
 ///
@@ -60,8 +60,8 @@ pub(crate) struct Connection {
     socket: Socket,
     slot: Arc<ConnectionSlot>,
     info: ConnectionInfo,
-    beginning: Option<Beginning>,
-    turns: ReadTurns,
+    probation: Option<Probation>,
+    budget: ReadBudget,
     /// The timeout for a client that reads nothing.
     stalled: Option<Pin<Box<Sleep>>>,
 }
@@ -72,7 +72,7 @@ pub(crate) struct Connection {
 /// 50 new calls, and each costs as much time as a kilobyte of data within a call. So a connection
 /// that starts calls reads only a little at a time, and one that does not reads freely.
 #[derive(Debug, Default)]
-struct ReadTurns {
+struct ReadBudget {
     /// Bytes that may still be read without yielding.
     free: usize,
     /// Bytes read since the last check whether the client is starting calls.
@@ -81,7 +81,7 @@ struct ReadTurns {
     has_calls: bool,
 }
 
-impl ReadTurns {
+impl ReadBudget {
     /// Counts a read. Returns whether the connection must yield now.
     fn on_read(&mut self, bytes: usize, calls_begun: usize) -> bool {
         if let Some(left) = self.free.checked_sub(bytes) {
@@ -103,7 +103,7 @@ impl ReadTurns {
 /// The conditions that a new client must meet before the timer ends: send the HTTP/2 preface and,
 /// on a port for members, make a call that is accepted.
 #[derive(Debug)]
-struct Beginning {
+struct Probation {
     preface_missing: usize,
     needs_accepted_call: bool,
     timer: Pin<Box<Sleep>>,
@@ -112,10 +112,10 @@ struct Beginning {
 impl Connection {
     pub(crate) fn new(socket: Socket, info: ConnectionInfo, needs_accepted_call: bool) -> Self {
         let timer = Box::pin(sleep(SILENCE_MAX));
-        let beginning =
-            Some(Beginning { preface_missing: PREFACE_BYTES, needs_accepted_call, timer });
+        let probation =
+            Some(Probation { preface_missing: PREFACE_BYTES, needs_accepted_call, timer });
         let slot = info.slot.clone();
-        Self { socket, slot, info, beginning, turns: ReadTurns::default(), stalled: None }
+        Self { socket, slot, info, probation, budget: ReadBudget::default(), stalled: None }
     }
 
     fn check_slot(&self, context: &Context<'_>) -> io::Result<()> {
@@ -127,29 +127,29 @@ impl Connection {
 
     /// Fails if a new client is too slow. Called only when nothing is left to read, because
     /// otherwise this node may be the slow one.
-    fn check_beginning(&mut self, context: &mut Context<'_>) -> io::Result<()> {
-        while let Some(beginning) = &mut self.beginning
-            && beginning.timer.as_mut().poll(context).is_ready()
+    fn check_probation(&mut self, context: &mut Context<'_>) -> io::Result<()> {
+        while let Some(probation) = &mut self.probation
+            && probation.timer.as_mut().poll(context).is_ready()
         {
-            let is_late = beginning.preface_missing > 0 || !self.slot.has_calls();
+            let is_late = probation.preface_missing > 0 || !self.slot.has_calls();
             if self.slot.is_protected() {
-                self.beginning = None;
+                self.probation = None;
             } else if is_late {
                 return Err(io::ErrorKind::TimedOut.into());
             } else {
                 // The client gets more time, because a member's first call may be a long one, such
                 // as a snapshot.
-                beginning.timer.as_mut().reset(Instant::now() + SILENCE_MAX);
+                probation.timer.as_mut().reset(Instant::now() + SILENCE_MAX);
             }
         }
         Ok(())
     }
 
     fn on_read(&mut self, bytes: usize) {
-        if let Some(beginning) = &mut self.beginning {
-            beginning.preface_missing = beginning.preface_missing.saturating_sub(bytes);
-            if beginning.preface_missing == 0 && !beginning.needs_accepted_call {
-                self.beginning = None;
+        if let Some(probation) = &mut self.probation {
+            probation.preface_missing = probation.preface_missing.saturating_sub(bytes);
+            if probation.preface_missing == 0 && !probation.needs_accepted_call {
+                self.probation = None;
             }
         }
     }
@@ -171,7 +171,7 @@ impl Connection {
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        self.slot.leave();
+        self.slot.vacate();
     }
 }
 
@@ -195,9 +195,9 @@ impl AsyncRead for Connection {
             return Poll::Pending;
         }
         let before = buffer.filled().len();
-        let read = match self.turns.has_calls {
+        let read = match self.budget.has_calls {
             true => {
-                let room = buffer.remaining().min(TURN_WITH_CALLS);
+                let room = buffer.remaining().min(READ_BYTES_WITH_CALLS);
                 let mut part = ReadBuf::new(buffer.initialize_unfilled_to(room));
                 let read = self.socket.poll_with(context, |it, cx| it.poll_read(cx, &mut part));
                 let bytes = part.filled().len();
@@ -210,12 +210,12 @@ impl AsyncRead for Connection {
             Poll::Ready(_) => {
                 let bytes = buffer.filled().len() - before;
                 let calls_begun = self.slot.calls_begun();
-                if self.turns.on_read(bytes, calls_begun) {
+                if self.budget.on_read(bytes, calls_begun) {
                     self.slot.end_turn();
                 }
                 self.on_read(bytes);
             }
-            Poll::Pending => self.check_beginning(context)?,
+            Poll::Pending => self.check_probation(context)?,
         }
         read
     }
@@ -314,7 +314,7 @@ mod tests {
     #[test]
     fn a_client_that_begins_calls_reads_in_turns_and_one_that_does_not_reads_freely() {
         let turns = |calls_a_read: usize| {
-            let mut turns = ReadTurns::default();
+            let mut turns = ReadBudget::default();
             (1..=100).filter(|read| turns.on_read(8 << 10, read * calls_a_read)).count()
         };
         assert_eq!(turns(130), 100);

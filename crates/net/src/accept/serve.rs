@@ -107,12 +107,12 @@ pub struct PortOptions {
     pub access: Option<Reloaded<Rules>>,
 }
 
-/// Serves these connections until `leave` resolves and the calls under way are done.
+/// Serves these connections until `shutdown` resolves and the calls under way are done.
 pub fn serve(
     routes: Routes,
     connections: Incoming,
     options: PortOptions,
-    leave: BoxFuture<'static, ()>,
+    shutdown: BoxFuture<'static, ()>,
 ) -> BoxFuture<'static, Result<(), tonic::transport::Error>> {
     let PortOptions { members_only, access, .. } = options.clone();
     let service = Counting { routes: routes.prepare(), members_only, access };
@@ -124,7 +124,7 @@ pub fn serve(
         .http2_keepalive_interval(Some(options.keepalive))
         .http2_keepalive_timeout(Some(options.keepalive_timeout))
         .http2_max_header_list_size(HEADER_BYTES_MAX)
-        .serve_with_incoming_shutdown(service, with_slots(connections, options), leave)
+        .serve_with_incoming_shutdown(service, with_slots(connections, options), shutdown)
         .boxed()
 }
 

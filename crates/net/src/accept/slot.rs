@@ -315,7 +315,7 @@ impl ConnectionSlot {
         self.is_closed.load(Ordering::Acquire)
     }
 
-    pub(crate) fn leave(&self) {
+    pub(crate) fn vacate(&self) {
         self.port.taken.lock().remove(self);
     }
 
@@ -492,7 +492,7 @@ pub(crate) mod tests {
         assert!(slots.take(source(3, 3)).is_none());
         assert!(slots.take(source(1, 4)).is_none());
         assert_eq!(closed(&taken), []);
-        taken[0].leave();
+        taken[0].vacate();
         assert!(slots.take(source(3, 5)).is_some());
     }
 
