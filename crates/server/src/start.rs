@@ -98,7 +98,7 @@ pub(crate) async fn start(
 }
 
 /// Records this start on the disk and starts the consensus node. Also returns its incarnation.
-async fn start_node(
+pub(crate) async fn start_node(
     config: &Config,
     machine: Machine,
     feed: broadcast::Sender<Change>,

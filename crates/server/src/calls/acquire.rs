@@ -162,7 +162,10 @@ mod tests {
         let config = Config::parse(&text).expect("a good config");
         let machine = Machine::open(&config).expect("a disk");
         let node: leasehold_raft::Node =
-            crate::start::start_node(&config, machine).await.expect("started").node;
+            crate::start::start_node(&config, machine, tokio::sync::broadcast::Sender::new(1_024))
+                .await
+                .expect("started")
+                .0;
         let (_stopper, stopping) = leasehold_host::stopping();
         let (routes, [hub, relay, _waiting_room, _leadership]) = crate::lease_service(
             node.clone(),

@@ -67,17 +67,13 @@ const SWEEP_MIN: usize = 1_024;
 
 /// The followers of each claim. Each receives only events after the revision that is stored with
 /// it.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Followers {
     by_claim: HashMap<RequestId, Vec<(Follower, Revision)>>,
     sweep_at: usize,
 }
 
 impl Followers {
-    pub(super) fn new() -> Self {
-        Self { by_claim: HashMap::new(), sweep_at: SWEEP_MIN }
-    }
-
     /// Subscribes `follower` to the claim's events after this revision. A repeated call only
     /// replaces the revision.
     pub(super) fn add(&mut self, request: RequestId, after: Revision, follower: &Follower) {
@@ -105,20 +101,20 @@ impl Followers {
         for (follower, _) in self.by_claim.values().flatten() {
             follower.miss();
         }
-        *self = Self::new();
+        *self = Self::default();
     }
 
     /// Removes followers that are gone, because their entries would stay until their claims end.
     /// Runs whenever the index has doubled, so the amortized cost of adding a claim is constant.
     fn sweep_when_due(&mut self) {
-        if self.by_claim.len() < self.sweep_at {
+        if self.by_claim.len() < self.sweep_at.max(SWEEP_MIN) {
             return;
         }
         self.by_claim.retain(|_, followers| {
             followers.retain(|(follower, _)| !follower.is_gone());
             !followers.is_empty()
         });
-        self.sweep_at = (self.by_claim.len() * 2).max(SWEEP_MIN);
+        self.sweep_at = self.by_claim.len() * 2;
     }
 }
 
@@ -136,7 +132,7 @@ mod tests {
     #[test]
     fn a_follower_hears_of_its_own_claims_only_and_of_an_end_once() {
         let (follower, mut following) = Follower::new();
-        let mut followers = Followers::new();
+        let mut followers = Followers::default();
         followers.add(request(1), Revision(0), &follower);
         followers.send(&ended(1, "a", 2));
         followers.send(&ended(2, "a", 1));
@@ -147,7 +143,7 @@ mod tests {
     #[test]
     fn what_the_follower_knew_already_is_not_told() {
         let (follower, mut following) = Follower::new();
-        let mut followers = Followers::new();
+        let mut followers = Followers::default();
         followers.add(request(1), Revision(5), &follower);
         followers.send(&ended(5, "a", 1));
         assert_eq!(received(&mut following), Vec::<u64>::new());
@@ -157,7 +153,7 @@ mod tests {
     fn asking_twice_does_not_double_the_news() {
         let (follower, mut following) = Follower::new();
         let (other, mut others) = Follower::new();
-        let mut followers = Followers::new();
+        let mut followers = Followers::default();
         followers.add(request(1), Revision(0), &follower);
         followers.add(request(1), Revision(0), &other);
         followers.add(request(1), Revision(0), &follower.clone());
@@ -168,7 +164,7 @@ mod tests {
     #[test]
     fn starting_over_forgets_every_claim_and_says_so() {
         let (follower, mut following) = Follower::new();
-        let mut followers = Followers::new();
+        let mut followers = Followers::default();
         (0..9).for_each(|number| followers.add(request(number), Revision(0), &follower));
         followers.start_over();
         followers.send(&ended(1, "a", 1));
@@ -178,7 +174,7 @@ mod tests {
 
     #[test]
     fn followers_that_are_gone_do_not_pile_up() {
-        let mut followers = Followers::new();
+        let mut followers = Followers::default();
         let id = |number: u32| {
             let mut bytes = [0; 16];
             bytes[..4].copy_from_slice(&number.to_le_bytes());

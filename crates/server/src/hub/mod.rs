@@ -45,7 +45,7 @@ struct HubState {
 impl HubState {
     fn new(events_max: usize) -> Self {
         let ring = Ring::new(Revision(0), events_max);
-        Self { ring, followers: Followers::new(), has_gap: false }
+        Self { ring, followers: Followers::default(), has_gap: false }
     }
 
     fn on_lag(&mut self, changes: u64) {
@@ -178,26 +178,20 @@ impl Task {
                     Err(RecvError::Closed) => return,
                 },
                 request = self.inbox.recv() => match request {
-                    Some(request) => self.on_request(request),
+                    Some(Request::Read { after, answer }) => {
+                        // Fails only if the caller has stopped waiting.
+                        let _ = answer.send(self.state.ring.read(after));
+                    }
+                    Some(Request::Follow { claims, follower }) => {
+                        for (request, after) in claims {
+                            self.state.follow(request, after, &follower);
+                        }
+                    }
                     None => return,
                 },
             }
             let reached = self.state.ring.reached();
             self.progress.send_if_modified(|last| std::mem::replace(last, reached) != reached);
-        }
-    }
-
-    fn on_request(&mut self, request: Request) {
-        match request {
-            Request::Read { after, answer } => {
-                // Fails only if the caller has stopped waiting.
-                let _ = answer.send(self.state.ring.read(after));
-            }
-            Request::Follow { claims, follower } => {
-                for (request, after) in claims {
-                    self.state.follow(request, after, &follower);
-                }
-            }
         }
     }
 }

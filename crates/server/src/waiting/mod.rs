@@ -199,7 +199,11 @@ mod tests {
         );
         let config = Config::parse(&text).expect("a good config");
         let machine = Machine::open(&config).expect("a disk");
-        let node = crate::start::start_node(&config, machine).await.expect("started").node;
+        let node =
+            crate::start::start_node(&config, machine, tokio::sync::broadcast::Sender::new(1))
+                .await
+                .expect("started")
+                .0;
         node.init(vec![node.own().clone()]).await.expect("an empty disk");
         node
     }

@@ -56,15 +56,11 @@ impl<W> Schedule<W> {
         let ttl = ttl.as_duration();
         let spent = ttl.saturating_sub(valid_for);
         let due = now + (ttl / 3).saturating_sub(spent);
-        match self.entries.get_mut(&request) {
-            Some(entry) => entry.waiters.push(waiter),
-            None => {
-                let waiters = vec![waiter];
-                let entry = Timer { caller, waiters, ttl, confirmed: now, due: Some(due) };
-                self.entries.insert(request, entry);
-                self.by_due.insert((due, request));
-            }
-        }
+        let entry = self.entries.entry(request).or_insert_with(|| {
+            self.by_due.insert((due, request));
+            Timer { caller, waiters: Vec::with_capacity(1), ttl, confirmed: now, due: Some(due) }
+        });
+        entry.waiters.push(waiter);
     }
 
     pub(super) fn next_due(&self) -> Option<Instant> {
