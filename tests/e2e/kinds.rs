@@ -287,7 +287,7 @@ async fn a_killed_command_leaves_a_lock_delay_and_one_that_exits_does_not() {
     );
     let listed = connect(&cluster).0.list("").await.unwrap().resources;
     let closed: Vec<_> = listed.iter().map(|it| (it.resource.as_str(), it.in_lock_delay)).collect();
-    let names = ["b", "c", "elect", "lock", "lock --slots=1", "lock --shared", "once"];
+    let names = ["b", "c", "elect", "lock", "lock --shared", "lock --slots=1", "once"];
     assert_eq!(closed, names.map(|name| (name, 1)));
 }
 

@@ -55,14 +55,14 @@ impl Watchdog {
         let granted = MachineClock.read();
         let mut watchdog = Self { process, socket, said, printed, granted, ttl };
         watchdog.tell_bound(&granted);
-        assert!(watchdog.hear()["ready"]["group"].as_i64().is_some_and(|group| group > 1));
+        assert!(watchdog.hear()["Ready"]["group"].as_i64().is_some_and(|group| group > 1));
         watchdog
     }
 
     /// Starts a watchdog and its command. Returns the process ids of the shell and its child.
     fn start_family(ttl: Duration) -> (Self, [u32; 2]) {
         let mut watchdog = Self::arm(FAMILY, ttl);
-        watchdog.tell(&json!("go"));
+        watchdog.tell(&json!("Go"));
         let line = watchdog.read_line();
         let ids: Vec<u32> = line.split_whitespace().map(|id| id.parse().unwrap()).collect();
         let family = ids.try_into().unwrap();
@@ -77,10 +77,9 @@ impl Watchdog {
 
     /// Sends a new bound: one ttl after this reading.
     fn tell_bound(&mut self, from: &Reading) {
-        let nanos = |time: Duration| u64::try_from(time.as_nanos()).unwrap();
-        self.tell(&json!({"bound": {
-            "monotonic": nanos(from.monotonic), "raw": nanos(from.raw), "boot": nanos(from.boot),
-            "after": nanos(self.ttl),
+        self.tell(&json!({"Bound": {
+            "monotonic": from.monotonic, "raw": from.raw, "boot": from.boot,
+            "after": self.ttl,
         }}));
     }
 
@@ -137,7 +136,7 @@ fn nothing_runs_before_the_supervisor_says_go() {
     let script = format!("echo > {}", witness.display());
     let mut watchdog = Watchdog::arm(&script, LONG_TTL);
     watchdog.socket.shutdown(std::net::Shutdown::Write).unwrap();
-    assert_eq!(watchdog.hear()["finished"]["stopped"], "supervisor_gone");
+    assert_eq!(watchdog.hear()["Finished"]["stopped"], "SupervisorGone");
     assert!(watchdog.process.wait().unwrap().success());
     assert!(!witness.exists());
 }
@@ -149,10 +148,10 @@ fn a_go_that_comes_after_the_bound_runs_nothing() {
     let script = format!("echo > {}", witness.display());
     let mut watchdog = Watchdog::arm(&script, SHORT_TTL);
     watchdog.signal(Signal::STOP);
-    watchdog.tell(&json!("go"));
+    watchdog.tell(&json!("Go"));
     wait_for("the bound to pass", || watchdog.left_of_the_first_bound().is_zero().then_some(()));
     watchdog.signal(Signal::CONT);
-    assert_eq!(watchdog.hear()["finished"]["stopped"], "bound_near");
+    assert_eq!(watchdog.hear()["Finished"]["stopped"], "BoundNear");
     assert!(!witness.exists());
 }
 
@@ -165,15 +164,15 @@ fn a_bound_that_was_told_late_does_not_count_from_when_it_was_told() {
         watchdog.tell_bound(&first);
         none_runs(&family).then_some(())
     });
-    assert_eq!(watchdog.hear()["finished"]["stopped"], "bound_near");
+    assert_eq!(watchdog.hear()["Finished"]["stopped"], "BoundNear");
 }
 
 #[test]
 fn a_group_that_is_suspended_dies_as_well() {
     let (mut watchdog, family) = Watchdog::start_family(LONG_TTL);
-    watchdog.tell(&json!({"signal": 19}));
-    watchdog.tell(&json!("stop"));
-    assert_eq!(watchdog.hear()["finished"]["stopped"], "lease_lost");
+    watchdog.tell(&json!({"Signal": 19}));
+    watchdog.tell(&json!("Stop"));
+    assert_eq!(watchdog.hear()["Finished"]["stopped"], "LeaseLost");
     assert!(none_runs(&family));
 }
 

@@ -377,5 +377,5 @@ async fn each_client_has_limits_of_its_own() {
     };
     put("ann", "123456789").await.unwrap();
     let refused = put("bob", "1234567890").await.unwrap_err();
-    assert!(refused.contains("would own more than 10 bytes"), "{refused}");
+    assert!(refused.contains("10 stored bytes (`bytes_per_client_max`)"), "{refused}");
 }
