@@ -95,11 +95,12 @@ async fn wait_for_grant(
             },
             () = context.rules_changed() => {
                 if let Err(refusal) = context.authorize(&rpcs::ACQUIRE, claim.resource.as_str()) {
-                    // If this fails, the claim expires, because nobody renews it any more.
-                    if let Ok(withdrawal) = pipeline.withdraw(context, claim.request) {
-                        let _ = withdrawal.await;
+                    let outcome = async { pipeline.withdraw(context, claim.request)?.await };
+                    let answer = outcome.await.map_err(|fault| unknown(&fault))?.answer;
+                    // Otherwise the claim was granted or ended meanwhile. Its event follows.
+                    if matches!(answer, Answer::Cancelled { ended: Some(_) }) {
+                        return Err(refusal.into());
                     }
-                    return Err(refusal.into());
                 }
             }
             () = pipeline.stopping.begun() => return Err(unknown(&Fault::ShuttingDown)),

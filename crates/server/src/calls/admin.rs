@@ -1,4 +1,4 @@
-//! Calls for operators: initialisation a cluster, and changing its members.
+//! Calls for operators: initialising a cluster, and changing its members.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
