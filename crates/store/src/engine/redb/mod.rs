@@ -94,6 +94,7 @@ impl Engine for Redb {
         request: Request,
         stream: &Arc<StreamState>,
     ) -> Result<Pending, Problem> {
+        self.reserve.check()?;
         Ok(self.queue.stream(source, request, stream).await?)
     }
 
