@@ -9,6 +9,7 @@
 //! writes are lost, a retry gets the last answer again, and the earlier writes are refused as
 //! stale. Their outcome stays unknown.
 
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use leasehold_api::pb::store::v1 as pb;
@@ -19,7 +20,7 @@ use parking_lot::Mutex;
 use crate::error::{Error, outcome_unknown};
 use crate::transport::channels::Link;
 use crate::transport::retry::Retrier;
-use crate::transport::write_stream::WriteAnswer;
+use crate::transport::write_stream::{WriteAnswer, WriteStream};
 
 /// How long an attempt waits for late answers to the other attempts, if only those can show whether
 /// a write was applied.
@@ -35,7 +36,18 @@ pub(super) async fn write_batch(
     let new = |request| Write { request, attempts_in_doubt: 0, answer: None };
     let writes = Mutex::new(requests.into_iter().map(new).collect::<Vec<_>>());
     let runtime = &*retrier.config.runtime;
-    let ended = retrier.call(None, |link| attempt(&writes, link, runtime), keep_on).await;
+    let shared = OnceLock::<Arc<WriteStream>>::new();
+    // A store answers the writes of a stream in order, so one locked resource can hold up all. A
+    // retry therefore takes a stream of its own, and later writes avoid the slow one.
+    let stream_to = |link: Link| match shared.get() {
+        None => shared.get_or_init(|| link.write_stream(runtime)).clone(),
+        Some(slow) => {
+            slow.retire();
+            Arc::new(WriteStream::open(link.channel, runtime))
+        }
+    };
+    let ended =
+        retrier.call(None, |link| attempt(&writes, stream_to(link), runtime), keep_on).await;
     let outcome = |write: Write| match (write.is_settled(), write.answer) {
         (false, Some(Err(refusal))) => {
             let why = format!("an earlier attempt got no answer; the retry was refused: {refusal}");
@@ -50,10 +62,10 @@ pub(super) async fn write_batch(
 /// Fails if a write meets a fault: with one that leaves the outcome unknown, if there is one.
 async fn attempt(
     writes: &Mutex<Vec<Write>>,
-    link: Link,
+    stream: Arc<WriteStream>,
     runtime: &dyn Runtime,
 ) -> Result<(), Error> {
-    let (stream, mut answers) = (link.write_stream(runtime), Vec::new());
+    let mut answers = Vec::new();
     for (at, write) in writes.lock().iter_mut().enumerate().filter(|(_, it)| !it.is_settled()) {
         write.attempts_in_doubt += 1;
         answers.push((at, stream.send(write.request.clone())));

@@ -22,7 +22,7 @@ pub(crate) type WriteAnswer = Result<pb::WriteResponse, Error>;
 /// Dropping the stream cancels its call.
 #[derive(Debug)]
 pub(crate) struct WriteStream {
-    /// Unbounded, because each writer waits for its answers, and leaves a stream that is silent.
+    /// Unbounded, because each writer waits for its answers, and retires a stream that is silent.
     outgoing: mpsc::UnboundedSender<pb::WriteStreamRequest>,
     state: Arc<Mutex<State>>,
     _keeps_open: oneshot::Sender<Infallible>,
@@ -32,8 +32,8 @@ pub(crate) struct WriteStream {
 struct State {
     last_attempt: u64,
     waiting: BTreeMap<u64, oneshot::Sender<WriteAnswer>>,
-    /// Whether the store has accepted a write of this stream.
-    has_written: bool,
+    /// Whether the store has accepted the credentials of this stream.
+    is_authenticated: bool,
     /// Whether new attempts need another stream.
     is_retired: bool,
     /// The answer to all further writes, after the stream has ended.
@@ -65,6 +65,11 @@ impl WriteStream {
 
     pub(crate) fn is_retired(&self) -> bool {
         self.state.lock().is_retired
+    }
+
+    /// Makes new attempts use another stream. The writes that were sent are still answered.
+    pub(crate) fn retire(&self) {
+        self.state.lock().is_retired = true;
     }
 
     /// Sends a write at once, behind all earlier ones. The future only waits for its answer.
@@ -115,14 +120,14 @@ impl State {
             None => Err(outcome_unknown("the answer to a write is empty").into()),
         };
         match &answer {
-            Ok(_) => self.has_written = true,
+            Ok(_) | Err(Error::Store(_)) => self.is_authenticated = true,
             // The store may now fail all later writes of this stream.
             Err(Error::Fault(_)) => self.is_retired = true,
             // A stream presents the bearer token only when it opens. The token may have been
             // replaced since then, so the write is repeated on a new stream.
             Err(Error::Denied(refusal @ AccessRefusal::NotAuthenticated { .. })) => {
                 self.is_retired = true;
-                if self.has_written {
+                if self.is_authenticated {
                     answer = Err(Fault::Unreachable { why: refusal.to_string() }.into());
                 }
             }
