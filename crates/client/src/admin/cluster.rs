@@ -6,7 +6,7 @@ use leasehold_api::pb::admin::v1 as pb;
 use leasehold_api::pb::lease::v1::StatusRequest;
 use leasehold_api::pb::lease::v1::cluster_service_client::ClusterServiceClient;
 use leasehold_net::Channel;
-use leasehold_types::{Fault, FencingToken, Revision, Standing};
+use leasehold_types::{Fault, FencingToken, Refusal, Revision, Standing};
 use tonic::{Response, Status};
 
 use crate::admin::handle::{Admin, AdminService};
@@ -80,7 +80,7 @@ impl Admin {
         request: R,
         send: impl Fn(AdminService, R) -> Fut,
     ) -> Result<T, Error> {
-        let sending = tokio::sync::Mutex::new(());
+        let may_be_applied = tokio::sync::Mutex::new(false);
         let attempt = |channel: Channel| async {
             let status =
                 ClusterServiceClient::new(channel.clone()).status(StatusRequest {}).await?;
@@ -91,8 +91,20 @@ impl Admin {
             } else if node.leader_id.is_none() {
                 return Err(Fault::NoLeader { leader_address: None }.into());
             }
-            let _sending = sending.lock().await;
-            Ok(send(AdminService::new(channel), request.clone()).await?.into_inner())
+            let mut may_be_applied = may_be_applied.lock().await;
+            let was_in_doubt = std::mem::replace(&mut *may_be_applied, true);
+            match send(AdminService::new(channel), request.clone()).await.map_err(Error::from) {
+                Err(Error::Refused(refusal @ Refusal::NotHolder { .. })) if was_in_doubt => {
+                    Err(Error::Failed(format!(
+                        "an earlier attempt got no answer, and may have ended the lease: {refusal}"
+                    )))
+                }
+                Err(Error::Fault(fault)) if fault.surely_not_applied() => {
+                    *may_be_applied = was_in_doubt;
+                    Err(fault.into())
+                }
+                answer => answer.map(Response::into_inner),
+            }
         };
         self.client()?.call(Purpose::Read, attempt).await
     }
