@@ -6,7 +6,7 @@ use leasehold_disk::Identity;
 use leasehold_host::{
     Port, Protection, Stopper, Stopping, TaskFailure, common_services, supervise,
 };
-use leasehold_limits::table::READS_WAITING;
+use leasehold_limits::table::{MESSAGE_BYTES, READS_WAITING};
 use leasehold_limits::{FairSemaphore, Quota, Rate};
 use leasehold_net::{Incoming, PortOptions, connections_within_files};
 use leasehold_raft::{Change, Node, NodeConfig, grpc};
@@ -66,6 +66,7 @@ pub(crate) async fn start(
         streams_per_connection_max: config.limits.streams_per_connection_max,
         keepalive: config.timing.client_keepalive,
         keepalive_timeout: config.timing.client_keepalive_timeout,
+        message_bytes_max: config.limits.message_bytes_max(),
         members_only: false,
         access: protection.rules.clone(),
     };
@@ -139,6 +140,7 @@ fn serve_peers(node: &Node, config: &Config, connections: Incoming) -> Port {
         streams_per_connection_max: PEER_STREAMS_MAX,
         keepalive,
         keepalive_timeout: keepalive,
+        message_bytes_max: MESSAGE_BYTES.with(raft_limits(&config.limits).message_bytes_max),
         members_only: true,
         access: None,
     };

@@ -8,7 +8,9 @@ use leasehold_api::pb::store::v1::store_service_server::SERVICE_NAME;
 use leasehold_host::{
     CannotListen, Port, PortEnded, Protection, common_services, end_health_checks, listen, stopping,
 };
-use leasehold_limits::table::{STORE_CONNECTIONS, STORE_STREAMS_PER_CONNECTION};
+use leasehold_limits::table::{
+    STORE_CONNECTIONS, STORE_MESSAGE_BYTES, STORE_STREAMS_PER_CONNECTION,
+};
 use leasehold_net::{Incoming, LoadError, PortOptions, TooFewFiles, connections_within_files};
 use leasehold_types::Fault;
 use tracing::{info, warn};
@@ -159,6 +161,7 @@ fn serve_port<'a>(
             streams_per_connection_max: STORE_STREAMS_PER_CONNECTION.value,
             keepalive: KEEPALIVE,
             keepalive_timeout: KEEPALIVE,
+            message_bytes_max: STORE_MESSAGE_BYTES,
             members_only: false,
             access: protection.rules.clone(),
         };

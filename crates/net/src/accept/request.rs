@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http_body::Frame;
 use leasehold_api::Problem;
+use leasehold_limits::Limit;
 use tokio::time::{Instant, Sleep, sleep_until};
 use tonic::Status;
 use tonic::body::Body;
@@ -22,21 +23,20 @@ const BYTES_PER_SECOND_MIN: usize = 16 << 10;
 /// The least that is counted for an unfinished call, because its headers and its task need memory
 /// too.
 const CALL_BYTES: usize = 4 << 10;
-/// The most that is counted for one unfinished message. With default limits, a longer message is
-/// refused when its header arrives.
-const MESSAGE_BYTES_MAX: usize = 16 << 20;
 
 #[derive(Debug)]
 pub(crate) struct RequestBody {
     call: Arc<Call>,
     body: Body,
+    message_bytes_max: Limit,
     framing: Framing,
     idle_timeout: IdleTimeout,
 }
 
 impl RequestBody {
-    pub(crate) fn new(call: Arc<Call>, body: Body) -> Self {
-        Self { call, body, framing: Framing::default(), idle_timeout: IdleTimeout::new() }
+    pub(crate) fn new(call: Arc<Call>, body: Body, message_bytes_max: Limit) -> Self {
+        let (framing, idle_timeout) = (Framing::default(), IdleTimeout::new());
+        Self { call, body, message_bytes_max, framing, idle_timeout }
     }
 
     /// Whether the client must send more now. It may be silent between two messages of a stream,
@@ -45,16 +45,22 @@ impl RequestBody {
         !self.framing.is_between_messages() || !self.call.is_answered()
     }
 
-    fn on_data(&mut self, data: &[u8]) -> Result<(), Full> {
+    fn on_data(&mut self, data: &[u8]) -> Result<(), Status> {
         self.idle_timeout.reward(data.len());
-        let unfinished = self.framing.follow(data).min(MESSAGE_BYTES_MAX);
-        match self.call.is_answered() {
+        let unfinished = self.framing.follow(data);
+        if unfinished > self.message_bytes_max.value {
+            let reached = self.message_bytes_max.reached();
+            let why = format!("the message has {unfinished} bytes: {reached}; send smaller ones");
+            return Err(Status::out_of_range(why));
+        }
+        let held = match self.call.is_answered() {
             // The message is complete. It stays counted until the service waits for the next
             // message.
             true if unfinished == 0 => Ok(()),
             true => self.call.hold_request(unfinished),
             false => self.call.hold_request(unfinished.max(data.len()).max(CALL_BYTES)),
-        }
+        };
+        Ok(held?)
     }
 }
 
@@ -79,8 +85,8 @@ impl http_body::Body for RequestBody {
                     this.idle_timeout.renew();
                     return Poll::Pending;
                 }
-                if let Err(full) = this.on_data(&[]) {
-                    return Poll::Ready(Some(Err(full.into())));
+                if let Err(status) = this.on_data(&[]) {
+                    return Poll::Ready(Some(Err(status)));
                 }
                 ready!(this.idle_timeout.poll_over(context));
                 if !this.call.slot.is_protected() {
@@ -92,9 +98,9 @@ impl http_body::Body for RequestBody {
         this.idle_timeout.pause();
         if let Some(Ok(frame)) = &next
             && let Some(data) = frame.data_ref()
-            && let Err(full) = this.on_data(data)
+            && let Err(status) = this.on_data(data)
         {
-            return Poll::Ready(Some(Err(full.into())));
+            return Poll::Ready(Some(Err(status)));
         }
         Poll::Ready(next)
     }
@@ -229,7 +235,11 @@ mod tests {
     fn request() -> (mpsc::UnboundedSender<Bytes>, OpenCall, RequestBody) {
         let (sender, sent) = mpsc::unbounded_channel();
         let call = OpenCall::new(&SlotTable::new(2).take(source(1, 1)).expect("a slot"));
-        let body = RequestBody::new(call.clone(), Body::new(Sent(sent)));
+        let body = RequestBody::new(
+            call.clone(),
+            Body::new(Sent(sent)),
+            leasehold_limits::table::MESSAGE_BYTES.with(16 << 20),
+        );
         (sender, call, body)
     }
 

@@ -14,6 +14,7 @@ use futures_util::stream::{self, BoxStream, Stream, StreamExt};
 use http_body::Body as _;
 use leasehold_access::{BearerHash, Principal, Rules};
 use leasehold_api::Problem;
+use leasehold_limits::Limit;
 use leasehold_types::AccessRefusal;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -96,6 +97,8 @@ pub struct PortOptions {
     /// Calls on one connection at one time. The client learns this limit through HTTP/2 and delays
     /// further calls.
     pub streams_per_connection_max: usize,
+    /// The largest message of a request.
+    pub message_bytes_max: Limit,
     /// A connection that is silent for this long is pinged.
     pub keepalive: Duration,
     /// A connection that does not answer a ping within this time is closed.
@@ -114,8 +117,8 @@ pub fn serve(
     options: PortOptions,
     shutdown: BoxFuture<'static, ()>,
 ) -> BoxFuture<'static, Result<(), tonic::transport::Error>> {
-    let PortOptions { members_only, access, .. } = options.clone();
-    let service = Counting { routes: routes.prepare(), members_only, access };
+    let PortOptions { members_only, access, message_bytes_max, .. } = options.clone();
+    let service = Counting { routes: routes.prepare(), members_only, access, message_bytes_max };
     let window = if members_only { MEMBER_WINDOW_BYTES } else { STREAM_WINDOW_BYTES };
     Server::builder()
         .max_concurrent_streams(u32::try_from(options.streams_per_connection_max).ok())
@@ -163,6 +166,7 @@ fn with_slots(
 struct Counting {
     routes: Routes,
     members_only: bool,
+    message_bytes_max: Limit,
     access: Option<Reloaded<Rules>>,
 }
 
@@ -224,7 +228,8 @@ impl Service<http::Request<Body>> for Counting {
         {
             return Box::pin(ready(Ok(Status::from(full).into_http())));
         }
-        let mut request = request.map(|body| Body::new(RequestBody::new(call.clone(), body)));
+        let limited = |body| RequestBody::new(call.clone(), body, self.message_bytes_max);
+        let mut request = request.map(|body| Body::new(limited(body)));
         request.extensions_mut().insert(CallInfo { call: Some(call.clone()), ..info });
         let answer = self.routes.call(request);
         let members_only = self.members_only;

@@ -170,6 +170,7 @@ async fn bad_input_on_any_field_names_it_and_changes_nothing() {
     let huge = write("r", 9, 9, [put("k", vec![0; 5 << 20])]);
     let too_long = store.client.write(huge).await.expect_err("is longer than any message");
     assert_eq!(too_long.code(), Code::OutOfRange, "{too_long:?}");
+    assert!(too_long.message().contains("`message_bytes_max`"), "{too_long:?}");
     assert_eq!(status(store.client.clone()).await, before);
     let last = write("r", u64::MAX, u64::MAX, [put("k", "w")]);
     store.client.write(last).await.expect("the largest numbers are allowed");
