@@ -11,7 +11,8 @@ use tokio_postgres::{Client, Error, Statement};
 
 use crate::postgres::connect;
 
-const TABLE: &str = "CREATE TABLE IF NOT EXISTS plain (resource text PRIMARY KEY, value bytea NOT NULL) \
+const TABLE: &str = "CREATE TABLE IF NOT EXISTS plain (resource text PRIMARY KEY, \
+    value bytea NOT NULL) \
                      WITH (fillfactor = 50)";
 const UPSERT: &str = "INSERT INTO plain VALUES ($1, $2) \
                       ON CONFLICT (resource) DO UPDATE SET value = excluded.value";
