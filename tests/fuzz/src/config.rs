@@ -91,7 +91,7 @@ fn spelled_out(config: &Config) -> String {
     text += "[limits]\n";
     for (key, value) in [
         ("connections_max", limits.connections_max),
-        ("streams_per_connection_max", limits.streams_per_connection_max as usize),
+        ("streams_per_connection_max", limits.streams_per_connection_max),
         ("message_bytes_max", limits.message_bytes_max),
         ("waiting_calls_max", limits.waiting_calls_max),
         ("sessions_max", limits.sessions_max),

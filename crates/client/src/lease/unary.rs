@@ -127,7 +127,6 @@ impl Client {
     }
 
     /// Like [`release`](Self::release). With `work_stopped` there is no lock-delay.
-
     pub async fn release_with(
         &self,
         resource: &str,

@@ -88,7 +88,6 @@ pub struct Leadership(LeaseGuard);
 
 impl Leadership {
     /// Lets the next candidate lead. See [`LeaseGuard::release`].
-
     pub async fn resign(self) -> Result<bool, Error> {
         self.0.release().await
     }

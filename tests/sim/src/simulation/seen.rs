@@ -1,6 +1,6 @@
 //! All events of a run, as one type. The oracles check them, and the trace prints them.
 
-use std::sync::{Arc, Weak};
+use std::sync::Weak;
 use std::time::Duration;
 
 use leasehold_client::LeaseGuard;

@@ -28,7 +28,7 @@ impl Nodes {
     pub(super) fn see(&self, seen: Seen) {
         match seen {
             Seen::Booted { node, outcome: Ok(handle) } => self.0.lock().nodes.push((node, handle)),
-            Seen::Applied { change, .. } if matches!(change, Change::SnapshotInstalled { .. }) => {
+            Seen::Applied { change: Change::SnapshotInstalled { .. }, .. } => {
                 self.0.lock().snapshots_installed += 1;
             }
             _ => {}

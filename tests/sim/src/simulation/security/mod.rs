@@ -235,10 +235,8 @@ impl World {
         let Some(security) = &self.security else { return };
         let mut monitor = security.monitor.lock();
         match seen {
-            Seen::Applied { change, .. } => {
-                if let Change::Batch(batch) = change {
-                    batch.events.iter().for_each(|event| monitor.applied(event));
-                }
+            Seen::Applied { change: Change::Batch(batch), .. } => {
+                batch.events.iter().for_each(|event| monitor.applied(event));
             }
             // A session that has lost events learns of its claims only at their next renewal.
             Seen::Calm { is_calm } => monitor.set_calm(*is_calm && self.plan.keeps_events()),
