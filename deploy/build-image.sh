@@ -4,7 +4,7 @@
 #
 # usage: deploy/build-image.sh [PROFILE]
 #
-# PROFILE is a profile of Cargo. The default `dist` is the fastest program; `release` is built sooner.
+# PROFILE is a profile of Cargo. The default `dist` is optimised most; `release` is built sooner.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
