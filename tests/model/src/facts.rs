@@ -89,7 +89,7 @@ impl Facts {
 
     pub(crate) fn read(snapshot: &[u8]) -> Self {
         let mut reader = Reader { bytes: snapshot, at: 0 };
-        assert_eq!(reader.take(2), [4, 4], "a snapshot in format 4");
+        assert_eq!(reader.take(2), [4, 1], "a snapshot in data version 1");
         for _setting in 0..10 {
             reader.number();
         }
@@ -162,8 +162,9 @@ impl<'a> Reader<'a> {
                 let [token, _since] = std::array::from_fn(|_| self.number());
                 PhaseFact::Held { token }
             }
-            other => panic!("phase {other} is not in format 1"),
+            other => panic!("phase {other} does not occur in the model"),
         };
+        assert_eq!(self.byte(), 0, "the model's claims are exclusive, without note and lock-delay");
         ClaimFact { request, deadline, phase }
     }
 
