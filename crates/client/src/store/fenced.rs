@@ -102,7 +102,7 @@ impl FencedStore {
     }
 
     /// Does `work`, unless the store has recorded this `run` as done. Returns `None` in that case.
-    /// `run` tells the runs of one job apart, for example by their date. The record is the key
+    /// `run` names one run of the job, for example by its date. The record is the key
     /// `once/` followed by `run`.
     ///
     /// Work that fails is not recorded. If this process dies between the work and the record, the

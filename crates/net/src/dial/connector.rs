@@ -175,8 +175,8 @@ impl TlsConnector {
     }
 
     /// Connects without TLS if the other side does not speak it. Only for members of a cluster
-    /// while TLS is switched on, because somebody between them could pretend that the other side
-    /// does not speak it.
+    /// while TLS is switched on, because an attacker on the network could pretend that the other
+    /// side does not speak it.
     #[must_use]
     pub fn or_plain_text(mut self, plain_text: bool) -> Self {
         self.tls.plain_text = plain_text;

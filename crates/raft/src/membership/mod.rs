@@ -12,8 +12,8 @@
 //! If the leader dies within the joint change, the next leader completes it ([`Members::run`]).
 //!
 //! The entry that begins a removal also adds the node to the leavers. By this list, a node knows
-//! for certain that it was removed, and a repeated command tells a removed member from a misspelt
-//! name.
+//! for certain that it was removed, and a repeated command can distinguish a removed member from a
+//! misspelt name.
 
 mod replace;
 

@@ -2,7 +2,7 @@
 //!
 //! A node that calls must know the cluster's secret. Without it, the node learns nothing, and
 //! nothing that it sends is stored. A node that belongs to no cluster yet does not know the secret.
-//! It accepts a call that names the id of its disk ([`PeerAuth::admit`]). The node tells this id
+//! It accepts a call that names the id of its disk ([`PeerAuth::admit`]). The node shows this id
 //! only at its port for clients, in `AdminService.NodeInfo`.
 //!
 //! The [`RollbackDetector`] then checks the other node's disk. The consensus library alone decides
@@ -29,7 +29,8 @@ use crate::secret::{ClusterSecret, same_key};
 pub(crate) struct PeerAuth {
     /// This node, as the other members know it.
     pub(crate) own: Member,
-    /// What this node tells of itself. `reached` and `secret` are added for each message.
+    /// The facts that this node sends about itself. `reached` and `secret` are added for each
+    /// message.
     facts: pb::Facts,
     /// How far this node's log is synced: the number of the newest synced group. A group consists
     /// of the records that are written with one sync.
