@@ -109,7 +109,7 @@ limits! {
 
 // The settings of a store, and its fixed limits.
 limits! {
-    /// Small calls, large calls and the writes of streams each have a queue of this size.
+    /// Small and large writes, of calls and of streams, each have a queue of this size.
     STORE_QUEUE queue_max = 4_096, "queued requests", ALL, 1 => 65_536;
     /// It is needed because the store keeps a high-water mark for each resource.
     STORE_RESOURCES resources_max = 1_000_000, "resources in the store", ALL, 1 => 1_000_000_000;

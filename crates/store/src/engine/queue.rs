@@ -6,8 +6,8 @@
 //! the client could not retry it, because its sequence would be stale. Each stream may queue one
 //! write even if the queue is full, so that a flood of other writes cannot block it.
 //!
-//! Large calls have a third queue. One transaction takes only a few large calls, but up to a
-//! thousand small ones. So large calls hardly delay small ones.
+//! Large and small requests have separate queues too. One transaction takes only a few large
+//! requests, but up to a thousand small ones. So large requests hardly delay small ones.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -23,21 +23,16 @@ use super::health::Health;
 use crate::fault::StorageFault;
 use crate::rules::{Outcome, Request, WriteResult};
 
-/// A call with more bytes goes to the queue for large calls.
+/// A request with more bytes is large.
 const SMALL_BYTES_MAX: usize = 16 << 10;
 /// Limit on the requests in one transaction.
 pub(super) const GROUP_REQUESTS_MAX: usize = 1_024;
-/// A transaction that has reached this size takes only small calls, because all its clients wait
-/// for the commit.
+/// A transaction that has reached this size takes only small requests, because all its clients
+/// wait for the commit.
 const GROUP_BYTES_LARGE: u64 = 1 << 20;
-/// A transaction that has reached this size takes no more requests, because even a small call can
+/// A transaction that has reached this size takes no more requests, because even a small one can
 /// rewrite long values.
 pub(super) const GROUP_BYTES_MAX: u64 = 4 << 20;
-
-/// The indexes of the three queues.
-const SMALL: usize = 0;
-const LARGE: usize = 1;
-const STREAMS: usize = 2;
 
 /// A queued request.
 #[derive(Debug)]
@@ -46,22 +41,16 @@ pub(super) struct Job {
     pub(super) request: Request,
     /// How often the writer has found the resource locked.
     pub(super) tries: u32,
-    stream: Option<Arc<StreamState>>,
+    is_large: bool,
+    stream: Option<Unanswered>,
     reply: oneshot::Sender<Result<WriteResult, Problem>>,
 }
 
 impl Job {
-    fn new(source: Source, request: Request, stream: Option<Arc<StreamState>>) -> (Self, Pending) {
+    fn new(source: Source, request: Request) -> (Self, Pending) {
         let (reply, outcome) = oneshot::channel();
-        (Self { source, request, tries: 0, stream, reply }, Pending(outcome))
-    }
-
-    fn queue(&self) -> usize {
-        match self.stream {
-            Some(_) => STREAMS,
-            None if self.request.bytes() > SMALL_BYTES_MAX => LARGE,
-            None => SMALL,
-        }
+        let is_large = request.bytes() > SMALL_BYTES_MAX;
+        (Self { source, request, tries: 0, is_large, stream: None, reply }, Pending(outcome))
     }
 
     /// If the client has gone, its write stays applied.
@@ -72,7 +61,7 @@ impl Job {
     /// Also fails all later writes of the same stream, because they would make a retry of this one
     /// stale.
     pub(super) fn fail(self, fault: Fault) {
-        if let Some(stream) = &self.stream {
+        if let Some(Unanswered(stream)) = &self.stream {
             stream.is_broken.store(true, Ordering::Relaxed);
         }
         let _hung_up = self.reply.send(Err(fault.into()));
@@ -93,24 +82,39 @@ impl Pending {
 /// What the writes of one stream share.
 #[derive(Debug, Default)]
 pub(crate) struct StreamState {
-    queued: AtomicUsize,
-    /// Notified when the writer takes one of the writes.
-    has_room: Notify,
+    unanswered: AtomicUsize,
+    /// Whether the unanswered writes are in the queue for large ones. They all share one queue,
+    /// because they must keep their order.
+    is_large: AtomicBool,
+    /// Notified when one of the writes is answered.
+    answered: Notify,
     /// Whether a write has failed.
     is_broken: AtomicBool,
 }
 
+/// Counts as an unanswered write of its stream until it is dropped.
+#[derive(Debug)]
+struct Unanswered(Arc<StreamState>);
+
+impl Drop for Unanswered {
+    fn drop(&mut self) {
+        self.0.unanswered.fetch_sub(1, Ordering::Relaxed);
+        self.0.answered.notify_one();
+    }
+}
+
 #[derive(Debug)]
 struct State {
-    queues: [FairQueue<Job>; 3],
-    /// The queue that was asked last. The three are served round-robin.
+    /// Small calls, small writes of streams, large calls, and large writes of streams.
+    queues: [FairQueue<Job>; 4],
+    /// The queue that was asked last. The four are served round-robin.
     last: usize,
     is_closed: bool,
 }
 
-/// Creates the three queues, for `jobs_max` requests each.
+/// Creates the queues, for `jobs_max` requests each.
 pub(super) fn channel(jobs_max: usize, health: &Health) -> (Sender, Receiver) {
-    let queues = [(); 3].map(|()| FairQueue::new(STORE_QUEUE.with(jobs_max), STORE_QUEUE_BYTES));
+    let queues = [(); 4].map(|()| FairQueue::new(STORE_QUEUE.with(jobs_max), STORE_QUEUE_BYTES));
     let state = Arc::new(Mutex::new(State { queues, last: 0, is_closed: false }));
     let (wake, woken) = mpsc::channel(1);
     let sender = Sender { state: state.clone(), wake, health: health.clone() };
@@ -130,15 +134,16 @@ impl Sender {
     /// calls of a connection that has more bytes in the queue.
     pub(super) fn call(&self, source: Source, request: Request) -> Result<Pending, Fault> {
         let (bytes, mut displaced) = (request.bytes(), Vec::new());
-        let (job, pending) = Job::new(source, request, None);
-        let queue = job.queue();
-        let pushed = self.lock_open()?.queues[queue].push(source, bytes, job, &mut displaced);
+        let (job, pending) = Job::new(source, request);
+        let pushed =
+            self.lock_open()?.queue(job.is_large, false).push(source, bytes, job, &mut displaced);
         self.wake_writer();
         displaced.into_iter().chain(pushed.err()).for_each(|(job, full)| job.fail(full));
         Ok(pending)
     }
 
-    /// Queues a write of a stream. Waits while there is no room.
+    /// Queues a write of a stream. Waits while there is no room. A large write also waits for the
+    /// answers to the small ones before it.
     pub(super) async fn stream(
         &self,
         source: Source,
@@ -146,17 +151,24 @@ impl Sender {
         stream: &Arc<StreamState>,
     ) -> Result<Pending, Fault> {
         let bytes = request.bytes();
-        let (job, pending) = Job::new(source, request, Some(stream.clone()));
+        let (mut job, pending) = Job::new(source, request);
         loop {
             {
-                let queue = &mut self.lock_open()?.queues[STREAMS];
-                if stream.queued.load(Ordering::Relaxed) == 0 || queue.has_room(source, bytes) {
-                    stream.queued.fetch_add(1, Ordering::Relaxed);
+                let mut state = self.lock_open()?;
+                let is_first = stream.unanswered.load(Ordering::Relaxed) == 0;
+                if is_first {
+                    stream.is_large.store(job.is_large, Ordering::Relaxed);
+                }
+                let is_large = stream.is_large.load(Ordering::Relaxed);
+                let queue = state.queue(is_large, true);
+                if is_first || (is_large || !job.is_large) && queue.has_room(source, bytes) {
+                    stream.unanswered.fetch_add(1, Ordering::Relaxed);
+                    (job.is_large, job.stream) = (is_large, Some(Unanswered(stream.clone())));
                     queue.push_unbounded(source, bytes, job);
                     break;
                 }
             }
-            stream.has_room.notified().await;
+            stream.answered.notified().await;
         }
         self.wake_writer();
         Ok(pending)
@@ -212,7 +224,8 @@ impl Receiver {
         }
         loop {
             let job = self.state.lock().pop(bytes >= GROUP_BYTES_LARGE)?;
-            if !job.stream.as_ref().is_some_and(|stream| stream.is_broken.load(Ordering::Relaxed)) {
+            if !job.stream.as_ref().is_some_and(|stream| stream.0.is_broken.load(Ordering::Relaxed))
+            {
                 return Some(job);
             }
             let why = String::from("an earlier write of this stream failed; open a new stream");
@@ -223,10 +236,8 @@ impl Receiver {
     /// Puts a job back in front of the others of its connection.
     pub(super) fn give_back(&self, job: Job) {
         let mut state = self.state.lock();
-        if let Some(stream) = &job.stream {
-            stream.queued.fetch_add(1, Ordering::Relaxed);
-        }
-        state.queues[job.queue()].give_back(job.source, job.request.bytes(), job);
+        let queue = state.queue(job.is_large, job.stream.is_some());
+        queue.give_back(job.source, job.request.bytes(), job);
     }
 
     /// Counts the bytes that the database wrote for a connection's last job, so that the next
@@ -257,15 +268,14 @@ impl State {
         self.queues.iter().all(FairQueue::is_empty)
     }
 
+    fn queue(&mut self, is_large: bool, is_of_stream: bool) -> &mut FairQueue<Job> {
+        &mut self.queues[2 * usize::from(is_large) + usize::from(is_of_stream)]
+    }
+
     fn pop(&mut self, only_small: bool) -> Option<Job> {
-        let job = (0..self.queues.len()).find_map(|_| {
+        (0..self.queues.len()).find_map(|_| {
             self.last = (self.last + 1) % self.queues.len();
-            if only_small && self.last != SMALL { None } else { self.queues[self.last].take_next() }
-        })?;
-        if let Some(stream) = &job.stream {
-            stream.queued.fetch_sub(1, Ordering::Relaxed);
-            stream.has_room.notify_one();
-        }
-        Some(job)
+            if only_small && self.last >= 2 { None } else { self.queues[self.last].take_next() }
+        })
     }
 }

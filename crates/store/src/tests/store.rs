@@ -1,14 +1,16 @@
 //! Tests of the store's queue, group commits and shutdown.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_api::Problem;
 use leasehold_types::{Caller, CheckedStoreList, Fault, Source};
 use tokio::sync::{Semaphore, watch};
-use tokio::task::JoinSet;
+use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::timeout;
 
 use super::*;
+use crate::engine::queue::StreamState;
 use crate::rules::Page;
 
 /// A timeout that is far longer than any step of these tests.
@@ -76,7 +78,7 @@ async fn a_full_queue_answers_at_once_and_everything_in_it_is_applied() {
     backend.hold();
     let mut waiting = fill(&store).await;
     assert!(waiting.len() >= 2, "half of the queue is for one caller");
-    let stream = std::sync::Arc::default();
+    let stream = Arc::default();
     let queued_write = store.engine.enqueue(Source::NODE, write("r", 1, 1, []), &stream);
     let pending = timeout(BOUND, queued_write).await;
     let pending = pending.expect("streams have room of their own").expect("has a place");
@@ -93,7 +95,7 @@ async fn a_full_queue_answers_at_once_and_everything_in_it_is_applied() {
 #[tokio::test]
 async fn what_gathers_while_the_disk_syncs_shares_the_next_commit() {
     let (backend, store) = store(1_000);
-    let stream = std::sync::Arc::default();
+    let stream = Arc::default();
     let before = commits(&store).await;
     backend.hold();
     let mut pending = Vec::new();
@@ -137,7 +139,7 @@ async fn reads_that_wait_for_the_sync_of_their_marks_hold_no_permit() {
 #[tokio::test]
 async fn a_stop_answers_what_is_queued_and_refuses_what_comes_after() {
     let (backend, store) = store(100);
-    let stream = std::sync::Arc::default();
+    let stream = Arc::default();
     backend.hold();
     let mut pending = Vec::new();
     for sequence in 1..=3 {
@@ -183,40 +185,73 @@ async fn after_the_disk_failed_everything_is_answered_with_that() {
     store.stop().await.expect_err("says how it ended");
 }
 
-/// Queues sixty large writes on twenty connections, then a small one. Returns how many large ones
-/// were served before the small one.
-async fn served_before(honest: Source) -> u64 {
+/// Queues a write as a call, or on a stream.
+async fn queue_write(
+    store: &Store,
+    source: Source,
+    stream: Option<&Arc<StreamState>>,
+    request: Request,
+) -> JoinHandle<Result<WriteResult, Problem>> {
+    let engine = store.engine.clone();
+    let queued = match stream {
+        Some(stream) => {
+            tokio::spawn(engine.enqueue(source, request, stream).await.expect("has room").outcome())
+        }
+        None => tokio::spawn(async move { engine.apply(source, request).await }),
+    };
+    tokio::task::yield_now().await;
+    queued
+}
+
+/// Queues sixty large writes on twenty connections, then thirty small ones on one. Returns how many
+/// large ones were served before the last small one.
+async fn served_before(honest: Source, large_on_streams: bool, small_on_stream: bool) -> u64 {
     let (backend, store) = store(1_000);
     backend.hold();
-    let value = "x".repeat(100_000);
-    let mut flood = JoinSet::new();
+    let (value, mut writes) = ("x".repeat(100_000), Vec::new());
     for number in 0..60 {
         let source = Source { caller: Caller::from_number(1), connection: number % 20 };
-        let engine = store.engine.clone();
-        let large = [put(&number.to_string(), &value), put("k", &value)];
-        flood.spawn(async move { engine.apply(source, write("flood", 1, 0, large)).await });
-        tokio::task::yield_now().await;
+        let large = write("flood", 1, 0, [put(&number.to_string(), &value), put("k", &value)]);
+        let stream = large_on_streams.then(Arc::default);
+        writes.push(queue_write(&store, source, stream.as_ref(), large).await);
     }
-    let mut small = store.engine.apply(honest, write("flood", 1, 1, []));
-    assert!(timeout(Duration::from_millis(20), &mut small).await.is_err(), "the disk is held");
+    let stream = small_on_stream.then(Arc::default);
+    for _ in 0..30 {
+        writes.push(queue_write(&store, honest, stream.as_ref(), write("flood", 1, 0, [])).await);
+    }
     backend.release();
-    let revision = small.await.expect("accepted").revision;
-    for written in flood.join_all().await {
-        written.expect("accepted");
+    let mut last = 0;
+    for written in writes {
+        last = written.await.expect("does not panic").expect("accepted").revision;
     }
     store.stop().await.expect("closes");
-    revision - 1
+    last - 30
 }
 
 #[tokio::test]
-async fn a_small_write_is_in_the_next_commit_however_many_large_ones_wait() {
-    for caller in [1, 2] {
+async fn small_writes_are_in_the_next_commit_however_many_large_ones_wait() {
+    for (caller, ways) in [1, 2].into_iter().flat_map(|caller| (0..4).map(move |n| (caller, n))) {
         let honest = Source { caller: Caller::from_number(caller), connection: 99 };
-        let before = served_before(honest).await;
+        let before = served_before(honest, ways & 1 != 0, ways & 2 != 0).await;
         // Only two groups of large writes may come first: those in the commit that was running, and
-        // those in the small write's own commit.
-        assert!(before < 25, "{before} of 60 large writes came first");
+        // those in the commit of the small writes.
+        assert!(before < 10, "{before} of 60 large writes came first in case {ways}");
     }
+}
+
+#[tokio::test]
+async fn large_and_small_writes_of_a_stream_keep_their_order() {
+    let (_backend, store) = store(1_000);
+    let (stream, value, mut pending) = (Arc::default(), "x".repeat(300_000), Vec::new());
+    for sequence in 1..=60 {
+        let value = if sequence % 10 < 6 { "x" } else { &value };
+        let write = write("r", 1, sequence, [put("k", value)]);
+        pending.push(store.engine.enqueue(Source::NODE, write, &stream).await.expect("has room"));
+    }
+    for (at, pending) in (1..).zip(pending) {
+        assert_eq!(pending.outcome().await.expect("accepted").revision, at);
+    }
+    store.stop().await.expect("closes");
 }
 
 #[tokio::test]
