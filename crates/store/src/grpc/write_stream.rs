@@ -1,8 +1,8 @@
 //! The stream of writes. They are applied and answered in the order in which they arrive.
 //!
-//! Two tasks serve a stream, with a bounded channel between them. The first reads writes from the
+//! Two loops serve a stream, with a bounded channel between them. The first reads writes from the
 //! network and queues them in the engine. The second waits for their outcomes, in the same order,
-//! and answers. If the client does not read its answers, the channel fills up and the first task
+//! and answers. If the client does not read its answers, the channel fills up and the first loop
 //! stops reading. Then flow control stops the client: see [`leasehold_net::STREAM_WINDOW_BYTES`].
 
 use std::sync::Arc;
@@ -13,7 +13,6 @@ use leasehold_api::{Failure, Problem};
 use leasehold_host::{Context, Stopping};
 use leasehold_types::{BadField, Fault};
 use tokio::sync::mpsc;
-use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Status, Streaming};
 
@@ -29,7 +28,6 @@ type Reply = Result<pb::WriteStreamResponse, Status>;
 /// The number of an attempt, and its write, which was either queued or refused.
 type Attempt = (u64, Result<Pending, Problem>);
 
-#[derive(Clone)]
 struct WriteStream {
     pipeline: Arc<Pipeline>,
     context: Context,
@@ -37,8 +35,8 @@ struct WriteStream {
     state: Arc<StreamState>,
 }
 
-/// Serves one stream until the client ends it or disconnects. When the store stops, the stream ends
-/// after all writes read so far are answered.
+/// Serves one stream until the client ends it or disconnects. When the store stops or a message
+/// cannot be read, the stream ends with that error after all writes read so far are answered.
 pub(super) fn serve(
     pipeline: &Arc<Pipeline>,
     stopping: &Stopping,
@@ -49,27 +47,31 @@ pub(super) fn serve(
         WriteStream { pipeline: pipeline.clone(), context, stopping, state: Arc::default() };
     let (queued, in_flight) = mpsc::channel(IN_FLIGHT_MAX);
     let (answers, replies) = mpsc::channel(ANSWERS_MAX);
-    pipeline.store.execution.spawn(stream.clone().answer_all(in_flight, answers));
-    pipeline.store.execution.spawn(stream.queue_all(request.into_inner(), queued));
+    pipeline.store.execution.spawn(async move {
+        let queue_all = stream.queue_all(request.into_inner(), queued);
+        if let (Err(status), ()) = tokio::join!(queue_all, stream.answer_all(in_flight, &answers)) {
+            // This fails if the client has disconnected. Then no answer is needed.
+            let _gone = answers.send(Err(status)).await;
+        }
+    });
     ReceiverStream::new(replies)
 }
 
 impl WriteStream {
     async fn queue_all(
-        self,
+        &self,
         mut requests: Streaming<pb::WriteStreamRequest>,
         queued: mpsc::Sender<Attempt>,
-    ) {
+    ) -> Result<(), Status> {
         loop {
             let request = tokio::select! {
                 biased;
-                () = self.stopping.begun() => return,
-                request = requests.next() => request,
+                () = self.stopping.begun() => return Err(Problem::from(Fault::ShuttingDown).into()),
+                request = requests.message() => request?,
             };
-            // The client ended the stream, or its connection broke.
-            let Some(Ok(pb::WriteStreamRequest { attempt, write })) = request else { return };
+            let Some(pb::WriteStreamRequest { attempt, write }) = request else { return Ok(()) };
             if queued.send((attempt, self.queue(write).await)).await.is_err() {
-                return;
+                return Ok(());
             }
         }
     }
@@ -85,9 +87,9 @@ impl WriteStream {
     }
 
     async fn answer_all(
-        self,
+        &self,
         mut in_flight: mpsc::Receiver<Attempt>,
-        answers: mpsc::Sender<Reply>,
+        answers: &mpsc::Sender<Reply>,
     ) {
         while let Some((attempt, write)) = in_flight.recv().await {
             let outcome = async { write?.outcome().await }.await;
@@ -99,10 +101,6 @@ impl WriteStream {
             if answers.send(Ok(pb::WriteStreamResponse { attempt, result })).await.is_err() {
                 return;
             }
-        }
-        if self.stopping.is_on() {
-            // This fails if the client has disconnected. Then no answer is needed.
-            let _gone = answers.send(Err(Problem::from(Fault::ShuttingDown).into())).await;
         }
     }
 }

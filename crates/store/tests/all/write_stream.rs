@@ -111,6 +111,20 @@ async fn a_stream_is_applied_and_answered_in_order_and_outlives_refusals() {
 }
 
 #[tokio::test]
+async fn a_message_that_is_too_large_ends_the_stream_with_its_error_after_the_earlier_answers() {
+    let dir = temporary();
+    let mut store = start(config(&dir)).await;
+    let mut pipeline = pipeline(&mut store.client).await;
+    pipeline.send(1, Some(write("r", 7, 1, []))).await;
+    pipeline.send(2, Some(write("r", 7, 2, [put("k", vec![0; 5 << 20])]))).await;
+    assert_eq!(pipeline.answer().await, (1, Ok(1)));
+    let end = timeout(BOUND, pipeline.responses.message()).await.expect("ends in time");
+    assert_eq!(end.expect_err("says why").code(), Code::OutOfRange);
+    drop(pipeline);
+    store.stop().await.expect("stops");
+}
+
+#[tokio::test]
 async fn a_long_pipeline_is_never_told_that_the_queue_is_full() {
     let dir = temporary();
     let mut store = start(Config { queue_max: 2, ..config(&dir) }).await;
