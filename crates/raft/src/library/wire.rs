@@ -21,6 +21,11 @@ use super::types::{
 use crate::config::Member;
 use crate::secret::ClusterSecret;
 
+/// What to try before [`leasehold_disk::ADVICE`], if stored bytes with a right checksum cannot be
+/// decoded.
+pub(crate) const MAY_BE_NEWER: &str = "its checksum is right, so it may have data that only a \
+    newer version of leasehold reads: start the version that ran here last. If that is this one";
+
 /// A field of a message is missing or invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{field} is missing or invalid")]

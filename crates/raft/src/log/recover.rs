@@ -12,6 +12,7 @@ use openraft::LogIdOptionExt;
 use super::memory::{Hole, MemoryLog};
 use super::record::{BadRecord, LogRecord};
 use crate::library::types::{LogId, Vote};
+use crate::library::wire::MAY_BE_NEWER;
 
 /// A recovered log, and the stream to which new records are appended.
 #[derive(Debug)]
@@ -28,7 +29,7 @@ pub(crate) enum RecoverError {
     Stream(#[from] OpenError),
     /// A record has the right checksum, but cannot be decoded.
     #[error(
-        "the log cannot be read in segment {}, byte {}: {record}; {ADVICE}",
+        "the log cannot be read in segment {}, byte {}: {record}; {MAY_BE_NEWER}, {ADVICE}",
         .position.segment, .position.offset
     )]
     Record {

@@ -26,7 +26,7 @@ use prost::Message;
 
 use crate::identity::OtherCluster;
 use crate::library::types::{LogId, SnapshotMeta, StoredMembership};
-use crate::library::wire;
+use crate::library::wire::{self, MAY_BE_NEWER};
 
 const FILE: &str = "snapshot";
 
@@ -43,6 +43,13 @@ pub(crate) enum BadSnapshot {
     Head,
     #[error("the state in the snapshot cannot be restored")]
     State(#[from] DecodeError),
+}
+
+impl BadSnapshot {
+    fn first_advice(&self) -> String {
+        let is_damaged = matches!(self, Self::Checksum { .. });
+        if is_damaged { String::new() } else { format!("{MAY_BE_NEWER}, ") }
+    }
 }
 
 /// A decoded snapshot.
@@ -130,7 +137,7 @@ pub(crate) fn read_head(bytes: Bytes) -> Option<SnapshotMeta> {
 pub(crate) enum LoadError {
     #[error(transparent)]
     Read(#[from] OpenError),
-    #[error("the file {FILE} cannot be used ({ADVICE})")]
+    #[error("the file {FILE} cannot be used ({}{ADVICE})", .0.first_advice())]
     Bad(#[from] BadSnapshot),
     #[error(transparent)]
     OtherCluster(#[from] OtherCluster),
