@@ -1,6 +1,6 @@
 //! Applied batches, as the hub stores them for watches and sessions.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use hashbrown::HashMap;
 use leasehold_raft::AppliedBatch;
@@ -24,16 +24,14 @@ pub(super) fn events_after(batch: &AppliedBatch, after: Revision) -> &[Event] {
 #[derive(Debug)]
 pub(super) struct IndexedBatch {
     pub(super) batch: Arc<AppliedBatch>,
-    /// The revision of each claim's last event. `None` for a batch with few events ([`FEW`]).
-    last: Option<HashMap<RequestId, Revision>>,
+    /// The revision of each claim's last event. It is built at the first question, because most
+    /// batches on a follower get none.
+    last: OnceLock<HashMap<RequestId, Revision>>,
 }
 
 impl IndexedBatch {
     pub(super) fn new(batch: Arc<AppliedBatch>) -> Self {
-        // A later event of a claim replaces the earlier one in the map.
-        let revisions = batch.events.iter().map(|event| (event.request, event.revision));
-        let last = (batch.events.len() > FEW).then(|| revisions.collect());
-        Self { batch, last }
+        Self { batch, last: OnceLock::new() }
     }
 
     /// The events of one claim after this revision.
@@ -44,7 +42,10 @@ impl IndexedBatch {
 
     /// Whether the claim may have an event after this revision. Never false if it has one.
     fn may_have(&self, id: RequestId, after: Revision) -> bool {
-        self.last.as_ref().is_none_or(|last| last.get(&id).is_some_and(|last| *last > after))
+        let events = &self.batch.events;
+        // A later event of a claim replaces the earlier one in the map.
+        let index = || events.iter().map(|event| (event.request, event.revision)).collect();
+        events.len() <= FEW || self.last.get_or_init(index).get(&id).is_some_and(|at| *at > after)
     }
 }
 
