@@ -17,9 +17,6 @@ const ABOVE_PERCENT: u64 = 10;
 /// How much a count may be below its budget, in percent. If a budget is too high, the loss of an
 /// earlier gain goes unnoticed.
 const BELOW_PERCENT: u64 = 20;
-/// The same for a whole request, as a share of its budget. It is wide because a faster machine
-/// makes larger batches.
-const REQUEST_RATIO_MIN: f64 = 0.5;
 
 /// The content of `budgets.toml`.
 #[derive(Debug, Deserialize)]
@@ -76,7 +73,7 @@ impl Budgets {
                 Some(budget) if value > budget * ratio_max => Some(format!(
                     "{name} is {value:.3}, more than {ratio_max} times its budget of {budget}"
                 )),
-                Some(budget) if value < budget * REQUEST_RATIO_MIN => {
+                Some(budget) if value < budget / ratio_max => {
                     Some(format!("{name} is {value:.3}; lower its budget of {budget}"))
                 }
                 Some(_) => None,
@@ -159,7 +156,7 @@ mod tests {
         let judged = |name: &str, value| {
             budgets().judge_requests(&[(name.to_owned(), Figure { value, ratio_max: 1.5 })].into())
         };
-        assert_eq!([judged("r", 1.0), judged("r", 3.0)].concat(), [""; 0]);
+        assert_eq!([judged("r", 1.4), judged("r", 3.0)].concat(), [""; 0]);
         assert_eq!(judged("r", 3.1), ["r is 3.100, more than 1.5 times its budget of 2"]);
         assert_eq!(judged("r", 0.9), ["r is 0.900; lower its budget of 2"]);
         assert_eq!(

@@ -25,7 +25,7 @@ pub(crate) type Figures = BTreeMap<String, Figure>;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Figure {
     pub(crate) value: f64,
-    /// How many times its budget the value may be.
+    /// By which factor the value may differ from its budget.
     pub(crate) ratio_max: f64,
 }
 
@@ -58,9 +58,9 @@ const METERS: [Meter; 3] = [
         rounds: 16,
         read: system_calls,
         decimals: 3,
-        ratio_max: 2.0,
+        ratio_max: 4.0,
     },
-    Meter { name: "wake-ups", tool: "", rounds: 32, read: wake_ups, decimals: 3, ratio_max: 1.75 },
+    Meter { name: "wake-ups", tool: "", rounds: 32, read: wake_ups, decimals: 3, ratio_max: 2.0 },
 ];
 
 const LONG_TIMERS: &str = r#"
