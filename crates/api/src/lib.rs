@@ -10,11 +10,11 @@
 //! Deliberately absent: services, channels, retries.
 
 mod claim;
+mod codec;
 mod duration;
 mod failure;
 mod lease;
 mod problem;
-mod sealed;
 mod store;
 
 pub use claim::{
@@ -22,6 +22,7 @@ pub use claim::{
     id_to_wire, kind_from_wire, kind_to_wire, lease_from_answer, proof_to_wire,
     waiting_from_answer,
 };
+pub use codec::{MessageCodec, PlainCodec, SealedCodec, seal, unseal};
 pub use duration::{duration_from_ms, duration_from_std, std_from_duration};
 pub use failure::{ERROR_DOMAIN, Failure, could_not_connect, status_text};
 pub use lease::{
@@ -29,7 +30,6 @@ pub use lease::{
     RENEW_ITEMS_MAX, acquire_from_wire, renew_from_wire,
 };
 pub use problem::Problem;
-pub use sealed::{SealedCodec, seal, unseal};
 
 /// The generated code, one module for each proto package. `leasehold.peer.v1` is only for calls
 /// between nodes; the others are public.

@@ -32,8 +32,8 @@ fn generate(root: &Path, out: &Path) {
     public.file.retain(|file| !file.package().starts_with("leasehold.peer"));
     peer.file.retain(|file| file.package().starts_with("leasehold.peer"));
     fs::write(out.join("descriptors.bin"), public.encode_to_vec()).expect("it is ours");
-    let public_code = tonic_prost_build::configure().out_dir(out).bytes(".");
-    public_code.compile_fds(public).expect("it is ours");
+    let public_code = tonic_prost_build::configure().codec_path("crate::PlainCodec").out_dir(out);
+    public_code.bytes(".").compile_fds(public).expect("it is ours");
     // Calls between nodes carry a checksum.
     let peer_code = tonic_prost_build::configure().codec_path("crate::SealedCodec").out_dir(out);
     peer_code.bytes(".").compile_fds(peer).expect("it is ours");

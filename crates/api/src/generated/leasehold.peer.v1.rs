@@ -76,9 +76,6 @@ pub struct IntroduceRequest {}
 /// The receiver belongs to the sender's cluster or to none. Otherwise the call fails.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct IntroduceReply {
-    /// The members that the receiver knows, if they are committed. Absent before the receiver belongs to a cluster.
-    #[prost(message, optional, tag = "1")]
-    pub members: ::core::option::Option<KnownMembers>,
     /// The receiver itself. Only in the answer to an empty `Call`.
     #[prost(message, optional, tag = "2")]
     pub node: ::core::option::Option<Member>,
@@ -88,16 +85,8 @@ pub struct IntroduceReply {
     /// The members that do not answer the receiver's calls.
     #[prost(uint64, repeated, tag = "4")]
     pub unreachable_node_ids: ::prost::alloc::vec::Vec<u64>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct KnownMembers {
-    #[prost(uint64, repeated, tag = "1")]
-    pub node_ids: ::prost::alloc::vec::Vec<u64>,
-    /// The log entry that set these members.
-    #[prost(message, optional, tag = "2")]
-    pub log_id: ::core::option::Option<LogId>,
-    /// The nodes that were removed last.
-    #[prost(uint64, repeated, tag = "3")]
+    /// The nodes that were removed last, as far as the receiver knows that their removal is committed.
+    #[prost(uint64, repeated, tag = "5")]
     pub removed_node_ids: ::prost::alloc::vec::Vec<u64>,
 }
 /// A position in the log.

@@ -439,7 +439,7 @@ pub mod store_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::PlainCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/leasehold.store.v1.StoreService/Write",
             );
@@ -477,7 +477,7 @@ pub mod store_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::PlainCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/leasehold.store.v1.StoreService/WriteStream",
             );
@@ -503,7 +503,7 @@ pub mod store_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::PlainCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/leasehold.store.v1.StoreService/Get",
             );
@@ -526,7 +526,7 @@ pub mod store_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::PlainCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/leasehold.store.v1.StoreService/List",
             );
@@ -548,7 +548,7 @@ pub mod store_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::PlainCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/leasehold.store.v1.StoreService/Status",
             );
@@ -730,7 +730,7 @@ pub mod store_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = WriteSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::PlainCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -778,7 +778,7 @@ pub mod store_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = WriteStreamSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::PlainCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -821,7 +821,7 @@ pub mod store_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = GetSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::PlainCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -864,7 +864,7 @@ pub mod store_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::PlainCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -909,7 +909,7 @@ pub mod store_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = StatusSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::PlainCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1072,7 +1072,7 @@ pub mod store_admin_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::PlainCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/leasehold.store.v1.StoreAdminService/Backup",
             );
@@ -1097,7 +1097,7 @@ pub mod store_admin_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::PlainCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/leasehold.store.v1.StoreAdminService/Adopt",
             );
@@ -1126,7 +1126,7 @@ pub mod store_admin_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::PlainCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/leasehold.store.v1.StoreAdminService/ResetMark",
             );
@@ -1288,7 +1288,7 @@ pub mod store_admin_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = BackupSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::PlainCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1332,7 +1332,7 @@ pub mod store_admin_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = AdoptSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::PlainCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1377,7 +1377,7 @@ pub mod store_admin_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ResetMarkSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::PlainCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,

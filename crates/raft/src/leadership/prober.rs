@@ -92,7 +92,7 @@ async fn probe<RT: AsyncRuntime>(replica: &Replica<RT>, peer: Member) {
     // A list that only lacks this node proves nothing, because the entry that adds this node may be
     // lost or still to come.
     let own = replica.own().node_id();
-    let was_removed = reply.members.is_some_and(|list| list.removed_node_ids.contains(&own.0));
+    let was_removed = reply.removed_node_ids.contains(&own.0);
     if was_removed && replica.leader_view.now() == LeaderView::Leaderless {
         replica.failure.record(NodeFailure::Removed);
     }

@@ -120,12 +120,9 @@ impl<RT: AsyncRuntime> Handler<RT> {
         let silent = latencies.report().round_trips.into_iter().filter(|(_, t)| t.is_none());
         let unreachable_node_ids = silent.map(|(id, _)| id.0).collect();
         let sync_us = u64::try_from(latencies.own_sync().as_micros()).unwrap_or(u64::MAX);
-        let members = self.members.committed().map(|list| pb::KnownMembers {
-            node_ids: list.members.iter().map(|member| member.node_id().0).collect(),
-            log_id: Some(wire::log_id_to_wire(list.set_by)),
-            removed_node_ids: list.removed().map(|id| id.0).collect(),
-        });
-        pb::IntroduceReply { members, node: None, sync_us, unreachable_node_ids }
+        let removed = self.members.committed().map(|it| it.removed().map(|id| id.0).collect());
+        let removed_node_ids = removed.unwrap_or_default();
+        pb::IntroduceReply { node: None, sync_us, unreachable_node_ids, removed_node_ids }
     }
 
     async fn append(&self, mut request: pb::AppendRequest) -> Result<pb::AppendReply, PeerFault> {

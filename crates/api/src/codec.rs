@@ -1,4 +1,4 @@
-//! The format of messages between nodes: protobuf, followed by a CRC-32C checksum.
+//! The gRPC codecs: protobuf, and between nodes protobuf followed by a CRC-32C checksum.
 //!
 //! HTTP/2 and gRPC have no checksum, and the checksum of TCP has only 16 bits. A flipped bit in a
 //! batch could therefore reach a follower. Two nodes would then apply different commands under the
@@ -10,9 +10,14 @@ use std::marker::PhantomData;
 use bytes::{Buf, BufMut, Bytes};
 use prost::Message;
 use tonic::Status;
-use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
+use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
 const CHECKSUM_BYTES: usize = 4;
+/// Each call has a buffer for each direction. They start small, because most messages have about a
+/// hundred bytes, and tonic's 8 KiB cost cache misses on every call.
+const FIRST_BUFFER_BYTES: usize = 512;
+/// A stream sends its ready messages together, up to this size. This is tonic's default.
+const CHUNK_BYTES: usize = 32 << 10;
 
 /// Encodes a message and appends its checksum.
 pub fn seal(message: &impl Message) -> Vec<u8> {
@@ -29,17 +34,22 @@ pub fn unseal<M: Message + Default>(mut sealed: Bytes) -> Option<M> {
     (crc32c::crc32c(&message) == sealed.get_u32_le()).then(|| M::decode(message).ok()).flatten()
 }
 
-/// The gRPC codec for calls between nodes. The generated code uses it.
-#[derive(Debug)]
-pub struct SealedCodec<E, D>(PhantomData<(E, D)>);
+/// The codec for calls of clients. The generated code uses it.
+pub type PlainCodec<E, D> = MessageCodec<E, D, false>;
+/// The codec for calls between nodes. The generated code uses it.
+pub type SealedCodec<E, D> = MessageCodec<E, D, true>;
 
-impl<E, D> Default for SealedCodec<E, D> {
+/// Encodes `E` and decodes `D`, with a checksum if `IS_SEALED`.
+#[derive(Debug)]
+pub struct MessageCodec<E, D, const IS_SEALED: bool>(PhantomData<(E, D)>);
+
+impl<E, D, const IS_SEALED: bool> Default for MessageCodec<E, D, IS_SEALED> {
     fn default() -> Self {
         Self(PhantomData)
     }
 }
 
-impl<E, D> Codec for SealedCodec<E, D>
+impl<E, D, const IS_SEALED: bool> Codec for MessageCodec<E, D, IS_SEALED>
 where
     E: Message + Send + 'static,
     D: Message + Default + Send + 'static,
@@ -58,26 +68,36 @@ where
     }
 }
 
-impl<E: Message, D> Encoder for SealedCodec<E, D> {
+impl<E: Message, D, const IS_SEALED: bool> Encoder for MessageCodec<E, D, IS_SEALED> {
     type Item = E;
     type Error = Status;
 
     fn encode(&mut self, message: E, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        buffer.put_slice(&seal(&message));
+        // Through a vector, because `EncodeBuf` calls `memcpy` for each byte of a number.
+        buffer.put_slice(&if IS_SEALED { seal(&message) } else { message.encode_to_vec() });
         Ok(())
+    }
+
+    fn buffer_settings(&self) -> BufferSettings {
+        BufferSettings::new(FIRST_BUFFER_BYTES, CHUNK_BYTES)
     }
 }
 
-impl<E, D: Message + Default> Decoder for SealedCodec<E, D> {
+impl<E, D: Message + Default, const IS_SEALED: bool> Decoder for MessageCodec<E, D, IS_SEALED> {
     type Item = D;
     type Error = Status;
 
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<D>, Status> {
-        let sealed = buffer.copy_to_bytes(buffer.remaining());
-        let message = unseal(sealed).ok_or_else(|| {
-            Status::data_loss("a message between nodes is damaged: its checksum is wrong")
-        })?;
-        Ok(Some(message))
+        let bytes = buffer.copy_to_bytes(buffer.remaining());
+        if !IS_SEALED {
+            return D::decode(bytes).map(Some).map_err(|error| Status::internal(error.to_string()));
+        }
+        let why = "a message between nodes is damaged: its checksum is wrong";
+        unseal(bytes).map(Some).ok_or_else(|| Status::data_loss(why))
+    }
+
+    fn buffer_settings(&self) -> BufferSettings {
+        BufferSettings::new(FIRST_BUFFER_BYTES, CHUNK_BYTES)
     }
 }
 
