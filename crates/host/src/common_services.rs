@@ -1,7 +1,7 @@
 //! The gRPC services that every daemon has: health checks and reflection.
 
 use leasehold_api::DESCRIPTORS;
-use tonic::service::Routes;
+use leasehold_net::Routes;
 use tonic_health::ServingStatus;
 use tonic_health::server::{HealthReporter, health_reporter};
 use tonic_reflection::server::Builder;
@@ -11,7 +11,8 @@ use tonic_reflection::server::Builder;
 pub fn common_services() -> (HealthReporter, Routes) {
     let (health, health_service) = health_reporter();
     let compiled_in = "the descriptors were compiled into this program";
-    let routes = Routes::new(health_service)
+    let routes = Routes::default()
+        .add_service(health_service)
         .add_service(reflection().build_v1().expect(compiled_in))
         .add_service(reflection().build_v1alpha().expect(compiled_in));
     (health, routes)

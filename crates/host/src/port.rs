@@ -5,10 +5,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use leasehold_net::{Incoming, PortOptions, TlsServer, serve};
+use leasehold_net::{Incoming, PortOptions, Routes, TlsServer, serve};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::task::JoinSet;
-use tonic::service::Routes;
 use tonic::transport::server::TcpIncoming;
 
 use crate::stopping::{Stopper, stopping};
@@ -62,9 +61,6 @@ pub fn incoming(port: TcpListener, tls: Option<TlsServer>) -> Incoming {
 pub struct PortEnded {
     /// Who uses the port: clients or peers.
     port: &'static str,
-    /// The cause, if it is known.
-    #[source]
-    source: Option<tonic::transport::Error>,
 }
 
 /// A port that is served until [`leave`](Self::leave) is called or this is dropped.
@@ -73,7 +69,7 @@ pub struct Port {
     name: &'static str,
     stopper: Stopper,
     // Always one task. It is in a set, because dropping the set aborts the task.
-    task: JoinSet<Result<(), tonic::transport::Error>>,
+    task: JoinSet<()>,
 }
 
 impl Port {
@@ -93,15 +89,10 @@ impl Port {
 
     /// Waits until the port is no longer served, which happens only after a failure.
     pub async fn ended(&mut self) -> PortEnded {
-        let source = match self.task.join_next().await {
-            Some(Ok(Err(source))) => Some(source),
-            Some(Ok(Ok(()))) | None => None,
-            Some(Err(panicked)) => {
-                tracing::error!(%panicked, port = self.name, "the task of a port panicked");
-                None
-            }
-        };
-        PortEnded { port: self.name, source }
+        if let Some(Err(panicked)) = self.task.join_next().await {
+            tracing::error!(%panicked, port = self.name, "the task of a port panicked");
+        }
+        PortEnded { port: self.name }
     }
 
     /// Stops accepting connections and waits for the calls under way. Returns false if that takes

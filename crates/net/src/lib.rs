@@ -21,8 +21,9 @@ mod window;
 
 pub use accept::call::{CallInfo, HeldBytes};
 pub use accept::files::{TooFewFiles, connections_within_files};
+pub use accept::routes::Routes;
 pub use accept::serve::{Incoming, PortOptions, serve};
-pub use accept::source::{ConnectionInfo, Remote};
+pub use accept::source::Remote;
 pub use dial::connector::{
     CLUSTER_ID_HEADER, Channel, ChannelError, Connecting, Connector, TcpConnector, TlsConnector,
     channel, endpoint, for_cluster,

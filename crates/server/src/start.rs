@@ -8,11 +8,10 @@ use leasehold_host::{
 };
 use leasehold_limits::table::{MESSAGE_BYTES, READS_WAITING};
 use leasehold_limits::{FairSemaphore, Quota, Rate};
-use leasehold_net::{Incoming, PortOptions, connections_within_files};
+use leasehold_net::{Incoming, PortOptions, Routes, connections_within_files};
 use leasehold_raft::{Change, Node, NodeConfig, grpc};
 use tokio::sync::{broadcast, watch};
 use tokio::task::JoinSet;
-use tonic::service::Routes;
 use tonic_health::server::{HealthReporter, health_reporter};
 
 use crate::client_threads::ClientThreads;
@@ -145,7 +144,7 @@ fn serve_peers(node: &Node, config: &Config, connections: Incoming) -> Port {
         access: None,
     };
     let service = grpc::peer_service(node.peer_handler(), &raft_limits(&config.limits));
-    Port::open("peers", Routes::new(service), connections, options)
+    Port::open("peers", Routes::default().add_service(service), connections, options)
 }
 
 /// The configured limit of client connections, or fewer if the limit of open files requires it.
@@ -224,5 +223,5 @@ pub fn lease_service(
 ) -> (Routes, [BoxFuture<'static, ()>; 4]) {
     let (health, _) = health_reporter();
     let (pipeline, background) = pipeline(&node, 1, changes, config, stopping, protection, health);
-    (with_services(Routes::default(), pipeline).prepare(), background.map(|(_, task)| task))
+    (with_services(Routes::default(), pipeline), background.map(|(_, task)| task))
 }

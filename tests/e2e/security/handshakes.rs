@@ -9,10 +9,9 @@ use leasehold_api::pb::lease::v1::cluster_service_client::ClusterServiceClient;
 use leasehold_api::pb::lease::v1::cluster_service_server::{ClusterService, ClusterServiceServer};
 use leasehold_client::{Connector, TlsConnector, TlsFiles};
 use leasehold_host::{Port, PortSecurity, Protection, TlsSection, listen};
-use leasehold_net::{CallInfo, PortOptions, TcpConnector};
+use leasehold_net::{CallInfo, PortOptions, Routes, TcpConnector};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use tonic::Request;
-use tonic::service::Routes;
 use tonic::transport::Endpoint;
 use tonic::{Response, Status};
 
@@ -135,8 +134,12 @@ async fn each_port_accepts_exactly_the_clients_that_its_section_allows_and_knows
             members_only: false,
             access: access.clone(),
         };
-        let _port =
-            Port::open("test", Routes::new(ClusterServiceServer::new(Mirror)), incoming, options);
+        let _port = Port::open(
+            "test",
+            Routes::default().add_service(ClusterServiceServer::new(Mirror)),
+            incoming,
+            options,
+        );
         let mut names = Vec::new();
         for client in &clients {
             let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();

@@ -29,8 +29,9 @@ type Next = Option<Result<Frame<Bytes>, Status>>;
 
 impl AnswerBody {
     pub(crate) fn new(call: OpenCall, body: Body) -> Self {
+        let is_over = body.is_end_stream();
         *call.answer.lock() = Unsent { body: Some(body), ..Unsent::default() };
-        Self { call, is_over: false }
+        Self { call, is_over }
     }
 
     /// Returns `Full` if the call was ended, or must end because its client does not read.
@@ -106,6 +107,10 @@ impl http_body::Body for AnswerBody {
                 Some(Ok(Frame::trailers(not_read_trailers(full))))
             })
         })
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.is_over
     }
 }
 

@@ -9,10 +9,8 @@ use std::task::{Context, Poll, ready};
 use futures_util::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
-use tonic::transport::server::Connected;
 
 use crate::accept::slot::{ConnectionSlot, SILENCE_MAX};
-use crate::accept::source::ConnectionInfo;
 use crate::stream::ByteStream;
 
 /// Length of the HTTP/2 preface, which every client sends first (RFC 9113, section 3.4). After it,
@@ -59,7 +57,6 @@ impl Socket {
 pub(crate) struct Connection {
     socket: Socket,
     slot: Arc<ConnectionSlot>,
-    info: ConnectionInfo,
     probation: Option<Probation>,
     budget: ReadBudget,
     /// The timeout for a client that reads nothing.
@@ -110,12 +107,15 @@ struct Probation {
 }
 
 impl Connection {
-    pub(crate) fn new(socket: Socket, info: ConnectionInfo, needs_accepted_call: bool) -> Self {
+    pub(crate) fn new(
+        socket: Socket,
+        slot: Arc<ConnectionSlot>,
+        needs_accepted_call: bool,
+    ) -> Self {
         let timer = Box::pin(sleep(SILENCE_MAX));
         let probation =
             Some(Probation { preface_missing: PREFACE_BYTES, needs_accepted_call, timer });
-        let slot = info.slot.clone();
-        Self { socket, slot, info, probation, budget: ReadBudget::default(), stalled: None }
+        Self { socket, slot, probation, budget: ReadBudget::default(), stalled: None }
     }
 
     fn check_slot(&self, context: &Context<'_>) -> io::Result<()> {
@@ -172,14 +172,6 @@ impl Connection {
 impl Drop for Connection {
     fn drop(&mut self) {
         self.slot.vacate();
-    }
-}
-
-impl Connected for Connection {
-    type ConnectInfo = ConnectionInfo;
-
-    fn connect_info(&self) -> ConnectionInfo {
-        self.info.clone()
     }
 }
 
@@ -275,8 +267,7 @@ mod tests {
     fn connection(needs_accepted_call: bool) -> (DuplexStream, Connection) {
         let slot = SlotTable::new(2).take(source(1, 1)).expect("a slot");
         let (client, stream) = duplex(1_000);
-        let info = ConnectionInfo { slot, address: None, principal: Arc::default() };
-        (client, Connection::new(Socket::Open(Box::new(stream)), info, needs_accepted_call))
+        (client, Connection::new(Socket::Open(Box::new(stream)), slot, needs_accepted_call))
     }
 
     async fn read(connection: &mut Connection) -> io::Result<usize> {

@@ -5,6 +5,7 @@ pub(crate) mod call;
 mod connection;
 pub(crate) mod files;
 mod request;
+pub(crate) mod routes;
 pub(crate) mod serve;
 mod slot;
 pub(crate) mod source;

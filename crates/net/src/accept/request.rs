@@ -12,7 +12,7 @@ use leasehold_api::Problem;
 use leasehold_limits::Limit;
 use tokio::time::{Instant, Sleep, sleep_until};
 use tonic::Status;
-use tonic::body::Body;
+use tonic::codegen::StdError;
 
 use crate::accept::call::Call;
 use crate::accept::slot::{ENDED, Full, MemoryUser as _, SILENCE_MAX};
@@ -25,16 +25,16 @@ const BYTES_PER_SECOND_MIN: usize = 16 << 10;
 const CALL_BYTES: usize = 4 << 10;
 
 #[derive(Debug)]
-pub(crate) struct RequestBody {
+pub(crate) struct RequestBody<B> {
     call: Arc<Call>,
-    body: Body,
+    body: B,
     message_bytes_max: Limit,
     framing: Framing,
     idle_timeout: IdleTimeout,
 }
 
-impl RequestBody {
-    pub(crate) fn new(call: Arc<Call>, body: Body, message_bytes_max: Limit) -> Self {
+impl<B> RequestBody<B> {
+    pub(crate) fn new(call: Arc<Call>, body: B, message_bytes_max: Limit) -> Self {
         let (framing, idle_timeout) = (Framing::default(), IdleTimeout::new());
         Self { call, body, message_bytes_max, framing, idle_timeout }
     }
@@ -64,7 +64,10 @@ impl RequestBody {
     }
 }
 
-impl http_body::Body for RequestBody {
+impl<B> http_body::Body for RequestBody<B>
+where
+    B: http_body::Body<Data = Bytes, Error: Into<StdError>> + Unpin,
+{
     type Data = Bytes;
     type Error = Status;
 
@@ -78,7 +81,7 @@ impl http_body::Body for RequestBody {
             return Poll::Ready(Some(Err(ENDED.into())));
         }
         let next = match Pin::new(&mut this.body).poll_frame(context) {
-            Poll::Ready(next) => next,
+            Poll::Ready(next) => next.map(|it| it.map_err(|why| Status::from_error(why.into()))),
             Poll::Pending => {
                 if !this.is_owed() {
                     this.call.hold_request(0).expect("fewer bytes always fit");
@@ -110,7 +113,7 @@ impl http_body::Body for RequestBody {
     }
 }
 
-impl Drop for RequestBody {
+impl<B> Drop for RequestBody<B> {
     fn drop(&mut self) {
         self.call.hold_request(0).expect("fewer bytes always fit");
     }
@@ -232,18 +235,18 @@ mod tests {
         }
     }
 
-    fn request() -> (mpsc::UnboundedSender<Bytes>, OpenCall, RequestBody) {
+    fn request() -> (mpsc::UnboundedSender<Bytes>, OpenCall, RequestBody<Sent>) {
         let (sender, sent) = mpsc::unbounded_channel();
         let call = OpenCall::new(&SlotTable::new(2).take(source(1, 1)).expect("a slot"));
         let body = RequestBody::new(
             call.clone(),
-            Body::new(Sent(sent)),
+            Sent(sent),
             leasehold_limits::table::MESSAGE_BYTES.with(16 << 20),
         );
         (sender, call, body)
     }
 
-    async fn next(body: &mut RequestBody) -> Option<Result<Frame<Bytes>, Status>> {
+    async fn next(body: &mut RequestBody<Sent>) -> Option<Result<Frame<Bytes>, Status>> {
         poll_fn(|context| http_body::Body::poll_frame(Pin::new(&mut *body), context)).await
     }
 

@@ -6,12 +6,14 @@ use std::future::ready;
 use std::io;
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
-use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, FutureExt};
+use futures_util::future::{BoxFuture, FutureExt, TryFutureExt};
 use futures_util::stream::{self, BoxStream, Stream, StreamExt};
-use http_body::Body as _;
+use hyper::server::conn::http2;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::server::graceful::GracefulShutdown;
 use leasehold_access::{BearerHash, Principal, Rules};
 use leasehold_api::Problem;
 use leasehold_limits::Limit;
@@ -20,15 +22,14 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tonic::Status;
 use tonic::body::Body;
-use tonic::codegen::{Service, http};
-use tonic::service::Routes;
-use tonic::transport::Server;
+use tonic::codegen::http::{HeaderMap, Request, Response};
 use tonic::transport::server::Connected;
 
 use crate::accept::answer::AnswerBody;
 use crate::accept::call::{CallInfo, OpenCall};
 use crate::accept::connection::{Connection, Socket};
 use crate::accept::request::RequestBody;
+use crate::accept::routes::{Answer, Routes};
 use crate::accept::slot::SlotTable;
 use crate::accept::source::{ConnectionInfo, Remote, source_of_new};
 use crate::reloaded::Reloaded;
@@ -110,34 +111,49 @@ pub struct PortOptions {
     pub access: Option<Reloaded<Rules>>,
 }
 
-/// Serves these connections until `shutdown` resolves and the calls under way are done.
+/// Serves these connections until `shutdown` resolves and the calls under way are done. Ends early
+/// if `connections` ends.
 pub fn serve(
     routes: Routes,
     connections: Incoming,
     options: PortOptions,
     shutdown: BoxFuture<'static, ()>,
-) -> BoxFuture<'static, Result<(), tonic::transport::Error>> {
-    let PortOptions { members_only, access, message_bytes_max, .. } = options.clone();
-    let service = Counting { routes: routes.prepare(), members_only, access, message_bytes_max };
-    let window = if members_only { MEMBER_WINDOW_BYTES } else { STREAM_WINDOW_BYTES };
-    Server::builder()
+) -> BoxFuture<'static, ()> {
+    let window = if options.members_only { MEMBER_WINDOW_BYTES } else { STREAM_WINDOW_BYTES };
+    let mut http2 = http2::Builder::new(TokioExecutor::new());
+    http2
+        .timer(TokioTimer::new())
         .max_concurrent_streams(u32::try_from(options.streams_per_connection_max).ok())
         .initial_stream_window_size(window)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .http2_keepalive_interval(Some(options.keepalive))
-        .http2_keepalive_timeout(Some(options.keepalive_timeout))
-        .http2_max_header_list_size(HEADER_BYTES_MAX)
-        .serve_with_incoming_shutdown(service, with_slots(connections, options), shutdown)
-        .boxed()
+        .keep_alive_interval(options.keepalive)
+        .keep_alive_timeout(options.keepalive_timeout)
+        .max_header_list_size(HEADER_BYTES_MAX)
+        // This limit would count over the whole life of a connection.
+        .max_local_error_reset_streams(None)
+        .auto_date_header(false);
+    let connections = with_slots(connections, &options).take_until(shutdown);
+    let (routes, all) = (Arc::new(routes), GracefulShutdown::new());
+    Box::pin(async move {
+        let accept = connections.for_each(|(info, socket)| {
+            let connection = Connection::new(socket, info.slot.clone(), options.members_only);
+            let calls = Arc::new(Calls { routes: routes.clone(), options: options.clone(), info });
+            let service = service_fn(move |request| calls.clone().answer(request));
+            let served = all.watch(http2.serve_connection(TokioIo::new(connection), service));
+            tokio::spawn(served.inspect_err(|error| tracing::debug!(%error, "a connection broke")));
+            ready(())
+        });
+        accept.await;
+        all.shutdown().await;
+    })
 }
 
 /// Applies the port's limit to new connections. Failed accepts are logged and skipped.
 fn with_slots(
     connections: Incoming,
-    options: PortOptions,
-) -> impl Stream<Item = io::Result<Connection>> {
+    options: &PortOptions,
+) -> impl Stream<Item = (ConnectionInfo, Socket)> + use<> {
     let slots = SlotTable::new(options.connections_max);
-    let members_only = options.members_only;
     stream::unfold((connections, slots), move |(mut connections, slots)| async move {
         loop {
             let Accepted { socket, address, principal } = match connections.0.next().await? {
@@ -154,31 +170,28 @@ fn with_slots(
             tokio::task::yield_now().await;
             if let Some(slot) = slots.take(source_of_new(address)) {
                 let info = ConnectionInfo { slot, address, principal };
-                let connection = Connection::new(socket, info, members_only);
-                return Some((Ok(connection), (connections, slots)));
+                return Some(((info, socket), (connections, slots)));
             }
         }
     })
 }
 
-/// Wraps the routes of a port, and counts the memory that each call uses.
-#[derive(Clone, Debug)]
-struct Counting {
-    routes: Routes,
-    members_only: bool,
-    message_bytes_max: Limit,
-    access: Option<Reloaded<Rules>>,
+/// Answers the calls of one connection, and counts the memory that each of them uses.
+struct Calls {
+    routes: Arc<Routes>,
+    options: PortOptions,
+    info: ConnectionInfo,
 }
 
 /// Finds out who sent a request: the owner of its bearer token, or of the certificate of its
 /// connection.
 fn authenticate(
-    request: &http::Request<Body>,
+    headers: &HeaderMap,
     connection: &ConnectionInfo,
     access: Option<&Reloaded<Rules>>,
 ) -> Result<CallInfo, AccessRefusal> {
     let certified = connection.principal.get();
-    let bearer = access.and_then(|access| Some((access, request.headers().get("authorization")?)));
+    let bearer = access.and_then(|access| Some((access, headers.get("authorization")?)));
     let (principal, bearer) = match bearer {
         None => (certified.cloned().unwrap_or(Principal::ANONYMOUS), None),
         Some((access, header)) => {
@@ -201,51 +214,86 @@ fn authenticate(
     Ok(CallInfo { address: connection.address, ..call })
 }
 
-impl Service<http::Request<Body>> for Counting {
-    type Response = http::Response<Body>;
-    type Error = Infallible;
-    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
+/// The client's time limit for a call, from the header `grpc-timeout`: up to eight digits and a
+/// unit. A malformed header is ignored.
+fn timeout_in(headers: &HeaderMap) -> Option<Duration> {
+    let text = headers.get("grpc-timeout")?.to_str().ok()?;
+    let (number, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
+    let unit = match unit {
+        "H" => Duration::from_secs(3_600),
+        "M" => Duration::from_secs(60),
+        "S" => Duration::from_secs(1),
+        "m" => Duration::from_millis(1),
+        "u" => Duration::from_micros(1),
+        "n" => Duration::from_nanos(1),
+        _ => return None,
+    };
+    unit.checked_mul(number.parse().ok()?)
+}
 
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        Service::<http::Request<Body>>::poll_ready(&mut self.routes, context)
+impl Calls {
+    async fn answer(
+        self: Arc<Self>,
+        request: Request<hyper::body::Incoming>,
+    ) -> Result<Response<AnswerBody>, Infallible> {
+        // Before anything is refused, because each call counts for its connection.
+        let mut call = OpenCall::new(&self.info.slot);
+        let timeout = timeout_in(request.headers());
+        let answer = match (self.start(&mut call, request), timeout) {
+            (Ok(answer), None) => answer.await?,
+            (Ok(answer), Some(timeout)) => {
+                let late = || Status::deadline_exceeded("the call's deadline has passed");
+                let answer = Box::pin(tokio::time::timeout(timeout, answer)).await;
+                answer.unwrap_or_else(|_| Ok(late().into_http()))?
+            }
+            (Err(refusal), _) => refusal.into_http(),
+        };
+        call.set_answered();
+        if self.options.members_only {
+            match answer.headers().contains_key("grpc-status") {
+                true => call.slot.refuse(),
+                false => call.slot.protect(),
+            }
+        }
+        Ok(answer.map(|body| AnswerBody::new(call, body)))
     }
 
-    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        let connection: &ConnectionInfo =
-            request.extensions().get().expect("`Connection` adds its info to each request");
-        // Before anything is refused, because each call counts for its connection.
-        let mut call = OpenCall::new(&connection.slot);
-        let info = match authenticate(&request, connection, self.access.as_ref()) {
-            Ok(info) => info,
-            Err(refusal) => {
-                let address = connection.address.map(tracing::field::display);
-                tracing::info!(target: "audit", address, reason = %refusal, "refused a request");
-                return Box::pin(ready(Ok(Status::from(Problem::from(refusal)).into_http())));
-            }
-        };
-        if request.uri().path().starts_with("/grpc.")
-            && let Err(full) = call.hold_while_open(LIBRARY_CALL_BYTES)
-        {
-            return Box::pin(ready(Ok(Status::from(full).into_http())));
+    fn start(
+        &self,
+        call: &mut OpenCall,
+        request: Request<hyper::body::Incoming>,
+    ) -> Result<Answer, Status> {
+        let PortOptions { access, message_bytes_max, .. } = &self.options;
+        let info = authenticate(request.headers(), &self.info, access.as_ref());
+        let info = info.map_err(|refusal| {
+            let address = self.info.address.map(tracing::field::display);
+            tracing::info!(target: "audit", address, reason = %refusal, "refused a request");
+            Problem::from(refusal)
+        })?;
+        if request.uri().path().starts_with("/grpc.") {
+            call.hold_while_open(LIBRARY_CALL_BYTES)?;
         }
-        let limited = |body| RequestBody::new(call.clone(), body, self.message_bytes_max);
+        let limited = |body| RequestBody::new(Arc::clone(call), body, *message_bytes_max);
         let mut request = request.map(|body| Body::new(limited(body)));
-        request.extensions_mut().insert(CallInfo { call: Some(call.clone()), ..info });
-        let answer = self.routes.call(request);
-        let members_only = self.members_only;
-        Box::pin(async move {
-            let answer = answer.await?;
-            call.set_answered();
-            if members_only {
-                match answer.headers().contains_key("grpc-status") {
-                    true => call.slot.refuse(),
-                    false => call.slot.protect(),
-                }
-            }
-            Ok(answer.map(|body| match body.is_end_stream() {
-                true => Body::empty(),
-                false => Body::new(AnswerBody::new(call, body)),
-            }))
-        })
+        request.extensions_mut().insert(CallInfo { call: Some(Arc::clone(call)), ..info });
+        Ok(self.routes.start(request))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_timeout_is_read_in_each_unit_and_a_malformed_one_is_ignored() {
+        let read = |text: &str| {
+            let header = ("grpc-timeout".parse().expect("a name"), text.parse().expect("a value"));
+            timeout_in(&HeaderMap::from_iter([header]))
+        };
+        for text in ["2H", "120M", "7200S", "7200000m"] {
+            assert_eq!(read(text), Some(Duration::from_secs(7_200)), "{text}");
+        }
+        assert_eq!([read("3000u"), read("3000000n")], [Some(Duration::from_millis(3)); 2]);
+        assert_eq!(["", "S", "5", "5s", "-5S", "99999999999H", "5é"].map(read), [None; 7]);
     }
 }

@@ -29,9 +29,9 @@ impl Remote for () {
     }
 }
 
-/// The connection of a request, attached as an extension.
-#[derive(Clone, Debug)]
-pub struct ConnectionInfo {
+/// The connection of a request.
+#[derive(Debug)]
+pub(crate) struct ConnectionInfo {
     pub(crate) slot: Arc<ConnectionSlot>,
     pub(crate) address: Option<IpAddr>,
     /// The name in the client's certificate. Unset on a connection without TLS.

@@ -10,8 +10,7 @@ use leasehold_api::pb::admin::v1::admin_service_server::{AdminService, AdminServ
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::cluster_service_server::{ClusterService, ClusterServiceServer};
 use leasehold_api::pb::lease::v1::lease_service_server::{LeaseService, LeaseServiceServer};
-use leasehold_net::CLUSTER_ID_HEADER;
-use tonic::service::Routes;
+use leasehold_net::{CLUSTER_ID_HEADER, Routes};
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::calls::acquire::AcquireAndWait;

@@ -9,11 +9,11 @@ use futures_util::StreamExt;
 use leasehold_api::pb::store::v1 as pb;
 use leasehold_host::{Protection, Stopping};
 use leasehold_limits::table::STORE_MESSAGE_BYTES;
+use leasehold_net::Routes;
 use pb::store_admin_service_server::{StoreAdminService, StoreAdminServiceServer};
 use pb::store_service_server::{StoreService, StoreServiceServer};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::service::Routes;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::engine::USE_DATABASE_TOOLS;
@@ -28,7 +28,7 @@ type Reply<T> = Result<Response<T>, Status>;
 
 /// The services of an open store, for a simulator that carries the calls itself.
 pub fn store_service(store: &Store, protection: Protection, stopping: Stopping) -> Routes {
-    add_services(Routes::default(), store, protection, stopping).prepare()
+    add_services(Routes::default(), store, protection, stopping)
 }
 
 pub(crate) fn add_services(

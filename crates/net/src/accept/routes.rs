@@ -1,0 +1,69 @@
+//! Finds the service for a call.
+
+use std::convert::Infallible;
+use std::fmt;
+use std::future::ready;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, TryFutureExt};
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::http::{Request, Response};
+use tonic::codegen::{Service, StdError};
+use tonic::server::NamedService;
+
+pub(crate) type Answer = BoxFuture<'static, Result<Response<Body>, Infallible>>;
+type Handler = Arc<dyn Fn(Request<Body>) -> Answer + Send + Sync>;
+
+/// The generated gRPC services of a port, by name. tonic's own router costs a tenth of a unary
+/// call, because it is made for web pages with parameters in their paths.
+#[derive(Clone, Default)]
+pub struct Routes(Vec<(&'static str, Handler)>);
+
+impl Routes {
+    /// Adds a service.
+    #[must_use]
+    pub fn add_service<S, B>(mut self, service: S) -> Self
+    where
+        S: Service<Request<Body>, Response = Response<B>, Error = Infallible, Future: Send>,
+        S: NamedService + Clone + Send + Sync + 'static,
+        B: http_body::Body<Data = Bytes, Error: Into<StdError>> + Send + 'static,
+    {
+        // Generated services are always ready.
+        let call = move |request| service.clone().call(request).map_ok(|it| it.map(Body::new));
+        self.0.push((S::NAME, Arc::new(move |request| Box::pin(call(request)))));
+        self
+    }
+
+    /// Starts a call. An unknown service answers UNIMPLEMENTED.
+    pub(crate) fn start(&self, request: Request<Body>) -> Answer {
+        let name = request.uri().path().split('/').nth(1);
+        match self.0.iter().find(|(known, _)| Some(*known) == name) {
+            Some((_, handler)) => handler(request),
+            None => Box::pin(ready(Ok(Status::unimplemented("").into_http()))),
+        }
+    }
+}
+
+/// For calls that come through no port.
+impl Service<Request<Body>> for Routes {
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = Answer;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Answer {
+        self.start(request)
+    }
+}
+
+impl fmt::Debug for Routes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.0.iter().map(|(name, _)| name)).finish()
+    }
+}
