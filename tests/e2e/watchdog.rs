@@ -132,27 +132,27 @@ fn none_runs(family: &[u32; 2]) -> bool {
 #[test]
 fn nothing_runs_before_the_supervisor_says_go() {
     let folder = tempfile::tempdir().unwrap();
-    let witness = folder.path().join("ran");
-    let script = format!("echo > {}", witness.display());
+    let marker = folder.path().join("ran");
+    let script = format!("echo > {}", marker.display());
     let mut watchdog = Watchdog::arm(&script, LONG_TTL);
     watchdog.socket.shutdown(std::net::Shutdown::Write).unwrap();
     assert_eq!(watchdog.hear()["Finished"]["stopped"], "SupervisorGone");
     assert!(watchdog.process.wait().unwrap().success());
-    assert!(!witness.exists());
+    assert!(!marker.exists());
 }
 
 #[test]
 fn a_go_that_comes_after_the_bound_runs_nothing() {
     let folder = tempfile::tempdir().unwrap();
-    let witness = folder.path().join("ran");
-    let script = format!("echo > {}", witness.display());
+    let marker = folder.path().join("ran");
+    let script = format!("echo > {}", marker.display());
     let mut watchdog = Watchdog::arm(&script, SHORT_TTL);
     watchdog.signal(Signal::STOP);
     watchdog.tell(&json!("Go"));
     wait_for("the bound to pass", || watchdog.left_of_the_first_bound().is_zero().then_some(()));
     watchdog.signal(Signal::CONT);
     assert_eq!(watchdog.hear()["Finished"]["stopped"], "BoundNear");
-    assert!(!witness.exists());
+    assert!(!marker.exists());
 }
 
 #[test]

@@ -22,11 +22,11 @@ mod unanswered;
 use std::process::ExitCode;
 
 use clap::Parser;
-use leasehold_host::LastWords;
+use leasehold_host::FlushOnDrop;
 
 /// Parses the process's arguments and runs the command that they name.
 pub fn main() -> ExitCode {
-    let _last_words = LastWords;
+    let _flush = FlushOnDrop;
     process::restore_name();
     let cli = commands::Cli::parse();
     match commands::run(&cli) {

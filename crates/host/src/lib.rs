@@ -32,6 +32,6 @@ pub use log::{LogConfig, LogFormat, LogSection, StartLogError, start_log};
 pub use port::{CannotListen, Port, PortEnded, incoming, listen};
 pub use protection::{Protection, check_files};
 pub use security::{PortSecurity, TlsSection};
-pub use stderr::{LastWords, say};
+pub use stderr::{FlushOnDrop, say};
 pub use stopping::{Stopper, Stopping, stopping};
 pub use task::{TaskFailure, supervise};

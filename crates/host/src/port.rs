@@ -63,7 +63,7 @@ pub struct PortEnded {
     port: &'static str,
 }
 
-/// A port that is served until [`leave`](Self::leave) is called or this is dropped.
+/// A port that is served until [`drain`](Self::drain) is called or this is dropped.
 #[derive(Debug)]
 pub struct Port {
     name: &'static str,
@@ -97,7 +97,7 @@ impl Port {
 
     /// Stops accepting connections and waits for the calls under way. Returns false if that takes
     /// too long.
-    pub async fn leave(mut self, within: Duration) -> bool {
+    pub async fn drain(mut self, within: Duration) -> bool {
         self.stopper.begin();
         tokio::time::timeout(within, self.task.join_next()).await.is_ok()
     }

@@ -33,9 +33,9 @@ pub fn say(line: &str) {
 /// A guard for `main`: when dropped, it waits up to 1 s for the queued lines to be written. Without
 /// it they are lost at the exit.
 #[derive(Debug)]
-pub struct LastWords;
+pub struct FlushOnDrop;
 
-impl Drop for LastWords {
+impl Drop for FlushOnDrop {
     fn drop(&mut self) {
         if let Some(queue) = QUEUE.get() {
             queue.flush(FLUSH_MAX);

@@ -121,11 +121,11 @@ impl Running {
             tracing::warn!("leadership was not handed over in time");
         }
         self.stopper.begin();
-        if !self.clients.leave(drain).await {
+        if !self.clients.drain(drain).await {
             tracing::warn!(?drain, "some calls did not end within the drain time");
         }
         self.node.shutdown().await;
-        self.peers.leave(PEERS_DRAIN).await;
+        self.peers.drain(PEERS_DRAIN).await;
         self.tasks.shutdown().await;
         tracing::info!("stopped");
     }

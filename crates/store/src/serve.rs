@@ -175,7 +175,7 @@ fn serve_port<'a>(
         }
         end_health_checks(health, SERVICE_NAME).await;
         stopper.begin();
-        if !port.leave(DRAIN_MAX).await {
+        if !port.drain(DRAIN_MAX).await {
             warn!(after = ?DRAIN_MAX, "dropping calls that are still open");
         }
         Ok(())

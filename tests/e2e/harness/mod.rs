@@ -22,7 +22,7 @@ use leasehold_testkit::{self as testkit, Daemon, Setup, free_address, process_st
 use rustix::process::{Pid, Signal};
 use tonic::Status;
 
-use history::{Checked, History, LeaseClient, StoreClient, Witness};
+use history::{Checked, History, LeaseClient, StoreClient, Watcher};
 
 /// The timeout for a state that must be reached. It is long because it only ends failed tests.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
@@ -34,7 +34,7 @@ pub struct Cluster {
     store_address: String,
     directory: tempfile::TempDir,
     history: Arc<History>,
-    witness: Option<Witness>,
+    watcher: Option<Watcher>,
     runs_commands: AtomicBool,
 }
 
@@ -80,7 +80,7 @@ impl Cluster {
         let (client_addresses, history) = (processes.endpoints(), History::begin());
         Self {
             store_address: processes.stores[0].address.to_string(),
-            witness: Some(Witness::start(client_addresses.clone(), &history)),
+            watcher: Some(Watcher::start(client_addresses.clone(), &history)),
             processes,
             client_addresses,
             directory,
@@ -254,13 +254,13 @@ impl Cluster {
     /// Ends the history and returns its counts. Panics if the history is wrong or incomplete.
     pub fn finish(mut self) -> Checked {
         // Waits for all events, because the test counts them and a busy machine delivers them late.
-        self.witness.iter().for_each(|witness| witness.catch_up(Duration::from_secs(30)));
+        self.watcher.iter().for_each(|watcher| watcher.catch_up(Duration::from_secs(30)));
         let checked = self.check().expect("it was not finished before");
         checked.unwrap_or_else(|broken| panic!("{broken}"))
     }
 
     fn check(&mut self) -> Option<Result<Checked, String>> {
-        drop(self.witness.take()?);
+        drop(self.watcher.take()?);
         Some(self.history.finish(!self.runs_commands.load(Ordering::Relaxed)))
     }
 }

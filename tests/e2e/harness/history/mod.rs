@@ -16,7 +16,7 @@
 //! - status calls, because they concern no claim.
 //!
 //! Requests of `leasehold` commands are not recorded, because their output does not show every
-//! request. But [`witness`] records their effects.
+//! request. But [`watcher`] records their effects.
 
 mod effects;
 mod lease;
@@ -27,7 +27,7 @@ mod store;
 mod store_lines;
 mod streams;
 mod verdict;
-mod witness;
+mod watcher;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -43,7 +43,7 @@ pub use lease::LeaseClient;
 pub use store::StoreClient;
 pub use streams::{Session, Watch, WriteStream};
 pub use verdict::Checked;
-pub use witness::Witness;
+pub use watcher::Watcher;
 
 use effects::Effects;
 use names::Names;

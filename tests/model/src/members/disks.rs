@@ -18,7 +18,7 @@ pub(crate) struct Disk {
     /// The term of the last vote.
     pub(crate) term: u8,
     pub(crate) log: Vec<Entry>,
-    /// What this node has heard of the copied disk since the copy was made. Older news make no
+    /// What this node has heard of the copied disk since the copy was made. Older reports make no
     /// difference, because the copy has everything that they tell.
     pub(crate) heard: Option<Report>,
 }
@@ -123,15 +123,15 @@ impl Cluster {
     /// A node hears of the copied disk from its node, or from a leader.
     pub(crate) fn hear(&mut self, config: &Config, from: usize, node: usize) {
         let Some(copy) = &self.copy else { return };
-        let news = match copy.node == from {
+        let report = match copy.node == from {
             true => Some(copy.report.clone()).filter(|report| *report != Report::first()),
             false => self.nodes[from].disk.heard.clone(),
         };
-        let (Some(news), false) = (news, copy.node == node) else { return };
+        let (Some(report), false) = (report, copy.node == node) else { return };
         let heard = &mut self.nodes[node].disk.heard;
         let group = heard.as_ref().map_or(0, |heard| heard.group);
-        if heard.as_ref().is_none_or(|heard| heard.accepts(config, &news.start)) {
-            *heard = Some(Report { group: group.max(news.group), ..news });
+        if heard.as_ref().is_none_or(|heard| heard.accepts(config, &report.start)) {
+            *heard = Some(Report { group: group.max(report.group), ..report });
         } else if !copy.is_back && copy.node == from {
             self.flaws |= Flaw::OriginalRefused as u8;
         }

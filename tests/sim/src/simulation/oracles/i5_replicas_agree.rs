@@ -13,7 +13,7 @@ pub(super) const NAME: &str = "I5 replicas agree";
 pub(super) struct Log {
     batches: BTreeMap<u64, AppliedBatch>,
     /// The log index of the last batch that the other oracles have checked.
-    told: Option<u64>,
+    newest: Option<u64>,
     states: BTreeMap<u64, (u64, u64)>,
 }
 
@@ -57,11 +57,11 @@ impl Log {
     }
 
     /// Whether this batch is new to the other oracles. Returns true only once for each batch.
-    pub(super) fn is_news(&mut self, batch: &AppliedBatch) -> bool {
-        let news = Some(batch.log_index) > self.told;
-        if news {
-            self.told = Some(batch.log_index);
+    pub(super) fn is_new(&mut self, batch: &AppliedBatch) -> bool {
+        let is_new = Some(batch.log_index) > self.newest;
+        if is_new {
+            self.newest = Some(batch.log_index);
         }
-        news
+        is_new
     }
 }

@@ -94,7 +94,7 @@ impl Court {
         judge(i5_replicas_agree::NAME, self.log.see(seen))?;
         if let Seen::Applied { change, .. } = seen
             && let Change::Batch(batch) = change
-            && self.log.is_news(batch)
+            && self.log.is_new(batch)
         {
             for oracle in &mut self.oracles {
                 judge(oracle.name(), oracle.committed(at, batch))?;

@@ -1,7 +1,7 @@
 //! Watches all events of a cluster from the first revision on, through any node that answers.
 //!
 //! With all events in the history, the checks are stronger. Every grant and every end in an answer
-//! must also be an event. On each resource, grants and ends must alternate. The witness also tests
+//! must also be an event. On each resource, grants and ends must alternate. The watcher also tests
 //! watches in every test, because it resumes after each broken stream.
 
 use std::sync::Arc;
@@ -15,19 +15,19 @@ use tonic::{Code, Status};
 use super::super::wire::{channel, reason};
 use super::{History, LeaseClient};
 
-/// How long the witness waits at the end for the events of answered requests. A running node
+/// How long the watcher waits at the end for the events of answered requests. A running node
 /// delivers them at once. The limit matters only if no node runs.
 const LAST_LOOK: Duration = Duration::from_secs(3);
 
 /// The handle of the watching thread. When dropped, it waits for missing events and ends the
 /// thread.
-pub struct Witness {
+pub struct Watcher {
     history: Arc<History>,
     is_over: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Witness {
+impl Watcher {
     pub fn start(addresses: Vec<String>, history: &Arc<History>) -> Self {
         let is_over = Arc::new(AtomicBool::new(false));
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -45,7 +45,7 @@ impl Witness {
     }
 }
 
-impl Witness {
+impl Watcher {
     /// Waits until every grant and end in an answer was also seen as an event.
     pub fn catch_up(&self, at_most: Duration) {
         let deadline = Instant::now() + at_most;
@@ -55,7 +55,7 @@ impl Witness {
     }
 }
 
-impl Drop for Witness {
+impl Drop for Watcher {
     fn drop(&mut self) {
         self.catch_up(LAST_LOOK);
         self.is_over.store(true, Ordering::Relaxed);
@@ -63,7 +63,7 @@ impl Drop for Witness {
             && thread.join().is_err()
             && !std::thread::panicking()
         {
-            panic!("the witness of this cluster panicked");
+            panic!("the watcher of this cluster panicked");
         }
     }
 }
@@ -83,8 +83,8 @@ async fn watch_everything(nodes: Vec<LeaseClient>, history: &History, is_over: &
         if let Err(status) = watch(&mut node, &mut after, history, is_over).await
             && status.code() == Code::OutOfRange
         {
-            // If the node is behind, the witness retries with the same revision. If the node no
-            // longer retains the revision, the witness continues with new events.
+            // If the node is behind, the watcher retries with the same revision. If the node no
+            // longer retains the revision, the watcher continues with new events.
             let is_dropped = reason(&status) == "REVISION_NOT_RETAINED";
             after = if is_dropped { None } else { after };
         }
