@@ -14,9 +14,9 @@ ARG BINARY=compile
 FROM rust:1-bookworm AS compile
 WORKDIR /source
 COPY . .
-RUN cargo rustc --locked --profile dist --package leasehold --bin leasehold --features postgres -- -C target-feature=+crt-static \
+RUN cargo rustc --locked --release --package leasehold --bin leasehold --features postgres -- -C target-feature=+crt-static \
  && mkdir -p /image/data \
- && cp target/dist/leasehold /image/leasehold
+ && cp target/release/leasehold /image/leasehold
 
 FROM scratch AS prebuilt
 COPY leasehold /image/leasehold

@@ -1,18 +1,13 @@
 #!/usr/bin/env bash
 # Builds the image leasehold:local without pulling a base image. It compiles a static binary on this
 # machine and copies it into the final stage of the Dockerfile.
-#
-# usage: deploy/build-image.sh [PROFILE]
-#
-# PROFILE is a profile of Cargo. The default `dist` is optimised most; `release` is built sooner.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-profile="${1:-dist}"
 context="$(mktemp -d)"
 trap 'rm -rf "$context"' EXIT
 # With `--emit`, the static binary does not replace the usual one in target/.
-cargo rustc --locked --profile "$profile" --package leasehold --bin leasehold --features postgres -- \
+cargo rustc --locked --release --package leasehold --bin leasehold --features postgres -- \
   -C target-feature=+crt-static --emit "link=$context/leasehold"
 mkdir "$context/data"
 

@@ -81,10 +81,10 @@ def leasehold_command(given):
     if given is None:
         if not shutil.which("cargo"):
             raise Failure("cargo is missing: install Rust from https://rustup.rs")
-        build = ["cargo", "build", "--profile", "dist", "--locked", "-p", "leasehold"]
+        build = ["cargo", "build", "--release", "--locked", "-p", "leasehold"]
         if subprocess.run(build, cwd=ROOT).returncode:
             raise Failure(f"{' '.join(build)} failed")
-    command = ROOT / "target" / "dist" / "leasehold" if given is None else given.resolve()
+    command = ROOT / "target" / "release" / "leasehold" if given is None else given.resolve()
     if not os.access(command, os.X_OK):
         raise Failure(f"{command} cannot be run")
     return command

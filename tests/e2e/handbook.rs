@@ -80,9 +80,9 @@ const STATUS: &str = r#"leasehold() {
 /// Provides the command that these tests were built with.
 const CARGO: &str = r#"#!/bin/bash
 set -eu
-[ "$*" = "build --profile dist --package leasehold --features postgres" ]
-mkdir -p target/dist
-ln -sf "$BUILT" target/dist/leasehold
+[ "$*" = "build --release --package leasehold --features postgres" ]
+mkdir -p target/release
+ln -sf "$BUILT" target/release/leasehold
 "#;
 
 struct Story {
@@ -123,10 +123,10 @@ impl Story {
         let home = self.disk(machine).join("root");
         if self.machines.insert(machine.to_owned()) {
             fs::create_dir_all(self.disk(machine).join("usr/local/bin")).unwrap();
-            fs::create_dir_all(home.join("target/dist")).unwrap();
+            fs::create_dir_all(home.join("target/release")).unwrap();
             symlink(root().join("deploy"), home.join("deploy")).unwrap();
             if machine != "here" {
-                symlink(binary(), home.join("target/dist/leasehold")).unwrap();
+                symlink(binary(), home.join("target/release/leasehold")).unwrap();
             }
         }
         home
