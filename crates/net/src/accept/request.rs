@@ -11,8 +11,8 @@ use http_body::Frame;
 use leasehold_api::Problem;
 use leasehold_limits::Limit;
 use tokio::time::{Instant, Sleep, sleep_until};
-use tonic::Status;
 use tonic::codegen::StdError;
+use tonic::{Code, Status};
 
 use crate::accept::call::Call;
 use crate::accept::slot::{ENDED, Full, MemoryUser as _, SILENCE_MAX};
@@ -31,12 +31,14 @@ pub(crate) struct RequestBody<B> {
     message_bytes_max: Limit,
     framing: Framing,
     idle_timeout: IdleTimeout,
+    /// The error that ends the body, after the complete messages that came in the same frame.
+    error: Option<Status>,
 }
 
 impl<B> RequestBody<B> {
     pub(crate) fn new(call: Arc<Call>, body: B, message_bytes_max: Limit) -> Self {
         let (framing, idle_timeout) = (Framing::default(), IdleTimeout::new());
-        Self { call, body, message_bytes_max, framing, idle_timeout }
+        Self { call, body, message_bytes_max, framing, idle_timeout, error: None }
     }
 
     /// Whether the client must send more now. It may be silent between two messages of a stream,
@@ -77,6 +79,9 @@ where
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let this = &mut *self;
         this.call.reader.register(context.waker());
+        if let Some(status) = this.error.take() {
+            return Poll::Ready(Some(Err(status)));
+        }
         if this.call.is_ended() {
             return Poll::Ready(Some(Err(ENDED.into())));
         }
@@ -103,13 +108,18 @@ where
             && let Some(data) = frame.data_ref()
             && let Err(status) = this.on_data(data)
         {
-            return Poll::Ready(Some(Err(status)));
+            let complete = data.len().saturating_sub(this.framing.begun_bytes());
+            if complete == 0 || status.code() != Code::OutOfRange {
+                return Poll::Ready(Some(Err(status)));
+            }
+            this.error = Some(status);
+            return Poll::Ready(Some(Ok(Frame::data(data.slice(..complete)))));
         }
         Poll::Ready(next)
     }
 
     fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
+        self.error.is_none() && self.body.is_end_stream()
     }
 }
 
@@ -167,8 +177,16 @@ impl Framing {
         }
     }
 
+    /// The bytes of the unfinished message that have arrived.
+    fn begun_bytes(&self) -> usize {
+        match self.missing {
+            0 => self.header_length,
+            missing => self.header.len() + self.length - missing,
+        }
+    }
+
     fn is_between_messages(&self) -> bool {
-        self.missing == 0 && self.header_length == 0
+        self.begun_bytes() == 0
     }
 }
 
