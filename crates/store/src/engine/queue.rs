@@ -61,7 +61,7 @@ impl Job {
     /// Also fails all later writes of the same stream, because they would make a retry of this one
     /// stale.
     pub(super) fn fail(self, fault: Fault) {
-        if let Some(Unanswered(stream)) = &self.stream {
+        if let Some(Unanswered { stream, .. }) = &self.stream {
             stream.is_broken.store(true, Ordering::Relaxed);
         }
         let _hung_up = self.reply.send(Err(fault.into()));
@@ -82,7 +82,8 @@ impl Pending {
 /// What the writes of one stream share.
 #[derive(Debug, Default)]
 pub(crate) struct StreamState {
-    unanswered: AtomicUsize,
+    /// How many small and how many large writes are unanswered.
+    unanswered: [AtomicUsize; 2],
     /// Whether the unanswered writes are in the queue for large ones. They all share one queue,
     /// because they must keep their order.
     is_large: AtomicBool,
@@ -94,12 +95,15 @@ pub(crate) struct StreamState {
 
 /// Counts as an unanswered write of its stream until it is dropped.
 #[derive(Debug)]
-struct Unanswered(Arc<StreamState>);
+struct Unanswered {
+    stream: Arc<StreamState>,
+    size: usize,
+}
 
 impl Drop for Unanswered {
     fn drop(&mut self) {
-        self.0.unanswered.fetch_sub(1, Ordering::Relaxed);
-        self.0.answered.notify_one();
+        self.stream.unanswered[self.size].fetch_sub(1, Ordering::Relaxed);
+        self.stream.answered.notify_one();
     }
 }
 
@@ -107,15 +111,15 @@ impl Drop for Unanswered {
 struct State {
     /// Small calls, small writes of streams, large calls, and large writes of streams.
     queues: [FairQueue<Job>; 4],
-    /// The queue that was asked last. The four are served round-robin.
-    last: usize,
+    /// The indexes of the queues, from the least to the most recently served.
+    order: [usize; 4],
     is_closed: bool,
 }
 
 /// Creates the queues, for `jobs_max` requests each.
 pub(super) fn channel(jobs_max: usize, health: &Health) -> (Sender, Receiver) {
     let queues = [(); 4].map(|()| FairQueue::new(STORE_QUEUE.with(jobs_max), STORE_QUEUE_BYTES));
-    let state = Arc::new(Mutex::new(State { queues, last: 0, is_closed: false }));
+    let state = Arc::new(Mutex::new(State { queues, order: [0, 1, 2, 3], is_closed: false }));
     let (wake, woken) = mpsc::channel(1);
     let sender = Sender { state: state.clone(), wake, health: health.clone() };
     (sender, Receiver { state, woken, health: health.clone() })
@@ -142,8 +146,9 @@ impl Sender {
         Ok(pending)
     }
 
-    /// Queues a write of a stream. Waits while there is no room. A large write also waits for the
-    /// answers to the small ones before it.
+    /// Queues a write of a stream. Waits while there is no room. A stream changes between the
+    /// queues for small and large writes when all its writes are answered. It waits for that before
+    /// a large write, and after its last large write was answered.
     pub(super) async fn stream(
         &self,
         source: Source,
@@ -152,18 +157,23 @@ impl Sender {
     ) -> Result<Pending, Fault> {
         let bytes = request.bytes();
         let (mut job, pending) = Job::new(source, request);
+        let size = usize::from(job.is_large);
         loop {
             {
                 let mut state = self.lock_open()?;
-                let is_first = stream.unanswered.load(Ordering::Relaxed) == 0;
+                let [small, large] =
+                    stream.unanswered.each_ref().map(|n| n.load(Ordering::Relaxed));
+                let is_first = small + large == 0;
                 if is_first {
                     stream.is_large.store(job.is_large, Ordering::Relaxed);
                 }
                 let is_large = stream.is_large.load(Ordering::Relaxed);
                 let queue = state.queue(is_large, true);
-                if is_first || (is_large || !job.is_large) && queue.has_room(source, bytes) {
-                    stream.unanswered.fetch_add(1, Ordering::Relaxed);
-                    (job.is_large, job.stream) = (is_large, Some(Unanswered(stream.clone())));
+                let may_join = large > 0 || is_large == job.is_large;
+                if is_first || may_join && queue.has_room(source, bytes) {
+                    stream.unanswered[size].fetch_add(1, Ordering::Relaxed);
+                    job.is_large = is_large;
+                    job.stream = Some(Unanswered { stream: stream.clone(), size });
                     queue.push_unbounded(source, bytes, job);
                     break;
                 }
@@ -224,8 +234,7 @@ impl Receiver {
         }
         loop {
             let job = self.state.lock().pop(bytes >= GROUP_BYTES_LARGE)?;
-            if !job.stream.as_ref().is_some_and(|stream| stream.0.is_broken.load(Ordering::Relaxed))
-            {
+            if !job.stream.as_ref().is_some_and(|it| it.stream.is_broken.load(Ordering::Relaxed)) {
                 return Some(job);
             }
             let why = String::from("an earlier write of this stream failed; open a new stream");
@@ -273,9 +282,57 @@ impl State {
     }
 
     fn pop(&mut self, only_small: bool) -> Option<Job> {
-        (0..self.queues.len()).find_map(|_| {
-            self.last = (self.last + 1) % self.queues.len();
-            if only_small && self.last >= 2 { None } else { self.queues[self.last].take_next() }
-        })
+        let is_due = |at: &usize| (*at < 2 || !only_small) && !self.queues[*at].is_empty();
+        let turn = self.order.iter().position(is_due)?;
+        self.order[turn..].rotate_left(1);
+        self.queues[self.order[3]].take_next()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+    use crate::tests::{put, write};
+
+    fn request(is_large: bool) -> Request {
+        write("r", 1, 0, [put("k", &"x".repeat(usize::from(is_large) * 2 * SMALL_BYTES_MAX))])
+    }
+
+    /// `None` if the write has to wait.
+    fn try_stream(sender: &Sender, is_large: bool, stream: &Arc<StreamState>) -> Option<Pending> {
+        let queued = sender.stream(Source::NODE, request(is_large), stream).now_or_never();
+        queued.map(|queued| queued.expect("the queue is open"))
+    }
+
+    #[test]
+    fn large_calls_and_large_writes_of_streams_take_turns_beside_small_writes() {
+        let (sender, receiver) = channel(100, &Health::default());
+        let mut of_streams = 0;
+        for _ in 0..10 {
+            try_stream(&sender, true, &Arc::default()).expect("it is the first");
+            for is_large in [true, false] {
+                sender.call(Source::NODE, request(is_large)).expect("the queue is open");
+            }
+            let mut bytes = 0;
+            while let Some(job) = receiver.next(0, bytes) {
+                of_streams += usize::from(job.stream.is_some());
+                bytes += u64::from(job.is_large) * GROUP_BYTES_LARGE;
+            }
+        }
+        assert_eq!(of_streams, 5);
+    }
+
+    #[test]
+    fn a_busy_stream_returns_to_the_small_writes_after_its_last_large_one() {
+        let ((sender, receiver), stream) = (channel(100, &Health::default()), Arc::default());
+        try_stream(&sender, true, &stream).expect("it is the first");
+        try_stream(&sender, false, &stream).expect("it follows the large one");
+        receiver.next(0, 0).expect("the large write");
+        assert!(try_stream(&sender, false, &stream).is_none());
+        receiver.next(0, 0).expect("the small write");
+        try_stream(&sender, false, &stream).expect("it is the first");
+        receiver.next(0, GROUP_BYTES_LARGE).expect("it counts as small");
     }
 }

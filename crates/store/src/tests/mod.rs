@@ -106,7 +106,7 @@ fn mark(token: u64, sequence: u64) -> Mark {
     Mark::from_parts(token, sequence).expect("tests make no damaged mark")
 }
 
-fn write<const N: usize>(
+pub(crate) fn write<const N: usize>(
     resource: &str,
     presented: u64,
     sequence: u64,
@@ -148,7 +148,7 @@ fn from_cluster(id: &str, mut request: Request) -> Request {
     request
 }
 
-fn put(key: &str, value: &str) -> CheckedMutation {
+pub(crate) fn put(key: &str, value: &str) -> CheckedMutation {
     let kind = MutationKind::Put(value.to_owned().into());
     CheckedMutation { key: key.to_owned(), expected_version: None, kind }
 }
