@@ -256,14 +256,17 @@ async fn a_refused_or_bad_attempt_is_a_failure_of_that_attempt_only() {
 }
 
 #[tokio::test]
-async fn an_attempt_without_a_number_ends_the_stream() {
+async fn a_message_without_a_number_or_too_large_ends_the_stream_after_the_earlier_answers() {
     let cluster = Cluster::start(1).await;
-    let (mut session, _) = Session::open(&mut cluster.lease(0)).await;
-    session.send_raw(pb::SessionRequest { attempt: 0, command: None }).await;
-    let Problem::BadField(bad) = problem(&session.next().await.expect_err("no number")) else {
-        panic!()
-    };
-    assert_eq!(bad.field, "attempt");
+    let large = Some(Command::Acquire(acquire(&"x".repeat(5 << 20))));
+    for (attempt, command, why) in [(0, None, "attempt"), (2, large, "message_bytes_max")] {
+        let (mut session, _) = Session::open(&mut cluster.lease(0)).await;
+        let earlier = session.send(Command::Acquire(acquire(why))).await;
+        session.send_raw(pb::SessionRequest { attempt, command }).await;
+        lease_of(session.answer(earlier).await);
+        let end = session.next().await.expect_err("the stream ends");
+        assert!(end.message().contains(why), "{end:?}");
+    }
 }
 
 #[tokio::test]

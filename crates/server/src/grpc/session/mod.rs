@@ -91,7 +91,7 @@ impl Call for Inbound {
 struct Session {
     pipeline: Arc<Pipeline>,
     context: Context,
-    /// False after the client's last request, and when the node is stopping.
+    /// False after the client's last or an unreadable request, and when the node is stopping.
     is_reading: bool,
     backoff: Backoff,
     attempts: Attempts,
@@ -122,6 +122,7 @@ impl Session {
         runtime: &dyn Runtime,
     ) -> Result<(), Problem> {
         self.welcome(replies).await?;
+        let mut end = Ok(());
         while self.is_reading || !self.attempts.is_empty() {
             let mut items = 0;
             // Every branch is cancel safe.
@@ -130,7 +131,11 @@ impl Session {
                 first = self.attempts.next() => items = self.on_completions(first, replies).await?,
                 Some(event) = self.following.events.recv() => self.on_event(event, replies)?,
                 first = inbound.message(), if self.is_reading && self.backoff.until.is_none() => {
-                    items = self.on_requests(first, inbound, replies)?;
+                    match self.on_requests(first, inbound, replies) {
+                        Ok(handled) => items = handled,
+                        // The earlier requests are still answered.
+                        Err(problem) => (self.is_reading, end) = (false, Err(problem)),
+                    }
                 }
                 () = runtime.sleep_until_some(self.backoff.until) => self.backoff.until = None,
                 Ok(()) = self.cluster.changed() => self.welcome(replies).await?,
@@ -142,6 +147,7 @@ impl Session {
                 tokio::task::yield_now().await;
             }
         }
+        end?;
         Ok(self.pipeline.refuse_when_stopping()?)
     }
 
