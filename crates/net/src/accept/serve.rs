@@ -214,8 +214,8 @@ fn authenticate(
     Ok(CallInfo { address: connection.address, ..call })
 }
 
-/// The client's time limit for a call, from the header `grpc-timeout`: up to eight digits and a
-/// unit. A malformed header is ignored.
+/// The client's time limit for a call, from the header `grpc-timeout`: a number and a unit. A
+/// malformed header is ignored.
 fn timeout_in(headers: &HeaderMap) -> Option<Duration> {
     let text = headers.get("grpc-timeout")?.to_str().ok()?;
     let (number, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
