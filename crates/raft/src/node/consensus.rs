@@ -106,12 +106,16 @@ impl<RT: AsyncRuntime> Consensus for Members<RT> {
         let leads = || self.replica.metrics().state == ServerState::Leader;
         let Some(successor) = successor else { return !leads() };
         tracing::info!(%successor, "handing leadership over");
+        let term = self.replica.metrics().current_term;
         if raft.trigger().transfer_leader(successor).await.is_err() {
             return true;
         }
-        let mut metrics = raft.server_metrics();
-        let taken = metrics.wait_until(|now| now.current_leader.is_some_and(|id| id != now.id));
-        matches!(self.replica.timeout(timing.hand_over, taken).await, Some(Ok(_))) || !leads()
+        let mut metrics = raft.metrics();
+        let elected = metrics.wait_until(|now| {
+            let is_new_term = now.last_applied.is_some_and(|id| id.leader_id.term > term);
+            now.current_leader.is_some_and(|id| id != now.id || is_new_term)
+        });
+        matches!(self.replica.timeout(timing.hand_over, elected).await, Some(Err(_))) || !leads()
     }
 
     async fn take_snapshot(&self) {

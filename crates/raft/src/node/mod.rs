@@ -246,14 +246,16 @@ impl Node {
         self.inner.consensus.committed_members()
     }
 
-    /// If this node leads, hands leadership to the follower with the longest log. Waits until
-    /// another node leads, but at most [`crate::Timing::hand_over`]. Returns true if this node no
-    /// longer leads.
+    /// If this node leads, hands leadership to the follower with the longest log. Waits for the
+    /// election, but at most [`crate::Timing::hand_over`]. Tries once more if this node wins it.
+    /// Returns true if this node no longer leads.
     pub async fn hand_over_leadership(&self) -> bool {
+        let term = self.status().term;
         self.hand_over_to(|_| true).await
+            || self.status().term > term && self.hand_over_to(|_| true).await
     }
 
-    /// Like [`Node::hand_over_leadership`], but only to a node that is `fit`.
+    /// Like [`Node::hand_over_leadership`], but only once, and to a node that is `fit`.
     pub async fn hand_over_to(&self, fit: impl Fn(NodeId) -> bool) -> bool {
         let successor = self.inner.consensus.successor(&fit);
         self.inner.consensus.hand_over_to(successor).await
