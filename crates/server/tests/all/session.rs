@@ -266,6 +266,10 @@ async fn a_message_without_a_number_or_too_large_ends_the_stream_after_the_earli
         lease_of(session.answer(earlier).await);
         let end = session.next().await.expect_err("the stream ends");
         assert!(end.message().contains(why), "{end:?}");
+        if attempt == 0 {
+            let Problem::BadField(bad) = problem(&end) else { panic!("{end:?}") };
+            assert_eq!(bad.field, "attempt");
+        }
     }
 }
 
