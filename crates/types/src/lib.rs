@@ -34,7 +34,7 @@ pub use caller::{Caller, Source};
 pub use causes::with_causes;
 pub use claim::{Acquire, ClaimAnswer, Event, EventKind, Renew, Standing};
 pub use fault::Fault;
-pub use limit_reached::LimitReached;
+pub use limit_reached::{LimitReached, share_of};
 pub use members::{Address, NodeId};
 pub use names::{
     CLUSTER_ID_BYTES_MAX, ClusterId, GrantProof, Holder, NOTE_BYTES_MAX, Name, Note,

@@ -1,4 +1,4 @@
-//! The facts of a refusal for a limit.
+//! A caller's share of a limit, and the facts of a refusal for a limit.
 
 use alloc::borrow::Cow;
 
@@ -11,10 +11,37 @@ use alloc::borrow::Cow;
 pub struct LimitReached {
     /// The name of the limit. If the limit is a setting, this is also its config key.
     pub name: Cow<'static, str>,
-    /// The value that was reached. For one caller, this can be half of the setting.
+    /// The value that was reached. For one caller, this can be its share of the setting.
     pub limit: u64,
     /// What is counted, in the plural.
     pub unit: Cow<'static, str>,
     /// Whether only this caller is at its limit, so that others are still served.
     pub per_caller: bool,
+}
+
+/// How much of `limit` one caller may have, while all callers together have `used`.
+///
+/// This is half of the limit. But the last quarter is reserved for callers that have less than a
+/// 64th, because otherwise two callers could take everything.
+#[inline]
+pub const fn share_of(limit: u64, used: u64) -> u64 {
+    if used < limit - limit / 4 { limit.div_ceil(2) } else { limit.div_ceil(64) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn eight_callers_that_take_all_they_can_leave_a_tenth_for_the_others() {
+        for limit in [64, 100, 1_000, 100_000] {
+            let mut used = 0;
+            for caller in 0..8 {
+                let own = (0..).find(|own| *own >= share_of(limit, used + own)).unwrap();
+                assert!(caller > 0 || own == limit / 2);
+                used += own;
+            }
+            assert!(limit - used >= limit / 10, "{used} of {limit}");
+        }
+    }
 }
