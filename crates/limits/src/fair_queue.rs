@@ -6,7 +6,8 @@
 //!
 //! One caller can fill at most half of the queue. If a new job does not fit, the connection with
 //! the most queued bytes loses its newest job, but only if it has more queued bytes than the new
-//! job's connection would have. So a flood costs the flooding connection its own requests.
+//! job's connection would have. Between two callers, the bytes of all their connections count. So
+//! a flood costs the flooding client its own requests.
 //!
 //! Deliberately absent: priorities (use several queues) and timeouts.
 
@@ -348,7 +349,10 @@ impl<T> FairQueue<T> {
 
     /// Whether `longest` has more bytes in the queue than `source` would have with a further job.
     fn has_more(&self, longest: Source, source: Source, bytes: usize) -> bool {
-        let bytes_of = |source| self.lists.get(&source).map_or(0, |list: &List| list.used.bytes);
+        let bytes_of = |it: Source| match longest.caller == source.caller {
+            true => self.lists.get(&it).map_or(0, |list| list.used.bytes),
+            false => self.callers.get(&it.caller).map_or(0, |caller| caller.used.bytes),
+        };
         longest != source && bytes_of(longest) > bytes_of(source) + bytes
     }
 }
@@ -555,5 +559,12 @@ mod tests {
             assert!(queue.callers.values().all(|caller| caller.used.jobs <= 20));
             assert_eq!(queue.is_empty(), used.jobs == 0);
         }
+    }
+
+    #[test]
+    fn two_callers_with_one_job_on_each_connection_make_room_for_a_third() {
+        let mut queue = queue(10);
+        (0..10).for_each(|number| drop(put(&mut queue, source(number % 2, number), 1)));
+        assert_eq!(put(&mut queue, source(3, 10), 2).len(), 2);
     }
 }
