@@ -123,6 +123,12 @@ impl Rules {
         })
     }
 
+    /// Whether `principal` has this right for at least one resource.
+    pub fn gives(&self, principal: &Principal, right: Right) -> bool {
+        let rules = self.rules.iter().filter(|rule| rule.may.contains(&right));
+        rules.flat_map(|rule| &rule.principals).any(|pattern| pattern.matches(principal))
+    }
+
     /// The owner of a bearer token.
     pub fn owner_of(&self, token: &BearerHash) -> Option<&Principal> {
         // The comparison may take a different time for each hash. That helps nobody, because nobody

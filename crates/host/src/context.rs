@@ -4,8 +4,9 @@ use std::fmt::Display;
 
 use leasehold_access::rpcs::{Needs, Rpc};
 use leasehold_access::{Right, Rules, Scope};
+use leasehold_limits::{Quota, QuotaPermit};
 use leasehold_net::{CallInfo, Reloaded};
-use leasehold_types::{AccessRefusal, Caller, RESOURCE_NAME_BYTES_MAX, Source};
+use leasehold_types::{AccessRefusal, Caller, Fault, RESOURCE_NAME_BYTES_MAX, Source};
 
 use crate::repeats::ACT;
 
@@ -89,6 +90,19 @@ impl Context {
 
     fn identity(&self) -> (impl Display, impl tracing::Value) {
         (&self.call.principal, self.call.address.map(tracing::field::display))
+    }
+
+    /// Whether the client has this right for at least one resource.
+    pub fn has_somewhere(&self, right: Right) -> bool {
+        self.rules.as_ref().is_none_or(|rules| rules.get().gives(&self.call.principal, right))
+    }
+
+    /// Takes a permit for `count` items from a quota.
+    ///
+    /// # Errors
+    /// Those of [`Quota::take`].
+    pub fn take(&self, quota: &Quota, count: usize) -> Result<QuotaPermit, Fault> {
+        quota.take(self.caller(), self.call.is_protected(), count)
     }
 
     /// Waits until the access rules have changed. Cancel safe.

@@ -1,9 +1,9 @@
 //! What a client may make a daemon keep or do: one [`table`] of named limits, and the primitives
 //! that enforce them.
 //!
-//! * [`Quota`]: how many things are open at one time.
+//! * [`Quota`]: how many things are open at one time. A [`Pool`] evicts where a quota refuses.
 //! * [`FairQueue`]: how much work waits, and whose work is next. [`FairSemaphore`] is built on it.
-//! * [`Rate`]: how many requests come within a second.
+//! * [`Rate`]: how many requests come within a second. A [`Throttle`] delays where a rate refuses.
 //!
 //! Each primitive counts for a [`Caller`](leasehold_types::Caller), and its errors name the limit.
 //! To add a limit, add a row to the table and pass it to a primitive.
@@ -14,6 +14,7 @@
 mod fair_queue;
 mod fair_semaphore;
 mod limit;
+mod pool;
 mod quota;
 mod rate;
 pub mod table;
@@ -21,6 +22,7 @@ pub mod table;
 pub use fair_queue::{FairQueue, TURN_BYTES};
 pub use fair_semaphore::{FairSemaphore, Permit};
 pub use limit::Limit;
+pub use pool::{Pool, PoolPermit, Priority, choose_victims};
 pub use quota::{Quota, QuotaPermit};
-pub use rate::Rate;
+pub use rate::{Rate, Throttle};
 pub use table::NodeLimits;

@@ -1,92 +1,142 @@
-//! A counting limit that one caller cannot exhaust.
+//! A counting limit that a few callers cannot exhaust.
 
 use std::sync::Arc;
 
 use hashbrown::HashMap;
-use leasehold_types::{Caller, Fault};
+use leasehold_types::{Caller, Fault, share_of};
 use parking_lot::Mutex;
 
 use crate::limit::Limit;
 
-/// A counting limit, of which one caller gets at most half. Requests above it fail immediately.
-/// Clones share the count.
+/// The part of a quota that is reserved for holders.
+const RESERVE_PART: usize = 32;
+
+/// A counting limit, of which each caller gets a [share](share_of). Requests above it fail
+/// immediately. Clones share the count.
+///
+/// A 32nd is a reserve for clients that hold a lease. It has shares of its own, because an attacker
+/// with the holder's address can have used up the ordinary share.
 #[derive(Clone, Debug)]
 pub struct Quota {
     all: Limit,
-    own: Limit,
-    taken: Arc<Mutex<Taken>>,
+    per_caller: Limit,
+    ordinary: Arc<Mutex<Counts>>,
+    reserve: Arc<Mutex<Counts>>,
 }
 
+/// A count for each caller, and their sum.
 #[derive(Debug, Default)]
-struct Taken {
-    total: usize,
+pub(crate) struct Counts {
+    pub(crate) total: usize,
     by_caller: HashMap<Caller, usize>,
 }
 
-impl Quota {
-    /// `per_caller` is the limit for one caller, if it is less than half of `all`.
-    pub fn new(all: Limit, per_caller: Limit) -> Self {
-        let own = if per_caller.value < all.share().value { per_caller } else { all.share() };
-        Self { all, own, taken: Arc::default() }
+impl Counts {
+    pub(crate) fn of(&self, caller: Caller) -> usize {
+        self.by_caller.get(&caller).copied().unwrap_or(0)
     }
 
-    /// Takes a permit.
+    pub(crate) fn add(&mut self, caller: Caller, count: usize) {
+        self.total += count;
+        *self.by_caller.entry(caller).or_default() += count;
+    }
+
+    pub(crate) fn remove(&mut self, caller: Caller, count: usize) {
+        self.total -= count;
+        match self.by_caller.get_mut(&caller) {
+            Some(own) if *own > count => *own -= count,
+            _ => drop(self.by_caller.remove(&caller)),
+        }
+    }
+}
+
+impl Quota {
+    /// `per_caller` is the limit for one caller, if it is less than the caller's share of `all`.
+    pub fn new(all: Limit, per_caller: Limit) -> Self {
+        Self { all, per_caller, ordinary: Arc::default(), reserve: Arc::default() }
+    }
+
+    /// Takes a permit for `count` items. `is_holder`: whether the client has shown a live claim.
     ///
     /// # Errors
     /// [`Fault::QueueFull`].
-    pub fn take(&self, caller: Caller) -> Result<QuotaPermit, Fault> {
-        let mut taken = self.taken.lock();
-        if taken.total >= self.all.value {
-            return Err(self.all.exceeded());
+    pub fn take(
+        &self,
+        caller: Caller,
+        is_holder: bool,
+        count: usize,
+    ) -> Result<QuotaPermit, Fault> {
+        let (mut ordinary, mut reserve) = (self.ordinary.lock(), self.reserve.lock());
+        if ordinary.of(caller) + reserve.of(caller) + count > self.per_caller.value {
+            return Err(self.per_caller.exceeded());
         }
-        let own = taken.by_caller.entry(caller).or_default();
-        if *own >= self.own.value {
-            return Err(self.own.exceeded());
-        }
-        *own += 1;
-        taken.total += 1;
-        Ok(QuotaPermit { taken: self.taken.clone(), caller })
+        let add = |counts: &mut Counts, max: usize, room: usize| {
+            let share = share_of(max as u64, counts.total as u64) as usize;
+            if counts.total + count > room {
+                return Err(self.all.exceeded());
+            }
+            if counts.of(caller) + count > share {
+                return Err(self.all.share().with(share).exceeded());
+            }
+            counts.add(caller, count);
+            Ok(())
+        };
+        let (max, reserved) = (self.all.value, self.all.value / RESERVE_PART);
+        let counts = match add(&mut ordinary, max, max - reserved) {
+            Ok(()) => &self.ordinary,
+            Err(_) if is_holder && add(&mut reserve, reserved, reserved).is_ok() => &self.reserve,
+            Err(full) => return Err(full),
+        };
+        Ok(QuotaPermit { counts: counts.clone(), caller, count })
     }
 }
 
 /// Counts towards a [`Quota`] until it is dropped.
 #[derive(Debug)]
 pub struct QuotaPermit {
-    taken: Arc<Mutex<Taken>>,
+    counts: Arc<Mutex<Counts>>,
     caller: Caller,
+    count: usize,
 }
 
 impl Drop for QuotaPermit {
     fn drop(&mut self) {
-        let mut taken = self.taken.lock();
-        taken.total -= 1;
-        match taken.by_caller.get_mut(&self.caller) {
-            Some(own) if *own > 1 => *own -= 1,
-            _ => drop(taken.by_caller.remove(&self.caller)),
-        }
+        self.counts.lock().remove(self.caller, self.count);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::table::{SESSIONS, STREAMS_PER_CLIENT};
+    use crate::table::{STREAMS_PER_CLIENT, WATCHES};
 
     #[test]
     fn one_caller_takes_half_or_its_own_limit_and_leaves_the_rest_to_others() {
-        let all = SESSIONS.with(6);
+        let all = WATCHES.with(6);
         let smaller = STREAMS_PER_CLIENT.with(2);
         for (per_caller, own) in [(STREAMS_PER_CLIENT, all.share()), (smaller, smaller)] {
             let quota = Quota::new(all, per_caller);
-            let take = |caller| quota.take(Caller::from_number(caller as u64));
+            let take = |caller| quota.take(Caller::from_number(caller as u64), false, 1);
             let mut permits: Vec<_> = (0..own.value).map(|_| take(1).expect("free")).collect();
             assert_eq!(take(1).expect_err("its own limit"), own.exceeded());
             permits.extend((own.value..6).map(|other| take(other).expect("free")));
             assert_eq!(take(9).expect_err("full"), all.exceeded());
-            permits.remove(0);
+            permits.drain(..2);
             assert!(take(1).is_ok());
             permits.clear();
-            assert!(quota.taken.lock().by_caller.is_empty(), "callers are forgotten");
+            assert!(quota.ordinary.lock().by_caller.is_empty(), "callers are forgotten");
         }
+    }
+
+    #[test]
+    fn eight_callers_leave_room_for_a_ninth_and_for_a_holder_with_their_address() {
+        let quota = Quota::new(WATCHES, STREAMS_PER_CLIENT);
+        let take = |caller, is_holder| quota.take(Caller::from_number(caller), is_holder, 1).ok();
+        let all_of = |caller| std::iter::from_fn(move || take(caller, false));
+        let mut permits: Vec<_> = (0..8).flat_map(all_of).collect();
+        assert!(take(8, false).is_some());
+        permits.extend((8..100).flat_map(all_of));
+        assert!(take(100, false).is_none());
+        assert!(take(0, true).is_some() && take(100, true).is_some());
     }
 }

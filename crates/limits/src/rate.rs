@@ -1,4 +1,4 @@
-//! A rate limit with fixed windows of one second.
+//! Rate limits: one that refuses requests, and one that delays work.
 
 use std::time::Duration;
 
@@ -28,11 +28,17 @@ impl Rate {
         Self { limit, window: Mutex::default() }
     }
 
-    /// Counts a request. Calls `now` only if there is a limit.
+    /// Counts `requests` requests, unless the caller has already reached the limit. Calls
+    /// `now` only if there is a limit.
     ///
     /// # Errors
     /// [`Fault::TooManyRequests`].
-    pub fn count(&self, caller: Caller, now: impl FnOnce() -> Instant) -> Result<(), Fault> {
+    pub fn count(
+        &self,
+        caller: Caller,
+        requests: usize,
+        now: impl FnOnce() -> Instant,
+    ) -> Result<(), Fault> {
         if self.limit.value == 0 {
             return Ok(());
         }
@@ -42,11 +48,42 @@ impl Rate {
             window.by_caller.clear();
         }
         let own = window.by_caller.entry(caller).or_default();
-        *own += 1;
-        match *own <= self.limit.value {
-            true => Ok(()),
-            false => Err(Fault::TooManyRequests { reached: self.limit.reached() }),
+        if *own >= self.limit.value {
+            return Err(Fault::TooManyRequests { reached: self.limit.reached() });
         }
+        *own += requests;
+        Ok(())
+    }
+}
+
+/// A [`Throttle`] saves unused time up to this length, because timers are not more exact.
+const BURST: Duration = Duration::from_millis(5);
+
+/// A leaky bucket: limits the work of all callers in a second, by delaying it. Wait for it with the
+/// permit of a [`FairSemaphore`](crate::FairSemaphore), so that callers take turns.
+#[derive(Debug)]
+pub struct Throttle {
+    limit: Limit,
+    /// When the work so far is paid for.
+    paid_at: Mutex<Option<Instant>>,
+}
+
+impl Throttle {
+    /// A throttle that has counted nothing yet. The limit must not be 0.
+    pub fn new(limit: Limit) -> Self {
+        Self { limit, paid_at: Mutex::default() }
+    }
+
+    /// When more work may begin. `None`: now.
+    pub fn closed_until(&self, now: Instant) -> Option<Instant> {
+        self.paid_at.lock().filter(|at| *at > now + BURST).map(|at| at - BURST)
+    }
+
+    /// Counts work that was done, in the unit of the limit.
+    pub fn charge(&self, work: usize, now: Instant) {
+        let cost = Duration::from_secs_f64(work as f64 / self.limit.value as f64);
+        let mut paid_at = self.paid_at.lock();
+        *paid_at = Some(paid_at.map_or(now, |at| at.max(now)) + cost);
     }
 }
 
@@ -59,7 +96,7 @@ mod tests {
     fn each_client_has_its_requests_in_each_second() {
         let (start, limit) = (Instant::now(), REQUESTS_PER_CLIENT.with(2));
         let count = |rate: &Rate, caller, ms| {
-            rate.count(Caller::from_number(caller), || start + Duration::from_millis(ms))
+            rate.count(Caller::from_number(caller), 1, || start + Duration::from_millis(ms))
         };
         let (rate, unlimited) = (Rate::new(limit), Rate::new(limit.with(0)));
         let refused = Err(Fault::TooManyRequests { reached: limit.reached() });
@@ -69,5 +106,17 @@ mod tests {
         assert_eq!(count(&rate, 1, 999), refused);
         assert_eq!(count(&rate, 1, 1_000), Ok(()));
         assert!((0..9).all(|_| count(&unlimited, 1, 0).is_ok()));
+    }
+
+    #[test]
+    fn a_throttle_delays_work_by_its_cost_and_saves_no_idle_time() {
+        let (throttle, second) =
+            (Throttle::new(crate::table::READ_BYTES.with(1_000)), Duration::from_secs(1));
+        for now in [Instant::now(), Instant::now() + 60 * second] {
+            assert_eq!(throttle.closed_until(now), None);
+            throttle.charge(1_000, now);
+            throttle.charge(1_000, now);
+            assert_eq!(throttle.closed_until(now), Some(now + 2 * second - BURST));
+        }
     }
 }

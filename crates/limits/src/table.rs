@@ -77,7 +77,7 @@ node_limits! {
         "open calls on one connection", CALLER, 1 => 1_000_000;
     /// A renewal of 5,000 request ids must fit.
     MESSAGE_BYTES message_bytes_max = MIB, "bytes in one message", CALLER, 256 * KIB => 64 * MIB;
-    WAITING_CALLS waiting_calls_max = 100_000, "waiting Acquire calls", ALL, 1 => MANY;
+    WAITING_CALLS waiting_calls_max = 20_000, "waiting Acquire calls", ALL, 1 => MANY;
     SESSIONS sessions_max = 10_000, "open sessions", ALL, 1 => MANY;
     /// Renewals do not count.
     SESSION_ATTEMPTS session_attempts_max = 4_096,
@@ -85,6 +85,10 @@ node_limits! {
     SESSION_RENEWALS session_renewals_max = 64,
         "unanswered renewals on one session", CALLER, 1 => 10_000;
     WATCHES watches_max = 1_000, "open watches", ALL, 1 => MANY;
+    /// Above it, a client learns of a change with its next renewal.
+    SUBSCRIPTIONS subscriptions_max = 500_000, "claims whose events sessions push", ALL, 1 => MANY;
+    /// Watches have this much, and so have lists. The search for events counts as bytes, too.
+    READ_BYTES read_bytes_max = 64 * MIB, "bytes of events or lists a second", ALL, MIB => usize::MAX;
     /// Waiting Acquire calls, sessions and watches are each counted alone.
     STREAMS_PER_CLIENT streams_per_client_max = MANY, "open calls of one kind", CALLER, 1 => MANY;
     /// Renewals, releases and cancellations do not count. 0: no limit.
@@ -105,6 +109,11 @@ limits! {
     /// Its value follows from the node's timeouts.
     QUEUE_WAIT queue_wait_max = 0, "milliseconds for a command to wait in the queue", ALL;
     READS_WAITING reads_waiting_max = 65_536, "waiting reads", ALL;
+    /// Each claim in a renewal counts. Requests for live claims are mostly exempt.
+    REQUESTS_WITHOUT_HOLD requests_without_hold_max = 100,
+        "requests a second without the right `hold`", CALLER;
+    /// Sessions and waiting calls count. The oldest one loses its subscription.
+    SUBSCRIPTIONS_PER_CLAIM subscriptions_per_claim_max = 8, "subscriptions to one claim", ALL;
 }
 
 // The settings of a store, and its fixed limits.
@@ -136,5 +145,5 @@ limits! {
 limits! {
     CONNECTION_BYTES connection_bytes_max = 32 * MIB,
         "bytes of unfinished requests and unread answers on one connection", CALLER;
-    PORT_BYTES port_bytes_max = 256 * MIB, "bytes of unfinished requests and unread answers", ALL;
+    PORT_BYTES port_bytes_max = 256 * MIB, "bytes for open calls and their buffers", ALL;
 }

@@ -19,7 +19,7 @@ mod stream;
 mod tls;
 mod window;
 
-pub use accept::call::{CallInfo, HeldBytes};
+pub use accept::call::{CallInfo, HeldBytes, STREAM_BYTES};
 pub use accept::files::{TooFewFiles, connections_within_files};
 pub use accept::routes::Routes;
 pub use accept::serve::{Incoming, PortOptions, serve};

@@ -13,11 +13,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use leasehold_access::Right;
 use leasehold_access::rpcs::{self, Rpc};
 use leasehold_api::Problem;
 use leasehold_core::{Answer, Command, Outcome, Settings};
 use leasehold_host::{Context, Protection, Stopping};
-use leasehold_limits::{FairSemaphore, NodeLimits, Quota, Rate};
+use leasehold_limits::{FairSemaphore, NodeLimits, Pool, Quota, Rate, Throttle};
 use leasehold_raft::{Node, NodeStatus, Proposal};
 use leasehold_types::{
     BadField, CLUSTER_ID_BYTES_MAX, Caller, ClaimAnswer, Fault, Name, Refusal, RequestId,
@@ -91,7 +92,9 @@ impl<C: LeaseCommand> Call for C {
         pipeline: &Arc<Pipeline>,
         context: Context,
     ) -> Result<Self::Response, Problem> {
-        encode::<C>(&pipeline.commit(&context, self.decode(context.caller())?).await?)
+        let command = self.decode(context.caller())?;
+        pipeline.admit(&context, &command)?;
+        encode::<C>(&pipeline.commit(&context, command).await?)
     }
 }
 
@@ -104,12 +107,17 @@ pub(crate) struct Pipeline {
     pub(crate) protection: Protection,
     pub(crate) cluster: Receiver<Cluster>,
     pub(crate) limits: NodeLimits,
-    pub(crate) sessions: Quota,
+    pub(crate) sessions: Pool,
+    pub(crate) subscriptions: Quota,
     pub(crate) watches: Quota,
     pub(crate) waiting_calls: Quota,
     pub(crate) requests: Rate,
+    pub(crate) requests_without_hold: Rate,
     pub(crate) reads: FairSemaphore,
     pub(crate) large_answers: FairSemaphore,
+    pub(crate) large_answer_bytes: Throttle,
+    pub(crate) watch_turns: FairSemaphore,
+    pub(crate) watch_bytes: Throttle,
     pub(crate) watch_progress: Duration,
     /// A watch ends when this node has known no leader for this long.
     pub(crate) leaderless_max: Duration,
@@ -138,9 +146,35 @@ impl Pipeline {
             self.refuse_when_stopping()?;
         }
         if C::IS_COUNTED {
-            self.requests.count(context.caller(), || self.node.runtime().now())?;
+            self.requests.count(context.caller(), 1, || self.node.runtime().now())?;
         }
         Ok(())
+    }
+
+    /// Limits the commands of a client that may hold nothing. They cannot all be refused, because
+    /// the client can have leases from earlier rules. Only the log can answer them, because this
+    /// node may not know such a lease yet.
+    pub(crate) fn admit(&self, context: &Context, command: &Command) -> Result<(), Fault> {
+        if context.has_somewhere(Right::Hold) {
+            return Ok(());
+        }
+        let (is_holder, has_missed) = (context.call.is_protected(), context.call.has_missed());
+        let count = match command {
+            // On a new connection, the first renewal is how a holder shows its lease.
+            Command::Renew(_) if is_holder || !has_missed => return Ok(()),
+            Command::Renew(renew) => renew.tokens.len() + renew.requests.len(),
+            _ if is_holder && !has_missed => return Ok(()),
+            _ => 1,
+        };
+        self.requests_without_hold.count(context.caller(), count, || self.node.runtime().now())
+    }
+
+    /// Waits until `throttle` allows more work.
+    pub(crate) async fn wait_for(&self, throttle: &Throttle) {
+        let runtime = self.node.runtime();
+        while let Some(time) = throttle.closed_until(runtime.now()) {
+            runtime.sleep_until(time).await;
+        }
     }
 
     /// Sends a command through the log, and finishes its outcome.
@@ -162,13 +196,16 @@ impl Pipeline {
         mut outcome: Outcome,
     ) -> Result<Outcome, Problem> {
         let cluster_id = self.protection.grant_keys.as_ref().and_then(|_| self.node.cluster_id());
-        let is_renewal = matches!(outcome.answer, Answer::Renewed(_));
-        for (at, claim) in claims_in(&mut outcome.answer) {
-            let is_held = matches!(claim.standing, Standing::Held { .. });
-            if is_held || is_renewal {
+        match &outcome.answer {
+            Answer::Claim(_) => context.call.protect_connection(),
+            Answer::Renewed(items) if items.iter().any(Result::is_ok) => {
                 context.call.protect_connection();
             }
-            if !is_held {
+            Answer::Released { was_held: true } | Answer::Cancelled { ended: Some(_) } => {}
+            _ => context.call.set_missed(),
+        }
+        for (at, claim) in claims_in(&mut outcome.answer) {
+            if matches!(claim.standing, Standing::Waiting { .. }) {
                 self.withdraw_if_forbidden(context, &claim.resource, claim.request);
             }
             if at < by_token {

@@ -6,8 +6,8 @@ use leasehold_disk::Identity;
 use leasehold_host::{
     Port, Protection, Stopper, Stopping, TaskFailure, common_services, supervise,
 };
-use leasehold_limits::table::{MESSAGE_BYTES, READS_WAITING};
-use leasehold_limits::{FairSemaphore, Quota, Rate};
+use leasehold_limits::table::{MESSAGE_BYTES, READS_WAITING, REQUESTS_WITHOUT_HOLD};
+use leasehold_limits::{FairSemaphore, Pool, Quota, Rate, Throttle};
 use leasehold_net::{Incoming, PortOptions, Routes, connections_within_files};
 use leasehold_raft::{Change, Node, NodeConfig, grpc};
 use tokio::sync::{broadcast, watch};
@@ -196,12 +196,21 @@ fn pipeline(
         stopping: stopping.clone(),
         protection,
         cluster,
-        sessions: Quota::new(config.limits.sessions_max(), per_client),
+        sessions: Pool::new(config.limits.sessions_max(), per_client),
+        subscriptions: Quota::new(
+            config.limits.subscriptions_max(),
+            config.limits.subscriptions_max(),
+        ),
         watches: Quota::new(config.limits.watches_max(), per_client),
         waiting_calls: Quota::new(config.limits.waiting_calls_max(), per_client),
         requests: Rate::new(config.limits.requests_per_client_max()),
+        requests_without_hold: Rate::new(REQUESTS_WITHOUT_HOLD),
         reads: FairSemaphore::new(READS_AT_ONCE, READS_WAITING),
         large_answers: FairSemaphore::new(LARGE_ANSWERS_AT_ONCE, READS_WAITING),
+        large_answer_bytes: Throttle::new(config.limits.read_bytes_max()),
+        // The quota of watches limits this queue.
+        watch_turns: FairSemaphore::new(1, READS_WAITING.with(usize::MAX)),
+        watch_bytes: Throttle::new(config.limits.read_bytes_max()),
         limits: config.limits.clone(),
         watch_progress: config.timing.watch_progress,
         leaderless_max: config.timing.of_raft().barrier_deadline,

@@ -23,6 +23,10 @@ const PIECE_BYTES: usize = 16 << 10;
 pub(crate) struct AnswerBody {
     call: OpenCall,
     is_over: bool,
+    /// The largest chunk so far. The encoder of a stream keeps a buffer of this size.
+    largest: usize,
+    /// The part of `largest` that is not counted as overhead yet.
+    uncounted: usize,
 }
 
 type Next = Option<Result<Frame<Bytes>, Status>>;
@@ -31,11 +35,11 @@ impl AnswerBody {
     pub(crate) fn new(call: OpenCall, body: Body) -> Self {
         let is_over = body.is_end_stream();
         *call.answer.lock() = Unsent { body: Some(body), ..Unsent::default() };
-        Self { call, is_over }
+        Self { call, is_over, largest: 0, uncounted: 0 }
     }
 
     /// Returns `Full` if the call was ended, or must end because its client does not read.
-    fn poll_next(&self, context: &mut Context<'_>) -> Poll<Result<Next, Full>> {
+    fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Result<Next, Full>> {
         loop {
             if let Some(piece) = self.next_piece()? {
                 return Poll::Ready(Ok(Some(Ok(Frame::data(piece)))));
@@ -45,6 +49,11 @@ impl AnswerBody {
             let mut body = self.call.answer.lock().body.take().ok_or(ENDED)?;
             let next = Pin::new(&mut body).poll_frame(context);
             self.put_back(body, next.is_pending().then(|| context.waker()))?;
+            let goes_on =
+                next.is_pending() || matches!(&next, Poll::Ready(Some(Ok(it))) if it.is_data());
+            if goes_on && self.uncounted > 0 {
+                self.call.add_overhead(std::mem::take(&mut self.uncounted))?;
+            }
             let frame = match next {
                 Poll::Ready(Some(Ok(frame))) => frame,
                 other => return other.map(Ok),
@@ -53,6 +62,8 @@ impl AnswerBody {
                 Ok(data) => data,
                 Err(trailers) => return Poll::Ready(Ok(Some(Ok(trailers)))),
             };
+            self.uncounted = data.len().saturating_sub(self.largest);
+            self.largest += self.uncounted;
             let held = self.call.hold_answer(data.len())?;
             let data = counted(data, held);
             if data.len() <= CHUNK_BYTES_MAX {
@@ -159,7 +170,7 @@ mod tests {
 
     #[test]
     fn an_answer_arrives_whole_and_is_counted_until_its_last_piece_is_dropped() {
-        let slot = SlotTable::new(2).take(source(1, 1)).expect("a slot");
+        let slot = SlotTable::new(2).take(source(1, 1));
         let mut answer = answer(&slot, 1_000_000);
         let mut pieces = Vec::new();
         while let Some(frame) = next(&mut answer) {
@@ -175,7 +186,7 @@ mod tests {
 
     #[test]
     fn the_largest_unread_answer_ends_and_a_small_one_beside_it_arrives() {
-        let slot = SlotTable::new(2).take(source(1, 1)).expect("a slot");
+        let slot = SlotTable::new(2).take(source(1, 1));
         let mut unread: Vec<_> = (0..7).map(|_| answer(&slot, 4 << 20)).collect();
         unread.push(answer(&slot, 3 << 20));
         // HTTP/2 takes the first piece of each answer.
@@ -191,7 +202,7 @@ mod tests {
 
     #[test]
     fn an_answer_that_finds_no_room_ends_with_a_status() {
-        let slot = SlotTable::new(2).take(source(1, 1)).expect("a slot");
+        let slot = SlotTable::new(2).take(source(1, 1));
         let mut answer = answer(&slot, leasehold_limits::table::CONNECTION_BYTES.value + 1);
         let trailers = next(&mut answer).expect("an end").into_trailers().expect("trailers");
         assert!(trailers["grpc-message"].to_str().expect("text").contains("not%20read"));

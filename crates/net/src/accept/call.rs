@@ -18,6 +18,9 @@ use tonic::body::Body;
 
 use crate::accept::slot::{ConnectionSlot, Full, MemoryUser};
 
+/// The memory of an idle stream, in addition to that of any call: its task and its queues.
+pub const STREAM_BYTES: usize = 14 << 10;
+
 /// The part of an answer that was not passed to HTTP/2 yet.
 #[derive(Debug, Default)]
 pub(crate) struct Unsent {
@@ -42,10 +45,12 @@ impl Unsent {
 #[derive(Debug)]
 pub(crate) struct Call {
     pub(crate) slot: Arc<ConnectionSlot>,
-    /// Bytes of the request that the service has not taken.
+    /// Bytes of the buffer for the request.
     request: AtomicUsize,
     /// Bytes of answers that the client has not read.
     answers: AtomicUsize,
+    /// Bytes that count for the caller and the port until the call is dropped.
+    overhead: AtomicUsize,
     is_answered: AtomicBool,
     is_ended: AtomicBool,
     /// The task that reads the request.
@@ -64,19 +69,23 @@ impl Call {
         self.is_answered.store(true, Ordering::Relaxed);
     }
 
-    /// Sets how many bytes are counted for the unfinished request. Only the task that reads the
-    /// request may raise the number.
+    /// Counts at least `bytes` for the request. Only the task that reads the request may call this.
     pub(crate) fn hold_request(&self, bytes: usize) -> Result<(), Full> {
         let before = self.request.load(Ordering::Relaxed);
         if bytes > before {
             self.slot.hold(self, bytes - before)?;
             self.request.fetch_add(bytes - before, Ordering::Relaxed);
-        } else if bytes < before {
-            let lower = |now: usize| Some(now.min(bytes));
-            let before = self.request.fetch_update(Ordering::Relaxed, Ordering::Relaxed, lower);
-            let before = before.unwrap_or_else(|unchanged| unchanged);
-            self.slot.release(before - before.min(bytes));
         }
+        Ok(())
+    }
+
+    pub(crate) fn release_request(&self) {
+        self.slot.release(self.request.swap(0, Ordering::Relaxed));
+    }
+
+    pub(crate) fn add_overhead(&self, bytes: usize) -> Result<(), Full> {
+        self.slot.charge(bytes)?;
+        self.overhead.fetch_add(bytes, Ordering::Relaxed);
         Ok(())
     }
 
@@ -86,6 +95,12 @@ impl Call {
         self.answers.fetch_add(bytes, Ordering::Relaxed);
         self.slot.add_unread(bytes);
         Ok(HeldBytes { call: Some(self.clone()), bytes })
+    }
+}
+
+impl Drop for Call {
+    fn drop(&mut self) {
+        self.slot.refund(*self.overhead.get_mut());
     }
 }
 
@@ -106,7 +121,7 @@ impl MemoryUser for Call {
     fn end(&self) {
         self.is_ended.store(true, Ordering::Release);
         let let_go = self.answer.lock().end();
-        self.hold_request(0).expect("fewer bytes always fit");
+        self.release_request();
         self.reader.wake();
         // Dropped outside the lock, because dropping an answer can run code of the service.
         drop(let_go);
@@ -118,8 +133,6 @@ impl MemoryUser for Call {
 pub(crate) struct OpenCall {
     call: Arc<Call>,
     number: usize,
-    /// Bytes that count for as long as the call is open.
-    held: Option<HeldBytes>,
 }
 
 impl OpenCall {
@@ -128,18 +141,14 @@ impl OpenCall {
             slot: slot.clone(),
             request: AtomicUsize::new(0),
             answers: AtomicUsize::new(0),
+            overhead: AtomicUsize::new(0),
             is_answered: AtomicBool::new(false),
             is_ended: AtomicBool::new(false),
             reader: AtomicWaker::new(),
             answer: Mutex::default(),
         });
         let number = slot.begin(call.clone());
-        Self { call, number, held: None }
-    }
-
-    pub(crate) fn hold_while_open(&mut self, bytes: usize) -> Result<(), Full> {
-        self.held = Some(self.call.hold_answer(bytes)?);
-        Ok(())
+        Self { call, number }
     }
 }
 
@@ -240,12 +249,36 @@ impl CallInfo {
         }
     }
 
-    /// Protects the client's connection, for example because the client holds a lease. When
+    /// Protects the client's connection for 30 s, because the client has shown a live claim. When
     /// the port is full, it closes the other connections first.
     pub fn protect_connection(&self) {
         if let Some(call) = &self.call {
             call.slot.protect();
         }
+    }
+
+    /// Whether the client's connection is protected.
+    pub fn is_protected(&self) -> bool {
+        self.call.as_ref().is_some_and(|call| call.slot.is_protected())
+    }
+
+    /// Records that a request on this connection has named a claim that was not alive.
+    pub fn set_missed(&self) {
+        self.call.iter().for_each(|call| call.slot.has_missed.store(true, Ordering::Relaxed));
+    }
+
+    /// Whether [`Self::set_missed`] was ever called for this connection.
+    pub fn has_missed(&self) -> bool {
+        self.call.as_ref().is_some_and(|call| call.slot.has_missed.load(Ordering::Relaxed))
+    }
+
+    /// Counts memory that the service keeps until the call ends, such as [`STREAM_BYTES`].
+    ///
+    /// # Errors
+    /// [`Fault::QueueFull`] if the caller or the port has no room, and no connection is larger.
+    pub fn add_overhead(&self, bytes: usize) -> Result<(), Fault> {
+        let added = self.call.iter().try_for_each(|call| call.add_overhead(bytes));
+        added.map_err(|Full(limit)| limit.exceeded())
     }
 
     /// Counts bytes that wait to be sent, until the returned value is dropped.
@@ -281,7 +314,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_large_answer_is_made_once_earlier_ones_were_read_and_unread_ones_end_one_by_one() {
-        let slot = SlotTable::new(2).take(source(1, 1)).expect("a slot");
+        let slot = SlotTable::new(2).take(source(1, 1));
         let unread = [OpenCall::new(&slot), OpenCall::new(&slot)];
         let answers = unread.each_ref().map(|call| call.hold_answer(3 << 20).expect("room"));
         let next = CallInfo {

@@ -4,12 +4,14 @@
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 
 use futures_util::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 
+use crate::accept::frames::Http2Frames;
 use crate::accept::slot::{ConnectionSlot, SILENCE_MAX};
 use crate::stream::ByteStream;
 
@@ -59,8 +61,32 @@ pub(crate) struct Connection {
     slot: Arc<ConnectionSlot>,
     probation: Option<Probation>,
     budget: ReadBudget,
+    /// `None` on a port for members, which reads no message of a stranger.
+    input: Option<Input>,
     /// The timeout for a client that reads nothing.
     stalled: Option<Pin<Box<Sleep>>>,
+}
+
+/// What a client has sent.
+#[derive(Debug)]
+struct Input {
+    frames: Http2Frames,
+    bytes: usize,
+    /// The memory of all its DATA frames.
+    data_bytes: usize,
+    /// The most memory that unread frames have taken. It stays counted, because HTTP/2 does not
+    /// shrink its buffer. Frames for a call that has ended count as unread, too.
+    buffered_max: usize,
+}
+
+impl Input {
+    fn count(&mut self, data: &[u8], slot: &ConnectionSlot) {
+        self.bytes += data.len();
+        self.data_bytes += self.frames.data_bytes_in(data);
+        let buffered = self.data_bytes.saturating_sub(slot.consumed.load(Ordering::Relaxed));
+        slot.add_overhead(buffered.saturating_sub(self.buffered_max));
+        self.buffered_max = self.buffered_max.max(buffered);
+    }
 }
 
 /// Decides when a connection must stop reading for a moment and let other tasks run.
@@ -115,7 +141,14 @@ impl Connection {
         let timer = Box::pin(sleep(SILENCE_MAX));
         let probation =
             Some(Probation { preface_missing: PREFACE_BYTES, needs_accepted_call, timer });
-        Self { socket, slot, probation, budget: ReadBudget::default(), stalled: None }
+        let frames = Http2Frames::after(PREFACE_BYTES);
+        let input = (!needs_accepted_call).then_some(Input {
+            frames,
+            bytes: 0,
+            data_bytes: 0,
+            buffered_max: 0,
+        });
+        Self { socket, slot, probation, input, budget: ReadBudget::default(), stalled: None }
     }
 
     fn check_slot(&self, context: &Context<'_>) -> io::Result<()> {
@@ -201,9 +234,12 @@ impl AsyncRead for Connection {
         match read {
             Poll::Ready(_) => {
                 let bytes = buffer.filled().len() - before;
+                if let Self { input: Some(input), slot, .. } = &mut *self {
+                    input.count(&buffer.filled()[before..], slot);
+                }
                 let calls_begun = self.slot.calls_begun();
                 if self.budget.on_read(bytes, calls_begun) {
-                    self.slot.end_turn();
+                    self.slot.end_turn(self.input.as_ref().map_or(0, |input| input.bytes));
                 }
                 self.on_read(bytes);
             }
@@ -265,7 +301,7 @@ mod tests {
     const HOUR: Duration = Duration::from_secs(3_600);
 
     fn connection(needs_accepted_call: bool) -> (DuplexStream, Connection) {
-        let slot = SlotTable::new(2).take(source(1, 1)).expect("a slot");
+        let slot = SlotTable::new(2).take(source(1, 1));
         let (client, stream) = duplex(1_000);
         (client, Connection::new(Socket::Open(Box::new(stream)), slot, needs_accepted_call))
     }

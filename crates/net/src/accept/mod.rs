@@ -4,6 +4,7 @@ mod answer;
 pub(crate) mod call;
 mod connection;
 pub(crate) mod files;
+mod frames;
 mod request;
 pub(crate) mod routes;
 pub(crate) mod serve;

@@ -3,6 +3,7 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -11,25 +12,23 @@ use http_body::Frame;
 use leasehold_api::Problem;
 use leasehold_limits::Limit;
 use tokio::time::{Instant, Sleep, sleep_until};
+use tonic::Status;
 use tonic::codegen::StdError;
-use tonic::{Code, Status};
 
 use crate::accept::call::Call;
+use crate::accept::frames::{Messages, data_frame_bytes};
 use crate::accept::slot::{ENDED, Full, MemoryUser as _, SILENCE_MAX};
 
 /// The lowest rate at which a message may arrive. Without this limit, a client could keep a call
 /// open with one byte every four seconds.
 const BYTES_PER_SECOND_MIN: usize = 16 << 10;
-/// The least that is counted for an unfinished call, because its headers and its task need memory
-/// too.
-const CALL_BYTES: usize = 4 << 10;
 
 #[derive(Debug)]
 pub(crate) struct RequestBody<B> {
     call: Arc<Call>,
     body: B,
     message_bytes_max: Limit,
-    framing: Framing,
+    framing: Messages,
     idle_timeout: IdleTimeout,
     /// The error that ends the body, after the complete messages that came in the same frame.
     error: Option<Status>,
@@ -37,7 +36,7 @@ pub(crate) struct RequestBody<B> {
 
 impl<B> RequestBody<B> {
     pub(crate) fn new(call: Arc<Call>, body: B, message_bytes_max: Limit) -> Self {
-        let (framing, idle_timeout) = (Framing::default(), IdleTimeout::new());
+        let (framing, idle_timeout) = (Messages::after(0), IdleTimeout::new());
         Self { call, body, message_bytes_max, framing, idle_timeout, error: None }
     }
 
@@ -48,6 +47,7 @@ impl<B> RequestBody<B> {
     }
 
     fn on_data(&mut self, data: &[u8]) -> Result<(), Status> {
+        self.call.slot.consumed.fetch_add(data_frame_bytes(data.len()), Ordering::Relaxed);
         self.idle_timeout.reward(data.len());
         let unfinished = self.framing.follow(data);
         if unfinished > self.message_bytes_max.value {
@@ -55,14 +55,8 @@ impl<B> RequestBody<B> {
             let why = format!("the message has {unfinished} bytes: {reached}; send smaller ones");
             return Err(Status::out_of_range(why));
         }
-        let held = match self.call.is_answered() {
-            // The message is complete. It stays counted until the service waits for the next
-            // message.
-            true if unfinished == 0 => Ok(()),
-            true => self.call.hold_request(unfinished),
-            false => self.call.hold_request(unfinished.max(data.len()).max(CALL_BYTES)),
-        };
-        Ok(held?)
+        // The count never falls while the body lives, because the decoder keeps its buffer.
+        Ok(self.call.hold_request(unfinished.max(data.len()))?)
     }
 }
 
@@ -89,12 +83,8 @@ where
             Poll::Ready(next) => next.map(|it| it.map_err(|why| Status::from_error(why.into()))),
             Poll::Pending => {
                 if !this.is_owed() {
-                    this.call.hold_request(0).expect("fewer bytes always fit");
                     this.idle_timeout.renew();
                     return Poll::Pending;
-                }
-                if let Err(status) = this.on_data(&[]) {
-                    return Poll::Ready(Some(Err(status)));
                 }
                 ready!(this.idle_timeout.poll_over(context));
                 if !this.call.slot.is_protected() {
@@ -109,13 +99,14 @@ where
             && let Err(status) = this.on_data(data)
         {
             let complete = data.len().saturating_sub(this.framing.begun_bytes());
-            if complete == 0 || status.code() != Code::OutOfRange {
+            if complete == 0 {
                 return Poll::Ready(Some(Err(status)));
             }
             this.error = Some(status);
             return Poll::Ready(Some(Ok(Frame::data(data.slice(..complete)))));
         }
-        Poll::Ready(next)
+        // A gRPC request has no trailers. The decoder would keep them.
+        Poll::Ready(next.filter(|frame| !frame.as_ref().is_ok_and(Frame::is_trailers)))
     }
 
     fn is_end_stream(&self) -> bool {
@@ -125,7 +116,7 @@ where
 
 impl<B> Drop for RequestBody<B> {
     fn drop(&mut self) {
-        self.call.hold_request(0).expect("fewer bytes always fit");
+        self.call.release_request();
     }
 }
 
@@ -140,54 +131,6 @@ fn too_slow() -> Status {
         "the request arrived too slowly: a message may not pause for {SILENCE_MAX:?}, and needs \
          at least {BYTES_PER_SECOND_MIN} bytes a second"
     ))
-}
-
-/// Finds where each gRPC message of a body ends. A message is a flag of one byte, its length in
-/// four bytes, and its data.
-#[derive(Debug, Default)]
-struct Framing {
-    header: [u8; 5],
-    header_length: usize,
-    /// Bytes of the current message that are still missing.
-    missing: usize,
-    length: usize,
-}
-
-impl Framing {
-    /// Reads further data. Returns the length of the message that is still unfinished, or 0 between
-    /// two messages.
-    fn follow(&mut self, mut data: &[u8]) -> usize {
-        loop {
-            let part = self.missing.min(data.len());
-            self.missing -= part;
-            data = &data[part..];
-            if data.is_empty() {
-                return if self.missing > 0 { self.length } else { self.header_length };
-            }
-            let part = (self.header.len() - self.header_length).min(data.len());
-            self.header[self.header_length..][..part].copy_from_slice(&data[..part]);
-            self.header_length += part;
-            data = &data[part..];
-            if self.header_length == self.header.len() {
-                let [_, length @ ..] = self.header;
-                self.length = u32::from_be_bytes(length) as usize;
-                self.missing = self.length;
-                self.header_length = 0;
-            }
-        }
-    }
-
-    /// The bytes of the unfinished message that have arrived.
-    fn begun_bytes(&self) -> usize {
-        match self.missing {
-            0 => self.header_length,
-            missing => self.header.len() + self.length - missing,
-        }
-    }
-
-    fn is_between_messages(&self) -> bool {
-        self.begun_bytes() == 0
-    }
 }
 
 /// The time that a silent client has left. It passes only while the service waits for data.
@@ -255,7 +198,7 @@ mod tests {
 
     fn request() -> (mpsc::UnboundedSender<Bytes>, OpenCall, RequestBody<Sent>) {
         let (sender, sent) = mpsc::unbounded_channel();
-        let call = OpenCall::new(&SlotTable::new(2).take(source(1, 1)).expect("a slot"));
+        let call = OpenCall::new(&SlotTable::new(2).take(source(1, 1)));
         let body = RequestBody::new(
             call.clone(),
             Sent(sent),
@@ -281,13 +224,13 @@ mod tests {
                 all
             });
         for size in [1, 2, 5, 7, 4_096, messages.len()] {
-            let mut framing = Framing::default();
+            let mut framing = Messages::after(0);
             let unfinished: Vec<_> =
                 messages.chunks(size).map(|part| framing.follow(part)).collect();
             assert_eq!(unfinished.last(), Some(&0), "in parts of {size}");
             assert!(framing.is_between_messages());
         }
-        assert_eq!(Framing::default().follow(BEGINNING), 1_000);
+        assert_eq!(Messages::after(0).follow(BEGINNING), 1_000);
     }
 
     #[tokio::test(start_paused = true)]
@@ -329,7 +272,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_message_is_counted_until_the_service_waits_for_the_next_one() {
+    async fn the_largest_message_is_counted_for_as_long_as_the_stream_is_read() {
         let (sender, call, mut body) = request();
         call.set_answered();
         sender.send(BEGINNING.into()).expect("it reads");
@@ -339,6 +282,8 @@ mod tests {
             assert_eq!(call.bytes(), 1_000);
         }
         assert!(tokio::time::timeout(SILENCE_MAX, next(&mut body)).await.is_err());
+        assert_eq!(call.bytes(), 1_000);
+        drop(body);
         assert_eq!(call.bytes(), 0);
     }
 }

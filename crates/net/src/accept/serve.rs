@@ -26,7 +26,7 @@ use tonic::codegen::http::{HeaderMap, Request, Response};
 use tonic::transport::server::Connected;
 
 use crate::accept::answer::AnswerBody;
-use crate::accept::call::{CallInfo, OpenCall};
+use crate::accept::call::{CallInfo, OpenCall, STREAM_BYTES};
 use crate::accept::connection::{Connection, Socket};
 use crate::accept::request::RequestBody;
 use crate::accept::routes::{Answer, Routes};
@@ -39,9 +39,9 @@ use crate::window::{CONNECTION_WINDOW_BYTES, MEMBER_WINDOW_BYTES, STREAM_WINDOW_
 
 /// The largest headers of a request. Normal ones have a few hundred bytes.
 const HEADER_BYTES_MAX: u32 = 16 << 10;
-/// Bytes that are counted for an open health check or reflection call. The gRPC library has no
-/// limit for these calls, and their streams may stay open.
-const LIBRARY_CALL_BYTES: usize = 16 << 10;
+/// The memory of an open call, and that of each of its headers without the text.
+const CALL_BYTES: usize = 3 << 10;
+const HEADER_BYTES: usize = 128;
 /// The pause after a failed accept. The usual cause is a lack of free file descriptors, so an
 /// immediate retry would fail too.
 const AFTER_ERROR: Duration = Duration::from_millis(50);
@@ -168,10 +168,9 @@ fn with_slots(
             // delay renewals and heartbeats. Connections that just lost their slots can then close
             // their files.
             tokio::task::yield_now().await;
-            if let Some(slot) = slots.take(source_of_new(address)) {
-                let info = ConnectionInfo { slot, address, principal };
-                return Some(((info, socket), (connections, slots)));
-            }
+            let info =
+                ConnectionInfo { slot: slots.take(source_of_new(address)), address, principal };
+            return Some(((info, socket), (connections, slots)));
         }
     })
 }
@@ -231,15 +230,26 @@ fn timeout_in(headers: &HeaderMap) -> Option<Duration> {
     unit.checked_mul(number.parse().ok()?)
 }
 
+/// The memory that a call takes before its first message.
+fn overhead_of<B>(request: &Request<B>) -> usize {
+    let (uri, headers) = (request.uri(), request.headers().iter());
+    let texts =
+        [uri.path(), uri.query().unwrap_or(""), uri.authority().map_or("", |it| it.as_str())];
+    let headers = headers.map(|(name, value)| HEADER_BYTES + name.as_str().len() + value.len());
+    // The services for health checks and reflection do not count their own streams.
+    let stream = if uri.path().starts_with("/grpc.") { STREAM_BYTES } else { 0 };
+    CALL_BYTES + stream + headers.chain(texts.map(str::len)).sum::<usize>()
+}
+
 impl Calls {
     async fn answer(
         self: Arc<Self>,
         request: Request<hyper::body::Incoming>,
     ) -> Result<Response<AnswerBody>, Infallible> {
         // Before anything is refused, because each call counts for its connection.
-        let mut call = OpenCall::new(&self.info.slot);
+        let call = OpenCall::new(&self.info.slot);
         let timeout = timeout_in(request.headers());
-        let answer = match (self.start(&mut call, request), timeout) {
+        let answer = match (self.start(&call, request), timeout) {
             (Ok(answer), None) => answer.await?,
             (Ok(answer), Some(timeout)) => {
                 let late = || Status::deadline_exceeded("the call's deadline has passed");
@@ -252,7 +262,7 @@ impl Calls {
         if self.options.members_only {
             match answer.headers().contains_key("grpc-status") {
                 true => call.slot.refuse(),
-                false => call.slot.protect(),
+                false => call.slot.protect_for_ever(),
             }
         }
         Ok(answer.map(|body| AnswerBody::new(call, body)))
@@ -260,7 +270,7 @@ impl Calls {
 
     fn start(
         &self,
-        call: &mut OpenCall,
+        call: &OpenCall,
         request: Request<hyper::body::Incoming>,
     ) -> Result<Answer, Status> {
         let PortOptions { access, message_bytes_max, .. } = &self.options;
@@ -270,9 +280,7 @@ impl Calls {
             tracing::info!(target: "audit", address, reason = %refusal, "refused a request");
             Problem::from(refusal)
         })?;
-        if request.uri().path().starts_with("/grpc.") {
-            call.hold_while_open(LIBRARY_CALL_BYTES)?;
-        }
+        call.add_overhead(overhead_of(&request))?;
         let limited = |body| RequestBody::new(Arc::clone(call), body, *message_bytes_max);
         let mut request = request.map(|body| Body::new(limited(body)));
         request.extensions_mut().insert(CallInfo { call: Some(Arc::clone(call)), ..info });

@@ -1,25 +1,24 @@
 //! The limits of a port: how many connections it keeps open, and how much memory they use.
 //!
-//! Each open connection has a slot. When all are taken, the least valuable connection is closed
-//! for a new one. Otherwise, a thousand idle connections could keep everybody else out. A
-//! connection that is *protected* ([`crate::CallInfo::protect_connection`]) is closed only
-//! for a caller that has less than half as many connections.
+//! Each open connection has a slot. When all are taken, the least valuable connections are closed
+//! for a new one ([`choose_victims`]). A connection is *protected* for some time after it has shown
+//! a live claim ([`crate::CallInfo::protect_connection`]).
 //!
 //! A connection uses memory for its unfinished requests and unread answers: the bytes *held* for
 //! it. Above the limit of one connection, the call that uses the most memory is ended, so that a
-//! slow watch does not cost the client its renewals. Above the limit of a caller or the
-//! port, the connection with the most bytes is closed.
+//! slow watch does not cost the client its renewals. Its open calls and the buffers that never
+//! shrink are its *overhead*. Both count for the limits of a caller and of the port. Above these, a
+//! large connection is closed.
 
-use std::cmp::Reverse;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::task::Context;
 use std::time::Duration;
 
 use futures_util::task::AtomicWaker;
 use hashbrown::HashMap;
-use leasehold_limits::Limit;
 use leasehold_limits::table::{CONNECTION_BYTES, PORT_BYTES};
+use leasehold_limits::{Limit, Priority, choose_victims};
 use leasehold_types::{Caller, Source};
 use parking_lot::Mutex;
 use slab::Slab;
@@ -40,6 +39,24 @@ const REFUSALS_MAX: usize = 8;
 
 /// How many calls a caller may start before other tasks run.
 const CALLS_PER_ROUND: usize = 32;
+/// This many received bytes count like one call.
+const BYTES_PER_CALL: usize = 1 << 10;
+/// This many calls of a connection are free in each second, so that a client that only renews
+/// never waits behind the other connections of its address.
+const FREE_CALLS: usize = 4;
+
+/// For how many seconds a connection is protected. A holder with a long ttl can lose its connection
+/// between two renewals, and has enough time for a new one.
+const PROTECTION_SECONDS: u64 = 30;
+
+/// A connection with one quiet session has fewer bytes. Small connections and callers are closed
+/// last, because they cannot have caused a lack of memory.
+const SMALL_CONNECTION_BYTES: usize = 24 << 10;
+const SMALL_CALLER_BYTES: usize = PORT_BYTES.value / 32;
+/// Of two connections, a protected one is closed first only if it is this many times larger.
+const PROTECTED_WEIGHT: usize = 16;
+/// What HTTP/2 keeps for each of the most calls that a connection ever had at one time.
+const CALL_ENTRY_BYTES: usize = 512;
 
 /// How long a new connection counts as busy, so that it has time to start its first call.
 const YOUTH: Duration = Duration::from_secs(1);
@@ -83,8 +100,8 @@ struct Usage {
     connections: AtomicUsize,
     bytes: AtomicUsize,
     /// Held by the one connection that waits for the calls it started, while others queue for this
-    /// lock.
-    pays_for_calls: tokio::sync::Mutex<()>,
+    /// lock. Protected connections have the second lock for themselves.
+    pays_for_calls: [tokio::sync::Mutex<()>; 2],
 }
 
 /// An open connection, and what counts towards its limits.
@@ -94,16 +111,22 @@ pub(crate) struct ConnectionSlot {
     port: Arc<SlotTable>,
     caller: Arc<Usage>,
     since: Instant,
-    /// The bytes held for this connection, or [`EVICTED`].
+    /// The held bytes and the overhead of this connection, or [`EVICTED`].
     bytes: AtomicUsize,
-    /// The part of `bytes` that belongs to unread answers.
+    held: AtomicUsize,
+    /// What the services have read from HTTP/2, counted as in [`super::frames`].
+    pub(crate) consumed: AtomicUsize,
+    /// The part of `held` that belongs to unread answers.
     unread: AtomicUsize,
     /// Notified when the client has read something while more than [`UNREAD_BYTES_MAX`] were
     /// unread.
     has_been_read: Notify,
     /// Held by the one call that waits for `has_been_read`, while others queue for this lock.
     first_to_answer: tokio::sync::Mutex<()>,
-    is_protected: AtomicBool,
+    /// The age of the connection at which its protection ends, in seconds.
+    protected_until: AtomicU64,
+    /// Whether a request has named a claim that was not alive.
+    pub(crate) has_missed: AtomicBool,
     is_closed: AtomicBool,
     /// The task that reads from and writes to the connection.
     task: AtomicWaker,
@@ -114,8 +137,10 @@ pub(crate) struct ConnectionSlot {
     has_read: AtomicBool,
     /// All calls since the connection was accepted, including those that have ended.
     calls_begun: AtomicUsize,
-    /// The part of `calls_begun` for which [`Self::end_turn`] has let other tasks run.
+    /// The calls for which [`Self::end_turn`] has let other tasks run, or which were free.
     calls_paid: AtomicUsize,
+    /// The age of the connection at its last turn, in seconds.
+    last_turn: AtomicU64,
     /// Calls that were refused before any was accepted.
     refusals: AtomicUsize,
 }
@@ -126,17 +151,13 @@ impl SlotTable {
         Arc::new(Self { max, bytes, taken })
     }
 
-    /// Takes a slot for a new connection. If necessary, closes the least valuable connection.
-    /// Returns `None` if no connection may be closed for this caller.
-    pub(crate) fn take(self: &Arc<Self>, source: Source) -> Option<Arc<ConnectionSlot>> {
+    /// Takes a slot for a new connection. If necessary, closes the least valuable connections.
+    pub(crate) fn take(self: &Arc<Self>, source: Source) -> Arc<ConnectionSlot> {
         let mut taken = self.taken.lock();
         let own = taken.callers.get(&source.caller).map_or(0, |usage| usage.connections());
         let only_of = (own >= self.max.div_ceil(2)).then_some(source.caller);
         if only_of.is_some() || taken.slots.len() >= self.max {
-            let spare = || taken.newest_of_largest(own).filter(|_| only_of.is_none());
-            let least = taken.worth_least(only_of).or_else(spare)?;
-            taken.remove(&least);
-            least.close();
+            taken.make_room(only_of);
         }
         let caller = taken.callers.entry(source.caller).or_default().clone();
         caller.connections.fetch_add(1, Ordering::Relaxed);
@@ -149,7 +170,11 @@ impl SlotTable {
             unread: AtomicUsize::new(0),
             has_been_read: Notify::new(),
             first_to_answer: tokio::sync::Mutex::default(),
-            is_protected: AtomicBool::new(false),
+            held: AtomicUsize::new(0),
+            consumed: AtomicUsize::new(0),
+            protected_until: AtomicU64::new(0),
+            has_missed: AtomicBool::new(false),
+            last_turn: AtomicU64::new(0),
             is_closed: AtomicBool::new(false),
             task: AtomicWaker::new(),
             calls: Mutex::default(),
@@ -160,7 +185,7 @@ impl SlotTable {
             refusals: AtomicUsize::new(0),
         });
         taken.slots.insert(source.connection, slot.clone());
-        Some(slot)
+        slot
     }
 
     /// Closes the largest connections until the caller of `asking` and the port are within
@@ -172,47 +197,30 @@ impl SlotTable {
                 false if self.bytes.load(Ordering::Relaxed) > PORT_BYTES.value => None,
                 false => return Ok(()),
             };
-            let mut taken = self.taken.lock();
+            let taken = self.taken.lock();
             let slots = taken.slots.values().filter(|slot| slot.is_of(only_of));
-            let rank =
-                |slot: &&Arc<ConnectionSlot>| (!slot.is_protected(), slot.bytes(), slot.source);
-            let largest = slots.max_by_key(rank).cloned();
+            let now = Instant::now();
+            let largest = slots.max_by_key(|slot| slot.memory_rank(now)).cloned();
             let Some(largest) = largest.filter(|largest| largest.source != asking.source) else {
                 return Err(Full(if only_of.is_some() { &CALLER_BYTES } else { &PORT_BYTES }));
             };
-            taken.remove(&largest);
             drop(taken);
             largest.close();
-            // The bytes of a closed connection no longer count, because its tasks free them as soon
-            // as they run.
-            largest.release_shared(largest.change_bytes(|_| EVICTED).unwrap_or(0));
+            largest.vacate();
         }
     }
 }
 
 impl Taken {
-    /// The least valuable connection: one that is not protected, of the caller with
-    /// the most connections. Idle connections are closed before busy ones, and old ones before new
-    /// ones.
-    fn worth_least(&self, only_of: Option<Caller>) -> Option<Arc<ConnectionSlot>> {
+    fn make_room(&mut self, only_of: Option<Caller>) {
         let now = Instant::now();
-        let slots = self.slots.values();
-        let unprotected = slots.filter(|slot| slot.is_of(only_of) && !slot.is_protected());
-        let least = unprotected.max_by_key(|slot| {
-            (slot.caller.connections(), !slot.is_busy(now), Reverse(slot.source.connection))
-        });
-        least.cloned()
-    }
-
-    /// The connection to close when all are protected: the newest one of the client
-    /// address with the most connections. Returns `None` unless that address has more than twice as
-    /// many as the newcomer's address would have. So two addresses cannot keep all others out.
-    /// `own` is the number of connections that the newcomer's address has already.
-    fn newest_of_largest(&self, own: usize) -> Option<Arc<ConnectionSlot>> {
-        let newest =
-            |slot: &&Arc<ConnectionSlot>| (slot.caller.connections(), slot.source.connection);
-        let slot = self.slots.values().max_by_key(newest)?;
-        (slot.caller.connections() > 2 * (own + 1)).then(|| slot.clone())
+        let slots = self.slots.iter().filter(|(_, slot)| slot.is_of(only_of));
+        let candidates = slots.map(|(number, slot)| (slot.source, slot.priority(now), *number));
+        for number in choose_victims(candidates.collect()) {
+            let victim = self.slots[&number].clone();
+            self.remove(&victim);
+            victim.close();
+        }
     }
 
     fn remove(&mut self, slot: &ConnectionSlot) {
@@ -232,34 +240,63 @@ impl Usage {
 }
 
 impl ConnectionSlot {
-    /// Protects the connection. A full port closes the other connections first.
+    /// Protects the connection for [`PROTECTION_SECONDS`].
     pub(crate) fn protect(&self) {
-        if !self.is_protected() {
-            self.is_protected.store(true, Ordering::Relaxed);
-        }
+        let until = self.since.elapsed().as_secs() + PROTECTION_SECONDS;
+        self.protected_until.store(until, Ordering::Relaxed);
+    }
+
+    /// Protects the connection of a member. One of its calls can last for days.
+    pub(crate) fn protect_for_ever(&self) {
+        self.protected_until.store(u64::MAX, Ordering::Relaxed);
     }
 
     pub(crate) fn is_protected(&self) -> bool {
-        self.is_protected.load(Ordering::Relaxed)
+        self.priority(Instant::now()) == Priority::Holder
+    }
+
+    fn priority(&self, now: Instant) -> Priority {
+        match now - self.since {
+            age if age.as_secs() < self.protected_until.load(Ordering::Relaxed) => Priority::Holder,
+            age if age < YOUTH || self.has_calls() => Priority::Busy,
+            _ => Priority::Idle,
+        }
+    }
+
+    /// When memory is short, the connection with the largest rank is closed.
+    fn memory_rank(&self, now: Instant) -> impl Ord + use<> {
+        let (bytes, is_protected) = (self.charged(), self.priority(now) == Priority::Holder);
+        (
+            bytes > SMALL_CONNECTION_BYTES,
+            self.caller.bytes.load(Ordering::Relaxed) > SMALL_CALLER_BYTES,
+            !is_protected && now - self.since >= YOUTH,
+            if is_protected { bytes / PROTECTED_WEIGHT } else { bytes },
+            std::cmp::Reverse(self.source.connection),
+        )
     }
 
     /// Ends the connection's turn to read. The next turn begins after other tasks have run.
     ///
     /// They run once more for each [`CALLS_PER_ROUND`] calls that connections of this client
     /// address started. Otherwise a flood of small calls would fill the queue of ready tasks, and
-    /// new clients would wait for seconds.
-    pub(crate) fn end_turn(self: &Arc<Self>) {
+    /// new clients would wait for seconds. `received` is all bytes so far. They count too, because a
+    /// stream carries many requests.
+    pub(crate) fn end_turn(self: &Arc<Self>, received: usize) {
         self.has_read.store(true, Ordering::Relaxed);
         let slot = self.clone();
         tokio::spawn(async move {
-            let unpaid = slot.calls_begun() - slot.calls_paid.load(Ordering::Relaxed);
-            let rounds = unpaid / CALLS_PER_ROUND;
+            let calls = slot.calls_begun() + received / BYTES_PER_CALL;
+            let age = slot.since.elapsed().as_secs();
+            let free = (age - slot.last_turn.swap(age, Ordering::Relaxed)) as usize * FREE_CALLS;
+            let paid = calls.min(slot.calls_paid.load(Ordering::Relaxed) + free);
+            let rounds = (calls - paid) / CALLS_PER_ROUND;
+            slot.calls_paid.store(paid + rounds * CALLS_PER_ROUND, Ordering::Relaxed);
             if rounds > 0 {
-                let _alone = slot.caller.pays_for_calls.lock().await;
+                let _alone =
+                    slot.caller.pays_for_calls[usize::from(slot.is_protected())].lock().await;
                 for _ in 0..rounds {
                     yield_now().await;
                 }
-                slot.calls_paid.fetch_add(rounds * CALLS_PER_ROUND, Ordering::Relaxed);
             }
             slot.has_read.store(false, Ordering::Release);
             slot.task.wake();
@@ -285,15 +322,17 @@ impl ConnectionSlot {
         self.calls_open.load(Ordering::Relaxed) > 0
     }
 
-    fn is_busy(&self, now: Instant) -> bool {
-        self.has_calls() || now - self.since < YOUTH
-    }
-
     fn is_of(&self, only: Option<Caller>) -> bool {
         only.is_none_or(|caller| caller == self.source.caller)
     }
 
+    /// The bytes held for this connection.
     pub(crate) fn bytes(&self) -> usize {
+        self.held.load(Ordering::Relaxed)
+    }
+
+    /// The held bytes and the overhead.
+    pub(crate) fn charged(&self) -> usize {
         Some(self.bytes.load(Ordering::Relaxed)).filter(|bytes| *bytes != EVICTED).unwrap_or(0)
     }
 
@@ -317,12 +356,20 @@ impl ConnectionSlot {
 
     pub(crate) fn vacate(&self) {
         self.port.taken.lock().remove(self);
+        // The bytes of a closed connection no longer count, because its tasks free them as soon as
+        // they run.
+        self.release_shared(self.change_bytes(|_| EVICTED).unwrap_or(0));
     }
 
     pub(crate) fn begin(&self, call: Arc<dyn MemoryUser>) -> usize {
         self.calls_begun.fetch_add(1, Ordering::Relaxed);
         self.calls_open.fetch_add(1, Ordering::Relaxed);
-        self.calls.lock().insert(call)
+        let mut calls = self.calls.lock();
+        let (before, number) = (calls.capacity(), calls.insert(call));
+        let new_entries = calls.capacity() - before;
+        drop(calls);
+        self.add_overhead(new_entries * CALL_ENTRY_BYTES);
+        number
     }
 
     pub(crate) fn end(&self, number: usize) {
@@ -333,23 +380,40 @@ impl ConnectionSlot {
 
     /// Counts further bytes of `call`. If they do not fit, ends the largest call or connection.
     pub(crate) fn hold(&self, call: &dyn MemoryUser, bytes: usize) -> Result<(), Full> {
-        let own = self.change_bytes(|now| now + bytes).ok_or(Full(&PORT_BYTES))? + bytes;
-        let caller = self.caller.bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
-        let port = self.port.bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
-        let mut room = Ok(());
-        if own > CONNECTION_BYTES.value {
-            room = self.end_largest(call.bytes() + bytes);
-        }
-        if room.is_ok() && (caller > CALLER_BYTES.value || port > PORT_BYTES.value) {
-            room = self.port.close_largest(self);
-        }
-        if room.is_err() {
-            self.release(bytes);
-        }
-        room
+        let room = match self.held.fetch_add(bytes, Ordering::Relaxed) + bytes {
+            held if held > CONNECTION_BYTES.value => self.end_largest(call.bytes() + bytes),
+            _ => Ok(()),
+        };
+        room.and_then(|()| self.charge(bytes)).inspect_err(|_| {
+            self.held.fetch_sub(bytes, Ordering::Relaxed);
+        })
     }
 
     pub(crate) fn release(&self, bytes: usize) {
+        self.held.fetch_sub(bytes, Ordering::Relaxed);
+        self.refund(bytes);
+    }
+
+    /// Counts overhead that only the end of the connection frees. If it does not fit, closes the
+    /// largest connection, which can be this one.
+    pub(crate) fn add_overhead(&self, bytes: usize) {
+        if bytes > 0 && self.charge(bytes).is_err() {
+            self.close();
+        }
+    }
+
+    /// Counts bytes for the caller and the port. If they do not fit, closes larger connections.
+    pub(crate) fn charge(&self, bytes: usize) -> Result<(), Full> {
+        self.change_bytes(|now| now + bytes).ok_or(Full(&PORT_BYTES))?;
+        let caller = self.caller.bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        let port = self.port.bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        if caller <= CALLER_BYTES.value && port <= PORT_BYTES.value {
+            return Ok(());
+        }
+        self.port.close_largest(self).inspect_err(|_| self.refund(bytes))
+    }
+
+    pub(crate) fn refund(&self, bytes: usize) {
         if self.change_bytes(|now| now - bytes).is_some() {
             self.release_shared(bytes);
         }
@@ -425,9 +489,7 @@ pub(crate) mod tests {
         slots: &Arc<SlotTable>,
         taken: [(u64, u64); N],
     ) -> [Arc<ConnectionSlot>; N] {
-        taken.map(|(caller, connection)| {
-            slots.take(source(caller, connection)).expect("there is a slot")
-        })
+        taken.map(|(caller, connection)| slots.take(source(caller, connection)))
     }
 
     fn closed(slots: &[Arc<ConnectionSlot>]) -> Vec<u64> {
@@ -472,7 +534,7 @@ pub(crate) mod tests {
             (0..calls).map(|_| OpenCall::new(slot)).collect::<Vec<_>>()
         });
         let all = [&busy, &neighbour, &other];
-        all.iter().for_each(|slot| slot.end_turn());
+        all.iter().for_each(|slot| slot.end_turn(0));
         let mut rounds = [0; 3];
         while all.iter().any(|slot| slot.has_read()) {
             for (slot, rounds) in all.iter().zip(&mut rounds) {
@@ -483,34 +545,42 @@ pub(crate) mod tests {
         assert!(rounds[0] >= 10 && rounds[1] >= 20 && rounds[2] <= 2, "{rounds:?}");
     }
 
-    #[test]
-    fn a_connection_that_is_protected_keeps_its_slot_and_the_newcomer_is_refused() {
-        let slots = SlotTable::new(2);
-        let taken = take(&slots, [(1, 1), (2, 2)]);
+    #[tokio::test(start_paused = true)]
+    async fn a_connection_keeps_its_slot_until_its_protection_ends() {
+        let slots = SlotTable::new(4);
+        let taken = take(&slots, [(1, 1), (1, 2)]);
         taken[0].protect();
-        taken[1].protect();
-        assert!(slots.take(source(3, 3)).is_none());
-        assert!(slots.take(source(1, 4)).is_none());
-        assert_eq!(closed(&taken), []);
-        taken[0].vacate();
-        assert!(slots.take(source(3, 5)).is_some());
+        take(&slots, [(1, 3), (1, 4)]);
+        assert_eq!(closed(&taken), [2]);
+        tokio::time::advance(Duration::from_secs(PROTECTION_SECONDS)).await;
+        take(&slots, [(1, 5)]);
+        assert_eq!(closed(&taken), [1, 2]);
     }
 
     #[test]
-    fn two_callers_do_not_keep_everybody_else_out_with_protected_connections() {
+    fn protected_connections_keep_nobody_out_and_lose_only_an_eighth_to_a_flood() {
         let slots = SlotTable::new(8);
         let taken = take(&slots, [1, 2, 3, 4, 5, 6, 7, 8].map(|number| (number % 2, number)));
         taken.iter().for_each(|slot| slot.protect());
-        take(&slots, [(3, 9)])[0].protect();
-        assert_eq!(closed(&taken).len(), 1, "the largest caller gives one up");
-        assert!(slots.take(source(3, 10)).is_none(), "4 and 3 are not twice as many as 2");
+        (9..99).for_each(|number| drop(slots.take(source(3, number))));
+        assert_eq!(closed(&taken).len(), 1);
+    }
+
+    #[test]
+    fn a_new_connection_gets_memory_although_protected_ones_of_its_address_have_all() {
+        let slots = SlotTable::new(100);
+        let taken = take(&slots, [(1, 1), (1, 2), (1, 3)]);
+        for (slot, part) in taken.iter().zip([1, 3]) {
+            slot.protect();
+            slot.add_overhead(CALLER_BYTES.value / 4 * part);
+        }
+        assert_eq!((taken[2].charge(20_000), closed(&taken)), (Ok(()), vec![2]));
     }
 
     #[test]
     fn the_connection_with_the_most_bytes_is_closed_when_its_caller_has_its_half() {
         let slots = SlotTable::new(100);
-        let taken: Vec<_> =
-            (1..=6).map(|number| slots.take(source(1, number)).expect("a slot")).collect();
+        let taken: Vec<_> = (1..=6).map(|number| slots.take(source(1, number))).collect();
         let calls: Vec<_> = taken.iter().map(OpenCall::new).collect();
         let held: Vec<_> = calls[..5]
             .iter()
@@ -520,6 +590,8 @@ pub(crate) mod tests {
         let honest = calls[5].hold_answer(2 << 20);
         assert!(honest.is_ok() && closed(&taken) == [2], "{:?}", closed(&taken));
         drop((held, honest));
+        assert!(taken.iter().all(|slot| slot.bytes() == 0));
+        taken.iter().for_each(|slot| slot.vacate());
         assert_eq!(slots.bytes.load(Ordering::Relaxed), 0);
     }
 }

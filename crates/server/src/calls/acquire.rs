@@ -8,6 +8,7 @@ use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::{Problem, lease_from_answer};
 use leasehold_core::{Answer, Command, Outcome};
 use leasehold_host::Context;
+use leasehold_limits::QuotaPermit;
 use leasehold_types::{
     ClaimAnswer, EndReason, Event, EventKind, Fault, LeaseTime, LeaseTtl, Refusal, Renew, Revision,
     Standing,
@@ -16,6 +17,9 @@ use leasehold_types::{
 use crate::hub::Follower;
 use crate::pipeline::{Call, LeaseCommand, Pipeline, unexpected};
 use crate::waiting::Verdict;
+
+/// The memory of a waiting call, in addition to that of any call.
+const WAITING_BYTES: usize = 4 << 10;
 
 pub(crate) struct AcquireAndWait(pub(crate) pb::AcquireRequest);
 
@@ -36,12 +40,12 @@ impl Call for AcquireAndWait {
         let caller = context.caller();
         let command = self.0.decode(caller)?;
         let may_wait = matches!(&command, Command::Acquire(acquire) if !acquire.wait.is_none());
-        let permit = may_wait.then(|| pipeline.waiting_calls.take(caller)).transpose()?;
+        let permit = may_wait.then(|| permit_to_wait(pipeline, &context)).transpose()?;
         let Outcome { answer, at, mut revision } = pipeline.commit(&context, command).await?;
         let Answer::Claim(mut claim) = answer else { return Err(unexpected(&answer)) };
         if matches!(claim.standing, Standing::Waiting { .. }) {
             // A call that did not ask to wait can repeat the request id of one that did.
-            let permit = permit.map_or_else(|| pipeline.waiting_calls.take(caller), Ok);
+            let permit = permit.map_or_else(|| permit_to_wait(pipeline, &context), Ok);
             let _permit = permit.map_err(|full| unknown(&full))?;
             // Boxed, because this future is large and most calls do not need it.
             let grant = Box::pin(wait_for_grant(pipeline, &mut context, claim, at, revision));
@@ -55,6 +59,12 @@ impl Call for AcquireAndWait {
             cluster_id: pipeline.cluster_id(),
         })
     }
+}
+
+fn permit_to_wait(pipeline: &Pipeline, context: &Context) -> Result<QuotaPermit, Fault> {
+    let permit = context.take(&pipeline.waiting_calls, 1)?;
+    context.call.add_overhead(WAITING_BYTES)?;
+    Ok(permit)
 }
 
 /// Waits until a claim is granted or ends. The validity of the lease counts from `acquired_at`,

@@ -4,6 +4,9 @@
 //! its client has room, so a slow client costs no memory. If events that it still needs were
 //! dropped from the buffer, it ends with `REVISION_NOT_RETAINED`.
 //!
+//! Watches take turns, and together do only `read_bytes_max` of work in a second. Each has a task
+//! of its own, because a stream that its client does not read would keep its turn for ever.
+//!
 //! A node that was removed or cut off hears of no event. So a watch ends with `NO_LEADER` if its
 //! node knows no leader for some time, and the client goes on with another node.
 
@@ -15,16 +18,24 @@ use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::{CheckedWatch, Problem, event_to_wire};
 use leasehold_host::Context;
 use leasehold_limits::QuotaPermit;
+use leasehold_net::{HeldBytes, STREAM_BYTES};
 use leasehold_types::{Fault, Revision, WatchRefusal};
-use tokio::sync::watch;
+use prost::Message as _;
+use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tonic::Status;
 
 use crate::leadership::Cluster;
 use crate::pipeline::{Call, Pipeline};
 
-/// Maximum number of events in one message. With the longest names and notes, they take 1.6 MB.
-const EVENTS_PER_MESSAGE: usize = 1_000;
+/// Maximum number of events in one message. With the longest names and notes, they take 200 kB.
+const EVENTS_PER_MESSAGE: usize = 128;
+/// The work of a watch, as the number of bytes that take as long to send: for a turn, for looking
+/// at an event, for converting one, and for a message.
+const TURN_COST: usize = 512;
+const SEARCH_COST: usize = 8;
+const EVENT_COST: usize = 64;
+const MESSAGE_COST: usize = 2 << 10;
 
 pub(crate) type WatchStream = BoxStream<'static, Result<pb::WatchResponse, Status>>;
 
@@ -49,7 +60,8 @@ impl Call for pb::WatchRequest {
     ) -> Result<Self::Response, Problem> {
         let (node, rpc) = (&pipeline.node, self.rpc());
         let CheckedWatch { prefix, after, exact } = self.try_into()?;
-        let permit = pipeline.watches.take(context.caller())?;
+        let permit = context.take(&pipeline.watches, 1)?;
+        context.call.add_overhead(STREAM_BYTES)?;
         // Makes sure that `current` includes every outcome that any node had returned before this
         // call.
         node.barrier().await?;
@@ -80,9 +92,10 @@ impl Call for pb::WatchRequest {
             _permit: permit,
         };
         let first = pb::WatchResponse { events: Vec::new(), revision: start.0 };
-        let others = stream::try_unfold(cursor, |mut cursor| async move {
-            Ok(Some((cursor.next_message().await?, cursor)))
-        });
+        let (sender, mut receiver) = mpsc::channel(1);
+        node.runtime().spawn(Box::pin(cursor.run(sender)));
+        let others = stream::poll_fn(move |context| receiver.poll_recv(context));
+        let others = others.map(|next| next.map(|(message, _held)| message));
         Ok(stream::once(async { Ok(first) }).chain(others).boxed())
     }
 }
@@ -107,36 +120,70 @@ struct Cursor {
 }
 
 impl Cursor {
+    /// Sends messages until the first error, or until the client is gone.
+    async fn run(mut self, sender: mpsc::Sender<Result<(pb::WatchResponse, HeldBytes), Status>>) {
+        while let Ok(room) = sender.reserve().await {
+            let next = tokio::select! {
+                biased;
+                () = sender.closed() => return,
+                next = self.next_message() => next,
+            };
+            let bytes = |it: &pb::WatchResponse| it.encoded_len() + size_of_val(&it.events[..]);
+            match next.and_then(|it| self.context.call.hold(bytes(&it)).map(|held| (it, held))) {
+                Ok(message) => room.send(Ok(message)),
+                Err(problem) => return room.send(Err(problem.into())),
+            }
+        }
+    }
+
+    /// Waits for a turn, and reads the next events. Also returns the revision that it has reached.
+    async fn read_events(&self) -> Result<(Vec<pb::Event>, Revision), Problem> {
+        let Pipeline { node, hub, watch_turns, watch_bytes, .. } = &*self.pipeline;
+        let _turn = watch_turns.acquire(self.context.source()).await?;
+        self.pipeline.wait_for(watch_bytes).await;
+        let chunk = hub.read(self.read).await?;
+        let (mut events, reached) = chunk.matching(&self.prefix, EVENTS_PER_MESSAGE);
+        events.retain(|event| !self.exact || event.resource.as_str() == self.prefix);
+        let events: Vec<_> = events.into_iter().map(event_to_wire).collect();
+        let search = TURN_COST + SEARCH_COST * chunk.len_until(reached);
+        let message = if events.is_empty() { 0 } else { MESSAGE_COST };
+        let bytes: usize = events.iter().map(|event| EVENT_COST + event.encoded_len()).sum();
+        watch_bytes.charge(search + message + bytes, node.runtime().now());
+        Ok((events, reached))
+    }
+
     async fn next_message(&mut self) -> Result<pb::WatchResponse, Problem> {
-        let Pipeline { node, hub, stopping, watch_progress, leaderless_max, .. } = &*self.pipeline;
+        let Pipeline { node, stopping, watch_progress, leaderless_max, .. } = &*self.pipeline;
         let runtime = node.runtime();
         let events = loop {
             if stopping.is_on() {
                 return Err(Fault::ShuttingDown.into());
             }
-            self.context.authorize(&self.rpc, &self.prefix)?;
             // Comes before the read, so that a batch that arrives during the read wakes this task.
-            self.reached.borrow_and_update();
-            let chunk = hub.read(self.read).await?;
-            let (mut events, reached) = chunk.matching(&self.prefix, EVENTS_PER_MESSAGE);
-            events.retain(|event| !self.exact || event.resource.as_str() == self.prefix);
-            let advanced = reached > self.read;
-            self.read = reached;
-            if !events.is_empty() {
-                break events.into_iter().map(event_to_wire).collect();
+            let is_behind = *self.reached.borrow_and_update() > self.read;
+            let mut events = Vec::new();
+            if is_behind {
+                (events, self.read) = self.read_events().await?;
             }
-            if advanced {
+            self.context.authorize(&self.rpc, &self.prefix)?;
+            if !events.is_empty() {
+                break events;
+            }
+            let progress_at = (self.read > self.sent).then(|| self.sent_at + *watch_progress);
+            if progress_at.is_some_and(|at| at <= runtime.now()) {
+                break events;
+            }
+            if is_behind {
                 continue;
             }
             self.gives_up_at = match self.cluster.borrow_and_update().leader.is_some() {
                 true => None,
                 false => self.gives_up_at.or_else(|| Some(runtime.now() + *leaderless_max)),
             };
-            let progress_at = (self.read > self.sent).then(|| self.sent_at + *watch_progress);
             tokio::select! {
                 biased;
                 changed = self.reached.changed() => changed.map_err(|_| Fault::ShuttingDown)?,
-                () = runtime.sleep_until_some(progress_at) => break Vec::new(),
+                () = runtime.sleep_until_some(progress_at) => break events,
                 Ok(()) = self.cluster.changed() => {}
                 () = self.context.rules_changed() => {}
                 () = runtime.sleep_until_some(self.gives_up_at) => {

@@ -7,41 +7,47 @@
 //! If the hub itself has lost events, each follower can see that it missed something. This is safe
 //! because events are only hints: the answer to the next renewal has the claim's state.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 
 use hashbrown::HashMap;
+use leasehold_limits::table::SUBSCRIPTIONS_PER_CLAIM;
 use leasehold_types::{Event, EventKind, RequestId, Revision};
 use tokio::sync::mpsc;
 
-/// The sending end of a follower's event queue. Clones share the queue.
+/// The sending end of a follower's event queue. Clones share the queue. It is a weak reference,
+/// because a subscription can outlive its follower.
 #[derive(Clone, Debug)]
-pub(crate) struct Follower {
-    events: mpsc::UnboundedSender<Event>,
-    missed: Arc<AtomicBool>,
+pub(crate) struct Follower(Weak<Queue>);
+
+#[derive(Debug)]
+struct Queue {
+    /// Boxed, because even an empty channel has room for 32 items.
+    events: mpsc::UnboundedSender<Box<Event>>,
+    missed: AtomicBool,
 }
 
 /// The receiving end of a follower's event queue.
 #[derive(Debug)]
 pub(crate) struct Following {
     /// Events of the followed claims. The subscription to a claim ends with the claim.
-    pub(crate) events: mpsc::UnboundedReceiver<Event>,
-    missed: Arc<AtomicBool>,
+    pub(crate) events: mpsc::UnboundedReceiver<Box<Event>>,
+    queue: Arc<Queue>,
 }
 
 impl Following {
     /// Whether events may have been lost since the last call. If so, subscribe again, because
     /// earlier subscriptions may have ended too.
     pub(crate) fn take_missed(&self) -> bool {
-        self.missed.swap(false, Ordering::Relaxed)
+        self.queue.missed.swap(false, Ordering::Relaxed)
     }
 }
 
 impl Follower {
     pub(crate) fn new() -> (Self, Following) {
         let (sender, events) = mpsc::unbounded_channel();
-        let missed = Arc::new(AtomicBool::new(false));
-        (Self { events: sender, missed: missed.clone() }, Following { events, missed })
+        let queue = Arc::new(Queue { events: sender, missed: AtomicBool::new(false) });
+        (Self(Arc::downgrade(&queue)), Following { events, queue })
     }
 
     pub(super) fn send(&self, event: &Event) {
@@ -50,15 +56,17 @@ impl Follower {
             return;
         }
         // Fails if the follower is gone.
-        let _ = self.events.send(event.clone());
+        let _ = self.0.upgrade().map(|queue| queue.events.send(Box::new(event.clone())));
     }
 
     pub(super) fn miss(&self) {
-        self.missed.store(true, Ordering::Relaxed);
+        if let Some(queue) = self.0.upgrade() {
+            queue.missed.store(true, Ordering::Relaxed);
+        }
     }
 
     fn is_gone(&self) -> bool {
-        self.events.is_closed()
+        self.0.strong_count() == 0
     }
 }
 
@@ -78,8 +86,10 @@ impl Followers {
     /// replaces the revision.
     pub(super) fn add(&mut self, request: RequestId, after: Revision, follower: &Follower) {
         let followers = self.by_claim.entry(request).or_default();
-        followers
-            .retain(|(other, _)| !other.is_gone() && !other.events.same_channel(&follower.events));
+        followers.retain(|(other, _)| !other.is_gone() && !other.0.ptr_eq(&follower.0));
+        if followers.len() >= SUBSCRIPTIONS_PER_CLAIM.value {
+            followers.remove(0).0.miss();
+        }
         followers.push((follower.clone(), after));
         self.sweep_when_due();
     }
@@ -187,5 +197,20 @@ mod tests {
         }
         assert!(followers.by_claim.len() <= SWEEP_MIN, "{} entries", followers.by_claim.len());
         assert!(followers.by_claim.values().all(|list| list.len() <= 1));
+    }
+
+    #[test]
+    fn the_oldest_of_too_many_followers_of_a_claim_learns_that_it_misses_events() {
+        let mut all: Vec<_> =
+            (0..=SUBSCRIPTIONS_PER_CLAIM.value).map(|_| Follower::new()).collect();
+        let mut followers = Followers::default();
+        all.iter().for_each(|(follower, _)| followers.add(request(1), Revision(0), follower));
+        followers.send(&ended(1, "a", 1));
+        for (at, (_, following)) in all.iter_mut().enumerate() {
+            assert_eq!(
+                (following.take_missed(), received(following).is_empty()),
+                (at == 0, at == 0)
+            );
+        }
     }
 }

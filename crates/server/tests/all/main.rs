@@ -6,6 +6,7 @@ mod cluster;
 mod common;
 mod config;
 mod kinds;
+mod limits;
 mod session;
 mod start;
 mod strangers;

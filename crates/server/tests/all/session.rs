@@ -22,16 +22,12 @@ pub(crate) struct Session {
 
 impl Session {
     pub(crate) async fn open(client: &mut Lease) -> (Self, pb::SessionWelcome) {
-        Self::try_open(client).await.expect("open")
-    }
-
-    async fn try_open(client: &mut Lease) -> Result<(Self, pb::SessionWelcome), Status> {
         let (sender, requests) = mpsc::channel(1_024);
-        let stream = within(client.session(ReceiverStream::new(requests))).await?;
+        let stream = within(client.session(ReceiverStream::new(requests))).await.expect("open");
         let mut session = Self { sender: Some(sender), stream: stream.into_inner(), attempt: 0 };
         let first = session.next().await.expect("a first message").expect("no end");
         let Some(Message::Welcome(welcome)) = first.message else { panic!("{first:?}") };
-        Ok((session, welcome))
+        (session, welcome)
     }
 
     /// Ends the requests, and waits until the node has ended the session.
@@ -51,7 +47,7 @@ impl Session {
         within(self.sender.as_ref().expect("open").send(request)).await.expect("taken");
     }
 
-    async fn next(&mut self) -> Result<Option<pb::SessionResponse>, Status> {
+    pub(crate) async fn next(&mut self) -> Result<Option<pb::SessionResponse>, Status> {
         within(self.stream.message()).await
     }
 
@@ -70,7 +66,7 @@ impl Session {
         self.answer(attempt).await
     }
 
-    async fn pushed(&mut self) -> pb::Event {
+    pub(crate) async fn pushed(&mut self) -> pb::Event {
         loop {
             let next = self.next().await.expect("no error").expect("no end");
             if let Some(Message::Pushed(event)) = next.message {
@@ -81,7 +77,7 @@ impl Session {
     }
 }
 
-fn lease_of(message: Message) -> pb::Lease {
+pub(crate) fn lease_of(message: Message) -> pb::Lease {
     match message {
         Message::Acquired(pb::SessionAcquired {
             claim: Some(pb::Claim { standing: Some(pb::claim::Standing::Lease(lease)) }),
@@ -101,7 +97,7 @@ fn place_of(message: Message) -> u64 {
     }
 }
 
-fn failure_of(message: Message) -> Problem {
+pub(crate) fn failure_of(message: Message) -> Problem {
     match message {
         Message::Failed(failure) => Failure::from(failure).problem(),
         other => panic!("{other:?}"),
@@ -205,8 +201,8 @@ async fn a_session_that_breaks_ends_nothing() {
     let (mut session, _) = Session::open(&mut cluster.lease(0)).await;
     let lease = lease_of(session.ask(Command::Acquire(acquire_long("r"))).await);
     drop(session);
-    let another = async || Session::try_open(&mut cluster.lease(0)).await.ok();
-    let (mut session, _) = eventually("the node has noticed", another).await;
+    // The node has ended the first session by now, or evicts it.
+    let (mut session, _) = Session::open(&mut cluster.lease(0)).await;
     let renew = pb::RenewRequest { tokens: vec![lease.token], request_ids: vec![] };
     assert!(matches!(session.ask(Command::Renew(renew)).await, Message::Renewed(_)));
     assert_eq!(get(&mut client, "r").await.lease.expect("held").token, lease.token);
@@ -316,7 +312,7 @@ async fn attempts_above_the_bound_fail_at_once_and_renewals_pass_them() {
 
 #[tokio::test]
 async fn a_client_that_does_not_read_is_renewed_until_its_stream_is_ended() {
-    let cluster = Cluster::start_with(1, "sessions_max = 1").await;
+    let cluster = Cluster::start(1).await;
     let mut client = cluster.lease(0);
     let (mut session, _) = Session::open(&mut cluster.lease(0)).await;
     let request = acquire_waiting("r");
@@ -339,9 +335,10 @@ async fn a_client_that_does_not_read_is_renewed_until_its_stream_is_ended() {
     for _ in 0..100 {
         session.send(unknown((1_000_000..1_005_000).collect())).await;
     }
-    eventually("the stream is ended and has made room for another", async || {
-        let silent = tokio_stream::pending::<pb::SessionRequest>();
-        cluster.lease(0).session(silent).await.ok()
+    eventually("the stream is ended, so its renewals have no effect", async || {
+        session.send(unknown((1_000_000..1_001_000).collect())).await;
+        session.send(own()).await;
+        get(&mut cluster.lease(0), "r").await.lease.is_none().then_some(())
     })
     .await;
     let end = loop {
@@ -425,13 +422,14 @@ async fn a_session_whose_answers_nobody_reads_does_no_harm_to_others_on_its_conn
 async fn each_kind_of_stream_has_its_limit_for_one_client() {
     let cluster = Cluster::start_with(1, "streams_per_client_max = 1").await;
     granted(&mut cluster.lease(0), acquire_long("r")).await;
+    let (mut evicted, _) = Session::open(&mut cluster.lease(0)).await;
     let _session = Session::open(&mut cluster.lease(0)).await;
     let _watch = watched(&mut cluster.lease(0), pb::WatchRequest::default()).await.expect("open");
     let mut other = cluster.lease(0);
     let _waiting = tokio::spawn(async move { granted(&mut other, acquire_waiting("r")).await });
     queue_is(&cluster.lease(0), "r", 1).await;
     for second in [
-        Session::try_open(&mut cluster.lease(0)).await.map(drop),
+        evicted.next().await.map(drop),
         watched(&mut cluster.lease(0), pb::WatchRequest::default()).await.map(drop),
         cluster.lease(0).acquire(acquire_waiting("r")).await.map(drop),
     ] {

@@ -79,6 +79,11 @@ impl Attempts {
         if count < limit.value { Ok(()) } else { Err(limit.exceeded()) }
     }
 
+    /// The memory for requests and their outcomes. It never shrinks.
+    pub(super) fn bytes(&self) -> usize {
+        self.in_flight.capacity() * size_of::<Completion>()
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.in_flight.is_empty()
     }

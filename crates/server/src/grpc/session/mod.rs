@@ -7,6 +7,9 @@
 //! request with `QUEUE_FULL`, it reads nothing for a moment ([`Backoff`]). When an error has ended
 //! the session, it discards the remaining requests.
 //!
+//! A full node refuses no session, because the new one may be a holder's. It evicts sessions
+//! without a live claim. An evicted session still answers the requests that it has read.
+//!
 //! The client numbers its requests (`attempt`), and each answer has the number of its request. The
 //! node does not check whether a number was used before.
 
@@ -26,8 +29,8 @@ use leasehold_api::pb::lease::v1::session_response::Message;
 use leasehold_api::{Failure, Problem, duration_from_ms, event_to_wire, id_to_wire};
 use leasehold_core::{Answer, Command, Outcome};
 use leasehold_host::Context;
-use leasehold_limits::QuotaPermit;
-use leasehold_net::Runtime;
+use leasehold_limits::{PoolPermit, QuotaPermit};
+use leasehold_net::{Runtime, STREAM_BYTES};
 use leasehold_types::{
     BadField, Event, EventKind, Fault, RequestId, ResourceName, Revision, Standing,
 };
@@ -47,6 +50,9 @@ pub(crate) use replies::ReplyStream;
 /// that renews thousands of leases at a time must not delay other clients.
 const TOGETHER: usize = 256;
 
+/// A session takes this many subscriptions from the quota at a time. The first ones are free.
+const SUBSCRIPTIONS_TOGETHER: usize = 16;
+
 type Inbound = Streaming<pb::SessionRequest>;
 
 impl Call for Inbound {
@@ -61,10 +67,13 @@ impl Call for Inbound {
         if pipeline.node.cluster_id().is_none() {
             return Err(Fault::NoLeader { leader_address: None }.into());
         }
+        context.call.add_overhead(STREAM_BYTES)?;
         let (replies, stream) = replies::replies(context.call.clone());
         let (follower, following) = Follower::new();
         let session = Session {
-            _permit: pipeline.sessions.take(context.caller())?,
+            permit: pipeline.sessions.take(context.source()),
+            subscriptions: Vec::new(),
+            overhead: 0,
             pipeline: pipeline.clone(),
             context,
             is_reading: true,
@@ -101,7 +110,11 @@ struct Session {
     followed: HashMap<RequestId, Followed>,
     released_tokens: ReleasedTokens,
     cluster: watch::Receiver<Cluster>,
-    _permit: QuotaPermit,
+    permit: PoolPermit,
+    /// The permits for `followed`. The session keeps them, because the map does not shrink.
+    subscriptions: Vec<QuotaPermit>,
+    /// The bytes of `attempts` and `released_tokens` that the port has counted.
+    overhead: usize,
 }
 
 /// A claim whose events the client gets.
@@ -129,7 +142,10 @@ impl Session {
             tokio::select! {
                 biased;
                 first = self.attempts.next() => items = self.on_completions(first, replies).await?,
-                Some(event) = self.following.events.recv() => self.on_event(event, replies)?,
+                Some(event) = self.following.events.recv() => self.on_event(*event, replies)?,
+                Ok(full) = &mut self.permit.evicted, if self.is_reading => {
+                    (self.is_reading, end) = (false, Err(full.into()));
+                }
                 first = inbound.message(), if self.is_reading && self.backoff.until.is_none() => {
                     match self.on_requests(first, inbound, replies) {
                         Ok(handled) => items = handled,
@@ -143,6 +159,7 @@ impl Session {
                 () = self.pipeline.stopping.begun(), if self.is_reading => self.is_reading = false,
                 () = replies.closed() => return Ok(()),
             }
+            self.permit.set_holder(!self.followed.is_empty());
             if items >= TOGETHER {
                 tokio::task::yield_now().await;
             }
@@ -170,6 +187,11 @@ impl Session {
             if items < TOGETHER && self.backoff.until.is_none() {
                 next = inbound.message().now_or_never();
             }
+        }
+        let bytes = self.attempts.bytes() + self.released_tokens.bytes();
+        if bytes > self.overhead {
+            self.context.call.add_overhead(bytes - self.overhead)?;
+            self.overhead = bytes;
         }
         Ok(items)
     }
@@ -224,6 +246,7 @@ impl Session {
     ) -> Result<(), Problem> {
         self.pipeline.prepare(&self.context, &request)?;
         let command = request.decode(self.context.caller())?;
+        self.pipeline.admit(&self.context, &command)?;
         let released =
             if let Command::Release { token, .. } = command { Some(token) } else { None };
         self.attempts.begin(&self.pipeline.node, self.context.source(), number, command, encode)?;
@@ -270,6 +293,14 @@ impl Session {
         new: &mut Vec<(RequestId, Revision)>,
     ) {
         for (at, claim) in claims_in(&mut outcome.answer) {
+            let room = (self.subscriptions.len() + 1) * SUBSCRIPTIONS_TOGETHER;
+            if self.followed.len() >= room && !self.followed.contains_key(&claim.request) {
+                match self.context.take(&self.pipeline.subscriptions, SUBSCRIPTIONS_TOGETHER) {
+                    Ok(permit) => self.subscriptions.push(permit),
+                    // Events are only hints. The answer to the next renewal has the claim's state.
+                    Err(_) => continue,
+                }
+            }
             let followed = self.followed.entry(claim.request).or_insert_with(|| {
                 new.push((claim.request, outcome.revision));
                 Followed::default()

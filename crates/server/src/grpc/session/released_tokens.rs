@@ -23,6 +23,11 @@ pub(super) struct ReleasedTokens {
 }
 
 impl ReleasedTokens {
+    /// The memory for the tokens.
+    pub(super) fn bytes(&self) -> usize {
+        self.tokens.allocation_size() + self.order.capacity() * size_of::<FencingToken>()
+    }
+
     /// Remembers that this session is releasing a lease.
     pub(super) fn insert(&mut self, token: FencingToken) {
         if !self.tokens.insert(token) {

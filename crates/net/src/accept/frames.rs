@@ -1,0 +1,111 @@
+//! Finds the frames in a stream of bytes: those of HTTP/2, and gRPC messages.
+//!
+//! The HTTP/2 library keeps each DATA frame until the service reads it, and does not say how many
+//! it keeps. A frame of one byte takes as much memory as 256 bytes. So the connection counts the
+//! frames that arrive, and each request body counts those that it reads.
+
+/// The memory of a buffered DATA frame, without its payload.
+const DATA_FRAME_BYTES: usize = 256;
+
+/// The memory of a buffered DATA frame. Empty ones have a limit in the library.
+pub(crate) fn data_frame_bytes(payload: usize) -> usize {
+    if payload == 0 { 0 } else { DATA_FRAME_BYTES + payload }
+}
+
+/// The position in a sequence of frames. Each has a header of `N` bytes, which gives the length of
+/// its payload.
+#[derive(Debug)]
+pub(crate) struct Framing<const N: usize> {
+    header: [u8; N],
+    header_length: usize,
+    /// Bytes of the current payload that are still missing.
+    missing: usize,
+    length: usize,
+}
+
+impl<const N: usize> Framing<N> {
+    /// The first frame begins after `skipped` bytes.
+    pub(crate) fn after(skipped: usize) -> Self {
+        Self { header: [0; N], header_length: 0, missing: skipped, length: skipped }
+    }
+
+    /// Reads further data, and calls `length_in` for each header. Returns the length of the frame
+    /// that is still unfinished, or 0 between two frames.
+    fn advance(&mut self, mut data: &[u8], mut length_in: impl FnMut([u8; N]) -> usize) -> usize {
+        loop {
+            let part = self.missing.min(data.len());
+            self.missing -= part;
+            data = &data[part..];
+            if data.is_empty() {
+                return if self.missing > 0 { self.length } else { self.header_length };
+            }
+            let part = (N - self.header_length).min(data.len());
+            self.header[self.header_length..][..part].copy_from_slice(&data[..part]);
+            self.header_length += part;
+            data = &data[part..];
+            if self.header_length == N {
+                self.length = length_in(self.header);
+                self.missing = self.length;
+                self.header_length = 0;
+            }
+        }
+    }
+
+    /// The bytes of the unfinished frame that have arrived.
+    pub(crate) fn begun_bytes(&self) -> usize {
+        match self.missing {
+            0 => self.header_length,
+            missing => N + self.length - missing,
+        }
+    }
+}
+
+/// gRPC messages. The header is a flag of one byte, and the length in four bytes.
+pub(crate) type Messages = Framing<5>;
+
+impl Messages {
+    /// Returns the length of the message that is still unfinished, or 0 between two messages.
+    pub(crate) fn follow(&mut self, data: &[u8]) -> usize {
+        self.advance(data, |[_, length @ ..]| u32::from_be_bytes(length) as usize)
+    }
+
+    pub(crate) fn is_between_messages(&self) -> bool {
+        self.begun_bytes() == 0
+    }
+}
+
+/// HTTP/2 frames. The header begins with the length in three bytes, and the type (RFC 9113, 4.1).
+pub(crate) type Http2Frames = Framing<9>;
+
+impl Http2Frames {
+    /// Returns the memory of the DATA frames that begin in `data`.
+    pub(crate) fn data_bytes_in(&mut self, data: &[u8]) -> usize {
+        const DATA: u8 = 0;
+        /// The library refuses a longer frame.
+        const PAYLOAD_MAX: usize = 16 << 10;
+        let mut bytes = 0;
+        self.advance(data, |[a, b, c, kind, ..]| {
+            let length = u32::from_be_bytes([0, a, b, c]) as usize;
+            bytes += if kind == DATA { data_frame_bytes(length.min(PAYLOAD_MAX)) } else { 0 };
+            length
+        });
+        bytes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_data_frames_count_however_the_bytes_are_cut() {
+        let frame =
+            |kind, length| [vec![0, 0, length, kind], vec![0; 5 + length as usize]].concat();
+        let all = [vec![9; 24], frame(1, 50), frame(0, 1), frame(0, 0), frame(0, 200)].concat();
+        for size in 1..all.len() {
+            let mut frames = Http2Frames::after(24);
+            let bytes: usize = all.chunks(size).map(|part| frames.data_bytes_in(part)).sum();
+            assert_eq!(bytes, 2 * DATA_FRAME_BYTES + 201);
+        }
+    }
+}

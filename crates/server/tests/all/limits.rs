@@ -1,0 +1,109 @@
+//! Tests of what a node keeps and does for clients without a lease, beside a holder with the same
+//! address.
+
+use futures_util::future::join_all;
+use leasehold_api::pb::lease::v1 as pb;
+use leasehold_api::pb::lease::v1::renew_result::Result as Renewed;
+use leasehold_api::pb::lease::v1::session_request::Command;
+use leasehold_api::pb::lease::v1::session_response::Message;
+
+use crate::common::*;
+use crate::session::{Session, failure_of, lease_of};
+
+fn renewal(token: u64) -> Command {
+    Command::Renew(pb::RenewRequest { tokens: vec![token], request_ids: Vec::new() })
+}
+
+async fn renews(session: &mut Session, token: u64) -> bool {
+    let Message::Renewed(answer) = session.ask(renewal(token)).await else { return false };
+    matches!(answer.results[0].result, Some(Renewed::Claim(_)))
+}
+
+#[tokio::test]
+async fn idle_sessions_give_way_to_a_holder_with_their_address() {
+    let cluster = Cluster::start_with(1, "sessions_max = 8").await;
+    let lease = granted(&mut cluster.lease(0), acquire_long("r")).await;
+    let open = async || Session::open(&mut cluster.lease(0)).await.0;
+    let mut oldest = open().await;
+    let mut idle = join_all((0..3).map(|_| open())).await;
+    let mut holder = open().await;
+    assert!(renews(&mut holder, lease.token).await);
+    let end = oldest.next().await.expect_err("evicted");
+    assert!(reason(&end) == "QUEUE_FULL" && end.message().contains("sessions_max"), "{end:?}");
+    idle.extend(join_all((0..20).map(|_| open())).await);
+    assert!(renews(&mut holder, lease.token).await);
+}
+
+#[tokio::test]
+async fn a_session_above_the_limit_of_subscriptions_keeps_its_leases_without_events() {
+    let cluster = Cluster::start_with(1, "subscriptions_max = 32").await;
+    let (mut session, _) = Session::open(&mut cluster.lease(0)).await;
+    let mut leases = Vec::new();
+    for number in 0..33 {
+        let claim = Command::Acquire(acquire_long(&number.to_string()));
+        leases.push(lease_of(session.ask(claim).await));
+    }
+    assert!(renews(&mut session, leases[32].token).await);
+    release(&mut cluster.lease(0), &leases[32]).await;
+    release(&mut cluster.lease(0), &leases[31]).await;
+    assert_eq!(session.pushed().await.token, leases[31].token);
+}
+
+#[tokio::test]
+async fn a_client_that_may_hold_nothing_is_slowed_down_but_keeps_and_ends_its_lease() {
+    let rules =
+        |may| format!("[[rule]]\nprincipals = ['anonymous']\nresources = ['']\nmay = [{may}]");
+    let cluster = Cluster::start_with_access(&rules("'admin', 'hold', 'inspect'")).await;
+    let claim = acquire_long("r");
+    let lease = granted(&mut cluster.lease(0), claim.clone()).await;
+    std::fs::write(cluster.access_file(), rules("'read'")).unwrap();
+    let get = pb::GetRequest { resource: "r".into() };
+    eventually("the new rules hold", async || cluster.lease(0).get(get.clone()).await.err()).await;
+
+    let cancel = |request_id| pb::CancelRequest { request_id, work_stopped: false };
+    let release = pb::ReleaseRequest { resource: "r".into(), token: 1 << 62, work_stopped: false };
+    let (mut stranger, _) = Session::open(&mut cluster.lease(0)).await;
+    for command in
+        [Command::Cancel(cancel(fresh_id().into())), Command::Release(release), renewal(1 << 62)]
+    {
+        eventually("the rate is limited on a session", async || {
+            let mut is_limited = false;
+            for _ in 0..200 {
+                stranger.send(command.clone()).await;
+            }
+            for _ in 0..200 {
+                let answer = stranger.next().await.unwrap().unwrap().message.unwrap();
+                is_limited |= matches!(answer, Message::Failed(_))
+                    && failure_of(answer).reason() == "TOO_MANY_REQUESTS";
+            }
+            is_limited.then_some(())
+        })
+        .await;
+    }
+    let unary = cluster.lease(0);
+    let refusal = eventually("the rate of calls is limited", async || {
+        let call = async || unary.clone().cancel(cancel(fresh_id().into())).await;
+        join_all((0..200).map(|_| call())).await.into_iter().find_map(Result::err)
+    })
+    .await;
+    assert!(refusal.message().contains("requests_without_hold_max"), "{refusal:?}");
+
+    let (mut holder, _) = Session::open(&mut cluster.lease(0)).await;
+    assert!(renews(&mut holder, lease.token).await);
+    let answer = holder.ask(Command::Cancel(cancel(claim.request_id))).await;
+    assert!(matches!(answer, Message::Cancelled(it) if it.was_live));
+}
+
+#[tokio::test]
+async fn watches_that_are_not_read_do_not_stop_another_watch() {
+    let cluster = Cluster::start(1).await;
+    let mut client = cluster.lease(0);
+    let watch = async || cluster.lease(0).watch(pb::WatchRequest::default()).await.unwrap();
+    let _unread = join_all((0..3).map(|_| watch())).await;
+    let mut read = watch().await.into_inner();
+    for number in 0..300 {
+        let claim = acquire_long(&number.to_string());
+        granted(&mut client, pb::AcquireRequest { note: "n".repeat(1_024), ..claim }).await;
+        while within(read.message()).await.unwrap().unwrap().events.is_empty() {}
+    }
+}
