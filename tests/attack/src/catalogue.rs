@@ -4,7 +4,7 @@ use std::fmt;
 use std::pin::Pin;
 
 use crate::Outcome;
-use crate::attacks::{files, floods, idle, logs, memory, peers, quotas, renewals, store};
+use crate::attacks::{files, floods, idle, logs, memory, peers, quotas, renewals, store, streams};
 use crate::rig::{OpenFiles, Setup, Stderr, peer_address};
 use crate::target::{Origin, Target};
 
@@ -41,6 +41,8 @@ pub(crate) enum Judged {
     /// Also lost leases with a ttl of 10 s or more. The attack itself stops the leader, fills the
     /// store's disk or starts more nodes on the same machine.
     Leases,
+    /// Also lost leases with a ttl of 5 s, although the attack itself kills the leader.
+    Failover,
     /// Also a change of leader. If the attacker has its own address, also high latencies and
     /// refused requests.
     Everything,
@@ -242,7 +244,8 @@ pub(crate) static ATTACKS: &[Attack] = &[
     Attack {
         name: "quota-watches",
         is_variant: true,
-        does: "one client opens 1,500 watches; then another client opens one",
+        does: "eight addresses open 1,500 watches each; then another client opens one",
+        from: Origin::EightAddresses,
         least: &[("requests", 500)],
         strike: |target| Box::pin(quotas::take_all_watches(target)),
         ..USUAL
@@ -417,6 +420,95 @@ pub(crate) static ATTACKS: &[Attack] = &[
         does: "30 connections open 10,000 health watches each",
         least: &[("requests", 10_000)],
         strike: |target| Box::pin(floods::health_watches(target)),
+        ..USUAL
+    },
+    Attack {
+        name: "streams-sessions",
+        does: "eight addresses open 11,200 idle sessions on each node; the leader is killed",
+        from: Origin::EightAddresses,
+        judged: Judged::Failover,
+        least: &[("requests", 20_000), ("leaders ended", 1)],
+        is_variant: true,
+        strike: |target| Box::pin(streams::with_failover(target, streams::idle_sessions)),
+        ..USUAL
+    },
+    Attack {
+        name: "streams-sessions-shared",
+        does: "the same from the holders' address",
+        from: Origin::HonestAddress,
+        judged: Judged::Failover,
+        least: &[("requests", 20_000), ("leaders ended", 1)],
+        strike: |target| Box::pin(streams::with_failover(target, streams::idle_sessions)),
+        ..USUAL
+    },
+    Attack {
+        name: "streams-holders",
+        does: "the holders' address has a lease on all its connections; the leader is killed",
+        from: Origin::HonestAddress,
+        judged: Judged::Failover,
+        setup: FEW_FILES,
+        least: &[("connections opened", 1_600), ("leaders ended", 1)],
+        is_variant: true,
+        strike: |target| Box::pin(streams::with_failover(target, streams::holders)),
+        ..USUAL
+    },
+    Attack {
+        name: "streams-renewals",
+        does: "1,000 connections of the holders' address renew unknown tokens; the leader is killed",
+        from: Origin::HonestAddress,
+        judged: Judged::Failover,
+        least: &[("renewals sent", 1_000), ("leaders ended", 1)],
+        is_variant: true,
+        strike: |target| {
+            Box::pin(streams::with_failover(target, |it| {
+                renewals::flood(it, 1_000, renewals::follower)
+            }))
+        },
+        ..USUAL
+    },
+    Attack {
+        name: "streams-writes",
+        does: "270 connections open 256 write streams each, and send nothing",
+        from: Origin::EightAddresses,
+        least: &[("requests", 60_000)],
+        is_variant: true,
+        strike: |target| Box::pin(streams::idle_writes(target)),
+        ..USUAL
+    },
+    Attack {
+        name: "streams-buffers",
+        does: "2,000 sessions send one message of 1 MB each, and stay open",
+        from: Origin::EightAddresses,
+        least: &[("requests", 400)],
+        is_variant: true,
+        strike: |target| Box::pin(streams::grown_buffers(target)),
+        ..USUAL
+    },
+    Attack {
+        name: "streams-subscriptions",
+        does: "8,000 sessions renew the same 2,000 leases",
+        from: Origin::EightAddresses,
+        least: &[("requests", 3_000)],
+        is_variant: true,
+        strike: |target| Box::pin(streams::subscriptions(target)),
+        ..USUAL
+    },
+    Attack {
+        name: "streams-frames",
+        does: "128 write streams that the store does not read send frames of one byte",
+        from: Origin::EightAddresses,
+        least: &[("frames", 1_000_000)],
+        is_variant: true,
+        strike: |target| Box::pin(streams::tiny_frames(target)),
+        ..USUAL
+    },
+    Attack {
+        name: "streams-replays",
+        does: "400 watches replay events with notes of 1 kB",
+        from: Origin::EightAddresses,
+        least: &[("replays", 400)],
+        is_variant: true,
+        strike: |target| Box::pin(streams::replays(target)),
         ..USUAL
     },
 ];

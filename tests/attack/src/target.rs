@@ -2,7 +2,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
 use tokio::net::{TcpSocket, TcpStream};
@@ -23,13 +23,19 @@ pub(crate) enum Origin {
     HonestAddress,
     /// 127.0.0.2, which no honest client uses.
     OwnAddress,
+    /// 127.0.0.2 to 127.0.0.9. Each connection has the next of them.
+    EightAddresses,
 }
 
 impl Origin {
     fn address(self) -> Ipv4Addr {
+        static NEXT: AtomicU8 = AtomicU8::new(0);
         match self {
             Self::HonestAddress => Ipv4Addr::LOCALHOST,
             Self::OwnAddress => Ipv4Addr::new(127, 0, 0, 2),
+            Self::EightAddresses => {
+                Ipv4Addr::new(127, 0, 0, 2 + NEXT.fetch_add(1, Ordering::Relaxed) % 8)
+            }
         }
     }
 }
@@ -77,7 +83,7 @@ impl Target {
     /// Opens a connection from the attacker's address.
     pub(crate) async fn connect(&self, to: SocketAddr) -> Outcome<TcpStream> {
         let socket = TcpSocket::new_v4()?;
-        if self.from == Origin::OwnAddress {
+        if self.from != Origin::HonestAddress {
             self.bind(&socket)?;
         }
         let stream = tokio::time::timeout(Duration::from_secs(5), socket.connect(to)).await??;

@@ -72,9 +72,9 @@ async fn run(
     let evidence = Evidence::new();
     let cluster = Arc::new(Cluster::prepare(attack.setup, directory, binary)?);
     cluster.start().await?;
-    let is_strict = attack.from == Origin::OwnAddress && attack.judged == Judged::Everything;
+    let is_strict = attack.from != Origin::HonestAddress && attack.judged == Judged::Everything;
     let shortest_lease = match attack.judged {
-        Judged::Everything => Duration::from_secs(5),
+        Judged::Everything | Judged::Failover => Duration::from_secs(5),
         // Shorter leases can expire while there is no leader.
         Judged::Leases => Duration::from_secs(10),
         Judged::Processes => Duration::MAX,

@@ -24,6 +24,7 @@ pub(crate) const SESSION: &str = "/leasehold.lease.v1.LeaseService/Session";
 pub(crate) const HEALTH_WATCH: &str = "/grpc.health.v1.Health/Watch";
 pub(crate) const INTRODUCE: &str = "/leasehold.peer.v1.PeerService/Introduce";
 pub(crate) const STORE_WRITE: &str = "/leasehold.store.v1.StoreService/Write";
+pub(crate) const WRITE_STREAM: &str = "/leasehold.store.v1.StoreService/WriteStream";
 pub(crate) const STORE_GET: &str = "/leasehold.store.v1.StoreService/Get";
 
 /// An HTTP/2 connection. It closes when it is dropped.

@@ -9,3 +9,4 @@ pub(crate) mod peers;
 pub(crate) mod quotas;
 pub(crate) mod renewals;
 pub(crate) mod store;
+pub(crate) mod streams;

@@ -79,7 +79,7 @@ pub(crate) async fn take_all_watches(target: Target) -> Outcome<()> {
         }
         Outcome::Ok(())
     };
-    let (opened, watched) = tokio::join!(target.swarm(1, open), honest);
+    let (opened, watched) = tokio::join!(target.swarm(8, open), honest);
     opened.and(watched)
 }
 

@@ -1,0 +1,174 @@
+//! Sessions, watches and write streams that stay open, and what a daemon keeps or does for them.
+
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use leasehold_api::pb::lease::v1 as pb;
+use leasehold_api::pb::lease::v1::session_request::Command;
+use tokio::task::JoinSet;
+
+use crate::Outcome;
+use crate::attacks::quotas::acquire;
+use crate::target::Target;
+use crate::wire::{self, ACQUIRE, SESSION, WATCH, WRITE_STREAM, Wire};
+
+const HOUR: Duration = Duration::from_secs(3_600);
+
+/// Runs an attack, and kills the leader meanwhile. The honest holders must then connect anew.
+pub(crate) async fn with_failover<A>(target: Target, attack: fn(Target) -> A) -> Outcome<()>
+where
+    A: Future<Output = Outcome<()>>,
+{
+    let leader = &target.cluster.nodes[target.leader];
+    let kill = async {
+        tokio::time::sleep((target.until - Instant::now()) * 2 / 5).await;
+        target.evidence.count("leaders ended", 1);
+        leader.kill()
+    };
+    let (attacked, killed) = tokio::join!(attack(target.clone()), kill);
+    killed?;
+    leader.start()?;
+    attacked
+}
+
+/// Opens 11,200 sessions on each node, and sends nothing.
+pub(crate) async fn idle_sessions(target: Target) -> Outcome<()> {
+    let attacker = |target: Target, number: usize| async move {
+        let to = target.cluster.nodes[number / 16].address;
+        keep_open(&target, to, SESSION, 700, Bytes::new).await
+    };
+    target.swarm(3 * 16, attacker).await
+}
+
+/// Opens 800 connections to each follower. Each has a session with a lease.
+pub(crate) async fn holders(target: Target) -> Outcome<()> {
+    let attacker = |target: Target, number| async move {
+        let claim = || request(Command::Acquire(acquire(&a_resource(), 0, HOUR)));
+        keep_open(&target, super::renewals::follower(&target, number), SESSION, 1, claim).await
+    };
+    target.swarm(2 * 800, attacker).await
+}
+
+/// Opens 256 write streams on each of 270 connections, and sends nothing.
+pub(crate) async fn idle_writes(target: Target) -> Outcome<()> {
+    let attacker = |target: Target, _| async move {
+        keep_open(&target, target.store(), WRITE_STREAM, 256, Bytes::new).await
+    };
+    target.swarm(270, attacker).await
+}
+
+/// Each of 2,000 sessions sends one message of a megabyte, so that its buffer grows.
+pub(crate) async fn grown_buffers(target: Target) -> Outcome<()> {
+    let large = request(Command::Acquire(acquire(&"x".repeat(1_000_000), 0, HOUR)));
+    first_messages(target, 2_000, large).await
+}
+
+/// Each of 8,000 sessions renews the same 2,000 leases once, and so subscribes to their events.
+pub(crate) async fn subscriptions(target: Target) -> Outcome<()> {
+    let tokens = leases(&target, 2_000, "").await?.into_iter().map(|(token, _)| token).collect();
+    let renew = pb::RenewRequest { tokens, request_ids: Vec::new() };
+    first_messages(target, 8_000, request(Command::Renew(renew))).await
+}
+
+/// Opens sessions one after another. Each sends this message and stays open.
+async fn first_messages(target: Target, sessions: usize, message: Bytes) -> Outcome<()> {
+    let attacker = move |target: Target, _| {
+        let message = message.clone();
+        async move {
+            keep_open(&target, target.leader(), SESSION, sessions / 80, || message.clone()).await
+        }
+    };
+    target.swarm(80, attacker).await
+}
+
+/// Write streams read no answers, so the store stops reading them. Then they fill their windows
+/// with frames of one byte.
+pub(crate) async fn tiny_frames(target: Target) -> Outcome<()> {
+    let attacker = |target: Target, _| async move {
+        let mut wire = Wire::open(&target, target.store()).await?;
+        let mut streams = Vec::new();
+        for _ in 0..16 {
+            let mut stream = wire.begin(WRITE_STREAM).await?;
+            // Five zeros are an empty message.
+            stream.push(vec![0; 5 * 2_000].into(), false).await?;
+            for _ in 0..50 {
+                for _ in 0..1_000 {
+                    stream.outgoing.send_data(Bytes::from_static(&[0]), false)?;
+                }
+                target.evidence.count("frames", 1_000);
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+            streams.push(stream);
+        }
+        std::future::pending().await
+    };
+    target.swarm(8, attacker).await
+}
+
+/// 400 watches replay 5,000 events with notes of 1 kB, again and again.
+pub(crate) async fn replays(target: Target) -> Outcome<()> {
+    let revisions = leases(&target, 5_000, &"n".repeat(1_024)).await?;
+    let after_revision = revisions.iter().map(|(_, revision)| *revision).min();
+    let attacker = move |target: Target, _| async move {
+        let mut wire = Wire::open(&target, target.leader()).await?;
+        let watch = pb::WatchRequest { prefix: "streams/".into(), after_revision, exact: false };
+        let read = wire::discard(wire.send(WATCH, &watch).await?.answer);
+        target.evidence.count("replays", 1);
+        let time = Duration::from_millis(fastrand::u64(500..1_500));
+        tokio::time::timeout(time, read).await.unwrap_or(Ok(()))
+    };
+    target.swarm(400, attacker).await
+}
+
+/// Acquires leases. Returns the token and the revision of each.
+async fn leases(target: &Target, count: usize, note: &str) -> Outcome<Vec<(u64, u64)>> {
+    let mut wire = Wire::open(target, target.leader()).await?;
+    let mut leases = Vec::new();
+    while leases.len() < count {
+        let mut calls = Vec::new();
+        for _ in 0..50 {
+            let claim = pb::AcquireRequest { note: note.into(), ..acquire(&a_resource(), 0, HOUR) };
+            calls.push(wire.send(ACQUIRE, &claim).await?);
+        }
+        for call in calls {
+            let pb::AcquireResponse { lease, revision, .. } = call.answer().await?;
+            leases.push((lease.ok_or("a grant without a lease")?.token, revision));
+        }
+    }
+    Ok(leases)
+}
+
+/// Keeps `count` streams open on a new connection, and replaces those that end. Each sends the
+/// bytes of `first`, and reads all answers.
+async fn keep_open(
+    target: &Target,
+    to: SocketAddr,
+    method: &str,
+    count: usize,
+    first: impl Fn() -> Bytes,
+) -> Outcome<()> {
+    let mut wire = Wire::open(target, to).await?;
+    let mut streams = JoinSet::new();
+    loop {
+        while streams.len() < count {
+            let mut stream = wire.begin(method).await?;
+            stream.push(first(), false).await?;
+            streams.spawn(async move {
+                let (_outgoing, answer) = stream.split();
+                wire::discard(answer).await
+            });
+        }
+        if let Some(Ok(Err(error))) = streams.join_next().await {
+            target.evidence.cut_short(&*error);
+        }
+    }
+}
+
+fn a_resource() -> String {
+    format!("streams/{}", fastrand::u64(..))
+}
+
+fn request(command: Command) -> Bytes {
+    wire::framed(&pb::SessionRequest { attempt: 1, command: Some(command) })
+}
