@@ -83,13 +83,16 @@ impl<E: Message, D, const IS_SEALED: bool> Encoder for MessageCodec<E, D, IS_SEA
     }
 }
 
-impl<E, D: Message + Default, const IS_SEALED: bool> Decoder for MessageCodec<E, D, IS_SEALED> {
+impl<E, D: Message + Default + 'static, const IS_SEALED: bool> Decoder
+    for MessageCodec<E, D, IS_SEALED>
+{
     type Item = D;
     type Error = Status;
 
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<D>, Status> {
         let bytes = buffer.copy_to_bytes(buffer.remaining());
         if !IS_SEALED {
+            crate::store::check_encoded::<D>(&bytes).map_err(crate::Problem::from)?;
             return D::decode(bytes).map(Some).map_err(|error| Status::internal(error.to_string()));
         }
         let why = "a message between nodes is damaged: its checksum is wrong";

@@ -1,14 +1,48 @@
 //! Checks requests to the store.
 
+use std::any::TypeId;
+
 use bytes::Bytes;
 use leasehold_types::{
     BadField, CheckedMutation, CheckedStoreGet, CheckedStoreList, CheckedWrite, ClusterId,
     FencingToken, KEY_BYTES_MAX, MUTATIONS_MAX, MutationKind, ResourceName, VALUE_BYTES_MAX,
     WRITE_BYTES_MAX, check_text,
 };
+use prost::encoding::{decode_key, decode_varint, skip_field};
 
 use crate::lease::{checked_page_size, checked_page_token, checked_prefix};
 use crate::pb::store::v1 as pb;
+
+/// Refuses a write with far too many mutations before it is decoded, because an empty mutation has
+/// 2 bytes in a message, but 80 in memory.
+pub(crate) fn check_encoded<M: 'static>(message: &[u8]) -> Result<(), BadField> {
+    let path: &[u32] = match TypeId::of::<M>() {
+        _ if message.len() <= 4 * MUTATIONS_MAX => return Ok(()),
+        id if id == TypeId::of::<pb::WriteRequest>() => &[4],
+        id if id == TypeId::of::<pb::WriteStreamRequest>() => &[2, 4],
+        _ => return Ok(()),
+    };
+    match count_fields(message, path) {
+        count if count <= 2 * MUTATIONS_MAX => Ok(()),
+        count => Err(BadField::new("mutations", format!("{count} mutations"), "at most 1,000")),
+    }
+}
+
+/// Counts the nested fields with these numbers, up to the first error.
+fn count_fields(mut message: &[u8], path: &[u32]) -> usize {
+    let Some((wanted, inner)) = path.split_first() else { return 1 };
+    let mut count = 0;
+    while let Ok((number, kind)) = decode_key(&mut message)
+        && let field = message
+        && skip_field(kind, number, &mut message, Default::default()).is_ok()
+    {
+        let mut field = &field[..field.len() - message.len()];
+        if number == *wanted && decode_varint(&mut field).is_ok() {
+            count += count_fields(field, inner);
+        }
+    }
+    count
+}
 
 impl TryFrom<pb::WriteRequest> for CheckedWrite {
     type Error = BadField;
