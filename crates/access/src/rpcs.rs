@@ -71,7 +71,7 @@ rpcs! {
     }
     "leasehold.store.v1.StoreService": {
         STORE_WRITE = "Write" Resource(Write);
-        STORE_WRITE_STREAM = "WriteStream" Nothing("each write is checked like a Write");
+        STORE_WRITE_STREAM = "WriteStream" AnyRight; // Each write is checked like a Write.
         STORE_GET = "Get" Resource(Read);
         STORE_LIST = "List" Resource(Read);
         STORE_STATUS = "Status" AnyRight;

@@ -231,7 +231,8 @@ impl Visitor {
         let is_stream = STREAMS.contains(&method);
         let (requests, mut answers) = match self.streams.remove(method) {
             Some((requests, answers)) => {
-                requests.send(message).unwrap();
+                // Fails if the stream has ended with the last right. Its status says so.
+                let _ = requests.send(message);
                 (Some(requests), answers)
             }
             None => {

@@ -63,13 +63,13 @@ impl StoreService for Service {
         self.call(request).await
     }
 
-    type WriteStreamStream = ReceiverStream<Result<pb::WriteStreamResponse, Status>>;
+    type WriteStreamStream = write_stream::Answers;
 
     async fn write_stream(
         &self,
         request: Request<Streaming<pb::WriteStreamRequest>>,
     ) -> Reply<Self::WriteStreamStream> {
-        Ok(Response::new(write_stream::serve(&self.pipeline, &self.stopping, request)))
+        Ok(Response::new(write_stream::serve(&self.pipeline, self.stopping.clone(), request)?))
     }
 
     async fn get(&self, request: Request<pb::GetRequest>) -> Reply<pb::GetResponse> {

@@ -1,106 +1,120 @@
 //! The stream of writes. They are applied and answered in the order in which they arrive.
 //!
-//! Two loops serve a stream, with a bounded channel between them. The first reads writes from the
-//! network and queues them in the engine. The second waits for their outcomes, in the same order,
-//! and answers. If the client does not read its answers, the channel fills up and the first loop
-//! stops reading. Then flow control stops the client: see [`leasehold_net::STREAM_WINDOW_BYTES`].
+//! A stream has no task and no channel, so an idle one is small, and all its memory goes with its
+//! call. It reads writes only while HTTP/2 asks for answers. So if the client does not read its
+//! answers, flow control stops the client: see [`leasehold_net::STREAM_WINDOW_BYTES`].
 
 use std::sync::Arc;
 
+use futures_util::future::{BoxFuture, FutureExt, poll_immediate};
+use futures_util::stream::{BoxStream, StreamExt, try_unfold};
+use leasehold_access::rpcs::STORE_WRITE_STREAM;
 use leasehold_api::pb::store::v1 as pb;
 use leasehold_api::pb::store::v1::write_stream_response::Result as Answer;
 use leasehold_api::{Failure, Problem};
 use leasehold_host::{Context, Stopping};
+use leasehold_net::HeldBytes;
 use leasehold_types::{BadField, Fault};
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Status, Streaming};
 
 use crate::engine::queue::{Pending, StreamState};
 use crate::pipeline::Pipeline;
+use crate::rules;
 
 /// Writes of one stream that were read but not yet answered.
 const IN_FLIGHT_MAX: usize = 256;
-/// Answers of one stream that are not yet sent.
-const ANSWERS_MAX: usize = 64;
+/// What each of them counts towards the memory of its connection, for its answer.
+const ANSWER_BYTES: usize = 1 << 10;
 
-type Reply = Result<pb::WriteStreamResponse, Status>;
+pub(super) type Answers = BoxStream<'static, Result<pb::WriteStreamResponse, Status>>;
 /// The number of an attempt, and its write, which was either queued or refused.
-type Attempt = (u64, Result<Pending, Problem>);
+type Attempt = (u64, Result<Pending, Box<Problem>>, HeldBytes);
 
-struct WriteStream {
-    pipeline: Arc<Pipeline>,
-    context: Context,
-    stopping: Stopping,
+struct Reader {
+    shared: Arc<(Arc<Pipeline>, Context)>,
+    requests: Streaming<pb::WriteStreamRequest>,
     state: Arc<StreamState>,
+    end: BoxFuture<'static, Problem>,
 }
 
-/// Serves one stream until the client ends it or disconnects. When the store stops or a message
-/// cannot be read, the stream ends with that error after all writes read so far are answered.
+/// Serves one stream until the client ends it or disconnects. If the stream must end with an error,
+/// it first answers all writes that it has queued.
 pub(super) fn serve(
     pipeline: &Arc<Pipeline>,
-    stopping: &Stopping,
+    stopping: Stopping,
     request: Request<Streaming<pb::WriteStreamRequest>>,
-) -> ReceiverStream<Reply> {
-    let (context, stopping) = (pipeline.protection.context(&request), stopping.clone());
-    let stream =
-        WriteStream { pipeline: pipeline.clone(), context, stopping, state: Arc::default() };
-    let (queued, in_flight) = mpsc::channel(IN_FLIGHT_MAX);
-    let (answers, replies) = mpsc::channel(ANSWERS_MAX);
-    pipeline.store.execution.spawn(async move {
-        let queue_all = stream.queue_all(request.into_inner(), queued);
-        if let (Err(status), ()) = tokio::join!(queue_all, stream.answer_all(in_flight, &answers)) {
-            // This fails if the client has disconnected. Then no answer is needed.
-            let _gone = answers.send(Err(status)).await;
+) -> Result<Answers, Problem> {
+    let context = pipeline.protection.context(&request);
+    context.authorize(&STORE_WRITE_STREAM, "")?;
+    let (end, requests) = (end(context.clone(), stopping).boxed(), request.into_inner());
+    let shared = Arc::new((pipeline.clone(), context));
+    let reader = Reader { shared: shared.clone(), requests, state: Arc::default(), end };
+    let answers = try_unfold(Box::new(reader), Reader::next).map(move |attempt| {
+        let shared = shared.clone();
+        async move {
+            let (attempt, write, held) = attempt?;
+            let outcome = async { write.map_err(|problem| *problem)?.outcome().await }.await;
+            let outcome = shared.0.finish::<pb::WriteRequest>(&shared.1, None, outcome);
+            Ok((attempt, outcome.map_err(Box::new), held))
         }
     });
-    ReceiverStream::new(replies)
+    let answers = answers.buffered(IN_FLIGHT_MAX).map(|done: Result<_, Status>| {
+        let (attempt, outcome, _held) = done?;
+        let failed = |problem: Box<Problem>| Answer::Failed(Failure::from(&*problem).into());
+        let result = Some(outcome.map_or_else(failed, Answer::Written));
+        Ok(pb::WriteStreamResponse { attempt, result })
+    });
+    Ok(answers.boxed())
 }
 
-impl WriteStream {
-    async fn queue_all(
-        &self,
-        mut requests: Streaming<pb::WriteStreamRequest>,
-        queued: mpsc::Sender<Attempt>,
-    ) -> Result<(), Status> {
-        loop {
-            let request = tokio::select! {
-                biased;
-                () = self.stopping.begun() => return Err(Problem::from(Fault::ShuttingDown).into()),
-                request = requests.message() => request?,
-            };
-            let Some(pb::WriteStreamRequest { attempt, write }) = request else { return Ok(()) };
-            if queued.send((attempt, self.queue(write).await)).await.is_err() {
-                return Ok(());
-            }
+/// Waits until the store stops, or the client has no right left.
+async fn end(mut context: Context, stopping: Stopping) -> Problem {
+    loop {
+        tokio::select! {
+            biased;
+            () = stopping.begun() => return Fault::ShuttingDown.into(),
+            () = context.rules_changed() => {}
+        }
+        if let Err(refusal) = context.authorize(&STORE_WRITE_STREAM, "") {
+            return refusal.into();
         }
     }
+}
 
-    async fn queue(&self, write: Option<pb::WriteRequest>) -> Result<Pending, Problem> {
+impl Reader {
+    async fn next(mut self: Box<Self>) -> Result<Option<(Attempt, Box<Self>)>, Status> {
+        let request = tokio::select! {
+            biased;
+            problem = &mut self.end => return Err(problem.into()),
+            request = self.requests.message() => request?,
+        };
+        let Some(pb::WriteStreamRequest { attempt, write }) = request else { return Ok(None) };
+        let (pipeline, context) = &*self.shared;
+        let held = context.call.hold(ANSWER_BYTES)?;
+        let pending = match self.prepare(write) {
+            Err(problem) => Err(problem),
+            Ok(write) => {
+                let bytes = write.bytes();
+                let mut queued =
+                    pipeline.store.engine.enqueue(context.source(), write, &self.state);
+                match poll_immediate(&mut queued).await {
+                    Some(pending) => pending,
+                    None => {
+                        let _until_the_queue_counts_it = context.call.hold(bytes)?;
+                        queued.await
+                    }
+                }
+            }
+        };
+        Ok(Some(((attempt, pending.map_err(Box::new), held), self)))
+    }
+
+    fn prepare(&self, write: Option<pb::WriteRequest>) -> Result<rules::Request, Problem> {
+        let (pipeline, context) = &*self.shared;
         let write = write.ok_or_else(|| BadField::new("write", "a missing field", "a write"))?;
-        let write =
-            self.pipeline.prepare(&self.context, write).map_err(|problem| match problem {
-                Problem::BadField(bad) => bad.inside("write").into(),
-                other => other,
-            })?;
-        self.pipeline.store.engine.enqueue(self.context.source(), write, &self.state).await
-    }
-
-    async fn answer_all(
-        &self,
-        mut in_flight: mpsc::Receiver<Attempt>,
-        answers: &mpsc::Sender<Reply>,
-    ) {
-        while let Some((attempt, write)) = in_flight.recv().await {
-            let outcome = async { write?.outcome().await }.await;
-            let result =
-                match self.pipeline.finish::<pb::WriteRequest>(&self.context, None, outcome) {
-                    Ok(response) => Some(Answer::Written(response)),
-                    Err(problem) => Some(Answer::Failed(Failure::from(&problem).into())),
-                };
-            if answers.send(Ok(pb::WriteStreamResponse { attempt, result })).await.is_err() {
-                return;
-            }
-        }
+        pipeline.prepare(context, write).map_err(|problem| match problem {
+            Problem::BadField(bad) => bad.inside("write").into(),
+            other => other,
+        })
     }
 }

@@ -229,3 +229,40 @@ async fn a_store_that_stops_in_the_middle_of_a_stream_has_answered_every_write_t
         again.stop().await.expect("stops");
     }
 }
+
+#[tokio::test]
+async fn a_flood_of_empty_mutations_is_refused_before_it_is_decoded() {
+    let dir = temporary();
+    let mut store = start(config(&dir)).await;
+    // The store would name the wrong database, if it decoded the request.
+    let mutations = vec![pb::Mutation::default(); 10_000];
+    let flood = pb::WriteRequest { mutations, database_id: 1, ..write("r", 7, 1, []) };
+    let mut pipeline = pipeline(&mut store.client).await;
+    pipeline.send(1, Some(flood.clone())).await;
+    for status in [pipeline.responses.message().await.err(), store.client.write(flood).await.err()]
+    {
+        assert_refused(&status.expect("is refused"), Code::InvalidArgument, "BAD_FIELD");
+    }
+    drop(pipeline);
+    store.stop().await.expect("stops");
+}
+
+#[tokio::test]
+async fn a_client_without_any_right_loses_its_idle_stream_and_cannot_open_another() {
+    let dir = temporary();
+    let access = dir.path().join("access.toml");
+    let allow = |name: &str| {
+        let rule = format!("[[rule]]\nprincipals = [{name:?}]\nresources = ['r']\nmay = ['write']");
+        std::fs::write(&access, rule).expect("writes");
+    };
+    allow("anonymous");
+    let mut store = start(Config { access: Some(access.clone()), ..config(&dir) }).await;
+    let mut idle = pipeline(&mut store.client).await;
+    allow("cn:other");
+    let end = timeout(BOUND, idle.responses.message()).await.expect("ends in time");
+    for status in [end.err(), store.client.write_stream(tokio_stream::empty()).await.err()] {
+        assert_refused(&status.expect("is refused"), Code::PermissionDenied, "NOT_ALLOWED");
+    }
+    drop(idle);
+    store.stop().await.expect("stops");
+}
