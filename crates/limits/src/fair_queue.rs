@@ -187,13 +187,26 @@ impl<T> FairQueue<T> {
         Some(job)
     }
 
-    /// Counts further bytes as served, for a job that cost more than its size. `source` is the
-    /// connection of the job that was taken out last. Does nothing if the connection's turn is
-    /// over.
-    pub fn charge(&mut self, source: Source, bytes: usize) {
-        if self.next_list().is_some_and(|(next, _)| next == source) {
-            self.serve(source, bytes);
+    /// The bytes of all jobs, and of those of one caller.
+    pub fn bytes(&self, caller: Caller) -> (usize, usize) {
+        (self.used.bytes, self.callers.get(&caller).map_or(0, |own| own.used.bytes))
+    }
+
+    /// Ends turns until the next job is ready. Returns false if it finds none. It tries only 64
+    /// connections of each caller, so that many connections cannot make it slow.
+    pub fn seek(&mut self, is_ready: impl Fn(&T) -> bool) -> bool {
+        for _ in 0..self.order.len() {
+            let caller = self.order[0];
+            for _ in 0..self.callers[&caller].order.len().min(64) {
+                if self.front().is_some_and(|job| is_ready(job)) {
+                    return true;
+                }
+                self.callers.entry(caller).or_default().order.rotate_left(1);
+            }
+            self.order.rotate_left(1);
+            self.served = 0;
         }
+        false
     }
 
     /// Counts `bytes` of the next job as served. Call this after splitting that part off the job.
@@ -488,16 +501,17 @@ mod tests {
     }
 
     #[test]
-    fn a_job_that_cost_more_than_its_bytes_ends_the_turn_of_its_connection() {
+    fn connections_whose_next_job_is_not_ready_lose_their_turns_and_keep_their_order() {
         let mut queue = queue(20);
-        let (costly, other) = (source(1, 1), source(1, 2));
-        put(&mut queue, costly, 3);
-        put(&mut queue, other, 3);
-        assert_eq!(queue.take_next(), Some((costly, 0)));
-        queue.charge(costly, TURN_BYTES);
-        assert_eq!(queue.take_next(), Some((other, 0)));
-        queue.charge(costly, TURN_BYTES);
-        assert_eq!(queue.take_next(), Some((other, 1)), "the turn of `costly` was over already");
+        let (first, ready) = (source(1, 1), source(2, 3));
+        for source in [first, source(2, 2), ready] {
+            put(&mut queue, source, 2);
+        }
+        assert!(!queue.seek(|(_, number)| *number == 1));
+        for wanted in [ready, first] {
+            assert!(queue.seek(|(of, _)| *of == wanted));
+            assert_eq!(queue.take_next(), Some((wanted, 0)));
+        }
     }
 
     #[test]

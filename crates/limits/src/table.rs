@@ -125,8 +125,8 @@ limits! {
     /// Keys and values count. 0: no limit.
     STORE_BYTES_PER_CLIENT bytes_per_client_max = 0, "stored bytes", CALLER, 0 => usize::MAX;
     STORE_VALUE_BYTES value_bytes_max = VALUE_BYTES_MAX, "bytes in one value", CALLER;
-    /// Measured after the write. An append of one byte copies the whole value, and all other
-    /// requests wait meanwhile.
+    /// Measured after the write. In PostgreSQL an append of one byte copies the whole value, and
+    /// all other requests wait meanwhile.
     STORE_WRITTEN_BYTES written_bytes_max = 16 * MIB, "bytes in the values of one write", CALLER;
     /// A write has up to 3 MiB of data, plus its encoding.
     STORE_MESSAGE_BYTES message_bytes_max = 4 * MIB, "bytes in one message", CALLER;
@@ -136,6 +136,10 @@ limits! {
     STORE_STREAMS_PER_CONNECTION streams_per_connection_max = 256,
         "open calls on one connection", CALLER;
     STORE_QUEUE_BYTES queue_bytes_max = 32 * MIB, "bytes of queued requests", ALL;
+    /// For all queues together. Up to this limit, each stream may add one write to a full queue.
+    STORE_BACKLOG_BYTES backlog_bytes_max = 128 * MIB, "bytes of queued requests", ALL;
+    /// Extra work is what a database writes beyond the size of the requests.
+    STORE_EXTRA_WORK extra_work_max = 5, "percent of the writer's time", ALL;
     STORE_READS_WAITING reads_waiting_max = 4_096, "waiting reads", ALL;
     /// Each backup keeps the data of its moment on the disk, and a few megabytes in memory.
     STORE_BACKUPS backups_max = 4, "running backups", ALL;

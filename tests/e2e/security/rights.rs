@@ -221,6 +221,25 @@ async fn an_operator_ends_a_lease_and_frees_a_resource_that_a_forged_token_has_l
 }
 
 #[tokio::test]
+async fn a_backup_of_the_store_leaves_its_beginning_and_its_outcome_in_the_audit() {
+    use leasehold_api::pb::store::v1::BackupRequest;
+    use leasehold_api::pb::store::v1::store_admin_service_client::StoreAdminServiceClient;
+    let files = Files::new();
+    let everything = format!("[[rule]]\nprincipals = [\"*\", \"anonymous\"]\n{EVERYTHING}");
+    files.write("access.toml", &everything);
+    let cluster = Cluster::start_with(1, files.options()).await;
+    let ann = channel(&files.connector("ann"), cluster.store_address());
+    let _parts = StoreAdminServiceClient::new(ann).backup(BackupRequest {}).await.unwrap();
+    for what in ["audit: begins a backup", "audit: ends a backup"] {
+        wait_for(what, || {
+            let log = std::fs::read_to_string(cluster.directory().join("store.log")).unwrap();
+            let has_all = |line: &str| [what, "cn:ann", "done"].iter().all(|it| line.contains(it));
+            log.lines().any(has_all).then_some(())
+        });
+    }
+}
+
+#[tokio::test]
 async fn a_bearer_token_names_its_owner_and_a_list_says_who_may_connect_at_all() {
     let files = Files::new();
     let token = "5b1f".repeat(16);

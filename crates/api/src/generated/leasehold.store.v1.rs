@@ -319,6 +319,9 @@ pub struct BackupEntry {
     pub resource: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "2")]
     pub entry: ::core::option::Option<Entry>,
+    /// The client for which the resource counts towards `resources_max`.
+    #[prost(fixed64, tag = "3")]
+    pub creator: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AdoptRequest {
@@ -460,6 +463,9 @@ pub mod store_service_client {
         /// A full queue causes no QUEUE_FULL here, because the writes behind the refused one would make its
         /// sequence stale. The store reads the stream more slowly instead. It also does so while answers are
         /// unread, so read them while you send. The stream ends with SHUTTING_DOWN when the store stops.
+        /// Only if 128 MiB of writes wait, a write can fail with QUEUE_FULL. Then all later ones fail, as after DATABASE.
+        ///
+        /// A client without any right cannot open a stream, and its open streams end with NOT_ALLOWED.
         pub async fn write_stream(
             &mut self,
             request: impl tonic::IntoStreamingRequest<
@@ -598,6 +604,9 @@ pub mod store_service_server {
         /// A full queue causes no QUEUE_FULL here, because the writes behind the refused one would make its
         /// sequence stale. The store reads the stream more slowly instead. It also does so while answers are
         /// unread, so read them while you send. The stream ends with SHUTTING_DOWN when the store stops.
+        /// Only if 128 MiB of writes wait, a write can fail with QUEUE_FULL. Then all later ones fail, as after DATABASE.
+        ///
+        /// A client without any right cannot open a stream, and its open streams end with NOT_ALLOWED.
         async fn write_stream(
             &self,
             request: tonic::Request<tonic::Streaming<super::WriteStreamRequest>>,

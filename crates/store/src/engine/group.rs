@@ -1,6 +1,6 @@
 //! The changes of a group of requests, in memory until the engine commits them.
 //!
-//! A database copies a whole value on every write. Without this buffer, a thousand appends of one
+//! PostgreSQL copies a whole value on every write. Without this buffer, a thousand appends of one
 //! byte to a value of half a megabyte would copy half a gigabyte. With it they copy the value once.
 
 use std::collections::BTreeMap;
@@ -13,6 +13,9 @@ use crate::rules::{Decision, Effect, Metadata, Outcome, Record, Request, decide}
 
 /// The data as it was when the transaction began.
 pub(super) trait Base {
+    /// How many stored bytes of a value the database writes again for an append.
+    const REWRITTEN_BYTES_MAX: u64;
+
     fn record(&self, resource: &str) -> Result<Record, StorageFault>;
     fn stat(&self, resource: &str, key: &str) -> Result<Option<ValueStat>, StorageFault>;
 }
@@ -33,7 +36,7 @@ pub(super) struct Group<B> {
     pub(super) resets: Vec<(String, u64)>,
     /// Accepted writes.
     pub(super) writes: u64,
-    /// The total length of the changed values.
+    /// The bytes of values that the database will write.
     pub(super) bytes: u64,
     resources_max: usize,
 }
@@ -52,6 +55,10 @@ impl Value {
     /// Whether the stored bytes stay in front of the tail.
     pub(super) fn is_append(&self) -> bool {
         length(self.stat) > self.tail.len() as u64
+    }
+
+    fn written_bytes<B: Base>(&self) -> u64 {
+        length(self.stat).min(self.tail.len() as u64 + B::REWRITTEN_BYTES_MAX)
     }
 }
 
@@ -84,8 +91,11 @@ impl<B: Base> Group<B> {
     /// An upper limit for the bytes that an effect adds to this transaction.
     pub(super) fn growth(&self, effect: &Effect<'_>) -> u64 {
         let Some((write, stats)) = &effect.values else { return 0 };
-        let counted = |key| length(self.value(write.resource.as_str(), key).and_then(|it| it.stat));
-        stats.iter().map(|(key, stat)| length(*stat).saturating_sub(counted(key))).sum()
+        let counted =
+            |key| self.value(write.resource.as_str(), key).map_or(0, Value::written_bytes::<B>);
+        let whole = stats.iter().map(|(key, stat)| length(*stat).saturating_sub(counted(key)));
+        let ends = write.mutations.iter().map(|it| it.bytes() as u64 + B::REWRITTEN_BYTES_MAX);
+        u64::min(whole.sum(), ends.sum())
     }
 
     /// Applies the effect that [`Self::decide`] has just returned for this request.
@@ -111,14 +121,14 @@ impl<B: Base> Group<B> {
         let keys = self.values.entry(write.resource.to_string()).or_default();
         for mutation in &write.mutations {
             let value = keys.entry(mutation.key.clone()).or_default();
+            self.bytes -= value.written_bytes::<B>();
             match &mutation.kind {
                 MutationKind::Delete => value.tail = Vec::new(),
                 MutationKind::Put(bytes) => value.tail = bytes.to_vec(),
                 MutationKind::Append(bytes) => value.tail.extend_from_slice(bytes),
             }
-            self.bytes -= length(value.stat);
             (value.stat, value.token) = (stats[mutation.key.as_str()], write.token.get());
-            self.bytes += length(value.stat);
+            self.bytes += value.written_bytes::<B>();
         }
     }
 

@@ -5,6 +5,7 @@
 //! Meanwhile the next group gathers, so a busier store shares each sync among more requests. The
 //! writer never waits for a group to fill.
 
+mod debts;
 mod group;
 pub(crate) mod health;
 #[cfg(feature = "postgres")]
@@ -75,8 +76,8 @@ pub(crate) enum Lookup {
 pub(crate) type Backup = BoxStream<'static, Result<BackupPart, Fault>>;
 
 pub(crate) struct BackupPart {
-    /// Entries with their resources.
-    pub(crate) entries: Vec<(String, Entry)>,
+    /// Entries with their resources, and the creators of these.
+    pub(crate) entries: Vec<(String, u64, Entry)>,
     /// Only in the last part, which has no entries.
     pub(crate) end: Option<Counters>,
 }

@@ -11,14 +11,16 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
 
 use leasehold_api::Problem;
 use leasehold_limits::FairQueue;
-use leasehold_limits::table::{STORE_QUEUE, STORE_QUEUE_BYTES};
+use leasehold_limits::table::{STORE_BACKLOG_BYTES, STORE_QUEUE, STORE_QUEUE_BYTES};
 use leasehold_types::{Fault, Source};
-use parking_lot::Mutex;
+use parking_lot::{Condvar, Mutex};
 use tokio::sync::{Notify, mpsc, oneshot};
 
+use super::debts::Debts;
 use super::health::Health;
 use crate::fault::StorageFault;
 use crate::rules::{Outcome, Request, WriteResult};
@@ -33,6 +35,10 @@ const GROUP_BYTES_LARGE: u64 = 1 << 20;
 /// A transaction that has reached this size takes no more requests, because even a small one can
 /// rewrite long values.
 pub(super) const GROUP_BYTES_MAX: u64 = 4 << 20;
+/// How often the writer looks again while all jobs wait for the debts of their callers.
+const DEBT_INTERVAL: Duration = Duration::from_millis(10);
+/// A caller with fewer queued bytes is not refused because of the backlog of others.
+const BACKLOG_BYTES_MIN: usize = 1 << 20;
 
 /// A queued request.
 #[derive(Debug)]
@@ -113,16 +119,19 @@ struct State {
     queues: [FairQueue<Job>; 4],
     /// The indexes of the queues, from the least to the most recently served.
     order: [usize; 4],
+    debts: Debts,
     is_closed: bool,
 }
 
 /// Creates the queues, for `jobs_max` requests each.
 pub(super) fn channel(jobs_max: usize, health: &Health) -> (Sender, Receiver) {
     let queues = [(); 4].map(|()| FairQueue::new(STORE_QUEUE.with(jobs_max), STORE_QUEUE_BYTES));
-    let state = Arc::new(Mutex::new(State { queues, order: [0, 1, 2, 3], is_closed: false }));
+    let state = State { queues, order: [0, 1, 2, 3], debts: Debts::default(), is_closed: false };
+    let (state, pushed) = (Arc::new(Mutex::new(state)), Arc::new(Condvar::new()));
     let (wake, woken) = mpsc::channel(1);
-    let sender = Sender { state: state.clone(), wake, health: health.clone() };
-    (sender, Receiver { state, woken, health: health.clone() })
+    let sender =
+        Sender { state: state.clone(), wake, pushed: pushed.clone(), health: health.clone() };
+    (sender, Receiver { state, woken, pushed, health: health.clone() })
 }
 
 /// The sending end of the queues. Dropping it stops the writer.
@@ -130,6 +139,8 @@ pub(super) fn channel(jobs_max: usize, health: &Health) -> (Sender, Receiver) {
 pub(super) struct Sender {
     state: Arc<Mutex<State>>,
     wake: mpsc::Sender<()>,
+    /// Like `wake`, for a thread that waits with a timeout.
+    pushed: Arc<Condvar>,
     health: Health,
 }
 
@@ -165,6 +176,12 @@ impl Sender {
                     stream.unanswered.each_ref().map(|n| n.load(Ordering::Relaxed));
                 let is_first = small + large == 0;
                 if is_first {
+                    let backlog = state.queues.iter().map(|queue| queue.bytes(source.caller));
+                    let (all, own) = backlog.fold((0, 0), |sum, it| (sum.0 + it.0, sum.1 + it.1));
+                    if all >= STORE_BACKLOG_BYTES.value && own >= BACKLOG_BYTES_MIN {
+                        stream.is_broken.store(true, Ordering::Relaxed);
+                        return Err(STORE_BACKLOG_BYTES.exceeded());
+                    }
                     stream.is_large.store(job.is_large, Ordering::Relaxed);
                 }
                 let is_large = stream.is_large.load(Ordering::Relaxed);
@@ -199,6 +216,7 @@ impl Sender {
     fn wake_writer(&self) {
         // This fails if the writer was already woken or has ended. Both are fine.
         let _ = self.wake.try_send(());
+        self.pushed.notify_one();
     }
 }
 
@@ -207,6 +225,7 @@ impl Sender {
 pub(super) struct Receiver {
     state: Arc<Mutex<State>>,
     woken: mpsc::Receiver<()>,
+    pushed: Arc<Condvar>,
     pub(super) health: Health,
 }
 
@@ -214,12 +233,20 @@ impl Receiver {
     /// Waits for a queued request. Returns false when the queues are closed and empty.
     pub(super) async fn wait(&mut self) -> bool {
         while self.is_idle() && self.woken.recv().await.is_some() {}
+        while self.state.lock().is_paused() {
+            let woken = tokio::time::timeout(DEBT_INTERVAL, self.woken.recv()).await;
+            self.state.lock().is_closed |= woken == Ok(None);
+        }
         !self.state.lock().is_empty()
     }
 
     pub(super) fn blocking_wait(&mut self) -> bool {
         while self.is_idle() && self.woken.blocking_recv().is_some() {}
-        !self.state.lock().is_empty()
+        let mut state = self.state.lock();
+        while state.is_paused() {
+            self.pushed.wait_for(&mut state, DEBT_INTERVAL);
+        }
+        !state.is_empty()
     }
 
     fn is_idle(&self) -> bool {
@@ -249,12 +276,10 @@ impl Receiver {
         queue.give_back(job.source, job.request.bytes(), job);
     }
 
-    /// Counts the bytes that the database wrote for a connection's last job, so that the next
-    /// connection is served sooner. The size of the request is not enough, because a small append
-    /// can rewrite a long value.
-    pub(super) fn charge(&self, source: Source, bytes: u64) {
-        let bytes = usize::try_from(bytes).unwrap_or(usize::MAX >> 1);
-        self.state.lock().queues.iter_mut().for_each(|queue| queue.charge(source, bytes));
+    /// Charges a commit to its callers. `extra` has the bytes that the database wrote for each job
+    /// beyond its size.
+    pub(super) fn charge(&self, jobs: &[Job], extra: &[u64], took: Duration) {
+        self.state.lock().debts.charge(jobs, extra, took, Instant::now());
     }
 }
 
@@ -281,9 +306,22 @@ impl State {
         &mut self.queues[2 * usize::from(is_large) + usize::from(is_of_stream)]
     }
 
+    /// Whether this queue has a job that need not wait for a debt. It is the next one then.
+    fn seek(&mut self, at: usize) -> bool {
+        if self.is_closed || self.debts.is_empty() {
+            return !self.queues[at].is_empty();
+        }
+        let now = Instant::now();
+        self.queues[at].seek(|job| self.debts.allows(job, now))
+    }
+
+    fn is_paused(&mut self) -> bool {
+        !self.is_empty() && !(0..4).any(|at| self.seek(at))
+    }
+
     fn pop(&mut self, only_small: bool) -> Option<Job> {
-        let is_due = |at: &usize| (*at < 2 || !only_small) && !self.queues[*at].is_empty();
-        let turn = self.order.iter().position(is_due)?;
+        let turn =
+            self.order.into_iter().position(|at| (at < 2 || !only_small) && self.seek(at))?;
         self.order[turn..].rotate_left(1);
         self.queues[self.order[3]].take_next()
     }
@@ -304,6 +342,43 @@ mod tests {
     fn try_stream(sender: &Sender, is_large: bool, stream: &Arc<StreamState>) -> Option<Pending> {
         let queued = sender.stream(Source::NODE, request(is_large), stream).now_or_never();
         queued.map(|queued| queued.expect("the queue is open"))
+    }
+
+    fn source(caller: u64, connection: u64) -> Source {
+        Source { caller: leasehold_types::Caller::from_number(caller), connection }
+    }
+
+    #[test]
+    fn extra_work_beside_others_delays_only_the_costly_writes_of_its_caller_until_a_stop() {
+        let (sender, receiver) = channel(100, &Health::default());
+        let costly = || write("r", 1, 0, ["a", "b", "c"].map(|key| put(key, "")));
+        let serve = |source, request, extra| {
+            sender.call(source, request).expect("the queue is open");
+            let job = receiver.next(0, 0)?;
+            receiver.charge(&[job], &[extra], Duration::from_secs(3_600));
+            Some(())
+        };
+        serve(source(1, 1), costly(), 1 << 40).expect("it is the first");
+        serve(source(1, 2), costly(), 1 << 40).expect("the first connection was alone");
+        assert!(serve(source(1, 3), costly(), 0).is_none());
+        serve(source(1, 4), request(false), 0).expect("it is simple");
+        serve(source(2, 5), costly(), 0).expect("this caller has no debt");
+        assert!(receiver.state.lock().is_paused());
+        assert!(sender.close().now_or_never().is_none());
+        assert_eq!(receiver.next(0, 0).map(|job| job.source), Some(source(1, 3)));
+    }
+
+    #[test]
+    fn the_first_writes_of_many_streams_have_a_limit_that_spares_other_callers() {
+        let (sender, _receiver) = channel(100, &Health::default());
+        let large = write("r", 1, 0, [put("k", &"x".repeat(1 << 20))]);
+        let is_queued = |caller| {
+            let queued =
+                sender.stream(source(caller, 1), large.clone(), &Arc::default()).now_or_never();
+            queued.expect("a first write never waits").is_ok()
+        };
+        assert_eq!((0..200).filter(|_| is_queued(1)).count(), 128);
+        assert!(is_queued(2));
     }
 
     #[test]

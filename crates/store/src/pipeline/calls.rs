@@ -8,14 +8,13 @@ use leasehold_api::Problem;
 use leasehold_api::pb::store::v1 as pb;
 use leasehold_fence::Mark;
 use leasehold_host::{Context, Protection};
-use leasehold_limits::table::STORE_BACKUPS;
 use leasehold_types::{
-    AccessRefusal, BadField, CheckedStoreGet, CheckedStoreList, ClusterId, FencingToken,
-    ResourceName,
+    AccessRefusal, BadField, CheckedStoreGet, CheckedStoreList, CheckedWrite, ClusterId,
+    FencingToken, MutationKind, ResourceName,
 };
 
-use super::{Answer, Call, Operation, Pipeline};
-use crate::engine::{BackupPart, Counters};
+use super::{Act, Answer, Call, Operation, Pipeline};
+use crate::engine::{BackupPart, Counters, USE_DATABASE_TOOLS};
 use crate::rules::{Entry, Query, Request, Reset, WriteResult};
 
 impl Call for pb::WriteRequest {
@@ -31,7 +30,14 @@ impl Call for pb::WriteRequest {
     }
 
     fn check(self) -> Result<Request, BadField> {
-        self.try_into().map(Request::Write)
+        let mut write = CheckedWrite::try_from(self)?;
+        for mutation in &mut write.mutations {
+            // Copied, because a slice would keep its whole message in memory, with any padding.
+            if let MutationKind::Put(value) | MutationKind::Append(value) = &mut mutation.kind {
+                *value = value.to_vec().into();
+            }
+        }
+        Ok(Request::Write(write))
     }
 
     fn encode(WriteResult { mark, revision }: WriteResult, context: &Context) -> Self::Response {
@@ -186,12 +192,22 @@ impl Operation for pb::BackupRequest {
     /// `None` if the engine makes no backups.
     type Answer = Option<BoxStream<'static, Result<pb::BackupResponse, Problem>>>;
 
+    fn act(&self, context: &Context) -> Option<Box<Act>> {
+        Some(Act::new(context, "begins a backup", "", String::new()))
+    }
+
     async fn run(self, pipeline: &Pipeline, context: &Context) -> Result<Self::Answer, Problem> {
-        let permit = pipeline.backups.clone().try_acquire_owned();
-        let permit = permit.map_err(|_| STORE_BACKUPS.exceeded())?;
+        let permit = pipeline.backups.take(context.caller())?;
         let parts = pipeline.store.engine.backup(context.source()).await?;
-        let encode = move |part: Result<_, _>| {
+        let mut act = Act::new(context, "ends a backup", "", String::new());
+        if parts.is_none() {
+            act.record(&Err::<(), _>(USE_DATABASE_TOOLS));
+        }
+        let encode = move |part: Result<BackupPart, _>| {
             let _held_by_the_stream = &permit;
+            if !matches!(part, Ok(BackupPart { end: None, .. })) {
+                act.record(&part);
+            }
             part.map(encode_part).map_err(Problem::from)
         };
         Ok(parts.map(|parts| parts.map(encode).boxed()))
@@ -199,7 +215,11 @@ impl Operation for pb::BackupRequest {
 }
 
 fn encode_part(part: BackupPart) -> pb::BackupResponse {
-    let row = |(resource, entry)| pb::BackupEntry { resource, entry: Some(encode_entry(entry)) };
+    let row = |(resource, creator, entry)| pb::BackupEntry {
+        resource,
+        creator,
+        entry: Some(encode_entry(entry)),
+    };
     let entries = part.entries.into_iter().map(row).collect();
     pb::BackupResponse { entries, end: part.end.map(encode_counters) }
 }

@@ -10,15 +10,13 @@
 
 mod calls;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use leasehold_api::Problem;
 use leasehold_host::{Context, Protection};
-use leasehold_limits::FairSemaphore;
 use leasehold_limits::table::{STORE_BACKUPS, STORE_READS_WAITING};
+use leasehold_limits::{FairSemaphore, Quota};
 use leasehold_types::{AccessRefusal, BadField, StoreRefusal, exit_code};
-use tokio::sync::Semaphore;
 
 use crate::rules::{Page, Query, Request, Reset, WriteResult};
 use crate::store::Store;
@@ -52,8 +50,8 @@ pub(crate) type Answer<C> = <<C as Call>::Operation as Operation>::Answer;
 pub(crate) trait Operation {
     type Answer;
 
-    /// What the audit says about this operation. `None` unless an operator changes something.
-    fn act(&self) -> Option<Act> {
+    /// What the audit says about this operation. `None` unless it needs the right `admin`.
+    fn act(&self, _: &Context) -> Option<Box<Act>> {
         None
     }
 
@@ -61,8 +59,32 @@ pub(crate) trait Operation {
     async fn run(self, pipeline: &Pipeline, context: &Context) -> Result<Self::Answer, Problem>;
 }
 
-/// An act of an operator: what is done, to which resource, and the details.
-pub(crate) struct Act(&'static str, String, String);
+/// An act of an operator. Dropping it writes the audit line, so that a client cannot avoid the line
+/// by ending its call.
+pub(crate) struct Act {
+    context: Context,
+    /// What is done, to which resource, and the details.
+    line: (&'static str, String, String),
+    outcome: Result<(), String>,
+}
+
+impl Act {
+    fn new(context: &Context, what: &'static str, resource: &str, details: String) -> Box<Self> {
+        let outcome = Err("unknown, because the call ended early".into());
+        Box::new(Self { context: context.clone(), line: (what, resource.into(), details), outcome })
+    }
+
+    fn record<T>(&mut self, outcome: &Result<T, impl ToString>) {
+        self.outcome = outcome.as_ref().map(drop).map_err(ToString::to_string);
+    }
+}
+
+impl Drop for Act {
+    fn drop(&mut self) {
+        let (what, resource, details) = &self.line;
+        self.context.audit_act(what, resource, details, &self.outcome);
+    }
+}
 
 #[derive(Debug)]
 pub(crate) struct Pipeline {
@@ -70,7 +92,7 @@ pub(crate) struct Pipeline {
     pub(crate) protection: Protection,
     reads: FairSemaphore,
     fenced_reads: FairSemaphore,
-    backups: Arc<Semaphore>,
+    backups: Quota,
     /// Writes and reads that were refused as stale since the start.
     stale_refused: AtomicU64,
 }
@@ -82,7 +104,7 @@ impl Pipeline {
             protection,
             reads: FairSemaphore::new(READS_AT_ONCE, STORE_READS_WAITING),
             fenced_reads: FairSemaphore::new(FENCED_READS_AT_ONCE, STORE_READS_WAITING),
-            backups: Arc::new(Semaphore::new(STORE_BACKUPS.value)),
+            backups: Quota::new(STORE_BACKUPS, STORE_BACKUPS),
             stale_refused: AtomicU64::new(0),
         }
     }
@@ -94,7 +116,7 @@ impl Pipeline {
         message: C,
     ) -> Result<C::Response, Problem> {
         let operation = self.prepare(context, message)?;
-        let act = operation.act();
+        let act = operation.act(context);
         self.finish::<C>(context, act, operation.run(self, context).await)
     }
 
@@ -113,11 +135,11 @@ impl Pipeline {
     pub(crate) fn finish<C: Call>(
         &self,
         context: &Context,
-        act: Option<Act>,
+        act: Option<Box<Act>>,
         answer: Result<Answer<C>, Problem>,
     ) -> Result<C::Response, Problem> {
-        if let Some(Act(what, resource, details)) = act {
-            context.audit_act(what, &resource, &details, &answer);
+        if let Some(mut act) = act {
+            act.record(&answer);
         }
         if answer.as_ref().is_err_and(|problem| problem.codes().exit_code == exit_code::STALE) {
             self.stale_refused.fetch_add(1, Ordering::Relaxed);
@@ -129,7 +151,7 @@ impl Pipeline {
 impl Operation for Request {
     type Answer = WriteResult;
 
-    fn act(&self) -> Option<Act> {
+    fn act(&self, context: &Context) -> Option<Box<Act>> {
         let (what, details) = match self {
             Self::Write(_) | Self::Raise { .. } => return None,
             Self::Adopt { cluster_id, first_token } => {
@@ -139,7 +161,7 @@ impl Operation for Request {
                 ("resets a mark", format!("from {from} to token {to}"))
             }
         };
-        Some(Act(what, self.resource().to_owned(), details))
+        Some(Act::new(context, what, self.resource(), details))
     }
 
     async fn run(self, pipeline: &Pipeline, context: &Context) -> Result<WriteResult, Problem> {

@@ -46,15 +46,17 @@ pub(crate) struct Record {
     /// Counts the accepted writes. It only grows, so that no version of a value ever comes back.
     pub(crate) revision: u64,
     pub(crate) answer: StoredAnswer,
+    /// The number of the caller for which the resource counts. 0 if the engine does not count.
+    pub(crate) creator: u64,
 }
 
 impl Record {
-    /// Decodes token, sequence, revision and answer. `None` if they are damaged.
-    pub(crate) fn decode(row: (u64, u64, u64, &[u8])) -> Option<Self> {
-        let (token, sequence, revision, answer) = row;
+    /// Decodes token, sequence, revision, creator and answer. `None` if they are damaged.
+    pub(crate) fn decode(row: (u64, u64, u64, u64, &[u8])) -> Option<Self> {
+        let (token, sequence, revision, creator, answer) = row;
         let (mark, answer) =
             (Mark::from_parts(token, sequence)?, StoredAnswer::from_bytes(answer)?);
-        Some(Self { mark, revision, answer })
+        Some(Self { mark, revision, answer, creator })
     }
 }
 
@@ -118,7 +120,7 @@ pub(crate) fn decide<'a>(
     }
     metadata.cluster_id = metadata.cluster_id.or_else(|| cluster_id.cloned());
     let before = record.revision.max(metadata.first_revision);
-    let mut new = Record { mark, revision: before, answer: StoredAnswer::Nothing };
+    let mut new = Record { mark, revision: before, answer: StoredAnswer::Nothing, ..*record };
     let (mut outcome, mut values) = (Ok(WriteResult { mark, revision: before }), None);
     if let Request::Write(write) = request {
         let revision = before.checked_add(1).ok_or(StorageFault::Exhausted("revision"))?;
@@ -160,7 +162,7 @@ fn reset<'a>(metadata: &Metadata, record: &Record, request: &Reset) -> Decision<
     Decision::Effect(Effect {
         outcome: Ok(WriteResult { mark, revision: record.revision }),
         metadata: Metadata { resets: metadata.resets + 1, ..metadata.clone() },
-        record: Some(Record { mark, revision: record.revision, answer: StoredAnswer::Nothing }),
+        record: Some(Record { mark, answer: StoredAnswer::Nothing, ..*record }),
         values: None,
     })
 }

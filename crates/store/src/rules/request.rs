@@ -1,7 +1,9 @@
 //! Requests that change the store, and their outcomes.
 
 use leasehold_fence::Mark;
-use leasehold_types::{CheckedWrite, ClusterId, FencingToken, StoreRefusal};
+use leasehold_types::{
+    CheckedMutation, CheckedWrite, ClusterId, FencingToken, MutationKind, StoreRefusal,
+};
 
 /// Bytes that are added to the size of each request and of each mutation, for their cost beyond
 /// keys and values.
@@ -38,9 +40,18 @@ pub(crate) struct Reset {
 impl Request {
     /// The size that counts against the limits of the queue and of a transaction.
     pub(crate) fn bytes(&self) -> usize {
-        let Self::Write(write) = self else { return OVERHEAD_BYTES };
-        let mutations = write.mutations.iter().map(|mutation| OVERHEAD_BYTES + mutation.bytes());
+        let mutations = self.mutations().iter().map(|mutation| OVERHEAD_BYTES + mutation.bytes());
         OVERHEAD_BYTES + mutations.sum::<usize>()
+    }
+
+    pub(crate) fn mutations(&self) -> &[CheckedMutation] {
+        if let Self::Write(write) = self { &write.mutations } else { &[] }
+    }
+
+    /// Whether the request cannot make a database write much more than its size.
+    pub(crate) fn is_simple(&self) -> bool {
+        let is_append = |it: &CheckedMutation| matches!(it.kind, MutationKind::Append(_));
+        self.mutations().len() <= 2 && !self.mutations().iter().any(is_append)
     }
 
     /// Empty if the request concerns no single resource.

@@ -14,6 +14,8 @@ pub(super) struct Backend(Arc<(Mutex<Disk>, Condvar)>);
 
 #[derive(Debug, Default)]
 struct Disk {
+    /// The bytes that were read and written.
+    traffic: usize,
     /// The content that reads return.
     live: Vec<u8>,
     /// The content that certainly survives a power cut.
@@ -54,6 +56,10 @@ impl Backend {
     pub(super) fn holding(image: Vec<u8>) -> Self {
         let disk = Disk { live: image.clone(), durable: image, ..Disk::default() };
         Self(Arc::new((Mutex::new(disk), Condvar::new())))
+    }
+
+    pub(super) fn traffic(&self) -> usize {
+        self.0.0.lock().traffic
     }
 
     /// Syncs so far.
@@ -116,7 +122,8 @@ impl StorageBackend for Backend {
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        let disk = self.0.0.lock();
+        let mut disk = self.0.0.lock();
+        disk.traffic += out.len();
         let offset = position(offset);
         let bytes = disk.live.get(offset..offset + out.len());
         out.copy_from_slice(bytes.ok_or(io::ErrorKind::UnexpectedEof)?);
@@ -144,6 +151,7 @@ impl StorageBackend for Backend {
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.0.0.lock().traffic += data.len();
         let change = Unsynced::Write { offset: position(offset), bytes: data.to_vec() };
         self.0.0.lock().change(change)
     }

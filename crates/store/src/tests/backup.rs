@@ -187,3 +187,16 @@ fn a_store_that_follows_another_cluster_refuses_the_tokens_of_the_lost_one() {
         .expect("accepted");
     assert_eq!(value_of(&store, "r", "k").as_deref(), Some("new"));
 }
+
+#[tokio::test]
+async fn restored_resources_count_for_their_creators() {
+    let dir = tempfile::tempdir().expect("a directory for the test");
+    let ((_, mut store), file) = (new_store(), dir.path().join("backup"));
+    assert_eq!(usage::create_all(&mut store, 1, 1), 500);
+    let long = "x".repeat(600_000);
+    apply(&mut store, write("a", 1, 0, ["1", "2", "3"].map(|key| put(key, &long)))).expect("fits");
+    back_up(store, &file, write("a", 1, 0, [])).await;
+    let new = config(&dir.path().join("new"));
+    restore(&new, &file, token(2), None).expect("restores");
+    assert_eq!(usage::create_all(&mut opened(&new.data_dir), 1, 2), 375, "a quarter had values");
+}

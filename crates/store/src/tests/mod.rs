@@ -5,6 +5,7 @@ mod backup;
 mod engines;
 mod flips;
 mod full_disk;
+mod long_values;
 mod model;
 mod opening;
 mod power_cuts;
@@ -48,13 +49,14 @@ fn contents(storage: &Storage) -> Contents {
     let snapshot = Snapshot::take(&storage.database).expect("reads");
     let marks = snapshot.marks.iter().expect("reads").map(|row| {
         let (resource, mark) = row.expect("reads");
-        let (token, sequence, revision, answer) = mark.value();
+        let (token, sequence, revision, _, answer) = mark.value();
         (resource.value().to_owned(), token, sequence, revision, answer.to_vec())
     });
     let values = snapshot.values.iter().expect("reads").map(|row| {
         let (place, value) = row.expect("reads");
-        let ((resource, key), (version, token, bytes)) = (place.value(), value.value());
-        (resource.to_owned(), key.to_owned(), version, token, bytes.to_vec())
+        let (resource, key) = place.value();
+        let entry = snapshot.entry(resource, key, value.value()).expect("reads");
+        (resource.to_owned(), entry.key, entry.version, entry.token, entry.value.to_vec())
     });
     let (marks, values) = (marks.collect(), values.collect());
     let Counters { cluster_id, revision, highest_token, .. } = snapshot.counters().expect("reads");

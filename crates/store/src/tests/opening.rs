@@ -221,12 +221,18 @@ fn rows_that_contradict_each_other_are_damage_and_named() {
     use crate::engine::redb::tables::{MARKS, VALUES};
     let mark = |row: (u64, u64, u64, &'static [u8])| {
         opened_after(move |txn| {
-            txn.open_table(MARKS).expect("opens").insert("r", row).expect("writes");
+            txn.open_table(MARKS)
+                .expect("opens")
+                .insert("r", (row.0, row.1, row.2, 0, row.3))
+                .expect("writes");
         })
     };
     let value = |row: (u64, u64, &'static [u8])| {
         opened_after(move |txn| {
-            txn.open_table(VALUES).expect("opens").insert(("r", "k"), row).expect("writes");
+            txn.open_table(VALUES)
+                .expect("opens")
+                .insert(("r", "k"), (row.0, row.1, 0, row.2))
+                .expect("writes");
         })
     };
     let written = &[1, 1, 0, 0, 0, 0, 0, 0, 0];
@@ -253,7 +259,7 @@ fn a_repeat_whose_answer_is_lost_is_a_fault_and_no_answer() {
     let txn = store.database.begin_write().expect("begins");
     let nothing: &[u8] = &[0];
     let mut marks = txn.open_table(crate::engine::redb::tables::MARKS).expect("opens");
-    marks.insert("r", (7, 1, 1, nothing)).expect("writes");
+    marks.insert("r", (7, 1, 1, 0, nothing)).expect("writes");
     drop(marks);
     txn.commit().expect("commits");
     let fault = store.apply([&write("r", 7, 1, [])]).expect_err("cannot be answered");

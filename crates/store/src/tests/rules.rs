@@ -302,7 +302,7 @@ fn a_thousand_appends_to_a_long_value_write_it_once() {
         }
         Ok(group.bytes())
     });
-    assert_eq!(written.expect("the disk is well"), 520_000);
+    assert_eq!(written.expect("the disk is well"), 20_000 + 3_072);
     assert_eq!(value_of(&store, "r", "k"), Some(long + &"y".repeat(20_000)));
 }
 

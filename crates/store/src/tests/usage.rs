@@ -1,4 +1,4 @@
-//! Tests of the limit `bytes_per_client_max`.
+//! Tests of the limits `bytes_per_client_max` and `resources_max`.
 
 use std::collections::BTreeMap;
 
@@ -56,6 +56,36 @@ fn a_client_owns_no_more_than_the_limit_and_leaves_the_others_alone() {
         ],
     );
     assert_eq!(answers, [true, false, true, false, true, true, true, false]);
+}
+
+/// Creates resources in every way until the store refuses one. Returns their number.
+pub(super) fn create_all(store: &mut Storage, caller: u64, token: u64) -> usize {
+    let created = store.transact(|txn| {
+        let mut is_refused = |number: usize| {
+            let name = format!("{caller}/{token}#{number}");
+            let request = match number % 4 {
+                0 => write(&name, token, 0, [put("k", "")]),
+                1 => write(&name, token, 0, []),
+                2 => write(&name, token, 1, [at_version(9, delete("k"))]),
+                _ => raise(&name, token),
+            };
+            let outcome = txn.apply(Caller::from_number(caller), &request);
+            matches!(outcome, Ok(Err(StoreRefusal::TooManyResources { .. })))
+        };
+        Ok((0..2_000).position(&mut is_refused))
+    });
+    created.expect("the disk is well").expect("there is a limit")
+}
+
+#[test]
+fn eight_callers_leave_resources_for_a_ninth_also_after_a_restart() {
+    let (backend, mut store) = new_store();
+    let created: Vec<_> = (1..=8).map(|caller| create_all(&mut store, caller, 1)).collect();
+    assert_eq!(created, [500, 250, 16, 16, 16, 16, 16, 16]);
+    apply(&mut store, write("8/1#0", 2, 0, [])).expect("another caller takes no resource over");
+    let mut store = restarted(&backend, store);
+    assert!((1..=8).all(|caller| create_all(&mut store, caller, 2) == 0));
+    assert_eq!(create_all(&mut store, 9, 2), 16);
 }
 
 /// The lengths of all values, and the owners of resources. It adds everything up again for each

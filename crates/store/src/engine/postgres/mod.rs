@@ -198,7 +198,7 @@ impl Postgres {
                 transact(&connection, &[&raise], Some(&query)).await
             });
             match done.await {
-                Ok((mut outcomes, page)) => match (outcomes.pop(), page) {
+                Ok((mut outcomes, page, _)) => match (outcomes.pop(), page) {
                     (Some(Ok(Ok(raised))), Some(page)) => {
                         return Ok(Page { mark: raised.mark, ..page });
                     }

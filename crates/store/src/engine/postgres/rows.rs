@@ -66,7 +66,7 @@ impl LockedRows {
         for row in marks {
             let resource: String = row.get(0);
             let record =
-                Record::decode((number(row, 1), number(row, 2), number(row, 3), row.get(4)));
+                Record::decode((number(row, 1), number(row, 2), number(row, 3), 0, row.get(4)));
             let Some(record) = record else {
                 let what = format!("the row of {resource:?} in leasehold.mark cannot be decoded");
                 return Err(StorageFault::Damaged(what));
@@ -82,6 +82,8 @@ impl LockedRows {
 }
 
 impl Base for LockedRows {
+    const REWRITTEN_BYTES_MAX: u64 = leasehold_types::VALUE_BYTES_MAX as u64;
+
     fn record(&self, resource: &str) -> Result<Record, StorageFault> {
         Ok(self.records.get(resource).cloned().unwrap_or_default())
     }
@@ -109,7 +111,7 @@ type Values<'a> = (Vec<&'a str>, Vec<&'a str>, Vec<i64>, Vec<i64>, Vec<&'a [u8]>
 impl<'a> Columns<'a> {
     pub(super) fn of(group: &'a Group<LockedRows>) -> Self {
         let mut all = Self::default();
-        for (resource, Record { mark, revision, answer }) in &group.records {
+        for (resource, Record { mark, revision, answer, .. }) in &group.records {
             let is_stored = group.base.records.contains_key(resource);
             let marks = if is_stored { &mut all.changed } else { &mut all.added };
             let (token, sequence) = (signed(mark.to_parts().0), signed(mark.sequence()));

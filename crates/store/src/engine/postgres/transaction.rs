@@ -81,12 +81,13 @@ async fn lock_mark(Session { client, sql, .. }: &Session, resource: &str) -> Res
 }
 
 /// Applies requests in one transaction. Also reads a page, if all were accepted. The connection can
-/// be used again, unless the error is [`TransactionError::Lost`].
+/// be used again, unless the error is [`TransactionError::Lost`]. The numbers are the bytes that
+/// were written for each request beyond its size.
 pub(super) async fn transact(
     session: &Session,
     requests: &[&Request],
     query: Option<&Query>,
-) -> Result<(Outcomes, Option<Page>), TransactionError> {
+) -> Result<(Outcomes, Option<Page>, Vec<u64>), TransactionError> {
     let done = attempt(session, requests, query).await;
     if let Err(TransactionError::RolledBack(_)) = done {
         let ended = session.client.batch_execute("rollback").await;
@@ -99,10 +100,10 @@ async fn attempt(
     session: &Session,
     requests: &[&Request],
     query: Option<&Query>,
-) -> Result<(Outcomes, Option<Page>), TransactionError> {
+) -> Result<(Outcomes, Option<Page>, Vec<u64>), TransactionError> {
     let (mut group, mut skips) = lock(session, requests).await?;
-    let mut outcomes = Vec::new();
-    for request in requests {
+    let (mut outcomes, mut extra) = (Vec::new(), vec![0; requests.len()]);
+    for (request, extra) in requests.iter().zip(&mut extra) {
         if let Some(skip) = skips.get(request.resource()) {
             outcomes.push(Err(*skip));
             continue;
@@ -110,6 +111,7 @@ async fn attempt(
         outcomes.push(match group.decide(request)? {
             Decision::Answer(outcome) => Ok(outcome),
             Decision::Effect(effect) if has_room(group.bytes, group.growth(&effect)) => {
+                *extra = group.growth(&effect).saturating_sub(request.bytes() as u64);
                 Ok(group.apply(request, effect))
             }
             // The later requests of this resource, too, so that they keep their order.
@@ -123,7 +125,7 @@ async fn attempt(
         return Err(TransactionError::RolledBack("another store was faster".into()));
     }
     let query = query.filter(|_| outcomes.iter().all(|outcome| matches!(outcome, Ok(Ok(_)))));
-    Ok((outcomes, commit(session, &Columns::of(&group), query).await?))
+    Ok((outcomes, commit(session, &Columns::of(&group), query).await?, extra))
 }
 
 fn has_room(bytes: u64, more: u64) -> bool {

@@ -91,11 +91,14 @@ impl Writer {
     async fn transact(&mut self, jobs: &[Job]) -> Result<Outcomes, TransactionError> {
         let connection = self.connector.connect(self.connection.take(), true).await?;
         let requests: Vec<_> = jobs.iter().map(|job| &job.request).collect();
+        let began = Instant::now();
         let done = self.connector.watch(&connection, transact(&connection, &requests, None)).await;
         if !matches!(done, Err(TransactionError::Lost(_))) {
             self.connection = Some(connection);
         }
-        Ok(done?.0)
+        let (outcomes, _, extra) = done?;
+        self.queue.charge(jobs, &extra, began.elapsed());
+        Ok(outcomes)
     }
 
     fn finish(&mut self, mut job: Job, outcome: Result<Outcome, Skip>, began: Instant) {

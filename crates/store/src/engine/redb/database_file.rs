@@ -6,6 +6,7 @@ use std::io::{self, ErrorKind};
 use std::ops::Bound;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use redb::backends::FileBackend;
 use redb::{BackendError, DatabaseError, StorageBackend};
@@ -49,6 +50,7 @@ impl StorageBackend for DatabaseFile {
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.reserve.written.fetch_add(data.len() as u64, Ordering::Relaxed);
         self.reserve.write(|| self.file.write(offset, data))
     }
 

@@ -62,7 +62,7 @@ impl Redb {
         health: &Health,
         execution: &Execution,
     ) -> std::io::Result<Self> {
-        let Storage { store_id, resources_max, .. } = storage;
+        let (store_id, resources_max) = (storage.store_id, storage.creators.resources_max);
         let reserve = storage.reserve.clone();
         reserve.set_may_wait(matches!(execution, Execution::Threads));
         let reader = Arc::new(Reader {
@@ -117,7 +117,8 @@ impl Engine for Redb {
             async move {
                 let Some(after) = after else { return Ok(None) };
                 let part = reader.run(source, move |_| snapshot.part(&after)).await?;
-                let last = part.entries.last().map(|(of, entry)| (of.clone(), entry.key.clone()));
+                let last =
+                    part.entries.last().map(|(of, _, entry)| (of.clone(), entry.key.clone()));
                 Ok(Some((part, last)))
             }
         });

@@ -20,7 +20,7 @@ use super::open_error::OpenError;
 use super::reserve::Reserve;
 use super::storage::{Storage, commit};
 use super::tables::{Tables, number, read_number, rows_of};
-use super::usage::Usage;
+use super::usage::{Creators, Usage};
 use super::verify::{builder, check, check_last_commit};
 use crate::fault::StorageFault;
 
@@ -130,9 +130,9 @@ fn prepare(
         (counters.store_id, counters.commits.saturating_add(1))
     };
     let numbers = [(number::STORE_ID, store_id), (number::COMMITS, commits)];
-    let usage = first_transaction(&database, options, &numbers).map_err(at_path)?;
-    let (database, resources_max) = (Arc::new(database), options.resources_max);
-    Ok(Storage { database, store_id, commits, reserve, resources_max, marker: None, usage })
+    let (creators, usage) = first_transaction(&database, options, &numbers).map_err(at_path)?;
+    let database = Arc::new(database);
+    Ok(Storage { database, store_id, commits, reserve, creators, marker: None, usage })
 }
 
 fn is_empty(database: &Database) -> Result<bool, StorageFault> {
@@ -143,13 +143,14 @@ fn first_transaction(
     database: &Database,
     options: &Options,
     numbers: &[(&str, u64)],
-) -> Result<Option<Usage>, StorageFault> {
+) -> Result<(Creators, Option<Usage>), StorageFault> {
     let txn = database.begin_write()?;
     let mut tables = Tables::open(&txn)?;
     tables.set(numbers, options.cluster_id.as_ref())?;
     raise_floor(tables, options.floor)?;
     let usage = Usage::open(&txn, options.bytes_per_client_max)?;
-    commit(txn).map(|()| usage)
+    let creators = Creators::open(&txn, options.resources_max)?;
+    commit(txn).map(|()| (creators, usage))
 }
 
 /// Raises the stored floor. A smaller setting does not lower it.
@@ -176,7 +177,7 @@ fn raise_floor(tables: Tables<'_>, configured: Floor) -> Result<(), StorageFault
     let mut failed = None;
     // So that no version comes back of a resource whose mark is deleted.
     let mut first_revision = read_number(&numbers, number::FIRST_REVISION)?;
-    marks.retain(|resource, (token, _, revision, _)| {
+    marks.retain(|resource, (token, _, revision, ..)| {
         let stays =
             token >= floor || has_keys(resource).map_err(|fault| failed = Some(fault)) != Ok(false);
         if !stays {

@@ -13,8 +13,10 @@ use super::storage::commit;
 use super::tables::{Tables, number};
 use crate::backup_file::{BackupReader, BadBackup};
 use crate::engine::AnyError;
+use crate::engine::group::Value;
 use crate::fault::StorageFault;
 use crate::rules::answer::StoredAnswer;
+use crate::rules::mutations::ValueStat;
 
 /// A restore advances the revision by this much, so that no version of a key comes back that a
 /// client has read after the backup. At a million writes a second, this is enough for twelve days.
@@ -119,14 +121,16 @@ fn store_entries(database: &Database, entries: Vec<pb::BackupEntry>) -> Result<(
     let mut txn = database.begin_write()?;
     txn.set_durability(Durability::None)?;
     let (mut tables, answer) = (Tables::open(&txn)?, StoredAnswer::Nothing.to_bytes());
-    for pb::BackupEntry { resource, entry } in entries {
+    for pb::BackupEntry { resource, entry, creator } in entries {
         let pb::Entry { key, value, version, token } = entry.unwrap_or_default();
         let known = tables.marks.get(&*resource)?.map(|row| (row.value().0, row.value().2));
         let (highest, revision) = known.unwrap_or_default();
-        tables
-            .marks
-            .insert(&*resource, (token.max(highest), 0, version.max(revision), &*answer))?;
-        tables.values.insert((&*resource, &*key), (version, token, &*value))?;
+        tables.marks.insert(
+            &*resource,
+            (token.max(highest), 0, version.max(revision), creator, &*answer),
+        )?;
+        let stat = Some(ValueStat { version, bytes: value.len() as u64 });
+        tables.write_value((&resource, &key), Value { stat, token, tail: value.into() })?;
     }
     drop(tables);
     Ok(txn.commit()?)

@@ -2,14 +2,13 @@
 
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
-use bytes::Bytes;
 use leasehold_fence::Mark;
-use leasehold_types::{PAGE_BYTES_MAX, StoreRefusal};
-use redb::{Database, ReadOnlyTable, ReadableDatabase, ReadableTableMetadata};
+use leasehold_types::{PAGE_BYTES_MAX, StoreRefusal, VALUE_BYTES_MAX};
+use redb::{Database, ReadOnlyTable, ReadTransaction, ReadableDatabase, ReadableTableMetadata};
 
 use super::tables::{
-    MARKS, MarkRow, NAMES, NUMBERS, VALUES, ValueKey, ValueRow, number, read_metadata, read_number,
-    read_record,
+    MARKS, MarkRow, NAMES, NUMBERS, PIECES, VALUES, ValueKey, ValueRow, number, read_metadata,
+    read_number, read_record,
 };
 use crate::engine::{BackupPart, Counters, Lookup};
 use crate::fault::StorageFault;
@@ -27,13 +26,20 @@ pub(crate) struct Snapshot {
     names: ReadOnlyTable<&'static str, &'static str>,
     pub(crate) marks: ReadOnlyTable<&'static str, MarkRow>,
     pub(crate) values: ReadOnlyTable<ValueKey, ValueRow>,
+    txn: ReadTransaction,
 }
 
 impl Snapshot {
     pub(crate) fn take(database: &Database) -> Result<Self, StorageFault> {
         let txn = database.begin_read()?;
         let (numbers, names) = (txn.open_table(NUMBERS)?, txn.open_table(NAMES)?);
-        Ok(Self { numbers, names, marks: txn.open_table(MARKS)?, values: txn.open_table(VALUES)? })
+        Ok(Self {
+            numbers,
+            names,
+            marks: txn.open_table(MARKS)?,
+            values: txn.open_table(VALUES)?,
+            txn,
+        })
     }
 
     /// Checks the token and the cluster id of a query, then reads. A token that equals the
@@ -69,12 +75,12 @@ impl Snapshot {
         for row in self.values.range((start, Excluded((resource, &*query.end))))? {
             let row = row?;
             let ((_, key), value) = (row.0.value(), row.1.value());
-            bytes += key.len() + value.2.len();
+            bytes += key.len() + value.2 as usize + value.3.len();
             if page.entries.len() == query.page_size || bytes > PAGE_BYTES_MAX {
                 page.more = true;
                 break;
             }
-            page.entries.push(entry(key, value));
+            page.entries.push(self.entry(resource, key, value)?);
         }
         Ok(page)
     }
@@ -85,8 +91,9 @@ impl Snapshot {
         for row in self.values.range((Excluded((&*after.0, &*after.1)), Unbounded))? {
             let row = row?;
             let ((resource, key), value) = (row.0.value(), row.1.value());
-            bytes += resource.len() + key.len() + value.2.len() + ROW_BYTES;
-            entries.push((resource.to_owned(), entry(key, value)));
+            bytes += resource.len() + key.len() + value.2 as usize + value.3.len() + ROW_BYTES;
+            let creator = read_record(&self.marks, resource)?.creator;
+            entries.push((resource.to_owned(), creator, self.entry(resource, key, value)?));
             if bytes > PART_BYTES {
                 break;
             }
@@ -109,8 +116,25 @@ impl Snapshot {
             commits: read_number(&self.numbers, number::COMMITS)?,
         })
     }
-}
 
-fn entry(key: &str, (version, token, bytes): (u64, u64, &[u8])) -> Entry {
-    Entry { key: key.to_owned(), value: Bytes::copy_from_slice(bytes), version, token }
+    /// Joins a row of `values` with its pieces.
+    pub(crate) fn entry(
+        &self,
+        of: &str,
+        key: &str,
+        row: (u64, u64, u64, &[u8]),
+    ) -> Result<Entry, StorageFault> {
+        let (version, token, in_pieces, tail) = row;
+        let mut value = Vec::with_capacity(VALUE_BYTES_MAX.min(in_pieces as usize) + tail.len());
+        if in_pieces > 0 {
+            for piece in self.txn.open_table(PIECES)?.range((of, key, 0)..(of, key, u64::MAX))? {
+                value.extend_from_slice(piece?.1.value());
+            }
+        }
+        if value.len() as u64 != in_pieces {
+            return Err(StorageFault::Damaged("the pieces of a value have a wrong length".into()));
+        }
+        value.extend_from_slice(tail);
+        Ok(Entry { key: key.to_owned(), value: value.into(), version, token })
+    }
 }

@@ -14,7 +14,7 @@ use tracing::warn;
 use super::commit_marker::CommitMarker;
 use super::reserve::Reserve;
 use super::transaction::Transaction;
-use super::usage::Usage;
+use super::usage::{Creators, Usage};
 use crate::fault::StorageFault;
 
 #[derive(Debug)]
@@ -24,7 +24,7 @@ pub(crate) struct Storage {
     pub(crate) store_id: u64,
     pub(crate) commits: u64,
     pub(crate) reserve: Arc<Reserve>,
-    pub(super) resources_max: usize,
+    pub(super) creators: Creators,
     /// `None` for a database that is not a file.
     pub(super) marker: Option<CommitMarker>,
     /// `None` without the limit `bytes_per_client_max`.
@@ -43,7 +43,7 @@ impl Storage {
     ) -> Result<T, StorageFault> {
         let txn = self.database.begin_write()?;
         let usage = self.usage.as_mut();
-        let mut open = Transaction::open(&txn, self.resources_max, &self.reserve, usage)?;
+        let mut open = Transaction::open(&txn, &mut self.creators, &self.reserve, usage)?;
         let filled = fill(&mut open)?;
         match open.finish()? {
             None => txn.abort()?,

@@ -1,37 +1,48 @@
-//! The tables of the database, in format 2.
+//! The tables of the database, in format 3.
 //!
 //! | table | key | value |
 //! |---|---|---|
 //! | `numbers` | a name of [`number`] | `u64` |
 //! | `names` | a name of [`name`] | text |
-//! | `marks` | resource | high-water mark (token, sequence), revision, stored answer |
-//! | `values` | resource, key | version, token, bytes |
+//! | `marks` | resource | high-water mark (token, sequence), revision, creator, stored answer |
+//! | `values` | resource, key | version, token, length in `pieces`, the bytes after these |
+//! | `pieces` | resource, key, offset | bytes of a long value |
 //! | `owners` | resource | the client that owns its data, and its bytes (only with a limit) |
 //!
 //! `values` is sorted by resource, then by the bytes of the key, so that a list reads one range.
 //! Every resource with a key also has a mark, so `marks` has one row for each resource.
+//!
+//! redb reads and writes a row as a whole. So long values are in `pieces`, which never change. Then
+//! an append, a condition or a neighbouring key costs the same for values of any length.
 
 use leasehold_fence::{Floor, Mark};
 use leasehold_types::ClusterId;
 use redb::{Range, ReadableTable, Table, TableDefinition, WriteTransaction};
 
-use crate::engine::group::Base;
+use crate::engine::group::{Base, Value};
 use crate::fault::StorageFault;
 use crate::rules::mutations::ValueStat;
 use crate::rules::{Metadata, Record};
 
 /// The version of this layout. The store refuses to open a database with a later version.
-pub(crate) const FORMAT: u64 = 2;
+pub(crate) const FORMAT: u64 = 3;
 
-pub(crate) type MarkRow = (u64, u64, u64, &'static [u8]);
+/// A row of `values` has at most this many bytes of its value, so that it fits into one page.
+const TAIL_BYTES_MAX: usize = 3 << 10;
+/// With the longest names, a piece fills a page of 64 KiB.
+const PIECE_BYTES_MAX: usize = 64_000;
+
+pub(crate) type MarkRow = (u64, u64, u64, u64, &'static [u8]);
 pub(crate) type ValueKey = (&'static str, &'static str);
-pub(crate) type ValueRow = (u64, u64, &'static [u8]);
+pub(crate) type ValueRow = (u64, u64, u64, &'static [u8]);
+pub(crate) type PieceKey = (&'static str, &'static str, u64);
 pub(crate) type OwnerRow = (u64, u64);
 
 pub(crate) const NUMBERS: TableDefinition<&str, u64> = TableDefinition::new("numbers");
 pub(crate) const NAMES: TableDefinition<&str, &str> = TableDefinition::new("names");
 pub(crate) const MARKS: TableDefinition<&str, MarkRow> = TableDefinition::new("marks");
 pub(crate) const VALUES: TableDefinition<ValueKey, ValueRow> = TableDefinition::new("values");
+pub(crate) const PIECES: TableDefinition<PieceKey, &[u8]> = TableDefinition::new("pieces");
 pub(crate) const OWNERS: TableDefinition<&str, OwnerRow> = TableDefinition::new("owners");
 
 /// Keys of the table `numbers`. A missing key counts as 0.
@@ -68,13 +79,51 @@ pub(super) struct Tables<'txn> {
     pub(super) names: Table<'txn, &'static str, &'static str>,
     pub(super) marks: Table<'txn, &'static str, MarkRow>,
     pub(super) values: Table<'txn, ValueKey, ValueRow>,
+    txn: &'txn WriteTransaction,
 }
 
 impl<'txn> Tables<'txn> {
     /// Creates the tables that are missing.
     pub(super) fn open(txn: &'txn WriteTransaction) -> Result<Self, StorageFault> {
         let (numbers, names) = (txn.open_table(NUMBERS)?, txn.open_table(NAMES)?);
-        Ok(Self { numbers, names, marks: txn.open_table(MARKS)?, values: txn.open_table(VALUES)? })
+        Ok(Self {
+            numbers,
+            names,
+            marks: txn.open_table(MARKS)?,
+            values: txn.open_table(VALUES)?,
+            txn,
+        })
+    }
+
+    /// Puts, extends or deletes a value.
+    pub(super) fn write_value(
+        &mut self,
+        (of, key): (&str, &str),
+        mut value: Value,
+    ) -> Result<(), StorageFault> {
+        let mut kept = 0;
+        if value.is_append()
+            && let Some(row) = self.values.get((of, key))?
+        {
+            (kept, value.tail) = (row.value().2, [row.value().3, &value.tail].concat());
+        }
+        let is_long = value.tail.len() > TAIL_BYTES_MAX;
+        let (long, tail) = value.tail.split_at(if is_long { value.tail.len() } else { 0 });
+        let length = kept + long.len() as u64;
+        let old = match value.stat {
+            Some(stat) => {
+                self.values.insert((of, key), (stat.version, value.token, length, tail))?
+            }
+            None => self.values.remove((of, key))?,
+        };
+        if is_long || old.is_some_and(|row| row.value().2 > kept) {
+            let mut pieces = self.txn.open_table(PIECES)?;
+            pieces.retain_in((of, key, kept)..(of, key, u64::MAX), |_, _| false)?;
+            for (at, piece) in (kept..).step_by(PIECE_BYTES_MAX).zip(long.chunks(PIECE_BYTES_MAX)) {
+                pieces.insert((of, key, at), piece)?;
+            }
+        }
+        Ok(())
     }
 
     /// Stores the format, these numbers and, if there is one, the cluster id.
@@ -94,14 +143,16 @@ impl<'txn> Tables<'txn> {
 }
 
 impl Base for Tables<'_> {
+    const REWRITTEN_BYTES_MAX: u64 = TAIL_BYTES_MAX as u64;
+
     fn record(&self, resource: &str) -> Result<Record, StorageFault> {
         read_record(&self.marks, resource)
     }
 
     fn stat(&self, resource: &str, key: &str) -> Result<Option<ValueStat>, StorageFault> {
         Ok(self.values.get((resource, key))?.map(|row| {
-            let (version, _, bytes) = row.value();
-            ValueStat { version, bytes: bytes.len() as u64 }
+            let (version, _, in_pieces, tail) = row.value();
+            ValueStat { version, bytes: in_pieces + tail.len() as u64 }
         }))
     }
 }
@@ -135,7 +186,10 @@ pub(crate) fn read_record(
     marks.get(resource)?.map_or(Ok(Record::default()), |row| decode_record(resource, row.value()))
 }
 
-pub(super) fn decode_record(of: &str, row: (u64, u64, u64, &[u8])) -> Result<Record, StorageFault> {
+pub(super) fn decode_record(
+    of: &str,
+    row: (u64, u64, u64, u64, &[u8]),
+) -> Result<Record, StorageFault> {
     Record::decode(row).filter(|record| record.mark != Mark::NONE).ok_or_else(|| {
         StorageFault::Damaged(format!("the row with the highest token of {of:?} cannot be decoded"))
     })

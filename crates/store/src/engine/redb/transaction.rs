@@ -7,8 +7,8 @@ use super::reserve::Reserve;
 use super::tables::{
     OWNERS, OwnerRow, Tables, ValueKey, ValueRow, name, number, read_metadata, read_number, rows_of,
 };
-use super::usage::Usage;
-use crate::engine::group::{Group, Value};
+use super::usage::{Creators, Usage};
+use crate::engine::group::Group;
 use crate::fault::StorageFault;
 use crate::rules::{Decision, Outcome, Record, Request};
 
@@ -18,21 +18,22 @@ pub(crate) struct Transaction<'txn> {
     /// The smallest size for which the disk had no room, in bytes of values. Requests that need as
     /// much or more are refused without another attempt.
     no_room_for: u64,
+    creators: &'txn mut Creators,
     usage: Option<(&'txn mut Usage, Table<'txn, &'static str, OwnerRow>)>,
 }
 
 impl<'txn> Transaction<'txn> {
     pub(super) fn open(
         txn: &'txn WriteTransaction,
-        resources_max: usize,
+        creators: &'txn mut Creators,
         reserve: &'txn Reserve,
         usage: Option<&'txn mut Usage>,
     ) -> Result<Self, StorageFault> {
         let tables = Tables::open(txn)?;
         let metadata = read_metadata(&tables.numbers, &tables.names, &tables.marks)?;
         let usage = usage.map(|usage| txn.open_table(OWNERS).map(|owners| (usage, owners)));
-        let group = Group::new(tables, metadata, resources_max);
-        Ok(Self { group, reserve, no_room_for: u64::MAX, usage: usage.transpose()? })
+        let group = Group::new(tables, metadata, creators.resources_max);
+        Ok(Self { group, reserve, no_room_for: u64::MAX, creators, usage: usage.transpose()? })
     }
 
     /// Bytes of values that the commit will write.
@@ -40,17 +41,22 @@ impl<'txn> Transaction<'txn> {
         self.group.bytes
     }
 
-    /// Applies a request, if the rules, the disk and the client's limit allow it. All three are
+    /// Applies a request, if the rules, the disk and the client's limits allow it. All three are
     /// asked first, because a refused request must leave no change in the transaction.
     pub(crate) fn apply(
         &mut self,
         caller: Caller,
         request: &Request,
     ) -> Result<Outcome, StorageFault> {
-        let effect = match self.group.decide(request)? {
+        let mut effect = match self.group.decide(request)? {
             Decision::Answer(outcome) => return Ok(outcome),
             Decision::Effect(effect) => effect,
         };
+        let resources = self.group.metadata.resources;
+        let is_new = effect.metadata.resources > resources;
+        if is_new && let Err(refusal) = self.creators.check(caller, resources) {
+            return Ok(Err(refusal));
+        }
         let bytes = self.group.bytes + self.group.growth(&effect);
         if bytes >= self.no_room_for || !self.reserve.hold(bytes) {
             self.no_room_for = self.no_room_for.min(bytes);
@@ -62,15 +68,27 @@ impl<'txn> Transaction<'txn> {
         {
             return Ok(Err(refusal));
         }
+        if is_new && let Some(record) = &mut effect.record {
+            record.creator = caller.number();
+            self.creators.count(record.creator);
+        }
         Ok(self.group.apply(request, effect))
     }
 
     /// Writes all changes to the tables. Returns the number of the new commit, or `None` if nothing
     /// changed.
     pub(super) fn finish(self) -> Result<Option<u64>, StorageFault> {
-        let Group { base, before, metadata, records, values: changes, resets, writes, .. } =
+        let Group { mut base, before, metadata, records, values: changes, resets, writes, .. } =
             self.group;
-        let Tables { mut numbers, mut names, mut marks, mut values } = base;
+        for (resource, token) in &resets {
+            lower_tokens(&mut base.values, resource, *token)?;
+        }
+        for (resource, keys) in changes {
+            for (key, value) in keys {
+                base.write_value((&resource, &key), value)?;
+            }
+        }
+        let Tables { mut numbers, mut names, mut marks, .. } = base;
         if metadata != before {
             numbers.insert(number::FLOOR, metadata.floor.get())?;
             numbers.insert(number::MARK_RESETS, metadata.resets)?;
@@ -80,18 +98,10 @@ impl<'txn> Transaction<'txn> {
         } else if records.is_empty() {
             return Ok(None);
         }
-        for (resource, token) in &resets {
-            lower_tokens(&mut values, resource, *token)?;
-        }
-        for (resource, keys) in changes {
-            for (key, value) in keys {
-                write_value(&mut values, (&resource, &key), value)?;
-            }
-        }
         let mut highest = read_number(&numbers, number::HIGHEST_TOKEN)?;
-        for (resource, Record { mark, revision, answer }) in records {
+        for (resource, Record { mark, revision, answer, creator }) in records {
             let (token, sequence) = mark.to_parts();
-            marks.insert(&*resource, (token, sequence, revision, &*answer.to_bytes()))?;
+            marks.insert(&*resource, (token, sequence, revision, creator, &*answer.to_bytes()))?;
             highest = highest.max(token);
         }
         if !resets.is_empty() {
@@ -110,23 +120,6 @@ impl<'txn> Transaction<'txn> {
     }
 }
 
-fn write_value(
-    values: &mut Table<'_, ValueKey, ValueRow>,
-    key: (&str, &str),
-    mut value: Value,
-) -> Result<(), StorageFault> {
-    if value.is_append()
-        && let Some(row) = values.get(key)?
-    {
-        value.tail = [row.value().2, &value.tail].concat();
-    }
-    match value.stat {
-        Some(stat) => values.insert(key, (stat.version, value.token, &*value.tail))?,
-        None => values.remove(key)?,
-    };
-    Ok(())
-}
-
 /// Values that were written under a forged token stay, and count as written under `token`.
 fn lower_tokens(
     values: &mut Table<'_, ValueKey, ValueRow>,
@@ -141,10 +134,11 @@ fn lower_tokens(
         }
     }
     for key in &forged {
-        let row =
-            values.get((resource, &**key))?.map(|row| (row.value().0, row.value().2.to_vec()));
-        if let Some((version, bytes)) = row {
-            values.insert((resource, &**key), (version, token, &*bytes))?;
+        let row = values
+            .get((resource, &**key))?
+            .map(|row| (row.value().0, row.value().2, row.value().3.to_vec()));
+        if let Some((version, in_pieces, tail)) = row {
+            values.insert((resource, &**key), (version, token, in_pieces, &*tail))?;
         }
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! The limit `bytes_per_client_max`: how much data one client may own.
+//! What one client may own: its share of `resources_max`, and `bytes_per_client_max`.
 //!
 //! A resource's keys and values belong to the client that wrote the first of them, as a file
 //! belongs to the user who created it. Nothing is counted while there is no limit. So when a limit
@@ -7,14 +7,45 @@
 use std::collections::HashMap;
 
 use leasehold_limits::Limit;
-use leasehold_limits::table::STORE_BYTES_PER_CLIENT;
-use leasehold_types::{Caller, StoreRefusal};
+use leasehold_limits::table::{STORE_BYTES_PER_CLIENT, STORE_RESOURCES};
+use leasehold_types::{Caller, StoreRefusal, share_of};
 use redb::{ReadableTable, Table, WriteTransaction};
 
-use super::tables::{OWNERS, OwnerRow, Tables, rows_of};
+use super::tables::{MARKS, OWNERS, OwnerRow, Tables, rows_of};
 use crate::engine::group::Group;
 use crate::fault::StorageFault;
 use crate::rules::mutations::{ValueStat, ValueStats};
+
+/// How many of the high-water marks each caller has created.
+#[derive(Debug)]
+pub(super) struct Creators {
+    pub(super) resources_max: usize,
+    marks: HashMap<u64, u64>,
+}
+
+impl Creators {
+    pub(super) fn open(txn: &WriteTransaction, resources_max: usize) -> Result<Self, StorageFault> {
+        let mut creators = Self { resources_max, marks: HashMap::new() };
+        for row in txn.open_table(MARKS)?.iter()? {
+            creators.count(row?.1.value().3);
+        }
+        Ok(creators)
+    }
+
+    /// Whether `caller` may add a resource to the `resources` of the store.
+    pub(super) fn check(&self, caller: Caller, resources: u64) -> Result<(), StoreRefusal> {
+        let share = share_of(self.resources_max as u64, resources);
+        if caller == Caller::NODE || self.marks.get(&caller.number()) < Some(&share) {
+            return Ok(());
+        }
+        let reached = STORE_RESOURCES.share().with(share as usize).reached();
+        Err(StoreRefusal::TooManyResources { reached })
+    }
+
+    pub(super) fn count(&mut self, creator: u64) {
+        *self.marks.entry(creator).or_default() += 1;
+    }
+}
 
 /// The bytes of each client.
 #[derive(Debug)]

@@ -121,7 +121,7 @@ pub(crate) fn broken_invariants(snapshot: &Snapshot) -> Result<Vec<String>, Stor
     let mut last = (String::new(), Record::default());
     for row in snapshot.values.iter()? {
         let row = row?;
-        let ((resource, key), (version, token, _)) = (row.0.value(), row.1.value());
+        let ((resource, key), (version, token, ..)) = (row.0.value(), row.1.value());
         if last.0 != resource {
             last = (resource.to_owned(), read_record(&snapshot.marks, resource)?);
         }

@@ -1,11 +1,16 @@
 //! The writer: one thread that owns the open database. In a simulator it is an async task.
 
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use super::storage::Storage;
+use crate::engine::debts::FREE_COMMIT_BYTES;
 use crate::engine::health::SlowLog;
 use crate::engine::queue::Receiver;
 use crate::execution::Execution;
+
+/// What a key adds to the size of a transaction: half a page, because some keys share one.
+const KEY_BYTES: u64 = 2 << 10;
 
 pub(super) struct Writer {
     /// Dropped before the queue, because the end of the queue says that the files are closed.
@@ -51,14 +56,15 @@ impl Writer {
     /// Applies queued requests in one transaction, and answers them. Returns false if the storage
     /// has failed.
     fn commit_group(&mut self) -> bool {
-        let mut jobs = Vec::new();
+        let (mut jobs, mut sent, mut keys, began) = (Vec::new(), 0, 0, Instant::now());
         let committed = self.storage.transact(|txn| {
-            let (mut outcomes, mut request_bytes) = (Vec::new(), 0);
-            while let Some(job) = self.queue.next(jobs.len(), request_bytes + txn.bytes()) {
-                let before = txn.bytes();
+            let mut outcomes = Vec::new();
+            while let Some(job) =
+                self.queue.next(jobs.len(), sent + txn.bytes().max(keys * KEY_BYTES))
+            {
                 let outcome = txn.apply(job.source.caller, &job.request);
-                request_bytes += job.request.bytes() as u64;
-                self.queue.charge(job.source, txn.bytes().saturating_sub(before));
+                sent += job.request.bytes() as u64;
+                keys += job.request.mutations().len() as u64;
                 jobs.push(job);
                 outcomes.push(outcome?);
             }
@@ -66,6 +72,12 @@ impl Writer {
         });
         match committed {
             Ok(outcomes) => {
+                let written = self.storage.reserve.written.swap(0, Ordering::Relaxed);
+                // Pages can be half empty, and each request also writes a high-water mark.
+                let rows = (keys + jobs.len() as u64).max(1);
+                let of_row = written.saturating_sub(FREE_COMMIT_BYTES + 2 * sent) / rows;
+                let extra = jobs.iter().map(|job| of_row * job.request.mutations().len() as u64);
+                self.queue.charge(&jobs, &extra.collect::<Vec<_>>(), began.elapsed());
                 jobs.into_iter().zip(outcomes).for_each(|(job, outcome)| job.answer(outcome));
                 true
             }

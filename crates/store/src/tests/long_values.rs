@@ -1,0 +1,46 @@
+//! Tests of values that the engine "embedded" keeps in pieces.
+
+use super::*;
+
+#[test]
+fn small_changes_of_long_values_and_of_their_neighbours_cost_little() {
+    let (backend, mut store) = new_store();
+    let keys: [String; 15] = std::array::from_fn(|number| number.to_string());
+    for key in &keys {
+        apply(&mut store, write("r", 1, 0, [put(key, &"x".repeat(300_000))])).expect("accepted");
+    }
+    let changes: [fn(&String) -> CheckedMutation; 3] = [
+        |key| append(key, "x"),
+        |key| put(&format!("{key}+"), ""),
+        |key| delete(&format!("{key}-")),
+    ];
+    for change in changes {
+        let before = backend.traffic();
+        apply(&mut store, write("r", 1, 0, keys.each_ref().map(change))).expect("accepted");
+        assert!(backend.traffic() - before < 100_000, "{} bytes", backend.traffic() - before);
+    }
+}
+
+#[test]
+fn a_value_of_any_length_is_what_its_puts_appends_and_deletes_made_it() {
+    let ((_, mut store), mut random) = (new_store(), fastrand::Rng::with_seed(1));
+    let (keys, mut expected) = (["k", "kk"], [None::<String>, None]);
+    for _ in 0..300 {
+        let mut group = Vec::new();
+        for _ in 0..random.usize(1..4) {
+            let length = [0, 1, 2_000, 3_072, 3_073, 64_000, 64_001][random.usize(..7)];
+            let (at, text) = (random.usize(..2), random.alphabetic().to_string().repeat(length));
+            let (change, value) = match random.u8(..5) {
+                0 => (delete(keys[at]), None),
+                1 => (put(keys[at], &text), Some(text)),
+                _ => {
+                    (append(keys[at], &text), Some(expected[at].take().unwrap_or_default() + &text))
+                }
+            };
+            expected[at] = value;
+            group.push(write("r", 1, 0, [change]));
+        }
+        store.apply(&group).expect("the disk is well");
+        assert!(keys.map(|key| value_of(&store, "r", key)) == expected);
+    }
+}
