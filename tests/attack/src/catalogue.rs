@@ -4,7 +4,7 @@ use std::fmt;
 use std::pin::Pin;
 
 use crate::Outcome;
-use crate::attacks::{files, floods, idle, logs, memory, peers, quotas, renewals, store, streams};
+use crate::attacks::{files, floods, idle, logs, memory, peers, quotas, renewals, store, streams, tenants};
 use crate::rig::{OpenFiles, Setup, Stderr, peer_address};
 use crate::target::{Origin, Target};
 
@@ -275,6 +275,33 @@ pub(crate) static ATTACKS: &[Attack] = &[
         does: "20 clients append single bytes, 1,000 in a request, to values of 0.5 MB",
         least: &[("append requests", 20)],
         strike: |target| Box::pin(store::appends(target)),
+        ..USUAL
+    },
+    Attack {
+        name: "store-resources",
+        does: "eight addresses create resources by empty writes and fenced reads",
+        setup: Setup { store_settings: "resources_max = 1500", ..Setup::USUAL },
+        // The honest jobs reach their own share, because each of them creates a resource.
+        judged: Judged::Leases,
+        least: &[("writes refused", 64)],
+        is_variant: true,
+        strike: |target| Box::pin(tenants::resources(target)),
+        ..USUAL
+    },
+    Attack {
+        name: "store-rewrites",
+        does: "eight addresses append one byte to each of 15 values of 0.9 MB",
+        least: &[("append requests", 16)],
+        strike: |target| Box::pin(tenants::rewrites(target, 15, 900_000)),
+        ..USUAL
+    },
+    Attack {
+        name: "store-rewrites-pages",
+        does: "the same with 1,000 values that fill a page each",
+        least: &[("append requests", 8)],
+        did_harm: false,
+        is_variant: true,
+        strike: |target| Box::pin(tenants::rewrites(target, 1_000, 2_100)),
         ..USUAL
     },
     Attack {

@@ -10,3 +10,4 @@ pub(crate) mod quotas;
 pub(crate) mod renewals;
 pub(crate) mod store;
 pub(crate) mod streams;
+pub(crate) mod tenants;

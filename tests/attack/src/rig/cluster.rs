@@ -33,6 +33,8 @@ pub(crate) struct Setup {
     pub(crate) snapshot_entries: u32,
     /// Whether the store's data is on a file system of only 64 MiB.
     pub(crate) small_store_disk: bool,
+    /// Lines for the config of the store.
+    pub(crate) store_settings: &'static str,
     /// Whether the ports for clients accept TLS as well. The honest clients do not use it.
     pub(crate) accepts_tls: bool,
     /// Lines for the section `[cluster]` of the config.
@@ -45,6 +47,7 @@ impl Setup {
         stderr: Stderr::File,
         snapshot_entries: 10_000,
         small_store_disk: false,
+        store_settings: "",
         accepts_tls: false,
         cluster_settings: "",
     };
@@ -96,6 +99,7 @@ impl Cluster {
                  [snapshots]\nentries = {snapshot_entries}\nkeep = {keep}\n\
                  [cluster]\n{cluster_settings}\n{tls}"
             ),
+            store_config: setup.store_settings.to_owned(),
             command: Box::new(move |_, binary| limited(binary, open_files)),
             stderr: Some(Arc::new(move |process| opener.open(process))),
             ..testkit::Setup::new(binary, directory)
