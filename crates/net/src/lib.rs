@@ -34,4 +34,5 @@ pub use runtime::{Runtime, Tokio};
 pub use tls::config::{
     BadTls, TlsFiles, TlsServer, certificates_from_pem, provider as tls_provider,
 };
+pub use tls::dates::{check_validity, keep_valid_ca};
 pub use window::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES};

@@ -55,13 +55,23 @@ impl<T: Send + Sync + 'static> Reloaded<T> {
     where
         E: Into<Box<dyn Error + Send + Sync>>,
     {
+        Self::load_guarded(files, read, |_, _| Ok(()))
+    }
+
+    /// Like [`Self::load`], but changed files wait while `guard` refuses them. `guard` gets the
+    /// contents in use and the new ones, and is asked again every second.
+    pub fn load_guarded<E: Into<Box<dyn Error + Send + Sync>>>(
+        files: Vec<PathBuf>,
+        read: impl Fn(&[Vec<u8>]) -> Result<T, E> + Send + 'static,
+        guard: impl Fn(&[Vec<u8>], &[Vec<u8>]) -> Result<(), String> + Send + 'static,
+    ) -> Result<Self, LoadError> {
         let make = move |files: &[PathBuf], contents: &[Vec<u8>]| {
             let path = files.first().cloned().unwrap_or_default();
             read(contents).map_err(|why| LoadError::Invalid { path, source: why.into() })
         };
         let contents = contents_of(&files)?;
         let (sender, newest) = watch::channel(Arc::new(make(&files, &contents)?));
-        let follow = move || follow(&files, contents, &make, &sender);
+        let follow = move || follow(&files, contents, &make, &guard, &sender);
         thread::Builder::new().name("changed files".to_owned()).spawn(follow)?;
         Ok(Self { newest })
     }
@@ -120,11 +130,12 @@ fn without_secret(path: &Path) -> PathBuf {
 
 fn follow<T>(
     files: &[PathBuf],
-    first: Vec<Vec<u8>>,
+    mut used: Vec<Vec<u8>>,
     make: &impl Fn(&[PathBuf], &[Vec<u8>]) -> Result<T, LoadError>,
+    guard: &impl Fn(&[Vec<u8>], &[Vec<u8>]) -> Result<(), String>,
     newest: &watch::Sender<Arc<T>>,
 ) {
-    let mut handled = Ok(first);
+    let (mut handled, mut waits) = (Ok(used.clone()), false);
     let mut seen = handled.clone();
     while !newest.is_closed() {
         thread::sleep(READ_EVERY);
@@ -135,20 +146,27 @@ fn follow<T>(
             seen = now;
             continue;
         }
-        if seen == handled {
+        let refusal = || guard(&used, seen.as_ref().ok()?).err();
+        if seen == handled && (!waits || refusal().is_some()) {
             continue;
         }
-        handled.clone_from(&seen);
-        let made = seen
-            .clone()
-            .and_then(|contents| make(files, &contents).map_err(|error| with_causes(&error)));
+        let refusal = refusal();
+        (handled, waits) = (seen.clone(), refusal.is_some());
+        let made = refusal.map_or(seen.clone(), Err).and_then(|contents| {
+            Ok((make(files, &contents).map_err(|error| with_causes(&error))?, contents))
+        });
         match made {
-            Ok(made) => {
+            Ok((made, contents)) => {
+                used = contents;
                 tracing::info!(?files, "changed files are in use");
                 newest.send_replace(Arc::new(made));
             }
             Err(error) => {
-                tracing::error!(error, "changed files are not valid, so the old ones stay in use");
+                tracing::error!(
+                    ?files,
+                    error,
+                    "changed files are not valid, so the old ones stay in use"
+                );
             }
         }
     }
@@ -157,6 +175,28 @@ fn follow<T>(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn files_that_the_guard_refuses_are_used_at_the_start_and_later_only_once_it_agrees() {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        let ((agree, agrees), (count, mut asked)) = (watch::channel(false), watch::channel(0));
+        let guard = move |_: &[Vec<u8>], _: &[Vec<u8>]| {
+            count.send_modify(|count| *count += 1);
+            agrees.borrow().then_some(()).ok_or_else(String::new)
+        };
+        let read = |all: &[Vec<u8>]| String::from_utf8(all[0].clone());
+        let mut value =
+            Reloaded::load_guarded(vec![file.path().into()], read, guard).expect("text");
+        fs::write(&file, "new").expect("written");
+        let story = async {
+            drop(asked.wait_for(|count| *count >= 2).await);
+            assert_eq!(*value.get(), "");
+            agree.send_replace(true);
+            value.changed().await;
+        };
+        tokio::time::timeout(READ_EVERY * 30, story).await.expect("the guard is asked again");
+        assert_eq!(*value.get(), "new");
+    }
 
     /// Each story has two files that begin with 1. A step gives one of them a new text, or deletes
     /// it. The stories run side by side, because each step takes two seconds.

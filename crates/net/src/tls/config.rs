@@ -19,6 +19,7 @@ use tokio_rustls::rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
 use tokio_rustls::rustls::{ClientConfig, Error, RootCertStore, ServerConfig};
 
 use crate::reloaded::{LoadError, Reloaded};
+use crate::tls::dates::{keep_valid_ca, keep_valid_chain};
 
 /// The files for one side of a TLS connection, all in PEM format.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -67,7 +68,8 @@ impl TlsServer {
     ///
     /// * `certificate_needed`: whether a client must present a certificate, if there is a CA.
     /// * `allowed`: who may connect. `None`: everybody whose certificate is valid.
-    /// * `plain_text`: whether connections without TLS are accepted as well.
+    /// * `plain_text`: whether connections without TLS are accepted as well. They pass without
+    ///   a certificate, so `allowed` does not apply to them.
     pub fn load(
         files: &TlsFiles,
         certificate_needed: bool,
@@ -161,10 +163,17 @@ fn load<T: Send + Sync + 'static>(
     }
     let (has_pair, has_ca) = (certificate.is_some(), ca.is_some());
     let files = [certificate, key, ca].into_iter().flatten();
-    Reloaded::load(files.collect(), move |contents: &[Vec<u8>]| {
+    let read = move |contents: &[Vec<u8>]| {
         let pair = has_pair.then(|| pair_from_pem(&contents[0], &contents[1])).transpose()?;
         let ca = contents.last().filter(|_| has_ca);
         make(pair, ca.map(|pem| roots_from_pem(pem)).transpose()?)
+    };
+    Reloaded::load_guarded(files.collect(), read, move |old, new| {
+        if has_pair {
+            keep_valid_chain(&old[0], &new[0])?;
+        }
+        let ca = old.last().zip(new.last()).filter(|_| has_ca);
+        ca.map_or(Ok(()), |(old, new)| keep_valid_ca(old, new))
     })
 }
 

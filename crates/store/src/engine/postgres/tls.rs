@@ -7,12 +7,13 @@ use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::{Duration, UNIX_EPOCH};
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use leasehold_access::CertificateFields;
-use leasehold_net::{LoadError, Reloaded, certificates_from_pem, tls_provider};
+use leasehold_net::{
+    LoadError, Reloaded, certificates_from_pem, check_validity, keep_valid_ca, tls_provider,
+};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_postgres::Socket;
 use tokio_postgres::tls::{ChannelBinding, MakeTlsConnect, TlsConnect, TlsStream};
@@ -54,7 +55,10 @@ impl Tls {
             config.resumption = Resumption::disabled();
             Ok(config)
         };
-        Reloaded::load(vec![ca.to_owned()], read).map(Self)
+        Reloaded::load_guarded(vec![ca.to_owned()], read, |old, new| {
+            keep_valid_ca(&old[0], &new[0])
+        })
+        .map(Self)
     }
 }
 
@@ -133,15 +137,6 @@ impl ServerCertVerifier for Verifier {
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.algorithms.supported_schemes()
     }
-}
-
-fn check_validity(fields: &CertificateFields<'_>, now: UnixTime) -> Result<(), CertificateError> {
-    let now = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(now.as_secs()));
-    let now = now.to_string().replace(['-', 'T', ':'], "");
-    if now < fields.not_before {
-        return Err(CertificateError::NotValidYet);
-    }
-    if now > fields.not_after { Err(CertificateError::Expired) } else { Ok(()) }
 }
 
 /// Whether a common name is that of the host. `*` stands for the first label of a DNS name.
