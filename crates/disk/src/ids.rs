@@ -18,6 +18,12 @@ impl DiskId {
     pub fn node_id(self) -> NodeId {
         NodeId((u128::from_le_bytes(self.0) as u64 & ((1 << 53) - 1)).max(1))
     }
+
+    /// This id with zeros in place of its key.
+    #[must_use]
+    pub fn without_key(self) -> Self {
+        Self(u128::from(self.node_id().0).to_le_bytes())
+    }
 }
 
 /// 128 random bits that identify one run of a process.

@@ -25,12 +25,13 @@ pub use accept::routes::Routes;
 pub use accept::serve::{Incoming, PortOptions, serve};
 pub use accept::source::Remote;
 pub use dial::connector::{
-    CLUSTER_ID_HEADER, Channel, ChannelError, Connecting, Connector, TcpConnector, TlsConnector,
-    channel, endpoint, for_cluster,
+    CLUSTER_ID_HEADER, Channel, ChannelError, Connecting, Connector, Opening, TcpConnector,
+    TlsConnector, channel, endpoint, for_cluster,
 };
 pub use dial::names::{no_answer, slow_look_up};
 pub use reloaded::{LoadError, Reloaded};
 pub use runtime::{Runtime, Tokio};
+pub use stream::ByteStream;
 pub use tls::config::{
     BadTls, TlsFiles, TlsServer, certificates_from_pem, provider as tls_provider,
 };

@@ -25,7 +25,7 @@ pub(crate) struct OtherCluster {
 /// The cluster of this node, shared by all clones. The log and the state machine set it before they
 /// confirm an entry or a snapshot.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ClusterIdentity(Arc<OnceLock<Arc<ClusterKey>>>);
+pub struct ClusterIdentity(Arc<OnceLock<Arc<ClusterKey>>>);
 
 impl ClusterIdentity {
     /// Takes the cluster from a list of members.
@@ -35,6 +35,11 @@ impl ClusterIdentity {
             own if own == listed => Ok(()),
             own => Err(OtherCluster { own: own.id.clone(), listed: listed.id.clone() }),
         }
+    }
+
+    /// The cluster's secret, if this node belongs to a cluster. A transport must never send it.
+    pub fn secret(&self) -> Option<[u8; 16]> {
+        self.0.get().map(|cluster| cluster.secret.0)
     }
 
     /// `None` on a node that belongs to no cluster yet.

@@ -53,6 +53,7 @@ mod watched;
 pub use config::execution::Execution;
 pub use config::timing::Timing;
 pub use config::{ClusterInit, Limits, Member, NodeConfig, SnapshotPolicy};
+pub use identity::ClusterIdentity;
 pub use leasehold_api::pb::peer::v1 as pb;
 pub use membership::{CatchingUp, CommittedMembers, MembersChange};
 pub use node::Node;

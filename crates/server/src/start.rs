@@ -143,7 +143,7 @@ fn serve_peers(node: &Node, config: &Config, connections: Incoming) -> Port {
         members_only: true,
         access: None,
     };
-    let service = grpc::peer_service(node.peer_handler(), &raft_limits(&config.limits));
+    let service = grpc::peer_service(node, &raft_limits(&config.limits));
     Port::open("peers", Routes::default().add_service(service), connections, options)
 }
 

@@ -25,7 +25,7 @@ pub struct ForceReleaseResponse {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Node {
     /// The id of the node's disk, 16 bytes. 53 of its bits are the node id. A program that knows the other bits can
-    /// take the node into a cluster, as long as it belongs to none.
+    /// take the node into a cluster, as long as it belongs to none. From then on, the node shows them as zeros.
     #[prost(bytes = "bytes", tag = "1")]
     pub disk_id: ::prost::bytes::Bytes,
     /// The name by which people know the node.

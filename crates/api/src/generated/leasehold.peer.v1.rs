@@ -37,10 +37,9 @@ pub struct Facts {
     /// before it.
     #[prost(uint64, tag = "9")]
     pub reached: u64,
-    /// The cluster's secret: 16 random bytes that only members know. They are chosen at the initialisation, and are in
-    /// every log entry that lists the members. Empty in `AppendRequest.known`.
-    #[prost(bytes = "bytes", tag = "10")]
-    pub secret: ::prost::bytes::Bytes,
+    /// Empty if the node belongs to no cluster yet, and in `AppendRequest.known`.
+    #[prost(string, tag = "10")]
+    pub cluster_id: ::prost::alloc::string::String,
     /// The newest version of the log's data that the node reads. A leader writes a new version only after every
     /// member reads it.
     #[prost(uint32, tag = "11")]
@@ -58,18 +57,42 @@ pub struct PeerReach {
     #[prost(uint64, tag = "3")]
     pub reached: u64,
 }
+/// The first call on a connection is an `Introduce` with only this metadata (`leasehold-hello-bin`).
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Hello {
+    /// 16 random bytes.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub nonce: ::prost::bytes::Bytes,
+}
+/// Answers a `Hello`, in the metadata of a refusal (`leasehold-greeting-bin`).
+///
+/// A proof is an HMAC-SHA256. Its key is the cluster's secret, or the listener's disk id while the listener belongs to no
+/// cluster. It covers a list of parts, each after its length. Lengths and numbers have 8 bytes, little-endian.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Greeting {
+    /// The listener, and the address for members in its config.
+    #[prost(uint64, tag = "1")]
+    pub node_id: u64,
+    #[prost(string, tag = "2")]
+    pub peer_address: ::prost::alloc::string::String,
+    /// Unique to this connection. Each later call on it has a proof of "call", `node_id` and `challenge`
+    /// (`leasehold-proof-bin`). A listener that has used its disk id gets the proofs for both keys, one after the other.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub challenge: ::prost::bytes::Bytes,
+    /// The proof of "greeting", `node_id`, `challenge`, `peer_address` and `Hello.nonce`.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub proof: ::prost::bytes::Bytes,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Call {
     #[prost(message, optional, tag = "1")]
     pub from: ::core::option::Option<Facts>,
-    /// The disk id of the node that the sender wants to reach, 16 bytes. Any other node refuses the call. A node
-    /// that belongs to no cluster yet accepts a sender that knows this id, and takes its secret for that of the
-    /// future cluster.
+    /// The node that the sender wants to reach. Any other node refuses the call.
     ///
-    /// An empty `Call` asks which node answers at an address. Only `Introduce` can be called like this. Only a node
+    /// An empty `Call` asks which node answers at an address. It needs no proof, and only `Introduce` takes it. Only a node
     /// that belongs to no cluster answers, if it is configured to replace members (`replace_emptied`).
-    #[prost(bytes = "bytes", tag = "2")]
-    pub to_disk_id: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "2")]
+    pub to_node_id: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct IntroduceRequest {}
@@ -508,7 +531,7 @@ pub mod peer_service_client {
         }
         /// Asks a node whether it can take part in the sender's cluster, and which members it knows. Called before a
         /// node becomes a member, and between all members at intervals, to measure the links. Also asks which node
-        /// answers at the address of a silent member (`Call.to_disk_id`).
+        /// answers at the address of a silent member (`Call.to_node_id`).
         pub async fn introduce(
             &mut self,
             request: impl tonic::IntoRequest<super::IntroduceRequest>,
@@ -740,7 +763,7 @@ pub mod peer_service_server {
     pub trait PeerService: std::marker::Send + std::marker::Sync + 'static {
         /// Asks a node whether it can take part in the sender's cluster, and which members it knows. Called before a
         /// node becomes a member, and between all members at intervals, to measure the links. Also asks which node
-        /// answers at the address of a silent member (`Call.to_disk_id`).
+        /// answers at the address of a silent member (`Call.to_node_id`).
         async fn introduce(
             &self,
             request: tonic::Request<super::IntroduceRequest>,

@@ -86,6 +86,9 @@ pub fn for_cluster(inner: Channel, cluster_id: Option<&ClusterId>) -> Channel {
 /// A connection being made.
 pub type Connecting = BoxFuture<'static, Result<Channel, ChannelError>>;
 
+/// A byte stream being opened.
+pub type Opening = BoxFuture<'static, std::io::Result<Box<dyn ByteStream>>>;
+
 /// Makes connections. The [`Endpoint`] has the address and the timeouts.
 pub trait Connector: Debug + Send + Sync + 'static {
     /// Connects now.
@@ -93,6 +96,11 @@ pub trait Connector: Debug + Send + Sync + 'static {
 
     /// Connects when first used, and again when the connection was lost.
     fn connect_lazily(&self, endpoint: Endpoint) -> Channel;
+
+    /// Opens one byte stream. Only nodes need this, because they authenticate each connection.
+    fn open(&self, _: &Endpoint) -> Opening {
+        ready(Err(std::io::ErrorKind::Unsupported.into())).boxed()
+    }
 
     /// The addresses that an endpoint stands for. A name with several IP addresses gives one for
     /// each, written `name@ip:port`. Pass each to [`endpoint`] and connect with this connector,
@@ -128,6 +136,11 @@ impl Connector for TcpConnector {
     fn connect_lazily(&self, endpoint: Endpoint) -> Channel {
         let (endpoint, dial) = with_dial(endpoint, None);
         channel(endpoint.connect_with_connector_lazy(dial))
+    }
+
+    fn open(&self, endpoint: &Endpoint) -> Opening {
+        let dial = Dial::new(endpoint.uri(), endpoint.get_connect_timeout(), None);
+        async move { dial.open().await }.boxed()
     }
 
     fn addresses(&self, endpoint: &Address) -> BoxFuture<'static, Vec<Address>> {
@@ -205,6 +218,12 @@ impl Connector for TlsConnector {
     fn connect_lazily(&self, endpoint: Endpoint) -> Channel {
         let (endpoint, dial) = with_dial(endpoint, Some(self.tls.clone()));
         self.channel(endpoint.connect_with_connector_lazy(dial))
+    }
+
+    fn open(&self, endpoint: &Endpoint) -> Opening {
+        let dial =
+            Dial::new(endpoint.uri(), endpoint.get_connect_timeout(), Some(self.tls.clone()));
+        async move { dial.open().await }.boxed()
     }
 
     fn addresses(&self, endpoint: &Address) -> BoxFuture<'static, Vec<Address>> {

@@ -83,7 +83,15 @@ async fn probe<RT: AsyncRuntime>(replica: &Replica<RT>, peer: Member) {
             if let PeerFault::Rejected { .. } | PeerFault::AnswerRejected { .. } = fault {
                 replica.peers.reconnect(id);
             }
-            return replica.latencies.failed(id, fault.to_string());
+            replica.latencies.failed(id, fault.to_string());
+            // Members that have exchanged their addresses find each other by this call.
+            if let PeerFault::Misdirected { node_id, address } = fault
+                && let Some(moved) = replica.others().into_iter().find(|it| it.node_id() == node_id)
+            {
+                let moved = Member { peer_address: address, ..moved };
+                drop(replica.introduce_to(&moved, lane).await);
+            }
+            return;
         }
     };
     let unreachable = reply.unreachable_node_ids.into_iter().map(NodeId).collect();

@@ -125,7 +125,6 @@ impl<RT: AsyncRuntime> Members<RT> {
         check_names(&members, &members)?;
         let secret = ClusterSecret::draw::<RT>();
         let id = ClusterId::generate(&self.cluster_name, RT::thread_rng().next_u64());
-        self.replica.peers.auth.adopt(secret);
         self.introduce_to_all(members.iter().filter(|member| *member != own)).await?;
         let state = state.unwrap_or_else(|| LeaseState::new(self.settings.clone()));
         // All members are up now. Later, a member that is down would keep the log at the oldest
@@ -162,17 +161,20 @@ impl<RT: AsyncRuntime> Members<RT> {
         let listed = self.replica.metrics().membership_config;
         let logged = |node: &Member| Some(&listed.membership().get_node(&node.node_id())?.member);
         let left = leavers(listed.membership());
-        let has_left = |node: &Member| left.iter().any(|old| old.disk_id == node.disk_id);
+        let has_left = |node: &Member| left.iter().any(|old| old.node_id() == node.node_id());
         if let Some(removed) = nodes.iter().find(|node| logged(node).is_none() && has_left(node)) {
             return Err(MembersRefusal::WasRemoved { name: removed.name.to_string() }.into());
         }
-        // A node that knows only a member's id gets no call, because the call carries the cluster's
-        // secret.
-        let is_member =
-            |node: &&Member| logged(node).is_some_and(|old| old.disk_id == node.disk_id);
-        let (members, own) = (nodes.iter().filter(is_member), self.replica.own());
-        let reached = self.introduce_to_all(members.clone().filter(|node| *node != own)).await;
-        if members.into_iter().all(|node| logged(node) == Some(node)) {
+        // A member shows the id of its disk without the key.
+        let with_key = |node: &Member| {
+            let disk_id = logged(node)?.disk_id;
+            let is_member = [disk_id, disk_id.without_key()].contains(&node.disk_id);
+            is_member.then(|| Member { disk_id, ..node.clone() })
+        };
+        let members: Vec<Member> = nodes.iter().filter_map(with_key).collect();
+        let others = members.iter().filter(|node| *node != self.replica.own());
+        let reached = self.introduce_to_all(others).await;
+        if members.iter().all(|node| logged(node) == Some(node)) {
             return Ok(true);
         }
         self.reconcile().await;

@@ -19,6 +19,7 @@ use crate::library::wire::{self, BadMessage};
 use crate::log::store::Sealer;
 use crate::membership::Members;
 use crate::peer::auth::PeerAuth;
+use crate::peer::rollback::{RollbackDetector, facts::start_in};
 use crate::peer::transport::{
     Messages, PeerFault, PeerHandler, PeerReply, PeerRequest, Replies, ReplyFuture,
 };
@@ -59,8 +60,11 @@ impl<RT: AsyncRuntime> PeerHandler for Arc<Handler<RT>> {
         let (admitted, handler) = (self.replica.peers.auth.admit(&call), self.clone());
         Box::pin(async move {
             admitted?;
-            let from = call.from.clone().unwrap_or_default();
-            handler.replica.peers.verify(&from, move |auth| auth.verify_call(&call)).await?;
+            let peers = &handler.replica.peers;
+            let from = peers.auth.caller(&call)?.clone();
+            let remembers = may_remember_caller::<RT>(&peers.auth, &request)?;
+            let check = if remembers { RollbackDetector::verify } else { RollbackDetector::check };
+            peers.verify(&from, move |auth| check(&auth.rollback, auth.caller(&call)?)).await?;
             handler.dispatch(NodeId(from.node_id), request).await
         })
     }
@@ -200,6 +204,27 @@ impl<RT: AsyncRuntime> Handler<RT> {
         }
         Ok(pb::SnapshotReply { vote: Some(wire::vote_to_wire(&reply.vote)) })
     }
+}
+
+/// Refuses a malformed request before the facts of its caller are stored, because a refused call
+/// must leave nothing behind. False for a request that may still be refused later.
+fn may_remember_caller<RT: AsyncRuntime>(
+    auth: &PeerAuth,
+    request: &PeerRequest,
+) -> Result<bool, PeerFault> {
+    match request {
+        PeerRequest::PreVote(_) | PeerRequest::Forward(_) | PeerRequest::InstallSnapshot(_) => {
+            return Ok(false);
+        }
+        PeerRequest::Append(request) => {
+            request.known.iter().try_for_each(|facts| start_in(facts).map(drop))?;
+            read_append::<RT>(auth, request.clone())?;
+        }
+        PeerRequest::Vote(request) => _ = wire::vote_request_from_wire::<RT>(*request)?,
+        PeerRequest::TransferLeader(request) => _ = wire::transfer_from_wire::<RT>(*request)?,
+        PeerRequest::Introduce(_) | PeerRequest::StreamAppend(_) | PeerRequest::ReadIndex(_) => {}
+    }
+    Ok(true)
 }
 
 /// Converts an append, and checks its member lists before they are stored.

@@ -279,8 +279,12 @@ impl Node {
         self.inner.log_ended.clone().await;
     }
 
-    /// The handler for calls from peers. Pass it to [`crate::grpc::peer_service`] or to another
-    /// transport.
+    /// The cluster of this node, with which a transport authenticates peers.
+    pub fn identity(&self) -> &crate::ClusterIdentity {
+        &self.inner.auth.identity
+    }
+
+    /// The handler for calls from peers, for the receiving end of a transport.
     pub fn peer_handler(&self) -> Arc<dyn PeerHandler> {
         self.inner.handler.clone()
     }

@@ -1,20 +1,14 @@
-//! Authenticates other nodes, so that strangers take no part in the cluster.
-//!
-//! A node that calls must know the cluster's secret. Without it, the node learns nothing, and
-//! nothing that it sends is stored. A node that belongs to no cluster yet does not know the secret.
-//! It accepts a call that names the id of its disk ([`PeerAuth::admit`]). The node shows this id
-//! only at its port for clients, in `AdminService.NodeInfo`.
+//! Checks that another node belongs to this cluster, and that a call has reached the right node.
+//! The transport has authenticated that node before.
 //!
 //! The [`RollbackDetector`] then checks the other node's disk. The consensus library alone decides
 //! which nodes are members, and which of them vote.
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use leasehold_api::pb::peer::v1 as pb;
 use leasehold_core::DataVersion;
 use leasehold_disk::{Reached, Start};
-use parking_lot::Mutex;
 
 use super::rollback::RollbackDetector;
 use super::rollback::facts::{facts_of, malformed};
@@ -22,22 +16,19 @@ use super::transport::PeerFault;
 use crate::config::Member;
 use crate::identity::ClusterIdentity;
 use crate::library::types::{ClusterKey, Membership};
-use crate::secret::{ClusterSecret, same_key};
 
 /// Verifies other nodes, and provides this node's own identity.
 #[derive(Debug)]
 pub(crate) struct PeerAuth {
     /// This node, as the other members know it.
     pub(crate) own: Member,
-    /// The facts that this node sends about itself. `reached` and `secret` are added for each
+    /// The facts that this node sends about itself. `reached` and `cluster_id` are added for each
     /// message.
     facts: pb::Facts,
     /// How far this node's log is synced: the number of the newest synced group. A group consists
     /// of the records that are written with one sync.
     pub(crate) reached: Reached,
-    identity: ClusterIdentity,
-    /// The secret of the future cluster, while this node belongs to no cluster.
-    early_secret: Mutex<Option<ClusterSecret>>,
+    pub(crate) identity: ClusterIdentity,
     pub(crate) rollback: RollbackDetector,
 }
 
@@ -56,7 +47,7 @@ impl PeerAuth {
             data_version: DataVersion::NEWEST.number().into(),
             ..facts_of(own.node_id(), start, 0)
         };
-        Self { own, facts, reached, identity, early_secret: Mutex::default(), rollback }
+        Self { own, facts, reached, identity, rollback }
     }
 
     /// `None` if this node belongs to no cluster yet.
@@ -64,43 +55,21 @@ impl PeerAuth {
         self.identity.cluster()
     }
 
-    fn secret(&self) -> Option<ClusterSecret> {
-        let early = || *self.early_secret.lock();
-        self.identity.cluster().map(|cluster| cluster.secret).or_else(early)
-    }
-
-    /// Sets the secret of the future cluster, while this node belongs to no cluster.
-    pub(crate) fn adopt(&self, secret: ClusterSecret) {
-        *self.early_secret.lock() = Some(secret);
-    }
-
-    /// Refuses a caller that does not know the cluster's secret. While this node belongs to no
-    /// cluster, the id of its disk stands for the secret, and this node takes over the secret that
-    /// the caller presents. If several clusters want the node, it belongs to the first one whose
-    /// entry it stores.
+    /// Refuses a caller of another cluster. If several clusters want a node that belongs to none,
+    /// it belongs to the first one whose entry it stores.
     pub(crate) fn admit(&self, call: &pb::Call) -> Result<(), PeerFault> {
-        let presented = call.from.as_ref().map_or(&[][..], |from| &from.secret);
-        match self.identity.cluster() {
-            Some(cluster) if cluster.secret.is(presented) => Ok(()),
-            None if same_key(&self.own.disk_id.0, &call.to_disk_id) => {
-                let secret = ClusterSecret::read(presented);
-                self.adopt(secret.ok_or_else(|| malformed("facts.secret", "not 16 bytes"))?);
-                Ok(())
-            }
-            Some(_) | None => {
-                let why = "a caller does not know this cluster's secret".to_owned();
-                Err(PeerFault::Rejected { why })
-            }
+        let from = call.from.as_ref().ok_or_else(|| malformed("call.from", "missing"))?;
+        if self.cluster().is_some_and(|cluster| cluster.id.as_str() != from.cluster_id) {
+            let why = "a caller is not of this cluster, so it cannot know the secret".to_owned();
+            return Err(PeerFault::Rejected { why });
         }
+        Ok(())
     }
 
     /// Checks that a list of members from a peer is that of this cluster.
     pub(crate) fn check_members(&self, members: &Membership) -> Result<(), PeerFault> {
         let listed = ClusterKey::of(members);
-        let fits = listed.is_some_and(|listed| match self.identity.cluster() {
-            Some(own) => own == *listed,
-            None => self.secret() == Some(listed.secret),
-        });
+        let fits = listed.is_some_and(|listed| self.cluster().is_none_or(|own| own == *listed));
         match fits {
             true => Ok(()),
             false => Err(malformed("membership", "not a list of this cluster")),
@@ -110,28 +79,22 @@ impl PeerAuth {
     /// This node's identity, sent with every call and answer. It also says how far the log is
     /// synced. So for an answer, call this only after the work that the answer confirms.
     pub(crate) fn facts(&self) -> pb::Facts {
-        let secret = self.secret().map(ClusterSecret::to_bytes).unwrap_or_default();
-        pb::Facts { reached: self.reached.get(), secret, ..self.facts.clone() }
+        let cluster_id = self.cluster().map(|it| it.id.as_str().to_owned()).unwrap_or_default();
+        pb::Facts { reached: self.reached.get(), cluster_id, ..self.facts.clone() }
     }
 
     pub(crate) fn call_to(&self, member: &Member) -> pb::Call {
-        let to_disk_id = Bytes::copy_from_slice(&member.disk_id.0);
-        pb::Call { from: Some(self.facts()), to_disk_id }
+        pb::Call { from: Some(self.facts()), to_node_id: member.node_id().0 }
     }
 
-    /// Verifies a caller that [`Self::admit`] has accepted. May write to the disk, unless
-    /// [`RollbackDetector::recognises`] the caller.
-    pub(crate) fn verify_call(&self, call: &pb::Call) -> Result<(), PeerFault> {
-        let from = call.from.as_ref().ok_or_else(|| malformed("call.from", "missing"))?;
-        // First, because the caller may have moved to the address of the node that it wants to
-        // reach.
-        self.rollback.verify(from)?;
-        if !same_key(&self.own.disk_id.0, &call.to_disk_id) {
+    /// The facts of a caller, if the call is meant for this node.
+    pub(crate) fn caller<'a>(&self, call: &'a pb::Call) -> Result<&'a pb::Facts, PeerFault> {
+        if call.to_node_id != self.facts.node_id {
             let why =
                 format!("another node was called, but {} answers at this address", self.own.name);
             return Err(PeerFault::Rejected { why });
         }
-        Ok(())
+        call.from.as_ref().ok_or_else(|| malformed("call.from", "missing"))
     }
 
     /// Verifies the node that answered a call to `expected`. May write to the disk, unless
@@ -146,8 +109,9 @@ impl PeerAuth {
             );
             return Err(PeerFault::Rejected { why });
         }
-        if !self.secret().is_some_and(|secret| secret.is(&by.secret)) {
-            let why = format!("{name} does not know this cluster's secret");
+        let is_own = self.cluster().is_some_and(|own| own.id.as_str() == by.cluster_id);
+        if !is_own && !by.cluster_id.is_empty() {
+            let why = format!("{name} belongs to another cluster, {}", by.cluster_id);
             return Err(PeerFault::Rejected { why });
         }
         self.rollback.verify(by)
@@ -158,6 +122,7 @@ impl PeerAuth {
 mod tests {
     use std::collections::BTreeMap;
 
+    use bytes::Bytes;
     use leasehold_disk::{BootId, Identity, PeerMemory};
     use leasehold_fake_disk::FakeDisk;
     use leasehold_types::NodeId;
@@ -165,6 +130,7 @@ mod tests {
     use super::*;
     use crate::library::types::MemberRecord;
     use crate::peer::directory::Directory;
+    use crate::secret::ClusterSecret;
     use crate::status::Failure;
 
     const SAVE_EVERY: u64 = 10;
@@ -182,21 +148,14 @@ mod tests {
         (PeerAuth::new(own, &identity.start, reached.clone(), cluster, rollback), reached)
     }
 
-    fn says(from: &PeerAuth, to: &PeerAuth) -> Result<(), PeerFault> {
-        to.verify_call(&from.call_to(&to.own))
+    impl PeerAuth {
+        fn verify_call(&self, call: &pb::Call) -> Result<(), PeerFault> {
+            self.rollback.verify(self.caller(call)?)
+        }
     }
 
-    #[test]
-    fn a_node_without_a_cluster_follows_a_caller_that_knows_the_id_of_its_disk() {
-        let (node, _) = start(&FakeDisk::new(1), 1, 1, 0);
-        let (caller, _) = start(&FakeDisk::new(2), 2, 2, 0);
-        let secret = ClusterSecret::read(&[5; 16]).expect("16 bytes");
-        caller.adopt(secret);
-        let call = caller.call_to(&node.own);
-        let guessed = pb::Call { to_disk_id: Bytes::from_static(&[1; 16]), ..call.clone() };
-        assert!(node.admit(&guessed).is_err() && node.secret().is_none());
-        assert_eq!(node.admit(&call), Ok(()));
-        assert_eq!(caller.verify_answer(&node.own, &node.facts()), Ok(()));
+    fn says(from: &PeerAuth, to: &PeerAuth) -> Result<(), PeerFault> {
+        to.verify_call(&from.call_to(&to.own))
     }
 
     #[test]
@@ -210,13 +169,12 @@ mod tests {
         node.identity.learn(&list(record.clone())).expect("its first cluster");
         let (earlier, _) = start(&disk, 2, 2, 7);
         let (peer, _) = start(&disk, 2, 3, 7);
-        peer.adopt(record.cluster.secret);
+        peer.identity.learn(&list(record.clone())).expect("its first cluster");
         let good = peer.call_to(&node.own);
         let called = |call: &pb::Call| node.admit(call).and_then(|()| node.verify_call(call));
-        let old = pb::Facts { secret: peer.facts().secret, ..earlier.facts() };
+        let old = pb::Facts { cluster_id: peer.facts().cluster_id, ..earlier.facts() };
         for wrong in [
-            pb::Facts { secret: Bytes::new(), ..peer.facts() },
-            pb::Facts { secret: Bytes::from_static(&[1; 16]), ..peer.facts() },
+            pb::Facts { cluster_id: "other".to_owned(), ..peer.facts() },
             pb::Facts { node_id: 1, ..peer.facts() },
             pb::Facts { boot_id: old.boot_id.clone(), ..peer.facts() },
             pb::Facts { incarnation: old.incarnation, ..peer.facts() },
@@ -233,6 +191,7 @@ mod tests {
             let call = pb::Call { from: Some(wrong), ..good.clone() };
             assert!(called(&call).is_err(), "{call:?}");
         }
+        assert!(node.admit(&earlier.call_to(&node.own)).is_err(), "it belongs to no cluster");
         assert!(called(&peer.call_to(&Member::example(3))).is_err(), "meant for another node");
         assert!(node.verify_answer(&Member::example(3), &peer.facts()).is_err());
 

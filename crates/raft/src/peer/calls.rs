@@ -79,7 +79,7 @@ impl<RT: AsyncRuntime> Peers<RT> {
         if let Some((_, link)) = links.get(&key).filter(|(to, _)| *to == member.peer_address) {
             return link.clone();
         }
-        let link = self.transport.link(member, lane);
+        let link = self.transport.link(member, lane, &self.auth.identity);
         links.insert(key, (member.peer_address.clone(), link.clone()));
         link
     }

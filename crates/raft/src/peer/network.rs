@@ -396,6 +396,7 @@ fn rpc_error<RT: AsyncRuntime>(fault: PeerFault) -> RPCError<Types<RT>> {
             Unreachable::new(&fault).into()
         }
         PeerFault::Rejected { .. }
+        | PeerFault::Misdirected { .. }
         | PeerFault::AnswerRejected { .. }
         | PeerFault::Malformed { .. } => {
             tracing::warn!(%fault, "a peer refused a call, or its answer is ignored");

@@ -5,7 +5,8 @@
 //! connect them in memory.
 //!
 //! Every call and every answer carries the identity of its sender ([`pb::Facts`]). The receiver
-//! verifies this identity first.
+//! verifies this identity first. Where strangers can call or listen, the transport must also
+//! authenticate both sides.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -14,14 +15,16 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use leasehold_api::pb::peer::v1 as pb;
+use leasehold_types::{Address, NodeId};
 
 use crate::config::Member;
+use crate::identity::ClusterIdentity;
 
 /// Makes links to peers.
 pub trait Transport: Send + Sync + Debug + 'static {
     /// Makes a link to `member`. The link connects at its first use, and reconnects after a
     /// failure.
-    fn link(&self, member: &Member, lane: Lane) -> Arc<dyn PeerLink>;
+    fn link(&self, member: &Member, lane: Lane, own: &ClusterIdentity) -> Arc<dyn PeerLink>;
 }
 
 /// A class of messages between nodes. Each lane has its own connection, so that no lane delays
@@ -162,7 +165,7 @@ pub trait PeerHandler: Send + Sync + 'static {
     /// This node's identity, and how far its log is synced.
     fn facts(&self) -> pb::Facts;
 
-    /// Refuses a caller without the cluster's secret before its message is read. `None` does not
+    /// Refuses a caller of another cluster before its message is read. `None` does not
     /// mean that the caller is accepted: [`PeerHandler::handle`] still checks it.
     fn refuses(&self, _: &pb::Call) -> Option<PeerFault> {
         None
@@ -208,6 +211,15 @@ pub enum PeerFault {
     Rejected {
         /// The reason.
         why: String,
+    },
+    /// A node of this cluster answers at the address, but has another one. The request was not
+    /// sent.
+    #[error("node {node_id} answers at this address, and its own `peer_address` is {address}")]
+    Misdirected {
+        /// The node that answers.
+        node_id: NodeId,
+        /// Its own address for members.
+        address: Address,
     },
     /// The answering node failed the identity check, so its answer is ignored. The request may have
     /// taken effect.

@@ -108,6 +108,7 @@ fn is_not_taken(fault: &PeerFault) -> bool {
     match fault {
         PeerFault::NotDelivered { .. }
         | PeerFault::Rejected { .. }
+        | PeerFault::Misdirected { .. }
         | PeerFault::Malformed { .. } => true,
         PeerFault::NoAnswer { .. }
         | PeerFault::AnswerRejected { .. }

@@ -184,7 +184,7 @@ mod tests {
     struct Nobody;
 
     impl Transport for Nobody {
-        fn link(&self, member: &Member, _: Lane) -> Arc<dyn PeerLink> {
+        fn link(&self, member: &Member, _: Lane, _: &crate::ClusterIdentity) -> Arc<dyn PeerLink> {
             unreachable!("{member:?}")
         }
     }

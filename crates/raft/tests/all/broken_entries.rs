@@ -36,7 +36,7 @@ fn payloads(to: &Node) -> Vec<(&'static str, pb::entry::Payload)> {
     };
     let no_state = pb::Membership {
         cluster_id: to.cluster_id().expect("initialised").to_string(),
-        secret: to.peer_handler().facts().secret,
+        secret: to.identity().secret().expect("initialised").to_vec().into(),
         initial_state: Bytes::from_static(b"no state"),
         ..members.clone()
     };

@@ -103,7 +103,7 @@ fn init_entry(cluster: &Cluster, leader: u64) -> pb::AppendRequest {
         voter_sets: vec![pb::VoterSet { node_ids: status.voters.iter().map(|id| id.0).collect() }],
         members: status.members.iter().map(listed).collect(),
         cluster_id: node.cluster_id().expect("initialised").to_string(),
-        secret: node.peer_handler().facts().secret,
+        secret: node.identity().secret().expect("initialised").to_vec().into(),
         initial_state: LeaseState::new(Settings::default()).snapshot().into(),
         leavers: Vec::new(),
     };

@@ -70,14 +70,14 @@ async fn a_caller_of_another_cluster_a_misled_one_and_a_peer_that_is_not_there_a
     let config = cluster.config(1);
     let transport = grpc::transport(Arc::new(TcpConnector), &config.timing, &config.limits);
     let ask = |at: &Member, call: pb::Call| {
-        let link = transport.link(at, Lane::Urgent);
+        let link = transport.link(at, Lane::Urgent, cluster.node(2).identity());
         let read = rpc::ReadIndex(pb::ReadIndexRequest {});
         async move { link.call(call, read, Duration::from_secs(5)).await.map(|_| ()) }
     };
     let [first, third] = [1, 3].map(|id| &cluster.members[&NodeId(id)]);
     let good = call(cluster.node(2), first);
     let mut other = good.clone();
-    other.from.as_mut().expect("itself").secret = vec![9; 16].into();
+    other.from.as_mut().expect("itself").cluster_id = "other".to_owned();
     let other = ask(first, other).await;
     assert!(matches!(&other, Err(PeerFault::Rejected { .. })), "{other:?}");
     let misled = ask(first, call(cluster.node(2), third)).await;

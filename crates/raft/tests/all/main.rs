@@ -8,6 +8,7 @@ mod broken_entries;
 mod faults;
 mod forgotten;
 mod grpc;
+mod impostors;
 mod members;
 mod membership_rules;
 mod old_leader;

@@ -146,8 +146,7 @@ fn after_every_change_all_members_know_the_voters_and_the_last_32_leavers_and_re
         }
         model.check(&world).await;
 
-        // A node that knows only the id of a member gets no call, because a call carries the
-        // secret.
+        // A node with the id of a member, but with another key, gets no call.
         world.start_node(20).await;
         let (leader, mut forged) = (&world.nodes[&world.leader().await], member(20));
         forged.disk_id.0[..8].copy_from_slice(&disk_id(40).0[..8]);

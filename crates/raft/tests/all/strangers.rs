@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::support;
+use crate::support::handshake::{greeted, proof, request};
 use crate::support::loopback::Loopback;
 use crate::support::{Options, grant, until};
 use bytes::Bytes;
@@ -16,7 +17,7 @@ use leasehold_api::seal;
 use leasehold_core::{LeaseState, Settings};
 use leasehold_net::TcpConnector;
 use leasehold_raft::transport::{Lane, PeerLink, Transport, rpc};
-use leasehold_raft::{Member, NodeStatus, Role, Timing, grpc, pb};
+use leasehold_raft::{ClusterIdentity, Member, NodeStatus, Role, Timing, grpc, pb};
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Status};
 
@@ -34,8 +35,7 @@ impl Stranger {
         let config = cluster.config(1);
         let transport = grpc::transport(Arc::new(TcpConnector), &config.timing, &config.limits);
         let known = |(id, running): (&u64, &support::loopback::Running)| {
-            let facts = running.node.peer_handler().facts();
-            (*id, pb::Facts { secret: Bytes::new(), ..facts })
+            (*id, running.node.peer_handler().facts())
         };
         let facts = cluster.running.iter().map(known).collect();
         Self { transport, members: cluster.members.clone(), facts }
@@ -43,18 +43,19 @@ impl Stranger {
 
     /// A call that claims to come from the node `from`.
     fn call(&self, from: u64, to: u64) -> pb::Call {
-        let to_disk_id = self.members[&NodeId(to)].disk_id.0.to_vec().into();
-        pb::Call { from: self.facts.get(&from).cloned(), to_disk_id }
+        pb::Call { from: self.facts.get(&from).cloned(), to_node_id: to }
     }
 
     fn link(&self, to: u64) -> Arc<dyn PeerLink> {
-        self.transport.link(&self.members[&NodeId(to)], Lane::Urgent)
+        self.transport.link(&self.members[&NodeId(to)], Lane::Urgent, &ClusterIdentity::default())
     }
 
     /// Sends every request that could change something, in the name of the node in `call`.
     async fn harms(&self, call: &pb::Call, to: u64, term: u64, entry: &pb::Entry) {
         let from = call.from.as_ref().map_or(0, |from| from.node_id);
-        let link = self.link(to);
+        let to = &self.members[&NodeId(to)];
+        let (mut client, greeting) = greeted(&to.peer_address, &[]).await;
+        let proof = &[proof(to.disk_id.0, &greeting), greeting.proof.to_vec()].concat();
         let vote = Some(pb::Vote { term, node_id: from, committed: true });
         let candidate = Some(pb::Vote { term, node_id: from, committed: false });
         let last_log_id = Some(pb::LogId { term, index: 1 << 40 });
@@ -74,20 +75,19 @@ impl Stranger {
         };
         let chunk =
             pb::SnapshotChunk { vote, size: 3, offset: 0, data: Bytes::from_static(b"bad") };
-        let _ = link.call(call.clone(), rpc::Introduce(pb::IntroduceRequest {}), WITHIN).await;
-        let _ = link.call(call.clone(), rpc::Append(append.clone()), WITHIN).await;
-        let appends = stream::iter([append]).boxed();
-        if let Ok(answered) = link.call(call.clone(), rpc::StreamAppend(appends), WITHIN).await {
-            let _ = tokio::time::timeout(WITHIN, answered.reply.collect::<Vec<_>>()).await;
+        let _ = client.introduce(request(call, proof, pb::IntroduceRequest {})).await;
+        let _ = client.append(request(call, proof, append.clone())).await;
+        if let Ok(answer) = client.stream_append(request(call, proof, stream::iter([append]))).await
+        {
+            let _ = tokio::time::timeout(WITHIN, answer.into_inner().collect::<Vec<_>>()).await;
         }
-        let chunks = stream::iter([Ok(chunk)]).boxed();
-        let _ = link.call(call.clone(), rpc::InstallSnapshot(chunks), WITHIN).await;
-        let _ = link.call(call.clone(), rpc::Vote(ask), WITHIN).await;
+        let _ = client.install_snapshot(request(call, proof, stream::iter([chunk]))).await;
+        let _ = client.vote(request(call, proof, ask)).await;
     }
 }
 
 /// Changes a call so that its sender claims 1,000 more starts and a much longer log.
-fn later(mut call: pb::Call) -> pb::Call {
+pub(crate) fn later(mut call: pb::Call) -> pb::Call {
     if let Some(from) = &mut call.from {
         from.incarnation += 1_000;
         from.boot_id = Bytes::from_static(&[0xBB; 16]);
@@ -171,7 +171,6 @@ async fn a_stranger_who_calls_before_the_initialisation_does_not_prevent_it() {
         node_id,
         incarnation: 1,
         boot_id: Bytes::from_static(&[0xBB; 16]),
-        secret: Bytes::from_static(&[0xEE; 16]),
         ..pb::Facts::default()
     };
     for known in [false, true] {
@@ -210,17 +209,15 @@ async fn a_node_says_to_strangers_who_it_is_only_if_configured_and_never_the_sec
             let link = stranger.link(1);
             async move { link.call(pb::Call::default(), question, WITHIN).await }
         };
-        // The node has a secret, but belongs to no cluster yet.
-        let caller = support::call(cluster.node(2), cluster.node(1).own());
-        let secret = Bytes::from_static(&[7; 16]);
-        let from = caller.from.map(|from| pb::Facts { secret, ..from });
-        let call = pb::Call { from, ..caller };
+        let call = support::call(cluster.node(2), cluster.node(1).own());
         let introduce = rpc::Introduce(pb::IntroduceRequest {});
         stranger.link(1).call(call, introduce, WITHIN).await.expect("it knows the disk");
         match ask().await {
             Ok(answer) => {
                 assert!(!replace_emptied.is_zero());
-                assert_eq!(answer.by.secret, Bytes::new());
+                assert_eq!(cluster.node(1).identity().secret(), None);
+                let read = rpc::ReadIndex(pb::ReadIndexRequest {});
+                assert!(stranger.link(1).call(pb::Call::default(), read, WITHIN).await.is_err());
                 assert_eq!(answer.reply.node.expect("itself").name, "node-1");
             }
             Err(refused) => assert!(replace_emptied.is_zero(), "{refused}"),
@@ -262,11 +259,11 @@ async fn every_stranger_is_refused_in_the_same_words_whatever_is_wrong() {
         ("nobody", Some(seal(&pb::Call { from: None, ..known.clone() }))),
         ("astray", Some(seal(&stranger.call(from, from)))),
         ("all that refusals once told", with(|_| {})),
-        ("another secret", with(|facts| facts.secret = Bytes::from_static(&[9; 16]))),
+        ("another cluster", with(|facts| facts.cluster_id.push('0'))),
         ("no member", with(|facts| facts.node_id = 77)),
         ("the callee itself", with(|facts| facts.node_id = 2)),
         ("a later start", Some(seal(&later(known.clone())))),
-        ("no disk", Some(seal(&pb::Call { to_disk_id: Bytes::new(), ..known.clone() }))),
+        ("no callee", Some(seal(&pb::Call { to_node_id: 0, ..known.clone() }))),
     ];
     let address = format!("http://{}", cluster.members[&NodeId(to)].peer_address);
     let client = pb::peer_service_client::PeerServiceClient::connect(address).await;

@@ -35,13 +35,17 @@ impl Call for pb::NodeInfoRequest {
     type Response = pb::NodeInfoResponse;
 
     async fn serve(self, pipeline: &Arc<Pipeline>, _: Context) -> Result<Self::Response, Problem> {
-        let own = pipeline.node.own();
+        let mut own = pipeline.node.own().clone();
         let initial = pipeline.node.initial_state();
+        if initial.is_some() {
+            // With the key, a stranger could pretend to be this node before it got the log.
+            own.disk_id = own.disk_id.without_key();
+        }
         Ok(pb::NodeInfoResponse {
             cluster_id: pipeline.cluster_id(),
             node_id: own.node_id().0,
             cluster_name: pipeline.cluster_name.to_string(),
-            node: Some(node_to_wire(own)),
+            node: Some(node_to_wire(&own)),
             first_token_now: first_token_now().unwrap_or_default(),
             first_token: initial.as_ref().map_or(0, |state| state.next_token().get()),
             grace_period_ms: initial.as_ref().map_or(0, |state| state.closed_until().0),

@@ -1,11 +1,11 @@
-//! A stranger at the peer port, which pretends to be a member. It knows the ids of all nodes and
-//! disks, because every node tells them at its port for clients.
+//! A stranger at the peer port, which pretends to be a member. It knows the ids of the cluster
+//! and of all nodes, because every node tells them at its port for clients.
 
 use std::time::Duration;
 
 use bytes::Bytes;
+use leasehold_api::pb::admin::v1::NodeInfoRequest;
 use leasehold_api::pb::admin::v1::admin_service_client::AdminServiceClient;
-use leasehold_api::pb::admin::v1::{Node, NodeInfoRequest};
 use leasehold_api::pb::peer::v1 as pb;
 use leasehold_api::pb::peer::v1::peer_service_client::PeerServiceClient;
 use tonic::Request;
@@ -23,12 +23,12 @@ const HUGE: u64 = 1 << 40;
 
 /// The identity of a node, as far as the attacker knows it.
 #[derive(Clone, Debug)]
-struct Mask {
-    facts: pb::Facts,
+pub(super) struct Mask {
+    pub(super) facts: pb::Facts,
 }
 
 impl Mask {
-    fn of(node_id: u64) -> Self {
+    pub(super) fn of(node_id: u64) -> Self {
         const INCARNATION: u64 = 1_000;
         // Twelve bytes for each of the last 128 starts.
         let past = Bytes::from(vec![7; 128 * 12]);
@@ -44,15 +44,15 @@ impl Mask {
                 past,
                 recovered: u64::MAX - 1,
                 reached: u64::MAX - 1,
-                secret: random(),
+                cluster_id: String::new(),
                 data_version: 1,
             },
         }
     }
 
     /// A request that claims to come from this node.
-    fn request<M>(&self, to: &Node, message: M) -> Request<M> {
-        let call = pb::Call { from: Some(self.facts.clone()), to_disk_id: to.disk_id.clone() };
+    fn request<M>(&self, to_node_id: u64, message: M) -> Request<M> {
+        let call = pb::Call { from: Some(self.facts.clone()), to_node_id };
         let mut request = Request::new(message);
         let value = MetadataValue::from_bytes(&leasehold_api::seal(&call));
         request.metadata_mut().insert_bin("leasehold-call-bin", value);
@@ -70,7 +70,8 @@ pub(crate) async fn impersonate(target: Target) -> Outcome<()> {
     while !target.is_over() {
         let nodes = node_infos(&target.cluster, &target).await;
         for (to, from) in pairs(nodes.len()) {
-            let (mask, to_node) = (Mask::of(nodes[from].0), &nodes[to].1);
+            let (mut mask, to_node) = (Mask::of(nodes[from].0), nodes[to].0);
+            mask.facts.cluster_id.clone_from(&nodes[to].1);
             let mut client = client(&target, to);
             target.evidence.count("forged calls", 1);
             let introduced = client.introduce(mask.request(to_node, pb::IntroduceRequest {})).await;
@@ -85,6 +86,10 @@ pub(crate) async fn impersonate(target: Target) -> Outcome<()> {
 /// Does the same as [`impersonate`], and then restarts all nodes.
 pub(crate) async fn impersonate_and_restart(target: Target) -> Outcome<()> {
     impersonate(target.clone()).await?;
+    restart_all(&target).await
+}
+
+pub(super) async fn restart_all(target: &Target) -> Outcome<()> {
     target.cluster.nodes.iter().try_for_each(|node| node.kill().map(drop))?;
     target.cluster.nodes.iter().try_for_each(|node| node.start())?;
     if target.cluster.wait_for_leader(TIMEOUT).await.is_none() {
@@ -94,7 +99,7 @@ pub(crate) async fn impersonate_and_restart(target: Target) -> Outcome<()> {
 }
 
 /// Sends a vote and an entry that would destroy the cluster if a node accepted them.
-async fn forge(target: &Target, client: &mut PeerServiceClient<Channel>, mask: &Mask, to: &Node) {
+async fn forge(target: &Target, client: &mut PeerServiceClient<Channel>, mask: &Mask, to: u64) {
     let node_id = mask.facts.node_id;
     let vote = |committed| Some(pb::Vote { term: HUGE, node_id, committed });
     let log_id = Some(pb::LogId { term: HUGE, index: HUGE });
@@ -111,14 +116,14 @@ async fn forge(target: &Target, client: &mut PeerServiceClient<Channel>, mask: &
     let _ = client.append(mask.request(to, append)).await;
 }
 
-/// The id of each node, and how it describes itself.
-async fn node_infos(cluster: &Cluster, target: &Target) -> Vec<(u64, Node)> {
+/// The id of each node, and that of its cluster.
+pub(super) async fn node_infos(cluster: &Cluster, target: &Target) -> Vec<(u64, String)> {
     let mut nodes = Vec::new();
     for at in &cluster.nodes {
         let mut admin = AdminServiceClient::new(target.channel(at.address));
         if let Ok(answer) = admin.node_info(NodeInfoRequest {}).await {
             let answer = answer.into_inner();
-            nodes.extend(answer.node.map(|node| (answer.node_id, node)));
+            nodes.push((answer.node_id, answer.cluster_id));
         }
     }
     nodes
@@ -138,14 +143,10 @@ pub(crate) async fn prevent_init(target: Target) -> Outcome<()> {
     while node_infos(&new, &target).await.len() < new.nodes.len() {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    for at in &new.nodes {
+    for (at, (to, _)) in new.nodes.iter().zip(node_infos(&new, &target).await) {
         let mut client = PeerServiceClient::new(target.channel(crate::rig::peer_address(at)));
         for node_id in 0..50 {
-            let guessed = Node {
-                disk_id: Bytes::copy_from_slice(&fastrand::u128(..).to_be_bytes()),
-                ..Node::default()
-            };
-            forge(&target, &mut client, &Mask::of(node_id), &guessed).await;
+            forge(&target, &mut client, &Mask::of(node_id), to).await;
         }
     }
     if let Err(error) = new.init().await {
@@ -163,9 +164,8 @@ pub(crate) async fn refused_calls(target: &Target) -> Outcome<()> {
     let attacker = move |target: Target, number: usize| async move {
         let (to, from) = (number % nodes, (number + 1) % nodes);
         let (mut client, mask) = (client(&target, to), Mask::of(from as u64 + 1));
-        let guessed = Node { disk_id: Bytes::from_static(&[7; 16]), ..Node::default() };
         while !target.is_over() {
-            let refused = client.introduce(mask.request(&guessed, pb::IntroduceRequest {})).await;
+            let refused = client.introduce(mask.request(7, pb::IntroduceRequest {})).await;
             target.evidence.count("refused calls", usize::from(refused.is_err()));
         }
         Ok(())

@@ -265,8 +265,8 @@ impl Cluster {
     pub(crate) async fn refused_by_a_peer(&self, id: u64) -> Option<String> {
         let facts = self.node(id)?.peer_handler().facts();
         for (_, (_, node)) in self.running.iter().filter(|(other, _)| **other != id) {
-            let to_disk_id = node.own().disk_id.0.to_vec().into();
-            let call = pb::Call { from: Some(facts.clone()), to_disk_id };
+            let to_node_id = node.own().node_id().0;
+            let call = pb::Call { from: Some(facts.clone()), to_node_id };
             let asked = rpc::ReadIndex(pb::ReadIndexRequest {});
             if let Err(PeerFault::Rejected { why }) = node.peer_handler().answer(call, asked).await
             {

@@ -491,7 +491,8 @@ impl State {
 
     fn handshakes(&self, from: Place, to: Place) -> Duration {
         let round_trip = self.link(from, to) + self.link(to, from);
-        round_trip * 2 + self.delays(to).accept
+        // Between nodes, the listener proves itself in a third round trip.
+        round_trip * (2 + are_nodes(from, to) as u32) + self.delays(to).accept
     }
 
     fn path(&mut self, from: Place, to: Place) -> &mut fastrand::Rng {

@@ -10,7 +10,7 @@ use leasehold_raft::transport::{
     AnswerFuture, Lane, Messages, PeerAnswer, PeerFault, PeerLink, PeerReply, PeerRequest,
     Transport,
 };
-use leasehold_raft::{AsyncRuntime, Member, pb};
+use leasehold_raft::{AsyncRuntime, ClusterIdentity, Member, pb};
 use tokio::sync::{mpsc, oneshot};
 
 use super::members::machine_of;
@@ -25,7 +25,7 @@ pub(crate) struct Port {
 }
 
 impl Transport for Port {
-    fn link(&self, member: &Member, lane: Lane) -> Arc<dyn PeerLink> {
+    fn link(&self, member: &Member, lane: Lane, _: &ClusterIdentity) -> Arc<dyn PeerLink> {
         let Self { network, node } = self.clone();
         // Messages on these lanes can arrive twice. A forwarded command cannot, because a second
         // copy would be a second request, and a real connection does not repeat messages.

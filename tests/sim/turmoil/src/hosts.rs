@@ -42,7 +42,7 @@ impl Node {
         let machine = Machine {
             disk: self.disk.mount(),
             // The node id is the node's number.
-            fresh_disk: DiskId(u128::from(self.number).to_le_bytes()),
+            fresh_disk: DiskId((1 << 64 | u128::from(self.number)).to_le_bytes()),
             boot: BootId(boot.to_le_bytes()),
             clock: Arc::new(self.clock),
             connector: Arc::new(SimConnector(self.links.clone())),

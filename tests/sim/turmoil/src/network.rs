@@ -9,7 +9,7 @@ use std::task::{Context, Poll};
 
 use futures_util::{FutureExt, stream};
 use hyper_util::rt::TokioIo;
-use leasehold_net::{Channel, ChannelError, Connecting, Connector, Incoming, channel};
+use leasehold_net::{Channel, ChannelError, Connecting, Connector, Incoming, Opening, channel};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::transport::server::Connected;
@@ -65,6 +65,11 @@ impl Connector for SimConnector {
 
     fn connect_lazily(&self, endpoint: Endpoint) -> Channel {
         channel(endpoint.connect_with_connector_lazy(service_fn(dial(self.0.clone()))))
+    }
+
+    fn open(&self, endpoint: &Endpoint) -> Opening {
+        let dialled = dial(self.0.clone())(endpoint.uri().clone());
+        async move { Ok(Box::new(dialled.await?.into_inner()) as _) }.boxed()
     }
 }
 

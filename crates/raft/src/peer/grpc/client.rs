@@ -1,5 +1,6 @@
 //! The client side of the gRPC transport.
 
+use std::error::Error;
 use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
@@ -7,17 +8,27 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures_util::{FutureExt, Stream, StreamExt, future};
-use leasehold_api::could_not_connect;
+use futures_util::future::{self, BoxFuture, Shared};
+use futures_util::{FutureExt, Stream, StreamExt};
+use hyper::client::conn::http2;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use leasehold_api::pb::peer::v1 as pb;
 use leasehold_api::pb::peer::v1::peer_service_client::PeerServiceClient;
-use leasehold_net::{Channel, Connector, endpoint};
-use leasehold_types::Address;
+use leasehold_api::status_text;
+use leasehold_net::{Channel, Connector, channel, endpoint};
+use leasehold_types::{Address, with_causes};
+use parking_lot::Mutex;
+use tonic::body::Body;
+use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{CALL, FACTS, FAULT, MALFORMED, NOT_BELIEVED, STOPPING, get, put};
+use super::handshake::{Challenge, Handshake, nonce};
+use super::{
+    CALL, FACTS, FAULT, GREETING, HELLO, MALFORMED, NOT_BELIEVED, PROOF, STOPPING, get, put,
+};
 use crate::config::timing::Timing;
 use crate::config::{Limits, Member};
+use crate::identity::ClusterIdentity;
 use crate::peer::transport::{
     AnswerFuture, Lane, Messages, PeerAnswer, PeerFault, PeerLink, PeerReply, PeerRequest, Replies,
     Transport,
@@ -33,15 +44,17 @@ pub fn transport(
         connector,
         connect: timing.connect,
         keepalive: timing.keepalive,
+        answer_max: timing.answer_max,
         message_bytes_max: limits.message_bytes_max,
     })
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct GrpcTransport {
     connector: Arc<dyn Connector>,
     connect: Duration,
     keepalive: Duration,
+    answer_max: Duration,
     message_bytes_max: usize,
 }
 
@@ -51,51 +64,136 @@ const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 
 impl Transport for GrpcTransport {
-    fn link(&self, member: &Member, _: Lane) -> Arc<dyn PeerLink> {
-        let endpoint = endpoint(&member.peer_address, self.connect, self.keepalive)
-            .initial_stream_window_size(STREAM_WINDOW_BYTES)
-            .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
-        let channel = self.connector.connect_lazily(endpoint);
-        let client = PeerServiceClient::new(channel)
-            .max_decoding_message_size(self.message_bytes_max)
-            .max_encoding_message_size(self.message_bytes_max);
-        Arc::new(GrpcLink { address: member.peer_address.clone(), client })
+    fn link(&self, member: &Member, _: Lane, own: &ClusterIdentity) -> Arc<dyn PeerLink> {
+        let handshake = Arc::new(Handshake { listener: member.clone(), cluster: own.clone() });
+        Arc::new(GrpcLink { transport: self.clone(), handshake, connection: Mutex::default() })
     }
 }
 
 type Client = PeerServiceClient<Channel>;
+type Connecting = Shared<BoxFuture<'static, Result<Arc<Connection>, PeerFault>>>;
+
+/// One HTTP/2 connection. It is no channel of tonic, because that would reconnect silently, and
+/// perhaps to a stranger.
+struct Connection {
+    client: Client,
+    sender: http2::SendRequest<Body>,
+    /// `None` if the listener has proven nothing.
+    challenge: Option<Challenge>,
+}
+
+fn not_delivered(error: impl Error) -> PeerFault {
+    PeerFault::NotDelivered { why: with_causes(&error) }
+}
+
+impl GrpcTransport {
+    async fn open(&self, address: &Address) -> Result<Connection, PeerFault> {
+        let stream = self.connector.open(&endpoint(address, self.connect, self.keepalive)).await;
+        let (sender, driver) = http2::Builder::new(TokioExecutor::new())
+            .timer(TokioTimer::new())
+            .initial_stream_window_size(STREAM_WINDOW_BYTES)
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+            .keep_alive_interval(self.keepalive)
+            .keep_alive_timeout(self.keepalive)
+            .keep_alive_while_idle(true)
+            .handshake(TokioIo::new(stream.map_err(not_delivered)?))
+            .await
+            .map_err(not_delivered)?;
+        tokio::spawn(driver);
+        let shared = sender.clone();
+        let service = tower::service_fn(move |request| {
+            let mut sender = shared.clone();
+            async move { sender.send_request(request).await.map(|answer| answer.map(Body::new)) }
+        });
+        let scheme = if self.connector.is_encrypted() { "https" } else { "http" };
+        let origin = format!("{scheme}://{address}").parse().map_err(not_delivered)?;
+        let client = PeerServiceClient::with_origin(channel(service), origin)
+            .max_decoding_message_size(self.message_bytes_max)
+            .max_encoding_message_size(self.message_bytes_max);
+        Ok(Connection { client, sender, challenge: None })
+    }
+
+    /// Opens a connection, and lets the listener prove itself.
+    async fn open_proven(self, handshake: Arc<Handshake>) -> Result<Arc<Connection>, PeerFault> {
+        let mut open = self.open(&handshake.listener.peer_address).await?;
+        let (hello, mut request) =
+            (pb::Hello { nonce: nonce() }, Request::new(pb::IntroduceRequest {}));
+        put(request.metadata_mut(), HELLO, &hello);
+        let answer = tokio::time::timeout(self.answer_max, open.client.introduce(request)).await;
+        let greeting = match answer.map_err(not_delivered)? {
+            // Only the status of a broken connection has a source.
+            Err(status) if status.source().is_some() => {
+                return Err(PeerFault::NotDelivered { why: status_text(&status) });
+            }
+            answer => answer.err().and_then(|status| get(status.metadata(), GREETING).ok()),
+        };
+        open.challenge = Some(handshake.verify(&hello, &greeting.unwrap_or_default())?);
+        Ok(Arc::new(open))
+    }
+}
 
 struct GrpcLink {
-    address: Address,
-    client: Client,
+    transport: GrpcTransport,
+    handshake: Arc<Handshake>,
+    connection: Mutex<Option<Connecting>>,
 }
 
 impl fmt::Debug for GrpcLink {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "gRPC link to {}", self.address)
+        write!(f, "gRPC link to {}", self.handshake.listener.peer_address)
     }
 }
 
 impl GrpcLink {
+    /// The connection for a call. An empty call only asks which node listens, so it gets an
+    /// unproven connection of its own.
+    fn connection(&self, call: &pb::Call) -> Connecting {
+        if call.from.is_none() {
+            let (transport, to) = (self.transport.clone(), self.handshake.listener.clone());
+            return async move { transport.open(&to.peer_address).await.map(Arc::new) }
+                .boxed()
+                .shared();
+        }
+        let mut current = self.connection.lock();
+        let is_open = |open: &Arc<Connection>| !open.sender.is_closed();
+        current.take_if(|it| it.peek().is_some_and(|it| !it.as_ref().is_ok_and(is_open)));
+        let open = || {
+            let opening =
+                self.transport.clone().open_proven(self.handshake.clone()).boxed().shared();
+            // A task, because a slow opening must go on after its first call has timed out.
+            tokio::spawn(opening.clone().map(drop));
+            opening
+        };
+        current.get_or_insert_with(open).clone()
+    }
+
     /// Makes a call with the timeout `within`.
     fn call<M, T, F>(
         &self,
         call: &pb::Call,
         message: M,
         within: Duration,
-        make: impl FnOnce(Client, Request<M>) -> F,
+        make: impl FnOnce(Client, Request<M>) -> F + Send + 'static,
     ) -> AnswerFuture<T>
     where
+        M: Send + 'static,
         T: Send + 'static,
         F: Future<Output = Result<Response<T>, Status>> + Send + 'static,
     {
         let mut request = Request::new(message);
         put(request.metadata_mut(), CALL, call);
-        let answer = make(self.client.clone(), request);
+        let (connection, handshake) = (self.connection(call), self.handshake.clone());
+        let answer = async move {
+            let connection = connection.await?;
+            if let Some(challenge) = &connection.challenge {
+                let proof = MetadataValue::from_bytes(&handshake.prove(challenge));
+                request.metadata_mut().insert_bin(PROOF, proof);
+            }
+            make(connection.client.clone(), request).await.map_err(|status| fault_of(&status))
+        };
         async move {
             let late = |_| PeerFault::NoAnswer { why: format!("timeout after {within:?}") };
-            let response = tokio::time::timeout(within, answer).await.map_err(late)?;
-            let response = response.map_err(|status| fault_of(&status))?;
+            let response = tokio::time::timeout(within, answer).await.map_err(late)??;
             let by = get(response.metadata(), FACTS)
                 .map_err(|fault| PeerFault::AnswerRejected { why: fault.to_string() })?;
             Ok(PeerAnswer { by, reply: response.into_inner() })
@@ -167,7 +265,6 @@ fn fault_of(status: &Status) -> PeerFault {
         Some(NOT_BELIEVED) => PeerFault::Rejected { why },
         Some(MALFORMED) => PeerFault::Malformed { why },
         Some(STOPPING) => PeerFault::Stopping { why },
-        _ if could_not_connect(status) => PeerFault::NotDelivered { why },
         _ => PeerFault::NoAnswer { why: format!("{:?}: {why}", status.code()) },
     }
 }

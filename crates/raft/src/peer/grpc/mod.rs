@@ -8,6 +8,7 @@
 //! opens the outgoing connections.
 
 mod client;
+mod handshake;
 mod server;
 
 use bytes::Bytes;
@@ -19,6 +20,10 @@ use super::transport::PeerFault;
 pub use client::transport;
 pub use server::{GrpcPeers, peer_service};
 
+/// Metadata keys of the [`handshake`], in the order of their use.
+const HELLO: &str = "leasehold-hello-bin";
+const GREETING: &str = "leasehold-greeting-bin";
+const PROOF: &str = "leasehold-proof-bin";
 /// Metadata key: the identity of the caller, and the id of the node that it wants to reach.
 const CALL: &str = "leasehold-call-bin";
 /// Metadata key: the identity of the answering node.

@@ -8,22 +8,29 @@ use futures_util::{StreamExt, future};
 use leasehold_api::pb::peer::v1 as pb;
 use leasehold_api::pb::peer::v1::peer_service_server::{PeerService, PeerServiceServer};
 use leasehold_net::CallInfo;
-use leasehold_types::Caller;
+use leasehold_types::{Caller, Source};
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 use tonic::{Code, Request, Response, Status, Streaming};
 
-use super::{CALL, FACTS, FAULT, MALFORMED, NOT_BELIEVED, REFUSAL, STOPPING, get, put};
+use super::handshake::{Handshake, nonce};
+use super::{
+    CALL, FACTS, FAULT, GREETING, HELLO, MALFORMED, NOT_BELIEVED, PROOF, REFUSAL, STOPPING, get,
+    put,
+};
 use crate::config::Limits;
+use crate::node::Node;
 use crate::peer::transport::{PeerFault, PeerHandler, Replies, Rpc, rpc};
-use crate::secret::ClusterSecret;
 
-/// Creates the gRPC service for the peer port. `handler` comes from [`crate::Node::peer_handler`].
+/// Creates the gRPC service for the peer port. Serve it with [`leasehold_net::serve()`], because
+/// proofs are bound to the numbers of its connections.
 pub fn peer_service(
-    handler: Arc<dyn PeerHandler>,
+    node: &Node,
     limits: &Limits,
 ) -> InterceptedService<PeerServiceServer<GrpcPeers>, GrpcPeers> {
-    let peers = GrpcPeers { handler };
+    let handshake =
+        Arc::new(Handshake { listener: node.own().clone(), cluster: node.identity().clone() });
+    let peers = GrpcPeers { handler: node.peer_handler(), handshake, salt: nonce() };
     let service = PeerServiceServer::new(peers.clone())
         .max_decoding_message_size(limits.message_bytes_max)
         .max_encoding_message_size(limits.message_bytes_max);
@@ -34,6 +41,9 @@ pub fn peer_service(
 #[derive(Clone)]
 pub struct GrpcPeers {
     handler: Arc<dyn PeerHandler>,
+    handshake: Arc<Handshake>,
+    /// Makes the challenges of this process differ from those of all others.
+    salt: Bytes,
 }
 
 /// The origin of a call, which the interceptor attaches to each request.
@@ -45,11 +55,26 @@ struct PeerCall {
 
 type RpcResult<T> = Result<Response<T>, Status>;
 
-/// Refuses calls without the cluster's secret before their messages are read.
+/// Greets new callers, and refuses calls without a proof before their messages are read.
 impl Interceptor for GrpcPeers {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        let caller = CallInfo::of(&request).source.caller;
+        let Source { caller, connection } = CallInfo::of(&request).source;
+        let challenge = [&self.salt[..], &connection.to_le_bytes()].concat();
+        if request.metadata().contains_key(HELLO) {
+            // In a refusal, because the port protects each connection with an accepted call.
+            let (hello, mut answer) =
+                (get(request.metadata(), HELLO).unwrap_or_default(), refusal());
+            put(answer.metadata_mut(), GREETING, &self.handshake.greet(&hello, challenge.into()));
+            return Err(answer);
+        }
+        let proofs = request.metadata().get_bin(PROOF).and_then(|value| value.to_bytes().ok());
+        let is_proven = proofs.is_some_and(|proofs| self.handshake.accepts(&challenge, &proofs));
+        let why = "a caller does not know this cluster's secret";
         let call = get::<pb::Call>(request.metadata(), CALL)
+            .and_then(|call| match is_proven || call == pb::Call::default() {
+                true => Ok(call),
+                false => Err(PeerFault::Rejected { why: why.to_owned() }),
+            })
             .and_then(|call| self.handler.refuses(&call).map_or(Ok(call), Err))
             .inspect_err(|fault| log_refusal(caller, fault))
             .map_err(|_| refusal())?;
@@ -65,25 +90,14 @@ impl GrpcPeers {
         rpc: impl FnOnce(M) -> R,
     ) -> RpcResult<R::Reply> {
         let (_, mut extensions, message) = request.into_parts();
-        let peer = extensions.remove::<PeerCall>().ok_or_else(refusal)?;
-        let answer = self.handler.answer(peer.call.clone(), rpc(message)).await;
-        self.sign(&peer, answer)
-    }
-
-    /// Adds this node's identity to an answer. Only members get the secret, and the reason for a
-    /// failure.
-    fn sign<T>(&self, peer: &PeerCall, answer: Result<T, PeerFault>) -> RpcResult<T> {
-        let mut own = self.handler.facts();
-        let presented = peer.call.from.as_ref().map_or(&[][..], |from| &from.secret);
-        let is_member = ClusterSecret::read(&own.secret).is_some_and(|own| own.is(presented));
-        if !is_member {
-            own.secret = Bytes::new();
-        }
+        let PeerCall { caller, call } = extensions.remove().ok_or_else(refusal)?;
+        let is_member = call.from.is_some();
+        let answer = self.handler.answer(call, rpc(message)).await;
         let mut response = answer.map(Response::new).map_err(|fault| {
-            log_refusal(peer.caller, &fault);
+            log_refusal(caller, &fault);
             if is_member { status_of(fault) } else { refusal() }
         })?;
-        put(response.metadata_mut(), FACTS, &own);
+        put(response.metadata_mut(), FACTS, &self.handler.facts());
         Ok(response)
     }
 }
@@ -105,6 +119,7 @@ fn status_of(fault: PeerFault) -> Status {
         // Handlers do not return these faults, which describe calls that this node makes itself. If
         // one did, the outcome of the call would be unknown.
         PeerFault::NotDelivered { .. }
+        | PeerFault::Misdirected { .. }
         | PeerFault::NoAnswer { .. }
         | PeerFault::AnswerRejected { .. } => {
             return Status::unknown(why);

@@ -20,7 +20,7 @@ pub(crate) fn is_same(one: &pb::Facts, other: &pb::Facts) -> bool {
         past,
         recovered,
         reached: _,
-        secret: _,
+        cluster_id: _,
         data_version: _,
     } = one;
     (boot_id, node_id, incarnation, recovered, past)

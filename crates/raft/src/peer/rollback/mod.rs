@@ -27,7 +27,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use leasehold_api::pb::peer::v1 as pb;
 use leasehold_core::DataVersion;
-use leasehold_disk::{AdmitError, Admitted, DiskFault, PeerMemory, Reached, Start};
+use leasehold_disk::{AdmitError, Admitted, DiskFault, PeerMemory, Reached, Start, check_start};
 use leasehold_types::{Address, BadField, Name, NodeId};
 use parking_lot::Mutex;
 
@@ -84,11 +84,22 @@ impl RollbackDetector {
         self.accepted.lock().get(&peer).map(|(_, reached)| reached.clone()).unwrap_or_default()
     }
 
-    /// Whether this start of a peer was accepted before. If so, records how far its log is synced.
+    /// Whether this start of a peer was accepted before.
     pub(crate) fn recognises(&self, facts: &pb::Facts) -> bool {
-        let accepted = self.accepted.lock();
-        let same = accepted.get(&NodeId(facts.node_id)).filter(|(old, _)| is_same(old, facts));
-        same.inspect(|(_, reached)| reached.raise(facts.reached)).is_some()
+        self.accepted.lock().get(&NodeId(facts.node_id)).is_some_and(|(old, _)| is_same(old, facts))
+    }
+
+    /// Like [`Self::verify`], but remembers none of the facts.
+    pub(crate) fn check(&self, facts: &pb::Facts) -> Result<(), PeerFault> {
+        if self.recognises(facts) {
+            return Ok(());
+        }
+        let (own, peer, start) = (self.own.node_id(), NodeId(facts.node_id), start_in(facts)?);
+        let is_old = self.known.lock().others(own).any(|(id, seen, reached)| {
+            id == peer && *seen != start && check_start(id, seen, reached, &start).is_err()
+        });
+        // `verify` refuses such a node, and makes the reason durable.
+        if is_old || peer == own { self.verify(facts) } else { Ok(()) }
     }
 
     /// Refuses a node on a copy of a disk, and puts any other node into the directory. May write to
@@ -99,7 +110,10 @@ impl RollbackDetector {
             let why = "two nodes run on copies of one disk; stop the one that runs on the copy";
             return Err(PeerFault::Rejected { why: why.to_owned() });
         }
-        if self.recognises(facts) {
+        if let Some((old, reached)) = self.accepted.lock().get(&node_id)
+            && is_same(old, facts)
+        {
+            reached.raise(facts.reached);
             return Ok(());
         }
         let (mut known, start) = (self.known.lock(), start_in(facts)?);

@@ -77,7 +77,7 @@ impl Loopback {
         let node =
             Node::start(Runtime::tokio(), config, identity, disk.mount(), clock, transport).await;
         let node = node.expect("the node starts");
-        let service = grpc::peer_service(node.peer_handler(), &limits);
+        let service = grpc::peer_service(&node, &limits);
         let (stop, stopped) = oneshot::channel::<()>();
         let server = Server::builder().add_service(service);
         let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));

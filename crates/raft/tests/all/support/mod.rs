@@ -2,6 +2,7 @@
 #![allow(dead_code, unreachable_pub, reason = "the fuzz targets use a part")]
 #![allow(missing_docs, reason = "helpers of tests")]
 
+pub mod handshake;
 pub mod loopback;
 pub mod net;
 
@@ -225,8 +226,7 @@ pub async fn init(nodes: impl Iterator<Item = &Node>) {
 
 /// A call as `from` would send it to `to`.
 pub fn call(from: &Node, to: &Member) -> pb::Call {
-    let to_disk_id = to.disk_id.0.to_vec().into();
-    pb::Call { from: Some(from.peer_handler().facts()), to_disk_id }
+    pb::Call { from: Some(from.peer_handler().facts()), to_node_id: to.node_id().0 }
 }
 
 /// The number of the host where a member of a [`Cluster`] runs.

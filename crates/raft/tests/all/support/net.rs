@@ -12,7 +12,7 @@ use leasehold_raft::transport::{
     AnswerFuture, Lane, Messages, PeerAnswer, PeerFault, PeerHandler, PeerLink, PeerReply,
     PeerRequest, Transport,
 };
-use leasehold_raft::{AsyncRuntime, Member, TokioRuntime, pb};
+use leasehold_raft::{AsyncRuntime, ClusterIdentity, Member, TokioRuntime, pb};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -114,7 +114,7 @@ impl<RT> fmt::Debug for Port<RT> {
 }
 
 impl<RT: AsyncRuntime> Transport for Port<RT> {
-    fn link(&self, member: &Member, _: Lane) -> Arc<dyn PeerLink> {
+    fn link(&self, member: &Member, _: Lane, _: &ClusterIdentity) -> Arc<dyn PeerLink> {
         let Self { net, from, delay, runtime } = self;
         let (net, from, delay, runtime) = (net.clone(), *from, *delay, *runtime);
         Arc::new(Link::<RT> { net, from, to: host_of(member), delay, runtime })

@@ -243,9 +243,8 @@ impl World {
             Seen::Stands { node, .. } => {
                 let Some(machine) = self.machines.get(node) else { return };
                 monitor.keep_secret(monitor::DISK_ID, &machine.disk_id.0);
-                if let Some(node) = &machine.node {
-                    monitor
-                        .keep_secret("the cluster's secret", &node.peer_handler().facts().secret);
+                if let Some(secret) = machine.node.as_ref().and_then(|it| it.identity().secret()) {
+                    monitor.keep_secret("the cluster's secret", &secret);
                 }
             }
             _ => {}
