@@ -347,6 +347,15 @@ pub(crate) static ATTACKS: &[Attack] = &[
         ..USUAL
     },
     Attack {
+        name: "peers-impostor",
+        does: "a stranger listens at a dead member's address, and repeats what it gets with forged \
+            pre-votes; then all nodes are started again",
+        judged: Judged::Processes,
+        least: &[("calls captured", 4), ("forged calls", 6)],
+        strike: |target| Box::pin(crate::attacks::impostor::listen_and_replay(target)),
+        ..USUAL
+    },
+    Attack {
         name: "peers-init",
         does: "a stranger calls the first node of a new cluster before the others are there",
         judged: Judged::Leases,

@@ -3,6 +3,7 @@
 pub(crate) mod files;
 pub(crate) mod floods;
 pub(crate) mod idle;
+pub(crate) mod impostor;
 pub(crate) mod logs;
 pub(crate) mod memory;
 pub(crate) mod peers;

@@ -1,0 +1,106 @@
+//! A stranger that listens at the address of a dead member, and uses what the others send there.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use leasehold_api::pb::peer::v1 as pb;
+use leasehold_api::pb::peer::v1::peer_service_client::PeerServiceClient;
+use leasehold_api::{seal, unseal};
+use parking_lot::Mutex;
+use prost::Message;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+use tonic::Request;
+use tonic::metadata::{MetadataMap, MetadataValue};
+
+use super::peers::{Mask, node_infos, restart_all};
+use crate::Outcome;
+use crate::rig::peer_address;
+use crate::target::Target;
+
+const CALL: &str = "leasehold-call-bin";
+
+type Captured = Arc<Mutex<Vec<MetadataMap>>>;
+
+/// The caller's facts as bytes, so that credentials in unknown fields are kept.
+#[derive(Clone, PartialEq, Message)]
+struct RawCall {
+    #[prost(bytes = "vec", tag = "1")]
+    from: Vec<u8>,
+}
+
+/// Listens for half of the time. Then the member is back, and all nodes get forged pre-votes.
+pub(crate) async fn listen_and_replay(target: Target) -> Outcome<()> {
+    let nodes = node_infos(&target.cluster, &target).await;
+    let dead = &target.cluster.nodes[target.follower_position()];
+    dead.kill()?;
+    let listener = TcpListener::bind(peer_address(dead)).await?;
+    let (captured, mut connections) = (Captured::default(), JoinSet::new());
+    let half = target.until - (target.until - Instant::now()) / 2;
+    while let Ok(accepted) = tokio::time::timeout_at(half.into(), listener.accept()).await {
+        connections.spawn(capture(target.clone(), accepted?.0, captured.clone()));
+    }
+    drop(listener);
+    connections.shutdown().await;
+    dead.start()?;
+    let captured = captured.lock().clone();
+    for metadata in captured.iter().cycle().take_while(|_| !target.is_over()) {
+        for (at, (to, cluster_id)) in target.cluster.nodes.iter().zip(&nodes) {
+            let mut client = PeerServiceClient::new(target.channel(peer_address(at)));
+            for (from, _) in nodes.iter().filter(|(from, _)| from != to) {
+                target.evidence.count("forged calls", 1);
+                if client.pre_vote(forged(metadata, *from, *to, cluster_id)).await.is_ok() {
+                    target.evidence.harm("forged call believed", &at.name);
+                }
+            }
+        }
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    restart_all(&target).await
+}
+
+/// Keeps the metadata of each call, and answers with that of the leader to the same call.
+async fn capture(target: Target, stream: TcpStream, captured: Captured) -> Outcome<()> {
+    let leader = peer_address(&target.cluster.nodes[target.leader]);
+    let mut leader = PeerServiceClient::new(target.channel(leader));
+    let mut connection = h2::server::handshake(stream).await?;
+    while let Some((request, mut respond)) = connection.accept().await.transpose()? {
+        target.evidence.count("calls captured", 1);
+        if request.uri().path() != crate::wire::INTRODUCE {
+            target.evidence.harm("call to a stranger", request.uri().path());
+        }
+        let mut relayed = Request::new(pb::IntroduceRequest {});
+        *relayed.metadata_mut() = MetadataMap::from_headers(request.headers().clone());
+        captured.lock().push(relayed.metadata().clone());
+        if let Err(answer) = leader.introduce(relayed).await {
+            respond.send_response(answer.into_http(), true)?;
+        }
+    }
+    Ok(())
+}
+
+/// A pre-vote with captured credentials, whose sender claims a much later start.
+fn forged(
+    captured: &MetadataMap,
+    from: u64,
+    to: u64,
+    cluster_id: &str,
+) -> Request<pb::VoteRequest> {
+    let facts = Mask::of(from).facts;
+    let call = captured.get_bin(CALL).and_then(|call| unseal::<RawCall>(call.to_bytes().ok()?));
+    let call = match call {
+        // In protobuf, the later one of two values counts.
+        Some(call) => seal(&RawCall { from: [call.from, facts.encode_to_vec()].concat() }),
+        None => {
+            let from = Some(pb::Facts { cluster_id: cluster_id.to_owned(), ..facts });
+            seal(&pb::Call { from, to_node_id: to })
+        }
+    };
+    let vote = Some(pb::Vote { term: 1 << 40, node_id: from, committed: false });
+    let mut request = Request::new(pb::VoteRequest { vote, ..Default::default() });
+    *request.metadata_mut() = captured.clone();
+    request.metadata_mut().remove_bin("leasehold-hello-bin");
+    request.metadata_mut().insert_bin(CALL, MetadataValue::from_bytes(&call));
+    request.set_timeout(Duration::from_secs(2));
+    request
+}
