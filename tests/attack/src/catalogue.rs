@@ -4,7 +4,9 @@ use std::fmt;
 use std::pin::Pin;
 
 use crate::Outcome;
-use crate::attacks::{files, floods, idle, logs, memory, peers, quotas, renewals, store, streams, tenants};
+use crate::attacks::{
+    files, floods, idle, logs, memory, peers, quotas, renewals, store, streams, tenants,
+};
 use crate::rig::{OpenFiles, Setup, Stderr, peer_address};
 use crate::target::{Origin, Target};
 

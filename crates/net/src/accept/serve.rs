@@ -154,9 +154,11 @@ fn with_slots(
     options: &PortOptions,
 ) -> impl Stream<Item = (ConnectionInfo, Socket)> + use<> {
     let slots = SlotTable::new(options.connections_max);
+    let connections = connections.0.enumerate();
     stream::unfold((connections, slots), move |(mut connections, slots)| async move {
         loop {
-            let Accepted { socket, address, principal } = match connections.0.next().await? {
+            let (number, accepted) = connections.next().await?;
+            let Accepted { socket, address, principal } = match accepted {
                 Ok(accepted) => accepted,
                 Err(error) => {
                     tracing::warn!(%error, "could not accept a connection");
@@ -168,8 +170,11 @@ fn with_slots(
             // delay renewals and heartbeats. Connections that just lost their slots can then close
             // their files.
             tokio::task::yield_now().await;
-            let info =
-                ConnectionInfo { slot: slots.take(source_of_new(address)), address, principal };
+            let info = ConnectionInfo {
+                slot: slots.take(source_of_new(address, number)),
+                address,
+                principal,
+            };
             return Some(((info, socket), (connections, slots)));
         }
     })

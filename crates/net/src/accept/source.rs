@@ -1,7 +1,6 @@
 //! What is known of a connection: its number, its address, and the name that its client has proven.
 
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use leasehold_access::Principal;
@@ -38,9 +37,9 @@ pub(crate) struct ConnectionInfo {
     pub(crate) principal: Arc<OnceLock<Principal>>,
 }
 
-/// The source of a new connection from `address`.
-pub(crate) fn source_of_new(address: Option<IpAddr>) -> Source {
-    static NEXT: AtomicU64 = AtomicU64::new(1);
+/// The source of a new connection from `address`. Each port counts its own connections, because the
+/// numbers reach the replicated state, and a simulation must be repeatable.
+pub(crate) fn source_of_new(address: Option<IpAddr>, accepted_before: usize) -> Source {
     let caller = address.map_or(Caller::NODE, Caller::from);
-    Source { caller, connection: NEXT.fetch_add(1, Ordering::Relaxed) }
+    Source { caller, connection: accepted_before as u64 + 1 }
 }
