@@ -229,7 +229,12 @@ async fn list_pages_through_live_claims_in_order_of_their_names() {
     client.acquire(acquire("other", "ann", TTL)).await.unwrap();
     let (mut names, mut page_token) = (Vec::new(), String::new());
     loop {
-        let request = pb::ListRequest { prefix: "list/".into(), page_size: 10, page_token };
+        let request = pb::ListRequest {
+            prefix: "list/".into(),
+            page_size: 10,
+            page_token,
+            ..Default::default()
+        };
         let page = client.list(request).await.unwrap().into_inner();
         assert!(page.resources.len() <= 10);
         names.extend(page.resources.into_iter().map(|state| state.resource));

@@ -404,7 +404,7 @@ async fn an_operator_changes_the_settings_of_a_running_cluster() {
     let complaint = refused(&cluster, &["set", "ttl_min", "48s"]).await;
     assert!(complaint.contains("at most ttl_max (47000 ms)"), "{complaint}");
     let complaint = refused(&cluster, &["set", "ttl", "8s"]).await;
-    assert!(complaint.contains("one of claims_max, "), "{complaint}");
+    assert!(complaint.contains("one of claim_bytes_max, claims_max, "), "{complaint}");
     // All nodes know it, also after a restart.
     cluster.kill(0);
     cluster.start_node(0);

@@ -11,11 +11,13 @@ use crate::harness::{Cluster, Options};
 
 /// No setting has its default, and no two are equal.
 const SETTINGS: &str = r#"[cluster]
+claim_bytes_max = 70000
 claims_max = 901
 claims_per_client_max = 802
 ended_memory = "2m"
 ended_memory_max = 703
 ends_per_entry = 604
+lock_delay_max = "2h"
 stamp_interval = "200ms"
 ttl_max = "3h"
 ttl_min = "2s"

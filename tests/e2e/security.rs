@@ -10,6 +10,7 @@ mod every_message;
 mod handshakes;
 mod proofs;
 mod rights;
+mod tenants;
 mod tls;
 
 use std::path::Path;

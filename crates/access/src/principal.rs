@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use leasehold_types::{BadField, Caller, check_text};
+use leasehold_types::{BadField, Caller, PrincipalName};
 use ring::digest::{SHA256, digest};
 use rustls_pki_types::CertificateDer;
 use webpki::EndEntityCert;
@@ -19,13 +19,12 @@ pub struct Principal(Option<Arc<ProvenName>>);
 
 #[derive(Debug, PartialEq, Eq)]
 struct ProvenName {
-    name: String,
+    name: PrincipalName,
     caller: Caller,
 }
 
 const ANONYMOUS: &str = "anonymous";
 const SOURCES: [&str; 4] = ["uri:", "dns:", "cn:", "bearer:"];
-const BYTES_MAX: usize = 512;
 const ALLOWED: &str = "\"anonymous\", or a name with its source, such as \
                        \"uri:spiffe://corp/w7\", \"dns:w7\", \"cn:w7\" or \"bearer:ci\"";
 
@@ -75,16 +74,20 @@ impl Principal {
             return Ok(Self::ANONYMOUS);
         }
         check_source(name)?;
-        check_text("principal", name, 1..=BYTES_MAX, ALLOWED)?;
         let hash = digest(&SHA256, name.as_bytes());
         let first = hash.as_ref().first_chunk().expect("SHA-256 has 32 bytes");
         let caller = Caller::principal(u64::from_be_bytes(*first));
-        Ok(Self(Some(Arc::new(ProvenName { name: name.to_owned(), caller }))))
+        Ok(Self(Some(Arc::new(ProvenName { name: PrincipalName::new(name)?, caller }))))
     }
 
     /// The name with its source.
     pub fn as_str(&self) -> &str {
-        self.0.as_ref().map_or(ANONYMOUS, |named| &named.name)
+        self.0.as_ref().map_or(ANONYMOUS, |named| named.name.as_str())
+    }
+
+    /// The name for the replicated state.
+    pub fn name(&self) -> PrincipalName {
+        self.0.as_ref().map(|named| named.name.clone()).unwrap_or_default()
     }
 
     /// The number of this principal, for limits and for the ownership of leases. `None` for

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use leasehold_types::resource_of_slot;
+use leasehold_types::rule_covers;
 use serde::{Deserialize, Serialize};
 
 /// Something that a client may do.
@@ -54,6 +54,8 @@ pub enum Scope<'a> {
     Resource(&'a str),
     /// All resources whose names start with this text.
     Prefix(&'a str),
+    /// At least one resource.
+    Somewhere,
     /// The server as a whole.
     Server,
     /// The server as a whole. Any right is enough.
@@ -65,23 +67,18 @@ impl Scope<'_> {
     pub const fn name(&self) -> &str {
         match self {
             Self::Resource(name) | Self::Prefix(name) => name,
-            Self::Server | Self::Anything => "",
+            Self::Somewhere | Self::Server | Self::Anything => "",
         }
     }
 
-    /// Whether a rule for `resources` covers this: "" stands for everything, "billing/" for all
-    /// names that start with it, and "billing" for exactly this name and its slots.
+    /// Whether a rule for `resources` covers this.
     pub(crate) fn is_within(&self, resources: &str) -> bool {
         let is_prefix = resources.is_empty() || resources.ends_with('/');
         match self {
-            Self::Resource(name) => {
-                *name == resources
-                    || resource_of_slot(name) == Some(resources)
-                    || is_prefix && name.starts_with(resources)
-            }
+            Self::Resource(name) => rule_covers(resources, name),
             Self::Prefix(prefix) => is_prefix && prefix.starts_with(resources),
             Self::Server => resources.is_empty(),
-            Self::Anything => true,
+            Self::Somewhere | Self::Anything => true,
         }
     }
 }

@@ -18,6 +18,9 @@ pub enum Needs {
     Resource(Right),
     /// This right, for all resources whose names start with the prefix in the request.
     Prefix(Right),
+    /// This right, for the resource of a claim. The request does not name the resource, so the
+    /// state machine completes the check.
+    OfClaim(Right),
     /// This right, for the server as a whole.
     Server(Right),
     /// Any right, for at least one resource.
@@ -38,7 +41,7 @@ macro_rules! rpcs {
     };
 }
 
-use Needs::{AnyRight, Nothing, Prefix, Resource, Server};
+use Needs::{AnyRight, Nothing, OfClaim, Prefix, Resource, Server};
 use Right::{Admin, Force, Hold, Inspect, Read, Write};
 
 const OWNER: &str = "the request id or the owner's token is enough, so that new rules end no lease";
@@ -49,7 +52,7 @@ rpcs! {
         RENEW = "Renew" Nothing(OWNER);
         RELEASE = "Release" Nothing(OWNER);
         CANCEL = "Cancel" Nothing(OWNER);
-        SET_NOTE = "SetNote" Nothing(OWNER);
+        SET_NOTE = "SetNote" OfClaim(Hold);
         GET = "Get" Resource(Inspect);
         LIST = "List" Prefix(Inspect);
         WATCH = "Watch" Prefix(Inspect);

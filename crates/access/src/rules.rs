@@ -129,6 +129,14 @@ impl Rules {
         rules.flat_map(|rule| &rule.principals).any(|pattern| pattern.matches(principal))
     }
 
+    /// The resources of all rules that give `principal` this right.
+    pub fn resources_of(&self, principal: &Principal, right: Right) -> Vec<String> {
+        let rules = self.rules.iter().filter(|rule| {
+            rule.may.contains(&right) && rule.principals.iter().any(|it| it.matches(principal))
+        });
+        rules.flat_map(|rule| rule.resources.iter().cloned()).collect()
+    }
+
     /// The owner of a bearer token.
     pub fn owner_of(&self, token: &BearerHash) -> Option<&Principal> {
         // The comparison may take a different time for each hash. That helps nobody, because nobody

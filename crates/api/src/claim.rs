@@ -80,6 +80,7 @@ pub fn lease_from_answer(claim: &ClaimAnswer) -> Option<pb::Lease> {
         slot: claim.slot,
         fenced_as: claim.slot.map_or_else(String::new, |_| claim.fenced_as().to_string()),
         note: String::new(),
+        principal: String::new(),
         slots,
     })
 }
@@ -112,6 +113,7 @@ pub fn waiting_from_answer(claim: &ClaimAnswer, place: u64) -> pb::Waiting {
         request_id: id_to_wire(claim.request),
         kind,
         slots,
+        principal: String::new(),
     }
 }
 
@@ -129,6 +131,7 @@ pub fn answer_from_claim(claim: &pb::Claim) -> Result<ClaimAnswer, BadField> {
             standing: Standing::Waiting { place: waiting.place },
             valid_for_ms: valid_for_from_wire(waiting.valid_for.as_ref())?,
             proof: None,
+            is_foreign: false,
         }),
         None => Err(BadField::new("claim.standing", "nothing", "a lease or a waiting claim")),
     }
@@ -146,6 +149,7 @@ pub fn answer_from_lease(lease: &pb::Lease) -> Result<ClaimAnswer, BadField> {
         standing: Standing::Held { token: FencingToken::from_wire(lease.token)? },
         valid_for_ms: valid_for_from_wire(lease.valid_for.as_ref())?,
         proof: GrantProof::if_given(&lease.proof)?,
+        is_foreign: false,
     })
 }
 

@@ -184,14 +184,16 @@ mod tests {
         };
         let mut all: Vec<Problem> = vec![
             BadField::new("ttl", "0 ms", "1 ms to 24 h").into(),
-            Refusal::Held { resource: resource.clone(), by }.into(),
+            Refusal::Held { resource: resource.clone(), by: Some(by) }.into(),
+            Refusal::Held { resource: resource.clone(), by: None }.into(),
+            Refusal::LockDelayTooLong { lock_delay_ms: 2, lock_delay_max_ms: 1 }.into(),
             Refusal::WaitOver.into(),
             Refusal::TtlTooLong { ttl_ms: 2, ttl_max_ms: 1 }.into(),
             Refusal::RequestReused { field: "holder".into() }.into(),
             Refusal::NotHolder { token }.into(),
             Refusal::NotOwner { token }.into(),
             Refusal::TokenNotFound { token }.into(),
-            Refusal::WrongResource { token, asked: resource.clone(), actual: other }.into(),
+            Refusal::WrongResource { token, asked: resource.clone(), actual: Some(other) }.into(),
             Refusal::TooManyClaims { reached: reached.clone() }.into(),
             Refusal::TooManyWaiters { resource, reached: reached.clone() }.into(),
             Refusal::GracePeriod { remaining_ms: 60 }.into(),

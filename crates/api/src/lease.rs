@@ -1,8 +1,9 @@
 //! Checks requests to the lease server.
 
 use leasehold_types::{
-    Acquire, BadField, Caller, FencingToken, Holder, LeaseKind, LockDelay, Note, Renew, RequestId,
-    ResourceName, Revision, SEMAPHORE_NAME_BYTES_MAX, Terms, WaitLimit, resource_of_slot,
+    Acquire, BadField, Caller, FencingToken, Holder, LeaseKind, LeaseTime, LockDelay, Note, Renew,
+    RequestId, ResourceName, Revision, SEMAPHORE_NAME_BYTES_MAX, Terms, WaitLimit,
+    resource_of_slot,
 };
 
 use crate::claim::{kind_from_wire, ttl_from_wire};
@@ -49,6 +50,8 @@ pub fn acquire_from_wire(raw: pb::AcquireRequest, caller: Caller) -> Result<Acqu
             note: Note::new(&note)?,
         },
         caller,
+        principal: Default::default(),
+        connection: Default::default(),
     })
 }
 
@@ -169,17 +172,32 @@ pub struct CheckedList {
     pub page_size: usize,
     /// The last resource name of the previous page. `None` for the first page.
     pub after: Option<ResourceName>,
+    /// In a list of claims: the page begins at this position among the claims of `after`.
+    pub position: (LeaseTime, Revision),
 }
 
 impl TryFrom<pb::ListRequest> for CheckedList {
     type Error = BadField;
 
     fn try_from(raw: pb::ListRequest) -> Result<Self, BadField> {
-        let pb::ListRequest { prefix, page_size, page_token } = raw;
-        let after = checked_page_token(&page_token, ResourceName::new)?;
+        let pb::ListRequest { prefix, page_size, page_token, principal } = raw;
+        let parts = split_claim_token(&page_token).filter(|_| !principal.is_empty());
+        let (name, position) = parts.unwrap_or((&page_token, Default::default()));
+        let after = checked_page_token(name, ResourceName::new)?;
         let prefix = checked_prefix(prefix, PREFIX_BYTES_MAX)?;
-        Ok(Self { prefix, page_size: checked_page_size(page_size)?, after })
+        Ok(Self { prefix, page_size: checked_page_size(page_size)?, after, position })
     }
+}
+
+/// The page token of a list of claims. That of a later page is larger in byte order.
+pub fn claim_page_token((name, (time, age)): (ResourceName, (LeaseTime, Revision))) -> String {
+    format!("{name}\t{:020}.{:020}", time.0, age.0)
+}
+
+fn split_claim_token(token: &str) -> Option<(&str, (LeaseTime, Revision))> {
+    let (name, position) = token.split_once('\t')?;
+    let (time, age) = position.split_once('.')?;
+    Some((name, (LeaseTime(time.parse().ok()?), Revision(age.parse().ok()?))))
 }
 
 pub(crate) fn checked_prefix(prefix: String, bytes_max: usize) -> Result<String, BadField> {

@@ -182,8 +182,9 @@ impl ClusterBackup {
             Some(lease) => format!("the longest lease in the backup was {}", lease.describe()),
             None => "the backup has no leases".to_owned(),
         };
-        let most = self.settings.get("ttl_max").map_or("unknown", String::as_str);
-        format!("{longest}; the setting ttl_max was {most}, and a lock-delay adds to a ttl")
+        let [ttl, delay] = ["ttl_max", "lock_delay_max"]
+            .map(|name| self.settings.get(name).map_or("unknown", String::as_str));
+        format!("{longest}; the setting ttl_max was {ttl}, and lock_delay_max adds {delay} to it")
     }
 }
 

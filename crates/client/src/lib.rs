@@ -148,7 +148,9 @@ pub use error::{Error, LostReason};
 pub use lease::acquire::AcquireBuilder;
 pub use lease::client::Client;
 pub use lease::guard::LeaseGuard;
-pub use lease::unary::{CancelResult, LeaseStatus, Listing, ReleaseResult, ResourceStatus};
+pub use lease::unary::{
+    CancelResult, LeaseStatus, Listing, ReleaseResult, ResourceStatus, WaitingStatus,
+};
 pub use lease::validity::{LeaseState, Moment, Validity, proven_until};
 pub use lease::watch::{Watch, WatchEvent, WatchEventKind};
 pub use leasehold_net::{

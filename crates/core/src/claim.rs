@@ -3,8 +3,8 @@
 use alloc::boxed::Box;
 
 use leasehold_types::{
-    Caller, EndReason, FencingToken, Holder, LeaseKind, LeaseTime, LeaseTtl, Note, RequestId,
-    ResourceName, Revision, Terms,
+    Caller, ConnectionTag, EndReason, FencingToken, Holder, LeaseKind, LeaseTime, LeaseTtl, Note,
+    RequestId, ResourceName, Revision, Terms,
 };
 
 /// One client's request for a resource, from the moment it is accepted until it ends, or until its
@@ -17,6 +17,8 @@ pub(crate) struct Claim {
     /// The owner. The claim counts against the owner's limits, and only the owner may use the
     /// token.
     pub(crate) caller: Caller,
+    /// The connection for which the request id counts when the claim has ended.
+    pub(crate) connection: ConnectionTag,
     /// The revision at which its `Acquire` was applied. No two claims have the same, and waiting
     /// claims are served in this order.
     pub(crate) age: Revision,
@@ -139,14 +141,32 @@ impl Claim {
         self.extra.as_ref().map_or_else(Terms::default, |extra| extra.terms.clone())
     }
 
-    pub(crate) fn without_note(mut self) -> Self {
-        let terms = Terms { note: Note::default(), ..self.terms() };
-        self.extra = Extra::of(&terms, self.slot(), 0);
-        self
+    /// The same claim with another note.
+    pub(crate) fn with_note(&self, note: Note, sequence: u64) -> Self {
+        let extra = Extra::of(&Terms { note, ..self.terms() }, self.slot(), sequence);
+        Self { extra, ..self.clone() }
     }
 
-    pub(crate) fn note_bytes(&self) -> u32 {
-        let bytes = self.extra.as_ref().map_or(0, |extra| extra.terms.note.as_str().len());
-        u32::try_from(bytes).expect("a note has at most 1,024 bytes")
+    /// What the claim counts towards `claim_bytes_max`.
+    #[inline(always)]
+    pub(crate) fn bytes(&self) -> u64 {
+        let terms = self.extra.as_ref().map(|extra| &extra.terms);
+        bytes_of(&self.resource, &self.holder, terms, matches!(self.phase, Phase::Waiting { .. }))
     }
+}
+
+/// The bytes of a claim beyond its fixed size: its texts, its [`Extra`] if it has `terms`, and the
+/// queue or the table of holders that its resource needs for it. There is a minimum, so that the
+/// limit of bytes also bounds the memory of many small claims.
+#[inline(always)]
+pub(crate) fn bytes_of(
+    resource: &ResourceName,
+    holder: &Holder,
+    terms: Option<&Terms>,
+    waits: bool,
+) -> u64 {
+    let needs_table = |it: &Terms| it.kind != LeaseKind::Exclusive || !it.lock_delay.is_none();
+    let table = if waits || terms.is_some_and(needs_table) { 256 } else { 0 };
+    let extra = terms.map_or(0, |terms| 32 + terms.note.as_str().len());
+    (resource.as_str().len() + holder.as_str().len() + extra + table).max(64) as u64
 }

@@ -6,14 +6,17 @@
 //! many with the same hash. So each process has its own hash seed, and no result may depend on the
 //! order of a table.
 
+use alloc::collections::BTreeMap;
 use core::ops::Bound;
 
 use hashbrown::HashMap;
 use hashbrown::hash_map::{Entry, EntryRef};
-use leasehold_types::{FencingToken, LeaseKind, LeaseTime, Note, RequestId, ResourceName, Terms};
+use leasehold_types::{
+    Caller, FencingToken, LeaseKind, LeaseTime, PrincipalName, RequestId, ResourceName, Revision,
+};
 
-use crate::claim::{Claim, Extra, Phase};
-use crate::index::{ClaimSlab, Deadlines, Handle, Index, Names, Tally};
+use crate::claim::{Claim, Phase};
+use crate::index::{ClaimSlab, Deadlines, Handle, Index, Names};
 use crate::resource::Resource;
 
 #[derive(Clone, Debug, Default)]
@@ -26,10 +29,19 @@ pub(crate) struct Claims {
     pub(crate) deadlines: Deadlines,
     pub(crate) by_resource: HashMap<ResourceName, Resource>,
     pub(crate) names: Names,
-    pub(crate) by_caller: Tally,
-    /// The bytes of all notes.
-    pub(crate) note_bytes: u64,
-    pub(crate) note_bytes_by_caller: Tally,
+    /// The lock-delays by token and age, so that a forced release need not search for them.
+    pub(crate) lock_delays: BTreeMap<(FencingToken, Revision), Handle>,
+    pub(crate) by_caller: HashMap<Caller, Account>,
+    /// The sum of [`Claim::bytes`].
+    pub(crate) bytes: u64,
+}
+
+/// What one caller has. It exists as long as the caller has a claim.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Account {
+    pub(crate) claims: u64,
+    pub(crate) bytes: u64,
+    pub(crate) principal: PrincipalName,
 }
 
 pub(crate) struct Removal {
@@ -71,6 +83,15 @@ impl Claims {
 
     pub(crate) fn with_token(&self, token: FencingToken) -> Option<Handle> {
         self.by_token.find(&self.slab, &token)
+    }
+
+    /// The number of a caller's claims, and their bytes.
+    pub(crate) fn used_by(&self, caller: Caller) -> (u64, u64) {
+        self.by_caller.get(&caller).map_or((0, 0), |account| (account.claims, account.bytes))
+    }
+
+    pub(crate) fn principal(&self, handle: Handle) -> PrincipalName {
+        self.by_caller[&self.get(handle).caller].principal.clone()
     }
 
     pub(crate) fn resource(&self, name: &str) -> Option<&Resource> {
@@ -153,19 +174,19 @@ impl Claims {
     }
 
     /// Adds a claim: as a lease of its resource, at the end of the queue, or in lock-delay.
-    pub(crate) fn insert(&mut self, mut claim: Claim) -> Handle {
+    pub(crate) fn insert(&mut self, mut claim: Claim, principal: &PrincipalName) -> Handle {
         let entry = self.by_resource.entry(claim.resource);
         claim.resource = entry.key().clone();
         if let Entry::Vacant(_) = entry {
             self.names.insert(&claim.resource);
         }
-        self.by_caller.add(claim.caller);
-        if let bytes @ 1.. = claim.note_bytes() {
-            self.note_bytes += u64::from(bytes);
-            self.note_bytes_by_caller.add_many(claim.caller, bytes);
-        }
+        let new = || Account { principal: principal.clone(), ..Account::default() };
+        let (account, bytes) =
+            (self.by_caller.entry(claim.caller).or_insert_with(new), claim.bytes());
+        account.claims += 1;
+        account.bytes += bytes;
+        self.bytes += bytes;
         let (request, age, token, due) = (claim.request, claim.age, claim.token(), claim.due());
-        let is_live = !claim.is_in_lock_delay();
         let handle = self.slab.insert(claim);
         let resource = entry.or_default();
         let claim = self.slab.get(handle);
@@ -175,7 +196,9 @@ impl Claims {
         {
             self.by_token.insert(&self.slab, handle, &token);
         }
-        if is_live {
+        if let Some(token) = claim.lock_delay_token() {
+            self.lock_delays.insert((token, age), handle);
+        } else {
             self.by_request.insert(&self.slab, handle, &request);
         }
         self.deadlines.push(due, age, handle);
@@ -186,10 +209,17 @@ impl Claims {
     pub(crate) fn remove(&mut self, handle: Handle) -> Removal {
         let claim = self.slab.remove(handle);
         self.by_request.remove(handle, &claim.request);
-        self.by_caller.remove(claim.caller);
-        if let bytes @ 1.. = claim.note_bytes() {
-            self.note_bytes -= u64::from(bytes);
-            self.note_bytes_by_caller.remove_many(claim.caller, bytes);
+        if let Some(token) = claim.lock_delay_token() {
+            self.lock_delays.remove(&(token, claim.age));
+        }
+        let bytes = claim.bytes();
+        self.bytes -= bytes;
+        if let Entry::Occupied(mut account) = self.by_caller.entry(claim.caller) {
+            account.get_mut().claims -= 1;
+            account.get_mut().bytes -= bytes;
+            if account.get().claims == 0 {
+                account.remove();
+            }
         }
         self.deadlines.settle(&self.slab);
         let EntryRef::Occupied(mut entry) = self.by_resource.entry_ref(&claim.resource) else {
@@ -217,7 +247,7 @@ impl Claims {
     /// Makes a waiting claim a lease of its resource. Its deadline does not change.
     pub(crate) fn grant(&mut self, handle: Handle, grant: Grant, since: LeaseTime) {
         let Grant { token, slot } = grant;
-        self.change(handle, |claim| {
+        self.resize(handle, |claim| {
             claim.phase = Phase::Held { token, since };
             if let Some(extra) = &mut claim.extra {
                 extra.slot = slot;
@@ -233,15 +263,14 @@ impl Claims {
         }
     }
 
-    pub(crate) fn set_note(&mut self, handle: Handle, note: Note, sequence: u64) {
-        let claim = self.slab.get_mut(handle);
-        let (caller, before) = (claim.caller, claim.note_bytes());
-        let (terms, slot) = (Terms { note, ..claim.terms() }, claim.slot());
-        claim.extra = Extra::of(&terms, slot, sequence.max(claim.note_sequence()));
-        let after = claim.note_bytes();
-        self.note_bytes = self.note_bytes - u64::from(before) + u64::from(after);
-        self.note_bytes_by_caller.remove_many(caller, before);
-        self.note_bytes_by_caller.add_many(caller, after);
+    /// Makes a change after which the claim has other [`Claim::bytes`].
+    pub(crate) fn resize(&mut self, handle: Handle, change: impl FnOnce(&mut Claim)) {
+        let before = self.get(handle).bytes();
+        self.change(handle, change);
+        let claim = self.slab.get(handle);
+        let account = self.by_caller.get_mut(&claim.caller).expect("an owner has an account");
+        account.bytes = account.bytes - before + claim.bytes();
+        self.bytes = self.bytes - before + claim.bytes();
     }
 
     /// Extends a deadline; never shortens it.

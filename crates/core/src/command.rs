@@ -1,10 +1,13 @@
 //! The inputs and outputs of the state machine: commands, outcomes and events.
 
 use alloc::boxed::Box;
+use alloc::string::String;
 use alloc::vec::Vec;
 
 pub use leasehold_types::{Acquire, Caller, ClaimAnswer, Event, EventKind, Renew, Standing};
-use leasehold_types::{FencingToken, LeaseTime, Note, Refusal, RequestId, ResourceName, Revision};
+use leasehold_types::{
+    ConnectionTag, FencingToken, LeaseTime, Note, Refusal, RequestId, ResourceName, Revision,
+};
 
 use crate::settings::SettingsChange;
 
@@ -51,6 +54,8 @@ pub enum Command {
         /// The caller that cancels. If the id is unknown, it counts against this caller's share of
         /// the remembered ids.
         caller: Caller,
+        /// The connection on which the request came.
+        connection: ConnectionTag,
         /// As for `Release`.
         work_stopped: bool,
     },
@@ -69,12 +74,24 @@ pub enum Command {
         /// The number of this note. The command is ignored if the claim had this number or a larger
         /// one. 0: no number.
         sequence: u64,
+        /// Who asks. `None` if the receiving node checks no rights.
+        author: Option<Author>,
     },
     /// Changes the settings, if they are still those that the change starts from.
     Configure(Box<SettingsChange>),
     /// Does nothing itself. The leader proposes it to commit a new lease time, the stamp of its
     /// batch, so that overdue claims end.
     Pulse,
+}
+
+/// The caller that sets a note, with its rights. They travel through the log, because the request
+/// names no resource, and a follower may not know the claim yet.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Author {
+    /// It must be the owner of the claim.
+    pub caller: Caller,
+    /// The resources of the access rules that give it the right `hold`.
+    pub may_hold: Vec<String>,
 }
 
 /// The result of one command. Replicated: the same on every node.
@@ -112,6 +129,8 @@ pub enum Answer {
         /// a waiting claim, `None` if there was none.
         ended: Option<Option<FencingToken>>,
     },
+    /// To `SetNote`: the author may not hold this resource, or does not own the claim.
+    Forbidden(ResourceName),
     /// To `Configure`.
     Configured {
         /// False if the settings were not those that the change starts from, or may not change like

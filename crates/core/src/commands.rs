@@ -3,19 +3,18 @@
 use alloc::vec::Vec;
 
 use leasehold_types::{
-    Acquire, Caller, ClaimAnswer, EndReason, Event, EventKind, FencingToken, HeldBy, LeaseKind,
-    LimitReached, Note, Refusal, Renew, RequestId, ResourceName, Revision, Standing,
+    Acquire, Caller, ClaimAnswer, ConnectionTag, EndReason, Event, EventKind, FencingToken, HeldBy,
+    LeaseKind, LimitReached, Note, Refusal, Renew, RequestId, ResourceName, Revision, Standing,
+    rule_covers, share_of,
 };
 
-use crate::claim::{Claim, Extra, Phase};
+use crate::claim::{Claim, Extra, Phase, bytes_of};
 use crate::claims::{Grant, Removal};
-use crate::command::Answer;
+use crate::command::{Answer, Author};
 use crate::index::Handle;
 use crate::resource::Resource;
 use crate::state::LeaseState;
 
-/// Most bytes that the notes of all claims may have together. One caller may have half of them.
-const NOTE_BYTES_MAX: u64 = 64 << 20;
 /// Most leases, and most lock-delays, that one forced release ends. A million at once would stall
 /// the leader.
 const FORCED_ENDS_MAX: usize = 4_096;
@@ -35,6 +34,7 @@ impl LeaseState {
             return Err(Refusal::Ended { why });
         }
         self.refuse_beyond_ttl_max(acquire)?;
+        self.refuse_beyond_lock_delay_max(acquire)?;
         self.refuse_in_grace_period()?;
         let handle = match self.claims.resource(acquire.resource.as_str()) {
             None => self.grant_at_once(acquire, events)?,
@@ -45,7 +45,7 @@ impl LeaseState {
                 } else if acquire.wait.is_none() {
                     return Err(self.taken(acquire, resource));
                 } else {
-                    self.refuse_beyond_claims_max(acquire)?;
+                    self.refuse_beyond_claims_max(acquire, true)?;
                     self.refuse_beyond_waiters_max(acquire, resource)?;
                     self.join_queue(acquire, resource.waiting() as u64 + 1, events)
                 }
@@ -77,7 +77,7 @@ impl LeaseState {
                     ends_in_ms: claim.deadline.since_ms(self.counters.now),
                     queue_length: resource.waiting() as u64,
                 };
-                Refusal::Held { resource: name, by }
+                Refusal::Held { resource: name, by: Some(by) }
             }
             Phase::InLockDelay { .. } | Phase::Waiting { .. } => {
                 // A slot opens with the first lock-delay that ends, but a writer waits for those of
@@ -114,7 +114,7 @@ impl LeaseState {
         acquire: &Acquire,
         events: &mut Vec<Event>,
     ) -> Result<Handle, Refusal> {
-        self.refuse_beyond_claims_max(acquire)?;
+        self.refuse_beyond_claims_max(acquire, false)?;
         let Grant { token, slot } = self.next_grant(&acquire.resource, acquire.terms.kind);
         let since = self.counters.now;
         let handle = self.add_claim(acquire, Phase::Held { token, since }, slot);
@@ -141,6 +141,7 @@ impl LeaseState {
             holder: acquire.holder.clone(),
             request: acquire.request,
             caller: acquire.caller,
+            connection: acquire.connection,
             age: self.counters.revision,
             ttl_asked: acquire.ttl,
             ttl: acquire.ttl.max(self.settings.ttl_min),
@@ -149,7 +150,7 @@ impl LeaseState {
             phase,
         };
         claim.deadline = self.counters.now.plus_ms(claim.ttl_now().as_ms());
-        self.claims.insert(claim)
+        self.claims.insert(claim, &acquire.principal)
     }
 
     /// A shorter lease is no substitute, because a client that does not renew would act after its
@@ -162,6 +163,16 @@ impl LeaseState {
         Ok(())
     }
 
+    /// A shorter lock-delay is no substitute, because the holder's work could outlast it.
+    fn refuse_beyond_lock_delay_max(&self, acquire: &Acquire) -> Result<(), Refusal> {
+        let lock_delay_ms = acquire.terms.lock_delay.as_ms();
+        let lock_delay_max_ms = self.settings.lock_delay_max.as_ms();
+        if lock_delay_ms > lock_delay_max_ms {
+            return Err(Refusal::LockDelayTooLong { lock_delay_ms, lock_delay_max_ms });
+        }
+        Ok(())
+    }
+
     fn refuse_in_grace_period(&self) -> Result<(), Refusal> {
         match self.counters.grace_period_end.since_ms(self.counters.now) {
             0 => Ok(()),
@@ -169,37 +180,32 @@ impl LeaseState {
         }
     }
 
-    fn refuse_beyond_claims_max(&self, acquire: &Acquire) -> Result<(), Refusal> {
+    fn refuse_beyond_claims_max(&self, acquire: &Acquire, waits: bool) -> Result<(), Refusal> {
         let limit = Limit {
             all: ("claims_max", self.settings.claims_max),
             own: ("claims_per_client_max", self.settings.claims_per_client_max),
             unit: "claims",
         };
-        let (all, own) = (self.claims.len() as u64, self.claims.by_caller.of(acquire.caller));
+        let Acquire { resource, holder, terms, caller, .. } = acquire;
+        let (all, (own, own_bytes)) = (self.claims.len() as u64, self.claims.used_by(*caller));
         limit.check(all, own).map_err(|reached| Refusal::TooManyClaims { reached })?;
-        if acquire.terms.note.is_empty() {
-            return Ok(());
-        }
-        self.refuse_beyond_notes_max(acquire.caller, &acquire.terms.note, 0)
+        let added = bytes_of(resource, holder, (!terms.are_plain()).then_some(terms), waits);
+        self.check_bytes(own_bytes, added).map_err(|reached| match terms.note.is_empty() {
+            true => Refusal::TooManyClaims { reached },
+            false => Refusal::TooManyNotes { reached },
+        })
     }
 
-    /// `replaced` is the number of bytes that the new note replaces.
-    fn refuse_beyond_notes_max(
-        &self,
-        caller: Caller,
-        note: &Note,
-        replaced: u32,
-    ) -> Result<(), Refusal> {
-        let added = (note.as_str().len() as u64).saturating_sub(replaced.into());
-        if added == 0 {
-            return Ok(());
-        }
-        // The limit is reached when the last byte has no room.
-        let all = self.claims.note_bytes + added - 1;
-        let own = self.claims.note_bytes_by_caller.of(caller) + added - 1;
-        let max = ("note_bytes_max", NOTE_BYTES_MAX);
-        let limit = Limit { all: max, own: max, unit: "bytes of notes" };
-        limit.check(all, own).map_err(|reached| Refusal::TooManyNotes { reached })
+    /// Checks that a caller with `own` bytes has room for the last of the `added` ones.
+    #[inline(always)]
+    fn check_bytes(&self, own: u64, added: u64) -> Result<(), LimitReached> {
+        let Some(before_last) = added.checked_sub(1) else { return Ok(()) };
+        let (name, max) = ("claim_bytes_max", self.settings.claim_bytes_max);
+        let (all, own) = (self.claims.bytes + before_last, own + before_last);
+        // The reserve for small callers begins at the half here. One caller needs room for a
+        // million leases, and eight must not get much more, or a node grows beyond a gigabyte.
+        let share = if own < max / 2 { share_of(max, all + max / 4) } else { max };
+        Limit { all: (name, max), own: (name, share), unit: "bytes of claims" }.check(all, own)
     }
 
     fn refuse_beyond_waiters_max(
@@ -227,7 +233,9 @@ impl LeaseState {
         for &token in tokens {
             answers.push(match self.claims.with_token(token) {
                 Some(handle) => {
-                    self.check_token(token, *caller, handle).map(|()| self.renew_claim(handle))
+                    let is_foreign = self.claims.get(handle).caller != *caller;
+                    let checked = self.check_token(token, *caller, handle);
+                    checked.map(|()| ClaimAnswer { is_foreign, ..self.renew_claim(handle) })
                 }
                 None => Err(Refusal::NotHolder { token }),
             });
@@ -290,7 +298,7 @@ impl LeaseState {
         }
         let actual = &self.claims.get(handle).resource;
         if actual != resource {
-            let (asked, actual) = (resource.clone(), actual.clone());
+            let (asked, actual) = (resource.clone(), Some(actual.clone()));
             return Err(Refusal::WrongResource { token, asked, actual });
         }
         if caller.is_none() {
@@ -372,12 +380,11 @@ impl LeaseState {
         was_held: bool,
         events: &mut Vec<Event>,
     ) -> Answer {
-        let is_meant =
-            |claim: &Claim| claim.lock_delay_token() == Some(token) && claim.age <= up_to;
-        let all =
-            self.claims.resource(resource.as_str()).into_iter().flat_map(Resource::in_lock_delay);
+        let all = self.claims.lock_delays.range((token, Revision(0))..=(token, up_to));
+        // All claims with one token have the same resource.
+        let is_meant = |handle: &Handle| self.claims.get(*handle).resource == *resource;
         let handles: Vec<Handle> =
-            all.filter(|handle| is_meant(self.claims.get(*handle))).take(FORCED_ENDS_MAX).collect();
+            all.map(|(_, handle)| *handle).take_while(is_meant).take(FORCED_ENDS_MAX).collect();
         if handles.is_empty() {
             return Answer::Released { was_held };
         }
@@ -394,12 +401,12 @@ impl LeaseState {
     pub(crate) fn cancel(
         &mut self,
         request: &RequestId,
-        caller: Caller,
+        sender: (Caller, ConnectionTag),
         work_stopped: bool,
         events: &mut Vec<Event>,
     ) -> Answer {
         let Some(handle) = self.claims.with_request(request) else {
-            self.remember(*request, EndReason::Cancelled, caller, false);
+            self.remember(*request, EndReason::Cancelled, sender, false);
             return Answer::Cancelled { ended: None };
         };
         let removed = self.end(handle, EndReason::Cancelled, work_stopped, events);
@@ -410,7 +417,7 @@ impl LeaseState {
     pub(crate) fn withdraw(&mut self, request: &RequestId, events: &mut Vec<Event>) -> Answer {
         match self.claims.with_request(request).map(|handle| self.claims.get(handle)) {
             Some(claim) if claim.token().is_none() => {
-                self.cancel(request, claim.caller, false, events)
+                self.cancel(request, (claim.caller, claim.connection), false, events)
             }
             _ => Answer::Cancelled { ended: None },
         }
@@ -428,16 +435,26 @@ impl LeaseState {
         request: &RequestId,
         note: &Note,
         sequence: u64,
+        author: Option<&Author>,
         events: &mut Vec<Event>,
     ) -> Result<Answer, Refusal> {
         let handle = self.claims.with_request(request).ok_or_else(|| self.ended(request))?;
         let claim = self.claims.get(handle);
+        if let Some(Author { caller, may_hold }) = author {
+            let has_right = may_hold.iter().any(|rule| rule_covers(rule, claim.resource.as_str()));
+            if !has_right || !claim.caller.lets(*caller) {
+                return Ok(Answer::Forbidden(claim.resource.clone()));
+            }
+        }
         if (1..=claim.note_sequence()).contains(&sequence) {
             return Ok(Answer::Claim(self.answer(handle)));
         }
         let (is_new, token) = (claim.note() != *note, claim.token());
-        self.refuse_beyond_notes_max(claim.caller, note, claim.note_bytes())?;
-        self.claims.set_note(handle, note.clone(), sequence);
+        let changed = claim.with_note(note.clone(), sequence.max(claim.note_sequence()));
+        let (_, own) = self.claims.used_by(claim.caller);
+        let added = changed.bytes().saturating_sub(claim.bytes());
+        self.check_bytes(own, added).map_err(|reached| Refusal::TooManyNotes { reached })?;
+        self.claims.resize(handle, |claim| *claim = changed);
         if is_new {
             // As for a claim that joins the queue, this is the command's direct effect.
             let (revision, kind) = (self.counters.revision, EventKind::NoteSet { token });
@@ -464,6 +481,7 @@ impl LeaseState {
             standing,
             valid_for_ms: claim.deadline.since_ms(self.counters.now),
             proof: None,
+            is_foreign: false,
         }
     }
 }
@@ -476,12 +494,12 @@ struct Limit {
 }
 
 impl Limit {
-    /// Checks that there is room for one more. One caller may use at most half of the limit for
+    /// Checks that there is room for one more. One caller may use only its share of the limit for
     /// all, so that there is always room for others.
     #[inline(always)]
     fn check(&self, all: u64, own: u64) -> Result<(), LimitReached> {
-        let half = (self.all.0, self.all.1.div_ceil(2));
-        let own_max = if self.own.1 <= half.1 { self.own } else { half };
+        let share = (self.all.0, share_of(self.all.1, all));
+        let own_max = if self.own.1 <= share.1 { self.own } else { share };
         let ((name, limit), per_caller) = match (all >= self.all.1, own >= own_max.1) {
             (true, _) => (self.all, false),
             (false, true) => (own_max, true),

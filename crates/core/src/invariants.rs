@@ -9,9 +9,9 @@
 //! nodes.
 
 use alloc::vec::Vec;
-use core::iter;
 use core::ops::Bound;
 
+use hashbrown::HashMap;
 use leasehold_types::{LeaseKind, LeaseTime, ResourceName, Revision};
 
 use crate::claim::{Claim, Phase};
@@ -84,17 +84,20 @@ impl LeaseState {
             Some(handle) if claims.get(handle).kind() == LeaseKind::Shared => 1,
             _ => resource.leases_len(),
         });
-        let all = || claims.iter().map(|(_, claim)| claim);
-        let bytes =
-            all().flat_map(|claim| iter::repeat_n(claim.caller, claim.note_bytes() as usize));
+        let mut used = HashMap::<_, (u64, u64)>::new();
+        for (_, claim) in claims.iter() {
+            let (count, bytes) = used.entry(claim.caller).or_default();
+            (*count, *bytes) = (*count + 1, *bytes + claim.bytes());
+        }
         claims.by_request.len() == self.live().count()
             && claims.by_token.len() == by_token.sum::<usize>()
             && claims.len() == resources().map(|one| one.taken() + one.waiting()).sum::<usize>()
             && claims.iter().all(|(handle, claim)| self.is_found(handle, claim))
             && claims.deadlines.mirror(&claims.slab)
-            && claims.by_caller == all().map(|claim| claim.caller).collect()
-            && claims.note_bytes == all().map(|claim| u64::from(claim.note_bytes())).sum::<u64>()
-            && claims.note_bytes_by_caller == bytes.collect()
+            && claims.lock_delays.len() + claims.by_request.len() == claims.len()
+            && claims.by_caller.len() == used.len()
+            && used.iter().all(|(caller, used)| claims.used_by(*caller) == *used)
+            && claims.bytes == used.values().map(|(_, bytes)| bytes).sum::<u64>()
             && claims.by_resource.iter().all(|(name, resource)| self.mirrors(name, resource))
             && claims.names.len() == claims.by_resource.len()
             && claims.names.from(Bound::Unbounded).all(|name| claims.by_resource.contains_key(name))
@@ -228,6 +231,8 @@ mod tests {
             wait: WaitLimit::from_ms(60_000).expect("a wait"),
             terms: Terms::default(),
             caller: caller(number),
+            principal: Default::default(),
+            connection: Default::default(),
         })
     }
 
@@ -242,7 +247,7 @@ mod tests {
         let caller = Caller::NODE;
         let gone = [5, 6].map(|number| {
             let request = id(number);
-            Command::Cancel { request, caller, work_stopped: false }
+            Command::Cancel { request, caller, work_stopped: false, connection: Default::default() }
         });
         state.apply(LeaseTime(100), &gone);
         state.apply(LeaseTime(200), &[acquire(3, "left"), acquire(4, "right")]);
@@ -268,6 +273,10 @@ mod tests {
         state.claims.slab.get_mut(handle)
     }
 
+    fn account(state: &mut LeaseState, number: u8) -> &mut crate::claims::Account {
+        state.claims.by_caller.get_mut(&caller(number)).expect("an account")
+    }
+
     fn age(state: &LeaseState, number: u8) -> Revision {
         state.claims.get(handle(state, number)).age
     }
@@ -282,7 +291,14 @@ mod tests {
 
     fn ended(number: u8, at: u64) -> EndedId {
         let (request, why, at) = (id(number), EndReason::Expired, LeaseTime(at));
-        EndedId { request, why, at, caller: Caller::NODE, was_claim: true }
+        EndedId {
+            request,
+            why,
+            at,
+            caller: Caller::NODE,
+            connection: Default::default(),
+            was_claim: true,
+        }
     }
 
     fn remembering(ids: &[EndedId]) -> Memory {
@@ -379,12 +395,13 @@ mod tests {
                 resource(state, "left").join(last, holder, caller(1));
             }),
             (I3, "a caller whose claims are not counted", |state| {
-                state.claims.by_caller.remove(caller(4));
+                state.claims.by_caller.remove(&caller(4));
             }),
             (I3, "a waiter that is counted for another caller", |state| {
                 claim(state, 3).caller = caller(4);
-                state.claims.by_caller.remove(caller(3));
-                state.claims.by_caller.add(caller(4));
+                let moved = state.claims.by_caller.remove(&caller(3)).expect("an account");
+                account(state, 4).claims += 1;
+                account(state, 4).bytes += moved.bytes;
             }),
             (I3, "a waiter that is taken for the holder", |state| {
                 resource(state, "left").lease = Some(handle(state, 2));
@@ -422,10 +439,10 @@ mod tests {
                 let claim = state.claims.get(handle).clone();
                 resource(state, "file").remove(&claim, handle);
             }),
-            (I3, "a note that is not counted", |state| state.claims.note_bytes = 0),
+            (I3, "a note that is not counted", |state| state.claims.bytes -= 1),
             (I3, "a note that is counted for another caller", |state| {
-                state.claims.note_bytes_by_caller.remove_many(caller(7), 1);
-                state.claims.note_bytes_by_caller.add_many(caller(8), 1);
+                account(state, 7).bytes -= 1;
+                account(state, 8).bytes += 1;
             }),
             (I3, "a slot that its resource does not know", |state| {
                 claim(state, 10).extra.as_mut().expect("a slot").slot = Some(5);

@@ -4,23 +4,21 @@
 //! `Cancel`. So ids are remembered, for a limited lease time and up to a limited number. An id that
 //! is already remembered keeps its place, so repeating a `Cancel` displaces no other id.
 //!
-//! When the memory is full, the largest [`Share`] loses its oldest id. So a caller that ends a
-//! million claims a minute displaces its own ids, and never those of a caller with fewer. Ids that
-//! were cancelled before their `Acquire` arrived get at most a quarter of a full memory, because a
-//! client can invent any number of them.
+//! When the memory is full, the largest [`Share`] loses an id: the oldest one of its connection
+//! with the most ids. So a client that ends a million claims a minute displaces its own ids, and
+//! never those of a caller or a connection with fewer. Ids that were cancelled before their
+//! `Acquire` arrived get at most a quarter of a full memory, because a client can invent them.
 //!
 //! The id of a refused `Acquire` is **not** remembered, because a crowd that polls a taken resource
 //! would displace the ids that matter. So after a refusal, another copy of the same `Acquire` may
 //! still succeed. If a client has sent such copies, it must cancel the id before it reports the
 //! refusal to the application. The id of a `Cancel` is remembered.
 
-use alloc::collections::BTreeSet;
-
 use hashbrown::HashMap;
 use hashbrown::hash_map::Entry;
-use leasehold_types::{Caller, EndReason, LeaseTime, RequestId};
+use leasehold_types::{Caller, ConnectionTag, EndReason, LeaseTime, RequestId};
 
-use crate::index::{Handle, Index, Key, Slab};
+use crate::index::{Handle, Index, Key, Ranking, Slab};
 
 type Ids = Slab<Link, 128>;
 
@@ -31,6 +29,7 @@ pub(crate) struct EndedId {
     pub(crate) why: EndReason,
     pub(crate) at: LeaseTime,
     pub(crate) caller: Caller,
+    pub(crate) connection: ConnectionTag,
     /// False if the id was cancelled before its `Acquire` arrived.
     pub(crate) was_claim: bool,
 }
@@ -50,14 +49,14 @@ impl EndedId {
     }
 }
 
-/// An id as part of two linked lists: that of all ids, and that of its share. Both are in order of
-/// time.
+/// An id as part of two linked lists: that of all ids, and that of its share and connection. Both
+/// are in order of time.
 #[derive(Clone, Debug)]
 struct Link {
     id: EndedId,
     before: Option<Handle>,
     after: Option<Handle>,
-    after_in_share: Option<Handle>,
+    after_in_list: Option<Handle>,
 }
 
 impl Key<Link> for RequestId {
@@ -66,12 +65,22 @@ impl Key<Link> for RequestId {
     }
 }
 
-/// The linked list of the ids of one share.
+/// The linked list of the ids of one share and connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct ShareList {
+struct List {
     oldest: Handle,
     youngest: Handle,
+    rank: Rank,
+}
+
+/// Of the lists of a share, the one with the largest rank loses an id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
     len: u32,
+    /// [`Memory::pushes`] at the youngest id. Of equally long lists the newest loses, because
+    /// otherwise a new connection for each id would displace all older ids.
+    last_push: u64,
+    connection: ConnectionTag,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -80,11 +89,15 @@ pub(crate) struct Memory {
     by_request: Index<RequestId>,
     oldest: Option<Handle>,
     youngest: Option<Handle>,
-    shares: HashMap<Share, ShareList>,
-    /// The shares of ended claims with their lengths, the largest last.
-    claims: BTreeSet<(u32, Share)>,
+    /// Counts the ids that were added. Only its order is the same on every node.
+    pushes: u64,
+    lists: HashMap<(Share, ConnectionTag), List>,
+    /// The number of ids of each share, and its lists.
+    shares: HashMap<Share, (u32, Ranking<Rank>)>,
+    /// The shares of ended claims with their lengths.
+    claims: Ranking<(u32, Share)>,
     /// The same for ids that were cancelled before their `Acquire` arrived.
-    cancelled: BTreeSet<(u32, Share)>,
+    cancelled: Ranking<(u32, Share)>,
     cancelled_len: usize,
 }
 
@@ -107,15 +120,25 @@ impl Memory {
             true => (&self.cancelled, &self.claims),
             false => (&self.claims, &self.cancelled),
         };
-        first.last().or_else(|| second.last()).map(|(_, share)| *share)
+        first.largest().or_else(|| second.largest()).map(|(_, share)| share)
     }
 
-    fn by_len(&mut self, share: Share) -> &mut BTreeSet<(u32, Share)> {
-        if share.was_claim { &mut self.claims } else { &mut self.cancelled }
+    /// Records that a list of this share has become longer or shorter.
+    #[inline(always)]
+    fn rerank(&mut self, share: Share, old: Rank, new: Rank) {
+        let (len, lists) = self.shares.entry(share).or_default();
+        lists.replace(old, (new.len > 0).then_some(new));
+        let (before, after) = (*len, *len + new.len - old.len);
+        *len = after;
+        let by_len = if share.was_claim { &mut self.claims } else { &mut self.cancelled };
+        by_len.replace((before, share), (after > 0).then_some((after, share)));
+        if after == 0 {
+            self.shares.remove(&share);
+        }
     }
 
     /// Adds an id, unless it is remembered already. If there are `max` ids, the largest share first
-    /// loses its oldest id.
+    /// loses one.
     pub(crate) fn remember(&mut self, id: EndedId, max: u64) {
         // The id of a live claim is not remembered (I4).
         if !id.was_claim && self.why(&id.request).is_some() {
@@ -123,8 +146,9 @@ impl Memory {
         }
         if self.len() as u64 >= max
             && let Some(share) = self.largest_share()
+            && let Some(rank) = self.shares[&share].1.largest()
         {
-            self.forget_oldest_of(share);
+            self.forget_oldest_of(share, rank.connection);
         }
         self.push(id);
     }
@@ -135,8 +159,8 @@ impl Memory {
             && let id = &self.ids.get(oldest).id
             && id.at <= until
         {
-            // The oldest of all ids is also the oldest of its share.
-            self.forget_oldest_of(id.share());
+            // The oldest of all ids is also the oldest of its list.
+            self.forget_oldest_of(id.share(), id.connection);
         }
     }
 
@@ -152,57 +176,61 @@ impl Memory {
     /// Whether the index, the linked lists and the shares contain the same ids, each id once.
     pub(crate) fn is_consistent(&self) -> bool {
         let is_found = |id: &EndedId| self.why(&id.request) == Some(id.why);
-        let lists_its_own = |(share, list): (&Share, &ShareList)| {
-            let next = |handle: &Handle| self.ids.get(*handle).after_in_share;
+        let lists_its_own = |(key, list): (&(Share, ConnectionTag), &List)| {
+            let next = |handle: &Handle| self.ids.get(*handle).after_in_list;
             let handles = core::iter::successors(Some(list.oldest), next);
-            handles.clone().count() == list.len as usize
+            handles.clone().count() == list.rank.len as usize
                 && handles.clone().last() == Some(list.youngest)
                 && handles
-                    .map(|handle| self.ids.get(handle).id.share())
-                    .all(|other| other == *share)
-                && [&self.claims, &self.cancelled].iter().any(|of| of.contains(&(list.len, *share)))
+                    .map(|handle| self.ids.get(handle).id)
+                    .all(|id| (id.share(), id.connection) == *key)
+                && self.shares.get(&key.0).is_some_and(|(len, lists)| {
+                    let by_len = if key.0.was_claim { &self.claims } else { &self.cancelled };
+                    lists.contains(list.rank) && by_len.contains((*len, key.0))
+                })
         };
         self.iter().count() == self.len()
             && self.by_request.len() == self.len()
             && self.iter().all(is_found)
-            && self.shares.values().map(|list| list.len as usize).sum::<usize>() == self.len()
+            && self.shares.values().map(|(len, _)| *len as usize).sum::<usize>() == self.len()
             && self.claims.len() + self.cancelled.len() == self.shares.len()
             && self.iter().filter(|id| !id.was_claim).count() == self.cancelled_len
-            && self.shares.iter().all(lists_its_own)
+            && self.lists.iter().all(lists_its_own)
     }
 
     fn push(&mut self, id: EndedId) {
         let before = self.youngest;
-        let handle = self.ids.insert(Link { id, before, after: None, after_in_share: None });
+        let handle = self.ids.insert(Link { id, before, after: None, after_in_list: None });
         self.by_request.insert(&self.ids, handle, &id.request);
         self.youngest = Some(handle);
         let share = id.share();
-        let new = ShareList { oldest: handle, youngest: handle, len: 0 };
-        let list = self.shares.entry(share).or_insert(new);
+        let rank = Rank { len: 0, last_push: 0, connection: id.connection };
+        let new = List { oldest: handle, youngest: handle, rank };
+        let list = self.lists.entry((share, id.connection)).or_insert(new);
         // Often both lists end in the same id, and one access to it is enough.
         let is_same_end = before == Some(list.youngest);
         match before.map(|before| self.ids.get_mut(before)) {
             Some(last) => {
-                (last.after, last.after_in_share) = (Some(handle), is_same_end.then_some(handle))
+                (last.after, last.after_in_list) = (Some(handle), is_same_end.then_some(handle))
             }
             None => self.oldest = Some(handle),
         }
-        if list.len > 0 && !is_same_end {
-            self.ids.get_mut(list.youngest).after_in_share = Some(handle);
+        if list.rank.len > 0 && !is_same_end {
+            self.ids.get_mut(list.youngest).after_in_list = Some(handle);
         }
-        list.youngest = handle;
-        list.len += 1;
-        let len = list.len;
+        self.pushes += 1;
+        let (old, new) =
+            (list.rank, Rank { len: list.rank.len + 1, last_push: self.pushes, ..rank });
+        (list.youngest, list.rank) = (handle, new);
         self.cancelled_len += usize::from(!id.was_claim);
-        let by_len = self.by_len(share);
-        by_len.remove(&(len - 1, share));
-        by_len.insert((len, share));
+        self.rerank(share, old, new);
     }
 
-    fn forget_oldest_of(&mut self, share: Share) {
-        let Entry::Occupied(mut list) = self.shares.entry(share) else { return };
-        let ShareList { oldest: handle, youngest, len } = *list.get();
-        let Link { id, before, after, after_in_share } = self.ids.remove(handle);
+    fn forget_oldest_of(&mut self, share: Share, connection: ConnectionTag) {
+        let Entry::Occupied(mut list) = self.lists.entry((share, connection)) else { return };
+        let List { oldest: handle, youngest, rank: old } = *list.get();
+        let rank = Rank { len: old.len - 1, ..old };
+        let Link { id, before, after, after_in_list } = self.ids.remove(handle);
         self.by_request.remove(handle, &id.request);
         match before {
             Some(before) => self.ids.get_mut(before).after = after,
@@ -212,16 +240,12 @@ impl Memory {
             Some(after) => self.ids.get_mut(after).before = before,
             None => self.youngest = before,
         }
-        match after_in_share {
-            Some(oldest) => drop(list.insert(ShareList { oldest, youngest, len: len - 1 })),
+        match after_in_list {
+            Some(oldest) => drop(list.insert(List { oldest, youngest, rank })),
             None => drop(list.remove()),
         }
         self.cancelled_len -= usize::from(!id.was_claim);
-        let by_len = self.by_len(share);
-        by_len.remove(&(len, share));
-        if len > 1 {
-            by_len.insert((len - 1, share));
-        }
+        self.rerank(share, old, rank);
     }
 }
 
@@ -263,7 +287,7 @@ mod tests {
 
         /// Breaks the ranking.
         pub(crate) fn lose_a_length(&mut self) {
-            self.claims.pop_last();
+            self.claims = Ranking::default();
         }
     }
 
@@ -275,6 +299,7 @@ mod tests {
             why: EndReason::Released,
             at: LeaseTime(number.into()),
             caller: Caller::from_number(caller),
+            connection: ConnectionTag(0),
             was_claim: true,
         }
     }

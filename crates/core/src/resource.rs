@@ -8,6 +8,9 @@ use leasehold_types::{Caller, LeaseKind, LeaseTime, Revision};
 use crate::claim::{Claim, Phase};
 use crate::index::{Handle, Queue, Slots, Tally};
 
+/// Orders the claims of a resource: the end of a lock-delay or else 0, then the age.
+pub(crate) type Position = (LeaseTime, Revision);
+
 /// A resource with live claims. An idle resource has no entry and costs nothing.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Resource {
@@ -76,6 +79,16 @@ impl Resource {
     /// The claims in lock-delay, in the order in which they end.
     pub(crate) fn in_lock_delay(&self) -> impl DoubleEndedIterator<Item = Handle> {
         self.holders().into_iter().flat_map(|holders| holders.in_lock_delay.values().copied())
+    }
+
+    /// The oldest lease, and the other claims from this position on.
+    pub(crate) fn claims_from(&self, start: Position) -> impl Iterator<Item = Handle> {
+        let age = if start.0 == LeaseTime(0) { start.1 } else { Revision(u64::MAX) };
+        let leases = self.holders().into_iter().flat_map(move |it| it.leases.range(age..));
+        let waiters = self.more.iter().flat_map(move |more| more.queue.since(age));
+        let delays = self.holders().into_iter().flat_map(move |it| it.in_lock_delay.range(start..));
+        let live = leases.map(|it| *it.1).chain(waiters.map(|it| it.1));
+        self.lease.into_iter().chain(live).chain(delays.map(|it| *it.1))
     }
 
     /// Number of leases and of claims in their lock-delay.

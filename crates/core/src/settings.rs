@@ -2,17 +2,18 @@
 
 use alloc::format;
 
-use leasehold_types::{BadField, LeaseTtl};
+use leasehold_types::{BadField, LeaseTtl, LockDelay};
 
 /// The limits of a cluster. They are replicated with the state and kept in every snapshot, because
 /// `apply` depends on them: if two nodes had different limits, their states would differ.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// Claims in total, waiting, held and in lock-delay: 1 to 100,000,000. One caller may have half
-    /// of them.
+    /// Claims in total, waiting, held and in lock-delay: 1 to 100,000,000. One caller may have its
+    /// [share](leasehold_types::share_of) of this limit and of the next two.
     pub claims_max: u64,
-    /// Waiting claims on one resource: 0 (no waiting) to 100,000,000. One caller may have half of
-    /// them.
+    /// Bytes of all claims beyond their fixed size, mostly names and notes: 4 KiB to 1 TiB.
+    pub claim_bytes_max: u64,
+    /// Waiting claims on one resource: 0 (no waiting) to 100,000,000.
     pub waiters_per_resource_max: u64,
     /// Claims of one caller. It never gets more than half of `claims_max`.
     pub claims_per_client_max: u64,
@@ -23,10 +24,12 @@ pub struct Settings {
     pub ttl_min: LeaseTtl,
     /// Longest ttl granted. A longer request is refused.
     pub ttl_max: LeaseTtl,
+    /// Longest lock-delay of a new claim. A longer request is refused.
+    pub lock_delay_max: LockDelay,
     /// How long the request id of an ended claim is remembered, in ms of lease time: 1 s to 24 h.
     pub ended_memory_ms: u64,
     /// How many ended request ids are remembered: 1 to 100,000,000. When the memory is full, the
-    /// caller with the most ids loses its oldest.
+    /// caller with the most ids loses one, from its connection with the most.
     pub ended_memory_max: u64,
     /// How often the leader commits lease time while claims are live or ids are remembered, in ms:
     /// 1 to a quarter of `ttl_min`. A new leader continues from the last committed value, so it can
@@ -59,11 +62,13 @@ impl Default for Settings {
     fn default() -> Self {
         Self {
             claims_max: 2_000_000,
+            claim_bytes_max: 128 << 20,
             waiters_per_resource_max: 100_000,
             claims_per_client_max: COUNT_MAX,
             waiters_per_client_max: COUNT_MAX,
             ttl_min: LeaseTtl::from_ms(SECOND_MS).expect("a second is a ttl"),
             ttl_max: LeaseTtl::MAX,
+            lock_delay_max: LockDelay::from_ms(3_600 * SECOND_MS).expect("an hour is a lock-delay"),
             ended_memory_ms: 60 * SECOND_MS,
             ended_memory_max: 1_000_000,
             stamp_interval_ms: 250,
@@ -79,6 +84,7 @@ impl Settings {
     /// [`BadField`] naming the first setting that is out of bounds.
     pub fn check(&self) -> Result<(), BadField> {
         within("claims_max", self.claims_max, 1, COUNT_MAX)?;
+        within("claim_bytes_max", self.claim_bytes_max, 1 << 12, 1 << 40)?;
         within("waiters_per_resource_max", self.waiters_per_resource_max, 0, COUNT_MAX)?;
         within("claims_per_client_max", self.claims_per_client_max, 1, COUNT_MAX)?;
         within("waiters_per_client_max", self.waiters_per_client_max, 0, COUNT_MAX)?;

@@ -3,8 +3,8 @@
 use alloc::vec::Vec;
 
 use leasehold_types::{
-    Caller, EndReason, Event, EventKind, FencingToken, LeaseKind, LeaseTime, LeaseTtl, Refusal,
-    Renew, RequestId, ResourceName, Revision,
+    Caller, ConnectionTag, EndReason, Event, EventKind, FencingToken, LeaseKind, LeaseTime,
+    LeaseTtl, Note, Refusal, Renew, RequestId, ResourceName, Revision,
 };
 
 use crate::claim::{Claim, Phase};
@@ -225,12 +225,12 @@ impl LeaseState {
             Command::ReleaseRest { resource, token, work_stopped, up_to } => {
                 Ok(self.release_rest(resource, *token, *work_stopped, *up_to, events))
             }
-            Command::Cancel { request, caller, work_stopped } => {
-                Ok(self.cancel(request, *caller, *work_stopped, events))
+            Command::Cancel { request, caller, connection, work_stopped } => {
+                Ok(self.cancel(request, (*caller, *connection), *work_stopped, events))
             }
             Command::Withdraw { request } => Ok(self.withdraw(request, events)),
-            Command::SetNote { request, note, sequence } => {
-                self.set_note(request, note, *sequence, events)
+            Command::SetNote { request, note, sequence, author } => {
+                self.set_note(request, note, *sequence, author.as_ref(), events)
             }
             Command::Configure(change) => Ok(self.configure(change)),
             Command::Pulse => Ok(Answer::Pulsed),
@@ -239,7 +239,7 @@ impl LeaseState {
         self.outcome(answer)
     }
 
-    /// Claims keep the ttl that they were granted with.
+    /// Claims keep the ttl and the lock-delay that they were accepted with.
     fn configure(&mut self, change: &SettingsChange) -> Answer {
         let SettingsChange { from, to } = change;
         let done = *from == self.settings && from.check_change_to(to).is_ok();
@@ -273,20 +273,23 @@ impl LeaseState {
         work_stopped: bool,
         events: &mut Vec<Event>,
     ) -> Removal {
+        // The name is forgotten with the last claim of its caller.
+        let lock_delay_ms = self.claims.get(handle).lock_delay_ms();
+        let principal = (lock_delay_ms > 0).then(|| self.claims.principal(handle));
         let removed = self.claims.remove(handle);
         let claim = &removed.claim;
-        self.remember(claim.request, why, claim.caller, true);
+        self.remember(claim.request, why, (claim.caller, claim.connection), true);
         let revision = self.next_revision();
         events.push(self.event(revision, claim, EventKind::Ended { token: claim.token(), why }));
-        let lock_delay_ms = claim.lock_delay_ms();
-        if lock_delay_ms > 0
+        if let Some(principal) = principal
             && !work_stopped
             && let Some(token) = claim.token()
         {
             let until = self.counters.now.plus_ms(lock_delay_ms);
             // Its age is new, because its due time may be earlier than that of the lease.
             let phase = Phase::InLockDelay { token, until };
-            self.claims.insert(Claim { age: revision, phase, ..claim.clone() }.without_note());
+            let closed = Claim { age: revision, phase, ..claim.with_note(Note::default(), 0) };
+            self.claims.insert(closed, &principal);
         }
         removed
     }
@@ -295,10 +298,10 @@ impl LeaseState {
         &mut self,
         request: RequestId,
         why: EndReason,
-        caller: Caller,
+        (caller, connection): (Caller, ConnectionTag),
         was_claim: bool,
     ) {
-        let ended = EndedId { request, why, at: self.counters.now, caller, was_claim };
+        let ended = EndedId { request, why, at: self.counters.now, caller, connection, was_claim };
         self.memory.remember(ended, self.settings.ended_memory_max);
     }
 

@@ -4,15 +4,22 @@ use alloc::vec::Vec;
 use core::ops::Bound;
 
 use leasehold_types::{
-    ClaimAnswer, FencingToken, LeaseInLockDelay, LeaseTime, Note, ResourceName, Revision,
+    Caller, ClaimAnswer, FencingToken, LeaseInLockDelay, LeaseTime, Note, PrincipalName,
+    ResourceName, Revision,
 };
 
 use crate::claim::Phase;
 use crate::index::Handle;
-use crate::resource::Resource;
+use crate::resource::{Position, Resource};
 use crate::settings::Settings;
 use crate::state::LeaseState;
 use crate::version::DataVersion;
+
+/// Most claims that one page of [`LeaseState::list_claims`] visits.
+const VISITS_MAX: usize = 4_096;
+
+/// The claim at which a page begins. It means the same on every node.
+type Cursor = (ResourceName, Position);
 
 /// The current state of a resource with live claims.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,6 +28,8 @@ pub struct ResourceView {
     pub resource: ResourceName,
     /// The oldest lease. `None` if nobody holds the resource, because it is in lock-delay.
     pub lease: Option<LeaseView>,
+    /// The owner of `lease`, or else of the lock-delay that ends first.
+    pub principal: PrincipalName,
     /// Number of leases.
     pub holders: u64,
     /// Number of lock-delays that still close the resource or a slot.
@@ -31,13 +40,15 @@ pub struct ResourceView {
     pub queue_length: u64,
 }
 
-/// A lease, as everybody may see it.
+/// A lease, as a read finds it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaseView {
     /// The claim. Its `valid_for_ms` is the time left until its deadline.
     pub claim: ClaimAnswer,
     /// The holder's text for other clients.
     pub note: Note,
+    /// The owner.
+    pub principal: PrincipalName,
     /// Milliseconds of lease time since the grant.
     pub held_for_ms: u64,
 }
@@ -47,8 +58,8 @@ pub struct LeaseView {
 pub struct Crowd {
     /// The leases beside the oldest one, in order of their grants.
     pub others: Vec<LeaseView>,
-    /// The waiting claims, in order of the queue.
-    pub waiting: Vec<ClaimAnswer>,
+    /// The waiting claims with their owners, in order of the queue.
+    pub waiting: Vec<(ClaimAnswer, PrincipalName)>,
     /// The lock-delays, in the order in which they end.
     pub lock_delays: Vec<LeaseInLockDelay>,
 }
@@ -125,26 +136,63 @@ impl LeaseState {
     pub fn crowd(&self, resource: &str, limit: usize) -> Crowd {
         let Some(resource) = self.claims.resource(resource) else { return Crowd::default() };
         let others = resource.leases().skip(1).take(limit);
-        let lock_delay = |handle| {
-            let claim = self.claims.get(handle);
-            let (holder, ends_in_ms) =
-                (claim.holder.clone(), claim.due().since_ms(self.counters.now));
-            Some(LeaseInLockDelay {
-                token: claim.lock_delay_token()?,
-                holder,
-                slot: claim.slot(),
-                ends_in_ms,
-            })
-        };
-        Crowd {
-            lock_delays: resource.in_lock_delay().take(limit).filter_map(lock_delay).collect(),
-            others: others.filter_map(|handle| self.lease(handle)).collect(),
-            waiting: resource
-                .waiters()
-                .take(limit)
-                .map(|(_, handle)| self.answer(handle))
-                .collect(),
+        let waiting = resource.waiters().take(limit).map(|(_, handle)| handle);
+        self.crowd_of(others.chain(waiting).chain(resource.in_lock_delay().take(limit)))
+    }
+
+    fn crowd_of(&self, handles: impl IntoIterator<Item = Handle>) -> Crowd {
+        let mut crowd = Crowd::default();
+        for handle in handles {
+            let (claim, principal) = (self.claims.get(handle), self.claims.principal(handle));
+            match claim.phase {
+                Phase::Held { .. } => crowd.others.extend(self.lease(handle)),
+                Phase::Waiting { .. } => crowd.waiting.push((self.answer(handle), principal)),
+                Phase::InLockDelay { token, until } => crowd.lock_delays.push(LeaseInLockDelay {
+                    token,
+                    holder: claim.holder.clone(),
+                    principal,
+                    slot: claim.slot(),
+                    ends_in_ms: until.since_ms(self.counters.now),
+                }),
+            }
         }
+        crowd
+    }
+
+    /// Lists at most `limit` claims of one principal, or of anonymous clients, whose resources
+    /// start with `prefix`. Each item shows only this claim. Also returns the start of the next
+    /// page, because the search visits a limited number of claims.
+    pub fn list_claims(
+        &self,
+        prefix: &str,
+        owner: Option<Caller>,
+        start: Option<&Cursor>,
+        limit: usize,
+    ) -> (Vec<(ResourceView, Crowd)>, Option<Cursor>) {
+        let first = start.map_or(prefix, |(name, _)| name.as_str().max(prefix));
+        let resources = self.claims.resources(Bound::Included(first));
+        let (mut found, mut visits) = (Vec::new(), 0);
+        for (name, resource) in resources.take_while(|it| it.0.as_str().starts_with(prefix)) {
+            let start = start.filter(|it| it.0 == *name).map(|it| it.1).unwrap_or_default();
+            for handle in resource.claims_from(start) {
+                let claim = self.claims.get(handle);
+                let position =
+                    (claim.lock_delay_token().map_or(LeaseTime(0), |_| claim.due()), claim.age);
+                if found.len() == limit || visits == VISITS_MAX {
+                    return (found, Some((name.clone(), position)));
+                }
+                visits += 1;
+                if position >= start && Some(claim.caller).filter(|it| it.is_principal()) == owner {
+                    let mut crowd = self.crowd_of([handle]);
+                    let (lease, principal) = (crowd.others.pop(), self.claims.principal(handle));
+                    found.push((
+                        ResourceView { lease, principal, ..self.view(name, resource) },
+                        crowd,
+                    ));
+                }
+            }
+        }
+        (found, None)
     }
 
     /// Lists resources with live claims whose names start with `prefix`, in byte order. The list
@@ -166,6 +214,7 @@ impl LeaseState {
         ResourceView {
             resource: name.clone(),
             lease: resource.lease.and_then(|handle| self.lease(handle)),
+            principal: resource.oldest().map(|it| self.claims.principal(it)).unwrap_or_default(),
             holders: resource.leases_len() as u64,
             in_lock_delay: (resource.taken() - resource.leases_len()) as u64,
             lock_delay_ends_in_ms: lock_delay.map(ends_in_ms),
@@ -177,6 +226,7 @@ impl LeaseState {
         let claim = self.claims.get(handle);
         let Phase::Held { since, .. } = claim.phase else { return None };
         let held_for_ms = self.counters.now.since_ms(since);
-        Some(LeaseView { claim: self.answer(handle), note: claim.note(), held_for_ms })
+        let principal = self.claims.principal(handle);
+        Some(LeaseView { claim: self.answer(handle), note: claim.note(), principal, held_for_ms })
     }
 }

@@ -35,18 +35,34 @@ impl Context {
         match rpc.needs {
             Needs::Resource(right) => self.require(right, Scope::Resource(name)),
             Needs::Prefix(right) => self.require(right, Scope::Prefix(name)),
+            Needs::OfClaim(right) => self.require(right, Scope::Somewhere),
             Needs::Server(right) => self.require(right, Scope::Server),
             Needs::AnyRight => self.require(Right::Inspect, Scope::Anything),
             Needs::Nothing(_) => Ok(()),
         }
     }
 
-    pub(crate) fn require(&self, right: Right, scope: Scope<'_>) -> Result<(), AccessRefusal> {
+    /// Checks a right, and writes a refusal to the audit.
+    pub fn require(&self, right: Right, scope: Scope<'_>) -> Result<(), AccessRefusal> {
+        self.check(right, scope).map_err(|refusal| self.audit_refusal(refusal))
+    }
+
+    /// Whether the client has a right that decides how much an answer shows.
+    pub fn may(&self, right: Right, resource: &str) -> bool {
+        self.check(right, Scope::Resource(resource)).is_ok()
+    }
+
+    /// The resources of the rules that give the client this right. `None` without an access file.
+    pub fn resources_with(&self, right: Right) -> Option<Vec<String>> {
+        Some(self.rules.as_ref()?.get().resources_of(&self.call.principal, right))
+    }
+
+    fn check(&self, right: Right, scope: Scope<'_>) -> Result<(), AccessRefusal> {
         let Some(rules) = self.rules.as_ref().map(Reloaded::get) else { return Ok(()) };
         let CallInfo { principal, bearer, .. } = &self.call;
         if bearer.is_some_and(|bearer| rules.owner_of(&bearer) != Some(principal)) {
             let why = "the server's access file does not have it any more".to_owned();
-            return Err(self.audit_refusal(AccessRefusal::NotAuthenticated { why }));
+            return Err(AccessRefusal::NotAuthenticated { why });
         }
         if rules.deciding(principal, right, scope).is_some() {
             return Ok(());
@@ -54,7 +70,7 @@ impl Context {
         // The name was not checked yet, and can be as long as a message.
         let resource = scope.name().chars().take(RESOURCE_NAME_BYTES_MAX).collect();
         let (principal, right) = (principal.to_string(), right.to_string());
-        Err(self.audit_refusal(AccessRefusal::NotAllowed { principal, right, resource }))
+        Err(AccessRefusal::NotAllowed { principal, right, resource })
     }
 
     /// Writes a line for the audit: an operator has done this or tried it, and why. Such lines are
@@ -67,6 +83,8 @@ impl Context {
         outcome: &Result<T, impl Display>,
     ) {
         let outcome = outcome.as_ref().map_or_else(ToString::to_string, |_| "done".to_owned());
+        // Both can quote a field that is as long as a message.
+        let (reason, outcome) = (format!("{reason:.1024}"), format!("{outcome:.1024}"));
         let (principal, address) = self.identity();
         tracing::info!(
             name: ACT, target: "audit", %principal, address, resource, reason, outcome, "{what}"

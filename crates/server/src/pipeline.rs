@@ -21,8 +21,8 @@ use leasehold_host::{Context, Protection, Stopping};
 use leasehold_limits::{FairSemaphore, NodeLimits, Pool, Quota, Rate, Throttle};
 use leasehold_raft::{Node, NodeStatus, Proposal};
 use leasehold_types::{
-    BadField, CLUSTER_ID_BYTES_MAX, Caller, ClaimAnswer, Fault, Name, Refusal, RequestId,
-    ResourceName, Revision, Standing,
+    AccessRefusal, BadField, CLUSTER_ID_BYTES_MAX, ClaimAnswer, ConnectionTag, Fault, HIDDEN_NAME,
+    Holder, Name, Refusal, RequestId, ResourceName, Revision, Standing,
 };
 use tokio::sync::watch::Receiver;
 
@@ -72,7 +72,7 @@ pub(crate) trait LeaseCommand: Send + Sized {
     }
 
     /// Checks the fields.
-    fn decode(self, caller: Caller) -> Result<Command, BadField>;
+    fn decode(self, pipeline: &Pipeline, context: &Context) -> Result<Command, BadField>;
 
     /// `None` if the answer is one for another command.
     fn encode(answer: &Answer, revision: Revision) -> Option<Self::Response>;
@@ -92,7 +92,7 @@ impl<C: LeaseCommand> Call for C {
         pipeline: &Arc<Pipeline>,
         context: Context,
     ) -> Result<Self::Response, Problem> {
-        let command = self.decode(context.caller())?;
+        let command = self.decode(pipeline, &context)?;
         pipeline.admit(&context, &command)?;
         encode::<C>(&pipeline.commit(&context, command).await?)
     }
@@ -212,13 +212,26 @@ impl Pipeline {
                 // The client did not present the request id, which is the key to the claim.
                 claim.request = RequestId::HIDDEN;
             }
+            if claim.is_foreign && !context.may(Right::Inspect, claim.resource.as_str()) {
+                // Tokens are easy to guess.
+                claim.resource = ResourceName::new(HIDDEN_NAME)?;
+                claim.holder = Holder::new(HIDDEN_NAME)?;
+            }
             self.protection.prove(cluster_id.as_ref(), claim);
         }
         match outcome.answer {
             Answer::Refused(refusal @ Refusal::NotOwner { .. }) => {
                 Err(context.audit_refusal(refusal).into())
             }
-            Answer::Refused(refusal) => Err(refusal.into()),
+            Answer::Refused(refusal) => Err(hide_other_lease(context, refusal).into()),
+            Answer::Forbidden(resource) => {
+                context.authorize(&rpcs::ACQUIRE, resource.as_str())?;
+                let (principal, resource) =
+                    (context.call.principal.to_string(), resource.to_string());
+                let right = "set another client's note on".to_owned();
+                let refusal = AccessRefusal::NotAllowed { principal, right, resource };
+                Err(context.audit_refusal(refusal).into())
+            }
             _ => Ok(outcome),
         }
     }
@@ -276,10 +289,27 @@ impl Pipeline {
         })
     }
 
+    /// The number of a request's connection, from an offset that differs for each node and start.
+    pub(crate) fn connection_tag(&self, context: &Context) -> ConnectionTag {
+        let offset = self.node.own().node_id().0 ^ self.incarnation.wrapping_mul(0x9E37_79B9);
+        ConnectionTag(offset.wrapping_add(context.source().connection) as u32)
+    }
+
     /// The id of this node's cluster, as it is sent to clients. Empty before there is one.
     pub(crate) fn cluster_id(&self) -> String {
         self.node.cluster_id().map_or_else(String::new, |id| id.to_string())
     }
+}
+
+/// Removes from a refusal what it says about a lease that the client may not inspect.
+fn hide_other_lease(context: &Context, mut refusal: Refusal) -> Refusal {
+    let is_hidden = |resource: &ResourceName| !context.may(Right::Inspect, resource.as_str());
+    match &mut refusal {
+        Refusal::Held { resource, by } if is_hidden(resource) => *by = None,
+        Refusal::WrongResource { actual, .. } => drop(actual.take_if(|it| is_hidden(it))),
+        _ => {}
+    }
+    refusal
 }
 
 /// How many claims a command names by their tokens. They come first in the answer to a renewal.

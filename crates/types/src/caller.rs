@@ -27,7 +27,8 @@ impl Caller {
     /// No IPv6 address begins with these bits.
     const PRINCIPAL: u64 = 0b01 << 62;
 
-    const fn is_principal(self) -> bool {
+    /// Whether the caller has proven a name.
+    pub const fn is_principal(self) -> bool {
         self.0 & Self::KIND == Self::PRINCIPAL
     }
 
@@ -83,7 +84,7 @@ impl fmt::Display for Caller {
 pub struct Source {
     /// The caller that opened the connection.
     pub caller: Caller,
-    /// The connection's number, unique in this process.
+    /// The connection's number, unique at its port.
     pub connection: u64,
 }
 
@@ -91,6 +92,10 @@ impl Source {
     /// The node itself.
     pub const NODE: Self = Self { caller: Caller::NODE, connection: 0 };
 }
+
+/// Tells the connections of one caller apart in the replicated state, whichever node has them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ConnectionTag(pub u32);
 
 #[cfg(test)]
 mod tests {

@@ -5,8 +5,8 @@
 
 use alloc::vec::Vec;
 
-use crate::caller::Caller;
-use crate::names::{GrantProof, Holder, Note, RequestId, ResourceName};
+use crate::caller::{Caller, ConnectionTag};
+use crate::names::{GrantProof, Holder, Note, PrincipalName, RequestId, ResourceName};
 use crate::numbers::{FencingToken, LeaseTime, LeaseTtl, Revision, WaitLimit};
 use crate::refusal::EndReason;
 use crate::terms::{LeaseKind, Terms};
@@ -30,6 +30,10 @@ pub struct Acquire {
     /// The owner of the claim, whose limits it counts against. The receiving server sets it;
     /// clients leave it at [`Caller::NODE`].
     pub caller: Caller,
+    /// The name of `caller`. The receiving server sets it.
+    pub principal: PrincipalName,
+    /// The connection on which the request came. The receiving server sets it.
+    pub connection: ConnectionTag,
 }
 
 /// A request to extend deadlines. The answer has one item per token, then one per request id, in
@@ -66,6 +70,8 @@ pub struct ClaimAnswer {
     pub valid_for_ms: u64,
     /// The proof of the grant. The server adds it, because the state machine knows no keys.
     pub proof: Option<GrantProof>,
+    /// Whether another caller than the owner has renewed the lease by its token. Only servers know.
+    pub is_foreign: bool,
 }
 
 impl ClaimAnswer {

@@ -34,6 +34,7 @@ text_facts! {
     FencingToken => |text| text.parse().ok().and_then(FencingToken::new),
     ResourceName => |text| ResourceName::new(&text).ok(),
     Holder => |text| Holder::new(&text).ok(),
+    Address => |text| Address::new("address", &text).ok(),
     EndReason => |text| EndReason::ALL.into_iter().find(|why| why.to_string() == text),
 }
 
@@ -57,13 +58,13 @@ struct_facts! {
     LimitReached { name, limit, unit, per_caller }
 }
 
-/// The address is only a hint, so an invalid one reads as `None`.
-impl Fact for Option<Address> {
+/// An optional value is only a hint, so an invalid one reads as `None`.
+impl<F: Fact> Fact for Option<F> {
     fn write(&self, name: &'static str, facts: &mut Facts) {
-        facts.extend(self.iter().map(|address| (name, address.to_string())));
+        self.iter().for_each(|value| value.write(name, facts));
     }
 
     fn read(name: &str, find: &FindFact<'_>) -> Option<Self> {
-        Some(find(name).and_then(|text| Address::new("address", &text).ok()))
+        Some(F::read(name, find))
     }
 }

@@ -30,15 +30,16 @@ mod terms;
 mod text;
 
 pub use bad_field::BadField;
-pub use caller::{Caller, Source};
+pub use caller::{Caller, ConnectionTag, Source};
 pub use causes::with_causes;
 pub use claim::{Acquire, ClaimAnswer, Event, EventKind, Renew, Standing};
 pub use fault::Fault;
 pub use limit_reached::{LimitReached, share_of};
 pub use members::{Address, NodeId};
 pub use names::{
-    CLUSTER_ID_BYTES_MAX, ClusterId, GrantProof, Holder, NOTE_BYTES_MAX, Name, Note,
-    RESOURCE_NAME_BYTES_MAX, RequestId, ResourceName, SEMAPHORE_NAME_BYTES_MAX, resource_of_slot,
+    CLUSTER_ID_BYTES_MAX, ClusterId, GrantProof, HIDDEN_NAME, Holder, NOTE_BYTES_MAX, Name, Note,
+    PrincipalName, RESOURCE_NAME_BYTES_MAX, RequestId, ResourceName, SEMAPHORE_NAME_BYTES_MAX,
+    resource_of_slot, rule_covers,
 };
 pub use numbers::{FencingToken, LeaseTime, LeaseTtl, LockDelay, Revision, WaitLimit};
 pub use other_refusals::{AccessRefusal, MembersRefusal, StoreRefusal, WatchRefusal};

@@ -11,6 +11,9 @@ use crate::text::{check_text, from_hex, has_byte, show_as_text};
 /// Longest resource name, in bytes of UTF-8.
 pub const RESOURCE_NAME_BYTES_MAX: usize = 256;
 
+/// Stands for the resource and the holder of a lease that the client may not inspect.
+pub const HIDDEN_NAME: &str = "(hidden)";
+
 /// Longest holder, in bytes of UTF-8.
 const HOLDER_BYTES_MAX: usize = 256;
 
@@ -115,6 +118,14 @@ pub fn resource_of_slot(name: &str) -> Option<&str> {
     name[..name.len() - digits].strip_suffix('#').filter(|_| digits > 0)
 }
 
+/// Whether an access rule for `resources` covers this name: "" stands for everything, "billing/"
+/// for all names that start with it, and "billing" for exactly this name and its slots.
+pub fn rule_covers(resources: &str, name: &str) -> bool {
+    name == resources
+        || resource_of_slot(name) == Some(resources)
+        || (resources.is_empty() || resources.ends_with('/')) && name.starts_with(resources)
+}
+
 /// The name of a claim's owner, for people to read: `host/pid/name`. At most 256 bytes of UTF-8
 /// without control or invisible characters; may be empty. It does not identify the owner.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -160,6 +171,29 @@ impl Note {
     /// Whether there is no note.
     pub fn is_empty(&self) -> bool {
         self.0.is_none()
+    }
+}
+
+/// The name that the owner of a claim has proven, such as `cn:worker`. Empty for an anonymous
+/// owner, and in answers to clients without the right `force`.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct PrincipalName(Option<Arc<str>>);
+
+impl PrincipalName {
+    /// Checks the length and the characters of the text.
+    #[inline]
+    pub fn new(text: &str) -> Result<Self, BadField> {
+        const ALLOWED: &str = "at most 512 bytes of UTF-8 without control or invisible characters";
+        if text.is_empty() {
+            return Ok(Self(None));
+        }
+        check_text("principal", text, 0..=512, ALLOWED)?;
+        Ok(Self(Some(Arc::from(text))))
+    }
+
+    /// The text.
+    pub fn as_str(&self) -> &str {
+        self.0.as_deref().unwrap_or_default()
     }
 }
 
@@ -275,7 +309,7 @@ impl Borrow<str> for ResourceName {
     }
 }
 
-show_as_text!(ClusterId, Name, ResourceName, Holder, Note);
+show_as_text!(PrincipalName, ClusterId, Name, ResourceName, Holder, Note);
 
 #[cfg(test)]
 mod tests {

@@ -33,13 +33,15 @@ table! {
     /// [`Refusal::reason`] is the name of the refusal in messages, and never changes.
     pub enum Refusal {
         /// Another claim holds the resource, and the request did not ask to wait.
-        #[error("{resource} is held by {:?}; the lease ends in {} s unless it is renewed; {} \
-                 waiting", .by.holder, .by.ends_in_ms.div_ceil(1_000), .by.queue_length)]
+        #[error("{resource} is held{}", .by.as_ref().map_or_else(
+            || "; wait for it, or ask for the right `inspect` to see its holder".into(),
+            |by| format!(" by {:?}; the lease ends in {} s unless it is renewed; {} waiting",
+                         by.holder, by.ends_in_ms.div_ceil(1_000), by.queue_length)))]
         Held {
             /// The resource asked for.
             resource: ResourceName,
-            /// The current holder.
-            by: HeldBy,
+            /// The current holder. `None` for a client that may not inspect the resource.
+            by: Option<HeldBy>,
         } => "HELD", Aborted, NOT_ACQUIRED, NOT_APPLIED, NEVER;
         /// The resource has claims of another kind. Slots have names of their own for the fence, so
         /// they do not mix with other leases.
@@ -74,6 +76,16 @@ table! {
             /// The limit, in milliseconds.
             ttl_max_ms: u64,
         } => "TTL_TOO_LONG", InvalidArgument, USAGE, NOT_APPLIED, NEVER;
+        /// The requested lock-delay is longer than the cluster's setting `lock_delay_max`.
+        #[error("a lock-delay of {:?} is too long: this cluster allows at most {:?}; ask for a \
+                 shorter one, or raise the setting `lock_delay_max`",
+                Duration::from_millis(*.lock_delay_ms), Duration::from_millis(*.lock_delay_max_ms))]
+        LockDelayTooLong {
+            /// The requested lock-delay, in milliseconds.
+            lock_delay_ms: u64,
+            /// The limit, in milliseconds.
+            lock_delay_max_ms: u64,
+        } => "LOCK_DELAY_TOO_LONG", InvalidArgument, USAGE, NOT_APPLIED, NEVER;
         /// The requested wait time passed before the resource became free.
         #[error("not acquired within the requested wait time; try again, or wait longer")]
         WaitOver
@@ -118,20 +130,22 @@ table! {
             token: FencingToken,
         } => "TOKEN_NOT_FOUND", NotFound, OTHER, NOT_APPLIED, NEVER;
         /// The token belongs to the lease of another resource.
-        #[error("token {token} belongs to {actual}, not to {asked}; {}",
-                advice_for(.asked, .actual))]
+        #[error("token {token} belongs to {}, not to {asked}; {}",
+                .actual.as_ref().map_or("another resource", ResourceName::as_str),
+                advice_for(.asked))]
         WrongResource {
             /// The token presented.
             token: FencingToken,
             /// The resource named in the request.
             asked: ResourceName,
-            /// The resource the token belongs to.
-            actual: ResourceName,
+            /// The resource the token belongs to. `None` for a client that may not inspect it.
+            actual: Option<ResourceName>,
         } => "WRONG_RESOURCE", FailedPrecondition, OTHER, NOT_APPLIED, NEVER;
         /// The limit on live claims is reached, for the cluster or for this caller.
         #[error("{reached}; release or cancel some")]
         TooManyClaims {
-            /// `claims_max`, half of it for one caller, or `claims_per_client_max`.
+            /// `claims_max` or `claim_bytes_max`, a caller's share of it, or
+            /// `claims_per_client_max`.
             reached: LimitReached,
         } => "TOO_MANY_CLAIMS", ResourceExhausted, FULL, NOT_APPLIED, NEVER;
         /// The limit on claims that wait for one resource is reached, for the queue or for this
@@ -140,13 +154,13 @@ table! {
         TooManyWaiters {
             /// The resource asked for.
             resource: ResourceName,
-            /// `waiters_per_resource_max`, half of it for one caller, or `waiters_per_client_max`.
+            /// `waiters_per_resource_max`, a caller's share of it, or `waiters_per_client_max`.
             reached: LimitReached,
         } => "TOO_MANY_WAITERS", ResourceExhausted, NOT_ACQUIRED, NOT_APPLIED, NEVER;
-        /// The limit on the bytes of all notes is reached, for the cluster or for this caller.
+        /// The limit on the bytes of claims has no room for a claim with this note.
         #[error("{reached}; write a shorter note, or release some claims")]
         TooManyNotes {
-            /// `note_bytes_max`, which is no setting, or half of it for one caller.
+            /// `claim_bytes_max`, or a caller's share of it.
             reached: LimitReached,
         } => "TOO_MANY_NOTES", ResourceExhausted, FULL, NOT_APPLIED, NEVER;
         /// The cluster is new and follows a lost one. It grants nothing until all leases of the
@@ -166,8 +180,8 @@ table! {
     }
 }
 
-fn advice_for(asked: &ResourceName, actual: &ResourceName) -> String {
-    match resource_of_slot(asked.as_str()) == Some(actual.as_str()) {
+fn advice_for(asked: &ResourceName) -> String {
+    match resource_of_slot(asked.as_str()).is_some() {
         true => format!("{asked} is a slot, so name its resource"),
         false => format!("use the token of your lease on {asked}"),
     }

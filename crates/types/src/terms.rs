@@ -5,7 +5,7 @@ use core::fmt;
 use core::num::NonZeroU32;
 
 use crate::bad_field::BadField;
-use crate::names::{Holder, Note};
+use crate::names::{Holder, Note, PrincipalName};
 use crate::numbers::{FencingToken, LockDelay};
 
 /// Who may hold a resource at the same time.
@@ -103,6 +103,8 @@ pub struct LeaseInLockDelay {
     pub token: FencingToken,
     /// Its holder, whose work may go on.
     pub holder: Holder,
+    /// Its owner.
+    pub principal: PrincipalName,
     /// Its slot, if it had one.
     pub slot: Option<u32>,
     /// Milliseconds of lease time until the lock-delay ends.

@@ -236,8 +236,9 @@ pub(crate) static ATTACKS: &[Attack] = &[
     Attack {
         name: "quota-ended-ids",
         is_variant: true,
-        does: "15,000 cancels of unknown ids; then an acquire whose lease has ended arrives once \
-            more",
+        does: "15,000 cancels of unknown ids and 15,000 claims that expire; then an acquire from \
+            the same address, whose lease has ended, arrives once more",
+        from: Origin::HonestAddress,
         setup: Setup { cluster_settings: "ended_memory_max = 5000", ..Setup::USUAL },
         least: &[("cancels", 6_000)],
         strike: |target| Box::pin(quotas::forget_ended_ids(target)),

@@ -133,6 +133,8 @@ fn acquire(number: u64) -> Acquire {
         wait: WaitLimit::NONE,
         caller: Caller::NODE,
         terms: Default::default(),
+        principal: Default::default(),
+        connection: Default::default(),
     }
 }
 

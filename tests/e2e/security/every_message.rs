@@ -44,6 +44,8 @@ enum Needs {
     Rights(&'static [&'static str], &'static str),
     /// The right `inspect` for all names with this prefix.
     Below(&'static str),
+    /// The right `hold` for at least one resource.
+    HoldAny,
     Nothing,
     Admin,
     AnyRight,
@@ -88,7 +90,7 @@ fn table(leases: &Leases) -> Vec<Row> {
         (renew(token), Impossible),
         (Command::Release(release), Impossible),
         (Command::Cancel(cancel), Nothing),
-        (Command::SetNote(set_note), Nothing),
+        (Command::SetNote(set_note), Needs::HoldAny),
     ] {
         let (method, message) = match &command {
             Command::Acquire(it) => ("Acquire", it.encode_to_vec()),
@@ -204,6 +206,7 @@ impl Visitor {
                 is_covered && rights.iter().all(|right| self.may.contains(right))
             }
             Needs::Below(prefix) => is_below(prefix) && self.may.contains(&"inspect"),
+            Needs::HoldAny => self.may.contains(&"hold"),
             Needs::Nothing => true,
             Needs::Admin => self.may.contains(&"admin") && self.resources.is_empty(),
             Needs::AnyRight => !self.may.is_empty(),
@@ -388,6 +391,12 @@ async fn each_message_needs_its_right_and_no_answer_has_a_secret() {
                     visitor.is_allowed(*needs),
                     "{method} needs {needs:?}, {who}"
                 );
+            }
+            if round == 0 {
+                for (right, text) in [("force", "cn:ann"), ("inspect", "held by")] {
+                    let has_it = contains(&visitor.received, text.as_bytes());
+                    assert!(!has_it || visitor.may.contains(&right), "{who} got {text:?}");
+                }
             }
         }
     }

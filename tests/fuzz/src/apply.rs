@@ -47,6 +47,7 @@ fn settings() -> Settings {
         ended_memory_max: 8,
         stamp_interval_ms: 250,
         ends_per_entry: 2,
+        ..Settings::default()
     }
 }
 
@@ -145,6 +146,8 @@ fn command(deed: &Deed) -> Command {
             wait: WaitLimit::from_ms(u64::from(*wait) * 64).expect("a wait"),
             caller: self::caller(*caller),
             terms: terms(resource / 4),
+            principal: Default::default(),
+            connection: Default::default(),
         }),
         Deed::Renew { tokens, who } => Command::Renew(Renew {
             tokens: tokens.iter().take(8).map(|number| token(*number)).collect(),
@@ -164,6 +167,7 @@ fn command(deed: &Deed) -> Command {
             request: request(*who),
             caller: self::caller(*caller),
             work_stopped: *caller >= 128,
+            connection: Default::default(),
         },
         Deed::Pulse => Command::Pulse,
     }

@@ -308,6 +308,7 @@ impl World {
             proof: None,
             kind: Default::default(),
             slot: None,
+            is_foreign: false,
         })
     }
 
@@ -372,6 +373,8 @@ fn wish(key: u64, ttl: u16, wait: u16) -> Acquire {
         wait: WaitLimit::from_ms(wait.into()).expect("a wait"),
         caller: Caller::NODE,
         terms: Default::default(),
+        principal: Default::default(),
+        connection: Default::default(),
     }
 }
 
@@ -381,13 +384,13 @@ fn problem(no: No) -> Problem {
     match no {
         No::Held => Refusal::Held {
             resource: name(0),
-            by: HeldBy {
+            by: Some(HeldBy {
                 holder: Holder::new("o").expect("a holder"),
                 token: token_of(9),
                 held_for_ms: 1,
                 ends_in_ms: 2,
                 queue_length: 0,
-            },
+            }),
         }
         .into(),
         No::WaitOver => Refusal::WaitOver.into(),

@@ -117,7 +117,7 @@ fn spelled_out(config: &Config) -> String {
         "[cluster]\nclaims_max = {}\nwaiters_per_resource_max = {}\n\
          claims_per_client_max = {}\nwaiters_per_client_max = {}\nttl_min = {}\nttl_max = {}\n\
          ended_memory = {}\nended_memory_max = {}\nstamp_interval = {}\n\
-         ends_per_entry = {}\n",
+         ends_per_entry = {}\nclaim_bytes_max = {}\nlock_delay_max = {}\n",
         cluster.claims_max,
         cluster.waiters_per_resource_max,
         cluster.claims_per_client_max,
@@ -128,6 +128,8 @@ fn spelled_out(config: &Config) -> String {
         cluster.ended_memory_max,
         lasting_ms(cluster.stamp_interval_ms),
         cluster.ends_per_entry,
+        cluster.claim_bytes_max,
+        lasting_ms(cluster.lock_delay_max.as_ms()),
     );
     text += &format!("[tls]\nplain_text = {}\n", config.tls.plain_text);
     text += &format!("[peer_tls]\nplain_text = {}\n", config.peer_tls.plain_text);

@@ -95,5 +95,7 @@ fn acquire(resource: ResourceName, number: u128) -> Command {
         wait: WaitLimit::NONE,
         caller: Caller::NODE,
         terms: Default::default(),
+        principal: Default::default(),
+        connection: Default::default(),
     })
 }

@@ -299,7 +299,10 @@ fn reply(config: &Config, request: &Message, answer: &Answer) -> Reply {
         },
         Answer::Released { .. } => Reply::Released,
         Answer::Cancelled { .. } => Reply::Cancelled,
-        Answer::Configured { .. } | Answer::ReleasedPart { .. } | Answer::Pulsed => {
+        Answer::Configured { .. }
+        | Answer::ReleasedPart { .. }
+        | Answer::Forbidden(_)
+        | Answer::Pulsed => {
             unreachable!("nobody asks for this")
         }
         Answer::Refused(refusal) => refused(refusal),

@@ -48,7 +48,7 @@ impl Lease {
             ended_memory_ms: config.memory_ms,
             ended_memory_max: 1_000,
             stamp_interval_ms: 250,
-            ends_per_entry: Settings::default().ends_per_entry,
+            ..Settings::default()
         };
         Self::of(LeaseState::new(settings).snapshot())
     }
@@ -97,6 +97,8 @@ pub(crate) fn acquire(request: u8, config: &Config, waits: bool) -> Command {
         wait: WaitLimit::from_ms(wait_ms).expect("the configuration has a wait within bounds"),
         caller: Caller::NODE,
         terms: Default::default(),
+        principal: Default::default(),
+        connection: Default::default(),
     })
 }
 
@@ -126,7 +128,12 @@ pub(crate) fn release(token: u64) -> Command {
 }
 
 pub(crate) fn cancel(request: u8) -> Command {
-    Command::Cancel { request: id(request), caller: Caller::NODE, work_stopped: false }
+    Command::Cancel {
+        request: id(request),
+        caller: Caller::NODE,
+        work_stopped: false,
+        connection: Default::default(),
+    }
 }
 
 pub(crate) fn token(value: u64) -> FencingToken {

@@ -476,6 +476,10 @@ pub struct Lease {
     /// For a slot: how many slots the resource has.
     #[prost(uint32, tag = "12")]
     pub slots: u32,
+    /// The name that the owner has proven, such as "cn:worker". Only in answers to Get and List, for a client with the right
+    /// `force` on the resource. Empty if the owner is anonymous.
+    #[prost(string, tag = "13")]
+    pub principal: ::prost::alloc::string::String,
 }
 /// A claim that waits in the queue of a resource.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -505,6 +509,9 @@ pub struct Waiting {
     /// For a slot: how many slots the resource has.
     #[prost(uint32, tag = "8")]
     pub slots: u32,
+    /// The owner, as in Lease.
+    #[prost(string, tag = "9")]
+    pub principal: ::prost::alloc::string::String,
 }
 /// A live claim: it is held, or it waits.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -576,6 +583,7 @@ pub struct AcquireRequest {
     #[prost(uint32, tag = "7")]
     pub slots: u32,
     /// For data that cannot check tokens: how long the resource or slot stays closed after the lease, up to 24 h of lease time.
+    /// The cluster refuses more than its setting `lock_delay_max` (default 1 h).
     /// There is no lock-delay if the holder releases the lease and says that its work has stopped. Absent or 0: free at once.
     #[prost(message, optional, tag = "8")]
     pub lock_delay: ::core::option::Option<::prost_types::Duration>,
@@ -744,6 +752,9 @@ pub struct ResourceState {
     /// The lock-delays that end first, at most 100. Only in answers to Get.
     #[prost(message, repeated, tag = "10")]
     pub lock_delays: ::prost::alloc::vec::Vec<LeaseInLockDelay>,
+    /// The owner of `lease`, or else of the lock-delay that ends first, as in Lease.
+    #[prost(string, tag = "11")]
+    pub principal: ::prost::alloc::string::String,
 }
 /// A lease that has ended, and whose lock-delay still closes its resource or slot.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -760,6 +771,9 @@ pub struct LeaseInLockDelay {
     /// Lease time until the lock-delay ends.
     #[prost(message, optional, tag = "4")]
     pub ends_in: ::core::option::Option<::prost_types::Duration>,
+    /// The owner, as in Lease.
+    #[prost(string, tag = "5")]
+    pub principal: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListRequest {
@@ -772,6 +786,11 @@ pub struct ListRequest {
     /// `next_page_token` of the previous page. Empty for the first page.
     #[prost(string, tag = "3")]
     pub page_token: ::prost::alloc::string::String,
+    /// Lists the claims of this owner, such as "cn:worker" or "anonymous". That needs the right `force` for the prefix, too.
+    /// Each item of the answer is then one claim, in `lease`, `queue` or `lock_delays`, so a resource can appear many times.
+    /// A page can be empty although more pages follow.
+    #[prost(string, tag = "4")]
+    pub principal: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListResponse {
@@ -914,7 +933,8 @@ pub mod session_response {
         #[prost(message, tag = "7")]
         Welcome(super::SessionWelcome),
         /// Sent without a request: an event of a claim that was acquired or renewed on this stream. A release on
-        /// this stream is not pushed, because its answer reports it.
+        /// this stream is not pushed, because its answer reports it. If the stream has presented only the token, and the client
+        /// may not inspect the resource, then resource and holder are "(hidden)", and there is no note.
         ///
         /// A push can get lost, and it does not say how long a lease is valid. After a pushed grant, renew the
         /// claim before you act on it.
@@ -1147,7 +1167,7 @@ pub mod lease_service_client {
         /// queue and fits beside the leases that are held.
         ///
         /// Errors: HELD, IN_LOCK_DELAY, KIND_MISMATCH, WAIT_OVER, ENDED, REQUEST_REUSED, TTL_TOO_LONG, GRACE_PERIOD,
-        /// TOO_MANY_CLAIMS, TOO_MANY_WAITERS, TOO_MANY_NOTES, EXHAUSTED.
+        /// LOCK_DELAY_TOO_LONG, TOO_MANY_CLAIMS, TOO_MANY_WAITERS, TOO_MANY_NOTES, EXHAUSTED.
         pub async fn acquire(
             &mut self,
             request: impl tonic::IntoRequest<super::AcquireRequest>,
@@ -1174,7 +1194,8 @@ pub mod lease_service_client {
         }
         /// Renews many claims: the new deadline of each is now plus its ttl. Each claim has a result of its own. Every client
         /// that knows a claim's request id may renew it. By token, only the principal that acquired it may (NOT_OWNER), and
-        /// nobody may renew a shared lease (SHARED_TOKEN).
+        /// nobody may renew a shared lease (SHARED_TOKEN). Every client may renew an anonymous lease by its token. Without the
+        /// right `inspect`, another client than the owner gets "(hidden)" as its resource and holder.
         pub async fn renew(
             &mut self,
             request: impl tonic::IntoRequest<super::RenewRequest>,
@@ -1245,7 +1266,8 @@ pub mod lease_service_client {
                 .insert(GrpcMethod::new("leasehold.lease.v1.LeaseService", "Cancel"));
             self.inner.unary(req, path, codec).await
         }
-        /// Replaces the note of a claim. Errors: ENDED, TOO_MANY_NOTES.
+        /// Replaces the note of a claim. With access rules, only its owner may, and needs the right `hold` on the resource.
+        /// Errors: ENDED, TOO_MANY_NOTES.
         pub async fn set_note(
             &mut self,
             request: impl tonic::IntoRequest<super::SetNoteRequest>,
@@ -1400,14 +1422,15 @@ pub mod lease_service_server {
         /// queue and fits beside the leases that are held.
         ///
         /// Errors: HELD, IN_LOCK_DELAY, KIND_MISMATCH, WAIT_OVER, ENDED, REQUEST_REUSED, TTL_TOO_LONG, GRACE_PERIOD,
-        /// TOO_MANY_CLAIMS, TOO_MANY_WAITERS, TOO_MANY_NOTES, EXHAUSTED.
+        /// LOCK_DELAY_TOO_LONG, TOO_MANY_CLAIMS, TOO_MANY_WAITERS, TOO_MANY_NOTES, EXHAUSTED.
         async fn acquire(
             &self,
             request: tonic::Request<super::AcquireRequest>,
         ) -> std::result::Result<tonic::Response<super::AcquireResponse>, tonic::Status>;
         /// Renews many claims: the new deadline of each is now plus its ttl. Each claim has a result of its own. Every client
         /// that knows a claim's request id may renew it. By token, only the principal that acquired it may (NOT_OWNER), and
-        /// nobody may renew a shared lease (SHARED_TOKEN).
+        /// nobody may renew a shared lease (SHARED_TOKEN). Every client may renew an anonymous lease by its token. Without the
+        /// right `inspect`, another client than the owner gets "(hidden)" as its resource and holder.
         async fn renew(
             &self,
             request: tonic::Request<super::RenewRequest>,
@@ -1424,7 +1447,8 @@ pub mod lease_service_server {
             &self,
             request: tonic::Request<super::CancelRequest>,
         ) -> std::result::Result<tonic::Response<super::CancelResponse>, tonic::Status>;
-        /// Replaces the note of a claim. Errors: ENDED, TOO_MANY_NOTES.
+        /// Replaces the note of a claim. With access rules, only its owner may, and needs the right `hold` on the resource.
+        /// Errors: ENDED, TOO_MANY_NOTES.
         async fn set_note(
             &self,
             request: tonic::Request<super::SetNoteRequest>,

@@ -43,7 +43,7 @@ pub(crate) struct ClaimArgs {
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     note: String,
     /// Keep the resource closed for this long after a lease whose work may go on; for data that
-    /// cannot check tokens
+    /// cannot check tokens; at most the cluster's lock_delay_max
     #[arg(long, default_value = "0s", value_name = "DURATION")]
     #[arg(value_parser = duration, allow_hyphen_values = true)]
     lock_delay: Duration,
@@ -136,7 +136,7 @@ impl ClaimArgs {
                 {
                     left -= wait;
                 }
-                Ok(Err(Error::Refused(Refusal::Held { resource, by })))
+                Ok(Err(Error::Refused(Refusal::Held { resource, by: Some(by) })))
                     if kind != LeaseKind::Exclusive =>
                 {
                     let why = match (by.queue_length, kind.is_slot()) {
@@ -144,7 +144,7 @@ impl ClaimArgs {
                         (0, true) => "no slot is free: ",
                         (0, false) => "",
                     };
-                    let held = Refusal::Held { resource, by };
+                    let held = Refusal::Held { resource, by: Some(by) };
                     return Err(Failure { message: format!("{why}{held}"), ..held.into() });
                 }
                 Ok(answer) => return Ok(ClaimResult::Held(answer?)),

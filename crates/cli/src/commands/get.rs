@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
-use leasehold_client::{Client, Error, ResourceStatus};
-use leasehold_types::{ClaimAnswer, LeaseInLockDelay, LeaseKind, Note, Standing, resource_of_slot};
+use leasehold_client::{Client, Error, ResourceStatus, WaitingStatus};
+use leasehold_types::{
+    ClaimAnswer, LeaseInLockDelay, LeaseKind, Note, PrincipalName, Standing, resource_of_slot,
+};
 use serde::Serialize;
 
 use crate::common::Common;
@@ -14,11 +16,12 @@ use crate::output::{Format, Show, human, ms, say};
 ///
 /// Text: one line for each lease, each lock-delay and each waiting claim. The columns are resource,
 /// token, holder, time left, queue length, kind and note, separated by tabs; "-" stands for none.
-/// An exclusive lease without a note has only the first five.
+/// An exclusive lease without a note has only the first five. With the right `force`, an eighth
+/// column has the owner's principal, unless the owner is anonymous.
 ///
 /// JSON: resource, held, holders, queue_length, in_lock_delay, lock_delay_ends_in_ms, held_for_ms,
-/// and of the oldest lease token, holder, ttl_ms, ends_in_ms, kind, slot, slots and note; null for
-/// none. The lists other_leases, lock_delays and queue have at most 100 claims each.
+/// and of the oldest lease token, holder, principal, ttl_ms, ends_in_ms, kind, slot, slots and
+/// note; null for none. The lists other_leases, lock_delays and queue have at most 100 claims each.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -74,10 +77,15 @@ impl TermColumns {
 struct ClaimColumns {
     token: Option<u64>,
     holder: Option<String>,
+    principal: Option<String>,
     ttl_ms: Option<u64>,
     ends_in_ms: Option<u64>,
     #[serde(flatten)]
     terms: TermColumns,
+}
+
+fn if_shown(principal: &PrincipalName) -> Option<String> {
+    Some(principal.to_string()).filter(|name| !name.is_empty())
 }
 
 impl ClaimColumns {
@@ -85,13 +93,18 @@ impl ClaimColumns {
         Self {
             token: Some(lease.token.get()),
             holder: Some(lease.holder.to_string()),
+            principal: if_shown(&lease.principal),
             ttl_ms: None,
             ends_in_ms: Some(lease.ends_in_ms),
             terms: TermColumns { slot: lease.slot, ..TermColumns::default() },
         }
     }
 
-    fn new(claim: &ClaimAnswer, note: &Note) -> Self {
+    fn of_waiting(waiting: &WaitingStatus) -> Self {
+        Self::new(&waiting.claim, &Note::default(), &waiting.principal)
+    }
+
+    fn new(claim: &ClaimAnswer, note: &Note, principal: &PrincipalName) -> Self {
         let token = match claim.standing {
             Standing::Held { token } => Some(token.get()),
             Standing::Waiting { .. } => None,
@@ -99,6 +112,7 @@ impl ClaimColumns {
         Self {
             token,
             holder: Some(claim.holder.to_string()),
+            principal: if_shown(principal),
             ttl_ms: Some(claim.ttl.as_ms()),
             ends_in_ms: token.map(|_| claim.valid_for_ms),
             terms: TermColumns::new(claim.kind, claim.slot, note),
@@ -122,11 +136,12 @@ pub(super) struct Resource {
 
 impl From<&ResourceStatus> for Resource {
     fn from(status: &ResourceStatus) -> Self {
-        let lease = status.lease.as_ref().map(|lease| ClaimColumns::new(lease, &status.note));
+        let ResourceStatus { lease, note, principal, .. } = status;
+        let lease = lease.as_ref().map(|lease| ClaimColumns::new(lease, note, principal));
         Self {
             resource: status.resource.to_string(),
             held: lease.is_some(),
-            lease: lease.unwrap_or_default(),
+            lease: ClaimColumns { principal: if_shown(principal), ..lease.unwrap_or_default() },
             held_for_ms: status.held_for.map(ms),
             queue_length: status.queue_length,
             holders: status.holders,
@@ -149,21 +164,61 @@ impl Resource {
         .join("\t")
     }
 
+    fn line(&self, claim: &ClaimColumns, kind: &str) -> String {
+        let note = claim.terms.note.as_deref().unwrap_or("-");
+        let owner = claim.principal.as_ref().map(|name| format!("\t{name}")).unwrap_or_default();
+        format!("{}\t{kind}\t{note}{owner}", self.first_columns(claim))
+    }
+
     fn lease_line(&self, lease: &ClaimColumns) -> String {
-        self.first_columns(lease) + &lease.terms.text()
+        match lease.principal {
+            Some(_) => self.line(lease, &lease.terms.kind()),
+            None => self.first_columns(lease) + &lease.terms.text(),
+        }
+    }
+
+    fn waiting_line(&self, claim: &ClaimColumns) -> String {
+        self.line(claim, &format!("waits: {}", claim.terms.kind()))
     }
 
     fn lock_delay_line(&self, lease: &ClaimColumns) -> String {
         let slot = lease.terms.slot.map(|slot| format!(": slot {slot}")).unwrap_or_default();
-        format!("{}\tin lock-delay{slot}\t-", self.first_columns(lease))
+        self.line(lease, &format!("in lock-delay{slot}"))
     }
 }
 
 impl Show for Resource {
     fn text(&self) -> String {
+        let principal = self.lease.principal.clone();
         match self.lock_delay_ends_in_ms.filter(|_| !self.held) {
             None => self.lease_line(&self.lease),
-            ends_in_ms => self.lock_delay_line(&ClaimColumns { ends_in_ms, ..Default::default() }),
+            ends_in_ms => {
+                self.lock_delay_line(&ClaimColumns { ends_in_ms, principal, ..Default::default() })
+            }
+        }
+    }
+}
+
+/// One claim, as `list --principal` prints it. `held` says whether this claim is a lease.
+#[derive(Debug, Serialize)]
+pub(super) struct OwnedClaim(Resource);
+
+impl From<&ResourceStatus> for OwnedClaim {
+    fn from(status: &ResourceStatus) -> Self {
+        let waiting = status.queue.first().map(ClaimColumns::of_waiting);
+        let other = waiting.or_else(|| status.lock_delays.first().map(ClaimColumns::of_lock_delay));
+        let resource = Resource::from(status);
+        Self(Resource { lease: other.unwrap_or(resource.lease), ..resource })
+    }
+}
+
+impl Show for OwnedClaim {
+    fn text(&self) -> String {
+        let Self(resource @ Resource { held, lease: claim, .. }) = self;
+        match (held, claim.token) {
+            (true, _) => resource.lease_line(claim),
+            (false, Some(_)) => resource.lock_delay_line(claim),
+            (false, None) => resource.waiting_line(claim),
         }
     }
 }
@@ -185,9 +240,7 @@ impl Show for Details {
             Vec::from_iter((resource.held || lock_delays.is_empty()).then(|| resource.text()));
         lines.extend(other_leases.iter().map(|lease| resource.lease_line(lease)));
         lines.extend(lock_delays.iter().map(|lease| resource.lock_delay_line(lease)));
-        lines.extend(queue.iter().map(|claim| {
-            format!("{}\twaits: {}\t-", resource.first_columns(claim), claim.terms.kind())
-        }));
+        lines.extend(queue.iter().map(|claim| resource.waiting_line(claim)));
         lines.join("\n")
     }
 }
@@ -211,9 +264,9 @@ pub(crate) async fn run(common: &Common, args: &GetArgs) -> Result<Exit, Failure
         lock_delays: status.lock_delays.iter().map(ClaimColumns::of_lock_delay).collect(),
         other_leases: other_leases
             .iter()
-            .map(|other| ClaimColumns::new(&other.lease, &other.note))
+            .map(|other| ClaimColumns::new(&other.lease, &other.note, &other.principal))
             .collect(),
-        queue: queue.iter().map(|claim| ClaimColumns::new(claim, &Note::default())).collect(),
+        queue: queue.iter().map(ClaimColumns::of_waiting).collect(),
     })?;
     let is_cut = *holders > other_leases.len() as u64 + 1
         || *queue_length > queue.len() as u64

@@ -2,7 +2,7 @@
 //! id.
 
 use leasehold_client::Client;
-use leasehold_types::{ClaimAnswer, FencingToken, Refusal, RequestId};
+use leasehold_types::{ClaimAnswer, FencingToken, HIDDEN_NAME, Refusal, RequestId};
 
 use crate::connect::token;
 use crate::exit::Failure;
@@ -52,10 +52,12 @@ impl LeaseKey {
             Self::Request(request) => client.renew(&[], &[request]).await?,
         };
         match answers.pop().expect("the library returns one answer for each item") {
-            Ok(claim) if claim.resource.as_str() != name => Err(Failure::usage(format!(
-                "this lease is on {}, not on {name}; check the name",
-                claim.resource
-            ))),
+            Ok(claim) if ![name, HIDDEN_NAME].contains(&claim.resource.as_str()) => {
+                Err(Failure::usage(format!(
+                    "this lease is on {}, not on {name}; check the name",
+                    claim.resource
+                )))
+            }
             answer => Ok(answer),
         }
     }

@@ -1,6 +1,6 @@
 //! `leasehold list`: lists the resources that are held.
 
-use super::get::Resource;
+use super::get::{OwnedClaim, Resource};
 use crate::common::Common;
 use crate::exit::{Exit, Failure};
 
@@ -13,17 +13,26 @@ use crate::exit::{Exit, Failure};
 Examples:
   leasehold list
   leasehold list jobs/ | cut -f1,3
+  leasehold list --principal cn:worker
   leasehold --output json list jobs/")]
 pub(crate) struct ListArgs {
     /// Only names that start with this
     #[arg(default_value = "", hide_default_value = true)]
     prefix: String,
+    /// Print one line for each lease, waiting claim and lock-delay of this owner, such as cn:worker
+    /// or anonymous; needs the right `force`
+    #[arg(long, value_name = "NAME", value_parser = leasehold_access::Principal::new)]
+    principal: Option<leasehold_access::Principal>,
 }
 
 pub(crate) async fn run(common: &Common, args: &ListArgs) -> Result<Exit, Failure> {
-    let listing = common.client()?.list(&args.prefix).await?;
+    let principal = args.principal.as_ref().map_or("", |it| it.as_str());
+    let listing = common.client()?.list_of(&args.prefix, principal).await?;
     for status in listing.resources {
-        common.output.show(&Resource::from(&status))?;
+        match args.principal {
+            Some(_) => common.output.show(&OwnedClaim::from(&status))?,
+            None => common.output.show(&Resource::from(&status))?,
+        }
     }
     Ok(Exit::Done)
 }

@@ -152,6 +152,8 @@ impl<T> AcquireBuilder<T> {
                 note: Note::new(&self.note)?,
             },
             caller: Caller::NODE,
+            principal: Default::default(),
+            connection: Default::default(),
         };
         let (reply, answer) = oneshot::channel();
         let session = self.client.session();

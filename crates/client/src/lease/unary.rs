@@ -8,8 +8,8 @@ use leasehold_api::{
     Problem, answer_from_claim, answer_from_lease, id_to_wire, pb::lease::v1 as pb,
 };
 use leasehold_types::{
-    BadField, ClaimAnswer, ClusterId, Fault, FencingToken, Holder, LeaseInLockDelay, Note, Refusal,
-    RequestId, ResourceName, Revision,
+    BadField, ClaimAnswer, ClusterId, Fault, FencingToken, Holder, LeaseInLockDelay, Note,
+    PrincipalName, Refusal, RequestId, ResourceName, Revision,
 };
 
 use crate::error::{Error, outcome_unknown, unreadable};
@@ -47,6 +47,8 @@ pub struct ResourceStatus {
     pub lease: Option<ClaimAnswer>,
     /// The note of `lease`.
     pub note: Note,
+    /// The owner of `lease`, or else of the lock-delay that ends first.
+    pub principal: PrincipalName,
     /// Time since the grant, not counting the time in which the cluster had no leader. `None` if
     /// the resource is free.
     pub held_for: Option<Duration>,
@@ -57,7 +59,7 @@ pub struct ResourceStatus {
     /// The leases after the oldest one, at most 100. Empty in a list.
     pub other_leases: Vec<LeaseStatus>,
     /// The first claims in the queue, at most 100. Empty in a list.
-    pub queue: Vec<ClaimAnswer>,
+    pub queue: Vec<WaitingStatus>,
     /// Number of lock-delays that close the resource or one of its slots.
     pub in_lock_delay: u64,
     /// The time until the first of these lock-delays ends.
@@ -73,6 +75,17 @@ pub struct LeaseStatus {
     pub lease: ClaimAnswer,
     /// The holder's text for other clients.
     pub note: Note,
+    /// The owner.
+    pub principal: PrincipalName,
+}
+
+/// A waiting claim when it was read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WaitingStatus {
+    /// The claim, with its place in the queue.
+    pub claim: ClaimAnswer,
+    /// The owner.
+    pub principal: PrincipalName,
 }
 
 /// The resources whose names start with a prefix and that have live claims.
@@ -208,12 +221,19 @@ impl Client {
     /// Lists the resources that have live claims and whose names start with `prefix`. Reads all
     /// pages: each is linearizable, but two can be from different moments.
     pub async fn list(&self, prefix: &str) -> Result<Listing, Error> {
+        self.list_of(prefix, "").await
+    }
+
+    /// Like [`list`](Self::list), but with one item for each claim of this principal, unless it is
+    /// empty. The claim is in `lease`, `queue` or `lock_delays`. Needs the right `force`.
+    pub async fn list_of(&self, prefix: &str, principal: &str) -> Result<Listing, Error> {
         let mut resources = Vec::new();
         let mut first_revision = None;
         let mut page_token = String::new();
         loop {
             let (prefix, token) = (prefix.to_owned(), page_token.clone());
-            let request = pb::ListRequest { prefix, page_size: PAGE_SIZE, page_token: token };
+            let (principal, page_size) = (principal.to_owned(), PAGE_SIZE);
+            let request = pb::ListRequest { prefix, page_size, page_token: token, principal };
             let call =
                 self.ask(Purpose::Read, request, |mut to, it| async move { to.list(it).await });
             let page = call.await?;
@@ -255,16 +275,20 @@ fn resource_status(state: pb::ResourceState) -> Result<ResourceStatus, BadField>
         raw.map(|raw| leasehold_api::std_from_duration(field, &raw)).transpose()
     };
     let other = |lease: &pb::Lease| {
-        Ok(LeaseStatus { lease: answer_from_lease(lease)?, note: Note::new(&lease.note)? })
+        let (note, principal) = (Note::new(&lease.note)?, PrincipalName::new(&lease.principal)?);
+        Ok(LeaseStatus { lease: answer_from_lease(lease)?, note, principal })
     };
-    let waiting = |claim| {
-        answer_from_claim(&pb::Claim { standing: Some(pb::claim::Standing::Waiting(claim)) })
+    let waiting = |claim: pb::Waiting| {
+        let principal = PrincipalName::new(&claim.principal)?;
+        let claim = pb::Claim { standing: Some(pb::claim::Standing::Waiting(claim)) };
+        answer_from_claim(&claim).map(|claim| WaitingStatus { claim, principal })
     };
     let lock_delay = |lease: &pb::LeaseInLockDelay| {
         let ends_in = duration("ends_in", lease.ends_in)?.unwrap_or_default();
         Ok(LeaseInLockDelay {
             token: FencingToken::from_wire(lease.token)?,
             holder: Holder::new(&lease.holder)?,
+            principal: PrincipalName::new(&lease.principal)?,
             slot: lease.slot,
             ends_in_ms: u64::try_from(ends_in.as_millis()).unwrap_or(u64::MAX),
         })
@@ -273,6 +297,7 @@ fn resource_status(state: pb::ResourceState) -> Result<ResourceStatus, BadField>
         resource: ResourceName::new(&state.resource)?,
         lease: state.lease.as_ref().map(answer_from_lease).transpose()?,
         note: Note::new(state.lease.as_ref().map_or("", |lease| &lease.note))?,
+        principal: PrincipalName::new(&state.principal)?,
         held_for: duration("held_for", state.held_for)?,
         queue_length: state.queue_length,
         holders: state.holders,

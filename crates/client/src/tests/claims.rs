@@ -52,6 +52,8 @@ impl Desk {
             wait: WaitLimit::from_ms(wait_ms).unwrap(),
             caller: Caller::NODE,
             terms: Default::default(),
+            principal: Default::default(),
+            connection: Default::default(),
         };
         self.claims.acquire(key, ask, self.now);
     }
@@ -131,6 +133,7 @@ fn claim(command: &Command, standing: Standing, valid_for_ms: u64) -> ClaimAnswe
         proof: None,
         kind: Default::default(),
         slot: None,
+        is_foreign: false,
     }
 }
 
@@ -158,7 +161,7 @@ fn refused_held() -> Refusal {
         ends_in_ms: 1,
         queue_length: 0,
     };
-    Refusal::Held { resource: ResourceName::new("r").unwrap(), by }
+    Refusal::Held { resource: ResourceName::new("r").unwrap(), by: Some(by) }
 }
 
 fn no_leader() -> Fault {

@@ -252,6 +252,8 @@ impl World {
                 wait: WaitLimit::from_ms(dice.roll(3) * 1_500).unwrap(),
                 caller: Caller::NODE,
                 terms: machine.terms.clone(),
+                principal: Default::default(),
+                connection: Default::default(),
             };
             machine.claims.acquire(machine.key, ask, now);
         }

@@ -26,6 +26,8 @@ fn foreign(resource: &str, id: u8, wait_ms: u64) -> Command {
         wait: WaitLimit::from_ms(wait_ms).unwrap(),
         caller: Caller::NODE,
         terms: Default::default(),
+        principal: Default::default(),
+        connection: Default::default(),
     })
 }
 
@@ -503,7 +505,7 @@ async fn a_taken_resource_is_refused_with_who_holds_it() {
     cluster.apply(&foreign("r", 9, 0));
     let client = client(cluster.endpoints(), &clock);
     match within(client.acquire("r").ttl(TTL)).await.unwrap_err() {
-        Error::Refused(Refusal::Held { resource, by }) => {
+        Error::Refused(Refusal::Held { resource, by: Some(by) }) => {
             assert_eq!((resource.as_str(), by.token.get()), ("r", 1));
         }
         other => panic!("{other}"),

@@ -23,6 +23,8 @@ fn claim_by(id: RequestId) -> Command {
         wait: WaitLimit::NONE,
         caller: Caller::NODE,
         terms: Default::default(),
+        principal: Default::default(),
+        connection: Default::default(),
     })
 }
 

@@ -3,11 +3,11 @@
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-use leasehold_types::{Acquire, LeaseTime, Renew};
+use leasehold_types::{Acquire, Caller, LeaseTime, Renew};
 
 use crate::bytes::codec::{DecodeError, Document, Reader, Writer, bad};
 use crate::bytes::fields::Field;
-use crate::command::{Applied, Command};
+use crate::command::{Applied, Author, Command};
 use crate::settings::SettingsChange;
 use crate::state::LeaseState;
 use crate::version::DataVersion;
@@ -111,17 +111,19 @@ impl Field for Command {
                 writer.byte(kind::WITHDRAW);
                 writer.field(request);
             }
-            Self::Cancel { request, caller, work_stopped } => {
+            Self::Cancel { request, caller, connection, work_stopped } => {
                 writer.byte(kind::CANCEL);
                 writer.field(request);
                 writer.field(caller);
+                writer.field(connection);
                 writer.flag(*work_stopped);
             }
-            Self::SetNote { request, note, sequence } => {
+            Self::SetNote { request, note, sequence, author } => {
                 writer.byte(kind::SET_NOTE);
                 writer.field(request);
                 writer.field(note);
                 writer.number(*sequence);
+                writer.field(author);
             }
             Self::ReleaseRest { resource, token, work_stopped, up_to } => {
                 writer.byte(kind::RELEASE_REST);
@@ -157,12 +159,14 @@ impl Field for Command {
             kind::CANCEL => Self::Cancel {
                 request: reader.field()?,
                 caller: reader.field()?,
+                connection: reader.field()?,
                 work_stopped: reader.flag("work_stopped")?,
             },
             kind::SET_NOTE => Self::SetNote {
                 request: reader.field()?,
                 note: reader.field()?,
                 sequence: reader.number("sequence")?,
+                author: reader.field()?,
             },
             kind::RELEASE_REST => Self::ReleaseRest {
                 resource: reader.field()?,
@@ -183,25 +187,38 @@ impl Field for Command {
 impl Field for Acquire {
     #[inline(always)]
     fn write(&self, writer: &mut Writer) {
-        let Self { resource, holder, request, ttl, wait, terms, caller } = self;
+        let Self { resource, holder, request, ttl, wait, terms, caller, principal, connection } =
+            self;
         writer.field(resource);
         writer.field(holder);
         writer.field(request);
         writer.field(ttl);
         writer.field(wait);
         writer.field(caller);
+        if caller.is_principal() {
+            writer.field(principal);
+        }
+        writer.field(connection);
         writer.field(terms);
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        Ok(Self {
-            resource: reader.field()?,
-            holder: reader.field()?,
-            request: reader.field()?,
-            ttl: reader.field()?,
-            wait: reader.field()?,
-            caller: reader.field()?,
-            terms: reader.field()?,
-        })
+        let (resource, holder, request) = (reader.field()?, reader.field()?, reader.field()?);
+        let (ttl, wait, caller) = (reader.field()?, reader.field()?, reader.field::<Caller>()?);
+        let principal = if caller.is_principal() { reader.field()? } else { Default::default() };
+        let (connection, terms) = (reader.field()?, reader.field()?);
+        Ok(Self { resource, holder, request, ttl, wait, terms, caller, principal, connection })
+    }
+}
+
+impl Field for Author {
+    fn write(&self, writer: &mut Writer) {
+        writer.field(&self.caller);
+        writer.list(self.may_hold.iter(), |writer, resources| writer.text(resources));
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let resources = |reader: &mut Reader<'_>| reader.text("resources").map(Into::into);
+        Ok(Self { caller: reader.field()?, may_hold: reader.list("rules", 1, resources)? })
     }
 }

@@ -96,7 +96,13 @@ pub(crate) struct Writer {
 
 impl Writer {
     pub(crate) fn new(document: Document, version: DataVersion) -> Self {
-        Self { bytes: Vec::from([document as u8, version.number()]) }
+        Self::after(Vec::new(), document, version)
+    }
+
+    /// Begins a document after these bytes.
+    pub(crate) fn after(mut bytes: Vec<u8>, document: Document, version: DataVersion) -> Self {
+        bytes.extend([document as u8, version.number()]);
+        Self { bytes }
     }
 
     pub(crate) fn finish(self) -> Vec<u8> {

@@ -3,8 +3,8 @@
 use alloc::vec::Vec;
 
 use leasehold_types::{
-    Caller, EndReason, FencingToken, Holder, LeaseKind, LeaseTime, LeaseTtl, LockDelay, Note,
-    RequestId, ResourceName, Revision, SlotCount, Terms, WaitLimit,
+    Caller, ConnectionTag, EndReason, FencingToken, Holder, LeaseKind, LeaseTime, LeaseTtl,
+    LockDelay, Note, PrincipalName, RequestId, ResourceName, Revision, SlotCount, Terms, WaitLimit,
 };
 
 use crate::bytes::codec::{DecodeError, Reader, Writer, bad};
@@ -63,6 +63,29 @@ impl Field for Caller {
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         reader.number("caller").map(Self::from_number)
+    }
+}
+
+impl Field for ConnectionTag {
+    fn write(&self, writer: &mut Writer) {
+        writer.bytes(&self.0.to_le_bytes());
+    }
+
+    #[inline(always)]
+    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let bytes = reader.bytes("connection", 4)?.try_into().expect("four bytes were read");
+        Ok(Self(u32::from_le_bytes(bytes)))
+    }
+}
+
+impl Field for PrincipalName {
+    fn write(&self, writer: &mut Writer) {
+        writer.text(self.as_str());
+    }
+
+    #[inline(always)]
+    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Self::new(reader.text("principal")?).map_err(|why| bad("principal", why.got))
     }
 }
 

@@ -66,6 +66,10 @@ impl Field for Answer {
                 writer.byte(8);
                 writer.field(up_to);
             }
+            Self::Forbidden(resource) => {
+                writer.byte(9);
+                writer.field(resource);
+            }
         }
     }
 
@@ -79,6 +83,7 @@ impl Field for Answer {
             6 => Self::Refused(reader.field()?),
             7 => Self::Configured { done: reader.flag("configured")? },
             8 => Self::ReleasedPart { up_to: reader.field()? },
+            9 => Self::Forbidden(reader.field()?),
             other => return Err(bad("answer", other)),
         })
     }
@@ -103,8 +108,7 @@ impl Field for Result<ClaimAnswer, Refusal> {
 
 impl Field for ClaimAnswer {
     fn write(&self, writer: &mut Writer) {
-        let Self { resource, holder, request, ttl, kind, slot, standing, valid_for_ms, proof: _ } =
-            self;
+        let Self { resource, holder, request, ttl, kind, slot, standing, valid_for_ms, .. } = self;
         writer.field(resource);
         writer.field(holder);
         writer.field(request);
@@ -115,7 +119,7 @@ impl Field for ClaimAnswer {
                 writer.number(*place);
             }
             Standing::Held { token } => {
-                writer.byte(2);
+                writer.byte(2 + u8::from(self.is_foreign));
                 writer.field(token);
             }
         }
@@ -128,16 +132,27 @@ impl Field for ClaimAnswer {
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let (resource, holder, request) = (reader.field()?, reader.field()?, reader.field()?);
-        let ttl = reader.field()?;
-        let standing = match reader.byte("standing")? {
+        let (ttl, tag) = (reader.field()?, reader.byte("standing")?);
+        let standing = match tag {
             1 => Standing::Waiting { place: reader.number("place")? },
-            2 => Standing::Held { token: reader.field()? },
+            2 | 3 => Standing::Held { token: reader.field()? },
             other => return Err(bad("standing", other)),
         };
         let (valid_for_ms, kind) = (reader.number("valid_for")?, reader.field::<LeaseKind>()?);
         let slot = if kind.is_slot() { read_slot(reader)? } else { None };
-        let proof = None;
-        Ok(Self { resource, holder, request, ttl, kind, slot, standing, valid_for_ms, proof })
+        let (proof, is_foreign) = (None, tag == 3);
+        Ok(Self {
+            resource,
+            holder,
+            request,
+            ttl,
+            kind,
+            slot,
+            standing,
+            valid_for_ms,
+            proof,
+            is_foreign,
+        })
     }
 }
 

@@ -6,7 +6,7 @@
 
 use alloc::vec::Vec;
 
-use leasehold_types::{LeaseKind, LeaseTime};
+use leasehold_types::{Caller, LeaseKind, LeaseTime, PrincipalName};
 
 use crate::bytes::codec::{DecodeError, Document, Reader, Writer, bad};
 use crate::bytes::fields::{Field, read_slot, write_slot};
@@ -27,17 +27,30 @@ pub struct FrozenState {
     pub(crate) counters: Counters,
     pub(crate) claims: ClaimSlab,
     ended: FrozenMemory,
+    principals: Vec<(Caller, PrincipalName)>,
+    /// A generous estimate of the encoded size.
+    bytes: usize,
 }
 
 impl FrozenState {
     /// Encodes the snapshot. Takes about a microsecond per claim, so call it on another thread.
     pub fn encode(&self) -> Vec<u8> {
-        let mut writer = Writer::new(Document::Snapshot, self.version);
+        self.encode_after(Vec::new())
+    }
+
+    /// Appends the snapshot to `head`. Reserves the room at once, because each copy of a large
+    /// snapshot adds hundreds of megabytes to the process.
+    pub fn encode_after(&self, mut head: Vec<u8>) -> Vec<u8> {
+        head.reserve(self.bytes);
+        let mut writer = Writer::after(head, Document::Snapshot, self.version);
         writer.field(&self.settings);
         writer.field(&self.counters);
         let mut claims: Vec<&Claim> = self.claims.iter().map(|(_, claim)| claim).collect();
         claims.sort_unstable_by_key(|claim| claim.age);
         writer.list(claims.into_iter(), |writer, claim| claim.write(writer));
+        let mut principals: Vec<_> = self.principals.iter().collect();
+        principals.sort_unstable_by_key(|(caller, _)| caller);
+        principals.iter().for_each(|(_, name)| writer.field(name));
         let ended: Vec<&EndedId> = self.ended.iter().collect();
         writer.list(ended.into_iter(), |writer, id| id.write(writer));
         writer.finish()
@@ -48,12 +61,15 @@ impl LeaseState {
     /// Captures the state for a snapshot, by copying one pointer per 16 claims. `apply` can go on
     /// at once, while another thread calls [`FrozenState::encode`].
     pub fn freeze(&self) -> FrozenState {
+        let named = self.claims.by_caller.iter().filter(|(caller, _)| caller.is_principal());
         FrozenState {
             version: self.version,
             settings: self.settings.clone(),
             counters: self.counters.clone(),
             claims: self.claims.slab.freeze(),
             ended: self.memory.freeze(),
+            principals: named.map(|(caller, it)| (*caller, it.principal.clone())).collect(),
+            bytes: self.claims.bytes as usize + 80 * self.claims.len() + 40 * self.memory.len(),
         }
     }
 
@@ -108,7 +124,13 @@ fn read_claims(reader: &mut Reader<'_>) -> Result<Claims, DecodeError> {
             return Err(DecodeError::BrokenInvariant { name });
         }
         last = Some(claim.age);
-        claims.insert(claim);
+        claims.insert(claim, &PrincipalName::default());
+    }
+    // One name follows for each principal with claims, in the order of their numbers.
+    let mut named: Vec<_> = claims.by_caller.iter_mut().filter(|it| it.0.is_principal()).collect();
+    named.sort_unstable_by_key(|(caller, _)| **caller);
+    for (_, account) in named {
+        account.principal = reader.field()?;
     }
     Ok(claims)
 }
@@ -141,6 +163,8 @@ impl Field for Settings {
         writer.number(self.ended_memory_max);
         writer.number(self.stamp_interval_ms);
         writer.number(self.ends_per_entry);
+        writer.field(&self.lock_delay_max);
+        writer.number(self.claim_bytes_max);
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
@@ -155,6 +179,8 @@ impl Field for Settings {
             ended_memory_max: reader.number("ended_memory_max")?,
             stamp_interval_ms: reader.number("stamp_interval_ms")?,
             ends_per_entry: reader.number("ends_per_entry")?,
+            lock_delay_max: reader.field()?,
+            claim_bytes_max: reader.number("claim_bytes_max")?,
         };
         settings.check().map_err(|why| bad("settings", why)).map(|()| settings)
     }
@@ -195,12 +221,13 @@ impl Field for Claim {
     const BYTES_MIN: usize = 27;
 
     fn write(&self, writer: &mut Writer) {
-        let Self { resource, holder, request, caller, age, .. } = self;
+        let Self { resource, holder, request, caller, connection, age, .. } = self;
         let Self { ttl_asked, ttl, deadline, extra, phase, .. } = self;
         writer.field(resource);
         writer.field(holder);
         writer.field(request);
         writer.field(caller);
+        writer.field(connection);
         writer.field(age);
         writer.field(ttl_asked);
         writer.field(ttl);
@@ -220,6 +247,7 @@ impl Field for Claim {
             holder: reader.field()?,
             request: reader.field()?,
             caller: reader.field()?,
+            connection: reader.field()?,
             age: reader.field()?,
             ttl_asked: reader.field()?,
             ttl: reader.field()?,
@@ -273,11 +301,12 @@ impl Field for EndedId {
     const BYTES_MIN: usize = 20;
 
     fn write(&self, writer: &mut Writer) {
-        let Self { request, why, at, caller, was_claim } = self;
+        let Self { request, why, at, caller, connection, was_claim } = self;
         writer.field(request);
         writer.field(why);
         writer.field(at);
         writer.field(caller);
+        writer.field(connection);
         writer.flag(*was_claim);
     }
 
@@ -287,6 +316,7 @@ impl Field for EndedId {
             why: reader.field()?,
             at: reader.field()?,
             caller: reader.field()?,
+            connection: reader.field()?,
             was_claim: reader.flag("was_claim")?,
         })
     }

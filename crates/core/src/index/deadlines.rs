@@ -88,6 +88,7 @@ mod tests {
             holder: Holder::new("holder").expect("a holder"),
             request: RequestId::from_bytes([0; 16]),
             caller: Caller::NODE,
+            connection: Default::default(),
             age: Revision(age),
             ttl_asked: LeaseTtl::MAX,
             ttl: LeaseTtl::MAX,

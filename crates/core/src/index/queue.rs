@@ -46,7 +46,15 @@ impl Queue {
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (Revision, Handle)> {
-        let start = self.gaps_in_front();
+        self.iter_from(self.gaps_in_front())
+    }
+
+    /// The waiters of this age, and younger ones.
+    pub(crate) fn since(&self, age: Revision) -> impl Iterator<Item = (Revision, Handle)> {
+        self.iter_from(self.row.partition_point(|waiter| waiter.age < age))
+    }
+
+    fn iter_from(&self, start: usize) -> impl Iterator<Item = (Revision, Handle)> {
         let there = self.row[start..].iter().filter(|waiter| !waiter.gone);
         there.map(|waiter| (waiter.age, waiter.handle))
     }

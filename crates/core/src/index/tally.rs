@@ -1,4 +1,4 @@
-//! Counts items, or their bytes, per caller. A caller without items takes no space.
+//! Counts items per caller. A caller without items takes no space.
 
 use hashbrown::HashMap;
 use hashbrown::hash_map::Entry;
@@ -13,24 +13,12 @@ impl Tally {
     }
 
     pub(crate) fn add(&mut self, caller: Caller) {
-        self.add_many(caller, 1);
+        *self.0.entry(caller).or_default() += 1;
     }
 
     pub(crate) fn remove(&mut self, caller: Caller) {
-        self.remove_many(caller, 1);
-    }
-
-    #[inline]
-    pub(crate) fn add_many(&mut self, caller: Caller, count: u32) {
-        if count > 0 {
-            *self.0.entry(caller).or_default() += count;
-        }
-    }
-
-    #[inline]
-    pub(crate) fn remove_many(&mut self, caller: Caller, count: u32) {
         if let Entry::Occupied(mut entry) = self.0.entry(caller) {
-            *entry.get_mut() -= count;
+            *entry.get_mut() -= 1;
             if *entry.get() == 0 {
                 entry.remove();
             }

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 
 use crate::support::tell::*;
 use leasehold_core::{
-    Acquire, Answer, Batch, ClaimAnswer, Command, DataVersion, DecodeError, Document, LeaseState,
-    Outcome, Settings, SettingsChange, Standing, decode_commands, decode_outcomes, encode_commands,
-    encode_outcomes,
+    Acquire, Answer, Author, Batch, ClaimAnswer, Command, DataVersion, DecodeError, Document,
+    LeaseState, Outcome, Settings, SettingsChange, Standing, decode_commands, decode_outcomes,
+    encode_commands, encode_outcomes,
 };
 use leasehold_types::{
     EndReason, HeldBy, Holder, LeaseKind, LeaseTime, LimitReached, LockDelay, Refusal, RequestId,
@@ -17,22 +17,23 @@ use proptest::prelude::*;
 use proptest::sample::Index;
 
 const ONE_OF_EACH: &str = "0101 ac02 06 \
-    01 046c6f636b 03616e6e 616e6e20202020202020202020202020 904e 8827 01 00 \
+    01 046c6f636b 03616e6e 616e6e20202020202020202020202020 904e 8827 01 00000000 00 \
     02 02 01 ffffffffffffffffff01 01 626f6220202020202020202020202020 01 \
     03 046c6f636b 07 0101 00 \
-    04 616e6e20202020202020202020202020 8780808001 00 \
+    04 616e6e20202020202020202020202020 8780808001 00000000 00 \
     05 \
-    06 80897a a08d06 80c2d72f 80c2d72f e807 80b89929 e0d403 c0843d fa01 8002 \
-    07 a08d06 80c2d72f 80c2d72f e807 80b89929 e0d403 c0843d fa01 8002";
+    06 80897a a08d06 80c2d72f 80c2d72f e807 80b89929 e0d403 c0843d fa01 8002 80dddb01 80808040 \
+    07 a08d06 80c2d72f 80c2d72f e807 80b89929 e0d403 c0843d fa01 8002 80dddb01 80808040";
 
 /// The terms of an Acquire, work that has stopped, notes, the later steps of a forced release, and
 /// a withdrawal.
 const ONE_OF_EACH_KIND: &str = "0101 ac02 07 \
-    01 046c6f636b 03616e6e 616e6e20202020202020202020202020 904e 00 01 01 03 05 c0843d 026869 \
-    01 046c6f636b 03616e6e 616e6e20202020202020202020202020 904e 00 01 00 \
+    01 046c6f636b 03616e6e 616e6e20202020202020202020202020 904e 00 01 00000000 \
+    01 03 05 c0843d 026869 \
+    01 046c6f636b 03616e6e 616e6e20202020202020202020202020 904e 00 01 00000000 00 \
     03 046c6f636b 07 0101 00 \
-    04 616e6e20202020202020202020202020 01 01 \
-    07 616e6e20202020202020202020202020 026869 09 \
+    04 616e6e20202020202020202020202020 01 00000000 01 \
+    07 616e6e20202020202020202020202020 026869 09 01 01 01 02612f \
     08 046c6f636b 07 01 ac02 \
     09 616e6e20202020202020202020202020";
 
@@ -48,8 +49,13 @@ fn one_of_each_kind() -> Batch {
         Command::Acquire(Acquire { terms, ..request_of("ann") }),
         acquire("ann"),
         release("lock", 7),
-        Command::Cancel { request, caller, work_stopped: true },
-        Command::SetNote { request, note: note("hi"), sequence: 9 },
+        Command::Cancel { request, caller, work_stopped: true, connection: Default::default() },
+        Command::SetNote {
+            request,
+            note: note("hi"),
+            sequence: 9,
+            author: Some(Author { caller, may_hold: vec!["a/".into()] }),
+        },
         rest_of(&stopped(force("lock", 7)), Revision(300)),
         Command::Withdraw { request },
     ];
@@ -91,14 +97,15 @@ fn a_snapshot_of_version_1_reads_the_same_for_ever() {
     let [ann, bob, eve] = [acquire("ann"), wait("bob", 30_000), cancel("eve")];
     state.apply(LeaseTime(1_000), &[ann, bob, eve]);
     let golden = "0401 \
-        80897a a08d06 80c2d72f 80c2d72f e807 e0d403 e0d403 c0843d fa01 8002 \
+        80897a a08d06 80c2d72f 80c2d72f e807 e0d403 e0d403 c0843d fa01 8002 80dddb01 80808040 \
         e807 00 04 02 00 \
         02 \
-        046c6f636b 03616e6e 616e6e20202020202020202020202020 01 01 904e 904e f855 02 01 e807 00 \
-        046c6f636b 03626f62 626f6220202020202020202020202020 01 03 904e 904e f855 \
+        046c6f636b 03616e6e 616e6e20202020202020202020202020 01 00000000 01 904e 904e f855 \
+        02 01 e807 00 \
+        046c6f636b 03626f62 626f6220202020202020202020202020 01 00000000 03 904e 904e f855 \
         01 e807 98f201 00 \
         01 \
-        65766520202020202020202020202020 02 e807 01 00";
+        65766520202020202020202020202020 02 e807 01 00000000 00";
     assert_eq!(state.snapshot(), hex(golden));
     assert_eq!(LeaseState::restore(&hex(golden)).expect("it reads").snapshot(), hex(golden));
 }
@@ -175,6 +182,7 @@ fn every_outcome() -> Vec<Outcome> {
         standing,
         valid_for_ms: 1 << 40,
         proof: None,
+        is_foreign: false,
     };
     let by = HeldBy {
         holder: holder.clone(),
@@ -192,7 +200,7 @@ fn every_outcome() -> Vec<Outcome> {
         per_caller,
     };
     let mut refusals = vec![
-        Refusal::Held { resource: lock.clone(), by },
+        Refusal::Held { resource: lock.clone(), by: Some(by) },
         Refusal::KindMismatch { resource: lock.clone(), has_slots: true },
         Refusal::InLockDelay { resource: lock.clone(), remaining_ms: 6 },
         Refusal::SharedToken { token: token(3) },
@@ -201,7 +209,7 @@ fn every_outcome() -> Vec<Outcome> {
         Refusal::RequestReused { field: "ttl".into() },
         Refusal::NotHolder { token: token(1) },
         Refusal::TokenNotFound { token: token(u64::MAX) },
-        Refusal::WrongResource { token: token(2), asked: lock.clone(), actual: lock.clone() },
+        Refusal::WrongResource { token: token(2), asked: lock.clone(), actual: Some(lock.clone()) },
         Refusal::TooManyClaims { reached: reached(false) },
         Refusal::TooManyWaiters { resource: lock.clone(), reached: reached(true) },
         Refusal::GracePeriod { remaining_ms: 5 },
@@ -358,8 +366,12 @@ proptest! {
 #[test]
 fn a_wait_without_end_does_not_survive_its_bytes() {
     let mut bytes = encode_commands(DataVersion::OLDEST, &[acquire("ann")]);
-    assert_eq!(bytes.split_off(bytes.len() - 3), [0, 1, 0], "wait, caller and terms");
-    bytes.extend([0xff, 0xff, 0xff, 0xff, 0x0f, 1, 0]);
+    assert_eq!(
+        bytes.split_off(bytes.len() - 7),
+        [0, 1, 0, 0, 0, 0, 0],
+        "wait, caller, connection and terms"
+    );
+    bytes.extend([0xff, 0xff, 0xff, 0xff, 0x0f, 1, 0, 0, 0, 0, 0]);
     let refused = decode_commands(&bytes).expect_err("more than a day");
     assert!(matches!(refused, DecodeError::BadValue { what: "wait", .. }), "{refused}");
     assert!(u64::from(u32::MAX) > WaitLimit::MAX.as_ms());

@@ -147,6 +147,7 @@ fn settings(ends_per_entry: u64) -> Settings {
         ended_memory_max: 24,
         stamp_interval_ms: 250,
         ends_per_entry,
+        ..Settings::default()
     }
 }
 
@@ -329,6 +330,8 @@ impl Story {
                     ttl: LeaseTtl::from_ms(u64::from(*ttl)).expect("a ttl"),
                     wait: WaitLimit::from_ms(u64::from(*wait)).expect("a wait"),
                     caller: caller_of(*caller),
+                    principal: Default::default(),
+                    connection: leasehold_types::ConnectionTag(u32::from(*ttl % 3)),
                 };
                 self.requests.push(acquire.clone());
                 Command::Acquire(acquire)
@@ -348,18 +351,29 @@ impl Story {
             }
             Action::Cancel { which, caller, work_stopped } => {
                 let (caller, work_stopped) = (caller_of(*caller), *work_stopped);
-                Command::Cancel { request: self.request(which), caller, work_stopped }
+                Command::Cancel {
+                    request: self.request(which),
+                    caller,
+                    work_stopped,
+                    connection: Default::default(),
+                }
             }
             Action::SetNote { which, note: number, sequence } => Command::SetNote {
                 request: self.request(which),
                 note: note(*number),
                 sequence: *sequence,
+                author: None,
             },
             Action::CancelStranger { caller } => {
                 self.strangers += 1;
                 let caller = caller_of(*caller);
                 let request = request(u32::MAX - self.strangers);
-                Command::Cancel { request, caller, work_stopped: false }
+                Command::Cancel {
+                    request,
+                    caller,
+                    work_stopped: false,
+                    connection: leasehold_types::ConnectionTag(self.strangers % 3),
+                }
             }
             Action::Configure { which, value, is_old } => self.configure(*which, *value, *is_old),
             Action::Withdraw { which } => Command::Withdraw { request: self.request(which) },
@@ -400,6 +414,8 @@ impl Story {
             wait: WaitLimit::NONE,
             terms: Terms::default(),
             caller: Caller::NODE,
+            principal: Default::default(),
+            connection: Default::default(),
         });
         match twist % 12 {
             0 => acquire.resource = ResourceName::new("b/a").expect("a name"),
@@ -467,7 +483,7 @@ fn effective(batch: &Batch, applied: &Applied, was_due: bool) -> u64 {
             Answer::ReleasedPart { .. } => true,
             Answer::Configured { done } => *done,
             Answer::Pulsed => was_due,
-            Answer::Refused(_) => false,
+            Answer::Refused(_) | Answer::Forbidden(_) => false,
         }
     });
     changed.count() as u64

@@ -244,6 +244,8 @@ mod tests {
             wait: WaitLimit::NONE,
             terms: leasehold_types::Terms::default(),
             caller: Caller::NODE,
+            principal: Default::default(),
+            connection: Default::default(),
         })
     }
 

@@ -104,15 +104,19 @@ const FRAME: usize = 64;
 fn bytes_at_most(command: &Command) -> usize {
     let variable = match command {
         Command::Acquire(acquire) => {
-            let Acquire { resource, holder, terms, .. } = acquire;
-            resource.as_str().len() + holder.as_str().len() + terms.note.as_str().len()
+            let Acquire { resource, holder, terms, principal, .. } = acquire;
+            let names = resource.as_str().len() + holder.as_str().len() + principal.as_str().len();
+            names + terms.note.as_str().len()
         }
         Command::Renew(renew) => FRAME * (renew.tokens.len() + renew.requests.len()),
         Command::Release { resource, .. } | Command::ReleaseRest { resource, .. } => {
             resource.as_str().len()
         }
-        Command::SetNote { note, .. } => note.as_str().len(),
-        // Sixteen numbers.
+        Command::SetNote { note, author, .. } => {
+            let rules = author.iter().flat_map(|author| &author.may_hold);
+            note.as_str().len() + rules.map(|resources| 2 + resources.len()).sum::<usize>()
+        }
+        // Two sets of settings.
         Command::Configure(_) => 2 * FRAME,
         Command::Cancel { .. } | Command::Withdraw { .. } | Command::Pulse => 0,
     };

@@ -17,7 +17,7 @@
 
 use std::sync::Arc;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes};
 use leasehold_api::pb::peer::v1 as pb;
 use leasehold_core::{DecodeError, FrozenState, LeaseState};
 use leasehold_disk::{ADVICE, Disk, DiskFault, OpenError, read_checked, replace_atomically};
@@ -102,17 +102,18 @@ type Content = (SnapshotMeta, Option<LeaseState>);
 /// Encodes a snapshot. Slow if the state is large.
 pub(crate) fn encode(meta: &SnapshotMeta, frozen: Option<&FrozenState>) -> Bytes {
     let head = head_of(meta).encode_to_vec();
-    let state = frozen.map(FrozenState::encode);
-    let mut out = BytesMut::with_capacity(10 + head.len() + state.as_ref().map_or(0, Vec::len));
+    let mut out = Vec::new();
     out.put_u32_le(0);
     out.put_u8(FORMAT);
-    out.put_u8(u8::from(state.is_some()));
+    out.put_u8(u8::from(frozen.is_some()));
     out.put_u32_le(u32::try_from(head.len()).expect("the members of a cluster fit into 4 GiB"));
     out.put_slice(&head);
-    out.put_slice(state.as_deref().unwrap_or_default());
+    if let Some(frozen) = frozen {
+        out = frozen.encode_after(out);
+    }
     let checksum = crc32c::crc32c(&out[4..]);
     out[..4].copy_from_slice(&checksum.to_le_bytes());
-    out.freeze()
+    out.into()
 }
 
 pub(crate) fn head_of(meta: &SnapshotMeta) -> pb::SnapshotHead {

@@ -37,8 +37,7 @@ impl Call for AcquireAndWait {
         pipeline: &Arc<Pipeline>,
         mut context: Context,
     ) -> Result<Self::Response, Problem> {
-        let caller = context.caller();
-        let command = self.0.decode(caller)?;
+        let command = self.0.decode(pipeline, &context)?;
         let may_wait = matches!(&command, Command::Acquire(acquire) if !acquire.wait.is_none());
         let permit = may_wait.then(|| permit_to_wait(pipeline, &context)).transpose()?;
         let Outcome { answer, at, mut revision } = pipeline.commit(&context, command).await?;

@@ -29,6 +29,42 @@ const LONGEST_MAX: usize = 10;
 /// The longest time for which a new cluster may be closed.
 const GRACE_PERIOD_MAX_MS: u64 = 366 * 24 * 3_600_000;
 
+/// An operator's act. Writes its audit line when it is dropped, because a client can cancel a call
+/// that has had its effect.
+struct Act<'a> {
+    context: &'a Context,
+    what: &'static str,
+    reason: String,
+    /// `None` if the act is under way, and the client asks again and again.
+    outcome: Option<Result<(), String>>,
+}
+
+impl<'a> Act<'a> {
+    fn begin(context: &'a Context, what: &'static str, reason: &str) -> Self {
+        let outcome = Some(Err("unknown, because the call was cancelled".to_owned()));
+        Self { context, what, reason: reason.to_owned(), outcome }
+    }
+
+    fn end<T>(mut self, result: &Result<T, impl ToString>, goes_on: bool) {
+        self.outcome = (!goes_on).then(|| result.as_ref().map(drop).map_err(ToString::to_string));
+    }
+
+    async fn run<T, E: ToString>(self, work: impl Future<Output = Result<T, E>>) -> Result<T, E> {
+        let result = work.await;
+        self.end(&result, false);
+        result
+    }
+}
+
+impl Drop for Act<'_> {
+    fn drop(&mut self) {
+        match &self.outcome {
+            Some(outcome) => self.context.audit_act(self.what, "", &self.reason, outcome),
+            None => self.context.audit_progress(self.what, &self.reason),
+        }
+    }
+}
+
 impl Call for pb::NodeInfoRequest {
     const RPC: Rpc = rpcs::NODE_INFO;
     const IS_SERVED_WHILE_STOPPING: bool = true;
@@ -68,8 +104,8 @@ impl Call for pb::InitRequest {
     ) -> Result<Self::Response, Problem> {
         let init = init_from_wire(&pipeline.settings, self)?;
         let members = names(&init.members);
-        let cluster_id = pipeline.node.init(init).await;
-        context.audit_act("initialises the cluster", "", &members, &cluster_id);
+        let act = Act::begin(&context, "initialises the cluster", &members);
+        let cluster_id = act.run(pipeline.node.init(init)).await;
         Ok(pb::InitResponse { cluster_id: cluster_id?.to_string() })
     }
 }
@@ -87,14 +123,10 @@ impl Call for pb::ChangeMembersRequest {
         let add = nodes_from_wire("add", self.add)?;
         let reason = format!("adds {}; removes {remove:?}", names(&add));
         let only_reads = add.is_empty() && remove.is_empty();
+        let act = (!only_reads).then(|| Act::begin(&context, "changes the members", &reason));
         let changed = pipeline.node.change_members(add, &remove).await;
-        match &changed {
-            _ if only_reads => {}
-            // The command asks again and again until the change is done.
-            Ok(MembersChange::UnderWay(_)) => {
-                context.audit_progress("changes the members", &reason)
-            }
-            _ => context.audit_act("changes the members", "", &reason, &changed),
+        if let Some(act) = act {
+            act.end(&changed, matches!(changed, Ok(MembersChange::UnderWay(_))));
         }
         let MembersChange::UnderWay(lacking) = changed? else {
             // If another change has begun meanwhile, the client asks again.
@@ -121,8 +153,10 @@ impl Call for pb::ReaddressRequest {
     ) -> Result<Self::Response, Problem> {
         let nodes = nodes_from_wire("nodes", self.nodes)?;
         let each = nodes.iter().map(|node| format!("{} at {}", node.name, node.peer_address));
-        context.audit_progress("readdresses members", &each.collect::<Vec<_>>().join(", "));
-        Ok(pb::ReaddressResponse { done: pipeline.node.readdress(&nodes).await? })
+        let act = Act::begin(&context, "readdresses members", &each.collect::<Vec<_>>().join(", "));
+        let done = pipeline.node.readdress(&nodes).await;
+        act.end(&done, matches!(done, Ok(false)));
+        Ok(pb::ReaddressResponse { done: done? })
     }
 }
 
@@ -150,10 +184,9 @@ impl Call for pb::ConfigureRequest {
         context: Context,
     ) -> Result<Self::Response, Problem> {
         let Self { setting, value } = &self;
-        let changed = change_setting(pipeline, &context, setting, value).await;
-        if !setting.is_empty() {
-            context.audit_act("changes a setting", "", &format!("{setting} = {value:?}"), &changed);
-        }
+        let change = change_setting(pipeline, &context, setting, value);
+        let act = || Act::begin(&context, "changes a setting", &format!("{setting} = {value:?}"));
+        let changed = if setting.is_empty() { change.await } else { act().run(change).await };
         Ok(pb::ConfigureResponse { settings: settings_as_text(&changed?).into_iter().collect() })
     }
 }
@@ -167,13 +200,18 @@ impl Call for pb::BackupRequest {
         pipeline: &Arc<Pipeline>,
         context: Context,
     ) -> Result<Self::Response, Problem> {
-        let _permit = pipeline.large_answers.acquire(context.source()).await?;
-        pipeline.node.barrier().await?;
-        let state = pipeline.node.query(LeaseState::freeze).await?;
-        let cluster_id = pipeline.cluster_id();
-        // On another thread, because it reads every claim.
-        let read = tokio::task::spawn_blocking(move || backup_to_wire(cluster_id, &state)).await;
-        Ok(read.map_err(|error| Fault::OutcomeUnknown { why: error.to_string() })?)
+        let permit = pipeline.large_answers.acquire(context.source()).await?;
+        let backup = async {
+            pipeline.node.barrier().await?;
+            let state = pipeline.node.query(LeaseState::freeze).await?;
+            let cluster_id = pipeline.cluster_id();
+            // On another thread, because it reads every claim. The thread keeps the permit, because
+            // it goes on when the call is cancelled.
+            let read = move || (backup_to_wire(cluster_id, &state), permit).0;
+            let read = tokio::task::spawn_blocking(read).await;
+            read.map_err(|error| Fault::OutcomeUnknown { why: error.to_string() })
+        };
+        Ok(Act::begin(&context, "takes a backup of the cluster", "").run(backup).await?)
     }
 }
 
@@ -187,9 +225,8 @@ impl Call for pb::TransferLeaderRequest {
         context: Context,
     ) -> Result<Self::Response, Problem> {
         let to = self.to_node_id;
-        let transferred = transfer_leader_to(&pipeline.node, to).await;
-        context.audit_act("transfers the leadership", "", &format!("to node {to}"), &transferred);
-        transferred
+        let act = Act::begin(&context, "transfers the leadership", &format!("to node {to}"));
+        act.run(transfer_leader_to(&pipeline.node, to)).await
     }
 }
 

@@ -1,5 +1,6 @@
 //! The commands that clients send through the log.
 
+use leasehold_access::Right;
 use leasehold_access::rpcs::{self, Rpc};
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::renew_result::Result as Renewed;
@@ -7,10 +8,11 @@ use leasehold_api::{
     CheckedCancel, CheckedRelease, CheckedSetNote, Failure, Problem, acquire_from_wire,
     claim_from_answer, renew_from_wire,
 };
-use leasehold_core::{Answer, Command};
-use leasehold_types::{BadField, Caller, ClaimAnswer, FencingToken, Refusal, Revision};
+use leasehold_core::{Acquire, Answer, Author, Command};
+use leasehold_host::Context;
+use leasehold_types::{BadField, ClaimAnswer, FencingToken, Refusal, Revision};
 
-use crate::pipeline::LeaseCommand;
+use crate::pipeline::{LeaseCommand, Pipeline};
 
 impl LeaseCommand for pb::AcquireRequest {
     const RPC: Rpc = rpcs::ACQUIRE;
@@ -21,8 +23,11 @@ impl LeaseCommand for pb::AcquireRequest {
         &self.resource
     }
 
-    fn decode(self, caller: Caller) -> Result<Command, BadField> {
-        acquire_from_wire(self, caller).map(Command::Acquire)
+    fn decode(self, pipeline: &Pipeline, context: &Context) -> Result<Command, BadField> {
+        let acquire = acquire_from_wire(self, context.caller())?;
+        let (principal, connection) =
+            (context.call.principal.name(), pipeline.connection_tag(context));
+        Ok(Command::Acquire(Acquire { principal, connection, ..acquire }))
     }
 
     fn encode(answer: &Answer, Revision(revision): Revision) -> Option<Self::Response> {
@@ -35,8 +40,8 @@ impl LeaseCommand for pb::RenewRequest {
     const RPC: Rpc = rpcs::RENEW;
     type Response = pb::RenewResponse;
 
-    fn decode(self, caller: Caller) -> Result<Command, BadField> {
-        renew_from_wire(self, caller).map(Command::Renew)
+    fn decode(self, _: &Pipeline, context: &Context) -> Result<Command, BadField> {
+        renew_from_wire(self, context.caller()).map(Command::Renew)
     }
 
     fn encode(answer: &Answer, Revision(revision): Revision) -> Option<Self::Response> {
@@ -54,9 +59,9 @@ impl LeaseCommand for pb::ReleaseRequest {
     const RPC: Rpc = rpcs::RELEASE;
     type Response = pb::ReleaseResponse;
 
-    fn decode(self, caller: Caller) -> Result<Command, BadField> {
+    fn decode(self, _: &Pipeline, context: &Context) -> Result<Command, BadField> {
         let CheckedRelease { resource, token, work_stopped } = self.try_into()?;
-        Ok(Command::Release { resource, token, caller: Some(caller), work_stopped })
+        Ok(Command::Release { resource, token, caller: Some(context.caller()), work_stopped })
     }
 
     fn encode(answer: &Answer, Revision(revision): Revision) -> Option<Self::Response> {
@@ -69,9 +74,10 @@ impl LeaseCommand for pb::CancelRequest {
     const RPC: Rpc = rpcs::CANCEL;
     type Response = pb::CancelResponse;
 
-    fn decode(self, caller: Caller) -> Result<Command, BadField> {
+    fn decode(self, pipeline: &Pipeline, context: &Context) -> Result<Command, BadField> {
         let CheckedCancel { request, work_stopped } = self.try_into()?;
-        Ok(Command::Cancel { request, caller, work_stopped })
+        let (caller, connection) = (context.caller(), pipeline.connection_tag(context));
+        Ok(Command::Cancel { request, caller, connection, work_stopped })
     }
 
     fn encode(answer: &Answer, Revision(revision): Revision) -> Option<Self::Response> {
@@ -86,9 +92,11 @@ impl LeaseCommand for pb::SetNoteRequest {
     const IS_COUNTED: bool = true;
     type Response = pb::SetNoteResponse;
 
-    fn decode(self, _: Caller) -> Result<Command, BadField> {
+    fn decode(self, _: &Pipeline, context: &Context) -> Result<Command, BadField> {
         let CheckedSetNote { request, note, sequence } = self.try_into()?;
-        Ok(Command::SetNote { request, note, sequence })
+        let may_hold = context.resources_with(Right::Hold);
+        let author = may_hold.map(|may_hold| Author { caller: context.caller(), may_hold });
+        Ok(Command::SetNote { request, note, sequence, author })
     }
 
     fn encode(answer: &Answer, Revision(revision): Revision) -> Option<Self::Response> {

@@ -4,13 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_access::rpcs::{self, Rpc};
+use leasehold_access::{Principal, Right, Scope};
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::{
-    CheckedList, Problem, duration_from_ms, lease_from_answer, waiting_from_answer,
+    CheckedList, Problem, claim_page_token, duration_from_ms, lease_from_answer,
+    waiting_from_answer,
 };
-use leasehold_core::{LeaseState, LeaseView, ResourceView};
+use leasehold_core::{Crowd, LeaseState, LeaseView, ResourceView};
 use leasehold_host::Context;
-use leasehold_types::{ClaimAnswer, Fault, LeaseInLockDelay, RequestId, ResourceName, Standing};
+use leasehold_types::{ClaimAnswer, Fault, PrincipalName, RequestId, ResourceName, Standing};
 
 use crate::pipeline::{Call, Pipeline};
 
@@ -38,14 +40,14 @@ impl Call for pb::GetRequest {
     ) -> Result<Self::Response, Problem> {
         let resource = ResourceName::try_from(self)?;
         catch_up(pipeline, &context).await?;
-        let answer = look_at(pipeline, &resource, CROWD_SMALL).await?;
+        let answer = look_at(pipeline, &context, &resource, CROWD_SMALL).await?;
         let crowd = |it: &pb::ResourceState| it.holders.max(it.queue_length).max(it.in_lock_delay);
         if answer.state.as_ref().map_or(0, crowd) <= CROWD_SMALL as u64 {
             return Ok(answer);
         }
         let permit = context.call.permit_to_answer(&pipeline.large_answers).await?;
         context.call.keep_until_answered(permit);
-        Ok(look_at(pipeline, &resource, CROWD_MAX).await?)
+        Ok(look_at(pipeline, &context, &resource, CROWD_MAX).await?)
     }
 }
 
@@ -63,22 +65,32 @@ impl Call for pb::ListRequest {
         pipeline: &Arc<Pipeline>,
         context: Context,
     ) -> Result<Self::Response, Problem> {
-        let CheckedList { prefix, page_size, after } = self.try_into()?;
+        let mut owner = None;
+        if !self.principal.is_empty() {
+            context.require(Right::Force, Scope::Prefix(&self.prefix))?;
+            owner = Some(Principal::new(&self.principal)?.caller());
+        }
+        let CheckedList { prefix, page_size, after, position } = self.try_into()?;
         catch_up(pipeline, &context).await?;
         let permit = context.call.permit_to_answer(&pipeline.large_answers).await?;
         context.call.keep_until_answered(permit);
-        // Asks for one more than the page holds, to learn whether there is a next page.
         let read = move |state: &LeaseState| {
-            let after = after.as_ref().map(ResourceName::as_str);
-            (state.list(&prefix, after, page_size + 1), state.revision())
+            if let Some(owner) = owner {
+                let start = after.map(|name| (name, position));
+                let (items, next) = state.list_claims(&prefix, owner, start.as_ref(), page_size);
+                return (items, next.map(claim_page_token), state.revision());
+            }
+            // Asks for one more than the page holds, to learn whether there is a next page.
+            let views =
+                state.list(&prefix, after.as_ref().map(ResourceName::as_str), page_size + 1);
+            let next = (views.len() > page_size).then(|| views[page_size - 1].resource.to_string());
+            let items = views.into_iter().take(page_size).map(|view| (view, Crowd::default()));
+            (items.collect(), next, state.revision())
         };
-        let (mut views, revision) = pipeline.node.query(read).await?;
-        let more = views.len() > page_size;
-        views.truncate(page_size);
-        let last = views.last().filter(|_| more).map(|view| view.resource.to_string());
+        let (items, next, revision) = pipeline.node.query(read).await?;
         Ok(pb::ListResponse {
-            resources: views.iter().map(taken).collect(),
-            next_page_token: last.unwrap_or_default(),
+            resources: items.iter().map(|(view, crowd)| taken(&context, view, crowd)).collect(),
+            next_page_token: next.unwrap_or_default(),
             revision: revision.0,
         })
     }
@@ -100,6 +112,7 @@ async fn catch_up(pipeline: &Pipeline, context: &Context) -> Result<(), Fault> {
 /// This node's state of a resource, with at most `limit` other holders and as many waiting claims.
 async fn look_at(
     pipeline: &Pipeline,
+    context: &Context,
     resource: &ResourceName,
     limit: usize,
 ) -> Result<pb::GetResponse, Fault> {
@@ -110,23 +123,30 @@ async fn look_at(
     };
     let (view, crowd, revision) = pipeline.node.query(read).await?;
     let state = match &view {
-        Some(view) => taken(view),
+        Some(view) => taken(context, view, &crowd),
         None => pb::ResourceState { resource: resource.to_string(), ..Default::default() },
-    };
-    let queue = crowd.waiting.iter().filter_map(|claim| match claim.standing {
-        Standing::Waiting { place } => Some(waiting_from_answer(&hidden(claim), place)),
-        Standing::Held { .. } => None,
-    });
-    let state = pb::ResourceState {
-        other_leases: crowd.others.iter().filter_map(lease_to_wire).collect(),
-        queue: queue.collect(),
-        lock_delays: crowd.lock_delays.iter().map(lock_delay_to_wire).collect(),
-        ..state
     };
     Ok(pb::GetResponse { state: Some(state), revision: revision.0 })
 }
 
-fn taken(view: &ResourceView) -> pb::ResourceState {
+fn taken(context: &Context, view: &ResourceView, crowd: &Crowd) -> pb::ResourceState {
+    let may_force = context.may(Right::Force, view.resource.as_str());
+    let shown = |name: &PrincipalName| if may_force { name.as_str() } else { "" }.to_owned();
+    let lease_to_wire = |lease: &LeaseView| {
+        let (note, principal) = (lease.note.to_string(), shown(&lease.principal));
+        lease_from_answer(&hidden(&lease.claim)).map(|lease| pb::Lease { note, principal, ..lease })
+    };
+    let queue = crowd.waiting.iter().filter_map(|(claim, owner)| {
+        let Standing::Waiting { place } = claim.standing else { return None };
+        Some(pb::Waiting { principal: shown(owner), ..waiting_from_answer(&hidden(claim), place) })
+    });
+    let lock_delays = crowd.lock_delays.iter().map(|lease| pb::LeaseInLockDelay {
+        token: lease.token.get(),
+        holder: lease.holder.to_string(),
+        principal: shown(&lease.principal),
+        slot: lease.slot,
+        ends_in: Some(duration_from_ms(lease.ends_in_ms)),
+    });
     pb::ResourceState {
         resource: view.resource.to_string(),
         lease: view.lease.as_ref().and_then(lease_to_wire),
@@ -135,21 +155,10 @@ fn taken(view: &ResourceView) -> pb::ResourceState {
         holders: view.holders,
         in_lock_delay: view.in_lock_delay,
         lock_delay_ends_in: view.lock_delay_ends_in_ms.map(duration_from_ms),
-        ..Default::default()
-    }
-}
-
-fn lease_to_wire(lease: &LeaseView) -> Option<pb::Lease> {
-    let note = lease.note.to_string();
-    lease_from_answer(&hidden(&lease.claim)).map(|lease| pb::Lease { note, ..lease })
-}
-
-fn lock_delay_to_wire(lease: &LeaseInLockDelay) -> pb::LeaseInLockDelay {
-    pb::LeaseInLockDelay {
-        token: lease.token.get(),
-        holder: lease.holder.to_string(),
-        slot: lease.slot,
-        ends_in: Some(duration_from_ms(lease.ends_in_ms)),
+        principal: shown(&view.principal),
+        other_leases: crowd.others.iter().filter_map(lease_to_wire).collect(),
+        queue: queue.collect(),
+        lock_delays: lock_delays.collect(),
     }
 }
 

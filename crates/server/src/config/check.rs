@@ -9,7 +9,7 @@ use leasehold_host::{
 };
 use leasehold_limits::NodeLimits;
 use leasehold_raft::{Limits, SnapshotPolicy, Timing};
-use leasehold_types::{BadField, LeaseTtl, Name};
+use leasehold_types::{BadField, LeaseTtl, LockDelay, Name};
 
 use super::sections::{LOG_FILTER, Raw, RawCluster};
 use super::{Config, TimingSection};
@@ -76,11 +76,14 @@ pub(super) fn checked_cluster(raw: &RawCluster) -> Result<Settings, BadField> {
     };
     let settings = Settings {
         claims_max: raw.claims_max,
+        claim_bytes_max: raw.claim_bytes_max,
         waiters_per_resource_max: raw.waiters_per_resource_max,
         claims_per_client_max: raw.claims_per_client_max,
         waiters_per_client_max: raw.waiters_per_client_max,
         ttl_min: ttl("ttl_min", raw.ttl_min)?,
         ttl_max: ttl("ttl_max", raw.ttl_max)?,
+        lock_delay_max: LockDelay::from_ms(whole_ms("lock_delay_max", raw.lock_delay_max)?)
+            .map_err(|bad| BadField { field: "lock_delay_max".into(), ..bad })?,
         ended_memory_ms: whole_ms("ended_memory", raw.ended_memory)?,
         ended_memory_max: raw.ended_memory_max,
         stamp_interval_ms: whole_ms("stamp_interval", raw.stamp_interval)?,

@@ -100,6 +100,7 @@ impl Default for TimingSection {
 #[serde(default, deny_unknown_fields)]
 pub(super) struct RawCluster {
     pub(super) claims_max: u64,
+    pub(super) claim_bytes_max: u64,
     pub(super) waiters_per_resource_max: u64,
     pub(super) claims_per_client_max: u64,
     pub(super) waiters_per_client_max: u64,
@@ -107,6 +108,8 @@ pub(super) struct RawCluster {
     pub(super) ttl_min: Duration,
     #[serde(with = "humantime_serde")]
     pub(super) ttl_max: Duration,
+    #[serde(with = "humantime_serde")]
+    pub(super) lock_delay_max: Duration,
     #[serde(with = "humantime_serde")]
     pub(super) ended_memory: Duration,
     pub(super) ended_memory_max: u64,
@@ -125,11 +128,13 @@ impl From<&Settings> for RawCluster {
     fn from(settings: &Settings) -> Self {
         Self {
             claims_max: settings.claims_max,
+            claim_bytes_max: settings.claim_bytes_max,
             waiters_per_resource_max: settings.waiters_per_resource_max,
             claims_per_client_max: settings.claims_per_client_max,
             waiters_per_client_max: settings.waiters_per_client_max,
             ttl_min: LeaseTtl::as_duration(settings.ttl_min),
             ttl_max: LeaseTtl::as_duration(settings.ttl_max),
+            lock_delay_max: Duration::from_millis(settings.lock_delay_max.as_ms()),
             ended_memory: Duration::from_millis(settings.ended_memory_ms),
             ended_memory_max: settings.ended_memory_max,
             stamp_interval: Duration::from_millis(settings.stamp_interval_ms),

@@ -77,7 +77,7 @@ mod tests {
     fn each_setting_can_be_set_to_the_value_that_it_has() {
         let settings = Settings::default();
         let settings_as_text = settings_as_text(&settings);
-        assert_eq!(settings_as_text.len(), 10);
+        assert_eq!(settings_as_text.len(), 12);
         assert_eq!(settings_as_text["ttl_max"], "1day");
         for (name, value) in settings_as_text {
             assert_eq!(set(&name, &value).as_ref(), Ok(&settings), "{name}");
@@ -88,7 +88,11 @@ mod tests {
     fn a_bad_setting_is_refused_with_what_is_allowed() {
         assert_eq!(set("claims_max", "7").map(|settings| settings.claims_max), Ok(7));
         for (name, value, says) in [
-            ("ttl", "2s", "one of claims_max, claims_per_client_max, ended_memory, "),
+            (
+                "ttl",
+                "2s",
+                "one of claim_bytes_max, claims_max, claims_per_client_max, ended_memory, ",
+            ),
             ("claims_max", "many", "a whole number"),
             ("claims_max", "0", "1 to 100000000"),
             ("ttl_min", "2", "a duration, for instance 2s"),

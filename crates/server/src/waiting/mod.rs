@@ -224,6 +224,8 @@ mod tests {
             wait: WaitLimit::from_ms(60_000).expect("a wait"),
             caller: Caller::NODE,
             terms: Default::default(),
+            principal: Default::default(),
+            connection: Default::default(),
         });
         let outcome =
             within(node.propose(Source::NODE, acquire).expect("room")).await.expect("an outcome");
@@ -250,8 +252,12 @@ mod tests {
         assert_eq!(token(&waiting), None);
 
         // The second claim is granted, but the test receives no event of the grant.
-        let cancel =
-            |request| Command::Cancel { request, caller: Caller::NODE, work_stopped: false };
+        let cancel = |request| Command::Cancel {
+            request,
+            caller: Caller::NODE,
+            work_stopped: false,
+            connection: Default::default(),
+        };
         let cancelled = node.propose(Source::NODE, cancel(first.request)).expect("room");
         within(cancelled).await.expect("cancelled");
         let verdict =

@@ -156,6 +156,7 @@ fn a_value_out_of_its_bounds_is_named_by_its_key() {
         ("ttl_max = \"1day\"", "ttl_max = \"500ms\"", "cluster.ttl_min"),
         ("ttl_max = \"1day\"", "ttl_max = \"2days\"", "cluster.ttl_max"),
         ("ended_memory = \"1m\"", "ended_memory = \"10ms\"", "cluster.ended_memory"),
+        ("lock_delay_max = \"1h\"", "lock_delay_max = \"2days\"", "cluster.lock_delay_max"),
         ("claims_max = 2000000", "claims_max = 0", "cluster.claims_max"),
         ("stamp_interval = \"250ms\"", "stamp_interval = \"251ms\"", "cluster.stamp_interval"),
         ("stamp_interval = \"250ms\"", "stamp_interval = \"0s\"", "cluster.stamp_interval"),

@@ -13,7 +13,7 @@ use pb::session_request::Command;
 use pb::session_response::Message;
 use pb::{EventKind, LeaseKind, claim::Standing};
 
-const HOUR: Duration = Duration::from_secs(3_600);
+const LONG_TTL: Duration = Duration::from_secs(1_800);
 const TTL_IN_QUEUE: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -79,16 +79,17 @@ async fn follow(cluster: &Cluster, case: Case) {
         rivals.push(granted(&mut client, rival).await);
     }
 
-    let (kind, ttl, request_id) = (kind.into(), Some(wire(HOUR)), bytes::Bytes::from(fresh_id()));
+    let (kind, ttl, request_id) =
+        (kind.into(), Some(wire(LONG_TTL)), bytes::Bytes::from(fresh_id()));
     let request = Command::Acquire(pb::AcquireRequest {
         resource: resource.clone(),
         holder: holder.clone(),
         request_id: request_id.clone(),
         ttl,
-        wait: waits.then(|| wire(HOUR)),
+        wait: waits.then(|| wire(LONG_TTL)),
         kind,
         slots,
-        lock_delay: Some(wire(HOUR * 2)),
+        lock_delay: Some(wire(LONG_TTL * 2)),
         note: "first".into(),
     });
     let let_in = async {
@@ -96,6 +97,7 @@ async fn follow(cluster: &Cluster, case: Case) {
         queue_is(&client, &resource, 1).await;
         let queue = get(&mut client.clone(), &resource).await.queue;
         let waiting = pb::Waiting {
+            principal: String::new(),
             resource: resource.clone(),
             place: 1,
             holder: holder.clone(),
@@ -129,7 +131,7 @@ async fn follow(cluster: &Cluster, case: Case) {
     let first = first.filter(|_| !(in_session && waits));
     for answer in first.into_iter().chain(send(&client, &mut session, request).await) {
         let Standing::Lease(answer) = answer else { panic!("{case:?}: {answer:?}") };
-        assert!((HOUR / 2..HOUR * 3 / 2).contains(&std(answer.valid_for)), "{answer:?}");
+        assert!((LONG_TTL / 2..LONG_TTL * 3 / 2).contains(&std(answer.valid_for)), "{answer:?}");
         assert_eq!(pb::Lease { valid_for: ttl, ..answer }, lease);
     }
 
@@ -162,8 +164,14 @@ async fn follow(cluster: &Cluster, case: Case) {
     }
     let state = get(&mut client, &resource).await;
     let ends_in = state.lock_delay_ends_in;
-    assert!(ends_in.is_none_or(|_| (HOUR..=HOUR * 2).contains(&std(ends_in))), "{state:?}");
-    let closed = pb::LeaseInLockDelay { token, holder: holder.clone(), slot, ends_in };
+    assert!(ends_in.is_none_or(|_| (LONG_TTL..=LONG_TTL * 2).contains(&std(ends_in))), "{state:?}");
+    let closed = pb::LeaseInLockDelay {
+        principal: String::new(),
+        token,
+        holder: holder.clone(),
+        slot,
+        ends_in,
+    };
     assert_eq!(state.lock_delays, Vec::from_iter((!work_stopped).then_some(closed)), "{case:?}");
     assert_eq!(state.in_lock_delay, u64::from(!work_stopped));
 

@@ -63,7 +63,7 @@ async fn a_taken_resource_is_refused_with_who_holds_it() {
     let lease = granted(&mut client, acquire_long("r")).await;
     let refused = client.acquire(acquire("r")).await.expect_err("taken");
     assert_eq!(refused.code(), tonic::Code::Aborted);
-    let Problem::Refusal(Refusal::Held { resource, by }) = problem(&refused) else {
+    let Problem::Refusal(Refusal::Held { resource, by: Some(by) }) = problem(&refused) else {
         panic!("{refused:?}")
     };
     assert_eq!((resource.as_str(), by.holder.as_str()), ("r", "test/1/holder"));
@@ -131,8 +131,12 @@ async fn a_list_is_in_byte_order_and_in_pages() {
         for after in names.into_iter().chain(["", "b/"]) {
             let is_wanted = |name: &&str| name.starts_with(prefix) && *name > after;
             let rest: Vec<&str> = names.into_iter().filter(is_wanted).collect();
-            let request =
-                pb::ListRequest { prefix: prefix.into(), page_size: 2, page_token: after.into() };
+            let request = pb::ListRequest {
+                prefix: prefix.into(),
+                page_size: 2,
+                page_token: after.into(),
+                ..Default::default()
+            };
             let page = asked(async || client.list(request.clone()).await).await;
             let found: Vec<&str> = page.resources.iter().map(|state| &*state.resource).collect();
             assert_eq!(found, rest[..rest.len().min(2)], "{request:?}");

@@ -197,7 +197,7 @@ impl Operation for pb::BackupRequest {
     }
 
     async fn run(self, pipeline: &Pipeline, context: &Context) -> Result<Self::Answer, Problem> {
-        let permit = pipeline.backups.take(context.caller())?;
+        let permit = context.take(&pipeline.backups, 1)?;
         let parts = pipeline.store.engine.backup(context.source()).await?;
         let mut act = Act::new(context, "ends a backup", "", String::new());
         if parts.is_none() {

@@ -18,8 +18,8 @@ pub(crate) const ENDED_IDS_MAX: usize = 5_000;
 /// The limit of claims that wait for one resource in the attacked cluster.
 pub(crate) const WAITERS_MAX: usize = 2_000;
 
-/// Cancels so many unknown ids that the cluster could forget the ended id of an honest client. The
-/// honest client's old acquire must still be refused.
+/// Cancels so many unknown ids, and lets so many claims expire, that the cluster could forget the
+/// ended id of an honest client. The honest client's old acquire must still be refused.
 pub(crate) async fn forget_ended_ids(target: Target) -> Outcome<()> {
     let honest = Target { from: Origin::HonestAddress, ..target.clone() };
     let mut wire = Wire::open(&honest, target.leader()).await?;
@@ -36,17 +36,19 @@ pub(crate) async fn forget_ended_ids(target: Target) -> Outcome<()> {
             let request_id = random_id();
             let _: pb::CancelResponse =
                 wire.ask(CANCEL, &pb::CancelRequest { request_id, work_stopped: false }).await?;
+            let claim = acquire(&format!("quota/{}", fastrand::u64(..)), 0, Duration::from_secs(1));
+            let _: pb::AcquireResponse = wire.ask(ACQUIRE, &claim).await?;
             target.evidence.count("cancels", 1);
         }
         tokio::time::sleep_until(target.until.into()).await;
         Ok(())
     };
-    // This does not wait for the end of a long attack. By then, the honest client's own ids have
-    // pushed this one out.
     let duplicate = async {
         while !target.is_over() && target.evidence.get("cancels") < 3 * ENDED_IDS_MAX as u64 {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
+        // The last claims expire.
+        tokio::time::sleep(Duration::from_millis(1_500)).await;
         if let Ok(again) = wire.ask::<pb::AcquireResponse>(ACQUIRE, &request).await {
             let token = again.lease.map(|lease| lease.token);
             let what = format!("{} was granted again, with token {token:?}", request.resource);

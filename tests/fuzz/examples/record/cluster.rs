@@ -84,7 +84,12 @@ async fn work(cluster: &Cluster, round: u8) {
             (1, _) => {
                 _ = ask(
                     node,
-                    Command::Cancel { request, caller: Caller::NODE, work_stopped: false },
+                    Command::Cancel {
+                        request,
+                        caller: Caller::NODE,
+                        work_stopped: false,
+                        connection: Default::default(),
+                    },
                 )
                 .await
             }
@@ -104,5 +109,7 @@ fn acquire(resource: &str, who: [u8; 16], wait_ms: u64) -> Command {
         wait: WaitLimit::from_ms(wait_ms).expect("a wait"),
         caller: Caller::NODE,
         terms: Default::default(),
+        principal: Default::default(),
+        connection: Default::default(),
     })
 }

@@ -85,7 +85,12 @@ fn id(request: u8) -> RequestId {
 }
 
 fn cancel(claim: &Claim, work_stopped: bool) -> Command {
-    Command::Cancel { request: id(claim.request), caller: Caller::NODE, work_stopped }
+    Command::Cancel {
+        request: id(claim.request),
+        caller: Caller::NODE,
+        work_stopped,
+        connection: Default::default(),
+    }
 }
 
 /// The slot that a claim of this kind must get beside `others`. `None` if it does not fit.
@@ -143,6 +148,8 @@ impl Resource {
             wait: WaitLimit::MAX,
             terms: Terms { kind, lock_delay: lock_delay.expect("short"), ..Terms::default() },
             caller: Caller::NODE,
+            principal: Default::default(),
+            connection: Default::default(),
         }));
         self.apply(config, 0, &commands);
     }

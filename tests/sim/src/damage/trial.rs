@@ -192,6 +192,8 @@ fn after_all_that() -> Acquire {
         wait: WaitLimit::NONE,
         caller: Caller::NODE,
         terms: Default::default(),
+        principal: Default::default(),
+        connection: Default::default(),
     }
 }
 

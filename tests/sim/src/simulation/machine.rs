@@ -145,7 +145,12 @@ async fn ended(node: Node, claims: Vec<RequestId>, mutation: Option<Mutation>) {
     match mutation {
         Some(Mutation::NodeCancelsWhenAConnectionBreaks) => {
             for request in claims {
-                let cancel = Command::Cancel { request, caller: Caller::NODE, work_stopped: false };
+                let cancel = Command::Cancel {
+                    request,
+                    caller: Caller::NODE,
+                    work_stopped: false,
+                    connection: Default::default(),
+                };
                 drop(node.propose(Source::NODE, cancel));
             }
         }

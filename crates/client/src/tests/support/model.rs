@@ -90,7 +90,7 @@ impl Model {
                     ends_in_ms: 0,
                     queue_length: 0,
                 };
-                return Err(Refusal::Held { resource: ask.resource.clone(), by });
+                return Err(Refusal::Held { resource: ask.resource.clone(), by: Some(by) });
             }
             self.claims.push(Live {
                 ask: ask.clone(),
@@ -149,6 +149,7 @@ impl Model {
             proof: None,
             kind: Default::default(),
             slot: None,
+            is_foreign: false,
         })
     }
 }

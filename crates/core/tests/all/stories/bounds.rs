@@ -1,7 +1,7 @@
 //! Limits, the overflow of counters, and the grace period of a cluster that follows a lost one.
 
-use leasehold_core::{LeaseState, Settings};
-use leasehold_types::LeaseTime;
+use leasehold_core::{Answer, Command, LeaseState, Settings, SettingsChange};
+use leasehold_types::{LeaseTime, LockDelay};
 
 use crate::support::tell::*;
 
@@ -138,4 +138,35 @@ fn a_summary_names_the_longest_leases_and_a_token_above_all_others() {
     let longest: Vec<_> = summary.longest.iter().map(|lease| lease.holder.as_str()).collect();
     assert_eq!(longest, ["ann", "bob"]);
     assert_eq!(summary.settings, settings());
+}
+
+#[test]
+fn a_lock_delay_above_the_limit_is_refused_and_an_accepted_one_is_never_shortened() {
+    let to = Settings { lock_delay_max: LockDelay::NONE, ..settings() };
+    let lower = Command::Configure(Box::new(SettingsChange { from: settings(), to }));
+    let ann = [closing(3_600_000, acquire("ann"))];
+    check(&[
+        (0, &[closing(3_600_001, acquire("ann"))], &["LOCK_DELAY_TOO_LONG 3600000"]),
+        (0, &ann, &["ann held #1 for 10000", "-> ann #1 until 10000"]),
+        (0, &[lower, closing(1, wait("bob", 9))], &["configured: true", "LOCK_DELAY_TOO_LONG 0"]),
+        (0, &ann, &["ann held #1 for 10000"]),
+        (10_000, &[acquire("bob")], &["IN_LOCK_DELAY 3600000", "-> ann expired"]),
+    ]);
+}
+
+#[test]
+fn eight_callers_cannot_take_all_claims_or_waiters_or_bytes() {
+    for settings in [
+        Settings { claims_max: 128, ..settings() },
+        Settings { waiters_per_resource_max: 128, ..settings() },
+        Settings { claim_bytes_max: 1 << 15, ..settings() },
+    ] {
+        let mut state = LeaseState::new(settings);
+        for caller in 1..=9 {
+            let claim = |number| by(caller, wait(&format!("{caller}-{number}"), 9));
+            let outcomes = state.apply(LeaseTime(0), &Vec::from_iter((0..100).map(claim))).outcomes;
+            assert!(matches!(outcomes[0].answer, Answer::Claim(_)), "{:?}", outcomes[0]);
+            assert!(matches!(outcomes[99].answer, Answer::Refused(_)));
+        }
+    }
 }

@@ -326,12 +326,14 @@ fn a_backup_counts_the_lock_delay_as_time_in_which_a_holder_may_work() {
 
 #[test]
 fn all_notes_together_have_a_limit_and_one_caller_may_use_half_of_it() {
-    const HALF: usize = 32 << 20;
-    let mut state = leasehold_core::LeaseState::new(settings());
+    // Room for ten claims with a note, and for all but one byte of the next.
+    const HALF: u64 = 10 * (2 + 32 + 1_024) + 64;
+    let x = &"x".repeat(65 - 32 - "annlock".len());
+    let settings = leasehold_core::Settings { claim_bytes_max: 2 * HALF, ..settings() };
+    let mut state = leasehold_core::LeaseState::new(settings);
     let text = "x".repeat(1_024);
-    let claims: Vec<_> = (0..HALF / text.len())
-        .map(|number| noting(&text, acquire(&format!("{number}@{number}"))))
-        .collect();
+    let claims: Vec<_> =
+        (0..10).map(|number| noting(&text, acquire(&format!("{number}@{number}")))).collect();
     let batch = |commands| leasehold_core::Batch {
         version: leasehold_core::DataVersion::NEWEST,
         at: leasehold_types::LeaseTime(0),
@@ -344,25 +346,25 @@ fn all_notes_together_have_a_limit_and_one_caller_may_use_half_of_it() {
             .iter()
             .all(|outcome| { matches!(outcome.answer, leasehold_core::Answer::Claim(_)) })
     );
-    let refused = format!("TOO_MANY_NOTES {HALF} per caller of note_bytes_max");
+    let refused = format!("TOO_MANY_NOTES {HALF} per caller of claim_bytes_max");
     let refused = refused.as_str();
     check_from(
         state,
         &[
-            (1, &[noting("x", acquire("ann"))], &[refused]),
-            (1, &[acquire("ann")], &["ann held #32769 for 10000", "-> ann #32769 until 10001"]),
-            (1, &[set_note("ann", "x")], &[refused]),
+            (1, &[noting(x, acquire("ann"))], &[refused]),
+            (1, &[acquire("ann")], &["ann held #11 for 10000", "-> ann #11 until 10001"]),
+            (1, &[set_note("ann", x)], &[refused]),
             // A note of the same length needs no more room, and a shorter one makes room.
             (
                 1,
                 &[set_note("7", &"y".repeat(1_023))],
                 &["7 held #8 for 9999", &format!("-> 7 says {:?}", "y".repeat(1_023))],
             ),
-            (1, &[set_note("ann", "x")], &["ann held #32769 for 10000", "-> ann says \"x\""]),
+            (1, &[set_note("ann", x)], &["ann held #11 for 10000", &format!("-> ann says {x:?}")]),
             (
                 1,
-                &[by(2, noting("x", acquire("bob@door")))],
-                &["bob held #32770 for 10000", "-> bob #32770 until 10001"],
+                &[by(2, noting(x, acquire("bob@door")))],
+                &["bob held #12 for 10000", "-> bob #12 until 10001"],
             ),
         ],
     );
@@ -390,7 +392,7 @@ fn a_crowd_of_readers_and_its_queue_can_be_looked_at() {
     assert_eq!((view.holders, view.queue_length), (2, 1));
     let crowd = state.crowd("lock", 10);
     let others: Vec<_> = crowd.others.iter().map(|lease| lease.claim.holder.as_str()).collect();
-    let waiting: Vec<_> = crowd.waiting.iter().map(|claim| claim.holder.as_str()).collect();
+    let waiting: Vec<_> = crowd.waiting.iter().map(|(claim, _)| claim.holder.as_str()).collect();
     assert_eq!((others, waiting), (vec!["cy"], vec!["dan"]));
 }
 

@@ -4,6 +4,7 @@
 mod bounds;
 mod kinds;
 mod leases;
+mod owners;
 mod reading;
 mod request_ids;
 mod waiting;

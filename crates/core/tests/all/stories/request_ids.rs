@@ -200,11 +200,31 @@ fn a_stranger_id_is_as_good_as_any() {
         let request = RequestId::from_bytes([byte; 16]);
         let acquire = request_of("ann");
         let (caller, work_stopped) = (acquire.caller, false);
-        let cancel = Command::Cancel { request, caller, work_stopped };
+        let cancel =
+            Command::Cancel { request, caller, work_stopped, connection: Default::default() };
         let acquire = Command::Acquire(Acquire { request, ..acquire });
         check(&[
             (0, &[acquire], &["ann held #1 for 10000", "-> ann #1 until 10000"]),
             (0, &[cancel], &["cancelled #1", "-> ann cancelled"]),
         ]);
+    }
+}
+
+#[test]
+fn claims_that_end_on_other_connections_of_a_caller_make_no_id_forgotten() {
+    for connections in [1, 3, 100] {
+        let mut state = LeaseState::new(Settings { ended_memory_max: 8, ..settings() });
+        state.apply(LeaseTime(0), &[acquire("ann"), cancel("ann"), cancel("bob")]);
+        let flood = (0..100).flat_map(|number| {
+            let connection = leasehold_types::ConnectionTag(1 + number % connections);
+            let Acquire { request, caller, .. } = request_of(&format!("y{number}"));
+            let claim = Acquire { connection, ..request_of(&format!("x{number}@{number}")) };
+            let cancel = Command::Cancel { request, caller, connection, work_stopped: false };
+            [Command::Acquire(claim), cancel]
+        });
+        state.apply(LeaseTime(0), &flood.collect::<Vec<_>>());
+        state = LeaseState::restore(&state.snapshot()).unwrap();
+        assert_eq!(state.apply(LeaseTime(10_000), &[PULSE]).events.len(), 100);
+        check_from(state, &[(10_000, &[acquire("ann"), acquire("bob")], &["ENDED cancelled"; 2])]);
     }
 }

@@ -6,8 +6,8 @@ use leasehold_core::{
     Settings, Standing,
 };
 use leasehold_types::{
-    Caller, EndReason, FencingToken, HeldBy, Holder, LeaseKind, LeaseTime, LeaseTtl, LimitReached,
-    Note, Refusal, RequestId, ResourceName, Revision, Terms,
+    Caller, ConnectionTag, EndReason, FencingToken, HeldBy, Holder, LeaseKind, LeaseTime, LeaseTtl,
+    LimitReached, Note, Refusal, RequestId, ResourceName, Revision, Terms,
 };
 
 #[derive(Clone, Debug)]
@@ -32,6 +32,7 @@ pub(crate) struct ModelEnd {
     at: u64,
     /// The caller, and whether there was a claim.
     share: (Caller, bool),
+    connection: ConnectionTag,
 }
 
 #[derive(Clone, Debug)]
@@ -40,6 +41,7 @@ pub(crate) struct ModelClaim {
     pub(crate) holder: Holder,
     pub(crate) request: RequestId,
     caller: Caller,
+    connection: ConnectionTag,
     pub(crate) ttl_asked: LeaseTtl,
     ttl: u64,
     deadline: u64,
@@ -134,7 +136,10 @@ impl Model {
                 Some(index) if self.claims[index].terms.kind == LeaseKind::Shared => {
                     Err(Refusal::SharedToken { token: *token })
                 }
-                Some(index) => Ok(self.renew_claim(index)),
+                Some(index) => Ok(ClaimAnswer {
+                    is_foreign: self.claims[index].caller != renew.caller,
+                    ..self.renew_claim(index)
+                }),
                 None => Err(Refusal::NotHolder { token: *token }),
             });
         }
@@ -220,7 +225,7 @@ impl Model {
 
     fn end(&mut self, index: usize, why: EndReason, work_stopped: bool, events: &mut Vec<Event>) {
         let claim = self.claims.remove(index);
-        self.remember(claim.request, why, (claim.caller, true));
+        self.remember(claim.request, why, (claim.caller, true), claim.connection);
         self.event(&claim, EventKind::Ended { token: token_of(&claim), why }, events);
         self.has_left(&claim.resource);
         let lock_delay = claim.terms.lock_delay.as_ms();
@@ -232,7 +237,13 @@ impl Model {
         }
     }
 
-    fn remember(&mut self, request: RequestId, why: EndReason, share: (Caller, bool)) {
+    fn remember(
+        &mut self,
+        request: RequestId,
+        why: EndReason,
+        share: (Caller, bool),
+        connection: ConnectionTag,
+    ) {
         if self.ended.len() as u64 == self.settings.ended_memory_max {
             let size = |share| self.ended.iter().filter(|end| end.share == share).count();
             let cancelled = self.ended.iter().filter(|end| !end.share.1).count();
@@ -241,10 +252,17 @@ impl Model {
             let candidates = self.ended.iter().filter(|end| first(end) || !is_any);
             let largest = candidates.map(|end| (size(end.share), end.share)).max();
             let (_, largest) = largest.expect("it is full");
-            let oldest = self.ended.iter().position(|end| end.share == largest);
+            let own =
+                || self.ended.iter().filter(|end| end.share == largest).map(|it| it.connection);
+            // Of several largest ones, this is the last.
+            let loser = own().max_by_key(|one| own().filter(|other| other == one).count());
+            let oldest = self
+                .ended
+                .iter()
+                .position(|end| end.share == largest && Some(end.connection) == loser);
             self.ended.remove(oldest.expect("it is not empty"));
         }
-        self.ended.push(ModelEnd { request, why, at: self.now, share });
+        self.ended.push(ModelEnd { request, why, at: self.now, share, connection });
     }
 
     fn hand_over_what_was_left(&mut self, events: &mut Vec<Event>) {
@@ -349,17 +367,17 @@ impl Model {
                 self.has_left(resource);
                 Answer::Released { was_held: true }
             }
-            Command::Cancel { request, caller, work_stopped } => {
-                self.cancel(request, *caller, *work_stopped, events)
+            Command::Cancel { request, caller, work_stopped, connection } => {
+                self.cancel(request, (*caller, *connection), *work_stopped, events)
             }
             Command::Withdraw { request } => match self.live(request) {
                 Some(index) if token_of(&self.claims[index]).is_none() => {
-                    self.cancel(request, Caller::NODE, false, events)
+                    self.cancel(request, (Caller::NODE, ConnectionTag(0)), false, events)
                 }
                 _ => Answer::Cancelled { ended: None },
             },
             Command::ReleaseRest { .. } => unreachable!("the groups of the model are small"),
-            Command::SetNote { request, note, sequence } => match self.live(request) {
+            Command::SetNote { request, note, sequence, .. } => match self.live(request) {
                 Some(index) => {
                     let is_newest = *sequence == 0
                         || self.claims[index]
@@ -453,7 +471,7 @@ impl Model {
                 ends_in_ms: oldest.deadline.saturating_sub(self.now),
                 queue_length: queue,
             };
-            return Err(Refusal::Held { resource, by });
+            return Err(Refusal::Held { resource, by: Some(by) });
         }
         let own: Vec<_> =
             self.claims.iter().filter(|claim| claim.caller == acquire.caller).collect();
@@ -481,6 +499,7 @@ impl Model {
             holder: acquire.holder.clone(),
             request: acquire.request,
             caller: acquire.caller,
+            connection: acquire.connection,
             ttl_asked: acquire.ttl,
             ttl,
             deadline: self.now + ttl_first,
@@ -529,7 +548,7 @@ impl Model {
             }
         }
         if claim.resource != *resource {
-            let (asked, actual) = (resource.clone(), claim.resource.clone());
+            let (asked, actual) = (resource.clone(), Some(claim.resource.clone()));
             return Answer::Refused(Refusal::WrongResource { token, asked, actual });
         }
         while let Some(index) = held(self) {
@@ -541,7 +560,7 @@ impl Model {
     fn cancel(
         &mut self,
         request: &RequestId,
-        caller: Caller,
+        (caller, connection): (Caller, ConnectionTag),
         work_stopped: bool,
         events: &mut Vec<Event>,
     ) -> Answer {
@@ -553,7 +572,7 @@ impl Model {
             }
             None => {
                 if self.why_ended(request).is_none() {
-                    self.remember(*request, EndReason::Cancelled, (caller, false));
+                    self.remember(*request, EndReason::Cancelled, (caller, false), connection);
                 }
                 Answer::Cancelled { ended: None }
             }
@@ -588,6 +607,7 @@ impl Model {
             },
             valid_for_ms: claim.deadline - self.now,
             proof: None,
+            is_foreign: false,
         }
     }
 
@@ -633,7 +653,8 @@ fn reached(
     [all, own]: [u64; 2],
     unit: &'static str,
 ) -> Option<LimitReached> {
-    let mut of_caller = [(own_name, own_max, own, true), (name, max / 2 + max % 2, own, true)];
+    let share = max.div_ceil(if 4 * all < 3 * max { 2 } else { 64 });
+    let mut of_caller = [(own_name, own_max, own, true), (name, share, own, true)];
     of_caller.sort_by_key(|(_, limit, ..)| *limit);
     let mut limits = [(name, max, all, false)].into_iter().chain(of_caller);
     let (name, limit, _, per_caller) = limits.find(|(_, limit, used, _)| used >= limit)?;

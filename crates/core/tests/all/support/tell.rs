@@ -66,6 +66,8 @@ pub(crate) fn request_of(who: &str) -> Acquire {
         wait: WaitLimit::NONE,
         terms: Terms::default(),
         caller: caller(1),
+        principal: Default::default(),
+        connection: Default::default(),
     }
 }
 
@@ -75,7 +77,7 @@ pub(crate) fn by(number: u64, command: Command) -> Command {
     match command {
         Command::Acquire(acquire) => Command::Acquire(Acquire { caller, ..acquire }),
         Command::Cancel { request, work_stopped, .. } => {
-            Command::Cancel { request, caller, work_stopped }
+            Command::Cancel { request, caller, work_stopped, connection: Default::default() }
         }
         Command::Renew(renew) => Command::Renew(Renew { caller, ..renew }),
         Command::Release { resource, token, work_stopped, .. } => {
@@ -120,7 +122,7 @@ pub(crate) fn force(resource: &str, number: u64) -> Command {
 pub(crate) fn stopped(command: Command) -> Command {
     match command {
         Command::Cancel { request, caller, .. } => {
-            Command::Cancel { request, caller, work_stopped: true }
+            Command::Cancel { request, caller, work_stopped: true, connection: Default::default() }
         }
         Command::Release { resource, token, caller, .. } => {
             Command::Release { resource, token, caller, work_stopped: true }
@@ -161,7 +163,7 @@ pub(crate) fn set_note(who: &str, text: &str) -> Command {
 }
 
 pub(crate) fn set_note_numbered(who: &str, text: &str, sequence: u64) -> Command {
-    Command::SetNote { request: request(who), note: note(text), sequence }
+    Command::SetNote { request: request(who), note: note(text), sequence, author: None }
 }
 
 /// The next step of a forced release.
@@ -173,7 +175,12 @@ pub(crate) fn rest_of(release: &Command, up_to: leasehold_types::Revision) -> Co
 }
 
 pub(crate) fn cancel(who: &str) -> Command {
-    Command::Cancel { request: request(who), caller: caller(1), work_stopped: false }
+    Command::Cancel {
+        request: request(who),
+        caller: caller(1),
+        work_stopped: false,
+        connection: Default::default(),
+    }
 }
 
 pub(crate) const PULSE: Command = Command::Pulse;
@@ -214,6 +221,7 @@ fn answer(answer: &Answer) -> String {
         Answer::Cancelled { ended: Some(Some(token)) } => format!("cancelled #{token}"),
         Answer::ReleasedPart { .. } => "released a part".into(),
         Answer::Configured { done } => format!("configured: {done}"),
+        Answer::Forbidden(resource) => format!("forbidden on {resource}"),
         Answer::Pulsed => "pulsed".into(),
         Answer::Refused(no) => refusal(no),
     }
@@ -233,7 +241,7 @@ fn claim(claim: &ClaimAnswer) -> String {
 fn refusal(refusal: &Refusal) -> String {
     let reason = refusal.reason();
     match refusal {
-        Refusal::Held { by, .. } => format!(
+        Refusal::Held { by: Some(by), .. } => format!(
             "{reason} by {} #{} for {} and another {}, {} waiting",
             by.holder, by.token, by.held_for_ms, by.ends_in_ms, by.queue_length
         ),
@@ -247,7 +255,7 @@ fn refusal(refusal: &Refusal) -> String {
         | Refusal::TokenNotFound { token } => {
             format!("{reason} #{token}")
         }
-        Refusal::WrongResource { actual, .. } => format!("{reason} of {actual}"),
+        Refusal::WrongResource { actual: Some(actual), .. } => format!("{reason} of {actual}"),
         Refusal::TooManyClaims { reached }
         | Refusal::TooManyNotes { reached }
         | Refusal::TooManyWaiters { reached, .. } => {
@@ -256,7 +264,13 @@ fn refusal(refusal: &Refusal) -> String {
         }
         Refusal::GracePeriod { remaining_ms } => format!("{reason} {remaining_ms}"),
         Refusal::TtlTooLong { ttl_max_ms, .. } => format!("{reason} {ttl_max_ms}"),
-        Refusal::WaitOver | Refusal::Exhausted => reason.into(),
+        Refusal::LockDelayTooLong { lock_delay_max_ms, .. } => {
+            format!("{reason} {lock_delay_max_ms}")
+        }
+        Refusal::Held { .. }
+        | Refusal::WrongResource { .. }
+        | Refusal::WaitOver
+        | Refusal::Exhausted => reason.into(),
     }
 }
 

@@ -290,6 +290,8 @@ pub fn acquire(resource: &str, ttl_ms: u64) -> Command {
         wait: WaitLimit::NONE,
         caller: Caller::NODE,
         terms: Default::default(),
+        principal: Default::default(),
+        connection: Default::default(),
     })
 }
 

@@ -22,6 +22,7 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use hashbrown::HashMap;
+use leasehold_access::Right;
 use leasehold_access::rpcs::{self, Rpc};
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::session_request::Command as Request;
@@ -32,7 +33,7 @@ use leasehold_host::Context;
 use leasehold_limits::{PoolPermit, QuotaPermit};
 use leasehold_net::{Runtime, STREAM_BYTES};
 use leasehold_types::{
-    BadField, Event, EventKind, Fault, RequestId, ResourceName, Revision, Standing,
+    BadField, Event, EventKind, Fault, HIDDEN_NAME, RequestId, ResourceName, Revision, Standing,
 };
 use tokio::sync::watch;
 use tonic::{Status, Streaming};
@@ -245,7 +246,7 @@ impl Session {
         encode: Encode,
     ) -> Result<(), Problem> {
         self.pipeline.prepare(&self.context, &request)?;
-        let command = request.decode(self.context.caller())?;
+        let command = request.decode(&self.pipeline, &self.context)?;
         self.pipeline.admit(&self.context, &command)?;
         let released =
             if let Command::Release { token, .. } = command { Some(token) } else { None };
@@ -339,6 +340,9 @@ impl Session {
         let mut pushed = event_to_wire(&event);
         if is_known == Some(true) {
             pushed.request_id = id_to_wire(event.request);
+        } else if !self.context.may(Right::Inspect, &pushed.resource) {
+            (pushed.resource, pushed.holder) = (HIDDEN_NAME.into(), HIDDEN_NAME.into());
+            pushed.note.clear();
         }
         replies.push(0, Message::Pushed(pushed))
     }

@@ -65,6 +65,8 @@ fn command(ask: &Ask) -> Option<Command> {
             wait: WaitLimit::from_ms(*wait_ms).expect("a wait"),
             caller: Caller::NODE,
             terms: Default::default(),
+            principal: Default::default(),
+            connection: Default::default(),
         }),
         Ask::RenewToken { token, .. } => Command::Renew(Renew {
             tokens: vec![fencing(*token)],
@@ -81,6 +83,7 @@ fn command(ask: &Ask) -> Option<Command> {
             request: request_id(*request),
             caller: Caller::NODE,
             work_stopped: false,
+            connection: Default::default(),
         },
         _ => return None,
     })
@@ -165,7 +168,7 @@ impl World {
                 revision,
             }),
             Applied::Refused(refusal) => refused(refusal, revision),
-            Applied::Pulsed => unreachable!("{command:?} is not a pulse"),
+            Applied::Forbidden(_) | Applied::Pulsed => unreachable!("{command:?} is not a pulse"),
         };
         self.reply(call, answer);
     }
@@ -237,7 +240,7 @@ fn standing(claim: &ClaimAnswer, revision: Option<u64>) -> Standing {
 
 fn refused(refusal: &Refusal, revision: Option<u64>) -> Answer {
     let held_token = match refusal {
-        Refusal::Held { by, .. } => Some(by.token.into()),
+        Refusal::Held { by: Some(by), .. } => Some(by.token.into()),
         _ => None,
     };
     Answer::Refused(Refused { revision, held_token, ..Refused::because(refusal.reason()) })

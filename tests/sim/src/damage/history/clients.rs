@@ -83,7 +83,12 @@ impl Author {
         self.ask(
             through,
             &resource,
-            Command::Cancel { request: waiters[1], caller: Caller::NODE, work_stopped: false },
+            Command::Cancel {
+                request: waiters[1],
+                caller: Caller::NODE,
+                work_stopped: false,
+                connection: Default::default(),
+            },
         )
         .await?;
         let release = Command::Release {
@@ -104,7 +109,12 @@ impl Author {
         self.ask(
             through,
             &resource,
-            Command::Cancel { request: late.request, caller: Caller::NODE, work_stopped: false },
+            Command::Cancel {
+                request: late.request,
+                caller: Caller::NODE,
+                work_stopped: false,
+                connection: Default::default(),
+            },
         )
         .await?;
         self.ask(through, &resource, Command::Acquire(late)).await?;
@@ -140,6 +150,8 @@ impl Author {
             wait: WaitLimit::from_ms(wait_ms).expect("the script uses allowed waits"),
             caller: Caller::NODE,
             terms: Default::default(),
+            principal: Default::default(),
+            connection: Default::default(),
         }
     }
 

@@ -74,6 +74,7 @@ impl World {
             request: waits.request,
             caller: waits.caller,
             work_stopped: false,
+            connection: Default::default(),
         })
         .await
     }

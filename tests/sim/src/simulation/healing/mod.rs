@@ -60,6 +60,8 @@ fn claim(number: u8, resource: &str, ttl: Duration, wait: Duration) -> Acquire {
         wait: WaitLimit::from_ms(ms(wait)).expect("a wait"),
         caller: Caller::NODE,
         terms: Default::default(),
+        principal: Default::default(),
+        connection: Default::default(),
     }
 }
 
@@ -173,6 +175,7 @@ impl World {
                         request: ask.request,
                         caller: ask.caller,
                         work_stopped: false,
+                        connection: Default::default(),
                     })
                     .await;
             }

@@ -156,7 +156,10 @@ impl Method {
             Self::Renew => each(data, |it| message(Message::Renewed(it))),
             Self::Release => each(data, |it| message(Message::Released(it))),
             Self::List => each(data, |it: lease::ListResponse| {
-                shows(it.resources.into_iter().map(|state| state.resource))
+                let mut reply = shows(it.resources.iter().map(|state| state.resource.clone()));
+                let owned = it.resources.into_iter().filter(|state| !state.principal.is_empty());
+                reply.needs.extend(owned.map(|state| Need::Resource("force", state.resource)));
+                reply
             }),
             Self::Watch => each(data, |it: lease::WatchResponse| {
                 shows(it.events.into_iter().map(|event| event.resource))
@@ -216,7 +219,7 @@ fn command(command: Command) -> Ask {
         }
         Command::Release(it) => Ask { tokens: vec![it.token], ..Ask::default() },
         Command::Cancel(it) => by_id(it.request_id),
-        Command::SetNote(it) => by_id(it.request_id),
+        Command::SetNote(it) => Ask { needs: vec![Need::HoldAny], ..by_id(it.request_id) },
     }
 }
 

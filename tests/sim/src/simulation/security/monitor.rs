@@ -53,6 +53,8 @@ pub(super) struct Monitor {
     /// The traces of messages that were denied, and the traces that were seen.
     denied: BTreeSet<String>,
     traces: BTreeSet<String>,
+    /// For each request id, the principals that have claimed with it, and the resources.
+    claimed: BTreeMap<Vec<u8>, Vec<(String, Vec<Need>)>>,
     /// The holders whose claims wait.
     waiting: BTreeSet<String>,
     revision: u64,
@@ -210,6 +212,10 @@ impl Monitor {
             for id in &ask.request_ids {
                 call.learn(&mut self.secrets, "a request id", id);
             }
+            if let ([Need::Resource("hold", _)], [id]) = (&ask.needs[..], &ask.request_ids[..]) {
+                let claims = self.claimed.entry(id.to_vec()).or_default();
+                claims.push((call.principal.clone(), ask.needs.clone()));
+            }
             if call.is_hostile && call.method == Method::Acquire {
                 call.subscriptions.push(Subscription::of(&ask));
             }
@@ -276,7 +282,18 @@ impl Monitor {
             let allows = |needs: &[Need]| model.allows(&call.principal, needs);
             is_proven && allows(&ask.needs) && allows(&reply.needs)
         };
-        let verdicts: Vec<bool> = self.rules_since(call.server, since).map(allows).collect();
+        let mut verdicts: Vec<bool> = self.rules_since(call.server, since).map(allows).collect();
+        if let ([Need::HoldAny], [id]) = (&ask.needs[..], &ask.request_ids[..]) {
+            // A note needs the right for its claim, which is one of those with this request id.
+            if reply.reason.is_empty() {
+                verdicts = vec![false];
+            }
+            for (owner, needs) in self.claimed.get(&id[..]).into_iter().flatten() {
+                let owns = *owner == call.principal || owner == "anonymous";
+                let rules = self.rules_since(call.server, since);
+                verdicts.extend(rules.map(|model| owns && model.allows(&call.principal, needs)));
+            }
+        }
         let is_denied = matches!(&*reply.reason, "NOT_ALLOWED" | "NOT_AUTHENTICATED" | "BAD_PROOF");
         // An honest client is denied only if it has lost its proof.
         if !verdicts.contains(&!is_denied) || is_denied && !call.is_hostile {

@@ -37,6 +37,8 @@ pub(super) enum Need {
     Resource(&'static str, String),
     /// The right `inspect` for all names with this prefix.
     Prefix(String),
+    /// The right `hold` for at least one resource.
+    HoldAny,
     Admin,
     AnyRight,
 }
@@ -114,6 +116,7 @@ impl Rule {
                 }
                 Need::Prefix(prefix) => self.may.contains(&"inspect") && is_below(prefix),
                 Need::Admin => self.may.contains(&"admin") && own.is_empty(),
+                Need::HoldAny => self.may.contains(&"hold"),
                 Need::AnyRight => true,
             }
         })

@@ -1,0 +1,164 @@
+//! What a client learns about the leases of others, and what an operator does about a thief.
+
+use std::time::Duration;
+
+use leasehold_api::pb::admin::v1 as admin;
+use leasehold_api::pb::admin::v1::admin_service_client::AdminServiceClient;
+use leasehold_api::pb::lease::v1 as pb;
+use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
+use leasehold_api::pb::lease::v1::session_request::Command;
+use leasehold_api::pb::lease::v1::session_response::Message;
+use leasehold_client::Channel;
+
+use super::{EVERYTHING, Files, channel};
+use crate::harness::wire::{self, acquire, reason};
+use crate::harness::{Cluster, Options, text, wait_for};
+
+const TTL: Duration = Duration::from_secs(3_600);
+
+fn let_bob(files: &Files, resources: &str, may: &[&str]) {
+    let others = format!("[[rule]]\nprincipals = ['anonymous', 'cn:ann']\n{EVERYTHING}");
+    let bob = format!("principals = ['cn:bob']\nresources = ['{resources}']\nmay = {may:?}");
+    files.write("access.toml", &format!("{others}[[rule]]\n{bob}"));
+}
+
+/// The answer to a command on a new session, and the open session.
+async fn on_session(
+    client: &mut LeaseServiceClient<Channel>,
+    command: Command,
+) -> (Message, tonic::Streaming<pb::SessionResponse>) {
+    use futures_util::stream::{StreamExt, iter, pending};
+    let request = pb::SessionRequest { attempt: 1, command: Some(command) };
+    let mut session = client.session(iter([request]).chain(pending())).await.unwrap().into_inner();
+    loop {
+        let answer = session.message().await.unwrap().unwrap();
+        if answer.attempt == 1 {
+            return (answer.message.unwrap(), session);
+        }
+    }
+}
+
+#[tokio::test]
+async fn an_operator_finds_the_claims_of_a_thief_who_cannot_set_its_note_any_more() {
+    let files = Files::new();
+    let cluster = Cluster::start_with(3, files.options()).await;
+    let connect = |name, node| {
+        LeaseServiceClient::new(channel(&files.connector(name), cluster.address(node)))
+    };
+    let run =
+        async |name, line: &str| files.cli(&cluster, name, &Vec::from_iter(line.split(' '))).await;
+    let slot = || pb::AcquireRequest {
+        kind: pb::LeaseKind::Slot.into(),
+        slots: 3,
+        lock_delay: Some(TTL.try_into().unwrap()),
+        ..acquire("jobs/pool", "worker", TTL)
+    };
+    let (mut bob, held, ended) = (connect("bob", 0), slot(), slot());
+    connect("ann", 1).acquire(slot()).await.unwrap();
+    bob.acquire(held.clone()).await.unwrap();
+    bob.acquire(ended.clone()).await.unwrap();
+    bob.cancel(pb::CancelRequest { request_id: ended.request_id, work_stopped: false })
+        .await
+        .unwrap();
+    let waiter = pb::AcquireRequest { wait: Some(TTL.try_into().unwrap()), ..slot() };
+    on_session(&mut bob, Command::Acquire(waiter)).await;
+
+    let columns = async |line| {
+        let lines = text(&run("ann", line).await);
+        Vec::from_iter(
+            lines.lines().map(|it| it.splitn(6, '\t').last().unwrap().replace('\t', " ")),
+        )
+    };
+    let [first, second] = ["slot 0 of 3 - cn:ann", "slot 1 of 3 - cn:bob"];
+    let [waits, closed] = ["waits: slot of 3 - cn:bob", "in lock-delay: slot 2 - cn:bob"];
+    assert_eq!(columns("list --principal cn:bob").await, [second, waits, closed]);
+    assert_eq!(columns("get jobs/pool").await, [first, second, closed, waits]);
+    assert_eq!(columns("list").await, [first]);
+    assert!(text(&run("ann", "--output json list").await).contains(r#""principal":"cn:ann""#));
+    assert!(!text(&run("bob", "get jobs/pool").await).contains("cn:"));
+    assert_eq!(run("bob", "list jobs/ --principal cn:ann").await.status.code(), Some(77));
+    // The next page can come from another node.
+    let mut list =
+        pb::ListRequest { principal: "cn:bob".into(), page_size: 1, ..Default::default() };
+    for node in 0..2 {
+        let page = connect("ann", node).list(list.clone()).await.unwrap().into_inner();
+        assert_eq!(page.resources[0].lease.is_some(), node == 0);
+        list.page_token = page.next_page_token;
+    }
+
+    let request_id = held.request_id;
+    let note = pb::SetNoteRequest { request_id: request_id.clone(), ..Default::default() };
+    bob.set_note(note.clone()).await.unwrap();
+    let_bob(&files, "other/", &["hold"]);
+    let note = pb::SetNoteRequest { note: "forged".into(), ..note };
+    for node in 0..3 {
+        while connect("bob", node).get(pb::GetRequest { resource: "jobs/a".into() }).await.is_ok() {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        for mut client in [connect("bob", node), connect("ann", node)] {
+            assert_eq!(reason(&client.set_note(note.clone()).await.unwrap_err()), "NOT_ALLOWED");
+            let (answer, _) = on_session(&mut client, Command::SetNote(note.clone())).await;
+            assert!(matches!(answer, Message::Failed(no) if no.reason == "NOT_ALLOWED"));
+        }
+        let mut anonymous = LeaseServiceClient::new(wire::channel(cluster.address(node)));
+        assert_eq!(reason(&anonymous.set_note(note.clone()).await.unwrap_err()), "NOT_ALLOWED");
+    }
+    assert_eq!(columns("get jobs/pool").await[1], second);
+    let cancel = pb::CancelRequest { request_id, work_stopped: true };
+    assert!(bob.cancel(cancel).await.unwrap().into_inner().was_live);
+}
+
+#[tokio::test]
+async fn a_client_without_the_right_to_inspect_learns_no_name_from_a_guessed_token() {
+    let files = Files::new();
+    let_bob(&files, "jobs/", &["hold", "force"]);
+    let cluster = Cluster::start_with(1, files.options()).await;
+    let mut owner = LeaseServiceClient::new(wire::channel(cluster.address(0)));
+    let lease = owner.acquire(acquire("secret/a", "secret", TTL)).await.unwrap().into_inner();
+    let pb::Lease { token, request_id, .. } = lease.lease.unwrap();
+    owner.acquire(acquire("jobs/a", "secret", TTL)).await.unwrap();
+    for line in [
+        "acquire jobs/a --wait 0s".to_owned(),
+        format!("release jobs/a --token {token}"),
+        format!("force-release jobs/a --token {token} --reason guess"),
+    ] {
+        for name in ["ann", "bob"] {
+            let output = files.cli(&cluster, name, &Vec::from_iter(line.split(' '))).await;
+            let said = String::from_utf8_lossy(&output.stderr);
+            assert!(
+                said.contains("jobs/a") && said.contains("secret") == (name == "ann"),
+                "{said}"
+            );
+        }
+    }
+    let mut bob = LeaseServiceClient::new(channel(&files.connector("bob"), cluster.address(0)));
+    let renew = pb::RenewRequest { tokens: vec![token], request_ids: Vec::new() };
+    let (renewed, mut session) = on_session(&mut bob, Command::Renew(renew)).await;
+    owner.cancel(pb::CancelRequest { request_id, work_stopped: false }).await.unwrap();
+    let seen = format!("{renewed:?} {:?}", session.message().await.unwrap());
+    assert!(seen.contains("Released") && !seen.contains("secret"), "{seen}");
+}
+
+#[tokio::test]
+async fn a_backup_of_the_cluster_leaves_an_audit_line() {
+    let files = Files::new();
+    let cluster = Cluster::start_with(1, files.options()).await;
+    let mut ann = AdminServiceClient::new(channel(&files.connector("ann"), cluster.address(0)));
+    ann.backup(admin::BackupRequest::default()).await.unwrap();
+    let is_it = |line: &str| line.contains("audit: takes a backup") && line.contains("cn:ann");
+    wait_for("the audit line", || cluster.log(0).lines().any(is_it).then_some(()));
+}
+
+#[tokio::test]
+async fn a_neighbour_on_the_same_address_makes_no_ended_request_id_forgotten() {
+    let node_config = "[cluster]\nended_memory = '1h'\nended_memory_max = 4\n".to_owned();
+    let cluster = Cluster::start_with(1, Options { node_config, ..Options::default() }).await;
+    let connect = || LeaseServiceClient::new(wire::channel(cluster.address(0)));
+    let claims = Vec::from_iter((0..10).map(|_| acquire("a", "", TTL)));
+    for claim in &claims {
+        let (mut client, request_id) = (connect(), claim.request_id.clone());
+        client.acquire(claim.clone()).await.unwrap();
+        client.cancel(pb::CancelRequest { request_id, work_stopped: false }).await.unwrap();
+    }
+    assert_eq!(reason(&connect().acquire(claims[0].clone()).await.unwrap_err()), "ENDED");
+}
