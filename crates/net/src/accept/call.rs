@@ -62,11 +62,15 @@ impl Call {
     /// Whether the service has begun to answer. A unary call has received its whole request by
     /// then.
     pub(crate) fn is_answered(&self) -> bool {
-        self.is_answered.load(Ordering::Relaxed)
+        self.is_answered.load(Ordering::SeqCst)
     }
 
     pub(crate) fn set_answered(&self) {
-        self.is_answered.store(true, Ordering::Relaxed);
+        self.is_answered.store(true, Ordering::SeqCst);
+        if self.request.load(Ordering::SeqCst) > 0 {
+            // The reader of a stream may have withheld its first messages.
+            self.reader.wake();
+        }
     }
 
     /// Counts at least `bytes` for the request. Only the task that reads the request may call this.
@@ -74,7 +78,7 @@ impl Call {
         let before = self.request.load(Ordering::Relaxed);
         if bytes > before {
             self.slot.hold(self, bytes - before)?;
-            self.request.fetch_add(bytes - before, Ordering::Relaxed);
+            self.request.fetch_add(bytes - before, Ordering::SeqCst);
         }
         Ok(())
     }
@@ -262,7 +266,8 @@ impl CallInfo {
         self.call.as_ref().is_some_and(|call| call.slot.is_protected())
     }
 
-    /// Records that a request on this connection has named a claim that was not alive.
+    /// Records that a request on this connection was refused by the cluster, or has named no
+    /// live claim.
     pub fn set_missed(&self) {
         self.call.iter().for_each(|call| call.slot.has_missed.store(true, Ordering::Relaxed));
     }

@@ -32,12 +32,30 @@ pub(crate) struct RequestBody<B> {
     idle_timeout: IdleTimeout,
     /// The error that ends the body, after the complete messages that came in the same frame.
     error: Option<Status>,
+    received: usize,
+    /// The end of a unary request, until its body ends. Otherwise the service would keep a decoded
+    /// message meanwhile, which can be 40 times as large. `None`: nothing is withheld any more.
+    withheld: Option<Vec<u8>>,
 }
 
 impl<B> RequestBody<B> {
     pub(crate) fn new(call: Arc<Call>, body: B, message_bytes_max: Limit) -> Self {
         let (framing, idle_timeout) = (Messages::after(0), IdleTimeout::new());
-        Self { call, body, message_bytes_max, framing, idle_timeout, error: None }
+        Self {
+            call,
+            body,
+            message_bytes_max,
+            framing,
+            idle_timeout,
+            error: None,
+            received: 0,
+            withheld: Some(Vec::new()),
+        }
+    }
+
+    /// For a service that reads a stream before it answers, as a member reads a snapshot.
+    pub(crate) fn pass_on_at_once(&mut self) {
+        self.withheld = None;
     }
 
     /// Whether the client must send more now. It may be silent between two messages of a stream,
@@ -48,6 +66,7 @@ impl<B> RequestBody<B> {
 
     fn on_data(&mut self, data: &[u8]) -> Result<(), Status> {
         self.call.slot.consumed.fetch_add(data_frame_bytes(data.len()), Ordering::Relaxed);
+        self.received += data.len();
         self.idle_timeout.reward(data.len());
         let unfinished = self.framing.follow(data);
         if unfinished > self.message_bytes_max.value {
@@ -60,6 +79,8 @@ impl<B> RequestBody<B> {
     }
 }
 
+type Next = Option<Result<Frame<Bytes>, Status>>;
+
 impl<B> http_body::Body for RequestBody<B>
 where
     B: http_body::Body<Data = Bytes, Error: Into<StdError>> + Unpin,
@@ -67,50 +88,72 @@ where
     type Data = Bytes;
     type Error = Status;
 
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Next> {
         let this = &mut *self;
-        this.call.reader.register(context.waker());
-        if let Some(status) = this.error.take() {
+        while this.withheld.is_some() && !this.call.is_answered() {
+            let Some(frame) = ready!(this.poll_counted(context)).transpose()? else { break };
+            let has_message = this.received > this.framing.begun_bytes();
+            let (true, Some(data), Some(withheld)) =
+                (has_message, frame.data_ref(), &mut this.withheld)
+            else {
+                return Poll::Ready(Some(Ok(frame)));
+            };
+            if this.received > 2 * this.message_bytes_max.value {
+                return Poll::Ready(Some(Err(Status::out_of_range(
+                    "a unary call has only one message",
+                ))));
+            }
+            this.call.hold_request(this.received)?;
+            withheld.extend_from_slice(data);
+        }
+        match this.withheld.take().filter(|data| !data.is_empty()) {
+            Some(data) => Poll::Ready(Some(Ok(Frame::data(data.into())))),
+            None => this.poll_counted(context),
+        }
+    }
+}
+
+impl<B> RequestBody<B>
+where
+    B: http_body::Body<Data = Bytes, Error: Into<StdError>> + Unpin,
+{
+    /// Reads the next frame, and applies the limits to it.
+    fn poll_counted(&mut self, context: &mut Context<'_>) -> Poll<Next> {
+        self.call.reader.register(context.waker());
+        if let Some(status) = self.error.take() {
             return Poll::Ready(Some(Err(status)));
         }
-        if this.call.is_ended() {
+        if self.call.is_ended() {
             return Poll::Ready(Some(Err(ENDED.into())));
         }
-        let next = match Pin::new(&mut this.body).poll_frame(context) {
+        let next = match Pin::new(&mut self.body).poll_frame(context) {
             Poll::Ready(next) => next.map(|it| it.map_err(|why| Status::from_error(why.into()))),
             Poll::Pending => {
-                if !this.is_owed() {
-                    this.idle_timeout.renew();
+                if !self.is_owed() {
+                    self.idle_timeout.renew();
                     return Poll::Pending;
                 }
-                ready!(this.idle_timeout.poll_over(context));
-                if !this.call.slot.is_protected() {
-                    this.call.slot.close();
+                ready!(self.idle_timeout.poll_over(context));
+                if !self.call.slot.is_protected() {
+                    self.call.slot.close();
                 }
                 return Poll::Ready(Some(Err(too_slow())));
             }
         };
-        this.idle_timeout.pause();
+        self.idle_timeout.pause();
         if let Some(Ok(frame)) = &next
             && let Some(data) = frame.data_ref()
-            && let Err(status) = this.on_data(data)
+            && let Err(status) = self.on_data(data)
         {
-            let complete = data.len().saturating_sub(this.framing.begun_bytes());
+            let complete = data.len().saturating_sub(self.framing.begun_bytes());
             if complete == 0 {
                 return Poll::Ready(Some(Err(status)));
             }
-            this.error = Some(status);
+            self.error = Some(status);
             return Poll::Ready(Some(Ok(Frame::data(data.slice(..complete)))));
         }
         // A gRPC request has no trailers. The decoder would keep them.
         Poll::Ready(next.filter(|frame| !frame.as_ref().is_ok_and(Frame::is_trailers)))
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.error.is_none() && self.body.is_end_stream()
     }
 }
 
@@ -285,5 +328,23 @@ mod tests {
         assert_eq!(call.bytes(), 1_000);
         drop(body);
         assert_eq!(call.bytes(), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_complete_message_is_passed_on_only_when_the_body_ends_or_the_answer_begins() {
+        for is_stream in [false, true] {
+            let (sender, call, mut body) = request();
+            let message = Bytes::from_static(&[0, 0, 0, 0, 1, 9]);
+            sender.send(message.clone()).expect("it reads");
+            let mut read = tokio::spawn(async move { next(&mut body).await });
+            assert!(tokio::time::timeout(SILENCE_MAX / 4, &mut read).await.is_err());
+            if is_stream {
+                call.set_answered()
+            } else {
+                drop(sender)
+            }
+            let frame = tokio::time::timeout(SILENCE_MAX / 4, read).await.expect("it is woken");
+            assert_eq!(frame.unwrap().unwrap().unwrap().data_ref(), Some(&message));
+        }
     }
 }

@@ -286,8 +286,13 @@ impl Calls {
             Problem::from(refusal)
         })?;
         call.add_overhead(overhead_of(&request))?;
-        let limited = |body| RequestBody::new(Arc::clone(call), body, *message_bytes_max);
-        let mut request = request.map(|body| Body::new(limited(body)));
+        let mut request = request.map(|body| {
+            let mut body = RequestBody::new(Arc::clone(call), body, *message_bytes_max);
+            if self.options.members_only {
+                body.pass_on_at_once();
+            }
+            Body::new(body)
+        });
         request.extensions_mut().insert(CallInfo { call: Some(Arc::clone(call)), ..info });
         Ok(self.routes.start(request))
     }

@@ -125,7 +125,7 @@ pub(crate) struct ConnectionSlot {
     first_to_answer: tokio::sync::Mutex<()>,
     /// The age of the connection at which its protection ends, in seconds.
     protected_until: AtomicU64,
-    /// Whether a request has named a claim that was not alive.
+    /// See [`crate::CallInfo::set_missed`].
     pub(crate) has_missed: AtomicBool,
     is_closed: AtomicBool,
     /// The task that reads from and writes to the connection.
