@@ -45,9 +45,8 @@ impl Call for pb::GetRequest {
         if answer.state.as_ref().map_or(0, crowd) <= CROWD_SMALL as u64 {
             return Ok(answer);
         }
-        let permit = context.call.permit_to_answer(&pipeline.large_answers).await?;
-        context.call.keep_until_answered(permit);
-        Ok(look_at(pipeline, &context, &resource, CROWD_MAX).await?)
+        wait_for_turn(pipeline, &context).await?;
+        Ok(charged(pipeline, look_at(pipeline, &context, &resource, CROWD_MAX).await?))
     }
 }
 
@@ -72,8 +71,7 @@ impl Call for pb::ListRequest {
         }
         let CheckedList { prefix, page_size, after, position } = self.try_into()?;
         catch_up(pipeline, &context).await?;
-        let permit = context.call.permit_to_answer(&pipeline.large_answers).await?;
-        context.call.keep_until_answered(permit);
+        wait_for_turn(pipeline, &context).await?;
         let read = move |state: &LeaseState| {
             if let Some(owner) = owner {
                 let start = after.map(|name| (name, position));
@@ -88,12 +86,28 @@ impl Call for pb::ListRequest {
             (items.collect(), next, state.revision())
         };
         let (items, next, revision) = pipeline.node.query(read).await?;
-        Ok(pb::ListResponse {
-            resources: items.iter().map(|(view, crowd)| taken(&context, view, crowd)).collect(),
-            next_page_token: next.unwrap_or_default(),
-            revision: revision.0,
-        })
+        Ok(charged(
+            pipeline,
+            pb::ListResponse {
+                resources: items.iter().map(|(view, crowd)| taken(&context, view, crowd)).collect(),
+                next_page_token: next.unwrap_or_default(),
+                revision: revision.0,
+            },
+        ))
     }
+}
+
+/// Waits until this call may build a large answer.
+async fn wait_for_turn(pipeline: &Pipeline, context: &Context) -> Result<(), Fault> {
+    context.call.keep_until_answered(context.call.permit_to_answer(&pipeline.large_answers).await?);
+    pipeline.wait_for(&pipeline.large_answer_bytes).await;
+    Ok(())
+}
+
+/// Counts a large answer towards `read_bytes_max`.
+fn charged<M: prost::Message>(pipeline: &Pipeline, answer: M) -> M {
+    pipeline.large_answer_bytes.charge(answer.encoded_len(), pipeline.node.runtime().now());
+    answer
 }
 
 /// Waits until this node's state includes every outcome that any node had returned before this

@@ -13,7 +13,7 @@ use leasehold_api::pb::store::v1 as pb;
 use leasehold_api::pb::store::v1::write_stream_response::Result as Answer;
 use leasehold_api::{Failure, Problem};
 use leasehold_host::{Context, Stopping};
-use leasehold_net::HeldBytes;
+use leasehold_net::{HeldBytes, STREAM_BYTES};
 use leasehold_types::{BadField, Fault};
 use tonic::{Request, Status, Streaming};
 
@@ -46,6 +46,7 @@ pub(super) fn serve(
 ) -> Result<Answers, Problem> {
     let context = pipeline.protection.context(&request);
     context.authorize(&STORE_WRITE_STREAM, "")?;
+    context.call.add_overhead(STREAM_BYTES)?;
     let (end, requests) = (end(context.clone(), stopping).boxed(), request.into_inner());
     let shared = Arc::new((pipeline.clone(), context));
     let reader = Reader { shared: shared.clone(), requests, state: Arc::default(), end };
