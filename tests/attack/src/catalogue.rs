@@ -550,4 +550,22 @@ pub(crate) static ATTACKS: &[Attack] = &[
         strike: |target| Box::pin(streams::replays(target)),
         ..USUAL
     },
+    Attack {
+        name: "streams-claims",
+        does: "eight sessions acquire as many leases as they get",
+        from: Origin::EightAddresses,
+        least: &[("claims", 100_000)],
+        is_variant: true,
+        strike: |target| Box::pin(streams::claims(target, 0)),
+        ..USUAL
+    },
+    Attack {
+        name: "streams-notes",
+        does: "the same with notes of 1 kB",
+        from: Origin::EightAddresses,
+        least: &[("claims", 100_000)],
+        is_variant: true,
+        strike: |target| Box::pin(streams::claims(target, 1_024)),
+        ..USUAL
+    },
 ];

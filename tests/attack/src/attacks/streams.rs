@@ -121,6 +121,26 @@ pub(crate) async fn replays(target: Target) -> Outcome<()> {
     target.swarm(400, attacker).await
 }
 
+/// Each of eight sessions acquires as many leases as it gets, with notes of this length.
+pub(crate) async fn claims(target: Target, note_bytes: usize) -> Outcome<()> {
+    let attacker = move |target: Target, _| async move {
+        let mut wire = Wire::open(&target, target.leader()).await?;
+        let (mut outgoing, answer) = wire.begin(SESSION).await?.split();
+        tokio::spawn(wire::discard(answer));
+        let claim = |_| {
+            let claim = acquire(&a_resource(), 0, HOUR);
+            request(Command::Acquire(pb::AcquireRequest { note: "n".repeat(note_bytes), ..claim }))
+        };
+        loop {
+            let claims: Vec<_> = (0..100).map(claim).collect();
+            wire::push(&mut outgoing, claims.concat().into(), false, &target.evidence).await?;
+            target.evidence.count("claims", 100);
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    target.swarm(8, attacker).await
+}
+
 /// Acquires leases. Returns the token and the revision of each.
 async fn leases(target: &Target, count: usize, note: &str) -> Outcome<Vec<(u64, u64)>> {
     let mut wire = Wire::open(target, target.leader()).await?;
