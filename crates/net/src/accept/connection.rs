@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 
-use crate::accept::frames::Http2Frames;
+use crate::accept::frames::{FrameCounts, Http2Frames};
 use crate::accept::slot::{ConnectionSlot, SILENCE_MAX};
 use crate::stream::ByteStream;
 
@@ -19,13 +19,17 @@ use crate::stream::ByteStream;
 /// pings show whether the client is alive.
 const PREFACE_BYTES: usize = 24;
 
-/// After reading this many bytes, the connection checks whether its client is starting calls. Until
-/// this check, it lets other tasks run after each read.
-const PROBE_BYTES: usize = 16 << 10;
-/// From a client that is not starting calls, this many bytes are read without yielding.
-const FREE_BYTES: usize = 128 << 10;
-/// From a client that is starting calls, this many bytes are read before yielding.
-const READ_BYTES_WITH_CALLS: usize = 4 << 10;
+/// The work that a connection may cause before other tasks run. A received byte is one unit.
+const ROUND_WORK: usize = 32 * CALL_WORK;
+const CALL_WORK: usize = 1 << 10;
+const FRAME_WORK: usize = 64;
+/// This much work is free in each second, so that a client that only renews never waits behind the
+/// other connections of its address.
+const FREE_WORK: usize = 4 * CALL_WORK;
+/// How many bytes are read at a time, beyond the current frame. They can contain 40 calls.
+const READ_BYTES: usize = 640;
+/// A protected connection reads this many times more, and its bytes count as many times less.
+const PROTECTED_FACTOR: usize = 8;
 
 /// The byte stream of an accepted connection, which may still be in its TLS handshake.
 ///
@@ -60,66 +64,46 @@ pub(crate) struct Connection {
     socket: Socket,
     slot: Arc<ConnectionSlot>,
     probation: Option<Probation>,
-    budget: ReadBudget,
-    /// `None` on a port for members, which reads no message of a stranger.
-    input: Option<Input>,
+    input: Input,
     /// The timeout for a client that reads nothing.
     stalled: Option<Pin<Box<Sleep>>>,
 }
 
-/// What a client has sent.
+/// The work and the memory that a client's bytes cause.
+///
+/// The HTTP/2 library reads all available input before it starts any call. So a connection reads
+/// only a little at a time, and lets other tasks run after each [`ROUND_WORK`].
 #[derive(Debug)]
 struct Input {
     frames: Http2Frames,
-    bytes: usize,
-    /// The memory of all its DATA frames.
+    /// The work since the last turn ended.
+    work: usize,
+    last_turn: Instant,
+    /// The memory of all DATA frames so far.
     data_bytes: usize,
     /// The most memory that unread frames have taken. It stays counted, because HTTP/2 does not
-    /// shrink its buffer. Frames for a call that has ended count as unread, too.
-    buffered_max: usize,
+    /// shrink its buffer. Frames for a call that has ended count as unread, too. `None` on a port
+    /// for members, which reads no message of a stranger.
+    buffered_max: Option<usize>,
 }
 
 impl Input {
-    fn count(&mut self, data: &[u8], slot: &ConnectionSlot) {
-        self.bytes += data.len();
-        self.data_bytes += self.frames.data_bytes_in(data);
-        let buffered = self.data_bytes.saturating_sub(slot.consumed.load(Ordering::Relaxed));
-        slot.add_overhead(buffered.saturating_sub(self.buffered_max));
-        self.buffered_max = self.buffered_max.max(buffered);
-    }
-}
-
-/// Decides when a connection must stop reading for a moment and let other tasks run.
-///
-/// The HTTP/2 library reads all available input before it starts any call. A kilobyte may contain
-/// 50 new calls, and each costs as much time as a kilobyte of data within a call. So a connection
-/// that starts calls reads only a little at a time, and one that does not reads freely.
-#[derive(Debug, Default)]
-struct ReadBudget {
-    /// Bytes that may still be read without yielding.
-    free: usize,
-    /// Bytes read since the last check whether the client is starting calls.
-    probed: usize,
-    calls_seen: usize,
-    has_calls: bool,
-}
-
-impl ReadBudget {
-    /// Counts a read. Returns whether the connection must yield now.
-    fn on_read(&mut self, bytes: usize, calls_begun: usize) -> bool {
-        if let Some(left) = self.free.checked_sub(bytes) {
-            self.free = left;
-            return false;
+    fn count(&mut self, data: &[u8], factor: usize, slot: &Arc<ConnectionSlot>) {
+        let FrameCounts { frames, calls, data_bytes } = self.frames.count(data);
+        self.data_bytes += data_bytes;
+        if let Some(max) = &mut self.buffered_max {
+            let buffered = self.data_bytes.saturating_sub(slot.consumed.load(Ordering::Relaxed));
+            slot.add_overhead(buffered.saturating_sub(*max));
+            *max = buffered.max(*max);
         }
-        self.free = 0;
-        self.probed += bytes;
-        let began_some = calls_begun > self.calls_seen + 1;
-        self.has_calls |= began_some;
-        if self.probed >= PROBE_BYTES {
-            let free = if self.has_calls { 0 } else { FREE_BYTES };
-            *self = Self { free, probed: 0, calls_seen: calls_begun, has_calls: began_some };
+        self.work += calls * CALL_WORK + frames * FRAME_WORK + data.len() / factor;
+        if self.work >= ROUND_WORK {
+            let since = std::mem::replace(&mut self.last_turn, Instant::now());
+            let free = (self.last_turn - since).as_secs() as usize * FREE_WORK;
+            let unpaid = self.work.saturating_sub(free);
+            self.work = unpaid % ROUND_WORK;
+            slot.end_turn(unpaid / ROUND_WORK);
         }
-        true
     }
 }
 
@@ -142,13 +126,10 @@ impl Connection {
         let probation =
             Some(Probation { preface_missing: PREFACE_BYTES, needs_accepted_call, timer });
         let frames = Http2Frames::after(PREFACE_BYTES);
-        let input = (!needs_accepted_call).then_some(Input {
-            frames,
-            bytes: 0,
-            data_bytes: 0,
-            buffered_max: 0,
-        });
-        Self { socket, slot, probation, input, budget: ReadBudget::default(), stalled: None }
+        let buffered_max = (!needs_accepted_call).then_some(0);
+        let input =
+            Input { frames, work: 0, last_turn: Instant::now(), data_bytes: 0, buffered_max };
+        Self { socket, slot, probation, input, stalled: None }
     }
 
     fn check_slot(&self, context: &Context<'_>) -> io::Result<()> {
@@ -219,28 +200,16 @@ impl AsyncRead for Connection {
             // `ConnectionSlot::end_turn` wakes this task.
             return Poll::Pending;
         }
-        let before = buffer.filled().len();
-        let read = match self.budget.has_calls {
-            true => {
-                let room = buffer.remaining().min(READ_BYTES_WITH_CALLS);
-                let mut part = ReadBuf::new(buffer.initialize_unfilled_to(room));
-                let read = self.socket.poll_with(context, |it, cx| it.poll_read(cx, &mut part));
-                let bytes = part.filled().len();
-                buffer.advance(bytes);
-                read
-            }
-            false => self.socket.poll_with(context, |it, cx| it.poll_read(cx, buffer)),
-        };
+        let Self { socket, input, slot, .. } = &mut *self;
+        let factor = if slot.is_protected() { PROTECTED_FACTOR } else { 1 };
+        let room = buffer.remaining().min(input.frames.missing + factor * READ_BYTES);
+        let mut part = ReadBuf::new(buffer.initialize_unfilled_to(room));
+        let read = socket.poll_with(context, |it, cx| it.poll_read(cx, &mut part));
         match read {
             Poll::Ready(_) => {
-                let bytes = buffer.filled().len() - before;
-                if let Self { input: Some(input), slot, .. } = &mut *self {
-                    input.count(&buffer.filled()[before..], slot);
-                }
-                let calls_begun = self.slot.calls_begun();
-                if self.budget.on_read(bytes, calls_begun) {
-                    self.slot.end_turn(self.input.as_ref().map_or(0, |input| input.bytes));
-                }
+                input.count(part.filled(), factor, slot);
+                let bytes = part.filled().len();
+                buffer.advance(bytes);
                 self.on_read(bytes);
             }
             Poll::Pending => self.check_probation(context)?,
@@ -290,7 +259,6 @@ impl AsyncWrite for Connection {
 mod tests {
     use std::time::Duration;
 
-    use futures_util::FutureExt;
     use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
     use tokio::time::timeout;
 
@@ -338,27 +306,39 @@ mod tests {
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
     }
 
-    #[test]
-    fn a_client_that_begins_calls_reads_in_turns_and_one_that_does_not_reads_freely() {
-        let turns = |calls_a_read: usize| {
-            let mut turns = ReadBudget::default();
-            (1..=100).filter(|read| turns.on_read(8 << 10, read * calls_a_read)).count()
-        };
-        assert_eq!(turns(130), 100);
-        assert!(turns(0) < 15, "{}", turns(0));
+    /// Sends frames of one byte, of the type HEADERS (1) or DATA (0), and reads them.
+    async fn pass(client: &mut DuplexStream, connection: &mut Connection, kind: u8, count: usize) {
+        let mut frame = [0, 0, 1, kind, 0, 0, 0, 0, 1, 9];
+        for _ in 0..count {
+            client.write_all(&frame).await.expect("sent");
+            connection.read_exact(&mut frame).await.expect("read");
+        }
     }
 
     #[tokio::test]
-    async fn a_second_read_waits_for_the_tasks_that_are_ready() {
+    async fn after_a_round_of_calls_or_of_many_more_frames_a_read_waits_for_the_ready_tasks() {
+        for (kind, count) in [(1, 30), (0, 443)] {
+            let (mut client, mut connection) = connection(false);
+            connection.input.frames = Http2Frames::after(0);
+            pass(&mut client, &mut connection, kind, count - 1).await;
+            assert!(!connection.slot.has_read());
+            pass(&mut client, &mut connection, kind, 1).await;
+            assert!(connection.slot.has_read());
+            let other = tokio::spawn(async {});
+            pass(&mut client, &mut connection, kind, 1).await;
+            assert!(other.is_finished());
+        }
+    }
+
+    #[tokio::test]
+    async fn the_most_frames_that_were_unread_at_one_time_count_as_memory() {
         let (mut client, mut connection) = connection(false);
-        client.write_all(&[1; 10]).await.expect("sent");
-        let mut buffer = [0; 5];
-        assert_eq!(connection.read(&mut buffer).await.expect("there are ten"), 5);
-        let other = tokio::spawn(async {});
-        let mut reading = Box::pin(connection.read(&mut buffer));
-        assert!((&mut reading).now_or_never().is_none(), "though there are five more");
-        assert_eq!(reading.await.expect("it goes on"), 5);
-        assert!(other.is_finished());
+        connection.input.frames = Http2Frames::after(0);
+        for count in [10, 100, 50] {
+            pass(&mut client, &mut connection, 0, count).await;
+            connection.slot.consumed.fetch_add(count * 257, Ordering::Relaxed);
+        }
+        assert_eq!(connection.slot.charged(), 100 * 257);
     }
 
     #[tokio::test]

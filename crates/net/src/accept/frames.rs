@@ -19,7 +19,7 @@ pub(crate) struct Framing<const N: usize> {
     header: [u8; N],
     header_length: usize,
     /// Bytes of the current payload that are still missing.
-    missing: usize,
+    pub(crate) missing: usize,
     length: usize,
 }
 
@@ -77,19 +77,33 @@ impl Messages {
 /// HTTP/2 frames. The header begins with the length in three bytes, and the type (RFC 9113, 4.1).
 pub(crate) type Http2Frames = Framing<9>;
 
+/// The HTTP/2 frames that begin in some bytes.
+#[derive(Debug, Default)]
+pub(crate) struct FrameCounts {
+    pub(crate) frames: usize,
+    pub(crate) calls: usize,
+    /// The memory of the DATA frames.
+    pub(crate) data_bytes: usize,
+}
+
 impl Http2Frames {
-    /// Returns the memory of the DATA frames that begin in `data`.
-    pub(crate) fn data_bytes_in(&mut self, data: &[u8]) -> usize {
+    pub(crate) fn count(&mut self, data: &[u8]) -> FrameCounts {
         const DATA: u8 = 0;
+        const HEADERS: u8 = 1;
         /// The library refuses a longer frame.
         const PAYLOAD_MAX: usize = 16 << 10;
-        let mut bytes = 0;
+        let mut counts = FrameCounts::default();
         self.advance(data, |[a, b, c, kind, ..]| {
             let length = u32::from_be_bytes([0, a, b, c]) as usize;
-            bytes += if kind == DATA { data_frame_bytes(length.min(PAYLOAD_MAX)) } else { 0 };
+            counts.frames += 1;
+            match kind {
+                DATA => counts.data_bytes += data_frame_bytes(length.min(PAYLOAD_MAX)),
+                HEADERS => counts.calls += 1,
+                _ => {}
+            }
             length
         });
-        bytes
+        counts
     }
 }
 
@@ -104,7 +118,7 @@ mod tests {
         let all = [vec![9; 24], frame(1, 50), frame(0, 1), frame(0, 0), frame(0, 200)].concat();
         for size in 1..all.len() {
             let mut frames = Http2Frames::after(24);
-            let bytes: usize = all.chunks(size).map(|part| frames.data_bytes_in(part)).sum();
+            let bytes: usize = all.chunks(size).map(|part| frames.count(part).data_bytes).sum();
             assert_eq!(bytes, 2 * DATA_FRAME_BYTES + 201);
         }
     }

@@ -37,14 +37,6 @@ const UNREAD_BYTES_MAX: usize = 4 << 20;
 /// was accepted.
 const REFUSALS_MAX: usize = 8;
 
-/// How many calls a caller may start before other tasks run.
-const CALLS_PER_ROUND: usize = 32;
-/// This many received bytes count like one call.
-const BYTES_PER_CALL: usize = 1 << 10;
-/// This many calls of a connection are free in each second, so that a client that only renews
-/// never waits behind the other connections of its address.
-const FREE_CALLS: usize = 4;
-
 /// For how many seconds a connection is protected. A holder with a long ttl can lose its connection
 /// between two renewals, and has enough time for a new one.
 const PROTECTION_SECONDS: u64 = 30;
@@ -99,9 +91,9 @@ struct Taken {
 struct Usage {
     connections: AtomicUsize,
     bytes: AtomicUsize,
-    /// Held by the one connection that waits for the calls it started, while others queue for this
+    /// Held by the one connection that waits for the work it caused, while others queue for this
     /// lock. Protected connections have the second lock for themselves.
-    pays_for_calls: [tokio::sync::Mutex<()>; 2],
+    pays_for_work: [tokio::sync::Mutex<()>; 2],
 }
 
 /// An open connection, and what counts towards its limits.
@@ -135,12 +127,6 @@ pub(crate) struct ConnectionSlot {
     /// True after the connection's turn to read, until all tasks that were ready at that moment
     /// have run.
     has_read: AtomicBool,
-    /// All calls since the connection was accepted, including those that have ended.
-    calls_begun: AtomicUsize,
-    /// The calls for which [`Self::end_turn`] has let other tasks run, or which were free.
-    calls_paid: AtomicUsize,
-    /// The age of the connection at its last turn, in seconds.
-    last_turn: AtomicU64,
     /// Calls that were refused before any was accepted.
     refusals: AtomicUsize,
 }
@@ -174,14 +160,11 @@ impl SlotTable {
             consumed: AtomicUsize::new(0),
             protected_until: AtomicU64::new(0),
             has_missed: AtomicBool::new(false),
-            last_turn: AtomicU64::new(0),
             is_closed: AtomicBool::new(false),
             task: AtomicWaker::new(),
             calls: Mutex::default(),
             calls_open: AtomicUsize::new(0),
             has_read: AtomicBool::new(false),
-            calls_begun: AtomicUsize::new(0),
-            calls_paid: AtomicUsize::new(0),
             refusals: AtomicUsize::new(0),
         });
         taken.slots.insert(source.connection, slot.clone());
@@ -277,23 +260,16 @@ impl ConnectionSlot {
 
     /// Ends the connection's turn to read. The next turn begins after other tasks have run.
     ///
-    /// They run once more for each [`CALLS_PER_ROUND`] calls that connections of this client
-    /// address started. Otherwise a flood of small calls would fill the queue of ready tasks, and
-    /// new clients would wait for seconds. `received` is all bytes so far. They count too, because a
-    /// stream carries many requests.
-    pub(crate) fn end_turn(self: &Arc<Self>, received: usize) {
+    /// They run `rounds` times more, and the connections of one address wait one after another.
+    /// Otherwise a flood would fill the queue of ready tasks, and new clients would wait for
+    /// seconds.
+    pub(crate) fn end_turn(self: &Arc<Self>, rounds: usize) {
         self.has_read.store(true, Ordering::Relaxed);
         let slot = self.clone();
         tokio::spawn(async move {
-            let calls = slot.calls_begun() + received / BYTES_PER_CALL;
-            let age = slot.since.elapsed().as_secs();
-            let free = (age - slot.last_turn.swap(age, Ordering::Relaxed)) as usize * FREE_CALLS;
-            let paid = calls.min(slot.calls_paid.load(Ordering::Relaxed) + free);
-            let rounds = (calls - paid) / CALLS_PER_ROUND;
-            slot.calls_paid.store(paid + rounds * CALLS_PER_ROUND, Ordering::Relaxed);
             if rounds > 0 {
                 let _alone =
-                    slot.caller.pays_for_calls[usize::from(slot.is_protected())].lock().await;
+                    slot.caller.pays_for_work[usize::from(slot.is_protected())].lock().await;
                 for _ in 0..rounds {
                     yield_now().await;
                 }
@@ -305,10 +281,6 @@ impl ConnectionSlot {
 
     pub(crate) fn has_read(&self) -> bool {
         self.has_read.load(Ordering::Acquire)
-    }
-
-    pub(crate) fn calls_begun(&self) -> usize {
-        self.calls_begun.load(Ordering::Relaxed)
     }
 
     pub(crate) fn refuse(&self) {
@@ -362,7 +334,6 @@ impl ConnectionSlot {
     }
 
     pub(crate) fn begin(&self, call: Arc<dyn MemoryUser>) -> usize {
-        self.calls_begun.fetch_add(1, Ordering::Relaxed);
         self.calls_open.fetch_add(1, Ordering::Relaxed);
         let mut calls = self.calls.lock();
         let (before, number) = (calls.capacity(), calls.insert(call));
@@ -529,12 +500,8 @@ pub(crate) mod tests {
     async fn the_more_calls_an_address_starts_the_longer_its_connections_wait() {
         let slots = SlotTable::new(6);
         let [busy, neighbour, other] = take(&slots, [(1, 1), (1, 2), (2, 3)]);
-        let _calls = [&busy, &neighbour, &other].map(|slot| {
-            let calls = if slot.source == other.source { 1 } else { 10 * CALLS_PER_ROUND };
-            (0..calls).map(|_| OpenCall::new(slot)).collect::<Vec<_>>()
-        });
         let all = [&busy, &neighbour, &other];
-        all.iter().for_each(|slot| slot.end_turn(0));
+        all.iter().zip([10, 10, 0]).for_each(|(slot, rounds)| slot.end_turn(rounds));
         let mut rounds = [0; 3];
         while all.iter().any(|slot| slot.has_read()) {
             for (slot, rounds) in all.iter().zip(&mut rounds) {
