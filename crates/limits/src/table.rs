@@ -109,6 +109,8 @@ limits! {
     /// Its value follows from the node's timeouts.
     QUEUE_WAIT queue_wait_max = 0, "milliseconds for a command to wait in the queue", ALL;
     READS_WAITING reads_waiting_max = 65_536, "waiting reads", ALL;
+    /// It holds while the log has more than `snapshots.bytes`.
+    LOG_BYTES_KEPT log_bytes_kept_max = 16 * MIB, "bytes of the log before a snapshot", ALL;
     /// Each claim in a renewal counts. Requests for live claims are mostly exempt.
     REQUESTS_WITHOUT_HOLD requests_without_hold_max = 100,
         "requests a second without the right `hold`", CALLER;

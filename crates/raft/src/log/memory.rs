@@ -44,6 +44,16 @@ impl MemoryLog {
         self.bytes
     }
 
+    /// The index up to which entries must be purged, so that at most `bytes` remain.
+    pub(crate) fn cut_for(&self, bytes: u64) -> Option<u64> {
+        let mut sum = 0;
+        let is_beyond = |entry: &&Entry| {
+            sum += weight(entry);
+            sum > bytes
+        };
+        self.entries.iter().rfind(is_beyond).map(RaftEntry::index)
+    }
+
     /// Index of the first entry. If there is no entry, the index that the next one will get.
     pub(crate) fn first_index(&self) -> u64 {
         self.entries.front().map_or_else(|| self.purged.next_index(), RaftEntry::index)
@@ -211,5 +221,15 @@ mod tests {
         assert_eq!(log.limited(2, 10, 250).len(), 2);
         assert_eq!(log.limited(2, 10, 1).len(), 1);
         assert_eq!(log.limited(2, 10, 10_000).len(), 8);
+    }
+
+    #[test]
+    fn a_cut_leaves_the_newest_entries_that_fit() {
+        let mut log = MemoryLog::default();
+        (1..=5).for_each(|index| log.append(entry(index)).expect("it follows"));
+        assert_eq!(
+            [0, 200, 299, 500].map(|bytes| log.cut_for(bytes)),
+            [Some(5), Some(3), Some(3), None]
+        );
     }
 }

@@ -45,6 +45,11 @@ impl LogReader {
         self.memory.read().last()
     }
 
+    /// See [`MemoryLog::cut_for`].
+    pub(crate) fn cut_for(&self, bytes: u64) -> Option<u64> {
+        self.memory.read().cut_for(bytes)
+    }
+
     pub(crate) fn bytes(&self) -> u64 {
         self.memory.read().bytes()
     }

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use leasehold_host::TaskFailure;
+use leasehold_limits::table::LOG_BYTES_KEPT;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::Fatal;
 use openraft::type_config::alias::WatchReceiverOf;
@@ -155,13 +156,22 @@ impl<RT: AsyncRuntime> Observer<RT> {
 
     /// Requests a snapshot when the log in memory is too large. Every snapshot leaves the last
     /// `keep` entries in the log. So another snapshot makes the log smaller only after more than
-    /// `keep` new entries.
+    /// `keep` new entries. Of large entries fewer are kept, because clients choose their size.
     async fn keep_log_small(&mut self) {
+        if self.replica.log.bytes() <= self.snapshots.bytes {
+            return;
+        }
         let applied = self.progress.borrow().applied.map_or(0, |at| at.index);
-        let entries = applied.saturating_sub(self.snapshot_asked);
-        if self.replica.log.bytes() > self.snapshots.bytes && entries > self.snapshots.keep {
+        let cut = self.replica.log.cut_for(LOG_BYTES_KEPT.value as u64).unwrap_or(0).min(applied);
+        if cut.max(applied.saturating_sub(self.snapshots.keep)) > self.snapshot_asked {
             self.snapshot_asked = applied;
             self.replica.take_snapshot().await;
+        }
+        // The library purges only what a snapshot covers.
+        if cut > 0
+            && let Err(error) = self.replica.raft.trigger().purge_log(cut).await
+        {
+            tracing::debug!(%error, "the log was not purged, because the node is stopping");
         }
     }
 }
