@@ -115,7 +115,7 @@ limits! {
     REQUESTS_WITHOUT_HOLD requests_without_hold_max = 100,
         "requests a second without the right `hold`", CALLER;
     /// Sessions and waiting calls count. The oldest one loses its subscription.
-    SUBSCRIPTIONS_PER_CLAIM subscriptions_per_claim_max = 8, "subscriptions to one claim", ALL;
+    SUBSCRIPTIONS_PER_CLAIM subscriptions_per_claim_max = 64, "subscriptions to one claim", ALL;
 }
 
 // The settings of a store, and its fixed limits.

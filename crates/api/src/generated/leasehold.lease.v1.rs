@@ -1370,6 +1370,9 @@ pub mod lease_service_client {
         /// If the node has no room for an attempt, it answers QUEUE_FULL and reads the stream more slowly for a
         /// while. If the client leaves too many answers unread, the node ends the stream with OUTCOME_UNKNOWN.
         /// Other calls on the same connection go on.
+        ///
+        /// A node that has too many sessions ends those without a live claim first, with QUEUE_FULL. Open a new one when you need
+        /// it, and renew your claims on it at once. Pushed events are only hints: a node at its limits leaves them out.
         pub async fn session(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::SessionRequest>,
@@ -1489,6 +1492,9 @@ pub mod lease_service_server {
         /// If the node has no room for an attempt, it answers QUEUE_FULL and reads the stream more slowly for a
         /// while. If the client leaves too many answers unread, the node ends the stream with OUTCOME_UNKNOWN.
         /// Other calls on the same connection go on.
+        ///
+        /// A node that has too many sessions ends those without a live claim first, with QUEUE_FULL. Open a new one when you need
+        /// it, and renew your claims on it at once. Pushed events are only hints: a node at its limits leaves them out.
         async fn session(
             &self,
             request: tonic::Request<tonic::Streaming<super::SessionRequest>>,
