@@ -131,7 +131,7 @@ impl Scene {
     /// Acquires a lease with two calls for the same request, as if the first one had timed out.
     /// Both must get the same answer. Returns the token.
     fn call_twice(&self, number: usize) -> impl Future<Output = Outcome<u64>> + use<> {
-        let mut caller = self.callers[number % self.callers.len()].clone();
+        let mut caller = self.callers[0].clone();
         let (mut again, request) = (caller.clone(), request(&self.names[number], SHORT));
         async move {
             let (one, two) = tokio::join!(caller.acquire(request.clone()), again.acquire(request));

@@ -71,8 +71,8 @@ type Outcome<T> = Result<T, Wrong>;
 /// The first thing that was wrong.
 pub fn all_at_once(size: usize) -> Result<(), Wrong> {
     let limits = NodeLimits {
-        // Each call is made twice.
-        waiting_calls_max: 2 * size,
+        // Each call is made twice, and their address may have half of the limit.
+        waiting_calls_max: 4 * size,
         // One client address may have half of the watches and sessions. Each client has one, and
         // one more while it moves to another node.
         watches_max: 4,
