@@ -33,6 +33,8 @@ pub(crate) struct RequestBody<B> {
     /// The error that ends the body, after the complete messages that came in the same frame.
     error: Option<Status>,
     received: usize,
+    /// The size of the decoder's buffer, which never shrinks. It is overhead of a stream.
+    buffer_bytes: usize,
     /// The end of a unary request, until its body ends. Otherwise the service would keep a decoded
     /// message meanwhile, which can be 40 times as large. `None`: nothing is withheld any more.
     withheld: Option<Vec<u8>>,
@@ -49,6 +51,7 @@ impl<B> RequestBody<B> {
             idle_timeout,
             error: None,
             received: 0,
+            buffer_bytes: 0,
             withheld: Some(Vec::new()),
         }
     }
@@ -74,8 +77,14 @@ impl<B> RequestBody<B> {
             let why = format!("the message has {unfinished} bytes: {reached}; send smaller ones");
             return Err(Status::out_of_range(why));
         }
-        // The count never falls while the body lives, because the decoder keeps its buffer.
-        Ok(self.call.hold_request(unfinished.max(data.len()))?)
+        let bytes = unfinished.max(data.len());
+        if !self.call.is_answered() {
+            self.call.hold_request(bytes)?;
+        } else if bytes > self.buffer_bytes {
+            self.call.add_overhead(bytes - self.buffer_bytes)?;
+            self.buffer_bytes = bytes;
+        }
+        Ok(())
     }
 }
 
@@ -310,24 +319,25 @@ mod tests {
         assert!(tokio::time::timeout(hour, next(&mut body)).await.is_err());
         sender.send(BEGINNING.into()).expect("it reads");
         assert!(next(&mut body).await.is_some_and(|frame| frame.is_ok()));
-        assert_eq!(call.bytes(), 1_000);
+        assert_eq!(body.buffer_bytes, 1_000);
         assert!(next(&mut body).await.is_some_and(|frame| frame.is_err()));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_largest_message_is_counted_for_as_long_as_the_stream_is_read() {
+    async fn the_largest_message_is_counted_for_as_long_as_the_stream_is_open() {
         let (sender, call, mut body) = request();
+        let (slot, before) = (call.slot.clone(), call.slot.charged());
         call.set_answered();
         sender.send(BEGINNING.into()).expect("it reads");
         sender.send(vec![9; 997].into()).expect("it reads");
         for _ in 0..2 {
             assert!(next(&mut body).await.is_some_and(|frame| frame.is_ok()));
-            assert_eq!(call.bytes(), 1_000);
+            assert_eq!(slot.charged() - before, 1_000);
         }
         assert!(tokio::time::timeout(SILENCE_MAX, next(&mut body)).await.is_err());
-        assert_eq!(call.bytes(), 1_000);
-        drop(body);
-        assert_eq!(call.bytes(), 0);
+        assert_eq!(slot.charged() - before, 1_000);
+        drop((body, call));
+        assert_eq!(slot.charged(), before);
     }
 
     #[tokio::test(start_paused = true)]

@@ -25,6 +25,9 @@ use crate::rules;
 const IN_FLIGHT_MAX: usize = 256;
 /// What each of them counts towards the memory of its connection, for its answer.
 const ANSWER_BYTES: usize = 1 << 10;
+/// The most that a decoded write counts. Its values are in the stream's buffer, which the port
+/// counts.
+const DECODED_BYTES_MAX: usize = 96 << 10;
 
 pub(super) type Answers = BoxStream<'static, Result<pb::WriteStreamResponse, Status>>;
 /// The number of an attempt, and its write, which was either queued or refused.
@@ -95,7 +98,7 @@ impl Reader {
         let pending = match self.prepare(write) {
             Err(problem) => Err(problem),
             Ok(write) => {
-                let bytes = write.bytes();
+                let bytes = write.bytes().min(DECODED_BYTES_MAX);
                 let mut queued =
                     pipeline.store.engine.enqueue(context.source(), write, &self.state);
                 match poll_immediate(&mut queued).await {
