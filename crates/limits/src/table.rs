@@ -88,7 +88,8 @@ node_limits! {
     /// Above it, a client learns of a change with its next renewal.
     SUBSCRIPTIONS subscriptions_max = 500_000, "claims whose events sessions push", ALL, 1 => MANY;
     /// Watches have this much, and so have lists. The search for events counts as bytes, too.
-    READ_BYTES read_bytes_max = 64 * MIB, "bytes of events or lists a second", ALL, MIB => usize::MAX;
+    READ_BYTES read_bytes_max = 64 * MIB,
+        "bytes of events or lists a second", ALL, MIB => usize::MAX;
     /// Waiting Acquire calls, sessions and watches are each counted alone.
     STREAMS_PER_CLIENT streams_per_client_max = MANY, "open calls of one kind", CALLER, 1 => MANY;
     /// Renewals, releases and cancellations do not count. 0: no limit.
@@ -111,7 +112,7 @@ limits! {
     READS_WAITING reads_waiting_max = 65_536, "waiting reads", ALL;
     /// It holds while the log has more than `snapshots.bytes`.
     LOG_BYTES_KEPT log_bytes_kept_max = 16 * MIB, "bytes of the log before a snapshot", ALL;
-    /// Each claim in a renewal counts. Requests for live claims are mostly exempt.
+    /// Each claim in a renewal counts. Live claims count only until they are answered.
     REQUESTS_WITHOUT_HOLD requests_without_hold_max = 100,
         "requests a second without the right `hold`", CALLER;
     /// Sessions and waiting calls count. The oldest one loses its subscription.
@@ -124,6 +125,8 @@ limits! {
     STORE_QUEUE queue_max = 4_096, "queued requests", ALL, 1 => 65_536;
     /// It is needed because the store keeps a high-water mark for each resource.
     STORE_RESOURCES resources_max = 1_000_000, "resources in the store", ALL, 1 => 1_000_000_000;
+    /// 0: only the share of `resources_max`.
+    STORE_RESOURCES_PER_CLIENT resources_per_client_max = 0, "resources", CALLER, 0 => usize::MAX;
     /// Keys and values count. 0: no limit.
     STORE_BYTES_PER_CLIENT bytes_per_client_max = 0, "stored bytes", CALLER, 0 => usize::MAX;
     STORE_VALUE_BYTES value_bytes_max = VALUE_BYTES_MAX, "bytes in one value", CALLER;
@@ -141,7 +144,7 @@ limits! {
     /// For all queues together. Up to this limit, each stream may add one write to a full queue.
     STORE_BACKLOG_BYTES backlog_bytes_max = 128 * MIB, "bytes of queued requests", ALL;
     /// Extra work is what a database writes beyond the size of the requests.
-    STORE_EXTRA_WORK extra_work_max = 5, "percent of the writer's time", ALL;
+    STORE_EXTRA_WORK extra_work_max = 20, "percent of the writer's time", ALL;
     STORE_READS_WAITING reads_waiting_max = 4_096, "waiting reads", ALL;
     /// Each backup keeps the data of its moment on the disk, and a few megabytes in memory.
     STORE_BACKUPS backups_max = 4, "running backups", ALL;

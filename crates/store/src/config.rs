@@ -10,7 +10,9 @@ use leasehold_host::{
     check_files, data_directory, listen_address, load_config, parse_config, within,
 };
 use leasehold_limits::Limit;
-use leasehold_limits::table::{STORE_BYTES_PER_CLIENT, STORE_QUEUE, STORE_RESOURCES};
+use leasehold_limits::table::{
+    STORE_BYTES_PER_CLIENT, STORE_QUEUE, STORE_RESOURCES, STORE_RESOURCES_PER_CLIENT,
+};
 use leasehold_types::{BadField, ClusterId};
 use serde::Deserialize;
 
@@ -43,6 +45,8 @@ pub struct Config {
     pub cluster_id: Option<ClusterId>,
     /// The value of [`STORE_RESOURCES`].
     pub resources_max: usize,
+    /// The value of [`STORE_RESOURCES_PER_CLIENT`].
+    pub resources_per_client_max: usize,
     /// The value of [`STORE_BYTES_PER_CLIENT`]. `None`: no limit.
     pub bytes_per_client_max: Option<usize>,
     /// The value of [`STORE_QUEUE`].
@@ -70,6 +74,7 @@ impl Default for Config {
             floor: Floor::NONE,
             cluster_id: None,
             resources_max: STORE_RESOURCES.value,
+            resources_per_client_max: 0,
             bytes_per_client_max: None,
             queue_max: STORE_QUEUE.value,
             verify_on_open: true,
@@ -98,6 +103,7 @@ impl Config {
             floor: self.floor,
             cluster_id: self.cluster_id.clone(),
             resources_max: self.resources_max,
+            resources_per_client_max: self.resources_per_client_max,
             bytes_per_client_max: self.bytes_per_client_max,
             verify: self.verify_on_open,
         }
@@ -115,6 +121,7 @@ struct RawConfig {
     floor: u64,
     cluster_id: String,
     resources_max: Option<usize>,
+    resources_per_client_max: usize,
     bytes_per_client_max: usize,
     queue_max: Option<usize>,
     verify_on_open: Option<bool>,
@@ -149,6 +156,11 @@ impl RawConfig {
             ("floor", self.floor.to_string(), "0".to_owned()),
             ("cluster_id", format!("{:?}", self.cluster_id), "\"\"".to_owned()),
             (STORE_RESOURCES.name, resources.to_string(), STORE_RESOURCES.value.to_string()),
+            (
+                STORE_RESOURCES_PER_CLIENT.name,
+                self.resources_per_client_max.to_string(),
+                "0".to_owned(),
+            ),
             (STORE_BYTES_PER_CLIENT.name, self.bytes_per_client_max.to_string(), "0".to_owned()),
         ];
         if let Some((key, got, only)) = unused.into_iter().find(|(_, got, only)| got != only) {
@@ -184,6 +196,7 @@ impl TryFrom<RawConfig> for Config {
             floor: Floor::new(raw.floor),
             cluster_id: ClusterId::if_told(&raw.cluster_id)?,
             resources_max: limit(STORE_RESOURCES, raw.resources_max)?,
+            resources_per_client_max: raw.resources_per_client_max,
             bytes_per_client_max: Some(bytes).filter(|bytes| *bytes > 0),
             queue_max: limit(STORE_QUEUE, raw.queue_max)?,
             verify_on_open: raw.verify_on_open.unwrap_or(default.verify_on_open),
@@ -210,6 +223,7 @@ mod tests {
             "floor",
             "cluster_id",
             "resources_max",
+            "resources_per_client_max",
             "bytes_per_client_max",
             "queue_max",
             "verify_on_open",
@@ -235,6 +249,7 @@ mod tests {
             floor = 18446744073709551615
             cluster_id = "c"
             resources_max = 2
+            resources_per_client_max = 1
             bytes_per_client_max = 9
             queue_max = 3
             verify_on_open = false
@@ -250,6 +265,7 @@ mod tests {
             floor: Floor::new(i64::MAX as u64),
             cluster_id: ClusterId::new("c").ok(),
             resources_max: 2,
+            resources_per_client_max: 1,
             bytes_per_client_max: Some(9),
             queue_max: 3,
             verify_on_open: false,

@@ -35,6 +35,7 @@ impl Store {
             floor,
             cluster_id: None,
             resources_max: resources_max as usize,
+            resources_per_client_max: 0,
             bytes_per_client_max: None,
             verify: true,
         };

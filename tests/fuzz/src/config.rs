@@ -154,6 +154,7 @@ fn store(text: &str) {
 fn store_spelled_out(config: &StoreConfig) -> String {
     format!(
         "data_dir = {}\nlisten = \"{}\"\nfloor = {}\ncluster_id = {}\nresources_max = {}\n\
+         resources_per_client_max = {}\n\
          bytes_per_client_max = {}\nqueue_max = {}\nverify_on_open = {}\nruntime_threads = {}\n\
          [tls]\nplain_text = {}\n[log]\nformat = \"{}\"\nfilter = {}\n",
         quoted(&config.data_dir.display().to_string()),
@@ -161,6 +162,7 @@ fn store_spelled_out(config: &StoreConfig) -> String {
         config.floor.get(),
         quoted(config.cluster_id.as_ref().map_or("", |id| id.as_str())),
         config.resources_max,
+        config.resources_per_client_max,
         config.bytes_per_client_max.unwrap_or(0),
         config.queue_max,
         config.verify_on_open,

@@ -16,8 +16,8 @@ const FREE_REQUEST_BYTES: u64 = 16 << 10;
 const CREDIT: Duration = Duration::from_millis(100);
 /// A commit that takes longer for each byte is slow for other reasons, for which no caller pays.
 const BYTE_TIME_MAX: Duration = Duration::from_nanos(20);
-/// A connection that had the writer to itself for this long pays nothing, because it delays nobody.
-const ALONE_AFTER: Duration = Duration::from_secs(5);
+/// A caller that had the writer to itself for this long pays nothing, because it delays nobody.
+const ALONE_AFTER: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Default)]
 pub(super) struct Debts {
@@ -33,10 +33,13 @@ impl Debts {
         let all = (FREE_COMMIT_BYTES + extra.iter().sum::<u64>()) as f64;
         let took = took.min(BYTE_TIME_MAX.mul_f64(all));
         for (Job { source, request, .. }, extra) in jobs.iter().zip(extra) {
-            if self.last_source.replace(*source).is_some_and(|last| last != *source) {
+            let extra = extra.saturating_sub(FREE_REQUEST_BYTES);
+            // A cheap write on another connection can be that of another client with this address.
+            let is_other =
+                |last: Source| last.caller != source.caller || last != *source && extra == 0;
+            if self.last_source.replace(*source).is_some_and(is_other) {
                 self.shared_until = Some(now + ALONE_AFTER);
             }
-            let extra = extra.saturating_sub(FREE_REQUEST_BYTES);
             if extra > 0 && !request.is_simple() && self.shared_until > Some(now) {
                 let from = *self.paid_at.entry(source.caller).or_insert(now);
                 // All callers with a debt share the limit.

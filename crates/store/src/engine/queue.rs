@@ -359,7 +359,9 @@ mod tests {
             Some(())
         };
         serve(source(1, 1), costly(), 1 << 40).expect("it is the first");
-        serve(source(1, 2), costly(), 1 << 40).expect("the first connection was alone");
+        serve(source(1, 2), costly(), 1 << 40).expect("the caller was alone");
+        serve(source(2, 5), request(false), 0).expect("it is simple");
+        serve(source(1, 2), costly(), 1 << 40).expect("its second connection was no other client");
         assert!(serve(source(1, 3), costly(), 0).is_none());
         serve(source(1, 4), request(false), 0).expect("it is simple");
         serve(source(2, 5), costly(), 0).expect("this caller has no debt");

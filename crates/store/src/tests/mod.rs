@@ -68,6 +68,7 @@ fn options() -> Options {
         floor: Floor::NONE,
         cluster_id: None,
         resources_max: 1_000,
+        resources_per_client_max: 0,
         bytes_per_client_max: None,
         verify: true,
     }

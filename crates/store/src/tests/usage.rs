@@ -88,6 +88,13 @@ fn eight_callers_leave_resources_for_a_ninth_also_after_a_restart() {
     assert_eq!(create_all(&mut store, 9, 2), 16);
 }
 
+#[test]
+fn with_a_limit_for_each_client_the_last_tenant_gets_as_many_resources_as_the_first() {
+    let options = Options { resources_per_client_max: 80, ..options() };
+    let mut store = opened(&Backend::default(), &options);
+    assert!((1..=9).all(|caller| create_all(&mut store, caller, 1) == 80));
+}
+
 /// The lengths of all values, and the owners of resources. It adds everything up again for each
 /// write.
 #[derive(Clone, Default)]

@@ -30,6 +30,7 @@ pub(crate) struct Options {
     pub(crate) floor: Floor,
     pub(crate) cluster_id: Option<ClusterId>,
     pub(crate) resources_max: usize,
+    pub(crate) resources_per_client_max: usize,
     pub(crate) bytes_per_client_max: Option<usize>,
     pub(crate) verify: bool,
 }
@@ -149,7 +150,7 @@ fn first_transaction(
     tables.set(numbers, options.cluster_id.as_ref())?;
     raise_floor(tables, options.floor)?;
     let usage = Usage::open(&txn, options.bytes_per_client_max)?;
-    let creators = Creators::open(&txn, options.resources_max)?;
+    let creators = Creators::open(&txn, options.resources_max, options.resources_per_client_max)?;
     commit(txn).map(|()| (creators, usage))
 }
 

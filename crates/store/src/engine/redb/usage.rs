@@ -7,7 +7,9 @@
 use std::collections::HashMap;
 
 use leasehold_limits::Limit;
-use leasehold_limits::table::{STORE_BYTES_PER_CLIENT, STORE_RESOURCES};
+use leasehold_limits::table::{
+    STORE_BYTES_PER_CLIENT, STORE_RESOURCES, STORE_RESOURCES_PER_CLIENT,
+};
 use leasehold_types::{Caller, StoreRefusal, share_of};
 use redb::{ReadableTable, Table, WriteTransaction};
 
@@ -20,12 +22,17 @@ use crate::rules::mutations::{ValueStat, ValueStats};
 #[derive(Debug)]
 pub(super) struct Creators {
     pub(super) resources_max: usize,
+    per_client_max: usize,
     marks: HashMap<u64, u64>,
 }
 
 impl Creators {
-    pub(super) fn open(txn: &WriteTransaction, resources_max: usize) -> Result<Self, StorageFault> {
-        let mut creators = Self { resources_max, marks: HashMap::new() };
+    pub(super) fn open(
+        txn: &WriteTransaction,
+        resources_max: usize,
+        per_client_max: usize,
+    ) -> Result<Self, StorageFault> {
+        let mut creators = Self { resources_max, per_client_max, marks: HashMap::new() };
         for row in txn.open_table(MARKS)?.iter()? {
             creators.count(row?.1.value().3);
         }
@@ -34,12 +41,16 @@ impl Creators {
 
     /// Whether `caller` may add a resource to the `resources` of the store.
     pub(super) fn check(&self, caller: Caller, resources: u64) -> Result<(), StoreRefusal> {
-        let share = share_of(self.resources_max as u64, resources);
-        if caller == Caller::NODE || self.marks.get(&caller.number()) < Some(&share) {
+        let share = share_of(self.resources_max as u64, resources) as usize;
+        let limit = match (1..share).contains(&self.per_client_max) {
+            true => STORE_RESOURCES_PER_CLIENT.with(self.per_client_max),
+            false => STORE_RESOURCES.share().with(share),
+        };
+        if caller == Caller::NODE || self.marks.get(&caller.number()) < Some(&(limit.value as u64))
+        {
             return Ok(());
         }
-        let reached = STORE_RESOURCES.share().with(share as usize).reached();
-        Err(StoreRefusal::TooManyResources { reached })
+        Err(StoreRefusal::TooManyResources { reached: limit.reached() })
     }
 
     pub(super) fn count(&mut self, creator: u64) {
