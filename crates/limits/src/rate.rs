@@ -54,6 +54,13 @@ impl Rate {
         *own += requests;
         Ok(())
     }
+
+    /// Takes back requests that have turned out to be harmless.
+    pub fn refund(&self, caller: Caller, requests: usize) {
+        if let Some(own) = self.window.lock().by_caller.get_mut(&caller) {
+            *own = own.saturating_sub(requests);
+        }
+    }
 }
 
 /// A [`Throttle`] saves unused time up to this length, because timers are not more exact.

@@ -18,6 +18,7 @@ use leasehold_access::rpcs::{self, Rpc};
 use leasehold_api::Problem;
 use leasehold_core::{Answer, Command, Outcome, Settings};
 use leasehold_host::{Context, Protection, Stopping};
+use leasehold_limits::table::REQUESTS_WITHOUT_HOLD;
 use leasehold_limits::{FairSemaphore, NodeLimits, Pool, Quota, Rate, Throttle};
 use leasehold_raft::{Node, NodeStatus, Proposal};
 use leasehold_types::{
@@ -153,20 +154,19 @@ impl Pipeline {
 
     /// Limits the commands of a client that may hold nothing. They cannot all be refused, because
     /// the client can have leases from earlier rules. Only the log can answer them, because this
-    /// node may not know such a lease yet.
+    /// node may not know such a lease yet. [`Self::finish`] refunds those that name a live claim.
     pub(crate) fn admit(&self, context: &Context, command: &Command) -> Result<(), Fault> {
         if context.has_somewhere(Right::Hold) {
             return Ok(());
         }
-        let (is_holder, has_missed) = (context.call.is_protected(), context.call.has_missed());
-        let count = match command {
-            // On a new connection, the first renewal is how a holder shows its lease.
-            Command::Renew(_) if is_holder || !has_missed => return Ok(()),
-            Command::Renew(renew) => renew.tokens.len() + renew.requests.len(),
-            _ if is_holder && !has_missed => return Ok(()),
-            _ => 1,
-        };
-        self.requests_without_hold.count(context.caller(), count, || self.node.runtime().now())
+        let now = || self.node.runtime().now();
+        let count = |claims| self.requests_without_hold.count(context.caller(), claims, now);
+        let Command::Renew(renew) = command else { return count(1) };
+        let claims = renew.tokens.len() + renew.requests.len();
+        // On a new connection, the first renewal is how a holder shows its lease.
+        let is_first = || claims <= REQUESTS_WITHOUT_HOLD.value && context.call.take_free_request();
+        count(claims)
+            .or_else(|fault| (context.call.is_protected() || is_first()).then_some(()).ok_or(fault))
     }
 
     /// Waits until `throttle` allows more work.
@@ -196,13 +196,16 @@ impl Pipeline {
         mut outcome: Outcome,
     ) -> Result<Outcome, Problem> {
         let cluster_id = self.protection.grant_keys.as_ref().and_then(|_| self.node.cluster_id());
-        match &outcome.answer {
-            Answer::Claim(_) => context.call.protect_connection(),
-            Answer::Renewed(items) if items.iter().any(Result::is_ok) => {
-                context.call.protect_connection();
-            }
-            Answer::Released { was_held: true } | Answer::Cancelled { ended: Some(_) } => {}
-            _ => context.call.set_missed(),
+        let live = claims_in(&mut outcome.answer).count();
+        if live > 0 {
+            context.call.protect_connection();
+        }
+        if !context.has_somewhere(Right::Hold) {
+            let has_ended = matches!(
+                outcome.answer,
+                Answer::Released { was_held: true } | Answer::Cancelled { ended: Some(_) }
+            );
+            self.requests_without_hold.refund(context.caller(), live + usize::from(has_ended));
         }
         for (at, claim) in claims_in(&mut outcome.answer) {
             if matches!(claim.standing, Standing::Waiting { .. }) {

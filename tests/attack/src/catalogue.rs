@@ -493,7 +493,8 @@ pub(crate) static ATTACKS: &[Attack] = &[
     },
     Attack {
         name: "streams-renewals",
-        does: "1,000 connections of the holders' address renew unknown tokens; the leader is killed",
+        does: "1,000 connections of the holders' address renew unknown tokens; the leader \
+            is killed",
         from: Origin::HonestAddress,
         judged: Judged::Failover,
         least: &[("renewals sent", 1_000), ("leaders ended", 1)],

@@ -266,15 +266,9 @@ impl CallInfo {
         self.call.as_ref().is_some_and(|call| call.slot.is_protected())
     }
 
-    /// Records that a request on this connection was refused by the cluster, or has named no
-    /// live claim.
-    pub fn set_missed(&self) {
-        self.call.iter().for_each(|call| call.slot.has_missed.store(true, Ordering::Relaxed));
-    }
-
-    /// Whether [`Self::set_missed`] was ever called for this connection.
-    pub fn has_missed(&self) -> bool {
-        self.call.as_ref().is_some_and(|call| call.slot.has_missed.load(Ordering::Relaxed))
+    /// True once for each connection: it may make one request above a rate limit.
+    pub fn take_free_request(&self) -> bool {
+        self.call.as_ref().is_none_or(|it| it.slot.has_free_request.swap(false, Ordering::Relaxed))
     }
 
     /// Counts memory that the service keeps until the call ends, such as [`STREAM_BYTES`].

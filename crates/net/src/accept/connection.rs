@@ -28,7 +28,8 @@ const FRAME_WORK: usize = 64;
 const FREE_WORK: usize = 4 * CALL_WORK;
 /// How many bytes are read at a time, beyond the current frame. They can contain 40 calls.
 const READ_BYTES: usize = 640;
-/// A protected connection reads this many times more, and its bytes count as many times less.
+/// A protected connection reads this many times more, its bytes count as many times less, and it
+/// waits for as many times fewer rounds.
 const PROTECTED_FACTOR: usize = 8;
 
 /// The byte stream of an accepted connection, which may still be in its TLS handshake.
@@ -102,7 +103,7 @@ impl Input {
             let free = (self.last_turn - since).as_secs() as usize * FREE_WORK;
             let unpaid = self.work.saturating_sub(free);
             self.work = unpaid % ROUND_WORK;
-            slot.end_turn(unpaid / ROUND_WORK);
+            slot.end_turn(unpaid / ROUND_WORK * PROTECTED_FACTOR / factor);
         }
     }
 }

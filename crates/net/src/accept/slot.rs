@@ -117,8 +117,8 @@ pub(crate) struct ConnectionSlot {
     first_to_answer: tokio::sync::Mutex<()>,
     /// The age of the connection at which its protection ends, in seconds.
     protected_until: AtomicU64,
-    /// See [`crate::CallInfo::set_missed`].
-    pub(crate) has_missed: AtomicBool,
+    /// See [`crate::CallInfo::take_free_request`].
+    pub(crate) has_free_request: AtomicBool,
     is_closed: AtomicBool,
     /// The task that reads from and writes to the connection.
     task: AtomicWaker,
@@ -159,7 +159,7 @@ impl SlotTable {
             held: AtomicUsize::new(0),
             consumed: AtomicUsize::new(0),
             protected_until: AtomicU64::new(0),
-            has_missed: AtomicBool::new(false),
+            has_free_request: AtomicBool::new(true),
             is_closed: AtomicBool::new(false),
             task: AtomicWaker::new(),
             calls: Mutex::default(),

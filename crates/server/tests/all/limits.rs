@@ -80,6 +80,11 @@ async fn a_client_that_may_hold_nothing_is_slowed_down_but_keeps_and_ends_its_le
         })
         .await;
     }
+    eventually("a new connection does not lift the limit", async || {
+        let renew = pb::RenewRequest { tokens: vec![1 << 62; 200], request_ids: Vec::new() };
+        cluster.lease(0).renew(renew).await.err().filter(|it| reason(it) == "TOO_MANY_REQUESTS")
+    })
+    .await;
     let unary = cluster.lease(0);
     let refusal = eventually("the rate of calls is limited", async || {
         let call = async || unary.clone().cancel(cancel(fresh_id().into())).await;
@@ -90,8 +95,10 @@ async fn a_client_that_may_hold_nothing_is_slowed_down_but_keeps_and_ends_its_le
 
     let (mut holder, _) = Session::open(&mut cluster.lease(0)).await;
     assert!(renews(&mut holder, lease.token).await);
-    let answer = holder.ask(Command::Cancel(cancel(claim.request_id))).await;
-    assert!(matches!(answer, Message::Cancelled(it) if it.was_live));
+    let cancel = cancel(claim.request_id);
+    let answer =
+        eventually("the next second", async || unary.clone().cancel(cancel.clone()).await.ok());
+    assert!(answer.await.into_inner().was_live);
 }
 
 #[tokio::test]

@@ -50,8 +50,8 @@ pub(crate) async fn resources(target: Target) -> Outcome<()> {
     Ok(())
 }
 
-/// Each tenant stores `keys` values of `bytes` each, and then appends one byte to all of them, again
-/// and again.
+/// Each tenant stores `keys` values of `bytes` each, and then appends one byte to all of them,
+/// again and again.
 pub(crate) async fn rewrites(target: Target, keys: usize, bytes: usize) -> Outcome<()> {
     let attacker = move |target: Target, tenant: usize| async move {
         let (mut store, resource) = (client(&target, tenant)?, format!("tenant/{tenant}"));
