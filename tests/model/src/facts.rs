@@ -4,7 +4,7 @@
 //! the core's own tests). So a key made of *everything* in a snapshot forgets nothing by accident.
 //! These parts are left out on purpose:
 //!
-//! * settings, resource, holder, caller and ttls, because they are constant in a run;
+//! * settings, resource, holder, caller, connection and ttls, because they are constant in a run;
 //! * revisions, because only their order matters, and the claims are stored in that order;
 //! * when a wait began, because all waits are equally long and the snapshot has their end;
 //! * when a lease was granted, because this is only reported to people;
@@ -90,7 +90,7 @@ impl Facts {
     pub(crate) fn read(snapshot: &[u8]) -> Self {
         let mut reader = Reader { bytes: snapshot, at: 0 };
         assert_eq!(reader.take(2), [4, 1], "a snapshot in data version 1");
-        for _setting in 0..10 {
+        for _setting in 0..12 {
             reader.number();
         }
         let now = reader.number();
@@ -148,11 +148,18 @@ impl<'a> Reader<'a> {
         self.take(16)[0]
     }
 
+    /// Skips the caller and the tag of its connection.
+    fn source(&mut self) {
+        self.number();
+        self.take(4);
+    }
+
     fn claim(&mut self) -> ClaimFact {
         self.text();
         self.text();
         let request = self.request();
-        let [_caller, _age, _ttl_asked, _ttl, deadline] = std::array::from_fn(|_| self.number());
+        self.source();
+        let [_age, _ttl_asked, _ttl, deadline] = std::array::from_fn(|_| self.number());
         let phase = match self.byte() {
             1 => {
                 let [_since, until] = std::array::from_fn(|_| self.number());
@@ -170,7 +177,8 @@ impl<'a> Reader<'a> {
 
     fn ended(&mut self) -> EndedFact {
         let fact = EndedFact { request: self.request(), why: self.byte(), at: self.number() };
-        let (_caller, _was_claim) = (self.number(), self.byte());
+        self.source();
+        let _was_claim = self.byte();
         fact
     }
 }
