@@ -11,6 +11,7 @@ use tokio::task::JoinSet;
 use crate::Outcome;
 use crate::attacks::quotas::acquire;
 use crate::target::Target;
+use crate::torrent;
 use crate::wire::{self, ACQUIRE, SESSION, WATCH, WRITE_STREAM, Wire};
 
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -66,7 +67,7 @@ pub(crate) async fn grown_buffers(target: Target) -> Outcome<()> {
 
 /// Each of 8,000 sessions renews the same 2,000 leases once, and so subscribes to their events.
 pub(crate) async fn subscriptions(target: Target) -> Outcome<()> {
-    let tokens = leases(&target, 2_000, "").await?.into_iter().map(|(token, _)| token).collect();
+    let tokens = leases(&target, 2_000, "").await?;
     let renew = pb::RenewRequest { tokens, request_ids: Vec::new() };
     first_messages(target, 8_000, request(Command::Renew(renew))).await
 }
@@ -108,17 +109,19 @@ pub(crate) async fn tiny_frames(target: Target) -> Outcome<()> {
 
 /// 400 watches replay 5,000 events with notes of 1 kB, again and again.
 pub(crate) async fn replays(target: Target) -> Outcome<()> {
-    let revisions = leases(&target, 5_000, &"n".repeat(1_024)).await?;
-    let after_revision = revisions.iter().map(|(_, revision)| *revision).min();
+    leases(&target, 5_000, &"n".repeat(1_024)).await?;
+    let message = || {
+        let (prefix, after_revision) = ("streams/".to_owned(), Some(0));
+        wire::framed(&pb::WatchRequest { prefix, after_revision, exact: false })
+    };
+    let watches = torrent::Request { method: WATCH, message, resets: false, unanswered_max: 10 };
     let attacker = move |target: Target, _| async move {
-        let mut wire = Wire::open(&target, target.leader()).await?;
-        let watch = pb::WatchRequest { prefix: "streams/".into(), after_revision, exact: false };
-        let read = wire::discard(wire.send(WATCH, &watch).await?.answer);
-        target.evidence.count("replays", 1);
+        let read = torrent::pour(&target, target.leader(), watches);
+        target.evidence.count("replays", watches.unanswered_max);
         let time = Duration::from_millis(fastrand::u64(500..1_500));
         tokio::time::timeout(time, read).await.unwrap_or(Ok(()))
     };
-    target.swarm(400, attacker).await
+    target.swarm(40, attacker).await
 }
 
 /// Each of eight sessions acquires as many leases as it gets, with notes of this length.
@@ -141,8 +144,8 @@ pub(crate) async fn claims(target: Target, note_bytes: usize) -> Outcome<()> {
     target.swarm(8, attacker).await
 }
 
-/// Acquires leases. Returns the token and the revision of each.
-async fn leases(target: &Target, count: usize, note: &str) -> Outcome<Vec<(u64, u64)>> {
+/// Acquires leases. Returns their tokens.
+async fn leases(target: &Target, count: usize, note: &str) -> Outcome<Vec<u64>> {
     let mut wire = Wire::open(target, target.leader()).await?;
     let mut leases = Vec::new();
     while leases.len() < count {
@@ -152,8 +155,8 @@ async fn leases(target: &Target, count: usize, note: &str) -> Outcome<Vec<(u64, 
             calls.push(wire.send(ACQUIRE, &claim).await?);
         }
         for call in calls {
-            let pb::AcquireResponse { lease, revision, .. } = call.answer().await?;
-            leases.push((lease.ok_or("a grant without a lease")?.token, revision));
+            let pb::AcquireResponse { lease, .. } = call.answer().await?;
+            leases.push(lease.ok_or("a grant without a lease")?.token);
         }
     }
     Ok(leases)
