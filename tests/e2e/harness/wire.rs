@@ -74,6 +74,20 @@ pub async fn acquire_anywhere(
     unreachable!("a turn comes after every other")
 }
 
+/// Repeats a call until its answer is definite, because a busy machine causes faults.
+pub async fn definite<T>(mut call: impl AsyncFnMut() -> Result<T, Status>) -> Result<T, Status> {
+    let deadline = tokio::time::Instant::now() + super::TIMEOUT;
+    loop {
+        match call().await {
+            Err(status) if !is_definite(&status) => {
+                assert!(tokio::time::Instant::now() < deadline, "no definite answer: {status:?}");
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+            answer => return answer,
+        }
+    }
+}
+
 fn is_definite(status: &Status) -> bool {
     Failure::from_status(status).is_some()
         && !matches!(status.code(), Code::Unavailable | Code::Unknown | Code::Internal)

@@ -11,7 +11,7 @@ use leasehold_api::pb::lease::v1::session_response::Message;
 use leasehold_client::Channel;
 
 use super::{EVERYTHING, Files, channel};
-use crate::harness::wire::{self, acquire, reason};
+use crate::harness::wire::{self, acquire, definite, reason};
 use crate::harness::{Cluster, Options, text, wait_for};
 
 const TTL: Duration = Duration::from_secs(3_600);
@@ -54,12 +54,11 @@ async fn an_operator_finds_the_claims_of_a_thief_who_cannot_set_its_note_any_mor
         ..acquire("jobs/pool", "worker", TTL)
     };
     let (mut bob, held, ended) = (connect("bob", 0), slot(), slot());
-    connect("ann", 1).acquire(slot()).await.unwrap();
-    bob.acquire(held.clone()).await.unwrap();
-    bob.acquire(ended.clone()).await.unwrap();
-    bob.cancel(pb::CancelRequest { request_id: ended.request_id, work_stopped: false })
-        .await
-        .unwrap();
+    for (name, node, claim) in [("ann", 1, &slot()), ("bob", 0, &held), ("bob", 0, &ended)] {
+        definite(async || connect(name, node).acquire(claim.clone()).await).await.unwrap();
+    }
+    let cancel = pb::CancelRequest { request_id: ended.request_id, work_stopped: false };
+    definite(async || bob.cancel(cancel.clone()).await).await.unwrap();
     let waiter = pb::AcquireRequest { wait: Some(TTL.try_into().unwrap()), ..slot() };
     on_session(&mut bob, Command::Acquire(waiter)).await;
 
@@ -81,27 +80,31 @@ async fn an_operator_finds_the_claims_of_a_thief_who_cannot_set_its_note_any_mor
     let mut list =
         pb::ListRequest { principal: "cn:bob".into(), page_size: 1, ..Default::default() };
     for node in 0..2 {
-        let page = connect("ann", node).list(list.clone()).await.unwrap().into_inner();
+        let page = definite(async || connect("ann", node).list(list.clone()).await).await;
+        let page = page.unwrap().into_inner();
         assert_eq!(page.resources[0].lease.is_some(), node == 0);
         list.page_token = page.next_page_token;
     }
 
     let request_id = held.request_id;
     let note = pb::SetNoteRequest { request_id: request_id.clone(), ..Default::default() };
-    bob.set_note(note.clone()).await.unwrap();
+    definite(async || bob.set_note(note.clone()).await).await.unwrap();
     let_bob(&files, "other/", &["hold"]);
     let note = pb::SetNoteRequest { note: "forged".into(), ..note };
     for node in 0..3 {
-        while connect("bob", node).get(pb::GetRequest { resource: "jobs/a".into() }).await.is_ok() {
+        let get = pb::GetRequest { resource: "jobs/a".into() };
+        while definite(async || connect("bob", node).get(get.clone()).await).await.is_ok() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         for mut client in [connect("bob", node), connect("ann", node)] {
-            assert_eq!(reason(&client.set_note(note.clone()).await.unwrap_err()), "NOT_ALLOWED");
+            let refusal = definite(async || client.set_note(note.clone()).await).await.unwrap_err();
+            assert_eq!(reason(&refusal), "NOT_ALLOWED");
             let (answer, _) = on_session(&mut client, Command::SetNote(note.clone())).await;
             assert!(matches!(answer, Message::Failed(no) if no.reason == "NOT_ALLOWED"));
         }
         let mut anonymous = LeaseServiceClient::new(wire::channel(cluster.address(node)));
-        assert_eq!(reason(&anonymous.set_note(note.clone()).await.unwrap_err()), "NOT_ALLOWED");
+        let refusal = definite(async || anonymous.set_note(note.clone()).await).await.unwrap_err();
+        assert_eq!(reason(&refusal), "NOT_ALLOWED");
     }
     assert_eq!(columns("get jobs/pool").await[1], second);
     let cancel = pb::CancelRequest { request_id, work_stopped: true };
