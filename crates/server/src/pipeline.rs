@@ -155,18 +155,43 @@ impl Pipeline {
     /// Limits the commands of a client that may hold nothing. They cannot all be refused, because
     /// the client can have leases from earlier rules. Only the log can answer them, because this
     /// node may not know such a lease yet. [`Self::finish`] refunds those that name a live claim.
-    pub(crate) fn admit(&self, context: &Context, command: &Command) -> Result<(), Fault> {
+    ///
+    /// A neighbour can use up the rate. So each connection has a free request above it, with which a
+    /// holder shows its lease.
+    pub(crate) fn admit(
+        self: &Arc<Self>,
+        context: &Context,
+        command: &Command,
+    ) -> Result<(), Fault> {
         if context.has_somewhere(Right::Hold) {
             return Ok(());
         }
+        let renew = if let Command::Renew(renew) = command { Some(renew) } else { None };
+        let claims = renew.map_or(1, |renew| renew.tokens.len() + renew.requests.len());
         let now = || self.node.runtime().now();
-        let count = |claims| self.requests_without_hold.count(context.caller(), claims, now);
-        let Command::Renew(renew) = command else { return count(1) };
-        let claims = renew.tokens.len() + renew.requests.len();
-        // On a new connection, the first renewal is how a holder shows its lease.
-        let is_first = || claims <= REQUESTS_WITHOUT_HOLD.value && context.call.take_free_request();
-        count(claims)
-            .or_else(|fault| (context.call.is_protected() || is_first()).then_some(()).ok_or(fault))
+        let Err(fault) = self.requests_without_hold.count(context.caller(), claims, now) else {
+            return Ok(());
+        };
+        let (call, free_claims) = (&context.call, REQUESTS_WITHOUT_HOLD.value);
+        match renew {
+            None if call.is_protected() && call.take_free_request() => Ok(()),
+            Some(_) if call.is_protected() => Ok(()),
+            Some(_) if claims <= free_claims && call.take_free_request() => Ok(()),
+            Some(renew) if call.take_free_request() => {
+                // Only the first claims are renewed. If one of them is live, the retry is admitted.
+                let (pipeline, context, mut first) = (self.clone(), context.clone(), renew.clone());
+                first.tokens.truncate(free_claims);
+                first.requests.truncate(free_claims - first.tokens.len());
+                self.node.runtime().spawn(Box::pin(async move {
+                    if let Err(problem) = pipeline.commit(&context, Command::Renew(first)).await {
+                        tracing::debug!(%problem, "a free renewal has failed");
+                    }
+                }));
+                let why = format!("only the first {free_claims} claims are renewed: {fault}");
+                Err(Fault::OutcomeUnknown { why })
+            }
+            _ => Err(fault),
+        }
     }
 
     /// Waits until `throttle` allows more work.
@@ -196,16 +221,16 @@ impl Pipeline {
         mut outcome: Outcome,
     ) -> Result<Outcome, Problem> {
         let cluster_id = self.protection.grant_keys.as_ref().and_then(|_| self.node.cluster_id());
-        let live = claims_in(&mut outcome.answer).count();
-        if live > 0 {
-            context.call.protect_connection();
-        }
+        let mut live = claims_in(&mut outcome.answer).count();
         if !context.has_somewhere(Right::Hold) {
-            let has_ended = matches!(
+            live += usize::from(matches!(
                 outcome.answer,
                 Answer::Released { was_held: true } | Answer::Cancelled { ended: Some(_) }
-            );
-            self.requests_without_hold.refund(context.caller(), live + usize::from(has_ended));
+            ));
+            self.requests_without_hold.refund(context.caller(), live);
+        }
+        if live > 0 {
+            context.call.protect_connection();
         }
         for (at, claim) in claims_in(&mut outcome.answer) {
             if matches!(claim.standing, Standing::Waiting { .. }) {

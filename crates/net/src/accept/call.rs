@@ -266,7 +266,8 @@ impl CallInfo {
         self.call.as_ref().is_some_and(|call| call.slot.is_protected())
     }
 
-    /// True once for each connection: it may make one request above a rate limit.
+    /// Whether the connection may make one request above a rate limit. True once for a new
+    /// connection, and once after each [`Self::protect_connection`].
     pub fn take_free_request(&self) -> bool {
         self.call.as_ref().is_none_or(|it| it.slot.has_free_request.swap(false, Ordering::Relaxed))
     }

@@ -223,8 +223,9 @@ impl Usage {
 }
 
 impl ConnectionSlot {
-    /// Protects the connection for [`PROTECTION_SECONDS`].
+    /// Protects the connection for [`PROTECTION_SECONDS`], and gives it a new free request.
     pub(crate) fn protect(&self) {
+        self.has_free_request.store(true, Ordering::Relaxed);
         let until = self.since.elapsed().as_secs() + PROTECTION_SECONDS;
         self.protected_until.store(until, Ordering::Relaxed);
     }

@@ -19,6 +19,16 @@ async fn renews(session: &mut Session, token: u64) -> bool {
     matches!(answer.results[0].result, Some(Renewed::Claim(_)))
 }
 
+fn rules(may: &str) -> String {
+    format!("[[rule]]\nprincipals = ['anonymous']\nresources = ['']\nmay = [{may}]")
+}
+
+async fn take_away_hold(cluster: &Cluster) {
+    std::fs::write(cluster.access_file(), rules("'read'")).unwrap();
+    let get = pb::GetRequest { resource: "r".into() };
+    eventually("the new rules hold", async || cluster.lease(0).get(get.clone()).await.err()).await;
+}
+
 #[tokio::test]
 async fn idle_sessions_give_way_to_a_holder_with_their_address() {
     let cluster = Cluster::start_with(1, "sessions_max = 8").await;
@@ -51,14 +61,10 @@ async fn a_session_above_the_limit_of_subscriptions_keeps_its_leases_without_eve
 
 #[tokio::test]
 async fn a_client_that_may_hold_nothing_is_slowed_down_but_keeps_and_ends_its_lease() {
-    let rules =
-        |may| format!("[[rule]]\nprincipals = ['anonymous']\nresources = ['']\nmay = [{may}]");
     let cluster = Cluster::start_with_access(&rules("'admin', 'hold', 'inspect'")).await;
     let claim = acquire_long("r");
     let lease = granted(&mut cluster.lease(0), claim.clone()).await;
-    std::fs::write(cluster.access_file(), rules("'read'")).unwrap();
-    let get = pb::GetRequest { resource: "r".into() };
-    eventually("the new rules hold", async || cluster.lease(0).get(get.clone()).await.err()).await;
+    take_away_hold(&cluster).await;
 
     let cancel = |request_id| pb::CancelRequest { request_id, work_stopped: false };
     let release = pb::ReleaseRequest { resource: "r".into(), token: 1 << 62, work_stopped: false };
@@ -82,7 +88,8 @@ async fn a_client_that_may_hold_nothing_is_slowed_down_but_keeps_and_ends_its_le
     }
     eventually("a new connection does not lift the limit", async || {
         let renew = pb::RenewRequest { tokens: vec![1 << 62; 200], request_ids: Vec::new() };
-        cluster.lease(0).renew(renew).await.err().filter(|it| reason(it) == "TOO_MANY_REQUESTS")
+        let error = cluster.lease(0).renew(renew).await.err();
+        error.filter(|it| it.message().contains("requests_without_hold_max"))
     })
     .await;
     let unary = cluster.lease(0);
@@ -99,6 +106,41 @@ async fn a_client_that_may_hold_nothing_is_slowed_down_but_keeps_and_ends_its_le
     let answer =
         eventually("the next second", async || unary.clone().cancel(cancel.clone()).await.ok());
     assert!(answer.await.into_inner().was_live);
+}
+
+#[tokio::test]
+async fn a_holder_without_the_right_renews_and_releases_beside_a_neighbour_that_uses_up_the_rate() {
+    let cluster = Cluster::start_with_access(&rules("'admin', 'hold', 'inspect'")).await;
+    let (mut neighbour, mut leases) = (cluster.lease(0), Vec::new());
+    for number in 0..101 {
+        leases.push(granted(&mut cluster.lease(0), acquire_long(&number.to_string())).await);
+    }
+    take_away_hold(&cluster).await;
+    let renew = |tokens| pb::RenewRequest { tokens, request_ids: Vec::new() };
+    let all = renew(leases.iter().map(|lease| lease.token).collect());
+    let invented = renew(vec![1 << 62; 100]);
+    let mut use_up_rate = async || while neighbour.renew(invented.clone()).await.is_ok() {};
+
+    let mut holder = loop {
+        let mut holder = cluster.lease(0);
+        use_up_rate().await;
+        // The renewal succeeds only if the next second has just begun.
+        if let Err(error) = holder.renew(all.clone()).await {
+            assert_eq!(reason(&error), "OUTCOME_UNKNOWN", "{error:?}");
+            break holder;
+        }
+    };
+    // These renewals name no live claim, so only the first one can have protected the connection.
+    eventually("the connection is protected", async || {
+        let calls = (0..10).map(|_| async { holder.clone().renew(invented.clone()).await });
+        join_all(calls).await.iter().all(Result::is_ok).then_some(())
+    })
+    .await;
+    for pb::Lease { resource, token, .. } in leases {
+        use_up_rate().await;
+        holder.renew(all.clone()).await.unwrap();
+        holder.release(pb::ReleaseRequest { resource, token, work_stopped: false }).await.unwrap();
+    }
 }
 
 #[tokio::test]
