@@ -9,6 +9,9 @@ use leasehold_types::{Event, RequestId, Revision};
 /// A batch with at most this many events has no index, because reading them all is faster.
 const FEW: usize = 16;
 
+/// Claims, sorted by request id. Each has the revision after which its events are wanted.
+pub(super) type Claims = [(RequestId, Revision)];
+
 /// The events after this revision. The first one is found by binary search, because a watch may
 /// read a batch of a hundred thousand events in many pieces.
 pub(super) fn events_after(batch: &AppliedBatch, after: Revision) -> &[Event] {
@@ -34,18 +37,24 @@ impl IndexedBatch {
         Self { batch, last: OnceLock::new() }
     }
 
-    /// The events of one claim after this revision.
-    pub(super) fn events_of(&self, id: RequestId, after: Revision) -> impl Iterator<Item = &Event> {
-        let events = if self.may_have(id, after) { events_after(&self.batch, after) } else { &[] };
-        events.iter().filter(move |event| event.request == id)
+    /// The events of these claims, each after its revision.
+    pub(super) fn events_of(&self, claims: &Claims) -> impl Iterator<Item = &Event> {
+        let events = if self.may_have(claims) { &self.batch.events[..] } else { &[] };
+        events.iter().filter(|event| {
+            let found = claims.binary_search_by_key(&event.request, |(id, _)| *id);
+            found.is_ok_and(|at| event.revision > claims[at].1)
+        })
     }
 
-    /// Whether the claim may have an event after this revision. Never false if it has one.
-    fn may_have(&self, id: RequestId, after: Revision) -> bool {
+    /// Whether the batch may have such an event. Never false if it has one. It takes no more steps
+    /// than the batch has events, because a session can ask for thousands of claims.
+    fn may_have(&self, claims: &Claims) -> bool {
         let events = &self.batch.events;
         // A later event of a claim replaces the earlier one in the map.
         let index = || events.iter().map(|event| (event.request, event.revision)).collect();
-        events.len() <= FEW || self.last.get_or_init(index).get(&id).is_some_and(|at| *at > after)
+        let last = |id| self.last.get_or_init(index).get(id);
+        events.len() <= FEW.max(claims.len())
+            || claims.iter().any(|(id, after)| last(id).is_some_and(|at| at > after))
     }
 }
 
@@ -65,15 +74,24 @@ mod tests {
             for number in 0..=9 {
                 for after in 0..=count {
                     let (request, after) = (request(number), Revision(after));
-                    let state: Vec<&Event> = indexed.events_of(request, after).collect();
+                    let claims = [(request, after)];
+                    let state: Vec<&Event> = indexed.events_of(&claims).collect();
                     let happened = indexed.batch.events.iter();
                     let happened = happened.filter(|e| e.request == request && e.revision > after);
                     assert!(state.iter().copied().eq(happened), "{number} {after:?} {count}");
-                    let (may, has) = (indexed.may_have(request, after), !state.is_empty());
+                    let (may, has) = (indexed.may_have(&claims), !state.is_empty());
                     assert!(may || !has, "claim {number} after {after:?} of {count}");
                     assert!(count <= FEW as u64 || may == has, "{number} {after:?} {count}");
                 }
             }
         }
+    }
+
+    #[test]
+    fn a_batch_is_read_once_for_more_claims_than_it_has_events() {
+        let indexed = IndexedBatch::new(batch(40, (1..=40).map(|n| ended(n, "a", 7)).collect()));
+        let claims: Vec<_> = (0..200).map(|number| (request(number), Revision(38))).collect();
+        assert_eq!(indexed.events_of(&claims).count(), 2);
+        assert!(indexed.last.get().is_none(), "no claim was looked up");
     }
 }

@@ -19,6 +19,7 @@ mod followers;
 mod model;
 mod ring;
 
+use hashbrown::HashSet;
 use leasehold_api::Problem;
 use leasehold_raft::{AppliedBatch, Change};
 use leasehold_types::{Event, EventKind, Fault, RequestId, Revision, WatchRefusal};
@@ -76,16 +77,17 @@ impl HubState {
         self.followers.start_over();
     }
 
-    fn follow(&mut self, request: RequestId, after: Revision, follower: &Follower) {
-        if !self.ring.retains(after) {
-            return follower.miss();
+    fn follow(&mut self, mut claims: Vec<(RequestId, Revision)>, follower: &Follower) {
+        if claims.extract_if(.., |(_, after)| !self.ring.retains(*after)).count() > 0 {
+            follower.miss();
         }
-        let mut lives = true;
-        for event in self.ring.events_of(request, after) {
+        claims.sort_unstable();
+        let mut ended = HashSet::new();
+        for event in self.ring.events_of(&claims) {
             follower.send(event);
-            lives &= !is_end(event);
+            ended.extend(is_end(event).then_some(event.request));
         }
-        if lives {
+        for (request, after) in claims.into_iter().filter(|(id, _)| !ended.contains(id)) {
             self.followers.add(request, after, follower);
         }
     }
@@ -183,9 +185,7 @@ impl Task {
                         let _ = answer.send(self.state.ring.read(after));
                     }
                     Some(Request::Follow { claims, follower }) => {
-                        for (request, after) in claims {
-                            self.state.follow(request, after, &follower);
-                        }
+                        self.state.follow(claims, &follower);
                     }
                     None => return,
                 },
@@ -216,7 +216,7 @@ mod tests {
         let mut state = HubState::new(100);
         state.on_change(batch(2, vec![ended(1, "a", 1), ended(2, "a", 2)]));
         let (follower, mut following) = Follower::new();
-        state.follow(request(2), Revision(1), &follower);
+        state.follow(vec![(request(2), Revision(1))], &follower);
         assert_eq!(count(&mut following), 1);
         state.on_change(batch(3, vec![ended(3, "a", 2)]));
         assert_eq!(count(&mut following), 0, "no event follows the end of a claim");
@@ -226,10 +226,10 @@ mod tests {
     fn a_claim_followed_before_the_feed_caught_up_is_told_when_it_does() {
         let mut state = HubState::new(100);
         let (follower, mut following) = Follower::new();
-        state.follow(request(1), Revision(5), &follower);
+        state.follow(vec![(request(1), Revision(5))], &follower);
         state.on_change(batch(5, vec![ended(5, "a", 1)]));
         assert_eq!(count(&mut following), 0, "the answer had this event already");
-        state.follow(request(2), Revision(5), &follower);
+        state.follow(vec![(request(2), Revision(5))], &follower);
         state.on_change(batch(6, vec![ended(6, "a", 2)]));
         assert_eq!(count(&mut following), 1);
     }
@@ -239,7 +239,7 @@ mod tests {
         let mut state = HubState::new(100);
         state.start_over(Revision(10));
         let (follower, mut following) = Follower::new();
-        state.follow(request(1), Revision(9), &follower);
+        state.follow(vec![(request(1), Revision(9))], &follower);
         state.on_change(batch(11, vec![ended(11, "a", 1)]));
         assert!(following.take_missed());
         assert_eq!(count(&mut following), 0);
@@ -249,7 +249,7 @@ mod tests {
     fn a_snapshot_restarts_the_ring_and_the_followers() {
         let mut state = HubState::new(100);
         let (follower, following) = Follower::new();
-        state.follow(request(1), Revision(0), &follower);
+        state.follow(vec![(request(1), Revision(0))], &follower);
         state.on_change(snapshot(50));
         assert!(following.take_missed());
         assert!(state.ring.read(Revision(49)).is_err() && state.ring.read(Revision(50)).is_ok());

@@ -199,15 +199,17 @@ impl Story {
 
     fn follow(&mut self, who: usize, places: &[u16], after: Revision) {
         let must_know = self.must_know(after);
-        for request in places.iter().map(|place| self.request(*place)).collect::<Vec<_>>() {
-            let listener = &mut self.listeners[who];
+        let requests: Vec<_> = places.iter().map(|place| self.request(*place)).collect();
+        let (listener, mut claims) = (&mut self.listeners[who], Vec::new());
+        for request in requests {
             if let std::collections::btree_map::Entry::Vacant(new) = listener.claims.entry(request)
             {
                 new.insert(after);
                 listener.may_miss |= !must_know;
-                self.hub.follow(request, after, &listener.follower);
+                claims.push((request, after));
             }
         }
+        self.hub.follow(claims, &listener.follower);
     }
 
     /// Every follower has heard of every event of its claims once, or knows that it may have missed

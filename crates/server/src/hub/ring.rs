@@ -8,9 +8,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use leasehold_raft::AppliedBatch;
-use leasehold_types::{Event, RequestId, Revision, WatchRefusal};
+use leasehold_types::{Event, Revision, WatchRefusal};
 
-use super::batch::{IndexedBatch, events_after};
+use super::batch::{Claims, IndexedBatch, events_after};
 
 /// How many events a read returns, unless there are fewer.
 const CHUNK_EVENTS: usize = 1_000;
@@ -94,13 +94,10 @@ impl Ring {
         Ok(Chunk { batches, after, reached })
     }
 
-    /// The stored events of one claim after this revision.
-    pub(super) fn events_of(
-        &self,
-        request: RequestId,
-        after: Revision,
-    ) -> impl Iterator<Item = &Event> {
-        self.batches_after(after).flat_map(move |batch| batch.events_of(request, after))
+    /// The stored events of these claims, each after its revision.
+    pub(super) fn events_of(&self, claims: &Claims) -> impl Iterator<Item = &Event> {
+        let first = claims.iter().map(|(_, after)| *after).min().unwrap_or(self.reached);
+        self.batches_after(first).flat_map(|batch| batch.events_of(claims))
     }
 
     /// Whether all events after this revision are still here.
@@ -150,7 +147,7 @@ impl Chunk {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use leasehold_types::{EndReason, EventKind, Holder, LeaseTime, ResourceName};
+    use leasehold_types::{EndReason, EventKind, Holder, LeaseTime, RequestId, ResourceName};
 
     pub(crate) fn request(number: u8) -> RequestId {
         RequestId::from_bytes([number; 16])
@@ -300,7 +297,7 @@ pub(super) mod tests {
     #[test]
     fn the_events_of_one_claim_are_found_after_a_revision() {
         let ring = ring_of_three();
-        let found = |number, after| ring.events_of(request(number), Revision(after)).count();
+        let found = |number, after| ring.events_of(&[(request(number), Revision(after))]).count();
         assert_eq!(found(3, 10), 1);
         assert_eq!(found(3, 12), 1);
         assert_eq!(found(3, 13), 0);

@@ -265,6 +265,11 @@ impl Session {
         replies: &Replies,
     ) -> Result<usize, Problem> {
         if self.following.take_missed() {
+            while let Ok(event) = self.following.events.try_recv() {
+                self.on_event(*event, replies)?;
+            }
+            // The old follower's subscriptions must end, because the quota no longer counts them.
+            (self.follower, self.following) = Follower::new();
             self.followed.clear();
         }
         let (mut next, mut items, mut new_claims) = (Some(first), 0, Vec::new());
