@@ -21,7 +21,7 @@ use crate::lease::message::{Command, Reply};
 use crate::random::Random;
 use crate::transport::timeouts::Timeouts;
 
-/// Identifies a claim within this process. Unlike the request id, it never events.
+/// Identifies a claim within this process. Unlike the request id, it never changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClaimKey(pub u64);
 
@@ -320,6 +320,12 @@ impl Claims {
         let tick = self.ticks.first().map(|(at, _)| *at);
         let next = [send, tick, self.attempts.next_timeout()].into_iter().flatten().min()?;
         Some(next.saturating_sub(self.at))
+    }
+
+    /// The shortest ttl of the leases that are held. `None` if there is none.
+    pub fn shortest_ttl_held(&self) -> Option<Duration> {
+        let held = self.entries.values().filter(|entry| entry.claim.is_held());
+        held.map(|entry| entry.claim.ttl()).min()
     }
 
     /// Takes the events to report to the application, in order.

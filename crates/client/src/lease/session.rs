@@ -53,6 +53,9 @@ const REQUEST_MEMORY_DEFAULT: Duration = Duration::from_secs(60);
 const IDLE: Duration = Duration::from_secs(3_600);
 /// The client leaves a node after this many consecutive answers with a fault.
 const FAULTS_IN_A_ROW_MAX: u32 = 3;
+/// A holder pauses between two dials for at most this part of its ttl. It needs many attempts
+/// before its lease ends, because a full node can evict a new connection before its first renewal.
+const DIALS_PER_TTL: u32 = 50;
 /// Limit on the old streams. The oldest ones stay, because a slow cluster answers them first.
 const OLD_STREAMS_MAX: usize = 4;
 
@@ -449,7 +452,7 @@ impl Session {
                     problem => self.claims.not_connected(problem, now),
                 }
                 self.endpoints.failed(&address, self.at(&now));
-                self.redial_pause = self.redial.pause(&*self.config.random);
+                self.plan_redial();
             }
         }
     }
@@ -520,6 +523,13 @@ impl Session {
         self.endpoints.failed(&connection.address, self.at(&now));
         self.is_leaving = true;
         self.faults_in_a_row = 0;
+        self.plan_redial();
+    }
+
+    fn plan_redial(&mut self) {
+        if let Some(ttl) = self.claims.shortest_ttl_held() {
+            self.redial.shorten_to(ttl / DIALS_PER_TTL);
+        }
         self.redial_pause = self.redial.pause(&*self.config.random);
     }
 

@@ -29,6 +29,11 @@ impl Backoff {
         pause
     }
 
+    /// Shortens the next pause to `longest`, but not below the first one.
+    pub(crate) fn shorten_to(&mut self, longest: Duration) {
+        self.due = self.due.min(longest.max(PAUSE_FIRST));
+    }
+
     /// Records a success: the next pause is the first one again.
     pub(crate) fn reset(&mut self) {
         self.due = PAUSE_FIRST;
@@ -67,6 +72,16 @@ mod tests {
                 let pause = drawn.pause(&Drawn([byte; 16]));
                 assert!((least..2 * least).contains(&pause), "{byte}: {pause:?} of {least:?}");
             }
+        }
+    }
+
+    #[test]
+    fn a_shortened_pause_is_no_shorter_than_the_first() {
+        let mut backoff = Backoff::up_to(PAUSE_LONGEST);
+        for (longest, least) in [(100, 50), (0, 10)] {
+            (0..9).for_each(|_| _ = backoff.pause(&Drawn([0; 16])));
+            backoff.shorten_to(Duration::from_millis(longest));
+            assert_eq!(backoff.pause(&Drawn([0; 16])), Duration::from_millis(least));
         }
     }
 

@@ -227,6 +227,11 @@ impl Claim {
         self.ttl.as_duration()
     }
 
+    /// Whether the application has the lease.
+    pub(crate) const fn is_held(&self) -> bool {
+        matches!(self.phase, Phase::Held { .. })
+    }
+
     /// Until when the claim is valid. `None` before the first answer.
     pub(crate) const fn validity(&self) -> Option<&Validity> {
         self.validity.as_ref()
