@@ -56,22 +56,16 @@ pub fn acquire_waiting(
 /// Sends an acquire to one node after another until an answer is definite. Each retry has the same
 /// request id.
 pub async fn acquire_anywhere(
-    mut clients: Vec<LeaseClient>,
+    clients: Vec<LeaseClient>,
     request: AcquireRequest,
 ) -> Result<Lease, Status> {
-    let deadline = tokio::time::Instant::now() + super::TIMEOUT;
-    let count = clients.len();
-    for turn in 0.. {
-        let call = clients[turn % count].acquire(request.clone());
-        match tokio::time::timeout(Duration::from_secs(5), call).await {
-            Ok(Ok(answer)) => return Ok(answer.into_inner().lease.expect("OK means a lease")),
-            Ok(Err(status)) if is_definite(&status) => return Err(status),
-            Ok(Err(_)) | Err(_) => {}
-        }
-        assert!(tokio::time::Instant::now() < deadline, "nobody answered an acquire");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-    unreachable!("a turn comes after every other")
+    let mut in_turn = clients.into_iter().cycle();
+    let answer = definite(async || {
+        let mut client = in_turn.next().expect("there is a client");
+        let call = tokio::time::timeout(Duration::from_secs(5), client.acquire(request.clone()));
+        call.await.unwrap_or_else(|_| Err(Status::unavailable("no answer")))
+    });
+    Ok(answer.await?.into_inner().lease.expect("OK means a lease"))
 }
 
 /// Repeats a call until its answer is definite, because a busy machine causes faults.
