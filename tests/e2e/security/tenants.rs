@@ -60,7 +60,18 @@ async fn an_operator_finds_the_claims_of_a_thief_who_cannot_set_its_note_any_mor
     let cancel = pb::CancelRequest { request_id: ended.request_id, work_stopped: false };
     definite(async || bob.cancel(cancel.clone()).await).await.unwrap();
     let waiter = pb::AcquireRequest { wait: Some(TTL.try_into().unwrap()), ..slot() };
+    let renew = pb::RenewRequest { tokens: vec![], request_ids: vec![waiter.request_id.clone()] };
     on_session(&mut bob, Command::Acquire(waiter)).await;
+    // A waiting claim expires after 30 s, and a busy machine can take longer for the commands.
+    let mut renewer = bob.clone();
+    tokio::spawn(async move {
+        let mut ticks = tokio::time::interval(Duration::from_secs(1));
+        loop {
+            ticks.tick().await;
+            // The next renewal replaces one that fails.
+            let _ = renewer.renew(renew.clone()).await;
+        }
+    });
 
     let columns = async |line| {
         let lines = text(&run("ann", line).await);
