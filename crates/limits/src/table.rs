@@ -154,5 +154,9 @@ limits! {
 limits! {
     CONNECTION_BYTES connection_bytes_max = 32 * MIB,
         "bytes of unfinished requests and unread answers on one connection", CALLER;
+    /// Reflection keeps a copy of each request in its answer. A smaller limit would not hold,
+    /// because a port checks only messages that go beyond one HTTP/2 frame.
+    COMMON_MESSAGE_BYTES message_bytes_max = 16 * KIB,
+        "bytes in one message for health checks or reflection", CALLER;
     PORT_BYTES port_bytes_max = 256 * MIB, "bytes for open calls and their buffers", ALL;
 }

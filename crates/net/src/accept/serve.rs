@@ -17,6 +17,7 @@ use hyper_util::server::graceful::GracefulShutdown;
 use leasehold_access::{BearerHash, Principal, Rules};
 use leasehold_api::Problem;
 use leasehold_limits::Limit;
+use leasehold_limits::table::COMMON_MESSAGE_BYTES;
 use leasehold_types::AccessRefusal;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -42,6 +43,11 @@ const HEADER_BYTES_MAX: u32 = 16 << 10;
 /// The memory of an open call, and that of each of its headers without the text.
 const CALL_BYTES: usize = 3 << 10;
 const HEADER_BYTES: usize = 128;
+/// The start of the paths for health checks and reflection. Libraries serve them, and count no
+/// memory themselves.
+const COMMON_PATHS: &str = "/grpc.";
+/// The memory of a reflection stream, which queues descriptors even if its client reads nothing.
+const REFLECTION_BYTES: usize = 256 << 10;
 /// The pause after a failed accept. The usual cause is a lack of free file descriptors, so an
 /// immediate retry would fail too.
 const AFTER_ERROR: Duration = Duration::from_millis(50);
@@ -241,8 +247,11 @@ fn overhead_of<B>(request: &Request<B>) -> usize {
     let texts =
         [uri.path(), uri.query().unwrap_or(""), uri.authority().map_or("", |it| it.as_str())];
     let headers = headers.map(|(name, value)| HEADER_BYTES + name.as_str().len() + value.len());
-    // The services for health checks and reflection do not count their own streams.
-    let stream = if uri.path().starts_with("/grpc.") { STREAM_BYTES } else { 0 };
+    let stream = match uri.path().strip_prefix(COMMON_PATHS) {
+        Some(service) if service.starts_with("reflection.") => REFLECTION_BYTES,
+        Some(_) => STREAM_BYTES,
+        None => 0,
+    };
     CALL_BYTES + stream + headers.chain(texts.map(str::len)).sum::<usize>()
 }
 
@@ -286,8 +295,10 @@ impl Calls {
             Problem::from(refusal)
         })?;
         call.add_overhead(overhead_of(&request))?;
+        let is_common = request.uri().path().starts_with(COMMON_PATHS);
+        let bytes_max = if is_common { COMMON_MESSAGE_BYTES } else { *message_bytes_max };
         let mut request = request.map(|body| {
-            let mut body = RequestBody::new(Arc::clone(call), body, *message_bytes_max);
+            let mut body = RequestBody::new(Arc::clone(call), body, bytes_max);
             if self.options.members_only {
                 body.pass_on_at_once();
             }

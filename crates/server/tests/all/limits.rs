@@ -156,3 +156,28 @@ async fn watches_that_are_not_read_do_not_stop_another_watch() {
         while within(read.message()).await.unwrap().unwrap().events.is_empty() {}
     }
 }
+
+#[tokio::test]
+async fn reflection_takes_only_small_requests_and_its_streams_count_as_memory() {
+    use futures_util::stream::{self, StreamExt};
+    use tonic_reflection::pb::v1::ServerReflectionRequest;
+    use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
+    use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
+
+    let cluster = Cluster::start(1).await;
+    let mut client = ServerReflectionClient::new(cluster.channel(0));
+    let mut ask = async |host_bytes| {
+        let message_request = Some(MessageRequest::ListServices(String::new()));
+        let request = ServerReflectionRequest { host: "h".repeat(host_bytes), message_request };
+        let requests = stream::iter([request]).chain(stream::pending());
+        let mut answers = client.server_reflection_info(requests).await?.into_inner();
+        Ok::<_, tonic::Status>((answers.message().await?.is_some(), answers))
+    };
+    assert!(!within(ask(20_000)).await.is_ok_and(|(is_answered, _)| is_answered));
+    let mut open = Vec::new();
+    while let Ok((true, answers)) = within(ask(100)).await {
+        open.push(answers);
+        assert!(open.len() < 1_000, "the streams take more than the memory of the port");
+    }
+    assert!(open.len() > 100, "{}", open.len());
+}
