@@ -37,9 +37,13 @@ impl IndexedBatch {
         Self { batch, last: OnceLock::new() }
     }
 
-    /// The events of these claims, each after its revision.
-    pub(super) fn events_of(&self, claims: &Claims) -> impl Iterator<Item = &Event> {
-        let events = if self.may_have(claims) { &self.batch.events[..] } else { &[] };
+    /// The events of these claims, each after its revision. `first` is the smallest of these.
+    pub(super) fn events_of(
+        &self,
+        claims: &Claims,
+        first: Revision,
+    ) -> impl Iterator<Item = &Event> {
+        let events = if self.may_have(claims) { events_after(&self.batch, first) } else { &[] };
         events.iter().filter(|event| {
             let found = claims.binary_search_by_key(&event.request, |(id, _)| *id);
             found.is_ok_and(|at| event.revision > claims[at].1)
@@ -75,7 +79,7 @@ mod tests {
                 for after in 0..=count {
                     let (request, after) = (request(number), Revision(after));
                     let claims = [(request, after)];
-                    let state: Vec<&Event> = indexed.events_of(&claims).collect();
+                    let state: Vec<&Event> = indexed.events_of(&claims, after).collect();
                     let happened = indexed.batch.events.iter();
                     let happened = happened.filter(|e| e.request == request && e.revision > after);
                     assert!(state.iter().copied().eq(happened), "{number} {after:?} {count}");
@@ -90,8 +94,9 @@ mod tests {
     #[test]
     fn a_batch_is_read_once_for_more_claims_than_it_has_events() {
         let indexed = IndexedBatch::new(batch(40, (1..=40).map(|n| ended(n, "a", 7)).collect()));
-        let claims: Vec<_> = (0..200).map(|number| (request(number), Revision(38))).collect();
-        assert_eq!(indexed.events_of(&claims).count(), 2);
+        let after = |number| Revision(if number == 7 { 38 } else { 5 });
+        let claims: Vec<_> = (0..200).map(|number| (request(number), after(number))).collect();
+        assert_eq!(indexed.events_of(&claims, Revision(5)).count(), 2);
         assert!(indexed.last.get().is_none(), "no claim was looked up");
     }
 }

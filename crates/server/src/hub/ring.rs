@@ -97,7 +97,7 @@ impl Ring {
     /// The stored events of these claims, each after its revision.
     pub(super) fn events_of(&self, claims: &Claims) -> impl Iterator<Item = &Event> {
         let first = claims.iter().map(|(_, after)| *after).min().unwrap_or(self.reached);
-        self.batches_after(first).flat_map(|batch| batch.events_of(claims))
+        self.batches_after(first).flat_map(move |batch| batch.events_of(claims, first))
     }
 
     /// Whether all events after this revision are still here.
