@@ -8,7 +8,7 @@
 use std::marker::PhantomData;
 
 use bytes::{Buf, BufMut, Bytes};
-use prost::Message;
+use prost::{DecodeError, Message};
 use tonic::Status;
 use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
@@ -18,6 +18,8 @@ const CHECKSUM_BYTES: usize = 4;
 const FIRST_BUFFER_BYTES: usize = 512;
 /// A stream sends its ready messages together, up to this size. This is tonic's default.
 const CHUNK_BYTES: usize = 32 << 10;
+/// The most bytes that a decoded message keeps for fields that are unknown or were sent twice.
+const PADDING_MAX: usize = 1 << 10;
 
 /// Encodes a message and appends its checksum.
 pub fn seal(message: &impl Message) -> Vec<u8> {
@@ -32,6 +34,18 @@ pub fn unseal<M: Message + Default>(mut sealed: Bytes) -> Option<M> {
     let length = sealed.len().checked_sub(CHECKSUM_BYTES)?;
     let message = sealed.split_to(length);
     (crc32c::crc32c(&message) == sealed.get_u32_le()).then(|| M::decode(message).ok()).flatten()
+}
+
+/// Decodes a message so that it keeps no memory beyond its content. A field that is sent twice
+/// keeps the capacity of its longer copy, and a field of bytes keeps the whole encoded message.
+/// Limits see only the content.
+fn unpadded<M: Message + Default>(bytes: Bytes) -> Result<M, DecodeError> {
+    let length = bytes.len();
+    let message = M::decode(bytes)?;
+    if length > PADDING_MAX && length > message.encoded_len() + PADDING_MAX {
+        return M::decode(Bytes::from(message.encode_to_vec()));
+    }
+    Ok(message)
 }
 
 /// The codec for calls of clients. The generated code uses it.
@@ -93,7 +107,7 @@ impl<E, D: Message + Default + 'static, const IS_SEALED: bool> Decoder
         let bytes = buffer.copy_to_bytes(buffer.remaining());
         if !IS_SEALED {
             crate::store::check_encoded::<D>(&bytes).map_err(crate::Problem::from)?;
-            return D::decode(bytes).map(Some).map_err(|error| Status::internal(error.to_string()));
+            return unpadded(bytes).map(Some).map_err(|error| Status::internal(error.to_string()));
         }
         let why = "a message between nodes is damaged: its checksum is wrong";
         unseal(bytes).map(Some).ok_or_else(|| Status::data_loss(why))
@@ -113,6 +127,16 @@ mod tests {
         let batch = Payload::Batch(Bytes::from_static(b"acquire jobs/nightly"));
         let entry = Entry { log_id: Some(LogId { term: 3, index: 9 }), payload: Some(batch) };
         AppendRequest { entries: vec![entry], ..AppendRequest::default() }
+    }
+
+    #[test]
+    fn a_field_that_is_sent_twice_keeps_only_the_memory_of_its_last_copy() {
+        use crate::pb::lease::v1::ListRequest;
+        let list = |prefix| ListRequest { prefix, ..ListRequest::default() }.encode_to_vec();
+        let twice = Bytes::from([list("a".repeat(100_000)), list("b".to_owned())].concat());
+        assert!(ListRequest::decode(twice.clone()).unwrap().prefix.capacity() >= 100_000);
+        let ListRequest { prefix, .. } = unpadded(twice).unwrap();
+        assert!(prefix == "b" && prefix.capacity() < 100);
     }
 
     #[test]
