@@ -5,7 +5,8 @@
 //! time. [`Deadlines::settle`] corrects the entry at the front: it gives the entry its claim's due
 //! time, or drops it if the claim has ended. So a renewal costs nothing here, unless its claim was
 //! at the front. Entries of claims that ended early would pile up if ttls are long, so they are
-//! removed when they are the majority.
+//! removed when they are the majority. The heap is also built anew when very many entries at its
+//! front are out of date, because one log entry must not take long.
 
 use alloc::collections::BinaryHeap;
 use alloc::collections::binary_heap::PeekMut;
@@ -17,6 +18,8 @@ use crate::index::slab::{ClaimSlab, Handle};
 
 /// A heap with fewer entries is never searched for ended claims.
 const SWEEP_MIN: usize = 64;
+/// So many entries, and a 32nd of all, are corrected one by one.
+const STEPS_MIN: usize = 64;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Deadlines {
@@ -54,15 +57,22 @@ impl Deadlines {
     /// Corrects the front of the heap: afterwards the first entry is a live claim with its due
     /// time.
     pub(crate) fn settle(&mut self, slab: &ClaimSlab) {
-        while let Some(mut first) = self.heap.peek_mut() {
+        let mut steps_left = STEPS_MIN + self.heap.len() / 32;
+        while steps_left > 0
+            && let Some(mut first) = self.heap.peek_mut()
+        {
+            steps_left -= 1;
             match first.0.now(slab) {
                 Some(now) if now == first.0.at => break,
                 Some(now) => first.0.at = now,
                 None => drop(PeekMut::pop(first)),
             }
         }
-        if self.heap.len() >= SWEEP_MIN && self.heap.len() > 2 * slab.len() {
-            self.heap.retain(|Reverse(due)| due.now(slab).is_some());
+        // A new heap is built several times faster than all its entries are corrected one by one.
+        if steps_left == 0 || self.heap.len() >= SWEEP_MIN && self.heap.len() > 2 * slab.len() {
+            let mut entries = core::mem::take(&mut self.heap).into_vec();
+            entries.retain_mut(|Reverse(due)| due.now(slab).map(|now| due.at = now).is_some());
+            self.heap = entries.into();
         }
     }
 
@@ -78,6 +88,8 @@ impl Deadlines {
 
 #[cfg(test)]
 mod tests {
+    use alloc::vec::Vec;
+
     use super::*;
     use crate::claim::{Claim, Phase};
     use leasehold_types::{Caller, FencingToken, Holder, LeaseTtl, RequestId, ResourceName};
@@ -129,6 +141,18 @@ mod tests {
         slab.remove(next);
         deadlines.settle(&slab);
         assert_eq!(deadlines.first(), Some((LeaseTime(30), moved)));
+        assert!(deadlines.mirror(&slab));
+    }
+
+    #[test]
+    fn the_first_claim_is_found_when_all_entries_are_out_of_date() {
+        let (mut slab, mut deadlines) = (ClaimSlab::default(), Deadlines::default());
+        let all: Vec<_> = (1..500).map(|age| insert(&mut slab, &mut deadlines, age, age)).collect();
+        for (handle, earlier) in all.iter().zip(0..) {
+            slab.get_mut(*handle).deadline = LeaseTime(2_000 - earlier);
+        }
+        deadlines.settle(&slab);
+        assert_eq!(deadlines.first(), Some((LeaseTime(1_502), all[498])));
         assert!(deadlines.mirror(&slab));
     }
 
