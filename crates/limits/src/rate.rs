@@ -28,8 +28,9 @@ impl Rate {
         Self { limit, window: Mutex::default() }
     }
 
-    /// Counts `requests` requests, unless the caller has already reached the limit. Calls
-    /// `now` only if there is a limit.
+    /// Counts `requests` requests, and fails if the caller had already reached the limit. Refused
+    /// requests count too, so that one that is exempt can be refunded like any other. Calls `now`
+    /// only if there is a limit.
     ///
     /// # Errors
     /// [`Fault::TooManyRequests`].
@@ -48,10 +49,9 @@ impl Rate {
             window.by_caller.clear();
         }
         let own = window.by_caller.entry(caller).or_default();
-        if *own >= self.limit.value {
+        if std::mem::replace(own, *own + requests) >= self.limit.value {
             return Err(Fault::TooManyRequests { reached: self.limit.reached() });
         }
-        *own += requests;
         Ok(())
     }
 
@@ -109,6 +109,8 @@ mod tests {
         let refused = Err(Fault::TooManyRequests { reached: limit.reached() });
         assert!((0..2).all(|_| count(&rate, 1, 0).is_ok()));
         assert_eq!(count(&rate, 1, 0), refused);
+        rate.refund(Caller::from_number(1), 1);
+        assert_eq!(count(&rate, 1, 0), refused, "only the refused request was refunded");
         assert_eq!(count(&rate, 2, 0), Ok(()));
         assert_eq!(count(&rate, 1, 999), refused);
         assert_eq!(count(&rate, 1, 1_000), Ok(()));
