@@ -87,6 +87,7 @@ async fn an_operator_finds_the_claims_of_a_thief_who_cannot_set_its_note_any_mor
     assert!(text(&run("ann", "--output json list").await).contains(r#""principal":"cn:ann""#));
     assert!(!text(&run("bob", "get jobs/pool").await).contains("cn:"));
     assert_eq!(run("bob", "list jobs/ --principal cn:ann").await.status.code(), Some(77));
+    assert!(!run("ann", "list --principal cn:b*").await.status.success());
     // The next page can come from another node.
     let mut list =
         pb::ListRequest { principal: "cn:bob".into(), page_size: 1, ..Default::default() };
@@ -100,7 +101,7 @@ async fn an_operator_finds_the_claims_of_a_thief_who_cannot_set_its_note_any_mor
     let request_id = held.request_id;
     let note = pb::SetNoteRequest { request_id: request_id.clone(), ..Default::default() };
     definite(async || bob.set_note(note.clone()).await).await.unwrap();
-    let_bob(&files, "other/", &["hold"]);
+    let_bob(&files, "other/", &["hold", "force"]);
     let note = pb::SetNoteRequest { note: "forged".into(), ..note };
     for node in 0..3 {
         let get = pb::GetRequest { resource: "jobs/a".into() };
@@ -118,6 +119,9 @@ async fn an_operator_finds_the_claims_of_a_thief_who_cannot_set_its_note_any_mor
         assert_eq!(reason(&refusal), "NOT_ALLOWED");
     }
     assert_eq!(columns("get jobs/pool").await[1], second);
+    // Without `inspect`, the command cannot see whether live readers have the token.
+    let blind = run("bob", "force-release other/a --token 1 --reason x --work-stopped").await;
+    assert_eq!(blind.status.code(), Some(77));
     let cancel = pb::CancelRequest { request_id, work_stopped: true };
     assert!(bob.cancel(cancel).await.unwrap().into_inner().was_live);
 }

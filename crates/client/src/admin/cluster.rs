@@ -33,7 +33,7 @@ impl Admin {
     }
 
     /// Ends the lease of another client. `reason` goes to the node's log. With `work_stopped` there
-    /// is no lock-delay, and one that has begun ends.
+    /// is no lock-delay, and one that has begun ends. That needs the right `inspect`, too.
     pub async fn force_release(
         &self,
         resource: &str,
@@ -54,11 +54,7 @@ impl Admin {
     /// The lock-delay of a dead reader has the token of the live readers. They would end, too, and
     /// without their lock-delays.
     async fn refuse_if_readers_hold(&self, name: &str, token: FencingToken) -> Result<(), Error> {
-        let status = match self.client()?.get(name).await {
-            // The right to force is enough for the release itself.
-            Err(Error::Denied(_)) => return Ok(()),
-            status => status?,
-        };
+        let status = self.client()?.get(name).await?;
         let is_held = status.lease.is_some_and(|lease| lease.standing == Standing::Held { token });
         if is_held && status.lock_delays.iter().any(|lease| lease.token == token) {
             return Err(Error::Failed(format!(

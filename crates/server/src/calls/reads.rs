@@ -12,7 +12,9 @@ use leasehold_api::{
 };
 use leasehold_core::{Crowd, LeaseState, LeaseView, ResourceView};
 use leasehold_host::Context;
-use leasehold_types::{ClaimAnswer, Fault, PrincipalName, RequestId, ResourceName, Standing};
+use leasehold_types::{
+    BadField, ClaimAnswer, Fault, PrincipalName, RequestId, ResourceName, Standing,
+};
 
 use crate::pipeline::{Call, Pipeline};
 
@@ -67,6 +69,10 @@ impl Call for pb::ListRequest {
         let mut owner = None;
         if !self.principal.is_empty() {
             context.require(Right::Force, Scope::Prefix(&self.prefix))?;
+            if self.principal.ends_with('*') {
+                let got = format!("{:?}", format!("{:.256}", self.principal));
+                return Err(BadField::new("principal", got, "one whole name, without `*`").into());
+            }
             owner = Some(Principal::new(&self.principal)?.caller());
         }
         let CheckedList { prefix, page_size, after, position } = self.try_into()?;
