@@ -21,6 +21,9 @@ use crate::accept::slot::{ConnectionSlot, Full, MemoryUser};
 /// The memory of an idle stream, in addition to that of any call: its task and its queues.
 pub const STREAM_BYTES: usize = 14 << 10;
 
+/// The work for one command of a session or one claim of a renewal: an eighth of that for a call.
+const ITEM_WORK: usize = 128;
+
 /// The part of an answer that was not passed to HTTP/2 yet.
 #[derive(Debug, Default)]
 pub(crate) struct Unsent {
@@ -279,6 +282,33 @@ impl CallInfo {
     pub fn add_overhead(&self, bytes: usize) -> Result<(), Fault> {
         let added = self.call.iter().try_for_each(|call| call.add_overhead(bytes));
         added.map_err(|Full(limit)| limit.exceeded())
+    }
+
+    /// Counts commands or renewed claims as work of the client's address. One alone is a part of
+    /// the work for its message, which the port has counted.
+    pub fn add_work(&self, items: usize) {
+        if let Some(call) = self.call.as_ref().filter(|_| items > 1) {
+            call.slot.add_work(items * ITEM_WORK);
+        }
+    }
+
+    /// Whether the client's address has had its share of work, so that other tasks must run first.
+    pub fn is_bursting(&self) -> bool {
+        self.call.as_ref().is_some_and(|call| call.slot.is_bursting())
+    }
+
+    /// Waits until the client's address is not bursting. Meanwhile `bytes` count as its memory.
+    ///
+    /// # Errors
+    /// [`Fault::OutcomeUnknown`] if the port has no room for them, or has closed the connection.
+    pub async fn wait_out_burst(&self, bytes: usize) -> Result<(), Fault> {
+        let Some(call) = self.call.as_ref().filter(|call| call.slot.is_bursting()) else {
+            return Ok(());
+        };
+        call.slot.wait_out_burst(bytes).await.map_err(|Full(limit)| {
+            let why = format!("the answer was dropped: {}", limit.reached());
+            Fault::OutcomeUnknown { why }
+        })
     }
 
     /// Counts bytes that wait to be sent, until the returned value is dropped.

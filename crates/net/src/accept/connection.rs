@@ -23,11 +23,17 @@ const PREFACE_BYTES: usize = 24;
 const ROUND_WORK: usize = 32 * CALL_WORK;
 const CALL_WORK: usize = 1 << 10;
 const FRAME_WORK: usize = 64;
+const HEADER_BYTE_WORK: usize = 4;
+/// A visit to all streams costs one unit for this many bytes of their memory. The number of calls
+/// would not do, because HTTP/2 keeps a stream after its call, until the answer was read.
+const BYTES_PER_VISIT_WORK: usize = 512;
 /// This much work is free in each second, so that a client that only renews never waits behind the
-/// other connections of its address.
+/// other connections of its address. While its address is bursting, a connection may do only this
+/// much at once, because thousands of connections could otherwise use their turns together.
 const FREE_WORK: usize = 4 * CALL_WORK;
 /// How many bytes are read at a time, beyond the current frame. They can contain 40 calls.
 const READ_BYTES: usize = 640;
+const BURST_READ_BYTES: usize = 32;
 /// A protected connection reads this many times more, its bytes count as many times less, and it
 /// waits for as many times fewer rounds.
 const PROTECTED_FACTOR: usize = 8;
@@ -79,6 +85,9 @@ struct Input {
     frames: Http2Frames,
     /// The work since the last turn ended.
     work: usize,
+    /// The work for the frames since the last pause. Their bytes do not count, so that a holder can
+    /// send a large renewal.
+    without_pause: usize,
     last_turn: Instant,
     /// The memory of all DATA frames so far.
     data_bytes: usize,
@@ -90,20 +99,32 @@ struct Input {
 
 impl Input {
     fn count(&mut self, data: &[u8], factor: usize, slot: &Arc<ConnectionSlot>) {
-        let FrameCounts { frames, calls, data_bytes } = self.frames.count(data);
+        let FrameCounts { frames, calls, header_bytes, for_all_streams, data_bytes } =
+            self.frames.count(data);
         self.data_bytes += data_bytes;
         if let Some(max) = &mut self.buffered_max {
             let buffered = self.data_bytes.saturating_sub(slot.consumed.load(Ordering::Relaxed));
             slot.add_overhead(buffered.saturating_sub(*max));
             *max = buffered.max(*max);
         }
-        self.work += calls * CALL_WORK + frames * FRAME_WORK + data.len() / factor;
+        let work = calls * CALL_WORK
+            + header_bytes * HEADER_BYTE_WORK
+            + frames * FRAME_WORK
+            + for_all_streams * (slot.charged() / BYTES_PER_VISIT_WORK);
+        self.without_pause += work;
+        let work = work + data.len() / factor;
+        slot.add_work(work);
+        self.work += work;
         if self.work >= ROUND_WORK {
+            self.without_pause = 0;
             let since = std::mem::replace(&mut self.last_turn, Instant::now());
             let free = (self.last_turn - since).as_secs() as usize * FREE_WORK;
             let unpaid = self.work.saturating_sub(free);
             self.work = unpaid % ROUND_WORK;
             slot.end_turn(unpaid / ROUND_WORK * PROTECTED_FACTOR / factor);
+        } else if self.without_pause >= FREE_WORK && slot.is_bursting() {
+            self.without_pause = 0;
+            slot.end_turn(1);
         }
     }
 }
@@ -128,8 +149,9 @@ impl Connection {
             Some(Probation { preface_missing: PREFACE_BYTES, needs_accepted_call, timer });
         let frames = Http2Frames::after(PREFACE_BYTES);
         let buffered_max = (!needs_accepted_call).then_some(0);
+        let last_turn = Instant::now();
         let input =
-            Input { frames, work: 0, last_turn: Instant::now(), data_bytes: 0, buffered_max };
+            Input { frames, work: 0, without_pause: 0, last_turn, data_bytes: 0, buffered_max };
         Self { socket, slot, probation, input, stalled: None }
     }
 
@@ -203,7 +225,8 @@ impl AsyncRead for Connection {
         }
         let Self { socket, input, slot, .. } = &mut *self;
         let factor = if slot.is_protected() { PROTECTED_FACTOR } else { 1 };
-        let room = buffer.remaining().min(input.frames.missing + factor * READ_BYTES);
+        let ahead = if slot.is_bursting() { BURST_READ_BYTES } else { factor * READ_BYTES };
+        let room = buffer.remaining().min(input.frames.missing + ahead);
         let mut part = ReadBuf::new(buffer.initialize_unfilled_to(room));
         let read = socket.poll_with(context, |it, cx| it.poll_read(cx, &mut part));
         match read {
@@ -213,7 +236,10 @@ impl AsyncRead for Connection {
                 buffer.advance(bytes);
                 self.on_read(bytes);
             }
-            Poll::Pending => self.check_probation(context)?,
+            Poll::Pending => {
+                input.without_pause = 0;
+                self.check_probation(context)?;
+            }
         }
         read
     }
@@ -260,7 +286,9 @@ impl AsyncWrite for Connection {
 mod tests {
     use std::time::Duration;
 
+    use futures_util::FutureExt;
     use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
+    use tokio::task::unconstrained;
     use tokio::time::timeout;
 
     use super::*;
@@ -307,7 +335,7 @@ mod tests {
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
     }
 
-    /// Sends frames of one byte, of the type HEADERS (1) or DATA (0), and reads them.
+    /// Sends frames of one byte, of the type DATA (0), HEADERS (1) or SETTINGS (4), and reads them.
     async fn pass(client: &mut DuplexStream, connection: &mut Connection, kind: u8, count: usize) {
         let mut frame = [0, 0, 1, kind, 0, 0, 0, 0, 1, 9];
         for _ in 0..count {
@@ -328,6 +356,36 @@ mod tests {
             let other = tokio::spawn(async {});
             pass(&mut client, &mut connection, kind, 1).await;
             assert!(other.is_finished());
+        }
+    }
+
+    #[tokio::test]
+    async fn connections_of_one_address_that_send_together_do_not_all_get_a_whole_turn() {
+        let (slots, mut read, mut open) = (SlotTable::new(2_000), Vec::new(), Vec::new());
+        for (caller, number) in (0..100).map(|number| (1, number)).chain([(2, 100)]) {
+            let (mut client, stream) = duplex(1_000);
+            let slot = slots.take(source(caller, number));
+            let mut connection = Connection::new(Socket::Open(Box::new(stream)), slot, false);
+            connection.input.frames = Http2Frames::after(0);
+            let calls = [0, 0, 1, 1, 0, 0, 0, 0, 1, 9].repeat(29);
+            // No other task runs during this test.
+            unconstrained(client.write_all(&calls)).now_or_never().expect("room").expect("sent");
+            let mut next = || unconstrained(connection.read(&mut [0; 1_000])).now_or_never();
+            read.push(std::iter::from_fn(&mut next).map(Result::unwrap).sum::<usize>() / 10);
+            open.push(connection);
+        }
+        assert!(read[0] == 29 && read[100] == 29, "{read:?}");
+        assert!(read[20..100].iter().all(|calls| (3..8).contains(calls)), "{read:?}");
+    }
+
+    #[tokio::test]
+    async fn a_frame_that_concerns_all_streams_costs_more_with_more_streams() {
+        for (streams, ends_turn) in [(10, false), (5_000, true)] {
+            let (mut client, mut connection) = connection(false);
+            connection.input.frames = Http2Frames::after(0);
+            connection.slot.add_overhead(streams * 4_000);
+            pass(&mut client, &mut connection, 4, 1).await;
+            assert_eq!(connection.slot.has_read(), ends_turn);
         }
     }
 

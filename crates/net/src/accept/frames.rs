@@ -82,6 +82,10 @@ pub(crate) type Http2Frames = Framing<9>;
 pub(crate) struct FrameCounts {
     pub(crate) frames: usize,
     pub(crate) calls: usize,
+    /// The length of the frames with headers. One byte can stand for a whole header.
+    pub(crate) header_bytes: usize,
+    /// The frames for which the library visits every open stream.
+    pub(crate) for_all_streams: usize,
     /// The memory of the DATA frames.
     pub(crate) data_bytes: usize,
 }
@@ -90,6 +94,9 @@ impl Http2Frames {
     pub(crate) fn count(&mut self, data: &[u8]) -> FrameCounts {
         const DATA: u8 = 0;
         const HEADERS: u8 = 1;
+        const SETTINGS: u8 = 4;
+        const GOAWAY: u8 = 7;
+        const CONTINUATION: u8 = 9;
         /// The library refuses a longer frame.
         const PAYLOAD_MAX: usize = 16 << 10;
         let mut counts = FrameCounts::default();
@@ -98,7 +105,11 @@ impl Http2Frames {
             counts.frames += 1;
             match kind {
                 DATA => counts.data_bytes += data_frame_bytes(length.min(PAYLOAD_MAX)),
-                HEADERS => counts.calls += 1,
+                HEADERS | CONTINUATION => {
+                    counts.calls += 1;
+                    counts.header_bytes += length.min(PAYLOAD_MAX);
+                }
+                SETTINGS | GOAWAY => counts.for_all_streams += 1,
                 _ => {}
             }
             length

@@ -23,6 +23,10 @@ use crate::accept::slot::{ENDED, Full, MemoryUser as _, SILENCE_MAX};
 /// open with one byte every four seconds.
 const BYTES_PER_SECOND_MIN: usize = 16 << 10;
 
+/// The bytes that a call may decode for free. More count as work of its caller, because a client
+/// could save up hundreds of messages and complete them all at once.
+const UNDECODED_FREE: usize = 1 << 10;
+
 #[derive(Debug)]
 pub(crate) struct RequestBody<B> {
     call: Arc<Call>,
@@ -33,6 +37,8 @@ pub(crate) struct RequestBody<B> {
     /// The error that ends the body, after the complete messages that came in the same frame.
     error: Option<Status>,
     received: usize,
+    /// The bytes since the last complete message was passed on.
+    undecoded: usize,
     /// The size of the decoder's buffer, which never shrinks. It is overhead of a stream.
     buffer_bytes: usize,
     /// The end of a unary request, until its body ends. Otherwise the service would keep a decoded
@@ -51,6 +57,7 @@ impl<B> RequestBody<B> {
             idle_timeout,
             error: None,
             received: 0,
+            undecoded: 0,
             buffer_bytes: 0,
             withheld: Some(Vec::new()),
         }
@@ -67,10 +74,21 @@ impl<B> RequestBody<B> {
         !self.framing.is_between_messages() || !self.call.is_answered()
     }
 
+    fn charge_decoding(&mut self) {
+        let bytes = std::mem::take(&mut self.undecoded);
+        if bytes > UNDECODED_FREE {
+            self.call.slot.add_work(bytes / 4);
+        }
+    }
+
     fn on_data(&mut self, data: &[u8]) -> Result<(), Status> {
         self.call.slot.consumed.fetch_add(data_frame_bytes(data.len()), Ordering::Relaxed);
         self.received += data.len();
         self.idle_timeout.reward(data.len());
+        self.undecoded += data.len();
+        if self.withheld.is_none() && self.framing.missing <= data.len() {
+            self.charge_decoding();
+        }
         let unfinished = self.framing.follow(data);
         if unfinished > self.message_bytes_max.value {
             let reached = self.message_bytes_max.reached();
@@ -99,6 +117,10 @@ where
 
     fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Next> {
         let this = &mut *self;
+        if this.undecoded > UNDECODED_FREE && this.call.slot.is_bursting() {
+            context.waker().wake_by_ref();
+            return Poll::Pending;
+        }
         while this.withheld.is_some() && !this.call.is_answered() {
             let Some(frame) = ready!(this.poll_counted(context)).transpose()? else { break };
             let has_message = this.received > this.framing.begun_bytes();
@@ -116,7 +138,10 @@ where
             withheld.extend_from_slice(data);
         }
         match this.withheld.take().filter(|data| !data.is_empty()) {
-            Some(data) => Poll::Ready(Some(Ok(Frame::data(data.into())))),
+            Some(data) => {
+                this.charge_decoding();
+                Poll::Ready(Some(Ok(Frame::data(data.into()))))
+            }
             None => this.poll_counted(context),
         }
     }
@@ -227,12 +252,13 @@ impl IdleTimeout {
 mod tests {
     use std::future::poll_fn;
 
+    use futures_util::FutureExt;
     use tokio::sync::mpsc;
 
     use super::*;
     use crate::accept::call::OpenCall;
-    use crate::accept::slot::SlotTable;
     use crate::accept::slot::tests::source;
+    use crate::accept::slot::{ConnectionSlot, SlotTable};
 
     struct Sent(mpsc::UnboundedReceiver<Bytes>);
 
@@ -248,9 +274,15 @@ mod tests {
         }
     }
 
-    fn request() -> (mpsc::UnboundedSender<Bytes>, OpenCall, RequestBody<Sent>) {
+    type Request = (mpsc::UnboundedSender<Bytes>, OpenCall, RequestBody<Sent>);
+
+    fn request() -> Request {
+        request_on(&SlotTable::new(2).take(source(1, 1)))
+    }
+
+    fn request_on(slot: &Arc<ConnectionSlot>) -> Request {
         let (sender, sent) = mpsc::unbounded_channel();
-        let call = OpenCall::new(&SlotTable::new(2).take(source(1, 1)));
+        let call = OpenCall::new(slot);
         let body = RequestBody::new(
             call.clone(),
             Sent(sent),
@@ -307,6 +339,25 @@ mod tests {
         assert!(started.elapsed() < Duration::from_secs(6));
         drop(body);
         assert_eq!(call.bytes(), 0);
+    }
+
+    #[tokio::test]
+    async fn large_messages_that_end_together_are_not_all_decoded_before_other_tasks_run() {
+        let slot = SlotTable::new(2).take(source(1, 1));
+        let mut saved = Vec::new();
+        for _ in 0..20 {
+            let (sender, call, mut body) = request_on(&slot);
+            sender.send([&[0, 0, 16, 0, 0][..], &[9; (1 << 20) - 1]].concat().into()).unwrap();
+            assert!(next(&mut body).await.is_some());
+            saved.push((sender, call, body));
+        }
+        let mut at_once = 0;
+        for (sender, _call, mut body) in saved {
+            sender.send(Bytes::from_static(&[9])).unwrap();
+            drop(sender);
+            at_once += usize::from(next(&mut body).now_or_never().is_some());
+        }
+        assert!((1..5).contains(&at_once), "{at_once}");
     }
 
     #[tokio::test(start_paused = true)]

@@ -143,8 +143,8 @@ pub fn serve(
     Box::pin(async move {
         let accept = connections.for_each(|(info, socket)| {
             let connection = Connection::new(socket, info.slot.clone(), options.members_only);
-            let calls = Arc::new(Calls { routes: routes.clone(), options: options.clone(), info });
-            let service = service_fn(move |request| calls.clone().answer(request));
+            let calls = Calls { routes: routes.clone(), options: options.clone(), info };
+            let service = service_fn(move |request| calls.answer(request));
             let served = all.watch(http2.serve_connection(TokioIo::new(connection), service));
             tokio::spawn(served.inspect_err(|error| tracing::debug!(%error, "a connection broke")));
             ready(())
@@ -256,30 +256,34 @@ fn overhead_of<B>(request: &Request<B>) -> usize {
 }
 
 impl Calls {
-    async fn answer(
-        self: Arc<Self>,
+    /// Counts the call at once, because its task may run only after thousands of others.
+    fn answer(
+        &self,
         request: Request<hyper::body::Incoming>,
-    ) -> Result<Response<AnswerBody>, Infallible> {
+    ) -> impl Future<Output = Result<Response<AnswerBody>, Infallible>> + use<> {
         // Before anything is refused, because each call counts for its connection.
         let call = OpenCall::new(&self.info.slot);
         let timeout = timeout_in(request.headers());
-        let answer = match (self.start(&call, request), timeout) {
-            (Ok(answer), None) => answer.await?,
-            (Ok(answer), Some(timeout)) => {
-                let late = || Status::deadline_exceeded("the call's deadline has passed");
-                let answer = Box::pin(tokio::time::timeout(timeout, answer)).await;
-                answer.unwrap_or_else(|_| Ok(late().into_http()))?
+        let (started, members_only) = (self.start(&call, request), self.options.members_only);
+        async move {
+            let answer = match (started, timeout) {
+                (Ok(answer), None) => answer.await?,
+                (Ok(answer), Some(timeout)) => {
+                    let late = || Status::deadline_exceeded("the call's deadline has passed");
+                    let answer = Box::pin(tokio::time::timeout(timeout, answer)).await;
+                    answer.unwrap_or_else(|_| Ok(late().into_http()))?
+                }
+                (Err(refusal), _) => refusal.into_http(),
+            };
+            call.set_answered();
+            if members_only {
+                match answer.headers().contains_key("grpc-status") {
+                    true => call.slot.refuse(),
+                    false => call.slot.protect_for_ever(),
+                }
             }
-            (Err(refusal), _) => refusal.into_http(),
-        };
-        call.set_answered();
-        if self.options.members_only {
-            match answer.headers().contains_key("grpc-status") {
-                true => call.slot.refuse(),
-                false => call.slot.protect_for_ever(),
-            }
+            Ok(answer.map(|body| AnswerBody::new(call, body)))
         }
-        Ok(answer.map(|body| AnswerBody::new(call, body)))
     }
 
     fn start(

@@ -10,9 +10,11 @@
 //! shrink are its *overhead*. Both count for the limits of a caller and of the port. Above these, a
 //! large connection is closed.
 
+use std::collections::BinaryHeap;
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::task::Context;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::task::AtomicWaker;
@@ -49,6 +51,10 @@ const SMALL_CALLER_BYTES: usize = PORT_BYTES.value / 32;
 const PROTECTED_WEIGHT: usize = 16;
 /// What HTTP/2 keeps for each of the most calls that a connection ever had at one time.
 const CALL_ENTRY_BYTES: usize = 512;
+
+/// The work that all connections of a caller may cause before other tasks run: that of 512 calls, in
+/// the unit of [`super::connection`]. Above it, the caller is *bursting*.
+const BURST_WORK: usize = 512 << 10;
 
 /// How long a new connection counts as busy, so that it has time to start its first call.
 const YOUTH: Duration = Duration::from_secs(1);
@@ -91,6 +97,8 @@ struct Taken {
 struct Usage {
     connections: AtomicUsize,
     bytes: AtomicUsize,
+    /// The work of all its connections that counts towards [`BURST_WORK`].
+    work: AtomicUsize,
     /// Held by the one connection that waits for the work it caused, while others queue for this
     /// lock. Protected connections have the second lock for themselves.
     pays_for_work: [tokio::sync::Mutex<()>; 2],
@@ -173,23 +181,42 @@ impl SlotTable {
 
     /// Closes the largest connections until the caller of `asking` and the port are within
     /// their limits. `Full` if `asking` itself is the largest connection.
+    ///
+    /// It frees a 64th of the port's memory at a time, because each search visits all connections.
     fn close_largest(&self, asking: &ConnectionSlot) -> Result<(), Full> {
         loop {
-            let only_of = match asking.caller.bytes.load(Ordering::Relaxed) > CALLER_BYTES.value {
+            let only_of = match asking.caller.bytes() > CALLER_BYTES.value {
                 true => Some(asking.source.caller),
                 false if self.bytes.load(Ordering::Relaxed) > PORT_BYTES.value => None,
                 false => return Ok(()),
             };
             let taken = self.taken.lock();
-            let slots = taken.slots.values().filter(|slot| slot.is_of(only_of));
             let now = Instant::now();
-            let largest = slots.max_by_key(|slot| slot.memory_rank(now)).cloned();
-            let Some(largest) = largest.filter(|largest| largest.source != asking.source) else {
-                return Err(Full(if only_of.is_some() { &CALLER_BYTES } else { &PORT_BYTES }));
-            };
+            let own = asking.memory_rank(now);
+            let slots =
+                taken.slots.values().filter(|it| it.is_of(only_of) && it.source != asking.source);
+            let ranked = slots.map(|slot| (slot.memory_rank(now), slot.source.connection));
+            let mut larger: BinaryHeap<_> = ranked.filter(|(rank, _)| *rank > own).collect();
+            let (mut victims, mut freed) = (Vec::new(), 0);
+            while freed < PORT_BYTES.value / 64
+                && let Some(slot) = larger.pop().map(|(_, number)| &taken.slots[&number])
+            {
+                // Holders and small callers lose no more connections than necessary.
+                let is_spared = slot.is_protected() || slot.caller.bytes() <= SMALL_CALLER_BYTES;
+                if is_spared && !victims.is_empty() {
+                    break;
+                }
+                freed += slot.charged();
+                victims.push(slot.clone());
+            }
             drop(taken);
-            largest.close();
-            largest.vacate();
+            if victims.is_empty() {
+                return Err(Full(if only_of.is_some() { &CALLER_BYTES } else { &PORT_BYTES }));
+            }
+            for victim in victims {
+                victim.close();
+                victim.vacate();
+            }
         }
     }
 }
@@ -216,9 +243,27 @@ impl Taken {
     }
 }
 
+/// Puts this task behind those that are ready. `yield_now` would not keep the order of the tasks
+/// that wait, so one of them could starve.
+async fn requeue() {
+    let mut has_waited = false;
+    poll_fn(|context| {
+        if std::mem::replace(&mut has_waited, true) {
+            return Poll::Ready(());
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
+}
+
 impl Usage {
     fn connections(&self) -> usize {
         self.connections.load(Ordering::Relaxed)
+    }
+
+    fn bytes(&self) -> usize {
+        self.bytes.load(Ordering::Relaxed)
     }
 }
 
@@ -252,11 +297,48 @@ impl ConnectionSlot {
         let (bytes, is_protected) = (self.charged(), self.priority(now) == Priority::Holder);
         (
             bytes > SMALL_CONNECTION_BYTES,
-            self.caller.bytes.load(Ordering::Relaxed) > SMALL_CALLER_BYTES,
+            self.caller.bytes() > SMALL_CALLER_BYTES,
             !is_protected && now - self.since >= YOUTH,
             if is_protected { bytes / PROTECTED_WEIGHT } else { bytes },
             std::cmp::Reverse(self.source.connection),
         )
+    }
+
+    /// Counts work for the connection's caller.
+    pub(crate) fn add_work(&self, work: usize) {
+        // A task resets the count after the tasks that are ready now. It is started only at a
+        // quarter of the limit, because a task for each read would be expensive.
+        let before = self.caller.work.fetch_add(work, Ordering::Relaxed);
+        if (before..before + work).contains(&(BURST_WORK / 4)) {
+            let caller = self.caller.clone();
+            tokio::spawn(async move {
+                // A runtime with several threads runs a new task first.
+                requeue().await;
+                caller.work.store(0, Ordering::Relaxed);
+            });
+        }
+    }
+
+    /// Waits until the caller is not bursting, and counts `bytes` meanwhile.
+    pub(crate) async fn wait_out_burst(&self, bytes: usize) -> Result<(), Full> {
+        struct Charged<'a>(&'a ConnectionSlot, usize);
+        impl Drop for Charged<'_> {
+            fn drop(&mut self) {
+                self.0.refund(self.1);
+            }
+        }
+        let _charged = self.charge(bytes).map(|()| Charged(self, bytes))?;
+        while self.is_bursting() {
+            requeue().await;
+            // The bytes of a closed connection do not count any more, so they must be freed.
+            self.change_bytes(|now| now).ok_or(Full(&PORT_BYTES))?;
+        }
+        Ok(())
+    }
+
+    /// See [`BURST_WORK`].
+    pub(crate) fn is_bursting(&self) -> bool {
+        self.caller.work.load(Ordering::Relaxed) > BURST_WORK
     }
 
     /// Ends the connection's turn to read. The next turn begins after other tasks have run.
@@ -511,6 +593,23 @@ pub(crate) mod tests {
             yield_now().await;
         }
         assert!(rounds[0] >= 10 && rounds[1] >= 20 && rounds[2] <= 2, "{rounds:?}");
+    }
+
+    #[tokio::test]
+    async fn large_work_of_one_address_waits_in_order_with_its_memory_and_other_addresses_do_not() {
+        let slots = SlotTable::new(100);
+        let (done, mut order) = tokio::sync::mpsc::unbounded_channel();
+        for slot in take(&slots, [(1, 1), (1, 2), (1, 3), (1, 4), (2, 5)]) {
+            let (done, slots) = (done.clone(), slots.clone());
+            tokio::spawn(async move {
+                slot.wait_out_burst(1_000).await.expect("room");
+                slot.add_work(BURST_WORK + 1);
+                done.send((slot.source.connection, slots.bytes.load(Ordering::Relaxed))).unwrap();
+            });
+        }
+        for expected in [(1, 0), (5, 3_000), (2, 2_000), (3, 1_000), (4, 0)] {
+            assert_eq!(order.recv().await, Some(expected));
+        }
     }
 
     #[tokio::test(start_paused = true)]
