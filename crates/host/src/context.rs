@@ -38,8 +38,26 @@ impl Context {
             Needs::OfClaim(right) => self.require(right, Scope::Somewhere),
             Needs::Server(right) => self.require(right, Scope::Server),
             Needs::AnyRight => self.require(Right::Inspect, Scope::Anything),
-            Needs::Nothing(_) => Ok(()),
+            Needs::Nothing(_) => self.authenticate(),
         }
+    }
+
+    /// Fails if the bearer token that opened the call was revoked since, and writes that to the
+    /// audit. Its name may belong to another token now.
+    pub fn authenticate(&self) -> Result<(), AccessRefusal> {
+        let Some(rules) = self.rules.as_ref().filter(|_| self.call.bearer.is_some()) else {
+            return Ok(());
+        };
+        self.check_bearer(&rules.get()).map_err(|refusal| self.audit_refusal(refusal))
+    }
+
+    fn check_bearer(&self, rules: &Rules) -> Result<(), AccessRefusal> {
+        let CallInfo { principal, bearer, .. } = &self.call;
+        if bearer.is_some_and(|bearer| rules.owner_of(&bearer) != Some(principal)) {
+            let why = "the server's access file does not have it any more".to_owned();
+            return Err(AccessRefusal::NotAuthenticated { why });
+        }
+        Ok(())
     }
 
     /// Checks a right, and writes a refusal to the audit.
@@ -59,11 +77,8 @@ impl Context {
 
     fn check(&self, right: Right, scope: Scope<'_>) -> Result<(), AccessRefusal> {
         let Some(rules) = self.rules.as_ref().map(Reloaded::get) else { return Ok(()) };
-        let CallInfo { principal, bearer, .. } = &self.call;
-        if bearer.is_some_and(|bearer| rules.owner_of(&bearer) != Some(principal)) {
-            let why = "the server's access file does not have it any more".to_owned();
-            return Err(AccessRefusal::NotAuthenticated { why });
-        }
+        self.check_bearer(&rules)?;
+        let principal = &self.call.principal;
         if rules.deciding(principal, right, scope).is_some() {
             return Ok(());
         }

@@ -289,6 +289,7 @@ async fn a_bearer_token_names_its_owner_and_a_list_says_who_may_connect_at_all()
     let watch = pb::WatchRequest { prefix: "jobs/".into(), after_revision: None, exact: false };
     let mut client = LeaseServiceClient::new(channel(&connector, cluster.address(0)));
     let mut watch = client.watch(watch).await.unwrap().into_inner();
+    let mut session = client.session(futures_util::stream::pending()).await.unwrap().into_inner();
     let file = std::fs::read_to_string(files.path("access.toml")).unwrap();
     let mut store = StoreServiceClient::new(channel(&connector, cluster.store_address()));
     let refused = store.get(wire::read("jobs/a", "k")).await.unwrap_err();
@@ -297,6 +298,12 @@ async fn a_bearer_token_names_its_owner_and_a_list_says_who_may_connect_at_all()
     files.write("bearer", "new");
     let ended = loop {
         if let Err(ended) = watch.message().await {
+            break ended;
+        }
+    };
+    assert_eq!(reason(&ended), "NOT_AUTHENTICATED");
+    let ended = loop {
+        if let Err(ended) = tokio::time::timeout(TIMEOUT, session.message()).await.unwrap() {
             break ended;
         }
     };
