@@ -115,6 +115,8 @@ limits! {
     /// Each claim in a renewal counts. Live claims count only until they are answered.
     REQUESTS_WITHOUT_HOLD requests_without_hold_max = 100,
         "requests a second without the right `hold`", CALLER;
+    /// It holds while the address of a renewal or a session has had its share of work.
+    BURST_ITEMS burst_items_max = 32, "commands and renewed claims at one time", CALLER;
     /// Sessions and waiting calls count. The oldest one loses its subscription.
     SUBSCRIPTIONS_PER_CLAIM subscriptions_per_claim_max = 64, "subscriptions to one claim", ALL;
 }

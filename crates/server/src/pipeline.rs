@@ -8,7 +8,8 @@
 //! A read takes its answer from this node's state, in place of the log and `finish`.
 //!
 //! A transport only moves messages. Every step before and after the log is synchronous, so that
-//! one request of a session cannot make the others wait.
+//! one request of a session cannot make the others wait. The exception is a large renewal
+//! ([`Pipeline::wait_to_finish`]).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +19,7 @@ use leasehold_access::rpcs::{self, Rpc};
 use leasehold_api::Problem;
 use leasehold_core::{Answer, Command, Outcome, Settings};
 use leasehold_host::{Context, Protection, Stopping};
-use leasehold_limits::table::REQUESTS_WITHOUT_HOLD;
+use leasehold_limits::table::{BURST_ITEMS, REQUESTS_WITHOUT_HOLD};
 use leasehold_limits::{FairSemaphore, NodeLimits, Pool, Quota, Rate, Throttle};
 use leasehold_raft::{Node, NodeStatus, Proposal};
 use leasehold_types::{
@@ -167,7 +168,7 @@ impl Pipeline {
             return Ok(());
         }
         let renew = if let Command::Renew(renew) = command { Some(renew) } else { None };
-        let claims = renew.map_or(1, |renew| renew.tokens.len() + renew.requests.len());
+        let claims = renewed_by(command).max(1);
         let now = || self.node.runtime().now();
         let Err(fault) = self.requests_without_hold.count(context.caller(), claims, now) else {
             return Ok(());
@@ -209,7 +210,28 @@ impl Pipeline {
         command: Command,
     ) -> Result<Outcome, Problem> {
         let by_token = renewed_by_token(&command);
-        self.finish(context, by_token, self.node.propose(context.source(), command)?.await?)
+        let outcome = self.node.propose(context.source(), command)?.await?;
+        Self::wait_to_finish(context, &outcome, 0).await?;
+        self.finish(context, by_token, outcome)
+    }
+
+    /// Charges the client's address for the answer to a renewal. A large one waits while its address
+    /// is bursting, because the log renews claims faster than a node can answer them. `behind` is
+    /// the number of claims in further renewals that wait with this one.
+    pub(crate) async fn wait_to_finish(
+        context: &Context,
+        outcome: &Outcome,
+        behind: usize,
+    ) -> Result<(), Fault> {
+        let Answer::Renewed(items) = &outcome.answer else { return Ok(()) };
+        if items.len() > BURST_ITEMS.value {
+            if items.iter().any(Result::is_ok) {
+                context.call.protect_connection();
+            }
+            context.call.wait_out_burst((items.len() + behind) * size_of_val(&items[0])).await?;
+        }
+        context.call.add_work(items.len());
+        Ok(())
     }
 
     /// Makes an outcome fit for its client, or turns it into its refusal. `by_token` is from
@@ -338,6 +360,14 @@ fn hide_other_lease(context: &Context, mut refusal: Refusal) -> Refusal {
         _ => {}
     }
     refusal
+}
+
+/// How many claims a command renews.
+pub(crate) fn renewed_by(command: &Command) -> usize {
+    match command {
+        Command::Renew(renew) => renew.tokens.len() + renew.requests.len(),
+        _ => 0,
+    }
 }
 
 /// How many claims a command names by their tokens. They come first in the answer to a renewal.

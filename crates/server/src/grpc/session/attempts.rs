@@ -11,7 +11,7 @@ use leasehold_raft::{Node, Outcomes};
 use leasehold_types::{Fault, Source};
 use slab::Slab;
 
-use crate::pipeline::renewed_by_token;
+use crate::pipeline::{renewed_by, renewed_by_token};
 
 /// Makes the answer to a request from its outcome.
 pub(super) type Encode = fn(&Outcome) -> Result<Message, Problem>;
@@ -23,7 +23,8 @@ pub(super) struct Attempt {
     pub(super) encode: Encode,
     /// See [`renewed_by_token`].
     pub(super) by_token: usize,
-    is_renewal: bool,
+    /// See [`renewed_by`].
+    claims: usize,
 }
 
 pub(super) type Completion = (Attempt, Result<Outcome, Fault>);
@@ -34,6 +35,8 @@ pub(super) struct Attempts {
     in_flight: Slab<Attempt>,
     outcomes: Outcomes,
     renewals: usize,
+    /// The number of claims in the renewals.
+    pub(super) claims: usize,
     renewals_max: Limit,
     others_max: Limit,
 }
@@ -44,6 +47,7 @@ impl Attempts {
             in_flight: Slab::new(),
             outcomes: Outcomes::new(),
             renewals: 0,
+            claims: 0,
             renewals_max: limits.session_renewals_max(),
             others_max: limits.session_attempts_max(),
         }
@@ -61,13 +65,13 @@ impl Attempts {
         command: Command,
         encode: Encode,
     ) -> Result<(), Fault> {
-        let is_renewal = matches!(command, Command::Renew(_));
-        let by_token = renewed_by_token(&command);
-        self.admit(is_renewal)?;
+        let (claims, by_token) = (renewed_by(&command), renewed_by_token(&command));
+        self.admit(claims > 0)?;
         let entry = self.in_flight.vacant_entry();
         node.propose_into(source, command, &self.outcomes, entry.key())?;
-        entry.insert(Attempt { number, encode, by_token, is_renewal });
-        self.renewals += usize::from(is_renewal);
+        entry.insert(Attempt { number, encode, by_token, claims });
+        self.renewals += usize::from(claims > 0);
+        self.claims += claims;
         Ok(())
     }
 
@@ -92,7 +96,8 @@ impl Attempts {
     pub(super) async fn next(&mut self) -> Completion {
         let (key, outcome) = self.outcomes.next().await;
         let attempt = self.in_flight.remove(key);
-        self.renewals -= usize::from(attempt.is_renewal);
+        self.renewals -= usize::from(attempt.claims > 0);
+        self.claims -= attempt.claims;
         (attempt, outcome)
     }
 }
@@ -106,7 +111,7 @@ mod tests {
         let limits = NodeLimits { session_attempts_max: 1, ..NodeLimits::default() };
         let mut attempts = Attempts::new(&limits);
         let encode: Encode = |_| unreachable!("it gets no outcome");
-        attempts.in_flight.insert(Attempt { number: 1, encode, by_token: 0, is_renewal: false });
+        attempts.in_flight.insert(Attempt { number: 1, encode, by_token: 0, claims: 0 });
         assert_eq!(attempts.admit(false), Err(limits.session_attempts_max().exceeded()));
         assert_eq!(attempts.admit(true), Ok(()));
     }

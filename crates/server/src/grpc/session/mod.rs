@@ -30,6 +30,7 @@ use leasehold_api::pb::lease::v1::session_response::Message;
 use leasehold_api::{Failure, Problem, duration_from_ms, event_to_wire, id_to_wire};
 use leasehold_core::{Answer, Command, Outcome};
 use leasehold_host::Context;
+use leasehold_limits::table::BURST_ITEMS;
 use leasehold_limits::{PoolPermit, QuotaPermit};
 use leasehold_net::{Runtime, STREAM_BYTES};
 use leasehold_types::{
@@ -165,12 +166,18 @@ impl Session {
                 () = replies.closed() => return Ok(()),
             }
             self.permit.set_holder(!self.followed.is_empty());
-            if items >= TOGETHER {
+            if self.has_done_enough(items) {
                 tokio::task::yield_now().await;
             }
         }
         end?;
         Ok(self.pipeline.refuse_when_stopping()?)
+    }
+
+    /// Whether other tasks must run after so many items. Thousands of sessions of one address must
+    /// not all do [`TOGETHER`] items at once.
+    fn has_done_enough(&self, items: usize) -> bool {
+        items >= TOGETHER || items >= BURST_ITEMS.value && self.context.call.is_bursting()
     }
 
     /// Handles this request and others that have arrived, up to [`TOGETHER`] items. Returns their
@@ -189,10 +196,11 @@ impl Session {
             };
             items += items_in(&request);
             self.on_request(request, replies)?;
-            if items < TOGETHER && self.backoff.until.is_none() {
+            if !self.has_done_enough(items) && self.backoff.until.is_none() {
                 next = inbound.message().now_or_never();
             }
         }
+        self.context.call.add_work(items.min(TOGETHER));
         let bytes = self.attempts.bytes() + self.released_tokens.bytes();
         if bytes > self.overhead {
             self.context.call.add_overhead(bytes - self.overhead)?;
@@ -282,12 +290,19 @@ impl Session {
                 Ok(Outcome { answer: Answer::Renewed(items), .. }) => items.len().max(1),
                 Ok(_) | Err(_) => 1,
             };
+            if let Ok(outcome) = &outcome {
+                Pipeline::wait_to_finish(&self.context, outcome, self.attempts.claims).await?;
+            }
             let answer = outcome.map_err(Problem::from).and_then(|mut outcome| {
                 self.follow(&mut outcome, attempt.by_token, &mut new_claims);
                 (attempt.encode)(&self.pipeline.finish(&self.context, attempt.by_token, outcome)?)
             });
             replies.push(attempt.number, answer.unwrap_or_else(|problem| failed(&problem)))?;
-            next = if items < TOGETHER { self.attempts.next().now_or_never() } else { None };
+            next = if self.has_done_enough(items) {
+                None
+            } else {
+                self.attempts.next().now_or_never()
+            };
         }
         if !new_claims.is_empty() {
             self.pipeline.hub.follow(new_claims, &self.follower).await?;
