@@ -115,8 +115,6 @@ limits! {
     /// Each claim in a renewal counts. Live claims count only until they are answered.
     REQUESTS_WITHOUT_HOLD requests_without_hold_max = 100,
         "requests a second without the right `hold`", CALLER;
-    /// It holds while the address of a renewal or a session has had its share of work.
-    BURST_ITEMS burst_items_max = 32, "commands and renewed claims at one time", CALLER;
     /// Sessions and waiting calls count. The oldest one loses its subscription.
     SUBSCRIPTIONS_PER_CLAIM subscriptions_per_claim_max = 64, "subscriptions to one claim", ALL;
 }
@@ -160,5 +158,8 @@ limits! {
     /// because a port checks only messages that go beyond one HTTP/2 frame.
     COMMON_MESSAGE_BYTES message_bytes_max = 16 * KIB,
         "bytes in one message for health checks or reflection", CALLER;
+    /// It holds while the address has had its share of work. A session then also handles only this
+    /// many commands before other tasks run.
+    BURST_ITEMS burst_items_max = 32, "renewed claims a second on one connection", CALLER;
     PORT_BYTES port_bytes_max = 256 * MIB, "bytes for open calls and their buffers", ALL;
 }

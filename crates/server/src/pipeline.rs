@@ -19,7 +19,7 @@ use leasehold_access::rpcs::{self, Rpc};
 use leasehold_api::Problem;
 use leasehold_core::{Answer, Command, Outcome, Settings};
 use leasehold_host::{Context, Protection, Stopping};
-use leasehold_limits::table::{BURST_ITEMS, REQUESTS_WITHOUT_HOLD};
+use leasehold_limits::table::REQUESTS_WITHOUT_HOLD;
 use leasehold_limits::{FairSemaphore, NodeLimits, Pool, Quota, Rate, Throttle};
 use leasehold_raft::{Node, NodeStatus, Proposal};
 use leasehold_types::{
@@ -224,11 +224,12 @@ impl Pipeline {
         behind: usize,
     ) -> Result<(), Fault> {
         let Answer::Renewed(items) = &outcome.answer else { return Ok(()) };
-        if items.len() > BURST_ITEMS.value {
+        if items.len() > 1 && context.call.is_bursting() {
             if items.iter().any(Result::is_ok) {
                 context.call.protect_connection();
             }
-            context.call.wait_out_burst((items.len() + behind) * size_of_val(&items[0])).await?;
+            let bytes = (items.len() + behind) * size_of_val(&items[0]);
+            context.call.wait_out_burst(items.len(), bytes).await?;
         }
         context.call.add_work(items.len());
         Ok(())

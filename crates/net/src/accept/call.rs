@@ -21,8 +21,8 @@ use crate::accept::slot::{ConnectionSlot, Full, MemoryUser};
 /// The memory of an idle stream, in addition to that of any call: its task and its queues.
 pub const STREAM_BYTES: usize = 14 << 10;
 
-/// The work for one command of a session or one claim of a renewal: an eighth of that for a call.
-const ITEM_WORK: usize = 128;
+/// The work for one command of a session or one claim of a renewal: a quarter of that for a call.
+const ITEM_WORK: usize = 256;
 
 /// The part of an answer that was not passed to HTTP/2 yet.
 #[derive(Debug, Default)]
@@ -297,14 +297,14 @@ impl CallInfo {
         self.call.as_ref().is_some_and(|call| call.slot.is_bursting())
     }
 
-    /// Waits until the client's address is not bursting. Meanwhile `bytes` count as its memory.
+    /// Waits until the client's address is not bursting, unless `items` are free for the connection.
+    /// Meanwhile `bytes` count as its memory.
     ///
     /// # Errors
     /// [`Fault::OutcomeUnknown`] if the port has no room for them, or has closed the connection.
-    pub async fn wait_out_burst(&self, bytes: usize) -> Result<(), Fault> {
-        let Some(call) = self.call.as_ref().filter(|call| call.slot.is_bursting()) else {
-            return Ok(());
-        };
+    pub async fn wait_out_burst(&self, items: usize, bytes: usize) -> Result<(), Fault> {
+        let waits = |slot: &ConnectionSlot| slot.is_bursting() && !slot.take_free_items(items);
+        let Some(call) = self.call.as_ref().filter(|call| waits(&call.slot)) else { return Ok(()) };
         call.slot.wait_out_burst(bytes).await.map_err(|Full(limit)| {
             let why = format!("the answer was dropped: {}", limit.reached());
             Fault::OutcomeUnknown { why }

@@ -161,6 +161,7 @@ fn with_slots(
 ) -> impl Stream<Item = (ConnectionInfo, Socket)> + use<> {
     let slots = SlotTable::new(options.connections_max);
     let connections = connections.0.enumerate();
+    let together = (options.connections_max / 320).clamp(1, 32);
     stream::unfold((connections, slots), move |(mut connections, slots)| async move {
         loop {
             let (number, accepted) = connections.next().await?;
@@ -172,10 +173,12 @@ fn with_slots(
                     continue;
                 }
             };
-            // Other tasks run before the next connection, because a burst of connections must not
+            // Other tasks run after a few connections, because a burst of connections must not
             // delay renewals and heartbeats. Connections that just lost their slots can then close
-            // their files.
-            tokio::task::yield_now().await;
+            // their files. With only one at a time, a busy node would let newcomers wait for minutes.
+            if number % together == 0 {
+                tokio::task::yield_now().await;
+            }
             let info = ConnectionInfo {
                 slot: slots.take(source_of_new(address, number)),
                 address,

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use futures_util::task::AtomicWaker;
 use hashbrown::HashMap;
-use leasehold_limits::table::{CONNECTION_BYTES, PORT_BYTES};
+use leasehold_limits::table::{BURST_ITEMS, CONNECTION_BYTES, PORT_BYTES};
 use leasehold_limits::{Limit, Priority, choose_victims};
 use leasehold_types::{Caller, Source};
 use parking_lot::Mutex;
@@ -125,6 +125,8 @@ pub(crate) struct ConnectionSlot {
     first_to_answer: tokio::sync::Mutex<()>,
     /// The age of the connection at which its protection ends, in seconds.
     protected_until: AtomicU64,
+    /// The age of the connection at which its free items so far are paid for, in ms.
+    items_paid_at: AtomicU64,
     /// See [`crate::CallInfo::take_free_request`].
     pub(crate) has_free_request: AtomicBool,
     is_closed: AtomicBool,
@@ -167,6 +169,7 @@ impl SlotTable {
             held: AtomicUsize::new(0),
             consumed: AtomicUsize::new(0),
             protected_until: AtomicU64::new(0),
+            items_paid_at: AtomicU64::new(0),
             has_free_request: AtomicBool::new(true),
             is_closed: AtomicBool::new(false),
             task: AtomicWaker::new(),
@@ -317,6 +320,15 @@ impl ConnectionSlot {
                 caller.work.store(0, Ordering::Relaxed);
             });
         }
+    }
+
+    /// A leaky bucket of [`BURST_ITEMS`] a second, which saves those of three seconds. So a holder
+    /// with few leases never waits behind the other connections of its address.
+    pub(crate) fn take_free_items(&self, items: usize) -> bool {
+        let now = self.since.elapsed().as_millis() as u64;
+        let cost = (items * 1_000 / BURST_ITEMS.value) as u64;
+        let pay = |at: u64| Some(at.max(now) + cost).filter(|at| *at <= now + 3_000);
+        self.items_paid_at.fetch_update(Ordering::Relaxed, Ordering::Relaxed, pay).is_ok()
     }
 
     /// Waits until the caller is not bursting, and counts `bytes` meanwhile.
@@ -610,6 +622,16 @@ pub(crate) mod tests {
         for expected in [(1, 0), (5, 3_000), (2, 2_000), (3, 1_000), (4, 0)] {
             assert_eq!(order.recv().await, Some(expected));
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_connection_has_a_few_free_items_in_each_second() {
+        let slot = SlotTable::new(2).take(source(1, 1));
+        let free = || (0..10).filter(|_| slot.take_free_items(BURST_ITEMS.value)).count();
+        assert!(!slot.take_free_items(5_000));
+        assert_eq!(free(), 3);
+        tokio::time::advance(Duration::from_secs(1)).await;
+        assert_eq!(free(), 1);
     }
 
     #[tokio::test(start_paused = true)]
