@@ -120,6 +120,40 @@ pub(crate) static ATTACKS: &[Attack] = &[
         ..USUAL
     },
     Attack {
+        name: "renewals-answers",
+        does: "32 connections name a lease with long names 5,000 times in each renewal",
+        from: Origin::EightAddresses,
+        least: &[("renewals sent", 200)],
+        did_harm: false,
+        is_variant: true,
+        strike: |target| Box::pin(renewals::long_answers(target, 32, 5_000, renewals::leader)),
+        ..USUAL
+    },
+    Attack {
+        name: "renewals-answers-small",
+        does: "2,000 connections do the same with 32 claims in each renewal",
+        from: Origin::EightAddresses,
+        least: &[("renewals sent", 5_000)],
+        is_variant: true,
+        strike: |target| Box::pin(renewals::long_answers(target, 2_000, 32, renewals::leader)),
+        ..USUAL
+    },
+    Attack {
+        name: "renewals-answers-shared",
+        does: "400 connections of the holders' address send the large ones; the leader is killed",
+        from: Origin::HonestAddress,
+        judged: Judged::Failover,
+        least: &[("renewals sent", 200), ("leaders ended", 1)],
+        did_harm: false,
+        is_variant: true,
+        strike: |target| {
+            Box::pin(streams::with_failover(target, |it| {
+                renewals::long_answers(it, 400, 5_000, renewals::follower)
+            }))
+        },
+        ..USUAL
+    },
+    Attack {
         name: "idle-silent",
         does: "1,100 connections to each port of each process send nothing, while a follower \
             starts again",
@@ -455,6 +489,14 @@ pub(crate) static ATTACKS: &[Attack] = &[
         ..USUAL
     },
     Attack {
+        name: "flood-bursts",
+        does: "3,000 connections to the leader and to the store send 20 calls each at one moment",
+        from: Origin::HonestAddress,
+        least: &[("requests", 100_000)],
+        strike: |target| Box::pin(floods::bursts(target)),
+        ..USUAL
+    },
+    Attack {
         name: "memory-health-watches",
         does: "30 connections open 10,000 health watches each",
         least: &[("requests", 10_000)],
@@ -520,6 +562,7 @@ pub(crate) static ATTACKS: &[Attack] = &[
         does: "2,000 sessions send one message of 1 MB each, and stay open",
         from: Origin::EightAddresses,
         least: &[("requests", 400)],
+        did_harm: false,
         is_variant: true,
         strike: |target| Box::pin(streams::grown_buffers(target)),
         ..USUAL
@@ -543,10 +586,31 @@ pub(crate) static ATTACKS: &[Attack] = &[
         ..USUAL
     },
     Attack {
+        name: "streams-settings",
+        does: "two connections with 7,000 streams each send SETTINGS frames",
+        from: Origin::EightAddresses,
+        least: &[("frames", 10_000)],
+        did_harm: false,
+        is_variant: true,
+        strike: |target| Box::pin(floods::settings(target)),
+        ..USUAL
+    },
+    Attack {
+        name: "streams-reflection",
+        does: "reflection streams of a node and a store ask for descriptors, and read nothing",
+        from: Origin::EightAddresses,
+        least: &[("requests", 5_000)],
+        did_harm: false,
+        is_variant: true,
+        strike: |target| Box::pin(streams::reflection(target)),
+        ..USUAL
+    },
+    Attack {
         name: "streams-replays",
         does: "400 watches replay events with notes of 1 kB",
         from: Origin::EightAddresses,
         least: &[("replays", 400)],
+        did_harm: false,
         is_variant: true,
         strike: |target| Box::pin(streams::replays(target)),
         ..USUAL
@@ -556,6 +620,7 @@ pub(crate) static ATTACKS: &[Attack] = &[
         does: "eight sessions acquire as many leases as they get",
         from: Origin::EightAddresses,
         least: &[("claims", 100_000)],
+        did_harm: false,
         is_variant: true,
         strike: |target| Box::pin(streams::claims(target, 0)),
         ..USUAL
@@ -565,6 +630,7 @@ pub(crate) static ATTACKS: &[Attack] = &[
         does: "the same with notes of 1 kB",
         from: Origin::EightAddresses,
         least: &[("claims", 100_000)],
+        did_harm: false,
         is_variant: true,
         strike: |target| Box::pin(streams::claims(target, 1_024)),
         ..USUAL

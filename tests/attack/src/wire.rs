@@ -20,8 +20,10 @@ pub(crate) const GET: &str = "/leasehold.lease.v1.LeaseService/Get";
 pub(crate) const LIST: &str = "/leasehold.lease.v1.LeaseService/List";
 pub(crate) const WATCH: &str = "/leasehold.lease.v1.LeaseService/Watch";
 pub(crate) const RELEASE: &str = "/leasehold.lease.v1.LeaseService/Release";
+pub(crate) const RENEW: &str = "/leasehold.lease.v1.LeaseService/Renew";
 pub(crate) const SESSION: &str = "/leasehold.lease.v1.LeaseService/Session";
 pub(crate) const HEALTH_WATCH: &str = "/grpc.health.v1.Health/Watch";
+pub(crate) const REFLECTION: &str = "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo";
 pub(crate) const INTRODUCE: &str = "/leasehold.peer.v1.PeerService/Introduce";
 pub(crate) const STORE_WRITE: &str = "/leasehold.store.v1.StoreService/Write";
 pub(crate) const WRITE_STREAM: &str = "/leasehold.store.v1.StoreService/WriteStream";
@@ -39,8 +41,14 @@ pub(crate) struct Wire {
 impl Wire {
     /// Connects with the flow control windows of an ordinary client.
     pub(crate) async fn open(target: &Target, to: SocketAddr) -> Outcome<Self> {
+        Self::with_window(target, to, 65_535).await
+    }
+
+    /// Connects, and lets the server send this many bytes ahead.
+    pub(crate) async fn with_window(target: &Target, to: SocketAddr, bytes: u32) -> Outcome<Self> {
         let stream = target.connect(to).await?;
         let mut settings = h2::client::Builder::new();
+        settings.initial_window_size(bytes).initial_connection_window_size(bytes);
         // Otherwise the library would close a connection with too many unread answers.
         settings.data_frame_budget(usize::MAX >> 1);
         let (requests, connection) = settings.handshake(stream).await?;

@@ -146,6 +146,22 @@ pub(crate) async fn health_watches(target: Target) -> Outcome<()> {
     target.swarm(30, |target, _| open_streams(target, HEALTH_WATCH)).await
 }
 
+/// Two connections open 7,000 health watches each, and then change the windows of all of them.
+pub(crate) async fn settings(target: Target) -> Outcome<()> {
+    let attacker = |target: Target, _| async move {
+        torrent::pour_settings(&target, target.leader(), 7_000).await
+    };
+    target.swarm(2, attacker).await
+}
+
+/// 3,000 connections to the leader and as many to the store send their calls at the same moment.
+pub(crate) async fn bursts(target: Target) -> Outcome<()> {
+    let attacker = |target: Target, number: usize| async move {
+        torrent::bursts(&target, [target.leader(), target.store()][number], 3_000).await
+    };
+    target.swarm(2, attacker).await
+}
+
 async fn open_streams(target: Target, method: &'static str) -> Outcome<()> {
     let mut wire = Wire::open(&target, target.leader()).await?;
     let mut streams = Vec::new();

@@ -1,37 +1,80 @@
-//! Sessions that renew unknown tokens, as fast as the node accepts them.
+//! Large renewals, as fast as the node accepts them.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use leasehold_api::pb::lease::v1 as pb;
 
 use crate::Outcome;
+use crate::attacks::quotas::acquire;
 use crate::target::Target;
-use crate::wire::{self, SESSION, Wire};
+use crate::wire::{self, ACQUIRE, RENEW, SESSION, Wire};
 
 const TOKENS: usize = 5_000;
 
+/// Sessions renew unknown tokens.
 pub(crate) async fn flood(
     target: Target,
     sessions: usize,
     through: fn(&Target, usize) -> SocketAddr,
 ) -> Outcome<()> {
     let attacker = move |target: Target, number| async move {
-        let mut wire = Wire::open(&target, through(&target, number)).await?;
-        let (mut outgoing, answer) = wire.begin(SESSION).await?.split();
-        let send = async {
-            for attempt in 1.. {
-                let message = wire::framed(&renewal(attempt));
-                wire::push(&mut outgoing, message, false, &target.evidence).await?;
-                target.evidence.count("renewals sent", 1);
-            }
-            Outcome::Ok(())
-        };
-        tokio::select! {
-            sent = send => sent,
-            read = wire::discard(answer) => read,
-        }
+        let wire = Wire::open(&target, through(&target, number)).await?;
+        over_session(&target, wire, unknown_tokens).await
     };
     target.swarm(sessions, attacker).await
+}
+
+/// Each connection holds a lease with the longest names, and names it `claims` times in each
+/// renewal. So an answer is 30 times as large as its request. Half of them use a session.
+pub(crate) async fn long_answers(
+    target: Target,
+    connections: usize,
+    claims: usize,
+    through: fn(&Target, usize) -> SocketAddr,
+) -> Outcome<()> {
+    let attacker = move |target: Target, number: usize| async move {
+        let mut wire = Wire::with_window(&target, through(&target, number), 1 << 30).await?;
+        let name = format!("{:0256}", fastrand::u64(..));
+        let claim = acquire(&name, 0, Duration::from_secs(3_600));
+        let request_ids = vec![claim.request_id.clone(); claims];
+        let claim = pb::AcquireRequest { holder: name, ..claim };
+        wire.ask::<pb::AcquireResponse>(ACQUIRE, &claim).await?;
+        let renew = pb::RenewRequest { tokens: Vec::new(), request_ids };
+        if number % 4 < 2 {
+            return over_session(&target, wire, || renew.clone()).await;
+        }
+        let mut calls = tokio::task::JoinSet::new();
+        loop {
+            calls.spawn(wire::discard(wire.send(RENEW, &renew).await?.answer));
+            target.evidence.count("renewals sent", 1);
+            if calls.len() >= 16 {
+                calls.join_next().await;
+            }
+        }
+    };
+    target.swarm(connections, attacker).await
+}
+
+async fn over_session(
+    target: &Target,
+    mut wire: Wire,
+    renewal: impl Fn() -> pb::RenewRequest,
+) -> Outcome<()> {
+    let (mut outgoing, answer) = wire.begin(SESSION).await?.split();
+    let send = async {
+        for attempt in 1.. {
+            let command = Some(pb::session_request::Command::Renew(renewal()));
+            let message = wire::framed(&pb::SessionRequest { attempt, command });
+            wire::push(&mut outgoing, message, false, &target.evidence).await?;
+            target.evidence.count("renewals sent", 1);
+        }
+        Outcome::Ok(())
+    };
+    tokio::select! {
+        sent = send => sent,
+        read = wire::discard(answer) => read,
+    }
 }
 
 /// Sends every session to the leader.
@@ -45,8 +88,7 @@ pub(crate) fn follower(target: &Target, session: usize) -> SocketAddr {
     nodes[(target.leader + 1 + session % (nodes.len() - 1)) % nodes.len()].address
 }
 
-fn renewal(attempt: u64) -> pb::SessionRequest {
+fn unknown_tokens() -> pb::RenewRequest {
     let tokens = std::iter::repeat_with(|| fastrand::u64(1 << 40..1 << 50)).take(TOKENS).collect();
-    let renew = pb::RenewRequest { tokens, request_ids: Vec::new() };
-    pb::SessionRequest { attempt, command: Some(pb::session_request::Command::Renew(renew)) }
+    pb::RenewRequest { tokens, request_ids: Vec::new() }
 }

@@ -12,7 +12,7 @@ use crate::Outcome;
 use crate::attacks::quotas::acquire;
 use crate::target::Target;
 use crate::torrent;
-use crate::wire::{self, ACQUIRE, SESSION, WATCH, WRITE_STREAM, Wire};
+use crate::wire::{self, ACQUIRE, REFLECTION, SESSION, WATCH, WRITE_STREAM, Wire};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
@@ -105,6 +105,25 @@ pub(crate) async fn tiny_frames(target: Target) -> Outcome<()> {
         std::future::pending().await
     };
     target.swarm(8, attacker).await
+}
+
+/// Reflection streams ask for the descriptors again and again, and read no answer.
+pub(crate) async fn reflection(target: Target) -> Outcome<()> {
+    let attacker = |target: Target, number: usize| async move {
+        let to = if number < 16 { target.leader() } else { target.store() };
+        let mut wire = Wire::open(&target, to).await?;
+        // The field `file_containing_symbol`.
+        let mut question = Vec::new();
+        prost::encoding::string::encode(4, &"leasehold.lease.v1.Lease".to_owned(), &mut question);
+        let questions = [&wire::prefix(question.len()), &question[..]].concat().repeat(20);
+        let mut streams = Vec::new();
+        loop {
+            let mut stream = wire.begin(REFLECTION).await?;
+            stream.push(questions.clone().into(), false).await?;
+            streams.push(stream);
+        }
+    };
+    target.swarm(2 * 16, attacker).await
 }
 
 /// 400 watches replay 5,000 events with notes of 1 kB, again and again.

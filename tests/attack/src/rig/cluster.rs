@@ -86,6 +86,9 @@ impl Cluster {
             true => tls_section(&directory.join(CERTIFICATES), binary)?,
             false => String::new(),
         };
+        // Proofs make each answer more expensive for a node.
+        let keys = directory.join("grant.keys");
+        std::fs::write(&keys, "7".repeat(64))?;
         let Setup { snapshot_entries, cluster_settings, open_files, .. } = setup;
         let (keep, logs) = (snapshot_entries / 10, Arc::new(Logs::new(setup.stderr)));
         let opener = Arc::clone(&logs);
@@ -95,7 +98,8 @@ impl Cluster {
             // Elections take longer than by default, because a busy machine must not look like a
             // successful attack.
             node_config: format!(
-                "[timing]\nheartbeat = \"100ms\"\nelection_min = \"500ms\"\nelection_max = \"1s\"\n\
+                "grant_keys = {keys:?}\n\
+                 [timing]\nheartbeat = \"100ms\"\nelection_min = \"500ms\"\nelection_max = \"1s\"\n\
                  [snapshots]\nentries = {snapshot_entries}\nkeep = {keep}\n\
                  [cluster]\n{cluster_settings}\n{tls}"
             ),
