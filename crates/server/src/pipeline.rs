@@ -157,8 +157,8 @@ impl Pipeline {
     /// the client can have leases from earlier rules. Only the log can answer them, because this
     /// node may not know such a lease yet. [`Self::finish`] refunds those that name a live claim.
     ///
-    /// A neighbour can use up the rate. So each connection has a free request above it, with which a
-    /// holder shows its lease.
+    /// A neighbour can use up the rate. So each connection has a free request above it, with which
+    /// a holder shows its lease.
     pub(crate) fn admit(
         self: &Arc<Self>,
         context: &Context,
@@ -215,9 +215,9 @@ impl Pipeline {
         self.finish(context, by_token, outcome)
     }
 
-    /// Charges the client's address for the answer to a renewal. A large one waits while its address
-    /// is bursting, because the log renews claims faster than a node can answer them. `behind` is
-    /// the number of claims in further renewals that wait with this one.
+    /// Charges the client's address for the answer to a renewal. A large one waits while its
+    /// address is bursting, because the log renews claims faster than a node can answer them.
+    /// `behind` is the number of claims in further renewals that wait with this one.
     pub(crate) async fn wait_to_finish(
         context: &Context,
         outcome: &Outcome,

@@ -297,7 +297,7 @@ impl CallInfo {
         self.call.as_ref().is_some_and(|call| call.slot.is_bursting())
     }
 
-    /// Waits until the client's address is not bursting, unless `items` are free for the connection.
+    /// Waits until the client's address is not bursting, unless the connection has `items` free.
     /// Meanwhile `bytes` count as its memory.
     ///
     /// # Errors

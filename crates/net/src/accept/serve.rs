@@ -175,7 +175,7 @@ fn with_slots(
             };
             // Other tasks run after a few connections, because a burst of connections must not
             // delay renewals and heartbeats. Connections that just lost their slots can then close
-            // their files. With only one at a time, a busy node would let newcomers wait for minutes.
+            // their files. With one at a time, newcomers would wait for minutes on a busy node.
             if number % together == 0 {
                 tokio::task::yield_now().await;
             }

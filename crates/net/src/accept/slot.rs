@@ -52,8 +52,8 @@ const PROTECTED_WEIGHT: usize = 16;
 /// What HTTP/2 keeps for each of the most calls that a connection ever had at one time.
 const CALL_ENTRY_BYTES: usize = 512;
 
-/// The work that all connections of a caller may cause before other tasks run: that of 512 calls, in
-/// the unit of [`super::connection`]. Above it, the caller is *bursting*.
+/// The work that all connections of a caller may cause before other tasks run: that of 512 calls,
+/// in the unit of [`super::connection`]. Above it, the caller is *bursting*.
 const BURST_WORK: usize = 512 << 10;
 
 /// How long a new connection counts as busy, so that it has time to start its first call.
