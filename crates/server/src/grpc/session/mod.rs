@@ -157,11 +157,13 @@ impl Session {
                 }
                 () = runtime.sleep_until_some(self.backoff.until) => self.backoff.until = None,
                 Ok(()) = self.cluster.changed() => self.welcome(replies).await?,
-                () = self.context.rules_changed() => match self.context.authenticate() {
-                    Ok(()) => self.withdraw_forbidden(),
+                () = self.context.rules_changed() => {
+                    self.withdraw_forbidden();
                     // The client keeps its leases, because it may come back with a new token.
-                    Err(revoked) => (self.is_reading, end) = (false, Err(revoked.into())),
-                },
+                    if let Err(revoked) = self.context.authenticate() {
+                        (self.is_reading, end) = (false, Err(revoked.into()));
+                    }
+                }
                 () = self.pipeline.stopping.begun(), if self.is_reading => self.is_reading = false,
                 () = replies.closed() => return Ok(()),
             }

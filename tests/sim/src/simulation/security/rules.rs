@@ -90,9 +90,8 @@ impl Model {
 
     pub(super) fn allows(&self, principal: &str, needs: &[Need]) -> bool {
         let is_valid = principal.strip_prefix("bearer:").is_none_or(|name| name == self.bearer);
-        needs.iter().all(|need| {
-            is_valid && self.rules.iter().any(|rule| rule.names(principal) && rule.gives(need))
-        })
+        let gives = |need| self.rules.iter().any(|rule| rule.names(principal) && rule.gives(need));
+        is_valid && needs.iter().all(gives)
     }
 }
 
