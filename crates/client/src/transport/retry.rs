@@ -25,7 +25,7 @@ use crate::transport::backoff::Backoff;
 use crate::transport::channels::{Channels, Link, known_addresses};
 use crate::transport::endpoints::named_nodes;
 use crate::transport::identity::{Identity, Purpose};
-use crate::transport::timeouts::Timeouts;
+use crate::transport::timeouts::{self, Timeouts};
 
 const ANSWER_OF_EACH_MIN: Duration = Duration::from_secs(1);
 const BACKOFF_LONGEST: Duration = Duration::from_millis(500);
@@ -139,7 +139,13 @@ impl Retrier {
                 // leader's address.
                 route.after(&fault, own.is_some());
                 let again = runtime.now() + backoff.pause(&**random);
-                is_backing_off = again < deadline && keep_on(&fault);
+                // The last attempt needs time for its answer, because silence would turn "not
+                // applied" into an unknown outcome.
+                let reserve = match unknown.is_none() && open.is_empty() {
+                    true => (runtime.now() - sent + timeouts::SHORTEST).min(*request_timeout / 10),
+                    false => Duration::ZERO,
+                };
+                is_backing_off = again + reserve < deadline && keep_on(&fault);
                 if !is_backing_off && (open.is_empty() || runtime.now() >= deadline) {
                     return Err(self.give_up(unknown, &open, fault));
                 }
@@ -238,6 +244,33 @@ impl Route {
         }
         if self.leader.is_none() {
             self.at = self.at.wrapping_add(1);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ClientConfig;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_last_attempt_without_time_for_its_answer_does_not_make_the_outcome_unknown() {
+        for (timeout_ms, round_trip_ms) in [(300, 20), (2_000, 1), (2_000, 150), (10_000, 700)] {
+            let request_timeout = Duration::from_millis(timeout_ms);
+            let endpoints = vec!["127.0.0.1:1".into()];
+            let config = ClientConfig { endpoints, request_timeout, ..ClientConfig::default() };
+            let retrier = Retrier::new(config.try_into().unwrap());
+            let no_leader = |_| async {
+                tokio::time::sleep(Duration::from_millis(round_trip_ms)).await;
+                Err::<(), _>(Fault::NoLeader { leader_address: None }.into())
+            };
+            // The pauses are random, so each call has its last attempt at another time.
+            for _ in 0..100 {
+                let began = Instant::now();
+                let error = retrier.call(None, no_leader, |_| true).await.unwrap_err();
+                assert!(matches!(error, Error::Fault(Fault::NoLeader { .. })), "{error}");
+                assert!(began.elapsed() + BACKOFF_LONGEST >= request_timeout * 9 / 10);
+            }
         }
     }
 }

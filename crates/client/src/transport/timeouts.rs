@@ -14,7 +14,7 @@ use std::time::Duration;
 use leasehold_types::Address;
 
 const FIRST: Duration = Duration::from_secs(1);
-const SHORTEST: Duration = Duration::from_millis(200);
+pub(super) const SHORTEST: Duration = Duration::from_millis(200);
 const LONGEST: Duration = Duration::from_secs(5);
 const GRAIN: Duration = Duration::from_millis(1);
 /// An estimate of this age is replaced by the next round trip. The RFC's averages alone would
