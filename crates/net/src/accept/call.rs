@@ -17,12 +17,10 @@ use tonic::Request;
 use tonic::body::Body;
 
 use crate::accept::slot::{ConnectionSlot, Full, MemoryUser};
+use crate::accept::work::ITEM_WORK;
 
 /// The memory of an idle stream, in addition to that of any call: its task and its queues.
 pub const STREAM_BYTES: usize = 14 << 10;
-
-/// The work for one command of a session or one claim of a renewal: a quarter of that for a call.
-const ITEM_WORK: usize = 256;
 
 /// The part of an answer that was not passed to HTTP/2 yet.
 #[derive(Debug, Default)]
@@ -288,13 +286,13 @@ impl CallInfo {
     /// the work for its message, which the port has counted.
     pub fn add_work(&self, items: usize) {
         if let Some(call) = self.call.as_ref().filter(|_| items > 1) {
-            call.slot.add_work(items * ITEM_WORK);
+            call.slot.work().add(items * ITEM_WORK);
         }
     }
 
     /// Whether the client's address has had its share of work, so that other tasks must run first.
     pub fn is_bursting(&self) -> bool {
-        self.call.as_ref().is_some_and(|call| call.slot.is_bursting())
+        self.call.as_ref().is_some_and(|call| call.slot.work().is_bursting())
     }
 
     /// Waits until the client's address is not bursting, unless the connection has `items` free.
@@ -303,7 +301,8 @@ impl CallInfo {
     /// # Errors
     /// [`Fault::OutcomeUnknown`] if the port has no room for them, or has closed the connection.
     pub async fn wait_out_burst(&self, items: usize, bytes: usize) -> Result<(), Fault> {
-        let waits = |slot: &ConnectionSlot| slot.is_bursting() && !slot.take_free_items(items);
+        let waits =
+            |slot: &ConnectionSlot| slot.work().is_bursting() && !slot.free_items.take(items);
         let Some(call) = self.call.as_ref().filter(|call| waits(&call.slot)) else { return Ok(()) };
         call.slot.wait_out_burst(bytes).await.map_err(|Full(limit)| {
             let why = format!("the answer was dropped: {}", limit.reached());

@@ -11,26 +11,15 @@ use futures_util::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 
-use crate::accept::frames::{FrameCounts, Http2Frames};
+use crate::accept::frames::Http2Frames;
 use crate::accept::slot::{ConnectionSlot, SILENCE_MAX};
+use crate::accept::work::{FREE_WORK, ROUND_WORK, work_of_frames};
 use crate::stream::ByteStream;
 
 /// Length of the HTTP/2 preface, which every client sends first (RFC 9113, section 3.4). After it,
 /// pings show whether the client is alive.
 const PREFACE_BYTES: usize = 24;
 
-/// The work that a connection may cause before other tasks run. A received byte is one unit.
-const ROUND_WORK: usize = 32 * CALL_WORK;
-const CALL_WORK: usize = 1 << 10;
-const FRAME_WORK: usize = 64;
-const HEADER_BYTE_WORK: usize = 4;
-/// A visit to all streams costs one unit for this many bytes of their memory. The number of calls
-/// would not do, because HTTP/2 keeps a stream after its call, until the answer was read.
-const BYTES_PER_VISIT_WORK: usize = 512;
-/// This much work is free in each second, so that a client that only renews never waits behind the
-/// other connections of its address. While its address is bursting, a connection may do only this
-/// much at once, because thousands of connections could otherwise use their turns together.
-const FREE_WORK: usize = 4 * CALL_WORK;
 /// How many bytes are read at a time, beyond the current frame. They can contain 40 calls.
 const READ_BYTES: usize = 640;
 const BURST_READ_BYTES: usize = 32;
@@ -99,21 +88,17 @@ struct Input {
 
 impl Input {
     fn count(&mut self, data: &[u8], factor: usize, slot: &Arc<ConnectionSlot>) {
-        let FrameCounts { frames, calls, header_bytes, for_all_streams, data_bytes } =
-            self.frames.count(data);
-        self.data_bytes += data_bytes;
+        let counts = self.frames.count(data);
+        self.data_bytes += counts.data_bytes;
         if let Some(max) = &mut self.buffered_max {
             let buffered = self.data_bytes.saturating_sub(slot.consumed.load(Ordering::Relaxed));
             slot.add_overhead(buffered.saturating_sub(*max));
             *max = buffered.max(*max);
         }
-        let work = calls * CALL_WORK
-            + header_bytes * HEADER_BYTE_WORK
-            + frames * FRAME_WORK
-            + for_all_streams * (slot.charged() / BYTES_PER_VISIT_WORK);
+        let work = work_of_frames(&counts, slot.charged());
         self.without_pause += work;
         let work = work + data.len() / factor;
-        slot.add_work(work);
+        slot.work().add(work);
         self.work += work;
         if self.work >= ROUND_WORK {
             self.without_pause = 0;
@@ -122,7 +107,7 @@ impl Input {
             let unpaid = self.work.saturating_sub(free);
             self.work = unpaid % ROUND_WORK;
             slot.end_turn(unpaid / ROUND_WORK * PROTECTED_FACTOR / factor);
-        } else if self.without_pause >= FREE_WORK && slot.is_bursting() {
+        } else if self.without_pause >= FREE_WORK && slot.work().is_bursting() {
             self.without_pause = 0;
             slot.end_turn(1);
         }
@@ -225,7 +210,7 @@ impl AsyncRead for Connection {
         }
         let Self { socket, input, slot, .. } = &mut *self;
         let factor = if slot.is_protected() { PROTECTED_FACTOR } else { 1 };
-        let ahead = if slot.is_bursting() { BURST_READ_BYTES } else { factor * READ_BYTES };
+        let ahead = if slot.work().is_bursting() { BURST_READ_BYTES } else { factor * READ_BYTES };
         let room = buffer.remaining().min(input.frames.missing + ahead);
         let mut part = ReadBuf::new(buffer.initialize_unfilled_to(room));
         let read = socket.poll_with(context, |it, cx| it.poll_read(cx, &mut part));

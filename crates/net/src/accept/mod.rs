@@ -10,3 +10,4 @@ pub(crate) mod routes;
 pub(crate) mod serve;
 mod slot;
 pub(crate) mod source;
+mod work;

@@ -18,14 +18,11 @@ use tonic::codegen::StdError;
 use crate::accept::call::Call;
 use crate::accept::frames::{Messages, data_frame_bytes};
 use crate::accept::slot::{ENDED, Full, MemoryUser as _, SILENCE_MAX};
+use crate::accept::work::{DECODED_BYTES_PER_WORK, UNDECODED_FREE};
 
 /// The lowest rate at which a message may arrive. Without this limit, a client could keep a call
 /// open with one byte every four seconds.
 const BYTES_PER_SECOND_MIN: usize = 16 << 10;
-
-/// The bytes that a call may decode for free. More count as work of its caller, because a client
-/// could save up hundreds of messages and complete them all at once.
-const UNDECODED_FREE: usize = 1 << 10;
 
 #[derive(Debug)]
 pub(crate) struct RequestBody<B> {
@@ -77,7 +74,7 @@ impl<B> RequestBody<B> {
     fn charge_decoding(&mut self) {
         let bytes = std::mem::take(&mut self.undecoded);
         if bytes > UNDECODED_FREE {
-            self.call.slot.add_work(bytes / 4);
+            self.call.slot.work().add(bytes / DECODED_BYTES_PER_WORK);
         }
     }
 
@@ -117,7 +114,7 @@ where
 
     fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Next> {
         let this = &mut *self;
-        if this.undecoded > UNDECODED_FREE && this.call.slot.is_bursting() {
+        if this.undecoded > UNDECODED_FREE && this.call.slot.work().is_bursting() {
             context.waker().wake_by_ref();
             return Poll::Pending;
         }

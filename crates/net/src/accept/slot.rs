@@ -11,22 +11,22 @@
 //! large connection is closed.
 
 use std::collections::BinaryHeap;
-use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::task::{Context, Poll};
+use std::task::Context;
 use std::time::Duration;
 
 use futures_util::task::AtomicWaker;
 use hashbrown::HashMap;
-use leasehold_limits::table::{BURST_ITEMS, CONNECTION_BYTES, PORT_BYTES};
+use leasehold_limits::table::{CONNECTION_BYTES, PORT_BYTES};
 use leasehold_limits::{Limit, Priority, choose_victims};
 use leasehold_types::{Caller, Source};
 use parking_lot::Mutex;
 use slab::Slab;
 use tokio::sync::Notify;
-use tokio::task::yield_now;
 use tokio::time::{Instant, timeout};
+
+use crate::accept::work::{CallerWork, FreeItems, requeue};
 
 /// How long a client may pause within a message, or leave its answers unread.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(5);
@@ -51,10 +51,6 @@ const SMALL_CALLER_BYTES: usize = PORT_BYTES.value / 32;
 const PROTECTED_WEIGHT: usize = 16;
 /// What HTTP/2 keeps for each of the most calls that a connection ever had at one time.
 const CALL_ENTRY_BYTES: usize = 512;
-
-/// The work that all connections of a caller may cause before other tasks run: that of 512 calls,
-/// in the unit of [`super::connection`]. Above it, the caller is *bursting*.
-const BURST_WORK: usize = 512 << 10;
 
 /// How long a new connection counts as busy, so that it has time to start its first call.
 const YOUTH: Duration = Duration::from_secs(1);
@@ -97,11 +93,7 @@ struct Taken {
 struct Usage {
     connections: AtomicUsize,
     bytes: AtomicUsize,
-    /// The work of all its connections that counts towards [`BURST_WORK`].
-    work: AtomicUsize,
-    /// Held by the one connection that waits for the work it caused, while others queue for this
-    /// lock. Protected connections have the second lock for themselves.
-    pays_for_work: [tokio::sync::Mutex<()>; 2],
+    work: Arc<CallerWork>,
 }
 
 /// An open connection, and what counts towards its limits.
@@ -125,8 +117,7 @@ pub(crate) struct ConnectionSlot {
     first_to_answer: tokio::sync::Mutex<()>,
     /// The age of the connection at which its protection ends, in seconds.
     protected_until: AtomicU64,
-    /// The age of the connection at which its free items so far are paid for, in ms.
-    items_paid_at: AtomicU64,
+    pub(crate) free_items: FreeItems,
     /// See [`crate::CallInfo::take_free_request`].
     pub(crate) has_free_request: AtomicBool,
     is_closed: AtomicBool,
@@ -169,7 +160,7 @@ impl SlotTable {
             held: AtomicUsize::new(0),
             consumed: AtomicUsize::new(0),
             protected_until: AtomicU64::new(0),
-            items_paid_at: AtomicU64::new(0),
+            free_items: FreeItems::new(),
             has_free_request: AtomicBool::new(true),
             is_closed: AtomicBool::new(false),
             task: AtomicWaker::new(),
@@ -246,20 +237,6 @@ impl Taken {
     }
 }
 
-/// Puts this task behind those that are ready. `yield_now` would not keep the order of the tasks
-/// that wait, so one of them could starve.
-async fn requeue() {
-    let mut has_waited = false;
-    poll_fn(|context| {
-        if std::mem::replace(&mut has_waited, true) {
-            return Poll::Ready(());
-        }
-        context.waker().wake_by_ref();
-        Poll::Pending
-    })
-    .await;
-}
-
 impl Usage {
     fn connections(&self) -> usize {
         self.connections.load(Ordering::Relaxed)
@@ -307,28 +284,9 @@ impl ConnectionSlot {
         )
     }
 
-    /// Counts work for the connection's caller.
-    pub(crate) fn add_work(&self, work: usize) {
-        // A task resets the count after the tasks that are ready now. It is started only at a
-        // quarter of the limit, because a task for each read would be expensive.
-        let before = self.caller.work.fetch_add(work, Ordering::Relaxed);
-        if (before..before + work).contains(&(BURST_WORK / 4)) {
-            let caller = self.caller.clone();
-            tokio::spawn(async move {
-                // A runtime with several threads runs a new task first.
-                requeue().await;
-                caller.work.store(0, Ordering::Relaxed);
-            });
-        }
-    }
-
-    /// A leaky bucket of [`BURST_ITEMS`] a second, which saves those of three seconds. So a holder
-    /// with few leases never waits behind the other connections of its address.
-    pub(crate) fn take_free_items(&self, items: usize) -> bool {
-        let now = self.since.elapsed().as_millis() as u64;
-        let cost = (items * 1_000 / BURST_ITEMS.value) as u64;
-        let pay = |at: u64| Some(at.max(now) + cost).filter(|at| *at <= now + 3_000);
-        self.items_paid_at.fetch_update(Ordering::Relaxed, Ordering::Relaxed, pay).is_ok()
+    /// The work of all connections of this caller.
+    pub(crate) fn work(&self) -> &Arc<CallerWork> {
+        &self.caller.work
     }
 
     /// Waits until the caller is not bursting, and counts `bytes` meanwhile.
@@ -340,7 +298,7 @@ impl ConnectionSlot {
             }
         }
         let _charged = self.charge(bytes).map(|()| Charged(self, bytes))?;
-        while self.is_bursting() {
+        while self.work().is_bursting() {
             requeue().await;
             // The bytes of a closed connection do not count any more, so they must be freed.
             self.change_bytes(|now| now).ok_or(Full(&PORT_BYTES))?;
@@ -348,27 +306,13 @@ impl ConnectionSlot {
         Ok(())
     }
 
-    /// See [`BURST_WORK`].
-    pub(crate) fn is_bursting(&self) -> bool {
-        self.caller.work.load(Ordering::Relaxed) > BURST_WORK
-    }
-
-    /// Ends the connection's turn to read. The next turn begins after other tasks have run.
-    ///
-    /// They run `rounds` times more, and the connections of one address wait one after another.
-    /// Otherwise a flood would fill the queue of ready tasks, and new clients would wait for
-    /// seconds.
+    /// Ends the connection's turn to read. The next turn begins after other tasks have run, and
+    /// after `rounds` further [rounds](CallerWork::wait_rounds).
     pub(crate) fn end_turn(self: &Arc<Self>, rounds: usize) {
         self.has_read.store(true, Ordering::Relaxed);
         let slot = self.clone();
         tokio::spawn(async move {
-            if rounds > 0 {
-                let _alone =
-                    slot.caller.pays_for_work[usize::from(slot.is_protected())].lock().await;
-                for _ in 0..rounds {
-                    yield_now().await;
-                }
-            }
+            slot.work().wait_rounds(rounds, slot.is_protected()).await;
             slot.has_read.store(false, Ordering::Release);
             slot.task.wake();
         });
@@ -544,8 +488,11 @@ impl ConnectionSlot {
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use tokio::task::yield_now;
+
     use super::*;
     use crate::accept::call::OpenCall;
+    use crate::accept::work::BURST_WORK;
 
     pub(crate) fn source(caller: u64, connection: u64) -> Source {
         Source { caller: Caller::from_number(caller), connection }
@@ -615,23 +562,13 @@ pub(crate) mod tests {
             let (done, slots) = (done.clone(), slots.clone());
             tokio::spawn(async move {
                 slot.wait_out_burst(1_000).await.expect("room");
-                slot.add_work(BURST_WORK + 1);
+                slot.work().add(BURST_WORK + 1);
                 done.send((slot.source.connection, slots.bytes.load(Ordering::Relaxed))).unwrap();
             });
         }
         for expected in [(1, 0), (5, 3_000), (2, 2_000), (3, 1_000), (4, 0)] {
             assert_eq!(order.recv().await, Some(expected));
         }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_connection_has_a_few_free_items_in_each_second() {
-        let slot = SlotTable::new(2).take(source(1, 1));
-        let free = || (0..10).filter(|_| slot.take_free_items(BURST_ITEMS.value)).count();
-        assert!(!slot.take_free_items(5_000));
-        assert_eq!(free(), 3);
-        tokio::time::advance(Duration::from_secs(1)).await;
-        assert_eq!(free(), 1);
     }
 
     #[tokio::test(start_paused = true)]

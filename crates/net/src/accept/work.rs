@@ -1,0 +1,141 @@
+//! Estimates the processor time that clients cause, so that a port can serve them in turns.
+//!
+//! The unit of *work* is one received byte. A connection has a turn of [`ROUND_WORK`], and then
+//! waits for a *round*: until all tasks that were ready have run. The connections of a caller also
+//! share [`BURST_WORK`], because thousands of connections could use their turns together.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::task::Poll;
+
+use leasehold_limits::table::BURST_ITEMS;
+use tokio::task::yield_now;
+use tokio::time::Instant;
+
+use crate::accept::frames::FrameCounts;
+
+const CALL_WORK: usize = 1 << 10;
+const FRAME_WORK: usize = 64;
+const HEADER_BYTE_WORK: usize = 4;
+/// The work for one command of a session or one claim of a renewal.
+pub(crate) const ITEM_WORK: usize = CALL_WORK / 4;
+/// A visit to all streams costs one unit for this many bytes of their memory. The number of calls
+/// would not do, because HTTP/2 keeps a stream after its call, until the answer was read.
+const BYTES_PER_VISIT_WORK: usize = 512;
+pub(crate) const DECODED_BYTES_PER_WORK: usize = 4;
+
+/// The work that a connection may cause before other tasks run.
+pub(crate) const ROUND_WORK: usize = 32 * CALL_WORK;
+/// The work that all connections of a caller may cause before other tasks run. Above it, the caller
+/// is *bursting*.
+pub(crate) const BURST_WORK: usize = 512 * CALL_WORK;
+/// This much work is free in each second, so that a client that only renews never waits behind the
+/// other connections of its address. It is also the turn of a connection whose caller is bursting.
+pub(crate) const FREE_WORK: usize = 4 * CALL_WORK;
+/// The bytes that a call may decode for free. More count as work of its caller, because a client
+/// could save up hundreds of messages and complete them all at once.
+pub(crate) const UNDECODED_FREE: usize = 1 << 10;
+
+/// The work for HTTP/2 frames without their bytes, on a connection that uses `memory` bytes.
+pub(crate) fn work_of_frames(counts: &FrameCounts, memory: usize) -> usize {
+    counts.calls * CALL_WORK
+        + counts.header_bytes * HEADER_BYTE_WORK
+        + counts.frames * FRAME_WORK
+        + counts.for_all_streams * (memory / BYTES_PER_VISIT_WORK)
+}
+
+/// The recent work of all connections of one caller.
+#[derive(Debug, Default)]
+pub(crate) struct CallerWork {
+    recent: AtomicUsize,
+    /// Held by the one connection that waits for its rounds, while others queue for this lock.
+    /// Protected connections have the second lock for themselves.
+    waiting: [tokio::sync::Mutex<()>; 2],
+}
+
+impl CallerWork {
+    pub(crate) fn add(self: &Arc<Self>, work: usize) {
+        // A task resets the count after the tasks that are ready now. It is started only at a
+        // quarter of the limit, because a task for each read would be expensive.
+        let before = self.recent.fetch_add(work, Ordering::Relaxed);
+        if (before..before + work).contains(&(BURST_WORK / 4)) {
+            let caller = self.clone();
+            tokio::spawn(async move {
+                // A runtime with several threads runs a new task first.
+                requeue().await;
+                caller.recent.store(0, Ordering::Relaxed);
+            });
+        }
+    }
+
+    /// See [`BURST_WORK`].
+    pub(crate) fn is_bursting(&self) -> bool {
+        self.recent.load(Ordering::Relaxed) > BURST_WORK
+    }
+
+    /// Lets other tasks run `rounds` times. The connections of a caller wait one after another,
+    /// because a flood would otherwise fill the queue of ready tasks for seconds.
+    pub(crate) async fn wait_rounds(&self, rounds: usize, is_protected: bool) {
+        if rounds > 0 {
+            let _alone = self.waiting[usize::from(is_protected)].lock().await;
+            for _ in 0..rounds {
+                yield_now().await;
+            }
+        }
+    }
+}
+
+/// A leaky bucket of [`BURST_ITEMS`] a second, which saves those of three seconds. So a holder with
+/// few leases never waits behind the other connections of its address.
+#[derive(Debug)]
+pub(crate) struct FreeItems {
+    since: Instant,
+    /// When the items so far are paid for, in ms after `since`.
+    paid_at: AtomicU64,
+}
+
+impl FreeItems {
+    pub(crate) fn new() -> Self {
+        Self { since: Instant::now(), paid_at: AtomicU64::new(0) }
+    }
+
+    /// Takes all `items` or none.
+    pub(crate) fn take(&self, items: usize) -> bool {
+        let now = self.since.elapsed().as_millis() as u64;
+        let cost = (items * 1_000 / BURST_ITEMS.value) as u64;
+        let pay = |at: u64| Some(at.max(now) + cost).filter(|at| *at <= now + 3_000);
+        self.paid_at.fetch_update(Ordering::Relaxed, Ordering::Relaxed, pay).is_ok()
+    }
+}
+
+/// Puts this task behind those that are ready. `yield_now` would not keep the order of the tasks
+/// that wait, so one of them could starve.
+pub(crate) async fn requeue() {
+    let mut has_waited = false;
+    poll_fn(|context| {
+        if std::mem::replace(&mut has_waited, true) {
+            return Poll::Ready(());
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_connection_has_a_few_free_items_in_each_second() {
+        let items = FreeItems::new();
+        let free = || (0..10).filter(|_| items.take(BURST_ITEMS.value)).count();
+        assert!(!items.take(5_000));
+        assert_eq!(free(), 3);
+        tokio::time::advance(Duration::from_secs(1)).await;
+        assert_eq!(free(), 1);
+    }
+}
