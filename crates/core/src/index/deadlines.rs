@@ -18,7 +18,8 @@ use crate::index::slab::{ClaimSlab, Handle};
 
 /// A heap with fewer entries is never searched for ended claims.
 const SWEEP_MIN: usize = 64;
-/// So many entries, and a 32nd of all, are corrected one by one.
+/// [`Deadlines::settle`] corrects at most this many entries, and a 32nd of all, one by one. Then it
+/// rebuilds the heap, because that is several times faster.
 const STEPS_MIN: usize = 64;
 
 #[derive(Clone, Debug, Default)]
@@ -68,7 +69,6 @@ impl Deadlines {
                 None => drop(PeekMut::pop(first)),
             }
         }
-        // A new heap is built several times faster than all its entries are corrected one by one.
         if steps_left == 0 || self.heap.len() >= SWEEP_MIN && self.heap.len() > 2 * slab.len() {
             let mut entries = core::mem::take(&mut self.heap).into_vec();
             entries.retain_mut(|Reverse(due)| due.now(slab).map(|now| due.at = now).is_some());

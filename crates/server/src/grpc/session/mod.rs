@@ -176,8 +176,8 @@ impl Session {
         Ok(self.pipeline.refuse_when_stopping()?)
     }
 
-    /// Whether other tasks must run after so many items. Thousands of sessions of one address must
-    /// not all do [`TOGETHER`] items at once.
+    /// Whether the session must let other tasks run after `items`. It does so earlier while its
+    /// address is bursting, because thousands of sessions could each do [`TOGETHER`] items at once.
     fn has_done_enough(&self, items: usize) -> bool {
         items >= TOGETHER || items >= BURST_ITEMS.value && self.context.call.is_bursting()
     }
