@@ -61,6 +61,11 @@ impl GrantKeys {
         if keys.is_empty() { Err(BadGrantKeys::Empty) } else { Ok(Self(keys)) }
     }
 
+    /// The ids of the keys, as hexadecimal digits. They are public, because each proof has one.
+    pub fn ids(&self) -> Vec<String> {
+        self.0.iter().map(|(id, _)| format!("{:08x}", u32::from_be_bytes(*id))).collect()
+    }
+
     /// Proves a grant with the first key.
     pub fn prove(&self, grant: &Grant<'_>) -> GrantProof {
         let (id, key) = &self.0[0];

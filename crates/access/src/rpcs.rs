@@ -9,6 +9,8 @@ pub struct Rpc {
     pub method: &'static str,
     /// What the server checks.
     pub needs: Needs,
+    /// The position in [`ALL`].
+    pub index: usize,
 }
 
 /// What the server checks before it serves a call.
@@ -31,9 +33,16 @@ pub enum Needs {
 
 macro_rules! rpcs {
     ($($service:literal: { $($name:ident = $method:literal $needs:expr;)* })*) => {
+        #[expect(non_camel_case_types, clippy::upper_case_acronyms, reason = "named like the rows")]
+        enum Index { $($($name,)*)* }
+
         $($(
             #[doc = concat!("`", $service, "/", $method, "`")]
-            pub const $name: Rpc = Rpc { method: concat!($service, "/", $method), needs: $needs };
+            pub const $name: Rpc = Rpc {
+                method: concat!($service, "/", $method),
+                needs: $needs,
+                index: Index::$name as usize,
+            };
         )*)*
 
         /// Every call of every service.
@@ -71,6 +80,10 @@ rpcs! {
         CLUSTER_BACKUP = "Backup" Server(Admin);
         TRANSFER_LEADER = "TransferLeader" Server(Admin);
         FORCE_RELEASE = "ForceRelease" Resource(Force);
+    }
+    "leasehold.admin.v1.DiagnosticsService": {
+        DIAGNOSE = "Diagnose" AnyRight;
+        HISTORY = "History" Prefix(Inspect);
     }
     "leasehold.store.v1.StoreService": {
         STORE_WRITE = "Write" Resource(Write);

@@ -114,6 +114,7 @@ pub fn waiting_from_answer(claim: &ClaimAnswer, place: u64) -> pb::Waiting {
         kind,
         slots,
         principal: String::new(),
+        waited_for: None,
     }
 }
 
@@ -165,7 +166,7 @@ fn valid_for_from_wire(raw: Option<&prost_types::Duration>) -> Result<u64, BadFi
     Ok(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))
 }
 
-/// Converts an event to its protobuf message, without the claim's request id.
+/// Converts an event to its protobuf message, without the claim's request id and the time of day.
 pub fn event_to_wire(event: &Event) -> pb::Event {
     let (kind, token, ttl) = match event.kind {
         EventKind::Granted { token, ttl, .. } => (pb::EventKind::Granted, Some(token), Some(ttl)),
@@ -191,5 +192,7 @@ pub fn event_to_wire(event: &Event) -> pb::Event {
         slot: event.slot,
         note: if has_note { event.note.as_str().to_owned() } else { String::new() },
         slots,
+        time_ms: 0,
+        is_forced: event.details.is_forced,
     }
 }

@@ -11,6 +11,7 @@
 
 mod claim;
 mod codec;
+mod diagnostics;
 mod duration;
 mod failure;
 mod lease;

@@ -5,8 +5,8 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use leasehold_types::{
-    AccessRefusal, BadField, Codes, Fault, FindFact, MembersRefusal, Refusal, StoreRefusal,
-    WatchRefusal,
+    AccessRefusal, BadField, Codes, Fault, FindFact, LimitReached, MembersRefusal, Refusal,
+    StoreRefusal, WatchRefusal,
 };
 use tonic::Code;
 
@@ -58,6 +58,33 @@ impl Problem {
     /// The stable name of the problem, such as `HELD`. Sent as `ErrorInfo.reason`.
     pub const fn reason(&self) -> &'static str {
         self.codes().reason
+    }
+
+    /// The reasons of all problems.
+    pub fn reasons() -> Vec<&'static str> {
+        let of_calls = [&["BAD_FIELD"], Fault::REASONS, AccessRefusal::REASONS];
+        let of_nodes = [Refusal::REASONS, WatchRefusal::REASONS, MembersRefusal::REASONS];
+        [&of_calls[..], &of_nodes, &[StoreRefusal::REASONS]].concat().concat()
+    }
+
+    /// The limit that is the cause of this problem, if there is one.
+    pub const fn limit(&self) -> Option<&LimitReached> {
+        use Refusal::{TooManyClaims, TooManyNotes, TooManyWaiters};
+        use StoreRefusal::{TooManyBytes, TooManyResources, ValueTooLarge};
+        match self {
+            Self::Fault(Fault::QueueFull { reached } | Fault::TooManyRequests { reached, .. })
+            | Self::Refusal(
+                TooManyClaims { reached }
+                | TooManyWaiters { reached, .. }
+                | TooManyNotes { reached },
+            )
+            | Self::Store(
+                TooManyResources { reached }
+                | TooManyBytes { reached, .. }
+                | ValueTooLarge { reached, .. },
+            ) => Some(reached),
+            _ => None,
+        }
     }
 
     /// Whether it is certain that the request had no effect. Sent as metadata `applied` = `no`.

@@ -33,6 +33,11 @@ fn generate(root: &Path, out: &Path) {
     peer.file.retain(|file| file.package().starts_with("leasehold.peer"));
     fs::write(out.join("descriptors.bin"), public.encode_to_vec()).expect("it is ours");
     let public_code = tonic_prost_build::configure().codec_path("crate::PlainCodec").out_dir(out);
+    // The command and the page show these messages as JSON.
+    let shown = ["Gap", "LeaderSpan", "ResourceSummary", "StaleRefusal"];
+    let public_code = shown.iter().fold(public_code, |code, message| {
+        code.type_attribute(format!(".leasehold.admin.v1.{message}"), "#[derive(serde::Serialize)]")
+    });
     public_code.bytes(".").compile_fds(public).expect("it is ours");
     // Calls between nodes carry a checksum.
     let peer_code = tonic_prost_build::configure().codec_path("crate::SealedCodec").out_dir(out);

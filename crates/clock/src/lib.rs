@@ -18,8 +18,8 @@
 //! It counts suspended time on Windows, but not on macOS. So after a Mac has slept, only the fenced
 //! store protects against a client that trusts an expired lease.
 //!
-//! The time of day is read only for the initialisation of clusters ([`first_token_now`]) and for
-//! the dates in new certificates. Only this crate and the benchmark read clocks.
+//! The time of day is read only for the initialisation of clusters ([`first_token_now`]), for the
+//! dates in certificates, and to show it to people. Only this crate and the benchmark read clocks.
 
 mod first_token;
 
@@ -64,14 +64,24 @@ impl Reading {
 pub trait Clock: Send + Sync + fmt::Debug + 'static {
     /// Reads all clocks now.
     fn read(&self) -> Reading;
+
+    /// The unix time in milliseconds, only to show it to people. By default, a clock begins in
+    /// 1970, so that a simulation is repeatable.
+    fn time_of_day_ms(&self) -> u64 {
+        self.read().boot.as_millis() as u64
+    }
 }
 
 /// The machine's own clocks.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct MachineClock;
 
-#[cfg(target_os = "linux")]
 impl Clock for MachineClock {
+    fn time_of_day_ms(&self) -> u64 {
+        time_of_day().as_millis() as u64
+    }
+
+    #[cfg(target_os = "linux")]
     fn read(&self) -> Reading {
         use rustix::time::{ClockId, clock_gettime};
         let read = |id| {
@@ -86,10 +96,8 @@ impl Clock for MachineClock {
         let boot = read(ClockId::Boottime);
         Reading { monotonic, raw, boot }
     }
-}
 
-#[cfg(not(target_os = "linux"))]
-impl Clock for MachineClock {
+    #[cfg(not(target_os = "linux"))]
     fn read(&self) -> Reading {
         use std::sync::OnceLock;
         use std::time::Instant;

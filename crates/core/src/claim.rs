@@ -109,6 +109,11 @@ impl Claim {
         }
     }
 
+    /// How long the claim has been in the queue. `None` if it does not wait.
+    pub(crate) fn waited_ms(&self, now: LeaseTime) -> Option<u64> {
+        if let Phase::Waiting { since, .. } = self.phase { Some(now.since_ms(since)) } else { None }
+    }
+
     pub(crate) fn is_in_lock_delay(&self) -> bool {
         matches!(self.phase, Phase::InLockDelay { .. })
     }

@@ -4,7 +4,9 @@ use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-pub use leasehold_types::{Acquire, Caller, ClaimAnswer, Event, EventKind, Renew, Standing};
+pub use leasehold_types::{
+    Acquire, Caller, ClaimAnswer, Event, EventDetails, EventKind, Renew, Standing,
+};
 use leasehold_types::{
     ConnectionTag, FencingToken, LeaseTime, Note, Refusal, RequestId, ResourceName, Revision,
 };
@@ -150,4 +152,15 @@ pub struct Applied {
     pub outcomes: Vec<Outcome>,
     /// Every change of a claim, in order of revision.
     pub events: Vec<Event>,
+    /// The renewed leases.
+    pub renewals: Renewals,
+}
+
+/// The leases that a batch has renewed, for metrics and the history.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Renewals {
+    /// The number of leases that had at least a third of their ttl left.
+    pub timely: u64,
+    /// The other leases, each with the milliseconds since its renewal before, or else its grant.
+    pub late: Vec<(RequestId, u64)>,
 }

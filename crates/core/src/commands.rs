@@ -10,7 +10,7 @@ use leasehold_types::{
 
 use crate::claim::{Claim, Extra, Phase, bytes_of};
 use crate::claims::{Grant, Removal};
-use crate::command::{Answer, Author};
+use crate::command::{Answer, Author, Renewals};
 use crate::index::Handle;
 use crate::resource::Resource;
 use crate::state::LeaseState;
@@ -118,7 +118,7 @@ impl LeaseState {
         let Grant { token, slot } = self.next_grant(&acquire.resource, acquire.terms.kind);
         let since = self.counters.now;
         let handle = self.add_claim(acquire, Phase::Held { token, since }, slot);
-        self.report_grant(handle, token, events);
+        self.report_grant(handle, token, None, events);
         Ok(handle)
     }
 
@@ -227,7 +227,7 @@ impl LeaseState {
 
     /// Sets the deadlines of live claims to one ttl from now. Answers with the current state of
     /// each claim, because the client may have missed an earlier answer or event.
-    pub(crate) fn renew(&mut self, renew: &Renew) -> Answer {
+    pub(crate) fn renew(&mut self, renew: &Renew, counted: &mut Renewals) -> Answer {
         let Renew { tokens, requests, caller } = renew;
         let mut answers = Vec::with_capacity(tokens.len() + requests.len());
         for &token in tokens {
@@ -235,14 +235,15 @@ impl LeaseState {
                 Some(handle) => {
                     let is_foreign = self.claims.get(handle).caller != *caller;
                     let checked = self.check_token(token, *caller, handle);
-                    checked.map(|()| ClaimAnswer { is_foreign, ..self.renew_claim(handle) })
+                    checked
+                        .map(|()| ClaimAnswer { is_foreign, ..self.renew_claim(handle, counted) })
                 }
                 None => Err(Refusal::NotHolder { token }),
             });
         }
         for request in requests {
             let handle = self.claims.with_request(request).ok_or_else(|| self.ended(request));
-            answers.push(handle.map(|handle| self.renew_claim(handle)));
+            answers.push(handle.map(|handle| self.renew_claim(handle, counted)));
         }
         Answer::Renewed(answers)
     }
@@ -263,7 +264,17 @@ impl LeaseState {
         }
     }
 
-    fn renew_claim(&mut self, handle: Handle) -> ClaimAnswer {
+    fn renew_claim(&mut self, handle: Handle, counted: &mut Renewals) -> ClaimAnswer {
+        let claim = self.claims.get(handle);
+        if let Phase::Held { since, .. } = claim.phase {
+            // A lease from the queue begins with less than its ttl, so it counts from its grant.
+            let (ttl_ms, now) = (claim.ttl.as_ms(), self.counters.now);
+            let deadline = claim.deadline.max(since.plus_ms(ttl_ms));
+            match deadline.since_ms(now) < ttl_ms / 3 {
+                true => counted.late.push((claim.request, now.plus_ms(ttl_ms).since_ms(deadline))),
+                false => counted.timely += 1,
+            }
+        }
         let deadline = self.counters.now.plus_ms(self.claims.get(handle).ttl_now().as_ms());
         self.claims.renew(handle, deadline);
         self.answer(handle)
@@ -362,6 +373,7 @@ impl LeaseState {
                 return Answer::ReleasedPart { up_to };
             }
             last = Some(self.end(handle, EndReason::Released, work_stopped, events));
+            events.last_mut().expect("an end has an event").details.is_forced = true;
             ends += 1;
         }
         if let Some(removed) = &last {

@@ -3,13 +3,13 @@
 use alloc::vec::Vec;
 
 use leasehold_types::{
-    Caller, ConnectionTag, EndReason, Event, EventKind, FencingToken, LeaseKind, LeaseTime,
-    LeaseTtl, Note, Refusal, Renew, RequestId, ResourceName, Revision,
+    Caller, ConnectionTag, EndReason, Event, EventDetails, EventKind, FencingToken, LeaseKind,
+    LeaseTime, LeaseTtl, Note, Refusal, Renew, RequestId, ResourceName, Revision,
 };
 
 use crate::claim::{Claim, Phase};
 use crate::claims::{Claims, Grant, Removal};
-use crate::command::{Answer, Applied, Command, Outcome};
+use crate::command::{Answer, Applied, Command, Outcome, Renewals};
 use crate::index::Handle;
 use crate::memory::{EndedId, Memory};
 use crate::settings::{Settings, SettingsChange};
@@ -112,10 +112,8 @@ impl LeaseState {
     pub fn apply(&mut self, at: LeaseTime, batch: &[Command]) -> Applied {
         if self.is_exhausted_by(at, batch.len()) {
             let refused = || self.outcome(Err(Refusal::Exhausted));
-            return Applied {
-                outcomes: batch.iter().map(|_| refused()).collect(),
-                events: Vec::new(),
-            };
+            let outcomes = batch.iter().map(|_| refused()).collect();
+            return Applied { outcomes, ..Applied::default() };
         }
         self.counters.now = self.counters.now.max(at);
         self.forget_ended();
@@ -123,7 +121,8 @@ impl LeaseState {
             Command::Renew(renew) => Some(renew),
             _ => None,
         });
-        let renewed: Vec<Outcome> = renewals.map(|renew| self.apply_renewal(renew)).collect();
+        let mut counted = Renewals::default();
+        let renewed: Vec<_> = renewals.map(|it| self.apply_renewal(it, &mut counted)).collect();
         let mut renewed = renewed.into_iter();
         let mut events = Vec::with_capacity(batch.len() - renewed.len());
         self.end_due(&mut events);
@@ -132,7 +131,7 @@ impl LeaseState {
             other => self.execute(other, &mut events),
         };
         let outcomes = batch.iter().map(others).collect();
-        Applied { outcomes, events }
+        Applied { outcomes, events, renewals: counted }
     }
 
     /// Whether a counter could overflow if this many commands are applied at `at`. Every command
@@ -205,9 +204,9 @@ impl LeaseState {
         }
     }
 
-    fn apply_renewal(&mut self, renew: &Renew) -> Outcome {
+    fn apply_renewal(&mut self, renew: &Renew, counted: &mut Renewals) -> Outcome {
         self.next_revision();
-        let answer = self.renew(renew);
+        let answer = self.renew(renew, counted);
         self.outcome(Ok(answer))
     }
 
@@ -280,7 +279,20 @@ impl LeaseState {
         let claim = &removed.claim;
         self.remember(claim.request, why, (claim.caller, claim.connection), true);
         let revision = self.next_revision();
-        events.push(self.event(revision, claim, EventKind::Ended { token: claim.token(), why }));
+        let mut event = self.event(revision, claim, EventKind::Ended { token: claim.token(), why });
+        if let Phase::Held { since, .. } = claim.phase {
+            let (now, ttl_ms) = (self.counters.now, claim.ttl.as_ms());
+            let renewed = LeaseTime(claim.deadline.0.saturating_sub(ttl_ms)).max(since);
+            event.details = EventDetails {
+                lasted_ms: Some(now.since_ms(since)),
+                unrenewed_ms: u32::try_from(now.since_ms(renewed)).unwrap_or(u32::MAX),
+                // Both are at most a day.
+                ttl_ms: ttl_ms as u32,
+                lock_delay_ms: if work_stopped { 0 } else { lock_delay_ms as u32 },
+                is_forced: false,
+            };
+        }
+        events.push(event);
         if let Some(principal) = principal
             && !work_stopped
             && let Some(token) = claim.token()
@@ -314,10 +326,10 @@ impl LeaseState {
                 self.end_as_due(handle, events);
                 continue;
             }
-            let kind = claim.kind();
+            let (kind, waited_ms) = (claim.kind(), claim.waited_ms(self.counters.now));
             let grant = self.next_grant(resource, kind);
             self.claims.grant(handle, grant, self.counters.now);
-            self.report_grant(handle, grant.token, events);
+            self.report_grant(handle, grant.token, waited_ms, events);
             if kind == LeaseKind::Exclusive {
                 return;
             }
@@ -343,12 +355,14 @@ impl LeaseState {
         &mut self,
         handle: Handle,
         token: FencingToken,
+        waited_ms: Option<u64>,
         events: &mut Vec<Event>,
     ) {
         let revision = self.next_revision();
         let claim = self.claims.get(handle);
         let kind = EventKind::Granted { token, ttl: claim.ttl, deadline: claim.deadline };
-        events.push(self.event(revision, claim, kind));
+        let details = EventDetails { lasted_ms: waited_ms, ..EventDetails::default() };
+        events.push(Event { details, ..self.event(revision, claim, kind) });
     }
 
     #[inline(always)]
@@ -363,6 +377,7 @@ impl LeaseState {
             slot: claim.slot(),
             note: claim.note(),
             kind,
+            details: EventDetails::default(),
         }
     }
 

@@ -58,8 +58,9 @@ pub struct LeaseView {
 pub struct Crowd {
     /// The leases beside the oldest one, in order of their grants.
     pub others: Vec<LeaseView>,
-    /// The waiting claims with their owners, in order of the queue.
-    pub waiting: Vec<(ClaimAnswer, PrincipalName)>,
+    /// The waiting claims, in order of the queue. Each has its owner, and the milliseconds of lease
+    /// time since it joined the queue.
+    pub waiting: Vec<(ClaimAnswer, PrincipalName, u64)>,
     /// The lock-delays, in the order in which they end.
     pub lock_delays: Vec<LeaseInLockDelay>,
 }
@@ -99,6 +100,16 @@ impl LeaseState {
     /// Number of claims that count against `claims_max`: waiting, held or in lock-delay.
     pub fn claims_len(&self) -> usize {
         self.claims.len()
+    }
+
+    /// The bytes that count against `claim_bytes_max`.
+    pub fn claim_bytes(&self) -> u64 {
+        self.claims.bytes
+    }
+
+    /// Each resource with its number of leases and of waiting claims, in no order.
+    pub fn counts(&self) -> impl Iterator<Item = (&ResourceName, usize, usize)> {
+        self.claims.by_resource.iter().map(|(name, it)| (name, it.leases_len(), it.waiting()))
     }
 
     /// Number of remembered request ids that must not be granted again.
@@ -146,7 +157,10 @@ impl LeaseState {
             let (claim, principal) = (self.claims.get(handle), self.claims.principal(handle));
             match claim.phase {
                 Phase::Held { .. } => crowd.others.extend(self.lease(handle)),
-                Phase::Waiting { .. } => crowd.waiting.push((self.answer(handle), principal)),
+                Phase::Waiting { since, .. } => {
+                    let waited_ms = self.counters.now.since_ms(since);
+                    crowd.waiting.push((self.answer(handle), principal, waited_ms));
+                }
                 Phase::InLockDelay { token, until } => crowd.lock_delays.push(LeaseInLockDelay {
                     token,
                     holder: claim.holder.clone(),

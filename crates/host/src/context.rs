@@ -1,9 +1,10 @@
 //! The context of a request, in both daemons and on every transport.
 
 use std::fmt::Display;
+use std::net::IpAddr;
 
 use leasehold_access::rpcs::{Needs, Rpc};
-use leasehold_access::{Right, Rules, Scope};
+use leasehold_access::{Principal, Right, Rules, Scope};
 use leasehold_limits::{Quota, QuotaPermit};
 use leasehold_net::{CallInfo, Reloaded};
 use leasehold_types::{AccessRefusal, Caller, Fault, RESOURCE_NAME_BYTES_MAX, Source};
@@ -27,6 +28,11 @@ impl Context {
     /// The client that limits count for.
     pub fn caller(&self) -> Caller {
         self.call.source.caller
+    }
+
+    /// The client as people know it: its principal and its address.
+    pub fn client(&self) -> (&Principal, Option<IpAddr>) {
+        (&self.call.principal, self.call.address)
     }
 
     /// Checks the right that a call needs, and writes a refusal to the audit. `name` is the

@@ -1,7 +1,8 @@
-//! What all daemons share: config file, log, ports, health checks, and supervision of tasks.
+//! What all daemons share: config file, log, ports, metrics, and supervision of tasks.
 //!
 //! Reading order: `config`, `port`, `security` (TLS), `protection` (who may do what), `context`
-//! (who sent a request), then `log` with its parts `stderr` and `repeats`.
+//! (who sent a request), `monitor` (metrics and probes), then `log` with its parts `stderr` and
+//! `repeats`.
 //!
 //! Invariants:
 //! * **Logging never blocks and never panics.** If stderr fails or its reader has stopped, log
@@ -13,6 +14,7 @@ mod config;
 mod context;
 mod files;
 mod log;
+mod monitor;
 mod port;
 mod protection;
 mod repeats;
@@ -29,6 +31,9 @@ pub use config::{
 pub use context::Context;
 pub use files::raise_open_files;
 pub use log::{LogConfig, LogFormat, LogSection, StartLogError, start_log};
+pub use monitor::config::{HttpSection, MonitorConfig, Prefixes};
+pub use monitor::scrape::{Histogram, Scrape, Timer};
+pub use monitor::{Daemon, DaemonKind, Monitor, MonitorError};
 pub use port::{CannotListen, Port, PortEnded, incoming, listen};
 pub use protection::{Protection, check_files};
 pub use security::{PortSecurity, TlsSection};

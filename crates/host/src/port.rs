@@ -34,6 +34,15 @@ pub async fn listen(
     address: SocketAddr,
     tls: Option<TlsServer>,
 ) -> Result<(SocketAddr, Incoming), CannotListen> {
+    listen_now(key, address, tls)
+}
+
+/// Like [`listen`], for the runtime that the caller has entered.
+pub(crate) fn listen_now(
+    key: &'static str,
+    address: SocketAddr,
+    tls: Option<TlsServer>,
+) -> Result<(SocketAddr, Incoming), CannotListen> {
     let port = bind(address).and_then(|port| Ok((port.local_addr()?, port)));
     let (bound, port) = port.map_err(|source| CannotListen { key, address, source })?;
     Ok((bound, incoming(port, tls)))

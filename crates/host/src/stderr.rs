@@ -30,6 +30,11 @@ pub fn say(line: &str) {
     }
 }
 
+/// The number of lines that were lost since the start of the process.
+pub(crate) fn lines_lost() -> u64 {
+    QUEUE.get().map_or(0, |queue| queue.0.state.lock().lost)
+}
+
 /// A guard for `main`: when dropped, it waits up to 1 s for the queued lines to be written. Without
 /// it they are lost at the exit.
 #[derive(Debug)]

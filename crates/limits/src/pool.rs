@@ -106,6 +106,11 @@ impl Pool {
         Self { all, per_caller, state: Arc::default() }
     }
 
+    /// The limit for all callers, and how much of it is in use.
+    pub fn usage(&self) -> (Limit, usize) {
+        (self.all, self.state.lock().counts.total)
+    }
+
     /// Takes a permit.
     pub fn take(&self, source: Source) -> PoolPermit {
         let mut state = self.state.lock();

@@ -56,6 +56,11 @@ impl Quota {
         Self { all, per_caller, ordinary: Arc::default(), reserve: Arc::default() }
     }
 
+    /// The limit for all callers, and how much of it is in use.
+    pub fn usage(&self) -> (Limit, usize) {
+        (self.all, self.ordinary.lock().total + self.reserve.lock().total)
+    }
+
     /// Takes a permit for `count` items. `is_holder`: whether the client has shown a live claim.
     ///
     /// # Errors

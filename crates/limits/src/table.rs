@@ -15,10 +15,13 @@ const MANY: usize = 10_000_000;
 const CALLER: bool = true;
 const ALL: bool = false;
 
-/// Defines a constant for each row.
+/// Defines a constant for each row, and one for the whole group.
 macro_rules! limits {
-    ($($(#[$about:meta])* $row:ident $name:ident = $value:expr, $unit:literal, $whose:ident
-        $(, $least:expr => $most:expr)?;)*) => {$(
+    ($group:ident: $($(#[$about:meta])* $row:ident $name:ident = $value:expr, $unit:literal,
+        $whose:ident $(, $least:expr => $most:expr)?;)*) => {
+        /// A group of rows. A daemon has a counter for each row of its groups.
+        pub const $group: &[Limit] = &[$($row,)*];
+    $(
         #[doc = concat!("`", stringify!($name), "`: ", $unit, ".")]
         $(#[$about])*
         pub const $row: Limit = Limit {
@@ -35,7 +38,9 @@ macro_rules! limits {
 macro_rules! node_limits {
     ($($(#[$about:meta])* $row:ident $name:ident = $value:expr, $unit:literal, $whose:ident,
         $least:expr => $most:expr;)*) => {
-        limits! { $($(#[$about])* $row $name = $value, $unit, $whose, $least => $most;)* }
+        limits! {
+            NODE_SETTINGS: $($(#[$about])* $row $name = $value, $unit, $whose, $least => $most;)*
+        }
 
         /// The section `[limits]` of a node's config file.
         #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -95,6 +100,8 @@ node_limits! {
     /// Renewals, releases and cancellations do not count. 0: no limit.
     REQUESTS_PER_CLIENT requests_per_client_max = 0, "requests a second", CALLER, 0 => MANY;
     EVENTS_RETAINED events_retained_max = 100_000, "events for watches", ALL, 1 => 100_000_000;
+    /// The prefixes have equal shares. Expired and forced leases have another 20th.
+    HISTORY_RECORDS history_records_max = 200_000, "ended leases in the history", ALL, 0 => MANY;
     BATCH_COMMANDS batch_commands_max = 4_096, "commands in one batch", ALL, 1 => 1_000_000;
     /// The largest command must fit: a renewal of 5,000 request ids.
     BATCH_BYTES batch_bytes_max = 256 * KIB, "bytes in one batch", ALL, 256 * KIB => MIB;
@@ -107,6 +114,7 @@ node_limits! {
 
 // The fixed limits of a node.
 limits! {
+    OF_NODES:
     /// Its value follows from the node's timeouts.
     QUEUE_WAIT queue_wait_max = 0, "milliseconds for a command to wait in the queue", ALL;
     READS_WAITING reads_waiting_max = 65_536, "waiting reads", ALL;
@@ -119,8 +127,19 @@ limits! {
     SUBSCRIPTIONS_PER_CLAIM subscriptions_per_claim_max = 64, "subscriptions to one claim", ALL;
 }
 
+// The limits of the replicated state. `leasehold-core` has their values, and enforces them.
+limits! {
+    REPLICATED:
+    CLAIMS claims_max = 0, "claims", ALL;
+    CLAIM_BYTES claim_bytes_max = 0, "bytes of claims", ALL;
+    CLAIMS_PER_CLIENT claims_per_client_max = 0, "claims", CALLER;
+    WAITERS waiters_per_resource_max = 0, "waiting claims", ALL;
+    WAITERS_PER_CLIENT waiters_per_client_max = 0, "waiting claims", CALLER;
+}
+
 // The settings of a store, and its fixed limits.
 limits! {
+    OF_STORES:
     /// Small and large writes, of calls and of streams, each have a queue of this size.
     STORE_QUEUE queue_max = 4_096, "queued requests", ALL, 1 => 65_536;
     /// It is needed because the store keeps a high-water mark for each resource.
@@ -152,6 +171,7 @@ limits! {
 
 // The fixed limits of every port.
 limits! {
+    OF_PORTS:
     CONNECTION_BYTES connection_bytes_max = 32 * MIB,
         "bytes of unfinished requests and unread answers on one connection", CALLER;
     /// Reflection keeps a copy of each request in its answer. A smaller limit would not hold,
@@ -162,4 +182,12 @@ limits! {
     /// many commands before other tasks run.
     BURST_ITEMS burst_items_max = 32, "renewed claims a second on one connection", CALLER;
     PORT_BYTES port_bytes_max = 256 * MIB, "bytes for open calls and their buffers", ALL;
+}
+
+// The fixed limits of a port for HTTP.
+limits! {
+    OF_HTTP_PORTS:
+    HTTP_CONNECTIONS http_connections_max = 64, "open connections for HTTP", ALL;
+    /// The head has this much, and so has the body.
+    HTTP_REQUEST_BYTES http_request_bytes_max = 64 * KIB, "bytes in one HTTP request", CALLER;
 }

@@ -21,8 +21,9 @@ mod window;
 
 pub use accept::call::{CallInfo, HeldBytes, STREAM_BYTES};
 pub use accept::files::{TooFewFiles, connections_within_files};
+pub use accept::http::{HttpHandler, serve_http};
 pub use accept::routes::Routes;
-pub use accept::serve::{Incoming, PortOptions, serve};
+pub use accept::serve::{Incoming, PortOptions, PortStatus, serve};
 pub use accept::source::Remote;
 pub use dial::connector::{
     CLUSTER_ID_HEADER, Channel, ChannelError, Connecting, Connector, Opening, TcpConnector,
@@ -35,5 +36,6 @@ pub use stream::ByteStream;
 pub use tls::config::{
     BadTls, TlsFiles, TlsServer, certificates_from_pem, provider as tls_provider,
 };
+pub use tls::dates::EndingCertificates;
 pub use tls::dates::{check_validity, keep_valid_ca};
 pub use window::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES};

@@ -8,6 +8,7 @@ use std::time::Duration;
 use std::{fs, io, thread};
 
 use leasehold_types::with_causes;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 /// How often the files are read.
@@ -20,6 +21,9 @@ const READ_EVERY: Duration = Duration::from_secs(1);
 /// It is a thread of its own, because a disk that hangs must not delay any task.
 pub struct Reloaded<T> {
     newest: watch::Receiver<Arc<T>>,
+    first_file: Arc<str>,
+    /// Why the newest files are not in use.
+    error: Arc<Mutex<Option<String>>>,
 }
 
 /// Files that make no valid value.
@@ -71,14 +75,22 @@ impl<T: Send + Sync + 'static> Reloaded<T> {
         };
         let contents = contents_of(&files)?;
         let (sender, newest) = watch::channel(Arc::new(make(&files, &contents)?));
-        let follow = move || follow(&files, contents, &make, &guard, &sender);
+        let first_file = files.first().map(|file| file.display().to_string()).unwrap_or_default();
+        let this = Self { first_file: first_file.into(), ..newest.into() };
+        let error = this.error.clone();
+        let follow = move || follow(&files, contents, &make, &guard, &sender, &error);
         thread::Builder::new().name("changed files".to_owned()).spawn(follow)?;
-        Ok(Self { newest })
+        Ok(this)
     }
 
     /// The value of the newest valid files.
     pub fn get(&self) -> Arc<T> {
         self.newest.borrow().clone()
+    }
+
+    /// The path of the first file, and the reason if the newest files cannot be used.
+    pub fn status(&self) -> (String, Option<String>) {
+        (self.first_file.to_string(), self.error.lock().clone())
     }
 
     /// Waits for the next value. Cancel safe.
@@ -92,14 +104,15 @@ impl<T: Send + Sync + 'static> Reloaded<T> {
 /// For a simulator, which has no files and sends the values itself.
 impl<T> From<watch::Receiver<Arc<T>>> for Reloaded<T> {
     fn from(newest: watch::Receiver<Arc<T>>) -> Self {
-        Self { newest }
+        Self { newest, first_file: Arc::default(), error: Arc::default() }
     }
 }
 
 // Written by hand, because a derived `Clone` would require `T: Clone`.
 impl<T> Clone for Reloaded<T> {
     fn clone(&self) -> Self {
-        Self { newest: self.newest.clone() }
+        let (first_file, error) = (self.first_file.clone(), self.error.clone());
+        Self { newest: self.newest.clone(), first_file, error }
     }
 }
 
@@ -134,6 +147,7 @@ fn follow<T>(
     make: &impl Fn(&[PathBuf], &[Vec<u8>]) -> Result<T, LoadError>,
     guard: &impl Fn(&[Vec<u8>], &[Vec<u8>]) -> Result<(), String>,
     newest: &watch::Sender<Arc<T>>,
+    last_error: &Mutex<Option<String>>,
 ) {
     let (mut handled, mut waits) = (Ok(used.clone()), false);
     let mut seen = handled.clone();
@@ -155,6 +169,7 @@ fn follow<T>(
         let made = refusal.map_or(seen.clone(), Err).and_then(|contents| {
             Ok((make(files, &contents).map_err(|error| with_causes(&error))?, contents))
         });
+        *last_error.lock() = made.as_ref().err().cloned();
         match made {
             Ok((made, contents)) => {
                 used = contents;

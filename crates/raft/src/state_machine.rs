@@ -92,7 +92,7 @@ impl StateMachine {
         self.state.as_ref()
     }
 
-    fn apply_entry(&mut self, entry: Entry) -> io::Result<EntryOutcomes> {
+    fn apply_entry(&mut self, entry: Entry, is_proposed_here: bool) -> io::Result<EntryOutcomes> {
         let Entry { log_id, payload } = entry;
         let (mut outcomes, mut change) = (EntryOutcomes::default(), None);
         match payload {
@@ -106,7 +106,7 @@ impl StateMachine {
             EntryPayload::Normal(LogData(bytes)) => {
                 let (answered, batch) = self.apply_batch(log_id, &bytes)?;
                 outcomes = answered;
-                change = Some(Change::Batch(Arc::new(batch)));
+                change = Some(Change::Batch(Arc::new(AppliedBatch { is_proposed_here, ..batch })));
             }
         }
         self.applied = Some(log_id);
@@ -143,6 +143,8 @@ impl StateMachine {
             revision: state.revision(),
             at: state.now(),
             events: applied.events,
+            renewals: applied.renewals,
+            is_proposed_here: false,
         };
         Ok((EntryOutcomes(applied.outcomes), change))
     }
@@ -201,7 +203,7 @@ impl<RT: AsyncRuntime> RaftStateMachine<Types<RT>> for StateMachine {
     {
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
-            let outcomes = self.apply_entry(entry)?;
+            let outcomes = self.apply_entry(entry, responder.is_some())?;
             if let Some(responder) = responder {
                 responder.send(outcomes);
             }

@@ -1,7 +1,10 @@
 //! Publishes the leader and the members to sessions, and the node's readiness to health checks.
+//! Also tells the recorder of each change of the leader.
 //!
 //! A node's status changes with every batch, but its leader and the members rarely do. One task
 //! follows the status, so that sessions wake up only for them.
+
+use std::sync::Arc;
 
 use leasehold_api::pb::lease::v1::lease_service_server::SERVICE_NAME as SERVICE;
 use leasehold_host::{Stopping, end_health_checks};
@@ -9,6 +12,8 @@ use leasehold_raft::{Member, Node, NodeStatus, Watched};
 use tokio::sync::watch;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
+
+use crate::metrics::Recorder;
 
 /// What clients must know to find the nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,10 +35,19 @@ pub(crate) async fn follow(
     health: HealthReporter,
     stopping: Stopping,
     cluster: watch::Sender<Cluster>,
+    recorder: Arc<Recorder>,
 ) {
-    let (mut status, mut reported) = (node.watch_status(), None);
+    let (mut status, mut reported, mut recorded) = (node.watch_status(), None, None);
     loop {
         let now = look(&mut status, &cluster);
+        {
+            // A node without a cluster lacks no leader.
+            let NodeStatus { leader, term, members, .. } = &*status.borrow();
+            let known = Some(leader.as_ref().map(|leader| (leader.node_id(), *term)));
+            if !members.is_empty() && std::mem::replace(&mut recorded, known) != known {
+                recorder.on_leader(leader.as_ref(), *term);
+            }
+        }
         if reported != Some(now) {
             health.set_service_status(SERVICE, now).await;
             reported = Some(now);

@@ -3,7 +3,8 @@
 //! This crate connects clients to the replicated node (`leasehold-raft`), which turns commands into
 //! outcomes. Reading order: `serve` (start and shutdown), `pipeline` (the one path of every
 //! request), `calls` (what each call does), `grpc` (unary calls and sessions), `hub` (delivers
-//! events), `waiting` (renews the claims of waiting calls).
+//! events), `waiting` (renews the claims of waiting calls), `metrics` and `history` (what
+//! operators see).
 //!
 //! Each piece of state has one owner: the node owns the replicated state, the hub the recent events
 //! and the subscriptions, the waiting room the schedule of renewals, and each session its stream.
@@ -20,9 +21,11 @@ mod client_threads;
 mod config;
 mod error;
 mod grpc;
+mod history;
 mod hub;
 mod leadership;
 mod machine;
+mod metrics;
 mod pipeline;
 mod serve;
 mod start;

@@ -1,7 +1,7 @@
 //! The one path of every request.
 //!
 //! ```text
-//! transport -> Context -> prepare -> decode -> log -> finish -> encode -> transport
+//! transport -> Context -> prepare -> decode -> log -> finish -> encode -> count -> transport
 //!                   (authorize, admit)          (prove, hide, audit)
 //! ```
 //!
@@ -18,7 +18,7 @@ use leasehold_access::Right;
 use leasehold_access::rpcs::{self, Rpc};
 use leasehold_api::Problem;
 use leasehold_core::{Answer, Command, Outcome, Settings};
-use leasehold_host::{Context, Protection, Stopping};
+use leasehold_host::{Context, Monitor, Protection, Stopping};
 use leasehold_limits::table::REQUESTS_WITHOUT_HOLD;
 use leasehold_limits::{FairSemaphore, NodeLimits, Pool, Quota, Rate, Throttle};
 use leasehold_raft::{Node, NodeStatus, Proposal};
@@ -28,8 +28,11 @@ use leasehold_types::{
 };
 use tokio::sync::watch::Receiver;
 
+use crate::config::TimingSection;
+use crate::history::History;
 use crate::hub::Hub;
 use crate::leadership::Cluster;
+use crate::metrics::Recorder;
 use crate::waiting::WaitingRoom;
 
 /// The request message of a call, with the rules for that call.
@@ -40,6 +43,8 @@ pub(crate) trait Call: Send + Sized {
     const IS_COUNTED: bool = false;
     /// Whether a node that is stopping, or was removed, still answers.
     const IS_SERVED_WHILE_STOPPING: bool = false;
+    /// False for a call that records its duration itself, because it waits for a resource.
+    const IS_TIMED: bool = true;
     type Response;
 
     /// The resource or the prefix for which the right is needed.
@@ -104,6 +109,9 @@ impl<C: LeaseCommand> Call for C {
 pub(crate) struct Pipeline {
     pub(crate) node: Node,
     pub(crate) hub: Hub,
+    pub(crate) monitor: Arc<Monitor>,
+    pub(crate) recorder: Arc<Recorder>,
+    pub(crate) history: Arc<History>,
     pub(crate) waiting_room: WaitingRoom,
     pub(crate) stopping: Stopping,
     pub(crate) protection: Protection,
@@ -120,7 +128,7 @@ pub(crate) struct Pipeline {
     pub(crate) large_answer_bytes: Throttle,
     pub(crate) watch_turns: FairSemaphore,
     pub(crate) watch_bytes: Throttle,
-    pub(crate) watch_progress: Duration,
+    pub(crate) timing: TimingSection,
     /// A watch ends when this node has known no leader for this long.
     pub(crate) leaderless_max: Duration,
     pub(crate) cluster_name: Name,
@@ -130,14 +138,25 @@ pub(crate) struct Pipeline {
 }
 
 impl Pipeline {
-    /// Takes a request through the whole pipeline.
+    /// Takes a request through the whole pipeline. `cluster_id` is the cluster that the client
+    /// expects, if it names one.
     pub(crate) async fn call<C: Call>(
         self: &Arc<Self>,
         context: Context,
+        cluster_id: Option<&[u8]>,
         request: C,
     ) -> Result<C::Response, Problem> {
-        self.prepare(&context, &request)?;
-        request.serve(self, context).await
+        let began = C::IS_TIMED.then(|| self.node.runtime().now());
+        let (principal, address) = (context.call.principal.clone(), context.call.address);
+        let checked = cluster_id.map_or(Ok(()), |expected| self.refuse_other_cluster(expected));
+        let answer =
+            match checked.map_err(Problem::from).and_then(|()| self.prepare(&context, &request)) {
+                Ok(()) => request.serve(self, context).await,
+                Err(problem) => Err(problem),
+            };
+        self.monitor.count(&C::RPC, (&principal, address), answer.as_ref().err());
+        began.inspect(|began| self.monitor.time(&C::RPC, self.node.runtime().now() - *began));
+        answer
     }
 
     /// Authorizes and admits a request. This comes before the check of its fields, so that a client
@@ -324,7 +343,7 @@ impl Pipeline {
     }
 
     /// Fails if a client expects another cluster than this node's.
-    pub(crate) fn refuse_other_cluster(&self, expected: &[u8]) -> Result<(), Fault> {
+    fn refuse_other_cluster(&self, expected: &[u8]) -> Result<(), Fault> {
         // Without a cluster, the node could join another one while the call waits for a leader.
         let own = self.node.cluster_id().ok_or(Fault::NoLeader { leader_address: None })?;
         if own.as_str().as_bytes() == expected {

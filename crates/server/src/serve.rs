@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt};
-use leasehold_host::TaskFailure;
-use leasehold_raft::NodeFailure;
+use leasehold_host::{DaemonKind, Monitor, TaskFailure};
+use leasehold_raft::{Execution, NodeFailure};
 
 use crate::client_threads::ClientThreads;
 use crate::config::Config;
@@ -69,7 +69,11 @@ fn run(
     mut shutdown: BoxFuture<'static, ()>,
 ) -> BoxFuture<'static, Result<(), ServeError>> {
     Box::pin(async move {
-        let mut running = start(&config, machine, listeners, &threads).await?;
+        let prefixes = config.monitor.prefixes.clone();
+        let monitor = Monitor::new(DaemonKind::Node, prefixes, machine.clock.clone());
+        let is_real = machine.execution == Execution::Threads;
+        monitor.start(&config.monitor, is_real.then(|| config.data_dir.clone()))?;
+        let mut running = start(&config, machine, listeners, &threads, monitor).await?;
         let failure = tokio::select! {
             biased;
             () = &mut shutdown => None,
@@ -109,6 +113,7 @@ impl Running {
 
     async fn stop_after(self, error: &ServeError) {
         tracing::error!(error = error as &dyn std::error::Error, "stopping after a failure");
+        self.monitor.begin_stop();
         self.stopper.begin();
         if tokio::time::timeout(FAILED_STOPS, self.node.shutdown()).await.is_err() {
             tracing::warn!("the failed node did not stop in time");
@@ -117,6 +122,7 @@ impl Running {
 
     async fn stop(mut self, drain: Duration) {
         tracing::info!("stopping: handing leadership over");
+        self.monitor.begin_stop();
         if !self.node.hand_over_leadership().await {
             tracing::warn!("leadership was not handed over in time");
         }
@@ -127,6 +133,10 @@ impl Running {
         self.node.shutdown().await;
         self.peers.drain(PEERS_DRAIN).await;
         self.tasks.shutdown().await;
+        let (history, disk, incarnation) = &self.history;
+        if let Err(error) = history.save(&**disk, *incarnation) {
+            tracing::warn!(error = &error as &dyn std::error::Error, "the history was not saved");
+        }
         tracing::info!("stopped");
     }
 }

@@ -1,12 +1,15 @@
 //! Assembles a node: consensus, the two ports, and the background tasks.
 
+use std::sync::Arc;
+
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use leasehold_disk::Identity;
+use leasehold_disk::{Disk, Identity};
 use leasehold_host::{
-    Port, Protection, Stopper, Stopping, TaskFailure, common_services, supervise,
+    DaemonKind, Monitor, Port, Protection, Stopper, Stopping, TaskFailure, common_services,
+    supervise,
 };
-use leasehold_limits::table::{MESSAGE_BYTES, READS_WAITING, REQUESTS_WITHOUT_HOLD};
+use leasehold_limits::table::{CONNECTIONS, MESSAGE_BYTES, READS_WAITING, REQUESTS_WITHOUT_HOLD};
 use leasehold_limits::{FairSemaphore, Pool, Quota, Rate, Throttle};
 use leasehold_net::{Incoming, PortOptions, Routes, connections_within_files};
 use leasehold_raft::{Change, Node, NodeConfig, grpc};
@@ -18,9 +21,11 @@ use crate::client_threads::ClientThreads;
 use crate::config::{Config, raft_limits};
 use crate::error::ServeError;
 use crate::grpc::with_services;
+use crate::history::History;
 use crate::hub::Hub;
 use crate::leadership::{self, Cluster};
 use crate::machine::{Listeners, Machine};
+use crate::metrics::Recorder;
 use crate::pipeline::Pipeline;
 use crate::waiting::WaitingRoom;
 
@@ -47,6 +52,9 @@ pub(crate) struct Running {
     pub(crate) peers: Port,
     pub(crate) tasks: JoinSet<TaskFailure>,
     pub(crate) stopper: Stopper,
+    pub(crate) monitor: Arc<Monitor>,
+    /// The history, and the disk and the incarnation with which it is saved.
+    pub(crate) history: (Arc<History>, Arc<dyn Disk>, u64),
 }
 
 pub(crate) async fn start(
@@ -54,6 +62,7 @@ pub(crate) async fn start(
     machine: Machine,
     listeners: Listeners,
     threads: &ClientThreads,
+    monitor: Arc<Monitor>,
 ) -> Result<Running, ServeError> {
     let connections_max = client_connections_max(config)?;
     let accepts_plain_text =
@@ -70,14 +79,25 @@ pub(crate) async fn start(
         access: protection.rules.clone(),
     };
     let (feed, changes) = broadcast::channel(feed_capacity(config));
+    let client_host = Some(config.client_address.host());
+    monitor.watch_port(&listeners.client, Some(CONNECTIONS.with(connections_max)), client_host);
+    monitor.watch_port(&listeners.peer, None, Some(config.peer_address.host()));
+    let disk = machine.disk.clone();
     let (node, incarnation) = start_node(config, machine, feed).await?;
+    let history = Arc::new(History::new(monitor.clone(), config.limits.history_records_max));
+    if let Err(error) = history.load(&*disk, incarnation) {
+        tracing::warn!(error, "the saved history cannot be read, so this node begins a new one");
+    }
     let peers = serve_peers(&node, config, listeners.peer);
 
     let (stopper, stopping) = leasehold_host::stopping();
     let (health, routes) = common_services();
+    let shown = Shown { monitor: monitor.clone(), history: history.clone(), health };
     let (pipeline, background) =
-        pipeline(&node, incarnation, changes, config, &stopping, protection, health);
+        pipeline(&node, incarnation, changes, config, &stopping, protection, shown);
     let mut tasks = JoinSet::new();
+    tasks.spawn(supervise("ticks", monitor.watch_thread("consensus")));
+    tasks.spawn_on(supervise("ticks", monitor.watch_thread("clients")), &threads.runtime);
     let [hub, relay, others @ ..] = background.map(|(name, task)| supervise(name, task));
     // These two wake the tasks of clients, which is cheap on their own thread. The others must go
     // on during a flood of client messages.
@@ -94,7 +114,15 @@ pub(crate) async fn start(
         peer = %config.peer_listen,
         "listening"
     );
-    Ok(Running { node, clients, peers, tasks, stopper })
+    Ok(Running {
+        node,
+        clients,
+        peers,
+        tasks,
+        stopper,
+        monitor,
+        history: (history, disk, incarnation),
+    })
 }
 
 /// Records this start on the disk and starts the consensus node. Also returns its incarnation.
@@ -164,6 +192,13 @@ fn client_connections_max(config: &Config) -> Result<usize, ServeError> {
 /// A background task and its name.
 type Background = (&'static str, BoxFuture<'static, ()>);
 
+/// The parts through which operators see a node.
+struct Shown {
+    monitor: Arc<Monitor>,
+    history: Arc<History>,
+    health: HealthReporter,
+}
+
 /// Creates the pipeline for requests, and the background tasks that it needs.
 fn pipeline(
     node: &Node,
@@ -172,16 +207,25 @@ fn pipeline(
     config: &Config,
     stopping: &Stopping,
     protection: Protection,
-    health: HealthReporter,
-) -> (Pipeline, [Background; 4]) {
+    Shown { monitor, history, health }: Shown,
+) -> (Arc<Pipeline>, [Background; 4]) {
     let (relayed, relay) = node.relayed();
-    let (hub, hub_task) = Hub::new(changes, config.limits.events_retained_max);
+    let recorder = Recorder::new(node.clone(), monitor.clone(), history.clone());
+    let of_hub = recorder.clone();
+    let observer = Box::new(move |change: &_, lost_until| of_hub.on_change(change, lost_until));
+    let (hub, hub_task) = Hub::new(changes, config.limits.events_retained_max, observer);
     // If renewals fail for longer than a proposal may take, a waiting call fails, so that its
     // client tries another node.
     let timeout = config.timing.of_raft().proposal_deadline;
     let (waiting_room, waiting_task) = WaitingRoom::new(node.clone(), timeout);
     let (cluster_sender, cluster) = watch::channel(Cluster::from(&node.status()));
-    let leadership = leadership::follow(node.clone(), health, stopping.clone(), cluster_sender);
+    let leadership = leadership::follow(
+        node.clone(),
+        health,
+        stopping.clone(),
+        cluster_sender,
+        recorder.clone(),
+    );
     let background = [
         ("hub", hub_task.run().boxed()),
         ("relay", relay),
@@ -189,9 +233,12 @@ fn pipeline(
         ("leadership", leadership.boxed()),
     ];
     let per_client = config.limits.streams_per_client_max();
-    let pipeline = Pipeline {
+    let pipeline = Arc::new(Pipeline {
         node: relayed,
         hub,
+        monitor,
+        recorder,
+        history,
         waiting_room,
         stopping: stopping.clone(),
         protection,
@@ -212,12 +259,13 @@ fn pipeline(
         watch_turns: FairSemaphore::new(1, READS_WAITING.with(usize::MAX)),
         watch_bytes: Throttle::new(config.limits.read_bytes_max()),
         limits: config.limits.clone(),
-        watch_progress: config.timing.watch_progress,
+        timing: config.timing.clone(),
         leaderless_max: config.timing.of_raft().barrier_deadline,
         cluster_name: config.cluster_name.clone(),
         incarnation,
         settings: config.cluster.clone(),
-    };
+    });
+    pipeline.monitor.attach(Arc::<Pipeline>::downgrade(&pipeline));
     (pipeline, background)
 }
 
@@ -230,7 +278,10 @@ pub fn lease_service(
     stopping: &Stopping,
     protection: Protection,
 ) -> (Routes, [BoxFuture<'static, ()>; 4]) {
-    let (health, _) = health_reporter();
-    let (pipeline, background) = pipeline(&node, 1, changes, config, stopping, protection, health);
+    let prefixes = config.monitor.prefixes.clone();
+    let monitor = Monitor::new(DaemonKind::Node, prefixes, node.clock().clone());
+    let history = Arc::new(History::new(monitor.clone(), config.limits.history_records_max));
+    let shown = Shown { monitor, history, health: health_reporter().0 };
+    let (pipeline, background) = pipeline(&node, 1, changes, config, stopping, protection, shown);
     (with_services(Routes::default(), pipeline), background.map(|(_, task)| task))
 }

@@ -6,8 +6,9 @@ use std::path::{Path, PathBuf};
 
 use leasehold_fence::Floor;
 use leasehold_host::{
-    BadConfig, ConfigError, LogConfig, LogFormat, LogSection, PortSecurity, TlsSection,
-    check_files, data_directory, listen_address, load_config, parse_config, within,
+    BadConfig, ConfigError, HttpSection, LogConfig, LogFormat, LogSection, MonitorConfig,
+    PortSecurity, TlsSection, check_files, data_directory, listen_address, load_config,
+    parse_config, within,
 };
 use leasehold_limits::Limit;
 use leasehold_limits::table::{
@@ -61,6 +62,8 @@ pub struct Config {
     pub grant_keys: Option<PathBuf>,
     /// How the port is protected.
     pub tls: PortSecurity,
+    /// The HTTP port, and the groups of resources in metrics.
+    pub monitor: MonitorConfig,
     /// Format and filter of the log.
     pub log: LogConfig,
 }
@@ -82,6 +85,7 @@ impl Default for Config {
             access: None,
             grant_keys: None,
             tls: PortSecurity::default(),
+            monitor: MonitorConfig::default(),
             log: LogConfig { format: LogFormat::Text, filter: String::from("info") },
         }
     }
@@ -129,6 +133,8 @@ struct RawConfig {
     access: Option<PathBuf>,
     grant_keys: Option<PathBuf>,
     tls: TlsSection,
+    prefixes: Vec<String>,
+    http: HttpSection,
     log: LogSection,
 }
 
@@ -192,6 +198,7 @@ impl TryFrom<RawConfig> for Config {
             listen,
             access: raw.access,
             grant_keys: raw.grant_keys,
+            monitor: raw.http.checked(raw.prefixes, &tls, &[listen])?,
             tls,
             floor: Floor::new(raw.floor),
             cluster_id: ClusterId::if_told(&raw.cluster_id)?,
@@ -273,6 +280,7 @@ mod tests {
             access: None,
             grant_keys: None,
             tls: PortSecurity::default(),
+            monitor: MonitorConfig::default(),
             log: LogConfig { format: LogFormat::Json, filter: "debug".into() },
         };
         assert_eq!(Config::parse(&text).expect("is allowed"), expected);

@@ -1,12 +1,15 @@
 //! The daemon: open, bind, serve, drain, close.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt};
 use leasehold_api::pb::store::v1::store_service_server::SERVICE_NAME;
+use leasehold_clock::MachineClock;
 use leasehold_host::{
-    CannotListen, Port, PortEnded, Protection, common_services, end_health_checks, listen, stopping,
+    CannotListen, DaemonKind, Monitor, MonitorError, Port, PortEnded, Protection, common_services,
+    end_health_checks, listen, stopping,
 };
 use leasehold_limits::table::{
     STORE_CONNECTIONS, STORE_MESSAGE_BYTES, STORE_STREAMS_PER_CONNECTION,
@@ -43,6 +46,8 @@ pub enum ServeError {
     Load(#[from] LoadError),
     #[error(transparent)]
     Listen(#[from] CannotListen),
+    #[error(transparent)]
+    Monitor(#[from] MonitorError),
     #[error(transparent)]
     Port(#[from] PortEnded),
     #[error("a task of the store panicked")]
@@ -82,13 +87,18 @@ pub async fn serve_on(
     shutdown: impl Future<Output = ()> + Send,
 ) -> Result<(), ServeError> {
     let (address, protection) = (config.listen, protection_of(&config)?);
+    let monitor = monitor_of(&config);
     let store = open(config, execution).await?;
-    Server { store, address, incoming, protection }.run(shutdown).await
+    Server { store, address, incoming, protection, monitor }.run(shutdown).await
 }
 
 fn protection_of(config: &Config) -> Result<Protection, LoadError> {
     let accepts_plain_text = config.tls.is_open(config.listen);
     Protection::load(config.access.as_deref(), config.grant_keys.as_deref(), accepts_plain_text)
+}
+
+fn monitor_of(config: &Config) -> Arc<Monitor> {
+    Monitor::new(DaemonKind::Store, config.monitor.prefixes.clone(), Arc::new(MachineClock))
 }
 
 async fn open(config: Config, execution: Execution) -> Result<Store, ServeError> {
@@ -110,16 +120,19 @@ pub struct Server {
     address: SocketAddr,
     incoming: Incoming,
     protection: Protection,
+    monitor: Arc<Monitor>,
 }
 
 impl Server {
-    /// Opens the store, then binds the port.
+    /// Opens the HTTP port and the store, then binds the port for clients.
     pub async fn bind(config: Config) -> Result<Self, ServeError> {
         let (protection, tls) = (protection_of(&config)?, config.tls.server()?);
-        let address = config.listen;
+        let (address, monitor) = (config.listen, monitor_of(&config));
+        let has_directory = config.engine == EngineConfig::Embedded;
+        monitor.start(&config.monitor, has_directory.then(|| config.data_dir.clone()))?;
         let store = open(config, Execution::Threads).await?;
         match listen("listen", address, tls).await {
-            Ok((address, incoming)) => Ok(Self { store, address, incoming, protection }),
+            Ok((address, incoming)) => Ok(Self { store, address, incoming, protection, monitor }),
             Err(error) => {
                 store.stop().await.map_err(ServeError::Close)?;
                 Err(error.into())
@@ -135,9 +148,9 @@ impl Server {
 
     /// Serves clients until `shutdown` completes or the disk fails: see [`serve()`].
     pub async fn run(self, shutdown: impl Future<Output = ()> + Send) -> Result<(), ServeError> {
-        let Self { store, address, incoming, protection } = self;
+        let Self { store, address, incoming, protection, monitor } = self;
         info!(%address, "listening");
-        let served = serve_port(&store, protection, incoming, shutdown.boxed()).await;
+        let served = serve_port(&store, protection, monitor, incoming, shutdown.boxed()).await;
         let health = store.health.check().map_err(ServeError::Disk);
         let closed = store.stop().await.map_err(ServeError::Close);
         health.and(served).and(closed).inspect(|()| info!("stopped"))
@@ -149,6 +162,7 @@ impl Server {
 fn serve_port<'a>(
     store: &'a Store,
     protection: Protection,
+    monitor: Arc<Monitor>,
     connections: Incoming,
     shutdown: BoxFuture<'a, ()>,
 ) -> BoxFuture<'a, Result<(), ServeError>> {
@@ -165,14 +179,21 @@ fn serve_port<'a>(
             members_only: false,
             access: protection.rules.clone(),
         };
-        let routes = add_services(routes, store, protection, stopping);
+        monitor.watch_port(
+            &connections,
+            Some(STORE_CONNECTIONS.with(options.connections_max)),
+            None,
+        );
+        let routes = add_services(routes, store, protection, stopping, monitor.clone());
         let mut port = Port::open("clients", routes, connections, options);
         tokio::select! {
             biased;
             ended = port.ended() => return Err(ended.into()),
             why = store.failed() => warn!(why, "stopping: the disk failed"),
             () = shutdown => info!("stopping: finishing the open calls"),
+            () = monitor.watch_thread("clients") => {}
         }
+        monitor.begin_stop();
         end_health_checks(health, SERVICE_NAME).await;
         stopper.begin();
         if !port.drain(DRAIN_MAX).await {

@@ -117,6 +117,25 @@ pub struct Event {
     pub note: Note,
     /// What happened.
     pub kind: EventKind,
+    /// What metrics and the history need to know about a grant or an end.
+    pub details: EventDetails,
+}
+
+/// Facts about a grant or an end, for people. No decision depends on them. All durations are
+/// milliseconds of lease time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct EventDetails {
+    /// For a grant: how long the claim has waited, or `None` if it never joined the queue. For the
+    /// end of a lease: how long it was held.
+    pub lasted_ms: Option<u64>,
+    /// For the end of a lease: the time since its last renewal, or else since its grant.
+    pub unrenewed_ms: u32,
+    /// For the end of a lease: its ttl.
+    pub ttl_ms: u32,
+    /// For the end of a lease: the lock-delay that begins now.
+    pub lock_delay_ms: u32,
+    /// For the end of a lease: whether an operator has ended it.
+    pub is_forced: bool,
 }
 
 /// What happened to a claim.

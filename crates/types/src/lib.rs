@@ -32,7 +32,7 @@ mod text;
 pub use bad_field::BadField;
 pub use caller::{Caller, ConnectionTag, Source};
 pub use causes::with_causes;
-pub use claim::{Acquire, ClaimAnswer, Event, EventKind, Renew, Standing};
+pub use claim::{Acquire, ClaimAnswer, Event, EventDetails, EventKind, Renew, Standing};
 pub use fault::Fault;
 pub use limit_reached::{LimitReached, share_of};
 pub use members::{Address, NodeId};

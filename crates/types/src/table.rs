@@ -91,6 +91,9 @@ macro_rules! table {
         }
 
         impl $name {
+            /// The reasons of all variants.
+            pub const REASONS: &[&str] = &[$($reason,)*];
+
             /// Its machine-readable codes.
             pub const fn codes(&self) -> $crate::table::Codes {
                 match self {

@@ -53,8 +53,10 @@ enum Needs {
     Impossible,
 }
 
+#[derive(Clone)]
 struct Row {
     method: String,
+    is_for_store: bool,
     message: Vec<u8>,
     needs: Needs,
 }
@@ -76,7 +78,8 @@ fn table(leases: &Leases) -> Vec<Row> {
     let Leases { cluster_id, owned, shared, public, revision } = leases;
     let mut rows = Vec::new();
     let mut row = |service: &str, method: &str, message, needs| {
-        rows.push(Row { method: format!("{service}/{method}"), message, needs });
+        let is_for_store = service.contains(".store.");
+        rows.push(Row { method: format!("{service}/{method}"), is_for_store, message, needs });
     };
     let (resource, token) = (owned.resource.clone(), owned.token);
     let renew =
@@ -117,6 +120,15 @@ fn table(leases: &Leases) -> Vec<Row> {
         row(LEASES, "Watch", watch(prefix, false), Below(prefix));
     }
     row(LEASES, "Watch", watch("t/public", true), Rights(&["inspect"], "t/public"));
+
+    let diagnostics = "leasehold.admin.v1.DiagnosticsService";
+    for (prefix, exact) in [("t", false), ("t/", false), ("t/owned", false), ("t/owned", true)] {
+        let history =
+            admin::HistoryRequest { prefix: prefix.into(), exact, limit: 9, ..Default::default() };
+        let needs = if exact { Rights(&["inspect"], prefix) } else { Below(prefix) };
+        row(diagnostics, "History", history.encode_to_vec(), needs);
+    }
+    row(diagnostics, "Diagnose", Vec::new(), AnyRight);
 
     let (write, read) = (Rights(&["write"], "t/owned"), Rights(&["read", "write"], "t/owned"));
     let changed = |change: fn(&mut pb::Lease)| {
@@ -170,7 +182,9 @@ fn table(leases: &Leases) -> Vec<Row> {
     for method in ["Backup", "Adopt", "ResetMark"] {
         row("leasehold.store.v1.StoreAdminService", method, Vec::new(), Admin);
     }
-    rows
+    let of_both = rows.iter().filter(|row| row.method.starts_with(diagnostics));
+    let to_store = Vec::from_iter(of_both.map(|row| Row { is_for_store: true, ..row.clone() }));
+    [rows, to_store].concat()
 }
 
 /// A client with its rule, its connections and its open streams.
@@ -215,22 +229,19 @@ impl Visitor {
     }
 
     /// Sends a message, and returns whether it was denied. Streams stay open for the next message.
-    async fn is_denied(&mut self, Row { method, message, needs }: &Row) -> bool {
+    async fn is_denied(&mut self, row: &Row) -> bool {
         let start = self.received.len();
-        if let Err(status) = self.exchange(method, message.clone(), *needs).await {
-            assert_ne!(reason(&status), "", "{method}: {status:?}");
+        if let Err(status) = self.exchange(row.clone()).await {
+            assert_ne!(reason(&status), "", "{}: {status:?}", row.method);
             self.received.extend([status.message().as_bytes(), status.details()].concat());
         }
         let denials = ["NOT_ALLOWED", "NOT_OWNER", "BAD_PROOF"];
         denials.iter().any(|denial| contains(&self.received[start..], denial.as_bytes()))
     }
 
-    async fn exchange(
-        &mut self,
-        method: &str,
-        message: Vec<u8>,
-        needs: Needs,
-    ) -> Result<(), Status> {
+    async fn exchange(&mut self, row: Row) -> Result<(), Status> {
+        let Row { method, is_for_store, message, needs } = row;
+        let method = method.as_str();
         let is_stream = STREAMS.contains(&method);
         let (requests, mut answers) = match self.streams.remove(method) {
             Some((requests, answers)) => {
@@ -242,7 +253,7 @@ impl Visitor {
                 let (requests, sent) = mpsc::unbounded_channel();
                 requests.send(message).unwrap();
                 let requests = is_stream.then_some(requests);
-                let server = if method.contains(".store.") { &self.store } else { &self.node };
+                let server = if is_for_store { &self.store } else { &self.node };
                 let mut grpc = tonic::client::Grpc::new(server.clone());
                 grpc.ready().await.unwrap();
                 let path = PathAndQuery::try_from(format!("/{method}")).unwrap();

@@ -1149,3 +1149,737 @@ pub mod admin_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DiagnoseRequest {
+    /// Asks only for `clock_raw_ns` and `time_ms`, so that the answer comes quickly.
+    #[prost(bool, tag = "1")]
+    pub only_clocks: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DiagnoseResponse {
+    /// CLOCK_MONOTONIC_RAW, in nanoseconds.
+    #[prost(uint64, tag = "1")]
+    pub clock_raw_ns: u64,
+    /// The time of day.
+    #[prost(uint64, tag = "2")]
+    pub time_ms: u64,
+    /// The time since the server was started.
+    #[prost(uint64, tag = "3")]
+    pub uptime_ms: u64,
+    /// The version of the program.
+    #[prost(string, tag = "4")]
+    pub version: ::prost::alloc::string::String,
+    /// The name that the client has proven, or "anonymous".
+    #[prost(string, tag = "5")]
+    pub principal: ::prost::alloc::string::String,
+    /// Only from a node: its status.
+    #[prost(message, optional, tag = "6")]
+    pub node: ::core::option::Option<super::super::lease::v1::StatusResponse>,
+    /// Why a node is not ready, or why a store cannot write. Empty if nothing is wrong.
+    #[prost(string, tag = "7")]
+    pub unready: ::prost::alloc::string::String,
+    /// The 99th percentile of the syncs of the last one or two minutes, in microseconds.
+    #[prost(uint64, tag = "8")]
+    pub sync_p99_us: u64,
+    /// The same for the lateness of a timer. It shows that the process was paused, or lacked processor time.
+    #[prost(uint64, tag = "9")]
+    pub pause_p99_us: u64,
+    /// The free space for the data directory. Absent if the server has none.
+    #[prost(uint64, optional, tag = "10")]
+    pub disk_free_bytes: ::core::option::Option<u64>,
+    /// The certificates in use.
+    #[prost(message, repeated, tag = "11")]
+    pub certificates: ::prost::alloc::vec::Vec<Certificate>,
+    /// The files that have changed but cannot be used, each with the reason.
+    #[prost(map = "string, string", tag = "12")]
+    pub invalid_files: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// A hash of the access file. Empty if the server checks no rights.
+    #[prost(string, tag = "13")]
+    pub access_digest: ::prost::alloc::string::String,
+    /// The ids of the keys that prove grants. A node signs with the first one.
+    #[prost(string, repeated, tag = "14")]
+    pub grant_key_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether the server accepts connections without TLS from other machines.
+    #[prost(bool, tag = "15")]
+    pub accepts_plain_text: bool,
+    /// Only from a node: `timing.heartbeat`, in microseconds.
+    #[prost(uint64, tag = "16")]
+    pub heartbeat_us: u64,
+    /// Only from a node: `timing.election_min`, in microseconds.
+    #[prost(uint64, tag = "17")]
+    pub election_min_us: u64,
+    /// Only from a node: `timing.election_max`, in microseconds.
+    #[prost(uint64, tag = "18")]
+    pub election_max_us: u64,
+    /// How much of its main limits the server uses.
+    #[prost(message, repeated, tag = "19")]
+    pub limits: ::prost::alloc::vec::Vec<LimitUsage>,
+    /// The limits that clients have reached within the last 15 minutes; at most 64.
+    #[prost(message, repeated, tag = "20")]
+    pub limit_refusals: ::prost::alloc::vec::Vec<LimitRefusal>,
+    /// The clients whose last connection had a certificate in the last fifth of its life; at most 64. `file` is the principal.
+    /// Empty unless the caller has the right `admin`, or `force` for all resources.
+    #[prost(message, repeated, tag = "21")]
+    pub client_certificates: ::prost::alloc::vec::Vec<Certificate>,
+}
+/// A file with certificates. The dates are those of the first certificate of a chain to end, or of the last CA to end.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Certificate {
+    #[prost(string, tag = "1")]
+    pub file: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub begin_ms: u64,
+    #[prost(uint64, tag = "3")]
+    pub end_ms: u64,
+    /// The host that the server announces, if the certificate does not name it. Otherwise empty.
+    #[prost(string, tag = "4")]
+    pub missing_name: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LimitUsage {
+    /// The name of the limit, as in errors and in the config.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub used: u64,
+    #[prost(uint64, tag = "3")]
+    pub max: u64,
+}
+/// The requests of one client that were refused because of one limit.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LimitRefusal {
+    /// The name of the limit, as in errors and in the config.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The principal, or else the address. Empty for other clients, unless the caller has the right `admin`, or `force` for all
+    /// resources.
+    #[prost(string, tag = "2")]
+    pub client: ::prost::alloc::string::String,
+    /// The limit with its value, as in the last error.
+    #[prost(string, tag = "3")]
+    pub limit: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "4")]
+    pub count: u64,
+    /// When the last one was refused.
+    #[prost(uint64, tag = "5")]
+    pub time_ms: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HistoryRequest {
+    /// Only resources whose names start with this prefix. At most 256 bytes; empty for all resources.
+    #[prost(string, tag = "1")]
+    pub prefix: ::prost::alloc::string::String,
+    /// Only the resource whose name is `prefix`, with its slots. That needs the right to inspect only this resource.
+    #[prost(bool, tag = "2")]
+    pub exact: bool,
+    /// Leaves out what has ended before this time.
+    #[prost(uint64, tag = "3")]
+    pub from_ms: u64,
+    /// Leaves out what has begun after this time. 0: nothing.
+    #[prost(uint64, tag = "4")]
+    pub to_ms: u64,
+    /// The most released leases in the answer, and the most other ended leases: up to 1,000. The newest ones are sent. With 0, a
+    /// node sends no claims at all.
+    #[prost(uint32, tag = "5")]
+    pub limit: u32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct HistoryResponse {
+    /// The time of day now.
+    #[prost(uint64, tag = "1")]
+    pub now_ms: u64,
+    /// The answer is complete from this time on, apart from `gaps`.
+    #[prost(uint64, tag = "2")]
+    pub since_ms: u64,
+    /// When the last log entry was applied.
+    #[prost(uint64, tag = "3")]
+    pub until_ms: u64,
+    #[prost(message, repeated, tag = "4")]
+    pub gaps: ::prost::alloc::vec::Vec<Gap>,
+    /// The times in which this node knew a leader, oldest first. The last one ends at `now_ms` if it still knows this leader.
+    #[prost(message, repeated, tag = "5")]
+    pub leaders: ::prost::alloc::vec::Vec<LeaderSpan>,
+    /// The ended leases, in the order of their grants. Then the living claims of `resources`, whatever the range of time: at most
+    /// 8 of each state for a resource, or 100 with `exact`.
+    #[prost(message, repeated, tag = "6")]
+    pub claims: ::prost::alloc::vec::Vec<ClaimRecord>,
+    /// Whether `limit` has left out leases.
+    #[prost(bool, tag = "7")]
+    pub more_leases: bool,
+    /// The first 100 resources with living claims.
+    #[prost(message, repeated, tag = "8")]
+    pub resources: ::prost::alloc::vec::Vec<ResourceSummary>,
+    #[prost(bool, tag = "9")]
+    pub more_resources: bool,
+    /// The forced releases that were sent to this node.
+    #[prost(message, repeated, tag = "10")]
+    pub forced_releases: ::prost::alloc::vec::Vec<ForcedRelease>,
+    /// Only from a store, oldest first. It keeps the last 1,000 since its start.
+    #[prost(message, repeated, tag = "11")]
+    pub refusals: ::prost::alloc::vec::Vec<StaleRefusal>,
+    /// Whether a store has answered, and not a node.
+    #[prost(bool, tag = "12")]
+    pub is_store: bool,
+    /// The times in which the disks and links of a majority were slow, oldest first.
+    #[prost(message, repeated, tag = "13")]
+    pub slow: ::prost::alloc::vec::Vec<SlowSpan>,
+}
+/// A time that a node has not seen itself.
+#[derive(serde::Serialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Gap {
+    #[prost(uint64, tag = "1")]
+    pub from_ms: u64,
+    #[prost(uint64, tag = "2")]
+    pub to_ms: u64,
+    /// True: leases that ended in this time are unknown, because the node has taken a snapshot in place of the log. False: the
+    /// node was down or paused, so the times of these leases are estimates.
+    #[prost(bool, tag = "3")]
+    pub leases_missing: bool,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LeaderSpan {
+    /// The name of the leader.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub term: u64,
+    #[prost(uint64, tag = "3")]
+    pub from_ms: u64,
+    #[prost(uint64, tag = "4")]
+    pub to_ms: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SlowSpan {
+    #[prost(uint64, tag = "1")]
+    pub from_ms: u64,
+    #[prost(uint64, tag = "2")]
+    pub to_ms: u64,
+    /// A duration: the longest time for a sync and a round trip. At least 250, and at most 5,000.
+    #[prost(uint64, tag = "3")]
+    pub latency_ms: u64,
+}
+/// A living claim, or a lease that has ended.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ClaimRecord {
+    #[prost(string, tag = "1")]
+    pub resource: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub holder: ::prost::alloc::string::String,
+    /// 0 for a waiting claim.
+    #[prost(uint64, tag = "3")]
+    pub token: u64,
+    #[prost(enumeration = "super::super::lease::v1::LeaseKind", tag = "4")]
+    pub kind: i32,
+    #[prost(uint32, optional, tag = "5")]
+    pub slot: ::core::option::Option<u32>,
+    /// For a slot: how many slots the resource has.
+    #[prost(uint32, tag = "6")]
+    pub slots: u32,
+    #[prost(enumeration = "ClaimState", tag = "7")]
+    pub state: i32,
+    /// When the lease was granted, or when the waiting claim joined the queue. 0 for a lock-delay.
+    #[prost(uint64, tag = "8")]
+    pub since_ms: u64,
+    /// The last renewal. The same as `since_ms` if there was none.
+    #[prost(uint64, tag = "9")]
+    pub renewed_ms: u64,
+    /// When the lease has ended. For a living claim: when it ends, unless it is renewed.
+    #[prost(uint64, tag = "10")]
+    pub end_ms: u64,
+    /// A duration: the time to live.
+    #[prost(uint64, tag = "11")]
+    pub ttl_ms: u64,
+    /// A duration: the lock-delay that began when the lease ended.
+    #[prost(uint64, tag = "12")]
+    pub lock_delay_ms: u64,
+    /// Only for a lease that is held.
+    #[prost(string, tag = "13")]
+    pub note: ::prost::alloc::string::String,
+    /// A duration, for a lease that has ended: if a renewal in its last ttl was late, the time since the one before. Otherwise 0.
+    #[prost(uint64, tag = "14")]
+    pub late_renewal_ms: u64,
+}
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ResourceSummary {
+    #[prost(string, tag = "1")]
+    pub resource: ::prost::alloc::string::String,
+    /// The number of leases.
+    #[prost(uint64, tag = "2")]
+    pub holders: u64,
+    /// The number of waiting claims.
+    #[prost(uint64, tag = "3")]
+    pub queue_length: u64,
+    /// Whether the caller has the right `force` for this resource.
+    #[prost(bool, tag = "4")]
+    pub may_force: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ForcedRelease {
+    #[prost(string, tag = "1")]
+    pub resource: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub token: u64,
+    /// The operator. Empty unless the caller has the right `force` for the resource.
+    #[prost(string, tag = "3")]
+    pub principal: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub reason: ::prost::alloc::string::String,
+}
+/// The requests with one stale token for one resource.
+#[derive(serde::Serialize)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StaleRefusal {
+    /// The resource, or a slot such as "jobs/pool#3".
+    #[prost(string, tag = "1")]
+    pub resource: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub token: u64,
+    /// The token of the high-water mark, or the store's floor.
+    #[prost(uint64, tag = "3")]
+    pub mark: u64,
+    /// The client. Empty unless the caller has the right `force` for the resource.
+    #[prost(string, tag = "4")]
+    pub principal: ::prost::alloc::string::String,
+    /// When the first one was refused.
+    #[prost(uint64, tag = "5")]
+    pub time_ms: u64,
+    #[prost(uint64, tag = "6")]
+    pub count: u64,
+    /// False for reads with a token.
+    #[prost(bool, tag = "7")]
+    pub is_write: bool,
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ClaimState {
+    /// Never sent.
+    Unspecified = 0,
+    Waiting = 1,
+    Held = 2,
+    /// The lease has ended, and its resource or slot is still closed.
+    LockDelay = 3,
+    /// The holder has ended the lease.
+    Released = 4,
+    /// The lease was not renewed in time.
+    Expired = 5,
+    /// An operator has ended the lease.
+    Forced = 6,
+}
+impl ClaimState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "CLAIM_STATE_UNSPECIFIED",
+            Self::Waiting => "CLAIM_STATE_WAITING",
+            Self::Held => "CLAIM_STATE_HELD",
+            Self::LockDelay => "CLAIM_STATE_LOCK_DELAY",
+            Self::Released => "CLAIM_STATE_RELEASED",
+            Self::Expired => "CLAIM_STATE_EXPIRED",
+            Self::Forced => "CLAIM_STATE_FORCED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "CLAIM_STATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "CLAIM_STATE_WAITING" => Some(Self::Waiting),
+            "CLAIM_STATE_HELD" => Some(Self::Held),
+            "CLAIM_STATE_LOCK_DELAY" => Some(Self::LockDelay),
+            "CLAIM_STATE_RELEASED" => Some(Self::Released),
+            "CLAIM_STATE_EXPIRED" => Some(Self::Expired),
+            "CLAIM_STATE_FORCED" => Some(Self::Forced),
+            _ => None,
+        }
+    }
+}
+/// Generated client implementations.
+pub mod diagnostics_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// `leasehold doctor`, `leasehold history` and `leasehold ui` use these calls.
+    #[derive(Debug, Clone)]
+    pub struct DiagnosticsServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl DiagnosticsServiceClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> DiagnosticsServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> DiagnosticsServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            DiagnosticsServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Reports the clocks, the settings and the recent measurements of this server. Any right is enough.
+        pub async fn diagnose(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DiagnoseRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DiagnoseResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::PlainCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/leasehold.admin.v1.DiagnosticsService/Diagnose",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("leasehold.admin.v1.DiagnosticsService", "Diagnose"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// A node reports leases and leaders, and a store reports the stale tokens that it has refused. Needs the right `inspect`.
+        pub async fn history(
+            &mut self,
+            request: impl tonic::IntoRequest<super::HistoryRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::HistoryResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::PlainCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/leasehold.admin.v1.DiagnosticsService/History",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("leasehold.admin.v1.DiagnosticsService", "History"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod diagnostics_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with DiagnosticsServiceServer.
+    #[async_trait]
+    pub trait DiagnosticsService: std::marker::Send + std::marker::Sync + 'static {
+        /// Reports the clocks, the settings and the recent measurements of this server. Any right is enough.
+        async fn diagnose(
+            &self,
+            request: tonic::Request<super::DiagnoseRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DiagnoseResponse>,
+            tonic::Status,
+        >;
+        /// A node reports leases and leaders, and a store reports the stale tokens that it has refused. Needs the right `inspect`.
+        async fn history(
+            &self,
+            request: tonic::Request<super::HistoryRequest>,
+        ) -> std::result::Result<tonic::Response<super::HistoryResponse>, tonic::Status>;
+    }
+    /// `leasehold doctor`, `leasehold history` and `leasehold ui` use these calls.
+    #[derive(Debug)]
+    pub struct DiagnosticsServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> DiagnosticsServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for DiagnosticsServiceServer<T>
+    where
+        T: DiagnosticsService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/leasehold.admin.v1.DiagnosticsService/Diagnose" => {
+                    #[allow(non_camel_case_types)]
+                    struct DiagnoseSvc<T: DiagnosticsService>(pub Arc<T>);
+                    impl<
+                        T: DiagnosticsService,
+                    > tonic::server::UnaryService<super::DiagnoseRequest>
+                    for DiagnoseSvc<T> {
+                        type Response = super::DiagnoseResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::DiagnoseRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as DiagnosticsService>::diagnose(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DiagnoseSvc(inner);
+                        let codec = crate::PlainCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/leasehold.admin.v1.DiagnosticsService/History" => {
+                    #[allow(non_camel_case_types)]
+                    struct HistorySvc<T: DiagnosticsService>(pub Arc<T>);
+                    impl<
+                        T: DiagnosticsService,
+                    > tonic::server::UnaryService<super::HistoryRequest>
+                    for HistorySvc<T> {
+                        type Response = super::HistoryResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::HistoryRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as DiagnosticsService>::history(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = HistorySvc(inner);
+                        let codec = crate::PlainCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for DiagnosticsServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "leasehold.admin.v1.DiagnosticsService";
+    impl<T> tonic::server::NamedService for DiagnosticsServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}

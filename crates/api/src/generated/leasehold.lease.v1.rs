@@ -512,6 +512,9 @@ pub struct Waiting {
     /// The owner, as in Lease.
     #[prost(string, tag = "9")]
     pub principal: ::prost::alloc::string::String,
+    /// Lease time since the claim joined the queue. Only in answers to Get and List.
+    #[prost(message, optional, tag = "10")]
+    pub waited_for: ::core::option::Option<::prost_types::Duration>,
 }
 /// A live claim: it is held, or it waits.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -868,6 +871,13 @@ pub struct Event {
     /// For a slot: how many slots the resource has.
     #[prost(uint32, tag = "12")]
     pub slots: u32,
+    /// When it happened: the unix time in milliseconds, by the clock of the node. It is for people only, and an estimate if the
+    /// node was not running then. Only in a Watch.
+    #[prost(uint64, tag = "13")]
+    pub time_ms: u64,
+    /// For RELEASED: whether an operator has ended the lease with ForceRelease.
+    #[prost(bool, tag = "14")]
+    pub is_forced: bool,
 }
 /// One attempt on a Session stream: a request, or a retry of one.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1027,7 +1037,7 @@ pub enum EventKind {
     Granted = 1,
     /// The claim joined the queue.
     Queued = 2,
-    /// The client released or cancelled the claim.
+    /// The client released or cancelled the claim, or an operator has ended it.
     Released = 3,
     /// The claim was not renewed in time, or not granted within `wait`.
     Expired = 4,

@@ -111,6 +111,9 @@ pub struct IntroduceReply {
     /// The nodes that were removed last, as far as the receiver knows that their removal is committed.
     #[prost(uint64, repeated, tag = "5")]
     pub removed_node_ids: ::prost::alloc::vec::Vec<u64>,
+    /// The index of the last log entry that the receiver has applied.
+    #[prost(uint64, tag = "6")]
+    pub applied_index: u64,
 }
 /// A position in the log.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

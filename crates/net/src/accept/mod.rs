@@ -5,6 +5,7 @@ pub(crate) mod call;
 mod connection;
 pub(crate) mod files;
 mod frames;
+pub(crate) mod http;
 mod request;
 pub(crate) mod routes;
 pub(crate) mod serve;

@@ -5,6 +5,7 @@ use std::fmt;
 use std::future::ready;
 use std::io;
 use std::net::IpAddr;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -50,15 +51,28 @@ const COMMON_PATHS: &str = "/grpc.";
 const REFLECTION_BYTES: usize = 256 << 10;
 /// The pause after a failed accept. The usual cause is a lack of free file descriptors, so an
 /// immediate retry would fail too.
-const AFTER_ERROR: Duration = Duration::from_millis(50);
+pub(super) const AFTER_ERROR: Duration = Duration::from_millis(50);
 
 /// The incoming connections of a port. They have one type on every network, so that the HTTP/2
 /// server is compiled only once.
-pub struct Incoming(BoxStream<'static, io::Result<Accepted>>);
+pub struct Incoming(pub(super) BoxStream<'static, io::Result<Accepted>>, Arc<PortStatus>);
 
-struct Accepted {
-    socket: Socket,
-    address: Option<IpAddr>,
+/// What a port shows to the monitor of its daemon.
+#[derive(Default)]
+pub struct PortStatus {
+    /// The number of open connections.
+    pub connections: AtomicUsize,
+    /// `None` for a port without TLS.
+    pub tls: Option<TlsServer>,
+    /// Gets the path of each call whose bearer token is refused, because no service sees it.
+    pub on_refusal: OnceLock<OnRefusal>,
+}
+
+type OnRefusal = Box<dyn Fn(&str, &Problem) + Send + Sync>;
+
+pub(super) struct Accepted {
+    pub(super) socket: Socket,
+    pub(super) address: Option<IpAddr>,
     principal: Arc<OnceLock<Principal>>,
 }
 
@@ -72,7 +86,7 @@ impl Incoming {
             let address = stream.connect_info().address();
             Accepted { socket: Socket::Open(Box::new(stream)), address, principal: Arc::default() }
         };
-        Self(accepted.map(move |accepted| accepted.map(accept)).boxed())
+        Self(accepted.map(move |accepted| accepted.map(accept)).boxed(), Arc::default())
     }
 
     /// Takes TCP connections, which begin with a TLS handshake.
@@ -80,13 +94,19 @@ impl Incoming {
         accepted: impl Stream<Item = io::Result<TcpStream>> + Send + 'static,
         server: TlsServer,
     ) -> Self {
+        let status = Arc::new(PortStatus { tls: Some(server.clone()), ..PortStatus::default() });
         let accept = move |stream: TcpStream| {
             let address = stream.peer_addr().ok().map(|address| address.ip());
             let principal = Arc::new(OnceLock::new());
             let handshake = handshake(stream, server.clone(), address, principal.clone());
             Accepted { socket: Socket::Handshake(handshake.boxed()), address, principal }
         };
-        Self(accepted.map(move |accepted| accepted.map(&accept)).boxed())
+        Self(accepted.map(move |accepted| accepted.map(&accept)).boxed(), status)
+    }
+
+    /// The status of the port that serves these connections.
+    pub fn status(&self) -> Arc<PortStatus> {
+        self.1.clone()
     }
 }
 
@@ -138,12 +158,15 @@ pub fn serve(
         // This limit would count over the whole life of a connection.
         .max_local_error_reset_streams(None)
         .auto_date_header(false);
+    let status = connections.status();
     let connections = with_slots(connections, &options).take_until(shutdown);
     let (routes, all) = (Arc::new(routes), GracefulShutdown::new());
     Box::pin(async move {
         let accept = connections.for_each(|(info, socket)| {
             let connection = Connection::new(socket, info.slot.clone(), options.members_only);
-            let calls = Calls { routes: routes.clone(), options: options.clone(), info };
+            status.connections.fetch_add(1, Ordering::Relaxed);
+            let (routes, options, status) = (routes.clone(), options.clone(), status.clone());
+            let calls = Calls { routes, options, info, status };
             let service = service_fn(move |request| calls.answer(request));
             let served = all.watch(http2.serve_connection(TokioIo::new(connection), service));
             tokio::spawn(served.inspect_err(|error| tracing::debug!(%error, "a connection broke")));
@@ -194,6 +217,13 @@ struct Calls {
     routes: Arc<Routes>,
     options: PortOptions,
     info: ConnectionInfo,
+    status: Arc<PortStatus>,
+}
+
+impl Drop for Calls {
+    fn drop(&mut self) {
+        self.status.connections.fetch_sub(1, Ordering::Relaxed);
+    }
 }
 
 /// Finds out who sent a request: the owner of its bearer token, or of the certificate of its
@@ -299,7 +329,9 @@ impl Calls {
         let info = info.map_err(|refusal| {
             let address = self.info.address.map(tracing::field::display);
             tracing::info!(target: "audit", address, reason = %refusal, "refused a request");
-            Problem::from(refusal)
+            let problem = Problem::from(refusal);
+            self.status.on_refusal.get().inspect(|count| count(request.uri().path(), &problem));
+            problem
         })?;
         call.add_overhead(overhead_of(&request))?;
         let is_common = request.uri().path().starts_with(COMMON_PATHS);

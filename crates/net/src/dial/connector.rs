@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use hyper_util::rt::TokioIo;
+use leasehold_api::pb::admin::v1::Certificate;
 use leasehold_types::{Address, ClusterId};
 use tokio::task::JoinSet;
 use tonic::body::Body;
@@ -118,6 +119,11 @@ pub trait Connector: Debug + Send + Sync + 'static {
     fn is_encrypted(&self) -> bool {
         false
     }
+
+    /// The dates of the certificate that this connector presents, and of the CA that it trusts.
+    fn certificates(&self) -> Vec<Certificate> {
+        Vec::new()
+    }
 }
 
 /// Connects over TCP. The operating system resolves names.
@@ -187,6 +193,14 @@ impl TlsConnector {
         Ok(Self { tls: TlsClient::load(files)?, bearer })
     }
 
+    /// The same connector, which sends this header `Authorization` with every request.
+    #[must_use]
+    pub fn with_authorization(&self, mut header: HeaderValue) -> Self {
+        header.set_sensitive(true);
+        let (_, fixed) = tokio::sync::watch::channel(Arc::new(header));
+        Self { tls: self.tls.clone(), bearer: Some(fixed.into()) }
+    }
+
     /// Connects without TLS if the other side does not speak it. Only for members of a cluster
     /// while TLS is switched on, because an attacker on the network could pretend that the other
     /// side does not speak it.
@@ -232,5 +246,9 @@ impl Connector for TlsConnector {
 
     fn is_encrypted(&self) -> bool {
         true
+    }
+
+    fn certificates(&self) -> Vec<Certificate> {
+        self.tls.config.get().dates.clone()
     }
 }

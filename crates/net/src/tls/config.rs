@@ -9,17 +9,18 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use leasehold_access::Pattern;
+use leasehold_api::pb::admin::v1::Certificate;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::client::TlsStream;
-use tokio_rustls::rustls::client::Resumption;
+use tokio_rustls::rustls::client::{Resumption, verify_server_name};
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
-use tokio_rustls::rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
+use tokio_rustls::rustls::server::{ParsedCertificate, VerifierBuilderError, WebPkiClientVerifier};
 use tokio_rustls::rustls::{ClientConfig, Error, RootCertStore, ServerConfig};
 
 use crate::reloaded::{LoadError, Reloaded};
-use crate::tls::dates::{keep_valid_ca, keep_valid_chain};
+use crate::tls::dates::{EndingCertificates, dates_in, keep_valid_ca, keep_valid_chain};
 
 /// The files for one side of a TLS connection, all in PEM format.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -55,11 +56,21 @@ pub enum BadTls {
     Missing(&'static str),
 }
 
+/// The config of one side, and what operators should know about its certificates.
+pub(crate) struct Loaded<T> {
+    pub(crate) config: Arc<T>,
+    own: Option<CertificateDer<'static>>,
+    /// The dates of the side's own chain, if it has one, and then those of its CA.
+    pub(crate) dates: Vec<Certificate>,
+}
+
 /// How a port for TLS accepts connections.
 #[derive(Clone, Debug)]
 pub struct TlsServer {
-    pub(crate) config: Reloaded<ServerConfig>,
+    pub(crate) config: Reloaded<Loaded<ServerConfig>>,
     pub(crate) allowed: Option<Arc<[Pattern]>>,
+    /// The certificates of clients that end soon.
+    pub ending: EndingCertificates,
     pub(crate) plain_text: bool,
 }
 
@@ -75,6 +86,40 @@ impl TlsServer {
         certificate_needed: bool,
         allowed: Option<Vec<Pattern>>,
         plain_text: bool,
+    ) -> Result<Self, LoadError> {
+        let server = Self::for_protocol(files, certificate_needed, HTTP2)?;
+        Ok(Self { allowed: allowed.map(Into::into), plain_text, ..server })
+    }
+
+    /// Reads the certificate and the key for a port with HTTP/1.1, which asks for no certificate.
+    pub fn for_http(files: &TlsFiles) -> Result<Self, LoadError> {
+        Self::for_protocol(&TlsFiles { ca: None, ..files.clone() }, false, b"http/1.1")
+    }
+
+    /// The certificates in use. `announced` is the host that the server's own one must name.
+    pub fn certificates(&self, announced: Option<&str>) -> Vec<Certificate> {
+        let loaded = self.config.get();
+        let own = loaded.own.as_ref().and_then(|own| ParsedCertificate::try_from(own).ok());
+        let is_named = |host: &&str| {
+            let name = ServerName::try_from(*host).ok();
+            own.as_ref().zip(name).is_some_and(|(own, name)| verify_server_name(own, &name).is_ok())
+        };
+        let mut dates = loaded.dates.clone();
+        if let Some((first, host)) = dates.first_mut().zip(announced.filter(|it| !is_named(it))) {
+            first.missing_name = host.to_owned();
+        }
+        dates
+    }
+
+    /// As [`Reloaded::status`].
+    pub fn file_status(&self) -> (String, Option<String>) {
+        self.config.status()
+    }
+
+    fn for_protocol(
+        files: &TlsFiles,
+        certificate_needed: bool,
+        protocol: &'static [u8],
     ) -> Result<Self, LoadError> {
         let config = load(files, move |pair, ca| {
             let (certificates, key) =
@@ -94,18 +139,18 @@ impl TlsServer {
                 }
             };
             let mut config = builder.with_single_cert(certificates, key)?;
-            config.alpn_protocols = vec![HTTP2.to_vec()];
+            config.alpn_protocols = vec![protocol.to_vec()];
             config.send_tls13_tickets = 0;
             Ok(config)
         })?;
-        Ok(Self { config, allowed: allowed.map(Into::into), plain_text })
+        Ok(Self { config, allowed: None, ending: Default::default(), plain_text: false })
     }
 }
 
 /// The client's side of TLS.
 #[derive(Clone, Debug)]
 pub(crate) struct TlsClient {
-    config: Reloaded<ClientConfig>,
+    pub(crate) config: Reloaded<Loaded<ClientConfig>>,
     /// Whether to connect without TLS if the server does not speak it.
     pub(crate) plain_text: bool,
 }
@@ -134,7 +179,9 @@ impl TlsClient {
         S: AsyncRead + AsyncWrite + Unpin,
     {
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-        tokio_rustls::TlsConnector::from(self.config.get()).connect(name, stream).await
+        tokio_rustls::TlsConnector::from(self.config.get().config.clone())
+            .connect(name, stream)
+            .await
     }
 }
 
@@ -155,20 +202,27 @@ type Pair = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 fn load<T: Send + Sync + 'static>(
     files: &TlsFiles,
     make: impl Fn(Option<Pair>, Option<RootCertStore>) -> Result<T, BadTls> + Send + 'static,
-) -> Result<Reloaded<T>, LoadError> {
+) -> Result<Reloaded<Loaded<T>>, LoadError> {
     let TlsFiles { certificate, key, ca } = files.clone();
     if let (Some(path), None) | (None, Some(path)) = (&certificate, &key) {
         let source = BadTls::Missing("the certificate of this key, or the key of this certificate");
         return Err(LoadError::Invalid { path: path.clone(), source: source.into() });
     }
     let (has_pair, has_ca) = (certificate.is_some(), ca.is_some());
-    let files = [certificate, key, ca].into_iter().flatten();
+    let files: Vec<_> = [certificate, key, ca].into_iter().flatten().collect();
+    let paths = files.clone();
     let read = move |contents: &[Vec<u8>]| {
         let pair = has_pair.then(|| pair_from_pem(&contents[0], &contents[1])).transpose()?;
         let ca = contents.last().filter(|_| has_ca);
-        make(pair, ca.map(|pem| roots_from_pem(pem)).transpose()?)
+        let own = pair.as_ref().and_then(|(chain, _)| chain.first().cloned());
+        // A chain ends with its first certificate to end, but one valid CA is enough.
+        let of_chain = has_pair.then(|| dates_in(&paths[0], &contents[0]).into_iter().next());
+        let of_ca = paths.last().zip(ca).and_then(|(path, pem)| dates_in(path, pem).pop());
+        let dates = of_chain.flatten().into_iter().chain(of_ca).collect();
+        let config = make(pair, ca.map(|pem| roots_from_pem(pem)).transpose()?)?;
+        Ok::<_, BadTls>(Loaded { config: Arc::new(config), own, dates })
     };
-    Reloaded::load_guarded(files.collect(), read, move |old, new| {
+    Reloaded::load_guarded(files, read, move |old, new| {
         if has_pair {
             keep_valid_chain(&old[0], &new[0])?;
         }

@@ -40,7 +40,8 @@ pub(crate) async fn handshake(
     };
     let (reader, writer) = stream.into_split();
     let limited = join(reader.take(HANDSHAKE_BYTES_MAX), writer);
-    let accepted = TlsAcceptor::from(server.config.get()).accept(limited).into_fallible().await;
+    let acceptor = TlsAcceptor::from(server.config.get().config.clone());
+    let accepted = acceptor.accept(limited).into_fallible().await;
     let mut stream = accepted.map_err(|(error, limited)| match limited.reader().limit() {
         0 => refuse(io::Error::other("the handshake is too long")),
         _ => refuse(error),
@@ -61,5 +62,6 @@ fn allowed_principal(session: &ServerConnection, server: &TlsServer) -> io::Resu
     {
         return Err(io::Error::other(format!("{principal} is not in the list of this port")));
     }
+    certificate.inspect(|certificate| server.ending.note(&principal, certificate));
     Ok(principal)
 }

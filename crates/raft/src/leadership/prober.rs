@@ -96,7 +96,7 @@ async fn probe<RT: AsyncRuntime>(replica: &Replica<RT>, peer: Member) {
     };
     let unreachable = reply.unreachable_node_ids.into_iter().map(NodeId).collect();
     let sync = Duration::from_micros(reply.sync_us);
-    replica.latencies.answered(id, sent.elapsed(), sync, unreachable);
+    replica.latencies.answered(id, sent.elapsed(), sync, unreachable, reply.applied_index);
     // A list that only lacks this node proves nothing, because the entry that adds this node may be
     // lost or still to come.
     let own = replica.own().node_id();

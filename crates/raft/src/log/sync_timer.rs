@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use leasehold_host::Timer;
 use openraft_rt::Instant;
 use parking_lot::{Mutex, MutexGuard};
 
@@ -26,7 +27,10 @@ impl Samples {
 
 /// Times the writes to this node's log.
 #[derive(Debug)]
-pub(crate) struct SyncTimer<I>(Mutex<Syncs<I>>);
+pub(crate) struct SyncTimer<I> {
+    last: Mutex<Syncs<I>>,
+    pub(crate) all: Timer,
+}
 
 #[derive(Debug)]
 struct Syncs<I> {
@@ -38,7 +42,8 @@ struct Syncs<I> {
 
 impl<I: Instant> SyncTimer<I> {
     pub(crate) fn new() -> Self {
-        Self(Mutex::new(Syncs { samples: Samples::default(), since: I::now(), under_way: false }))
+        let last = Syncs { samples: Samples::default(), since: I::now(), under_way: false };
+        Self { last: Mutex::new(last), all: Timer::default() }
     }
 
     pub(crate) fn begin(&self) {
@@ -50,6 +55,7 @@ impl<I: Instant> SyncTimer<I> {
         let mut syncs = self.syncs();
         let took = syncs.since.elapsed();
         syncs.samples.push(took);
+        self.all.observe(took);
         (syncs.since, syncs.under_way) = (I::now(), false);
     }
 
@@ -62,7 +68,7 @@ impl<I: Instant> SyncTimer<I> {
     }
 
     fn syncs(&self) -> MutexGuard<'_, Syncs<I>> {
-        let mut syncs = self.0.lock();
+        let mut syncs = self.last.lock();
         if !syncs.under_way && syncs.since.elapsed() > SYNCS_KEPT {
             syncs.samples = Samples::default();
         }

@@ -16,7 +16,7 @@ use openraft_rt::AsyncRuntime;
 use crate::barrier::BarrierPassed;
 use crate::config::{ClusterInit, Member};
 use crate::membership::{CommittedMembers, Members, MembersChange};
-use crate::peer::latency::LatencyReport;
+use crate::peer::latency::{LatencyReport, Measurements};
 use crate::peer::transport::Lane;
 use crate::propose::proposal::Reply;
 use crate::propose::queued::Origin;
@@ -33,6 +33,7 @@ pub(crate) trait Consensus: Any + Send + Sync {
     fn propose(&self, source: Source, command: Command, reply: Reply) -> Result<(), Fault>;
     fn wake_proposer(&self);
     fn latencies(&self) -> LatencyReport;
+    fn measurements(&self) -> Measurements;
     fn committed_members(&self) -> Option<CommittedMembers>;
     fn successor(&self, fit: &dyn Fn(NodeId) -> bool) -> Option<NodeId>;
     /// `None` after the timeout.
@@ -60,6 +61,15 @@ impl<RT: AsyncRuntime> Consensus for Members<RT> {
 
     fn latencies(&self) -> LatencyReport {
         self.replica.latencies.report()
+    }
+
+    fn measurements(&self) -> Measurements {
+        let metrics = self.replica.metrics();
+        let lag_of = |id| {
+            let matched = metrics.replication.as_ref()?.get(&id)?.map_or(0, |at| at.index);
+            Some(metrics.last_log_index?.saturating_sub(matched))
+        };
+        self.replica.latencies.measurements(self.read_points.queue.longer_lane(), lag_of)
     }
 
     fn committed_members(&self) -> Option<CommittedMembers> {

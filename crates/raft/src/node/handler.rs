@@ -126,7 +126,14 @@ impl<RT: AsyncRuntime> Handler<RT> {
         let sync_us = u64::try_from(latencies.own_sync().as_micros()).unwrap_or(u64::MAX);
         let removed = self.members.committed().map(|it| it.removed().map(|id| id.0).collect());
         let removed_node_ids = removed.unwrap_or_default();
-        pb::IntroduceReply { node: None, sync_us, unreachable_node_ids, removed_node_ids }
+        let applied_index = self.replica.progress.borrow().applied.map_or(0, |at| at.index);
+        pb::IntroduceReply {
+            node: None,
+            sync_us,
+            unreachable_node_ids,
+            removed_node_ids,
+            applied_index,
+        }
     }
 
     async fn append(&self, mut request: pb::AppendRequest) -> Result<pb::AppendReply, PeerFault> {

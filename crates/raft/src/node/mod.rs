@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, Shared};
 use leasehold_api::Problem;
+use leasehold_clock::Clock;
 use leasehold_core::{Command, LeaseState};
 use leasehold_limits::table::READS_WAITING;
 use leasehold_types::{ClusterId, Fault, NodeId, Source};
@@ -22,7 +23,7 @@ use crate::barrier::BarrierWaiter;
 use crate::config::{ClusterInit, Member};
 use crate::membership::{CommittedMembers, MembersChange};
 use crate::peer::auth::PeerAuth;
-use crate::peer::latency::LatencyReport;
+use crate::peer::latency::{LatencyReport, Measurements};
 use crate::peer::transport::PeerHandler;
 use crate::propose::proposal::{Outcomes, Proposal, Reply, ReplyRelay};
 use crate::state_machine::change::Change;
@@ -42,6 +43,7 @@ pub struct Node {
 
 pub(crate) struct Inner {
     pub(crate) runtime: Arc<dyn leasehold_net::Runtime>,
+    pub(crate) clock: Arc<dyn Clock>,
     pub(crate) consensus: Arc<dyn Consensus>,
     pub(crate) barriers: mpsc::Sender<BarrierWaiter>,
     pub(crate) status: Watched<NodeStatus>,
@@ -167,6 +169,16 @@ impl Node {
     /// How slow this node's disk and its links to the other members are.
     pub fn latencies(&self) -> LatencyReport {
         self.inner.consensus.latencies()
+    }
+
+    /// What this node shows in its metrics and probes.
+    pub fn measurements(&self) -> Measurements {
+        self.inner.consensus.measurements()
+    }
+
+    /// The clocks of this node.
+    pub fn clock(&self) -> &Arc<dyn Clock> {
+        &self.inner.clock
     }
 
     /// Watches [`Node::status`] for changes.

@@ -232,7 +232,7 @@ async fn start<RT: AsyncRuntime>(
         changing: Default::default(),
     });
     let (observer, status) = Observer::new(replica.clone(), config.snapshots);
-    let proposer = Proposer::new(replica.clone(), queue, clock, limits);
+    let proposer = Proposer::new(replica.clone(), queue, clock.clone(), limits);
     let (barriers, waiting) = mpsc::channel(WAITERS_MAX);
     supervisor.start("consensus", || replica.raft.run());
     let proposer = supervisor.spawn::<RT>("proposer", proposer.run());
@@ -243,6 +243,7 @@ async fn start<RT: AsyncRuntime>(
     drop(supervisor.spawn::<RT>("members", members.clone().run()));
     let inner = Inner {
         runtime,
+        clock,
         consensus: members.clone(),
         barriers,
         status,

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use leasehold_host::{Histogram, Timer};
 use leasehold_types::{Name, NodeId};
 use openraft_rt::{AsyncRuntime, Instant};
 use parking_lot::Mutex;
@@ -46,6 +47,39 @@ pub struct LatencyReport {
     pub round_trips: BTreeMap<NodeId, Option<Duration>>,
 }
 
+/// What a node shows in its metrics and probes.
+#[derive(Clone, Debug)]
+pub struct Measurements {
+    /// The writes to its log, with their syncs.
+    pub syncs: Timer,
+    /// The times from the proposal of a batch to its outcomes, while this node leads.
+    pub commits: Histogram,
+    /// The time that a majority needs for a sync and a round trip.
+    pub majority: Duration,
+    /// The commands in the longer of its two queues.
+    pub queued: usize,
+    /// The other members.
+    pub peers: BTreeMap<NodeId, PeerMeasurements>,
+}
+
+/// What a node has measured of another member.
+#[derive(Clone, Debug)]
+pub struct PeerMeasurements {
+    /// The member's name.
+    pub name: Name,
+    /// Whether it answers the calls of this node.
+    pub answers: bool,
+    /// Whether one of its syncs has lately taken five seconds or more.
+    pub disk_hangs: bool,
+    /// The round trips to it.
+    pub round_trips: Histogram,
+    /// How far it had applied its log at the probe before the last one. A follower that keeps up
+    /// has reached this index of its leader. `None` before its first answer.
+    pub applied_index: Option<u64>,
+    /// The entries of this node's log that it lacks. Only a leader knows that.
+    pub lag: Option<u64>,
+}
+
 /// Logs when a disk or link becomes slow, each time its latency has doubled, and when it is quick
 /// again.
 #[derive(Debug)]
@@ -70,6 +104,9 @@ struct Peer<I> {
     /// Only their median counts, because a call that waited for the end of an outage says nothing
     /// about the link.
     round_trips: Samples,
+    all_round_trips: Histogram,
+    /// The applied index in its last two answers, the older one first.
+    applied: Option<[u64; 2]>,
     sync: Duration,
     /// The members that do not answer this peer. `None` before its first answer.
     unreachable: Option<BTreeSet<NodeId>>,
@@ -99,6 +136,7 @@ struct State<I> {
 pub(crate) struct Latencies<RT: AsyncRuntime> {
     own: NodeId,
     syncs: Arc<SyncTimer<RT::Instant>>,
+    pub(crate) commits: Histogram,
     state: Mutex<State<RT::Instant>>,
     timing: Timing,
 }
@@ -107,7 +145,7 @@ impl<RT: AsyncRuntime> Latencies<RT> {
     pub(crate) fn new(own: NodeId, syncs: Arc<SyncTimer<RT::Instant>>, timing: Timing) -> Self {
         let (majority, slowest) = (Duration::ZERO, Duration::ZERO);
         let state = State { peers: BTreeMap::new(), majority, slowest, log: SlownessLog(None) };
-        Self { own, syncs, state: Mutex::new(state), timing }
+        Self { own, syncs, commits: Histogram::short(), state: Mutex::new(state), timing }
     }
 
     /// Sets the peers that are probed from now on.
@@ -118,6 +156,8 @@ impl<RT: AsyncRuntime> Latencies<RT> {
             peers.entry(member.node_id()).or_insert_with(|| Peer {
                 name: member.name.clone(),
                 round_trips: Samples::default(),
+                all_round_trips: Histogram::short(),
+                applied: None,
                 sync: Duration::ZERO,
                 unreachable: None,
                 silence: Silence::since(RT::Instant::now()),
@@ -128,14 +168,15 @@ impl<RT: AsyncRuntime> Latencies<RT> {
         }
     }
 
-    /// Records the answer to a probe: the peer's sync time, and the members that do not answer that
-    /// peer.
+    /// Records the answer to a probe: the peer's sync time, the members that do not answer that
+    /// peer, and its applied index.
     pub(crate) fn answered(
         &self,
         id: NodeId,
         round_trip: Duration,
         sync: Duration,
         unreachable: BTreeSet<NodeId>,
+        applied_index: u64,
     ) {
         let mut state = self.state.lock();
         let Some(peer) = state.peers.get_mut(&id) else { return };
@@ -145,6 +186,8 @@ impl<RT: AsyncRuntime> Latencies<RT> {
             tracing::info!(peer = %peer.name, ?silence, "a peer answers again");
         }
         peer.round_trips.push(round_trip);
+        peer.all_round_trips.observe(round_trip);
+        peer.applied = Some([peer.applied.map_or(applied_index, |it| it[1]), applied_index]);
         (peer.sync, peer.unreachable) = (sync, Some(unreachable));
         (peer.silence, peer.answers, peer.fault) = (Silence::since(now), true, None);
     }
@@ -248,6 +291,25 @@ impl<RT: AsyncRuntime> Latencies<RT> {
         let peers = state.peers.iter();
         let round_trips = peers.map(|(id, peer)| (*id, peer.answers.then(|| peer.round_trip())));
         LatencyReport { sync: self.reported_sync(), round_trips: round_trips.collect() }
+    }
+
+    pub(crate) fn measurements(
+        &self,
+        queued: usize,
+        lag_of: impl Fn(NodeId) -> Option<u64>,
+    ) -> Measurements {
+        let measure = |id: NodeId, peer: &Peer<_>| PeerMeasurements {
+            name: peer.name.clone(),
+            answers: peer.answers,
+            disk_hangs: peer.sync >= LATENCY_MAX,
+            round_trips: peer.all_round_trips.clone(),
+            applied_index: peer.applied.map(|it| it[0]),
+            lag: lag_of(id),
+        };
+        let State { peers, majority, .. } = &*self.state.lock();
+        let peers = peers.iter().map(|(id, peer)| (*id, measure(*id, peer))).collect();
+        let (syncs, commits) = (self.syncs.all.clone(), self.commits.clone());
+        Measurements { syncs, commits, majority: *majority, queued, peers }
     }
 
     /// Adds the slowest disk or link to the text of an error, if one is slow.

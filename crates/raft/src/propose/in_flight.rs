@@ -105,8 +105,12 @@ pub(super) async fn propose<RT: AsyncRuntime>(
     if taken.is_err() {
         return BatchResult::refused(Target::Log, pending.into_queued());
     }
+    let began = RT::Instant::now();
     match latencies.timeout_at(deadline, &mut outcome).await {
-        Some(Ok(result)) => settle::<RT>(result, pending),
+        Some(Ok(result)) => {
+            latencies.commits.observe(began.elapsed());
+            settle::<RT>(result, pending)
+        }
         Some(Err(_)) => {
             pending.unknown("the node stopped");
             BatchResult::refused(Target::Log, Vec::new())

@@ -173,6 +173,12 @@ impl<I: Copy> Queue<I> {
         Ok(())
     }
 
+    /// The number of commands in the longer lane.
+    pub(crate) fn longer_lane(&self) -> usize {
+        let lanes = self.lines.lock();
+        lanes.renewals.len().max(lanes.others.len())
+    }
+
     pub(crate) fn wake_proposer(&self) {
         self.arrived.notify_one();
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use leasehold_core::Event;
+use leasehold_core::{Event, Renewals};
 use leasehold_types::{LeaseTime, Revision};
 
 /// A change of this node's state, in log order. All nodes report the same changes, but a node that
@@ -23,7 +23,7 @@ pub enum Change {
 }
 
 /// An applied batch of commands: one log entry.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AppliedBatch {
     /// The batch's log index.
     pub log_index: u64,
@@ -34,4 +34,9 @@ pub struct AppliedBatch {
     /// The events of claims, ordered by revision. Empty if the batch only advanced lease time or
     /// extended leases.
     pub events: Vec<Event>,
+    /// The renewed leases.
+    pub renewals: Renewals,
+    /// Whether this process has proposed the batch as the leader. Only this field differs between
+    /// nodes. It is false in a replay, so metrics count no batch twice.
+    pub is_proposed_here: bool,
 }

@@ -26,6 +26,7 @@ pub(crate) struct AcquireAndWait(pub(crate) pb::AcquireRequest);
 impl Call for AcquireAndWait {
     const RPC: Rpc = <pb::AcquireRequest as Call>::RPC;
     const IS_COUNTED: bool = <pb::AcquireRequest as Call>::IS_COUNTED;
+    const IS_TIMED: bool = false;
     type Response = pb::AcquireResponse;
 
     fn name(&self) -> &str {
@@ -40,7 +41,10 @@ impl Call for AcquireAndWait {
         let command = self.0.decode(pipeline, &context)?;
         let may_wait = matches!(&command, Command::Acquire(acquire) if !acquire.wait.is_none());
         let permit = may_wait.then(|| permit_to_wait(pipeline, &context)).transpose()?;
-        let Outcome { answer, at, mut revision } = pipeline.commit(&context, command).await?;
+        let began = pipeline.node.runtime().now();
+        let outcome = pipeline.commit(&context, command).await;
+        pipeline.monitor.time(&Self::RPC, pipeline.node.runtime().now() - began);
+        let Outcome { answer, at, mut revision } = outcome?;
         let Answer::Claim(mut claim) = answer else { return Err(unexpected(&answer)) };
         if matches!(claim.standing, Standing::Waiting { .. }) {
             // A call that did not ask to wait can repeat the request id of one that did.

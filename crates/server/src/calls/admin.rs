@@ -251,6 +251,14 @@ impl Call for pb::ForceReleaseRequest {
             let released = release_in_steps(&own, &context, &resource, token, work_stopped).await;
             let act =
                 if work_stopped { "forced release without lock-delay" } else { "forced release" };
+            if released.is_ok() {
+                own.history.on_forced_release(pb::ForcedRelease {
+                    resource: resource.to_string(),
+                    token: token.get(),
+                    principal: context.call.principal.to_string(),
+                    reason: reason.clone(),
+                });
+            }
             let reason = format!("token {token}: {reason}");
             context.audit_act(act, resource.as_str(), &reason, &released);
             drop(reply.send(released));

@@ -5,6 +5,7 @@
 pub(crate) mod acquire;
 pub(crate) mod admin;
 mod commands;
+mod diagnostics;
 mod reads;
 mod status;
 pub(crate) mod watch;

@@ -104,14 +104,14 @@ impl Call for pb::ListRequest {
 }
 
 /// Waits until this call may build a large answer.
-async fn wait_for_turn(pipeline: &Pipeline, context: &Context) -> Result<(), Fault> {
+pub(super) async fn wait_for_turn(pipeline: &Pipeline, context: &Context) -> Result<(), Fault> {
     context.call.keep_until_answered(context.call.permit_to_answer(&pipeline.large_answers).await?);
     pipeline.wait_for(&pipeline.large_answer_bytes).await;
     Ok(())
 }
 
 /// Counts a large answer towards `read_bytes_max`.
-fn charged<M: prost::Message>(pipeline: &Pipeline, answer: M) -> M {
+pub(super) fn charged<M: prost::Message>(pipeline: &Pipeline, answer: M) -> M {
     pipeline.large_answer_bytes.charge(answer.encoded_len(), pipeline.node.runtime().now());
     answer
 }
@@ -156,9 +156,10 @@ fn taken(context: &Context, view: &ResourceView, crowd: &Crowd) -> pb::ResourceS
         let (note, principal) = (lease.note.to_string(), shown(&lease.principal));
         lease_from_answer(&hidden(&lease.claim)).map(|lease| pb::Lease { note, principal, ..lease })
     };
-    let queue = crowd.waiting.iter().filter_map(|(claim, owner)| {
+    let queue = crowd.waiting.iter().filter_map(|(claim, owner, waited_ms)| {
         let Standing::Waiting { place } = claim.standing else { return None };
-        Some(pb::Waiting { principal: shown(owner), ..waiting_from_answer(&hidden(claim), place) })
+        let (principal, waited_for) = (shown(owner), Some(duration_from_ms(*waited_ms)));
+        Some(pb::Waiting { principal, waited_for, ..waiting_from_answer(&hidden(claim), place) })
     });
     let lock_delays = crowd.lock_delays.iter().map(|lease| pb::LeaseInLockDelay {
         token: lease.token.get(),

@@ -19,7 +19,7 @@ use leasehold_api::{CheckedWatch, Problem, event_to_wire};
 use leasehold_host::Context;
 use leasehold_limits::QuotaPermit;
 use leasehold_net::{HeldBytes, STREAM_BYTES};
-use leasehold_types::{Fault, Revision, WatchRefusal};
+use leasehold_types::{Event, Fault, Revision, WatchRefusal};
 use prost::Message as _;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
@@ -138,13 +138,15 @@ impl Cursor {
 
     /// Waits for a turn, and reads the next events. Also returns the revision that it has reached.
     async fn read_events(&self) -> Result<(Vec<pb::Event>, Revision), Problem> {
-        let Pipeline { node, hub, watch_turns, watch_bytes, .. } = &*self.pipeline;
+        let Pipeline { node, hub, history, watch_turns, watch_bytes, .. } = &*self.pipeline;
         let _turn = watch_turns.acquire(self.context.source()).await?;
         self.pipeline.wait_for(watch_bytes).await;
         let chunk = hub.read(self.read).await?;
         let (mut events, reached) = chunk.matching(&self.prefix, EVENTS_PER_MESSAGE);
         events.retain(|event| !self.exact || event.resource.as_str() == self.prefix);
-        let events: Vec<_> = events.into_iter().map(event_to_wire).collect();
+        let times = history.view();
+        let to_wire = |it: &Event| pb::Event { time_ms: times.time_of(it.at), ..event_to_wire(it) };
+        let events: Vec<_> = events.into_iter().map(to_wire).collect();
         let search = TURN_COST + SEARCH_COST * chunk.len_until(reached);
         let message = if events.is_empty() { 0 } else { MESSAGE_COST };
         let bytes: usize = events.iter().map(|event| EVENT_COST + event.encoded_len()).sum();
@@ -153,7 +155,7 @@ impl Cursor {
     }
 
     async fn next_message(&mut self) -> Result<pb::WatchResponse, Problem> {
-        let Pipeline { node, stopping, watch_progress, leaderless_max, .. } = &*self.pipeline;
+        let Pipeline { node, stopping, timing, leaderless_max, .. } = &*self.pipeline;
         let runtime = node.runtime();
         let events = loop {
             if stopping.is_on() {
@@ -169,7 +171,7 @@ impl Cursor {
             if !events.is_empty() {
                 break events;
             }
-            let progress_at = (self.read > self.sent).then(|| self.sent_at + *watch_progress);
+            let progress_at = (self.read > self.sent).then(|| self.sent_at + timing.watch_progress);
             if progress_at.is_some_and(|at| at <= runtime.now()) {
                 break events;
             }

@@ -33,6 +33,7 @@ impl TryFrom<Raw> for Config {
         raft_limits(&raw.limits).check()?;
         check_files(raw.access.as_deref(), raw.grant_keys.as_deref())?;
         let client_address = raw.client_address.as_deref();
+        let tls = raw.tls.checked(client_listen).map_err(|bad| bad.inside("tls"))?;
         Ok(Self {
             cluster_name: Name::new("cluster_name", &raw.cluster_name)?,
             name: Name::new("name", &raw.name.unwrap_or_else(host_name))?,
@@ -41,7 +42,8 @@ impl TryFrom<Raw> for Config {
             peer_address: public_address("peer_address", raw.peer_address.as_deref(), peer_listen)?,
             access: raw.access,
             grant_keys: raw.grant_keys,
-            tls: raw.tls.checked(client_listen).map_err(|bad| bad.inside("tls"))?,
+            monitor: raw.http.checked(raw.prefixes, &tls, &[client_listen, peer_listen])?,
+            tls,
             peer_tls: raw.peer_tls.checked(peer_listen).map_err(|bad| bad.inside("peer_tls"))?,
             client_listen,
             peer_listen,

@@ -16,7 +16,9 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use leasehold_core::Settings;
-use leasehold_host::{BadConfig, ConfigError, LogConfig, PortSecurity, load_config, parse_config};
+use leasehold_host::{
+    BadConfig, ConfigError, LogConfig, MonitorConfig, PortSecurity, load_config, parse_config,
+};
 use leasehold_limits::NodeLimits;
 use leasehold_raft::SnapshotPolicy;
 use leasehold_types::{Address, Name};
@@ -53,6 +55,8 @@ pub struct Config {
     pub tls: PortSecurity,
     /// How the port for other nodes is protected, and the connections to them.
     pub peer_tls: PortSecurity,
+    /// The HTTP port, and the groups of resources in metrics and in the history.
+    pub monitor: MonitorConfig,
     /// Timeouts and intervals.
     pub timing: TimingSection,
     /// Limits of this node.

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use leasehold_core::Settings;
-use leasehold_host::{LogSection, TlsSection};
+use leasehold_host::{HttpSection, LogSection, TlsSection};
 use leasehold_limits::NodeLimits;
 use leasehold_raft::{SnapshotPolicy, Timing};
 use leasehold_types::LeaseTtl;
@@ -24,6 +24,10 @@ pub(super) struct Raw {
     pub(super) runtime_threads: usize,
     pub(super) access: Option<PathBuf>,
     pub(super) grant_keys: Option<PathBuf>,
+    #[serde(default)]
+    pub(super) prefixes: Vec<String>,
+    #[serde(default)]
+    pub(super) http: HttpSection,
     #[serde(default)]
     pub(super) tls: TlsSection,
     #[serde(default)]

@@ -4,9 +4,11 @@ mod session;
 
 use std::sync::Arc;
 
-use leasehold_api::Problem;
 use leasehold_api::pb::admin::v1 as admin;
 use leasehold_api::pb::admin::v1::admin_service_server::{AdminService, AdminServiceServer};
+use leasehold_api::pb::admin::v1::diagnostics_service_server::{
+    DiagnosticsService, DiagnosticsServiceServer,
+};
 use leasehold_api::pb::lease::v1 as pb;
 use leasehold_api::pb::lease::v1::cluster_service_server::{ClusterService, ClusterServiceServer};
 use leasehold_api::pb::lease::v1::lease_service_server::{LeaseService, LeaseServiceServer};
@@ -18,11 +20,12 @@ use crate::calls::watch::WatchStream;
 use crate::pipeline::{Call, Pipeline};
 
 /// Adds the services for clients and operators.
-pub(crate) fn with_services(routes: Routes, pipeline: Pipeline) -> Routes {
-    let (max, grpc) = (pipeline.limits.message_bytes_max, Grpc(Arc::new(pipeline)));
+pub(crate) fn with_services(routes: Routes, pipeline: Arc<Pipeline>) -> Routes {
+    let (max, grpc) = (pipeline.limits.message_bytes_max, Grpc(pipeline));
     routes
         .add_service(LeaseServiceServer::new(grpc.clone()).max_decoding_message_size(max))
         .add_service(ClusterServiceServer::new(grpc.clone()).max_decoding_message_size(max))
+        .add_service(DiagnosticsServiceServer::new(grpc.clone()).max_decoding_message_size(max))
         .add_service(AdminServiceServer::new(grpc).max_decoding_message_size(max))
 }
 
@@ -33,11 +36,10 @@ type Answer<C> = Result<Response<<C as Call>::Response>, Status>;
 
 impl Grpc {
     async fn call<C: Call>(&self, request: Request<C>) -> Answer<C> {
-        if let Some(expected) = request.metadata().get(CLUSTER_ID_HEADER) {
-            self.0.refuse_other_cluster(expected.as_bytes()).map_err(Problem::from)?;
-        }
+        let expected = request.metadata().get(CLUSTER_ID_HEADER).cloned();
+        let expected = expected.as_ref().map(|id| id.as_bytes());
         let context = self.0.protection.context(&request);
-        Ok(Response::new(self.0.call(context, request.into_inner()).await?))
+        Ok(Response::new(self.0.call(context, expected, request.into_inner()).await?))
     }
 }
 
@@ -91,5 +93,12 @@ routes! {
         backup: admin::BackupRequest,
         transfer_leader: admin::TransferLeaderRequest,
         force_release: admin::ForceReleaseRequest,
+    }
+}
+
+routes! {
+    DiagnosticsService {
+        diagnose: admin::DiagnoseRequest,
+        history: admin::HistoryRequest,
     }
 }

@@ -34,9 +34,13 @@ use ring::Ring;
 /// Capacity of the hub's request queue. A short queue is enough, because the hub never blocks.
 const REQUESTS_MAX: usize = 1_024;
 
+/// Gets each change before any client does. If the hub has lost changes before this one, it also
+/// gets the revision up to which they are lost.
+pub(crate) type Observer = Box<dyn Fn(&Change, Option<Revision>) + Send>;
+
 /// The hub's state: recent events for watches, and the followers of each claim.
-#[derive(Debug)]
 struct HubState {
+    observer: Observer,
     ring: Ring,
     followers: Followers,
     /// Whether changes were lost since the last one that arrived.
@@ -46,7 +50,12 @@ struct HubState {
 impl HubState {
     fn new(events_max: usize) -> Self {
         let ring = Ring::new(Revision(0), events_max);
-        Self { ring, followers: Followers::default(), has_gap: false }
+        Self {
+            observer: Box::new(|_, _| {}),
+            ring,
+            followers: Followers::default(),
+            has_gap: false,
+        }
     }
 
     fn on_lag(&mut self, changes: u64) {
@@ -59,6 +68,9 @@ impl HubState {
 
     fn on_change(&mut self, change: Change) {
         let after_gap = std::mem::take(&mut self.has_gap);
+        let lost_until =
+            if let Change::Batch(batch) = &change { Some(before(batch)) } else { None };
+        (self.observer)(&change, lost_until.filter(|_| after_gap));
         let batch = match change {
             Change::Batch(batch) => batch,
             Change::SnapshotInstalled { revision, .. } => return self.start_over(revision),
@@ -120,8 +132,12 @@ pub(crate) struct Hub {
 
 impl Hub {
     /// Creates the hub and its task, which the caller must run with [`Task::run`].
-    pub(crate) fn new(mut feed: broadcast::Receiver<Change>, events_max: usize) -> (Self, Task) {
-        let mut state = HubState::new(events_max);
+    pub(crate) fn new(
+        mut feed: broadcast::Receiver<Change>,
+        events_max: usize,
+        observer: Observer,
+    ) -> (Self, Task) {
+        let mut state = HubState { observer, ..HubState::new(events_max) };
         // Processes the changes from the replayed log before the first request.
         loop {
             match feed.try_recv() {
@@ -203,8 +219,8 @@ mod tests {
     use leasehold_types::LeaseTime;
 
     fn batch(revision: u64, events: Vec<Event>) -> Change {
-        let (revision, at) = (Revision(revision), LeaseTime(0));
-        Change::Batch(AppliedBatch { log_index: 0, revision, at, events }.into())
+        let revision = Revision(revision);
+        Change::Batch(AppliedBatch { revision, events, ..Default::default() }.into())
     }
 
     fn count(following: &mut Following) -> usize {
@@ -261,7 +277,7 @@ mod tests {
         for change in changes {
             feed.send(change).expect("there is a receiver");
         }
-        let (_, task) = Hub::new(heard, 100);
+        let (_, task) = Hub::new(heard, 100, Box::new(|_, _| {}));
         task.state
     }
 

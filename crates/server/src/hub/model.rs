@@ -137,6 +137,7 @@ impl Story {
             lease_kind: Default::default(),
             note: Default::default(),
             slot: None,
+            details: Default::default(),
         }
     }
 
@@ -168,8 +169,7 @@ impl Story {
             self.start_over(if events.is_empty() { self.revision } else { before });
         }
         self.events.extend(events.iter().cloned());
-        let batch =
-            AppliedBatch { log_index: 0, revision: self.revision, at: LeaseTime(0), events };
+        let batch = AppliedBatch { revision: self.revision, events, ..Default::default() };
         self.hub.on_change(Change::Batch(Arc::new(batch)));
     }
 

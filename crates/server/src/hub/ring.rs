@@ -164,13 +164,20 @@ pub(super) mod tests {
             lease_kind: Default::default(),
             note: Default::default(),
             slot: None,
+            details: Default::default(),
         }
     }
 
     /// A batch that ends at `revision`. Its events have earlier revisions or the same one.
     pub(crate) fn batch(revision: u64, events: Vec<Event>) -> Arc<AppliedBatch> {
         let (log_index, at) = (revision, LeaseTime(revision));
-        let batch = AppliedBatch { log_index, revision: Revision(revision), at, events };
+        let batch = AppliedBatch {
+            log_index,
+            revision: Revision(revision),
+            at,
+            events,
+            ..Default::default()
+        };
         Arc::new(batch)
     }
 

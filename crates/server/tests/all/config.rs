@@ -45,7 +45,7 @@ fn the_example_spells_out_the_defaults() {
 fn the_example_names_every_key() {
     let example = example();
     let shape = format!("{:#?}", Config::parse(&example).expect("a good config"));
-    let spelled_otherwise = ["ended_memory_ms", "stamp_interval_ms"];
+    let spelled_otherwise = ["ended_memory_ms", "stamp_interval_ms", "monitor"];
     for line in shape.lines() {
         let Some((key, _)) = line.trim().split_once(':') else { continue };
         let is_key = key.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_');

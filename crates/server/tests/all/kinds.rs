@@ -103,6 +103,7 @@ async fn follow(cluster: &Cluster, case: Case) {
             holder: holder.clone(),
             ttl: Some(wire(TTL_IN_QUEUE)),
             valid_for: queue[0].valid_for,
+            waited_for: Some(queue[0].waited_for.expect("a Get shows it")),
             request_id: Default::default(),
             kind,
             slots,
@@ -192,14 +193,17 @@ async fn follow(cluster: &Cluster, case: Case) {
         event(EventKind::Queued, Some(wire(TTL_IN_QUEUE)), ""),
         event(EventKind::Granted, ttl, "first"),
         event(EventKind::NoteSet, None, "second"),
-        event(EventKind::Released, None, ""),
+        pb::Event {
+            is_forced: matches!(case.end, End::Force),
+            ..event(EventKind::Released, None, "")
+        },
     ];
     let (events, mut seen) = (&events[usize::from(!waits)..], Vec::new());
     within(async {
         while seen.len() < events.len() {
             let more = watch.message().await.unwrap().unwrap().events.into_iter();
             let own = more.filter(|event| event.claim == claim);
-            seen.extend(own.map(|event| pb::Event { revision: 0, ..event }));
+            seen.extend(own.map(|event| pb::Event { revision: 0, time_ms: 0, ..event }));
         }
     })
     .await;

@@ -28,10 +28,12 @@ async fn events(stream: &mut Watch) -> Result<pb::WatchResponse, Status> {
     }
 }
 
+/// Leaves out the times, because each node has its own.
 async fn collect(stream: &mut Watch, count: usize) -> Vec<pb::Event> {
     let mut seen = Vec::new();
     while seen.len() < count {
-        seen.extend(events(stream).await.expect("events").events);
+        let more = events(stream).await.expect("events").events.into_iter();
+        seen.extend(more.map(|event| pb::Event { time_ms: 0, ..event }));
     }
     seen
 }
@@ -106,7 +108,8 @@ async fn a_watch_with_any_filter_resumes_after_any_event() {
         while reached < last {
             let message = within(stream.message()).await.expect("a message").expect("no end");
             reached = message.revision;
-            seen.extend(message.events.into_iter().filter(|event| event.revision <= last));
+            let events = message.events.into_iter().filter(|event| event.revision <= last);
+            seen.extend(events.map(|event| pb::Event { time_ms: 0, ..event }));
             let is_due = |event: &&pb::Event| {
                 matches(&event.resource) && (after + 1..=reached).contains(&event.revision)
             };

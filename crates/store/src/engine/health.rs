@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use leasehold_host::Timer;
 use leasehold_types::{Fault, with_causes};
 use tokio::sync::watch;
 use tracing::{error, warn};
@@ -12,9 +13,14 @@ use crate::fault::StorageFault;
 const SLOW: Duration = Duration::from_millis(200);
 const SLOW_LOG_GAP: Duration = Duration::from_secs(30);
 
-/// The reason why the storage has failed, if it has. Clones share it. A failure is final.
+/// The condition of the storage. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Health(watch::Sender<Option<String>>);
+pub(crate) struct Health {
+    /// The reason why it has failed, if it has. A failure is final.
+    failure: watch::Sender<Option<String>>,
+    /// The durations of transactions, with their syncs.
+    pub(crate) syncs: Timer,
+}
 
 impl Health {
     /// Records a failure, which stops the store. Only the first reason is kept. Returns the fault
@@ -22,13 +28,13 @@ impl Health {
     pub(super) fn fail(&self, fault: &StorageFault) -> Fault {
         let why = with_causes(fault);
         error!(why, "the disk failed: the store is stopping");
-        self.0.send_modify(|first| _ = first.get_or_insert_with(|| why.clone()));
+        self.failure.send_modify(|first| _ = first.get_or_insert_with(|| why.clone()));
         Fault::Storage { why }
     }
 
     /// Fails after the storage has failed.
     pub(crate) fn check(&self) -> Result<(), Fault> {
-        self.0.borrow().clone().map_or(Ok(()), |why| Err(Fault::Storage { why }))
+        self.failure.borrow().clone().map_or(Ok(()), |why| Err(Fault::Storage { why }))
     }
 
     /// The fault for a request that comes after the engine has stopped.
@@ -38,7 +44,7 @@ impl Health {
 
     /// Waits until the storage fails, and returns the reason.
     pub(crate) async fn failed(&self) -> String {
-        let why = self.0.subscribe().wait_for(Option::is_some).await.map(|why| why.clone());
+        let why = self.failure.subscribe().wait_for(Option::is_some).await.map(|why| why.clone());
         why.ok().flatten().expect("the sender is alive, and the wait ends only with a reason")
     }
 }
@@ -49,8 +55,9 @@ pub(super) struct SlowLog(Option<Instant>);
 
 impl SlowLog {
     /// Records a transaction that has just ended. `storage` names the disk or the database.
-    pub(super) fn record(&mut self, storage: &str, began: Instant) {
+    pub(super) fn record(&mut self, health: &Health, storage: &str, began: Instant) {
         let took = began.elapsed();
+        health.syncs.observe(took);
         if took >= SLOW && self.0.is_none_or(|logged| logged.elapsed() >= SLOW_LOG_GAP) {
             warn!("{storage} is slow: a transaction with its sync took {took:.1?}");
             self.0 = Some(Instant::now());

@@ -21,6 +21,7 @@ use std::sync::Arc;
 use futures_util::stream::BoxStream;
 use leasehold_api::Problem;
 use leasehold_fence::Floor;
+use leasehold_limits::Limit;
 use leasehold_types::{ClusterId, Fault, Source};
 
 use crate::rules::{Entry, Page, Query, Request, WriteResult};
@@ -56,6 +57,12 @@ pub(crate) trait Engine: Debug + Send + Sync {
     async fn read(&self, source: Source, query: Arc<Query>) -> Result<Lookup, Problem>;
 
     async fn counters(&self, source: Source) -> Result<Counters, Fault>;
+
+    /// Checks that a read would succeed now, or a write. Changes nothing.
+    async fn probe(&self, for_writes: bool) -> Result<(), Problem>;
+
+    /// The main limits, and how much of each is in use.
+    async fn limits(&self) -> Vec<(Limit, usize)>;
 
     /// All values as they are now, while writes go on. `None` if the database has its own tools for
     /// backups.

@@ -14,8 +14,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use leasehold_api::Problem;
-use leasehold_limits::FairQueue;
 use leasehold_limits::table::{STORE_BACKLOG_BYTES, STORE_QUEUE, STORE_QUEUE_BYTES};
+use leasehold_limits::{FairQueue, Limit};
 use leasehold_types::{Fault, Source};
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::{Notify, mpsc, oneshot};
@@ -129,8 +129,13 @@ pub(super) fn channel(jobs_max: usize, health: &Health) -> (Sender, Receiver) {
     let state = State { queues, order: [0, 1, 2, 3], debts: Debts::default(), is_closed: false };
     let (state, pushed) = (Arc::new(Mutex::new(state)), Arc::new(Condvar::new()));
     let (wake, woken) = mpsc::channel(1);
-    let sender =
-        Sender { state: state.clone(), wake, pushed: pushed.clone(), health: health.clone() };
+    let sender = Sender {
+        state: state.clone(),
+        wake,
+        pushed: pushed.clone(),
+        health: health.clone(),
+        jobs_max,
+    };
     (sender, Receiver { state, woken, pushed, health: health.clone() })
 }
 
@@ -142,9 +147,16 @@ pub(super) struct Sender {
     /// Like `wake`, for a thread that waits with a timeout.
     pushed: Arc<Condvar>,
     health: Health,
+    jobs_max: usize,
 }
 
 impl Sender {
+    /// The limit of one queue, and the length of the longest one.
+    pub(super) fn usage(&self) -> (Limit, usize) {
+        let longest = self.state.lock().queues.iter().map(FairQueue::len).max();
+        (STORE_QUEUE.with(self.jobs_max), longest.unwrap_or(0))
+    }
+
     /// Queues a call. If there is no room, either this call fails with `QUEUE_FULL`, or the newest
     /// calls of a connection that has more bytes in the queue.
     pub(super) fn call(&self, source: Source, request: Request) -> Result<Pending, Fault> {

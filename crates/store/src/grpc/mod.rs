@@ -6,8 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use leasehold_api::pb::admin::v1 as admin;
+use leasehold_api::pb::admin::v1::diagnostics_service_server::{
+    DiagnosticsService, DiagnosticsServiceServer,
+};
 use leasehold_api::pb::store::v1 as pb;
-use leasehold_host::{Protection, Stopping};
+use leasehold_clock::Clock;
+use leasehold_host::{DaemonKind, Monitor, Prefixes, Protection, Stopping};
 use leasehold_limits::table::STORE_MESSAGE_BYTES;
 use leasehold_net::Routes;
 use pb::store_admin_service_server::{StoreAdminService, StoreAdminServiceServer};
@@ -27,8 +32,14 @@ pub(crate) type DataServer = StoreServiceServer<Service>;
 type Reply<T> = Result<Response<T>, Status>;
 
 /// The services of an open store, for a simulator that carries the calls itself.
-pub fn store_service(store: &Store, protection: Protection, stopping: Stopping) -> Routes {
-    add_services(Routes::default(), store, protection, stopping)
+pub fn store_service(
+    store: &Store,
+    protection: Protection,
+    stopping: Stopping,
+    clock: Arc<dyn Clock>,
+) -> Routes {
+    let monitor = Monitor::new(DaemonKind::Store, Prefixes::default(), clock);
+    add_services(Routes::default(), store, protection, stopping, monitor)
 }
 
 pub(crate) fn add_services(
@@ -36,11 +47,13 @@ pub(crate) fn add_services(
     store: &Store,
     protection: Protection,
     stopping: Stopping,
+    monitor: Arc<Monitor>,
 ) -> Routes {
-    let pipeline = Arc::new(Pipeline::new(store.clone(), protection));
+    let pipeline = Pipeline::new(store.clone(), protection, monitor);
     let service = Service { pipeline, stopping };
     let data = DataServer::new(service.clone());
     let data = data.max_decoding_message_size(STORE_MESSAGE_BYTES.value);
+    let routes = routes.add_service(DiagnosticsServiceServer::new(service.clone()));
     routes.add_service(StoreAdminServiceServer::new(service)).add_service(data)
 }
 
@@ -119,5 +132,19 @@ impl StoreAdminService for Service {
         request: Request<pb::ResetMarkRequest>,
     ) -> Reply<pb::ResetMarkResponse> {
         self.call(request).await
+    }
+}
+
+#[tonic::async_trait]
+impl DiagnosticsService for Service {
+    async fn diagnose(
+        &self,
+        it: Request<admin::DiagnoseRequest>,
+    ) -> Reply<admin::DiagnoseResponse> {
+        self.call(it).await
+    }
+
+    async fn history(&self, it: Request<admin::HistoryRequest>) -> Reply<admin::HistoryResponse> {
+        self.call(it).await
     }
 }

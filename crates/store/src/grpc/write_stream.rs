@@ -18,7 +18,7 @@ use leasehold_types::{BadField, Fault};
 use tonic::{Request, Status, Streaming};
 
 use crate::engine::queue::{Pending, StreamState};
-use crate::pipeline::Pipeline;
+use crate::pipeline::{Pipeline, Ticket};
 use crate::rules;
 
 /// Writes of one stream that were read but not yet answered.
@@ -31,7 +31,7 @@ const DECODED_BYTES_MAX: usize = 96 << 10;
 
 pub(super) type Answers = BoxStream<'static, Result<pb::WriteStreamResponse, Status>>;
 /// The number of an attempt, and its write, which was either queued or refused.
-type Attempt = (u64, Result<Pending, Box<Problem>>, HeldBytes);
+type Attempt = (u64, Ticket, Result<Pending, Box<Problem>>, HeldBytes);
 
 struct Reader {
     shared: Arc<(Arc<Pipeline>, Context)>,
@@ -56,9 +56,9 @@ pub(super) fn serve(
     let answers = try_unfold(Box::new(reader), Reader::next).map(move |attempt| {
         let shared = shared.clone();
         async move {
-            let (attempt, write, held) = attempt?;
+            let (attempt, ticket, write, held) = attempt?;
             let outcome = async { write.map_err(|problem| *problem)?.outcome().await }.await;
-            let outcome = shared.0.finish::<pb::WriteRequest>(&shared.1, None, outcome);
+            let outcome = shared.0.finish::<pb::WriteRequest>(&shared.1, ticket, None, outcome);
             Ok((attempt, outcome.map_err(Box::new), held))
         }
     });
@@ -94,7 +94,7 @@ impl Reader {
         };
         let Some(pb::WriteStreamRequest { attempt, write }) = request else { return Ok(None) };
         let (pipeline, context) = &*self.shared;
-        let held = context.call.hold(ANSWER_BYTES)?;
+        let (held, ticket) = (context.call.hold(ANSWER_BYTES)?, Ticket::of(write.as_ref()));
         let pending = match self.prepare(write) {
             Err(problem) => Err(problem),
             Ok(write) => {
@@ -110,7 +110,7 @@ impl Reader {
                 }
             }
         };
-        Ok(Some(((attempt, pending.map_err(Box::new), held), self)))
+        Ok(Some(((attempt, ticket, pending.map_err(Box::new), held), self)))
     }
 
     fn prepare(&self, write: Option<pb::WriteRequest>) -> Result<rules::Request, Problem> {

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use futures_util::stream::{BoxStream, StreamExt};
-use leasehold_access::rpcs;
+use leasehold_access::rpcs::{self, Rpc};
 use leasehold_api::Problem;
 use leasehold_api::pb::store::v1 as pb;
 use leasehold_fence::Mark;
@@ -18,11 +18,16 @@ use crate::engine::{BackupPart, Counters, USE_DATABASE_TOOLS};
 use crate::rules::{Entry, Query, Request, Reset, WriteResult};
 
 impl Call for pb::WriteRequest {
+    const RPC: Rpc = rpcs::STORE_WRITE;
     type Operation = Request;
     type Response = pb::WriteResponse;
 
     fn authorize(&self, context: &Context, protection: &Protection) -> Result<(), AccessRefusal> {
         protection.check_write(context, self)
+    }
+
+    fn fenced(&self) -> Option<&str> {
+        Some(&self.resource)
     }
 
     fn database_id(&self) -> u64 {
@@ -47,12 +52,17 @@ impl Call for pb::WriteRequest {
 }
 
 impl Call for pb::GetRequest {
+    const RPC: Rpc = rpcs::STORE_GET;
     type Operation = Query;
     type Response = pb::GetResponse;
 
     fn authorize(&self, context: &Context, protection: &Protection) -> Result<(), AccessRefusal> {
         let (of, by) = ((&*self.cluster_id, &*self.resource), (self.token, &*self.proof));
         protection.check_read(context, &rpcs::STORE_GET, of, by)
+    }
+
+    fn fenced(&self) -> Option<&str> {
+        self.token.map(|_| &*self.resource)
     }
 
     fn database_id(&self) -> u64 {
@@ -70,12 +80,17 @@ impl Call for pb::GetRequest {
 }
 
 impl Call for pb::ListRequest {
+    const RPC: Rpc = rpcs::STORE_LIST;
     type Operation = Query;
     type Response = pb::ListResponse;
 
     fn authorize(&self, context: &Context, protection: &Protection) -> Result<(), AccessRefusal> {
         let (of, by) = ((&*self.cluster_id, &*self.resource), (self.token, &*self.proof));
         protection.check_read(context, &rpcs::STORE_LIST, of, by)
+    }
+
+    fn fenced(&self) -> Option<&str> {
+        self.token.map(|_| &*self.resource)
     }
 
     fn database_id(&self) -> u64 {
@@ -95,12 +110,9 @@ impl Call for pb::ListRequest {
 }
 
 impl Call for pb::AdoptRequest {
+    const RPC: Rpc = rpcs::STORE_ADOPT;
     type Operation = Request;
     type Response = pb::AdoptResponse;
-
-    fn authorize(&self, context: &Context, _: &Protection) -> Result<(), AccessRefusal> {
-        context.authorize(&rpcs::STORE_ADOPT, "")
-    }
 
     fn check(self) -> Result<Request, BadField> {
         let cluster_id = ClusterId::new(&self.cluster_id)?;
@@ -113,12 +125,9 @@ impl Call for pb::AdoptRequest {
 }
 
 impl Call for pb::ResetMarkRequest {
+    const RPC: Rpc = rpcs::STORE_RESET_MARK;
     type Operation = Request;
     type Response = pb::ResetMarkResponse;
-
-    fn authorize(&self, context: &Context, _: &Protection) -> Result<(), AccessRefusal> {
-        context.authorize(&rpcs::STORE_RESET_MARK, "")
-    }
 
     fn check(self) -> Result<Request, BadField> {
         let from = self.from.and_then(|from| Mark::from_parts(from.token, from.sequence));
@@ -136,12 +145,9 @@ impl Call for pb::ResetMarkRequest {
 }
 
 impl Call for pb::StatusRequest {
+    const RPC: Rpc = rpcs::STORE_STATUS;
     type Operation = Self;
     type Response = pb::StatusResponse;
-
-    fn authorize(&self, context: &Context, _: &Protection) -> Result<(), AccessRefusal> {
-        context.authorize(&rpcs::STORE_STATUS, "")
-    }
 
     fn check(self) -> Result<Self, BadField> {
         Ok(self)
@@ -172,12 +178,9 @@ impl Operation for pb::StatusRequest {
 }
 
 impl Call for pb::BackupRequest {
+    const RPC: Rpc = rpcs::STORE_BACKUP;
     type Operation = Self;
     type Response = Answer<Self>;
-
-    fn authorize(&self, context: &Context, _: &Protection) -> Result<(), AccessRefusal> {
-        context.authorize(&rpcs::STORE_BACKUP, "")
-    }
 
     fn check(self) -> Result<Self, BadField> {
         Ok(self)

@@ -9,17 +9,24 @@
 //! disk. `calls` says what each step means for each call of the API.
 
 mod calls;
+mod diagnostics;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
 
+use leasehold_access::rpcs::{self, Rpc};
 use leasehold_api::Problem;
-use leasehold_host::{Context, Protection};
+use leasehold_host::{Context, Monitor, Protection};
 use leasehold_limits::table::{STORE_BACKUPS, STORE_READS_WAITING};
 use leasehold_limits::{FairSemaphore, Quota};
-use leasehold_types::{AccessRefusal, BadField, StoreRefusal, exit_code};
+use leasehold_types::{AccessRefusal, BadField, RESOURCE_NAME_BYTES_MAX, StoreRefusal, exit_code};
+use parking_lot::Mutex;
 
+use crate::execution::Execution;
 use crate::rules::{Page, Query, Request, Reset, WriteResult};
 use crate::store::Store;
+use diagnostics::StaleRefusals;
 
 /// Limit on concurrent read calls. Each one needs up to 3 MiB of memory until its answer is sent.
 const READS_AT_ONCE: usize = 4;
@@ -29,10 +36,18 @@ const FENCED_READS_AT_ONCE: usize = 8;
 
 /// A call of the API. Its request message implements this trait.
 pub(crate) trait Call {
+    const RPC: Rpc;
     type Operation: Operation;
     type Response;
 
-    fn authorize(&self, context: &Context, protection: &Protection) -> Result<(), AccessRefusal>;
+    fn authorize(&self, context: &Context, _: &Protection) -> Result<(), AccessRefusal> {
+        context.authorize(&Self::RPC, "")
+    }
+
+    /// The resource, if the request has a token that can be stale.
+    fn fenced(&self) -> Option<&str> {
+        None
+    }
 
     /// The database that the client expects. 0 is not checked.
     fn database_id(&self) -> u64 {
@@ -86,27 +101,56 @@ impl Drop for Act {
     }
 }
 
+/// What [`Pipeline::finish`] must know of a request.
+pub(crate) struct Ticket {
+    began: Instant,
+    fenced: Option<String>,
+}
+
+impl Ticket {
+    pub(crate) fn of(message: Option<&impl Call>) -> Self {
+        // The name was not checked yet, and can be as long as a message.
+        let fenced =
+            message.and_then(Call::fenced).filter(|it| it.len() <= RESOURCE_NAME_BYTES_MAX);
+        Self { began: Instant::now(), fenced: fenced.map(str::to_owned) }
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct Pipeline {
     pub(crate) store: Store,
     pub(crate) protection: Protection,
+    monitor: Arc<Monitor>,
+    /// The runtime of the store's tasks. `None` in a simulation.
+    runtime: Option<tokio::runtime::Handle>,
     reads: FairSemaphore,
     fenced_reads: FairSemaphore,
+    diagnoses: FairSemaphore,
     backups: Quota,
     /// Writes and reads that were refused as stale since the start.
     stale_refused: AtomicU64,
+    stale: Mutex<StaleRefusals>,
 }
 
 impl Pipeline {
-    pub(crate) fn new(store: Store, protection: Protection) -> Self {
-        Self {
+    pub(crate) fn new(store: Store, protection: Protection, monitor: Arc<Monitor>) -> Arc<Self> {
+        let mut stale = StaleRefusals::default();
+        stale.counts = monitor.prefixes.labels().map(|_| 0).collect();
+        let is_real = matches!(store.execution, Execution::Threads);
+        let pipeline = Arc::new(Self {
+            runtime: tokio::runtime::Handle::try_current().ok().filter(|_| is_real),
             store,
             protection,
+            monitor,
+            diagnoses: FairSemaphore::new(READS_AT_ONCE, STORE_READS_WAITING),
             reads: FairSemaphore::new(READS_AT_ONCE, STORE_READS_WAITING),
             fenced_reads: FairSemaphore::new(FENCED_READS_AT_ONCE, STORE_READS_WAITING),
             backups: Quota::new(STORE_BACKUPS, STORE_BACKUPS),
             stale_refused: AtomicU64::new(0),
-        }
+            stale: Mutex::new(stale),
+        });
+        pipeline.monitor.attach(Arc::<Self>::downgrade(&pipeline));
+        pipeline
     }
 
     /// Takes one request through all steps.
@@ -115,9 +159,12 @@ impl Pipeline {
         context: &Context,
         message: C,
     ) -> Result<C::Response, Problem> {
-        let operation = self.prepare(context, message)?;
-        let act = operation.act(context);
-        self.finish::<C>(context, act, operation.run(self, context).await)
+        let ticket = Ticket::of(Some(&message));
+        let (act, answer) = match self.prepare(context, message) {
+            Ok(operation) => (operation.act(context), operation.run(self, context).await),
+            Err(problem) => (None, Err(problem)),
+        };
+        self.finish::<C>(context, ticket, act, answer)
     }
 
     pub(crate) fn prepare<C: Call>(
@@ -135,6 +182,7 @@ impl Pipeline {
     pub(crate) fn finish<C: Call>(
         &self,
         context: &Context,
+        ticket: Ticket,
         act: Option<Box<Act>>,
         answer: Result<Answer<C>, Problem>,
     ) -> Result<C::Response, Problem> {
@@ -144,6 +192,11 @@ impl Pipeline {
         if answer.as_ref().is_err_and(|problem| problem.codes().exit_code == exit_code::STALE) {
             self.stale_refused.fetch_add(1, Ordering::Relaxed);
         }
+        if let (Some(resource), Err(problem)) = (ticket.fenced, &answer) {
+            self.record_if_stale(context, (resource, C::RPC == rpcs::STORE_WRITE), problem);
+        }
+        self.monitor.count(&C::RPC, context.client(), answer.as_ref().err());
+        self.monitor.time(&C::RPC, ticket.began.elapsed());
         answer.map(|answer| C::encode(answer, context))
     }
 }

@@ -2,9 +2,12 @@
 
 use std::fs;
 use std::path::Path;
+use std::sync::Arc;
 
 use futures_util::TryStreamExt;
 use leasehold_api::pb::store::v1 as pb;
+use leasehold_clock::MachineClock;
+use leasehold_host::{DaemonKind, Monitor};
 use leasehold_types::with_causes;
 
 use super::*;
@@ -25,7 +28,8 @@ fn opened(dir: &Path) -> Storage {
 /// Backs up this store to a file, while `meanwhile` writes to it.
 async fn back_up(storage: Storage, file: &Path, meanwhile: Request) {
     let store = start(storage, 64);
-    let pipeline = Pipeline::new(store.clone(), Default::default());
+    let monitor = Monitor::new(DaemonKind::Store, Default::default(), Arc::new(MachineClock));
+    let pipeline = Pipeline::new(store.clone(), Default::default(), monitor);
     let context = pipeline.protection.context(&tonic::Request::new(()));
     let parts = pipeline.call(&context, pb::BackupRequest {}).await;
     let parts = parts.expect("reads").expect("this engine makes backups");

@@ -113,7 +113,7 @@ impl Fingerprint {
     fn change(&mut self, change: &Change) {
         match change {
             Change::Batch(batch) => {
-                let AppliedBatch { log_index, revision, at, events } = &**batch;
+                let AppliedBatch { log_index, revision, at, events, .. } = &**batch;
                 self.all([1, *log_index, revision.0, at.0, events.len() as u64]);
                 events.iter().for_each(|event| self.event(event));
             }
@@ -124,7 +124,8 @@ impl Fingerprint {
     }
 
     fn event(&mut self, event: &Event) {
-        let Event { revision, at, resource, holder, request, lease_kind, slot, note, kind } = event;
+        let Event { revision, at, resource, holder, request, lease_kind, slot, note, kind, .. } =
+            event;
         self.text(slot.map_or(0, u64::from), lease_kind.name());
         self.bytes(note.as_str().as_bytes());
         self.all([revision.0, at.0]);

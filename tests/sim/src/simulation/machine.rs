@@ -188,6 +188,7 @@ fn service_config(node: &NodeConfig, limits: NodeLimits) -> Config {
         grant_keys: None,
         tls: PortSecurity::default(),
         peer_tls: PortSecurity::default(),
+        monitor: Default::default(),
         timing: TimingSection {
             heartbeat: node.timing.heartbeat,
             election_min: node.timing.election_min,

@@ -392,7 +392,7 @@ fn a_crowd_of_readers_and_its_queue_can_be_looked_at() {
     assert_eq!((view.holders, view.queue_length), (2, 1));
     let crowd = state.crowd("lock", 10);
     let others: Vec<_> = crowd.others.iter().map(|lease| lease.claim.holder.as_str()).collect();
-    let waiting: Vec<_> = crowd.waiting.iter().map(|(claim, _)| claim.holder.as_str()).collect();
+    let waiting: Vec<_> = crowd.waiting.iter().map(|(claim, ..)| claim.holder.as_str()).collect();
     assert_eq!((others, waiting), (vec!["cy"], vec!["dan"]));
 }
 

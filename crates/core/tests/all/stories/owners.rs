@@ -45,7 +45,7 @@ fn pages_of_bounded_work_find_each_claim_of_a_principal_once() {
             assert!(items.len() <= limit && (next.is_none() || next > start));
             for (view, crowd) in items {
                 found.extend(view.lease.map(|lease| lease.claim.holder.to_string()));
-                found.extend(crowd.waiting.iter().map(|(claim, _)| claim.holder.to_string()));
+                found.extend(crowd.waiting.iter().map(|(claim, ..)| claim.holder.to_string()));
                 found.extend(crowd.lock_delays.iter().map(|lease| lease.holder.to_string()));
             }
             (start, pages) = (next, pages + 1);

@@ -2,8 +2,8 @@
 //! not the code of the crate, so that the same mistake is unlikely in both.
 
 use leasehold_core::{
-    Acquire, Answer, Applied, ClaimAnswer, Command, Event, EventKind, LeaseState, Outcome, Renew,
-    Settings, Standing,
+    Acquire, Answer, Applied, ClaimAnswer, Command, Event, EventDetails, EventKind, LeaseState,
+    Outcome, Renew, Renewals, Settings, Standing,
 };
 use leasehold_types::{
     Caller, ConnectionTag, EndReason, FencingToken, HeldBy, Holder, LeaseKind, LeaseTime, LeaseTtl,
@@ -23,6 +23,8 @@ pub(crate) struct Model {
     pub(crate) ended: Vec<ModelEnd>,
     /// Resources on which a claim has ended, and whose waiters have not been looked at since.
     left: Vec<ResourceName>,
+    /// Those of the present batch.
+    renewals: Renewals,
 }
 
 #[derive(Clone, Debug)]
@@ -45,6 +47,8 @@ pub(crate) struct ModelClaim {
     pub(crate) ttl_asked: LeaseTtl,
     ttl: u64,
     deadline: u64,
+    /// The last renewal, or else the grant.
+    renewed: u64,
     joined: u64,
     wait: u64,
     /// Token and lease time of the grant.
@@ -80,6 +84,7 @@ impl Model {
             claims: Vec::new(),
             ended: Vec::new(),
             left: Vec::new(),
+            renewals: Renewals::default(),
         }
     }
 
@@ -96,7 +101,7 @@ impl Model {
             || beyond(self.revision, 2 * most + batch.len() as u128)
         {
             let refused = self.outcome(Answer::Refused(Refusal::Exhausted));
-            return Applied { outcomes: vec![refused; batch.len()], events };
+            return Applied { outcomes: vec![refused; batch.len()], ..Applied::default() };
         }
         self.now = self.now.max(at.0);
         let (now, memory_ms) = (self.now, self.settings.ended_memory_ms);
@@ -118,7 +123,8 @@ impl Model {
                 *outcome = Some(self.outcome(answer));
             }
         }
-        Applied { outcomes: outcomes.into_iter().flatten().collect(), events }
+        let renewals = std::mem::take(&mut self.renewals);
+        Applied { outcomes: outcomes.into_iter().flatten().collect(), events, renewals }
     }
 
     fn outcome(&self, answer: Answer) -> Outcome {
@@ -162,6 +168,13 @@ impl Model {
 
     fn renew_claim(&mut self, index: usize) -> ClaimAnswer {
         let claim = &mut self.claims[index];
+        if claim.lease.is_some() {
+            match (claim.renewed + claim.ttl).saturating_sub(self.now) < claim.ttl / 3 {
+                true => self.renewals.late.push((claim.request, self.now - claim.renewed)),
+                false => self.renewals.timely += 1,
+            }
+        }
+        claim.renewed = self.now;
         claim.deadline = claim.deadline.max(self.now + ttl_now(claim));
         self.answer(index)
     }
@@ -229,6 +242,15 @@ impl Model {
         self.event(&claim, EventKind::Ended { token: token_of(&claim), why }, events);
         self.has_left(&claim.resource);
         let lock_delay = claim.terms.lock_delay.as_ms();
+        if let Some((_, since)) = claim.lease {
+            *details(events) = EventDetails {
+                lasted_ms: Some(self.now - since),
+                unrenewed_ms: u32::try_from(self.now - claim.renewed).unwrap_or(u32::MAX),
+                ttl_ms: claim.ttl as u32,
+                lock_delay_ms: if work_stopped { 0 } else { lock_delay as u32 },
+                is_forced: false,
+            };
+        }
         if claim.lease.is_some() && lock_delay > 0 && !work_stopped {
             let terms = Terms { note: Note::default(), ..claim.terms.clone() };
             let closed_until = Some(self.now + lock_delay);
@@ -286,6 +308,7 @@ impl Model {
                 self.end_as_due(index, events);
             } else if self.fits(resource, self.claims[index].terms.kind) {
                 self.grant(index, events);
+                details(events).lasted_ms = Some(self.now - self.claims[index].joined);
             } else {
                 return;
             }
@@ -323,6 +346,7 @@ impl Model {
             self.claims[index].slot = free;
         }
         self.claims[index].lease = Some((token, self.now));
+        self.claims[index].renewed = self.now;
         let claim = self.claims[index].clone();
         let kind = EventKind::Granted {
             token: token_of(&claim).expect("just granted"),
@@ -346,6 +370,7 @@ impl Model {
             slot: claim.slot,
             note: claim.terms.note.clone(),
             kind,
+            details: EventDetails::default(),
         });
     }
 
@@ -503,6 +528,7 @@ impl Model {
             ttl_asked: acquire.ttl,
             ttl,
             deadline: self.now + ttl_first,
+            renewed: self.now,
             joined: self.now,
             wait: acquire.wait.as_ms(),
             lease: None,
@@ -553,6 +579,7 @@ impl Model {
         }
         while let Some(index) = held(self) {
             self.end(index, EndReason::Released, work_stopped, events);
+            details(events).is_forced = caller.is_none();
         }
         Answer::Released { was_held: true }
     }
@@ -633,6 +660,10 @@ fn ttl_now(claim: &ModelClaim) -> u64 {
         Some(_) => claim.ttl,
         None => claim.ttl.min(30_000),
     }
+}
+
+fn details(events: &mut [Event]) -> &mut EventDetails {
+    &mut events.last_mut().expect("there was an event").details
 }
 
 fn due(claim: &ModelClaim) -> u64 {

@@ -3,6 +3,7 @@
 //! Renewals have a separate limit, so that a client that floods its stream with acquires can still
 //! renew what it holds.
 
+use leasehold_access::rpcs::Rpc;
 use leasehold_api::Problem;
 use leasehold_api::pb::lease::v1::session_response::Message;
 use leasehold_core::{Command, Outcome};
@@ -10,6 +11,7 @@ use leasehold_limits::{Limit, NodeLimits};
 use leasehold_raft::{Node, Outcomes};
 use leasehold_types::{Fault, Source};
 use slab::Slab;
+use tokio::time::Instant;
 
 use crate::pipeline::{renewed_by, renewed_by_token};
 
@@ -21,6 +23,8 @@ pub(super) struct Attempt {
     /// The client's number for the request.
     pub(super) number: u64,
     pub(super) encode: Encode,
+    /// The call that the request counts as, and when the request was read.
+    pub(super) counted: (&'static Rpc, Instant),
     /// See [`renewed_by_token`].
     pub(super) by_token: usize,
     /// See [`renewed_by`].
@@ -64,12 +68,13 @@ impl Attempts {
         number: u64,
         command: Command,
         encode: Encode,
+        counted: (&'static Rpc, Instant),
     ) -> Result<(), Fault> {
         let (claims, by_token) = (renewed_by(&command), renewed_by_token(&command));
         self.admit(claims > 0)?;
         let entry = self.in_flight.vacant_entry();
         node.propose_into(source, command, &self.outcomes, entry.key())?;
-        entry.insert(Attempt { number, encode, by_token, claims });
+        entry.insert(Attempt { number, encode, counted, by_token, claims });
         self.renewals += usize::from(claims > 0);
         self.claims += claims;
         Ok(())
@@ -111,7 +116,8 @@ mod tests {
         let limits = NodeLimits { session_attempts_max: 1, ..NodeLimits::default() };
         let mut attempts = Attempts::new(&limits);
         let encode: Encode = |_| unreachable!("it gets no outcome");
-        attempts.in_flight.insert(Attempt { number: 1, encode, by_token: 0, claims: 0 });
+        let counted = (&leasehold_access::rpcs::ACQUIRE, Instant::now());
+        attempts.in_flight.insert(Attempt { number: 1, encode, counted, by_token: 0, claims: 0 });
         assert_eq!(attempts.admit(false), Err(limits.session_attempts_max().exceeded()));
         assert_eq!(attempts.admit(true), Ok(()));
     }

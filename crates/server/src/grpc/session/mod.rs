@@ -19,6 +19,7 @@ mod released_tokens;
 mod replies;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use hashbrown::HashMap;
@@ -37,6 +38,7 @@ use leasehold_types::{
     BadField, Event, EventKind, Fault, HIDDEN_NAME, RequestId, ResourceName, Revision, Standing,
 };
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tonic::{Status, Streaming};
 
 use crate::hub::{Follower, Following, is_end};
@@ -190,14 +192,15 @@ impl Session {
         inbound: &mut Inbound,
         replies: &Replies,
     ) -> Result<usize, Problem> {
-        let (mut next, mut items) = (Some(first), 0);
+        // One reading serves all requests that are handled together, because it is not cheap.
+        let (mut next, mut items, now) = (Some(first), 0, self.pipeline.node.runtime().now());
         while let Some(message) = next.take() {
             let Some(request) = message.map_err(|status| Problem::from(&status))? else {
                 self.is_reading = false;
                 break;
             };
             items += items_in(&request);
-            self.on_request(request, replies)?;
+            self.on_request(request, now, replies)?;
             if !self.has_done_enough(items) && self.backoff.until.is_none() {
                 next = inbound.message().now_or_never();
             }
@@ -214,6 +217,7 @@ impl Session {
     fn on_request(
         &mut self,
         request: pb::SessionRequest,
+        now: Instant,
         replies: &Replies,
     ) -> Result<(), Problem> {
         use pb::{AcquireRequest, CancelRequest, ReleaseRequest, RenewRequest, SetNoteRequest};
@@ -223,20 +227,17 @@ impl Session {
             return Err(BadField::new("attempt", "0", allowed).into());
         }
         let begun = match command {
-            Some(Request::Acquire(it)) => {
-                self.begin(number, it, |it| encode::<AcquireRequest>(it).map(Message::Acquired))
-            }
+            Some(Request::Acquire(it)) => self
+                .begin(number, now, it, |it| encode::<AcquireRequest>(it).map(Message::Acquired)),
             Some(Request::Renew(it)) => {
-                self.begin(number, it, |it| encode::<RenewRequest>(it).map(Message::Renewed))
+                self.begin(number, now, it, |it| encode::<RenewRequest>(it).map(Message::Renewed))
             }
-            Some(Request::Release(it)) => {
-                self.begin(number, it, |it| encode::<ReleaseRequest>(it).map(Message::Released))
-            }
-            Some(Request::Cancel(it)) => {
-                self.begin(number, it, |it| encode::<CancelRequest>(it).map(Message::Cancelled))
-            }
+            Some(Request::Release(it)) => self
+                .begin(number, now, it, |it| encode::<ReleaseRequest>(it).map(Message::Released)),
+            Some(Request::Cancel(it)) => self
+                .begin(number, now, it, |it| encode::<CancelRequest>(it).map(Message::Cancelled)),
             Some(Request::SetNote(it)) => {
-                self.begin(number, it, |it| encode::<SetNoteRequest>(it).map(Message::NoteSet))
+                self.begin(number, now, it, |it| encode::<SetNoteRequest>(it).map(Message::NoteSet))
             }
             None => {
                 let allowed = "acquire, renew, release, cancel or set_note";
@@ -253,18 +254,33 @@ impl Session {
         replies.push(number, failed(&problem))
     }
 
-    fn begin(
+    fn begin<C: LeaseCommand>(
         &mut self,
         number: u64,
-        request: impl LeaseCommand,
+        now: Instant,
+        request: C,
         encode: Encode,
     ) -> Result<(), Problem> {
-        self.pipeline.prepare(&self.context, &request)?;
-        let command = request.decode(&self.pipeline, &self.context)?;
-        self.pipeline.admit(&self.context, &command)?;
+        let Self { pipeline, context, .. } = self;
+        let rpc = const { &<C as LeaseCommand>::RPC };
+        let count = |problem: Problem| {
+            pipeline.monitor.count(rpc, context.client(), Some(&problem));
+            problem
+        };
+        pipeline.prepare(context, &request).map_err(count)?;
+        let command = request.decode(pipeline, context).map_err(|it| count(it.into()))?;
+        pipeline.admit(context, &command).map_err(|it| count(it.into()))?;
         let released =
             if let Command::Release { token, .. } = command { Some(token) } else { None };
-        self.attempts.begin(&self.pipeline.node, self.context.source(), number, command, encode)?;
+        let begun = self.attempts.begin(
+            &pipeline.node,
+            context.source(),
+            number,
+            command,
+            encode,
+            (rpc, now),
+        );
+        begun.map_err(|fault| count(fault.into()))?;
         if let Some(token) = released {
             self.released_tokens.insert(token);
         }
@@ -287,6 +303,9 @@ impl Session {
             self.followed.clear();
         }
         let (mut next, mut items, mut new_claims) = (Some(first), 0, Vec::new());
+        let now = self.pipeline.node.runtime().now();
+        // Requests that were read together share one subtraction, because it is not cheap.
+        let mut last = (now, Duration::ZERO);
         while let Some((attempt, outcome)) = next {
             items += match &outcome {
                 Ok(Outcome { answer: Answer::Renewed(items), .. }) => items.len().max(1),
@@ -299,6 +318,12 @@ impl Session {
                 self.follow(&mut outcome, attempt.by_token, &mut new_claims);
                 (attempt.encode)(&self.pipeline.finish(&self.context, attempt.by_token, outcome)?)
             });
+            let (monitor, (rpc, began)) = (&self.pipeline.monitor, attempt.counted);
+            monitor.count(rpc, self.context.client(), answer.as_ref().err());
+            if began != last.0 {
+                last = (began, now - began);
+            }
+            monitor.time(rpc, last.1);
             replies.push(attempt.number, answer.unwrap_or_else(|problem| failed(&problem)))?;
             next = if self.has_done_enough(items) {
                 None

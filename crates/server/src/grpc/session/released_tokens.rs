@@ -69,6 +69,7 @@ mod tests {
             lease_kind: Default::default(),
             note: Default::default(),
             slot: None,
+            details: Default::default(),
         }
     }
 

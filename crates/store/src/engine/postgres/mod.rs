@@ -25,8 +25,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use leasehold_api::Problem;
-use leasehold_limits::FairSemaphore;
 use leasehold_limits::table::STORE_READS_WAITING;
+use leasehold_limits::{FairSemaphore, Limit};
 use leasehold_types::{BadField, Fault, Source};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -163,6 +163,17 @@ impl Engine for Postgres {
             })
         });
         Ok(counters.await?)
+    }
+
+    async fn probe(&self, for_writes: bool) -> Result<(), Problem> {
+        let probe = self.run(Source::NODE, for_writes, |connection| async move {
+            connection.read(connection.client.query_one(&connection.sql.state, &[])).await.map(drop)
+        });
+        Ok(probe.await.map_err(Fault::from)?)
+    }
+
+    async fn limits(&self) -> Vec<(Limit, usize)> {
+        vec![self.queue.usage()]
     }
 
     async fn backup(&self, _: Source) -> Result<Option<Backup>, Fault> {

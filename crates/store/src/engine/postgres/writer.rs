@@ -66,7 +66,7 @@ impl Writer {
             let began = Instant::now();
             match self.transact(&jobs).await {
                 Ok(outcomes) => {
-                    slow_log.record("the database", began);
+                    slow_log.record(&self.queue.health, "the database", began);
                     requests_max = (2 * requests_max).min(GROUP_REQUESTS_MAX);
                     if outcomes.iter().all(Result::is_err) {
                         tokio::time::sleep(BACKOFF).await;

@@ -25,8 +25,8 @@ use std::sync::{Arc, Weak};
 
 use futures_util::stream::{StreamExt, try_unfold};
 use leasehold_api::Problem;
-use leasehold_limits::FairSemaphore;
-use leasehold_limits::table::STORE_READS_WAITING;
+use leasehold_limits::table::{STORE_READS_WAITING, STORE_RESOURCES};
+use leasehold_limits::{FairSemaphore, Limit};
 use leasehold_types::{Fault, Source};
 use redb::Database;
 
@@ -106,6 +106,17 @@ impl Engine for Redb {
 
     async fn counters(&self, source: Source) -> Result<Counters, Fault> {
         self.reader.run(source, |database| Snapshot::take(database)?.counters()).await
+    }
+
+    async fn probe(&self, for_writes: bool) -> Result<(), Problem> {
+        self.counters(Source::NODE).await?;
+        Ok(if for_writes { self.reserve.check_room() } else { Ok(()) }?)
+    }
+
+    async fn limits(&self) -> Vec<(Limit, usize)> {
+        let resources = self.counters(Source::NODE).await.map(|it| it.resources as usize);
+        let resources = resources.map(|used| (STORE_RESOURCES.with(self.resources_max), used));
+        resources.into_iter().chain([self.queue.usage()]).collect()
     }
 
     async fn backup(&self, source: Source) -> Result<Option<Backup>, Fault> {

@@ -110,6 +110,15 @@ impl Reserve {
         if self.is_waiting.load(Ordering::Relaxed) { Err(self.refusal(0)) } else { Ok(()) }
     }
 
+    /// Fails if the last write has found the disk full, unless the disk has room for one now.
+    pub(super) fn check_room(&self) -> Result<(), StoreRefusal> {
+        let has_room = |file| {
+            rustix::fs::fstatvfs(file).is_ok_and(|it| it.f_bavail * it.f_frsize >= needed(0))
+        };
+        let is_full = self.is_full.load(Ordering::Relaxed) && !self.file.iter().any(has_room);
+        if is_full { Err(self.refusal(0)) } else { self.check() }
+    }
+
     pub(super) fn refusal(&self, bytes: u64) -> StoreRefusal {
         StoreRefusal::DiskFull { needed: needed(bytes), directory: self.directory.clone() }
     }

@@ -42,7 +42,7 @@ impl Writer {
             if !self.commit_group() {
                 return;
             }
-            slow_log.record("the disk", began);
+            slow_log.record(&self.queue.health, "the disk", began);
         }
         self.close();
     }

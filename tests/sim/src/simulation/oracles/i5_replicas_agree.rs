@@ -40,7 +40,8 @@ impl Log {
     }
 
     fn applied(&mut self, node: u64, batch: &AppliedBatch) -> Result<(), String> {
-        let index = batch.log_index;
+        let (index, batch) =
+            (batch.log_index, &AppliedBatch { is_proposed_here: false, ..batch.clone() });
         match self.batches.get(&index) {
             Some(known) if known == batch => Ok(()),
             Some(known) => {

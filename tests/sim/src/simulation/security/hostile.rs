@@ -153,6 +153,12 @@ impl Hostile {
                 let prefix = self.pick(if exact { &RESOURCES } else { &PREFIXES }).to_owned();
                 lease::WatchRequest { prefix, exact, after_revision: None }.encode_to_vec()
             }
+            Method::History => {
+                let exact = self.chance.bool();
+                let prefix = self.pick(if exact { &RESOURCES } else { &PREFIXES }).to_owned();
+                admin::HistoryRequest { prefix, exact, limit: 9, ..Default::default() }
+                    .encode_to_vec()
+            }
             Method::Session => {
                 let command = Some(match self.chance.u8(..10) {
                     0 | 1 => Command::Renew(self.renew()),

@@ -26,6 +26,7 @@ pub(super) enum Method {
     Get,
     List,
     Watch,
+    History,
     Session,
     ForceRelease,
     Write,
@@ -102,7 +103,8 @@ impl Method {
             ("StoreService", "List") => Self::StoreList,
             ("AdminService", "ForceRelease") => Self::ForceRelease,
             ("AdminService", "NodeInfo") => Self::NodeInfo,
-            (_, "Status" | "Ping") => Self::Status,
+            ("DiagnosticsService", "History") => Self::History,
+            (_, "Status" | "Ping" | "Diagnose") => Self::Status,
             ("AdminService" | "StoreAdminService", _) => Self::Admin,
             _ => panic!("the simulator does not know which right {path} needs"),
         }
@@ -120,6 +122,10 @@ impl Method {
             Self::Get => each(data, |it: lease::GetRequest| inspect(it.resource)),
             Self::List => each(data, |it: lease::ListRequest| needs(Need::Prefix(it.prefix))),
             Self::Watch => each(data, |it: lease::WatchRequest| match it.exact {
+                true => inspect(it.prefix),
+                false => needs(Need::Prefix(it.prefix)),
+            }),
+            Self::History => each(data, |it: admin::HistoryRequest| match it.exact {
                 true => inspect(it.prefix),
                 false => needs(Need::Prefix(it.prefix)),
             }),
@@ -163,6 +169,9 @@ impl Method {
             }),
             Self::Watch => each(data, |it: lease::WatchResponse| {
                 shows(it.events.into_iter().map(|event| event.resource))
+            }),
+            Self::History => each(data, |it: admin::HistoryResponse| {
+                shows(it.claims.into_iter().map(|claim| claim.resource))
             }),
             Self::Session => each(data, |it: lease::SessionResponse| Reply {
                 attempt: it.attempt,

@@ -1,0 +1,96 @@
+//! The key `prefixes` and the section `[http]` of a daemon's config file.
+
+use std::cmp::Reverse;
+use std::net::SocketAddr;
+
+use leasehold_net::TlsFiles;
+use leasehold_types::{BadField, RESOURCE_NAME_BYTES_MAX, check_text};
+use serde::Deserialize;
+
+use crate::config::listen_address;
+use crate::security::PortSecurity;
+
+/// Each prefix costs about 40 time series.
+const PREFIXES_MAX: usize = 32;
+/// The label of resources that have none of the prefixes.
+const OTHER: &str = "other";
+
+/// The section `[http]`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct HttpSection {
+    listen: Option<String>,
+    tls: bool,
+}
+
+/// Where a daemon serves its metrics and probes, and how it groups resources.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MonitorConfig {
+    /// The address of the HTTP port. `None`: there is no such port.
+    pub listen: Option<SocketAddr>,
+    /// The certificate of that port. `None`: plain text.
+    pub tls: Option<TlsFiles>,
+    /// The groups of resources.
+    pub prefixes: Prefixes,
+}
+
+impl HttpSection {
+    /// Checks the section and the key `prefixes`. `security` is that of the port for clients,
+    /// and `taken` has the addresses of the daemon's other ports.
+    pub fn checked(
+        self,
+        mut prefixes: Vec<String>,
+        security: &PortSecurity,
+        taken: &[SocketAddr],
+    ) -> Result<MonitorConfig, BadField> {
+        let listen = self.listen.map(|text| listen_address("http.listen", &text)).transpose()?;
+        if let Some(same) = listen.filter(|it| it.port() != 0 && taken.contains(it)) {
+            return Err(BadField::new("http.listen", same.to_string(), "a port of its own"));
+        }
+        if self.tls && security.tls.is_none() {
+            let allowed = "false, or a certificate in the section [tls]";
+            return Err(BadField::new("http.tls", "true", allowed));
+        }
+        prefixes.sort_by_key(|prefix| (Reverse(prefix.len()), prefix.clone()));
+        prefixes.dedup();
+        if prefixes.len() > PREFIXES_MAX {
+            let got = format!("{} prefixes", prefixes.len());
+            return Err(BadField::new("prefixes", got, format!("at most {PREFIXES_MAX}")));
+        }
+        for prefix in &prefixes {
+            let allowed = "1 to 256 bytes without control characters, and not \"other\"";
+            check_text("prefixes", prefix, 1..=RESOURCE_NAME_BYTES_MAX, allowed)?;
+            if prefix == OTHER {
+                return Err(BadField::new("prefixes", format!("{prefix:?}"), allowed));
+            }
+        }
+        let tls = security.tls.clone().filter(|_| self.tls);
+        Ok(MonitorConfig { listen, tls, prefixes: Prefixes(prefixes) })
+    }
+}
+
+/// The configured prefixes, the longest first. They are the only values of the label `prefix`, so a
+/// client cannot choose one.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Prefixes(Vec<String>);
+
+impl Prefixes {
+    /// The label of each group of resources.
+    pub fn labels(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().map(String::as_str).chain([OTHER])
+    }
+
+    /// The position of a resource's group among the [`labels`](Self::labels).
+    #[inline]
+    pub fn group_of(&self, resource: &str) -> usize {
+        // The first byte saves most calls of `memcmp`.
+        let first = resource.bytes().next();
+        let has = |prefix: &String| prefix.bytes().next() == first && resource.starts_with(prefix);
+        self.0.iter().position(has).unwrap_or(self.0.len())
+    }
+
+    /// Whether a resource of this group can start with `prefix`.
+    pub fn may_have(&self, group: usize, prefix: &str) -> bool {
+        group == self.group_of(prefix) || self.0.get(group).is_some_and(|it| it.starts_with(prefix))
+    }
+}

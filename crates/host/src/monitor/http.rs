@@ -1,0 +1,181 @@
+//! The HTTP port: `/metrics`, `/livez` and `/readyz`. It has a thread of its own, so it answers
+//! while the daemon replays its log, and when a thread of the daemon is stuck.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use hyper::header::{CONTENT_TYPE, HeaderValue};
+use hyper::{Method, Request, Response, StatusCode};
+use leasehold_net::{HttpHandler, TlsFiles, TlsServer, serve_http};
+use tokio::sync::{Semaphore, oneshot};
+
+use super::scrape::Scrape;
+use super::{Monitor, MonitorError};
+use crate::port::listen_now;
+use crate::stderr::lines_lost;
+
+/// `/livez` fails if a thread is stuck for this long.
+const STUCK_MAX: Duration = Duration::from_secs(30);
+/// The pause before each scrape, and before each check of the readiness. These requests need no
+/// right, so they must not keep the daemon or its database busy.
+const PAUSE: Duration = Duration::from_millis(10);
+/// The format of metrics. It is also right for the other answers, which are plain text.
+const TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
+
+/// Serves the port until the returned sender is dropped.
+pub(super) fn open(
+    monitor: &Arc<Monitor>,
+    address: SocketAddr,
+    tls: Option<&TlsFiles>,
+) -> Result<oneshot::Sender<()>, MonitorError> {
+    let (tls, monitor) = (tls.map(TlsServer::for_http).transpose()?, Arc::downgrade(monitor));
+    let turns = Arc::new([Semaphore::new(1), Semaphore::new(1)]);
+    let handler: HttpHandler =
+        Arc::new(move |request| answer(monitor.clone(), turns.clone(), request).boxed());
+    let ((stop, stopped), (report, bound)) = (oneshot::channel(), std::sync::mpsc::channel());
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    let serve = async move |report: &std::sync::mpsc::Sender<_>| {
+        let (address, connections) = listen_now("http.listen", address, tls)?;
+        drop(report.send(Ok(address)));
+        tokio::select! {
+            () = serve_http(connections, handler) => {}
+            _ = stopped => {}
+        }
+        Ok::<_, MonitorError>(())
+    };
+    std::thread::Builder::new().name("leasehold-http".into()).spawn(move || {
+        let runtime = runtime.enable_all().build().map_err(MonitorError::from);
+        if let Err(error) = runtime.and_then(|runtime| runtime.block_on(serve(&report))) {
+            drop(report.send(Err(error)));
+        }
+    })?;
+    let address = bound.recv().map_err(std::io::Error::other)??;
+    tracing::info!(%address, "serving /metrics, /livez and /readyz");
+    Ok(stop)
+}
+
+async fn answer(
+    monitor: Weak<Monitor>,
+    turns: Arc<[Semaphore; 2]>,
+    request: Request<Bytes>,
+) -> Response<Bytes> {
+    let turn = async |index: usize| {
+        let permit = turns[index].acquire().await;
+        tokio::time::sleep(PAUSE).await;
+        permit
+    };
+    let probe = |checked: Result<(), String>| match checked {
+        Ok(()) => (StatusCode::OK, "ok\n".to_owned()),
+        Err(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")),
+    };
+    let (status, text) = match (request.uri().path(), monitor.upgrade()) {
+        _ if ![Method::GET, Method::HEAD].contains(request.method()) => {
+            (StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD are allowed\n".to_owned())
+        }
+        (_, None) => probe(Err("it has stopped".into())),
+        ("/livez", Some(monitor)) => probe(monitor.check_live()),
+        ("/readyz", Some(monitor)) => {
+            // The turn ends first, because a database that hangs must not queue up the probes.
+            drop(turn(0).await);
+            probe(monitor.check_ready().await)
+        }
+        ("/metrics", Some(monitor)) => {
+            drop(turn(1).await);
+            (StatusCode::OK, monitor.scrape().await.text())
+        }
+        _ => (StatusCode::NOT_FOUND, "this port serves /metrics, /livez and /readyz\n".to_owned()),
+    };
+    let mut response = Response::new(Bytes::from(text));
+    *response.status_mut() = status;
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(TEXT));
+    response
+}
+
+impl Monitor {
+    /// Ignores the quorum and the database, because a restart repairs neither.
+    fn check_live(&self) -> Result<(), String> {
+        let threads = self.threads.lock();
+        let stuck = threads.iter().find(|(_, ticked)| ticked.elapsed() >= STUCK_MAX);
+        stuck.map_or(Ok(()), |(name, ticked)| {
+            Err(format!("the thread for {name} has been stuck for {}s", ticked.elapsed().as_secs()))
+        })
+    }
+
+    async fn scrape(&self) -> Scrape {
+        let (mut scrape, daemon) = (Scrape::default(), self.daemon());
+        let export = async {
+            let Some(daemon) = &daemon else { return };
+            daemon.export(&mut scrape).await;
+            let help = "The time of a write to the disk or the database, with its sync";
+            scrape.histogram("sync_seconds", help, &daemon.syncs().histogram);
+        };
+        let (report, ready, ()) = tokio::join!(self.report(), self.check_ready(), export);
+        self.requests.export(self.kind, &mut scrape);
+        scrape.gauges("build_info", "Always 1", ["version"], [([&*report.version], 1.0)]);
+        scrape.gauge("ready", "Whether /readyz succeeds", ready.is_ok().into());
+        let help = "The lateness of a timer, because the process was paused or is overloaded";
+        scrape.histogram("pause_seconds", help, &self.pauses.histogram);
+        let limits = || report.limits.iter();
+        let used = limits().map(|it| ([&*it.name], it.used as f64));
+        scrape.gauges("limit_used", "How much of a limit is in use", ["limit"], used);
+        let max = limits().map(|it| ([&*it.name], it.max as f64));
+        scrape.gauges("limit_max", "The value of a limit", ["limit"], max);
+        let free = report.disk_free_bytes.map(|bytes| ([], bytes as f64));
+        scrape.gauges("disk_free_bytes", "Free space for the data directory", [], free);
+        let certificates = || report.certificates.iter();
+        let ends = certificates().map(|it| ([&*it.file], it.end_ms as f64 / 1e3));
+        let help = "When a certificate ends, as unix time";
+        scrape.gauges("certificate_end_timestamp_seconds", help, ["file"], ends);
+        let left = certificates().map(|it| ([&*it.file], it.left_ratio(report.time_ms)));
+        let help = "The part of a certificate's life that is left";
+        scrape.gauges("certificate_left_ratio", help, ["file"], left);
+        let files = self.files();
+        let invalid = files.iter().map(|(file, error)| ([&**file], error.is_some().into()));
+        scrape.gauges("file_invalid", "Whether a changed file cannot be used", ["file"], invalid);
+        let raw = self.clock.read().raw.as_secs_f64();
+        scrape.gauge("clock_raw_seconds", "CLOCK_MONOTONIC_RAW, to compare clock rates", raw);
+        scrape.counter("log_lines_lost", "Lines that stderr did not take", lines_lost() as f64);
+        self.export_process(&mut scrape);
+        scrape
+    }
+
+    fn export_process(&self, scrape: &mut Scrape) {
+        let started = self.started.1 as f64 / 1e3;
+        scrape.gauge("process_start_time_seconds", "When the process started", started);
+        // Only Linux has this file. The fields have the numbers of proc_pid_stat(5).
+        let Ok(stat) = std::fs::read_to_string("/proc/self/stat") else { return };
+        let after_name = stat.rsplit(") ").next().unwrap_or_default();
+        let field = |number: usize| {
+            after_name.split(' ').nth(number - 3).and_then(|it| it.parse().ok()).unwrap_or(0.0)
+        };
+        let seconds = (field(14) + field(15)) / rustix::param::clock_ticks_per_second() as f64;
+        scrape.counter("process_cpu_seconds", "Processor time of the process", seconds);
+        let bytes = field(24) * rustix::param::page_size() as f64;
+        scrape.gauge("process_resident_memory_bytes", "Resident memory of the process", bytes);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use leasehold_clock::MachineClock;
+
+    use super::*;
+    use crate::monitor::DaemonKind;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_daemon_is_live_until_a_thread_is_stuck_and_is_unready_while_it_starts_or_stops() {
+        let monitor = Monitor::new(DaemonKind::Node, Default::default(), Arc::new(MachineClock));
+        let ticks = tokio::spawn(monitor.watch_thread("clients"));
+        tokio::time::sleep(2 * STUCK_MAX).await;
+        assert_eq!(monitor.check_live(), Ok(()));
+        ticks.abort();
+        tokio::time::sleep(STUCK_MAX).await;
+        assert!(monitor.check_live().is_err_and(|why| why.contains("clients has been stuck")));
+        assert!(monitor.check_ready().await.is_err_and(|why| why.contains("starting")));
+        monitor.begin_stop();
+        assert!(monitor.check_ready().await.is_err_and(|why| why.contains("stopping")));
+    }
+}

@@ -1,0 +1,311 @@
+//! What operators see of a daemon: its metrics, its probes, and its answer to `Diagnose`.
+//!
+//! The [`Monitor`] has what nodes and stores share, and asks the [`Daemon`] for the rest. It exists
+//! before the daemon has read its disk, so that probes are answered during a long start.
+
+pub(crate) mod config;
+mod http;
+mod requests;
+pub(crate) mod scrape;
+
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use leasehold_access::{Principal, Right, rpcs};
+use leasehold_api::pb::admin::v1 as pb;
+use leasehold_clock::Clock;
+use leasehold_limits::Limit;
+use leasehold_net::{Incoming, LoadError, PortStatus, Reloaded};
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use crate::context::Context;
+use crate::port::CannotListen;
+use crate::protection::Protection;
+use config::{MonitorConfig, Prefixes};
+use requests::Requests;
+use scrape::{Scrape, Timer};
+
+/// The interval of the timer whose lateness shows pauses.
+const TICK: Duration = Duration::from_millis(100);
+const TICKS_PER_MINUTE: u32 = 600;
+/// The interval between two looks at the free disk space.
+const DISK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The two kinds of daemons.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DaemonKind {
+    /// A node of a lease cluster.
+    Node,
+    /// A fenced store.
+    Store,
+}
+
+/// The parts of a running daemon that its [`Monitor`] shows. Each method returns within a second or
+/// two, also if the disk or the database hangs.
+#[tonic::async_trait]
+pub trait Daemon: Send + Sync {
+    /// The access file and the keys.
+    fn protection(&self) -> &Protection;
+
+    /// The durations of the syncs.
+    fn syncs(&self) -> Timer;
+
+    /// Fails with the reason if clients should not be sent here.
+    async fn check_ready(&self) -> Result<(), String>;
+
+    /// The main limits, and how much of each is in use.
+    async fn limits(&self) -> Vec<(Limit, usize)>;
+
+    /// Adds the metrics that only this kind of daemon has.
+    async fn export(&self, scrape: &mut Scrape);
+
+    /// Is called twice a second, and after each long pause of the process.
+    fn on_tick(&self, _lateness: Duration) {}
+}
+
+/// Why the HTTP port cannot be opened.
+#[derive(Debug, thiserror::Error)]
+pub enum MonitorError {
+    /// The address cannot be used.
+    #[error(transparent)]
+    Listen(#[from] CannotListen),
+    /// The certificate cannot be used.
+    #[error(transparent)]
+    Load(#[from] LoadError),
+    /// The operating system did not start a thread.
+    #[error("the threads for metrics cannot be started")]
+    Thread(#[from] std::io::Error),
+}
+
+/// A port, its limit of connections if it serves clients, and the host that it announces.
+type WatchedPort = (Arc<PortStatus>, Option<Limit>, Option<String>);
+
+/// The metrics and the probes of one daemon. Dropping it closes the HTTP port.
+pub struct Monitor {
+    /// The groups of resources in metrics.
+    pub prefixes: Prefixes,
+    /// The clocks of the daemon.
+    pub clock: Arc<dyn Clock>,
+    kind: DaemonKind,
+    /// `CLOCK_BOOTTIME` and the time of day at the start.
+    started: (Duration, u64),
+    requests: Requests,
+    pauses: Timer,
+    /// The name and the last tick of each thread that must not be stuck.
+    threads: Mutex<Vec<(&'static str, Instant)>>,
+    ports: Mutex<Vec<WatchedPort>>,
+    disk_free_bytes: Mutex<Option<u64>>,
+    daemon: OnceLock<Weak<dyn Daemon>>,
+    is_stopping: AtomicBool,
+    /// Ends the thread of the HTTP port when it is dropped.
+    http: OnceLock<oneshot::Sender<()>>,
+}
+
+impl fmt::Debug for Monitor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Monitor")
+    }
+}
+
+impl Monitor {
+    /// Creates a monitor that counts, but has no thread and no port. That is all for a simulator.
+    pub fn new(kind: DaemonKind, prefixes: Prefixes, clock: Arc<dyn Clock>) -> Arc<Self> {
+        Arc::new(Self {
+            started: (clock.read().boot, clock.time_of_day_ms()),
+            requests: Requests::new(kind),
+            prefixes,
+            clock,
+            kind,
+            pauses: Timer::default(),
+            threads: Mutex::default(),
+            ports: Mutex::default(),
+            disk_free_bytes: Mutex::default(),
+            daemon: OnceLock::new(),
+            is_stopping: AtomicBool::new(false),
+            http: OnceLock::new(),
+        })
+    }
+
+    /// Opens the HTTP port if one is configured, and begins to watch the free space of `data_dir`.
+    /// That has a thread of its own, because a disk that hangs must not delay a probe.
+    pub fn start(
+        self: &Arc<Self>,
+        config: &MonitorConfig,
+        data_dir: Option<PathBuf>,
+    ) -> Result<(), MonitorError> {
+        if let Some(address) = config.listen {
+            drop(self.http.set(http::open(self, address, config.tls.as_ref())?));
+        }
+        let (Some(data_dir), monitor) = (data_dir, Arc::downgrade(self)) else { return Ok(()) };
+        std::thread::Builder::new().name("free disk space".into()).spawn(move || {
+            // The directory may not exist yet.
+            let free = || rustix::fs::statvfs(&data_dir).ok().map(|it| it.f_bavail * it.f_frsize);
+            while let (bytes, Some(monitor)) = (free(), monitor.upgrade()) {
+                *monitor.disk_free_bytes.lock() = bytes;
+                drop(monitor);
+                std::thread::sleep(DISK_INTERVAL);
+            }
+        })?;
+        Ok(())
+    }
+
+    /// Reports the certificates of a port. With `connections_max`, it is the port for clients. Then
+    /// its connections and its refused bearer tokens are counted, too.
+    pub fn watch_port(
+        self: &Arc<Self>,
+        port: &Incoming,
+        connections_max: Option<Limit>,
+        announced_host: Option<&str>,
+    ) {
+        let (status, monitor) = (port.status(), Arc::downgrade(self));
+        drop(status.on_refusal.set(Box::new(move |path, problem| {
+            let rpc = rpcs::ALL.iter().find(|rpc| path.strip_prefix('/') == Some(rpc.method));
+            if let Some((rpc, monitor)) = rpc.zip(monitor.upgrade()) {
+                monitor.count(rpc, (&Principal::ANONYMOUS, None), Some(problem));
+            }
+        })));
+        self.ports.lock().push((status, connections_max, announced_host.map(str::to_owned)));
+    }
+
+    /// Ticks for ever, so that `/livez` notices if the thread of this task is stuck. On the first
+    /// thread that is watched, the lateness of the ticks counts as pauses.
+    pub fn watch_thread(self: &Arc<Self>, name: &'static str) -> impl Future<Output = ()> + use<> {
+        let (monitor, mut threads) = (self.clone(), self.threads.lock());
+        let index = threads.len();
+        threads.push((name, Instant::now()));
+        async move {
+            for tick in (0..TICKS_PER_MINUTE).cycle() {
+                let due = Instant::now() + TICK;
+                tokio::time::sleep_until(due).await;
+                monitor.threads.lock()[index].1 = Instant::now();
+                if index == 0 {
+                    monitor.on_tick(due.elapsed(), tick);
+                }
+            }
+        }
+    }
+
+    /// The ticks that a pause has prevented count too, because otherwise a pause of a minute would
+    /// be a single outlier (coordinated omission).
+    fn on_tick(&self, lateness: Duration, tick: u32) {
+        if tick == TICKS_PER_MINUTE - 1 {
+            self.pauses.begin_minute();
+            self.daemon().inspect(|daemon| daemon.syncs().begin_minute());
+        }
+        if tick.is_multiple_of(5) || lateness > TICK {
+            self.daemon().inspect(|daemon| daemon.on_tick(lateness));
+        }
+        let missed = std::iter::successors(Some(lateness), |late| late.checked_sub(TICK));
+        missed.take(TICKS_PER_MINUTE as usize).for_each(|late| self.pauses.observe(late));
+    }
+
+    /// Shows a daemon that has started.
+    pub fn attach(&self, daemon: Weak<dyn Daemon>) {
+        drop(self.daemon.set(daemon));
+    }
+
+    /// Makes `/readyz` fail from now on.
+    pub fn begin_stop(&self) {
+        self.is_stopping.store(true, Ordering::Relaxed);
+    }
+
+    fn daemon(&self) -> Option<Arc<dyn Daemon>> {
+        self.daemon.get()?.upgrade()
+    }
+
+    /// Fails with the reason if clients should not be sent here.
+    pub async fn check_ready(&self) -> Result<(), String> {
+        match self.daemon() {
+            _ if self.is_stopping.load(Ordering::Relaxed) => Err("it is stopping".into()),
+            None => Err("it is starting, and still reads its data".into()),
+            Some(daemon) => daemon.check_ready().await,
+        }
+    }
+
+    /// The unix time of the start, in milliseconds.
+    pub fn started_ms(&self) -> u64 {
+        self.started.1
+    }
+
+    /// The two clocks in the answer to `Diagnose`.
+    pub fn clocks(&self) -> pb::DiagnoseResponse {
+        let clock_raw_ns = self.clock.read().raw.as_nanos() as u64;
+        let time_ms = self.clock.time_of_day_ms();
+        pb::DiagnoseResponse { clock_raw_ns, time_ms, ..Default::default() }
+    }
+
+    /// The fields in the answer to `Diagnose` that both daemons fill in the same way.
+    pub async fn diagnose(&self, context: &Context) -> pb::DiagnoseResponse {
+        let report = self.report().await;
+        let is_operator = context.may(Right::Admin, "") || context.may(Right::Force, "");
+        let ports = self.ports.lock();
+        let for_clients = ports.iter().filter(|(_, limit, _)| limit.is_some() && is_operator);
+        let tls = for_clients.filter_map(|(port, ..)| port.tls.as_ref());
+        pb::DiagnoseResponse {
+            principal: context.call.principal.to_string(),
+            limit_refusals: self.limit_refusals(context, is_operator),
+            client_certificates: tls.flat_map(|it| it.ending.list(report.time_ms)).collect(),
+            ..report
+        }
+    }
+
+    /// What `Diagnose` and `/metrics` both show.
+    async fn report(&self) -> pb::DiagnoseResponse {
+        let mut report = pb::DiagnoseResponse {
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            uptime_ms: self.clock.read().boot.saturating_sub(self.started.0).as_millis() as u64,
+            pause_p99_us: self.pauses.p99_us(),
+            disk_free_bytes: *self.disk_free_bytes.lock(),
+            ..Default::default()
+        };
+        let mut limits = Vec::new();
+        if let Some(daemon) = self.daemon() {
+            let protection = daemon.protection();
+            let keys = protection.grant_keys.as_ref().map(|keys| keys.get().ids());
+            report.grant_key_ids = keys.unwrap_or_default();
+            report.access_digest = protection.access_digest();
+            report.accepts_plain_text = protection.accepts_plain_text;
+            report.sync_p99_us = daemon.syncs().p99_us();
+            limits = daemon.limits().await;
+        }
+        for (port, connections_max, host) in self.ports.lock().iter() {
+            limits.extend(connections_max.zip(Some(port.connections.load(Ordering::Relaxed))));
+            report
+                .certificates
+                .extend(port.tls.iter().flat_map(|it| it.certificates(host.as_deref())));
+        }
+        // Two ports can share a file.
+        report.certificates.sort_by_key(|it| (it.file.clone(), it.missing_name.is_empty()));
+        report.certificates.dedup_by_key(|it| it.file.clone());
+        let invalid = self.files().into_iter().filter_map(|(file, error)| Some((file, error?)));
+        report.invalid_files = invalid.collect();
+        let usage = |(limit, used): (Limit, usize)| pb::LimitUsage {
+            name: limit.name.to_owned(),
+            used: used as u64,
+            max: limit.value as u64,
+        };
+        let pb::DiagnoseResponse { clock_raw_ns, time_ms, .. } = self.clocks();
+        let limits = limits.into_iter().map(usage).collect();
+        pb::DiagnoseResponse { clock_raw_ns, time_ms, limits, ..report }
+    }
+
+    /// The files that are read again when they change, each with the reason if that has failed.
+    fn files(&self) -> Vec<(String, Option<String>)> {
+        let ports = self.ports.lock();
+        let mut files: Vec<_> =
+            ports.iter().filter_map(|(port, ..)| Some(port.tls.as_ref()?.file_status())).collect();
+        if let Some(daemon) = self.daemon() {
+            let Protection { rules, grant_keys, .. } = daemon.protection();
+            files.extend(rules.iter().map(Reloaded::status));
+            files.extend(grant_keys.iter().map(Reloaded::status));
+        }
+        files.sort_by_key(|(file, error)| (file.clone(), error.is_none()));
+        files.dedup_by_key(|(file, _)| file.clone());
+        files
+    }
+}

@@ -1,0 +1,180 @@
+//! Diagnose and History. Both answer from this node's memory, so they need no leader.
+
+use std::sync::Arc;
+
+use leasehold_access::Right;
+use leasehold_access::rpcs::{self, Rpc};
+use leasehold_api::pb::admin::v1::{self as pb, ClaimState};
+use leasehold_api::pb::lease::v1::StatusRequest;
+use leasehold_api::{Problem, kind_to_wire};
+use leasehold_core::{Crowd, LeaseState, LeaseView, ResourceView};
+use leasehold_host::Context;
+use leasehold_types::{ClaimAnswer, Fault, LeaseTime, Standing};
+
+use super::reads::{charged, wait_for_turn};
+use crate::history::View;
+use crate::pipeline::{Call, Pipeline};
+
+/// The most resources with living claims in an answer.
+const RESOURCES_MAX: usize = 100;
+/// The most claims of each state for one resource: in an answer for it alone, and in others.
+const CROWD_MAX: usize = 100;
+const CROWD_OF_MANY_MAX: usize = 8;
+/// The work of looking at a record, as the number of bytes that take as long to send.
+const SEARCH_COST: usize = 16;
+
+impl Call for pb::DiagnoseRequest {
+    const RPC: Rpc = rpcs::DIAGNOSE;
+    const IS_SERVED_WHILE_STOPPING: bool = true;
+    type Response = pb::DiagnoseResponse;
+
+    async fn serve(
+        self,
+        pipeline: &Arc<Pipeline>,
+        context: Context,
+    ) -> Result<Self::Response, Problem> {
+        let Pipeline { monitor, timing, .. } = &**pipeline;
+        if self.only_clocks {
+            return Ok(monitor.clocks());
+        }
+        wait_for_turn(pipeline, &context).await?;
+        let answer = pb::DiagnoseResponse {
+            unready: monitor.check_ready().await.err().unwrap_or_default(),
+            heartbeat_us: timing.heartbeat.as_micros() as u64,
+            election_min_us: timing.election_min.as_micros() as u64,
+            election_max_us: timing.election_max.as_micros() as u64,
+            node: Some(StatusRequest {}.serve(pipeline, context.clone()).await?),
+            ..monitor.diagnose(&context).await
+        };
+        Ok(charged(pipeline, answer))
+    }
+}
+
+impl Call for pb::HistoryRequest {
+    const RPC: Rpc = rpcs::HISTORY;
+    const IS_COUNTED: bool = true;
+    type Response = pb::HistoryResponse;
+
+    fn name(&self) -> &str {
+        &self.prefix
+    }
+
+    /// The history of one resource needs the same right as a Get.
+    fn rpc(&self) -> Rpc {
+        if self.exact { rpcs::GET } else { Self::RPC }
+    }
+
+    async fn serve(
+        self,
+        pipeline: &Arc<Pipeline>,
+        context: Context,
+    ) -> Result<Self::Response, Problem> {
+        let (request, history) = (self.checked()?, &pipeline.history);
+        wait_for_turn(pipeline, &context).await?;
+        // The state comes first. A lease that ends meanwhile is then in both, and never in neither.
+        let living = match request.limit {
+            0 => None,
+            _ => Some(read_living(pipeline, &request).await?),
+        };
+        let mut answer = history.coverage(&request);
+        let may_force = |resource: &str| context.may(Right::Force, resource);
+        let hidden = answer.forced_releases.iter_mut().filter(|it| !may_force(&it.resource));
+        hidden.for_each(|forced| forced.principal.clear());
+        let Some((now, mut living)) = living else { return Ok(charged(pipeline, answer)) };
+        let visits = history.search(&request, &mut answer).await;
+        pipeline.large_answer_bytes.charge(SEARCH_COST * visits, pipeline.node.runtime().now());
+        answer.more_resources = living.len() > RESOURCES_MAX;
+        living.truncate(RESOURCES_MAX);
+        let (times, ended) = (history.view(), answer.claims.len());
+        for (view, crowd) in &living {
+            let mut claims = living_claims(view, crowd, now, &times);
+            let has_ended = |held: &pb::ClaimRecord| {
+                let is_same = |it: &pb::ClaimRecord| {
+                    (it.token, it.since_ms) == (held.token, held.since_ms)
+                        && it.holder == held.holder
+                };
+                held.state() == ClaimState::Held && answer.claims[..ended].iter().any(is_same)
+            };
+            claims.retain(|claim| !has_ended(claim));
+            answer.claims.extend(claims);
+            answer.resources.push(pb::ResourceSummary {
+                resource: view.resource.to_string(),
+                holders: view.holders,
+                queue_length: view.queue_length,
+                may_force: may_force(view.resource.as_str()),
+            });
+        }
+        Ok(charged(pipeline, answer))
+    }
+}
+
+/// The lease time and the resources in this node's state. Waits until the history has every lease
+/// that has ended before.
+async fn read_living(
+    pipeline: &Pipeline,
+    request: &pb::HistoryRequest,
+) -> Result<(LeaseTime, Vec<(ResourceView, Crowd)>), Fault> {
+    let (prefix, exact) = (request.prefix.clone(), request.exact);
+    let read = move |state: &LeaseState| {
+        let (views, limit) = match exact {
+            true => (Vec::from_iter(state.get(&prefix)), CROWD_MAX),
+            false => (state.list(&prefix, None, RESOURCES_MAX + 1), CROWD_OF_MANY_MAX),
+        };
+        let crowds: Vec<_> =
+            views.iter().map(|it| state.crowd(it.resource.as_str(), limit)).collect();
+        (state.revision(), state.now(), views.into_iter().zip(crowds).collect())
+    };
+    let (revision, now, living) = pipeline.node.query(read).await?;
+    // The first revision of a cluster has no batch, so the hub never reaches it.
+    if now > LeaseTime(0) {
+        let mut reached = pipeline.hub.reached();
+        reached.wait_for(|it| *it >= revision).await.map_err(|_| Fault::ShuttingDown)?;
+    }
+    Ok((now, living))
+}
+
+fn living_claims(
+    view: &ResourceView,
+    crowd: &Crowd,
+    now: LeaseTime,
+    times: &View<'_>,
+) -> Vec<pb::ClaimRecord> {
+    let record = |claim: &ClaimAnswer, lasted_ms: u64| {
+        let (since, deadline) = (now.0.saturating_sub(lasted_ms), now.plus_ms(claim.valid_for_ms));
+        let renewed = deadline.0.saturating_sub(claim.ttl.as_ms()).max(since);
+        let (state, token) = match claim.standing {
+            Standing::Held { token } => (ClaimState::Held, token.get()),
+            Standing::Waiting { .. } => (ClaimState::Waiting, 0),
+        };
+        let (kind, slots) = kind_to_wire(claim.kind);
+        pb::ClaimRecord {
+            resource: claim.resource.to_string(),
+            holder: claim.holder.to_string(),
+            token,
+            kind,
+            slot: claim.slot,
+            slots,
+            state: state.into(),
+            since_ms: times.time_of(LeaseTime(since)),
+            renewed_ms: times.time_of(LeaseTime(renewed)),
+            end_ms: times.time_of(deadline),
+            ttl_ms: claim.ttl.as_ms(),
+            ..Default::default()
+        }
+    };
+    let held = view.lease.iter().chain(&crowd.others).map(|lease| {
+        let LeaseView { claim, note, held_for_ms, .. } = lease;
+        pb::ClaimRecord { note: note.to_string(), ..record(claim, *held_for_ms) }
+    });
+    let waiting = crowd.waiting.iter().map(|(claim, _, waited_ms)| record(claim, *waited_ms));
+    let closed = crowd.lock_delays.iter().map(|lease| pb::ClaimRecord {
+        resource: view.resource.to_string(),
+        holder: lease.holder.to_string(),
+        token: lease.token.get(),
+        slot: lease.slot,
+        state: ClaimState::LockDelay.into(),
+        end_ms: times.time_of(now.plus_ms(lease.ends_in_ms)),
+        ..Default::default()
+    });
+    held.chain(closed).chain(waiting).collect()
+}

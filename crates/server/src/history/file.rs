@@ -1,0 +1,119 @@
+//! The file `history`. A node writes it when it stops, and reads it at its next start.
+//!
+//! The file stays, so a crash loses only the records since the last stop. A node needs nothing in
+//! it, and starts without it if it is damaged.
+
+use leasehold_api::kind_from_wire;
+use leasehold_api::pb::admin::v1 as pb;
+use leasehold_disk::{Disk, DiskFault, read_checked, replace_atomically};
+use leasehold_types::{BadField, FencingToken, Holder, LeaseTime, ResourceName, Revision};
+use prost::Message;
+
+use super::calendar::Range;
+use super::{History, Record, push_bounded};
+
+const FILE: &str = "history";
+
+#[derive(Clone, PartialEq, Message)]
+struct Saved {
+    /// The start of the node that has written the file.
+    #[prost(uint64, tag = 1)]
+    incarnation: u64,
+    #[prost(uint64, tag = 2)]
+    revision: u64,
+    #[prost(message, repeated, tag = 3)]
+    calendar: Vec<Range>,
+    /// `claims`, `until_ms` and the gaps with missing leases have lease times.
+    #[prost(message, required, tag = 4)]
+    history: pb::HistoryResponse,
+    /// For each group of resources, its label and the end of its last dropped record.
+    #[prost(btree_map = "string, uint64", tag = 5)]
+    dropped: std::collections::BTreeMap<String, u64>,
+}
+
+impl History {
+    /// Blocks until the file is durable.
+    pub(crate) fn save(&self, disk: &dyn Disk, incarnation: u64) -> Result<(), DiskFault> {
+        let view = self.view();
+        let (state, labels) = (&view.state, self.monitor.prefixes.labels());
+        let mut records: Vec<_> = state.rings.iter().flat_map(|ring| &ring.records).collect();
+        // The next start can have other prefixes.
+        records.sort_by_key(|record| record.ended);
+        let missing = state.missing.iter();
+        let missing = missing.map(|(from, to)| pb::Gap {
+            from_ms: from.0,
+            to_ms: to.0,
+            leases_missing: true,
+        });
+        let history = pb::HistoryResponse {
+            now_ms: view.shown(view.now_ms),
+            until_ms: state.reached.1.0,
+            gaps: view.downtimes().chain(missing).collect(),
+            leaders: view.leaders().collect(),
+            slow: view.slow().collect(),
+            claims: records.iter().map(|record| record.to_wire(|at| at.0)).collect(),
+            forced_releases: state.forced.iter().cloned().collect(),
+            ..Default::default()
+        };
+        let mut calendar = Vec::from(state.calendar.0.clone());
+        for range in &mut calendar {
+            (range.offset_ms, range.opened_ms) = (range.offset_ms + view.step_ms, 0);
+        }
+        let dropped = state.rings.chunks(2).map(|two| two[0].dropped.1.max(two[1].dropped.1).0);
+        let dropped = labels.map(str::to_owned).zip(dropped).collect();
+        let saved = Saved { incarnation, revision: state.reached.0.0, calendar, history, dropped };
+        drop(view);
+        replace_atomically(disk, FILE, &saved.encode_to_vec())
+    }
+
+    /// Reads the file, if there is one. Call it before the first batch.
+    pub(crate) fn load(
+        &self,
+        disk: &dyn Disk,
+        incarnation: u64,
+    ) -> Result<(), Box<dyn std::error::Error>> {
+        let Some(bytes) = read_checked(disk, FILE)? else { return Ok(()) };
+        let saved = Saved::decode(&bytes[..])?;
+        let (history, state) = (saved.history, &mut *self.state.lock());
+        let records: Vec<_> = history.claims.iter().map(record).collect::<Result<_, _>>()?;
+        let latest = saved.dropped.values().max().copied().unwrap_or(0);
+        let is_same = self.monitor.prefixes.labels().all(|it| saved.dropped.contains_key(it))
+            && saved.dropped.len() == state.rings.len() / 2;
+        for (two, label) in state.rings.chunks_mut(2).zip(self.monitor.prefixes.labels()) {
+            two[0].dropped.1 = LeaseTime(if is_same { saved.dropped[label] } else { latest });
+        }
+        records.into_iter().for_each(|record| self.add(state, record));
+        state.reached = (Revision(saved.revision), LeaseTime(history.until_ms));
+        state.slow = history.slow.into();
+        (state.calendar.0, state.forced) = (saved.calendar.into(), history.forced_releases.into());
+        let (missing, downtimes): (Vec<_>, _) =
+            history.gaps.into_iter().partition(|gap| gap.leases_missing);
+        let missing = missing.iter().map(|gap| (LeaseTime(gap.from_ms), LeaseTime(gap.to_ms)));
+        (state.missing, state.downtimes) = (missing.collect(), downtimes.into());
+        let (from_ms, to_ms) = (history.now_ms, u64::MAX);
+        push_bounded(&mut state.downtimes, pb::Gap { from_ms, to_ms, leases_missing: false });
+        // After a crash, the leaders since the last stop are unknown. That would look like a time
+        // without a leader.
+        if saved.incarnation + 1 == incarnation {
+            state.leaders = history.leaders.into();
+        }
+        Ok(())
+    }
+}
+
+fn record(saved: &pb::ClaimRecord) -> Result<Record, BadField> {
+    Ok(Record {
+        resource: ResourceName::new(&saved.resource)?,
+        holder: Holder::new(&saved.holder)?,
+        token: FencingToken::from_wire(saved.token)?,
+        kind: kind_from_wire(saved.kind, saved.slots)?,
+        slot: saved.slot,
+        state: saved.state(),
+        granted: LeaseTime(saved.since_ms),
+        renewed: LeaseTime(saved.renewed_ms),
+        ended: LeaseTime(saved.end_ms),
+        ttl_ms: saved.ttl_ms as u32,
+        lock_delay_ms: saved.lock_delay_ms as u32,
+        late_renewal_ms: saved.late_renewal_ms as u32,
+    })
+}

@@ -1,0 +1,321 @@
+//! This node's history: one record for each ended lease, and the leaders that the node has known.
+//!
+//! The history is not replicated, and no decision reads it. Each node derives it from the events
+//! that it applies. Records have lease times, which the [`calendar`] converts for an answer.
+//!
+//! All other times are counted on `CLOCK_BOOTTIME` from the time of day at the start. An answer
+//! adds the steps that the time of day has made since, so a corrected clock corrects the past.
+
+mod calendar;
+mod file;
+mod query;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use leasehold_api::pb::admin::v1::{self as pb, ClaimState};
+use leasehold_host::Monitor;
+use leasehold_raft::{AppliedBatch, Member};
+use leasehold_types::{
+    EndReason, Event, EventKind, FencingToken, Holder, LeaseKind, LeaseTime, RequestId,
+    ResourceName, Revision,
+};
+use parking_lot::{Mutex, MutexGuard};
+
+use calendar::Calendar;
+
+/// The most entries that are kept of each kind of note: leaders, gaps, late renewals and so on.
+const NOTES_MAX: usize = 1_000;
+/// Shorter pauses and latencies explain no lost lease, so they are not recorded.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+const LATENCY_MIN: Duration = Duration::from_millis(250);
+/// The time in which a follower usually notices that its leader is gone.
+const NOTICE_MS: u64 = 2_000;
+/// Expired and forced leases have this part of `history_records_max` in addition.
+const LOST_PART: usize = 20;
+
+/// A lease that has ended.
+#[derive(Clone, Debug)]
+struct Record {
+    resource: ResourceName,
+    holder: Holder,
+    token: FencingToken,
+    kind: LeaseKind,
+    slot: Option<u32>,
+    state: ClaimState,
+    granted: LeaseTime,
+    renewed: LeaseTime,
+    ended: LeaseTime,
+    ttl_ms: u32,
+    lock_delay_ms: u32,
+    late_renewal_ms: u32,
+}
+
+/// How a lease has ended. `None` for other events.
+pub(crate) fn end_of_lease(event: &Event) -> Option<(FencingToken, ClaimState)> {
+    let EventKind::Ended { token: Some(token), why } = event.kind else { return None };
+    let state = match why {
+        _ if event.details.is_forced => ClaimState::Forced,
+        EndReason::Released | EndReason::Cancelled => ClaimState::Released,
+        EndReason::Expired | EndReason::WaitOver => ClaimState::Expired,
+    };
+    Some((token, state))
+}
+
+/// A bounded queue of records, oldest first.
+#[derive(Debug, Default)]
+struct Ring {
+    records: VecDeque<Record>,
+    records_max: usize,
+    /// The number of dropped records, and the end of the last one.
+    dropped: (usize, LeaseTime),
+}
+
+#[derive(Debug, Default)]
+struct State {
+    calendar: Calendar,
+    /// Two for each group of resources: the released leases, and the others.
+    rings: Vec<Ring>,
+    /// The history has every change up to this one, apart from `missing`.
+    reached: (Revision, LeaseTime),
+    /// The ranges of lease time whose events a snapshot has replaced.
+    missing: VecDeque<(LeaseTime, LeaseTime)>,
+    /// The times in which this node was paused, or was down and had not found a leader again. Until
+    /// it has found one, such a time ends at `u64::MAX`.
+    downtimes: VecDeque<pb::Gap>,
+    /// While the node knows a leader, the last span ends at `u64::MAX`.
+    leaders: VecDeque<pb::LeaderSpan>,
+    forced: VecDeque<pb::ForcedRelease>,
+    slow: VecDeque<pb::SlowSpan>,
+    /// The last late renewal of some living leases, and the milliseconds since the one before.
+    late: BTreeMap<RequestId, (LeaseTime, u64)>,
+}
+
+/// The history of one node. The hub writes it, and calls read it in short steps.
+#[derive(Debug)]
+pub(crate) struct History {
+    monitor: Arc<Monitor>,
+    /// The time of day at the start, minus `CLOCK_BOOTTIME` at the start.
+    epoch_ms: i64,
+    started_ms: u64,
+    state: Mutex<State>,
+}
+
+impl History {
+    pub(crate) fn new(monitor: Arc<Monitor>, records_max: usize) -> Self {
+        let (started_ms, groups) =
+            (monitor.clock.time_of_day_ms(), monitor.prefixes.labels().count());
+        let epoch_ms = started_ms as i64 - monitor.clock.read().boot.as_millis() as i64;
+        let sizes = [records_max, records_max.div_ceil(LOST_PART)].map(|all| all.div_ceil(groups));
+        let rings = sizes.repeat(groups).into_iter();
+        let rings = rings.map(|records_max| Ring { records_max, ..Ring::default() }).collect();
+        let downtimes = [pb::Gap { from_ms: 0, to_ms: u64::MAX, leases_missing: false }].into();
+        let state = Mutex::new(State { rings, downtimes, ..State::default() });
+        Self { monitor, epoch_ms, started_ms, state }
+    }
+
+    fn now_ms(&self) -> u64 {
+        (self.monitor.clock.read().boot.as_millis() as u64).saturating_add_signed(self.epoch_ms)
+    }
+
+    /// Skips a batch that the history had before the start of this node.
+    pub(crate) fn on_batch(&self, batch: &AppliedBatch) {
+        let (now_ms, state) = (self.now_ms(), &mut *self.state.lock());
+        if batch.revision <= state.reached.0 {
+            return;
+        }
+        state.reached = (batch.revision, batch.at);
+        state.calendar.note(batch.at, now_ms);
+        for (request, silence_ms) in &batch.renewals.late {
+            if state.late.len() == NOTES_MAX {
+                state.late.pop_first();
+            }
+            state.late.insert(*request, (batch.at, *silence_ms));
+        }
+        for event in &batch.events {
+            let Some((token, end)) = end_of_lease(event) else { continue };
+            let before = |ms: u64| LeaseTime(event.at.0.saturating_sub(ms));
+            let late = if state.late.is_empty() { None } else { state.late.remove(&event.request) };
+            let late = late.filter(|(at, _)| *at > before(event.details.ttl_ms.into()));
+            let record = Record {
+                resource: event.resource.clone(),
+                holder: event.holder.clone(),
+                token,
+                kind: event.lease_kind,
+                slot: event.slot,
+                state: end,
+                granted: before(event.details.lasted_ms.unwrap_or(0)),
+                renewed: before(event.details.unrenewed_ms.into()),
+                ended: event.at,
+                ttl_ms: event.details.ttl_ms,
+                lock_delay_ms: event.details.lock_delay_ms,
+                late_renewal_ms: late.map_or(0, |(_, silence_ms)| silence_ms as u32),
+            };
+            self.add(state, record);
+        }
+    }
+
+    #[inline]
+    fn add(&self, state: &mut State, record: Record) {
+        let group = self.monitor.prefixes.group_of(record.resource.as_str());
+        let ring = &mut state.rings[2 * group + usize::from(record.state != ClaimState::Released)];
+        ring.records.push_back(record);
+        if ring.records.len() > ring.records_max
+            && let Some(oldest) = ring.records.pop_front()
+        {
+            ring.dropped = (ring.dropped.0 + 1, oldest.ended);
+        }
+    }
+
+    /// Records that the events up to this revision will not come.
+    pub(crate) fn on_gap(&self, revision: Revision, at: LeaseTime) {
+        let (now_ms, state) = (self.now_ms(), &mut *self.state.lock());
+        if revision > state.reached.0 {
+            push_bounded(&mut state.missing, (state.reached.1, at));
+            state.reached = (revision, at);
+            state.calendar.note(at, now_ms);
+        }
+    }
+
+    /// Records which leader this node knows from now on.
+    pub(crate) fn on_leader(&self, leader: Option<&Member>, term: u64) {
+        let (now_ms, State { leaders, downtimes, .. }) = (self.now_ms(), &mut *self.state.lock());
+        // After a pause, a node needs a moment to notice that its leader is gone.
+        let last_two = leaders.iter().rev().zip(leaders.iter().rev().skip(1)).next();
+        let is_resumed = last_two.is_some_and(|(last, before)| {
+            last.term == before.term && last.to_ms == u64::MAX && now_ms < last.from_ms + NOTICE_MS
+        });
+        if is_resumed {
+            leaders.pop_back();
+        }
+        if let Some(last) = leaders.back_mut() {
+            last.to_ms = last.to_ms.min(now_ms);
+        }
+        if let Some(name) = leader.map(|leader| leader.name.to_string()) {
+            push_bounded(leaders, pb::LeaderSpan { name, term, from_ms: now_ms, to_ms: u64::MAX });
+            downtimes.iter_mut().for_each(|gap| gap.to_ms = gap.to_ms.min(now_ms));
+        }
+    }
+
+    /// Records a pause of this process, which has just ended. In it, the node knew no leader.
+    pub(crate) fn on_pause(&self, lasted: Duration) {
+        if lasted < PAUSE_MIN {
+            return;
+        }
+        let (to_ms, State { leaders, downtimes, .. }) = (self.now_ms(), &mut *self.state.lock());
+        let from_ms = to_ms.saturating_sub(lasted.as_millis() as u64);
+        push_bounded(downtimes, pb::Gap { from_ms, to_ms, leases_missing: false });
+        if let Some(span) = leaders.iter_mut().rfind(|span| span.from_ms < from_ms) {
+            let rest = pb::LeaderSpan { from_ms: to_ms, ..span.clone() };
+            span.to_ms = span.to_ms.min(from_ms);
+            if rest.to_ms == u64::MAX {
+                push_bounded(leaders, rest);
+            }
+        }
+    }
+
+    /// Records the time that a majority needs now for a sync and a round trip.
+    pub(crate) fn on_latency(&self, latency: Duration) {
+        if latency < LATENCY_MIN {
+            return;
+        }
+        let (to_ms, latency_ms) = (self.now_ms(), latency.as_millis() as u64);
+        let (from_ms, slow) = (to_ms.saturating_sub(latency_ms), &mut self.state.lock().slow);
+        // A span is short, so that one bad moment does not stand for a whole day.
+        let goes_on = |last: &&mut pb::SlowSpan| {
+            last.to_ms + 1_000 > from_ms && last.from_ms + 60_000 > to_ms
+        };
+        match slow.back_mut().filter(goes_on) {
+            Some(last) => (last.to_ms, last.latency_ms) = (to_ms, last.latency_ms.max(latency_ms)),
+            None => push_bounded(slow, pb::SlowSpan { from_ms, to_ms, latency_ms }),
+        }
+    }
+
+    /// Keeps the reason for a forced release, because the log does not have it.
+    pub(crate) fn on_forced_release(&self, forced: pb::ForcedRelease) {
+        push_bounded(&mut self.state.lock().forced, forced);
+    }
+
+    /// Locks the history, to convert its times.
+    pub(crate) fn view(&self) -> View<'_> {
+        let (steady_ms, now_ms) = (self.now_ms(), self.monitor.clock.time_of_day_ms());
+        // Two clocks that agree can differ by their rounding.
+        let step_ms = Some(now_ms as i64 - steady_ms as i64).filter(|step| step.abs() > 10);
+        let (state, started_ms) = (self.state.lock(), self.started_ms);
+        View { state, started_ms, now_ms: steady_ms, step_ms: step_ms.unwrap_or(0) }
+    }
+}
+
+/// The locked history, with the present time of day.
+pub(crate) struct View<'a> {
+    state: MutexGuard<'a, State>,
+    started_ms: u64,
+    now_ms: u64,
+    /// How far the time of day was set since the start.
+    step_ms: i64,
+}
+
+impl View<'_> {
+    /// The unix time in milliseconds at this lease time.
+    pub(crate) fn time_of(&self, at: LeaseTime) -> u64 {
+        let time_ms = self.state.calendar.time_of(at).unwrap_or(self.started_ms);
+        time_ms.saturating_add_signed(self.step_ms)
+    }
+
+    /// Converts a time of this history, which ends at the present.
+    fn shown(&self, time_ms: u64) -> u64 {
+        time_ms.min(self.now_ms).saturating_add_signed(self.step_ms)
+    }
+
+    fn downtimes(&self) -> impl Iterator<Item = pb::Gap> {
+        let shown = |gap: &pb::Gap| pb::Gap {
+            from_ms: self.shown(gap.from_ms),
+            to_ms: self.shown(gap.to_ms),
+            leases_missing: false,
+        };
+        self.state.downtimes.iter().map(shown)
+    }
+
+    fn slow(&self) -> impl Iterator<Item = pb::SlowSpan> {
+        self.state.slow.iter().map(|span| pb::SlowSpan {
+            from_ms: self.shown(span.from_ms),
+            to_ms: self.shown(span.to_ms),
+            ..*span
+        })
+    }
+
+    fn leaders(&self) -> impl Iterator<Item = pb::LeaderSpan> {
+        self.state.leaders.iter().map(|span| {
+            let (from_ms, to_ms) = (self.shown(span.from_ms), self.shown(span.to_ms));
+            pb::LeaderSpan { from_ms, to_ms, ..span.clone() }
+        })
+    }
+}
+
+fn push_bounded<T>(queue: &mut VecDeque<T>, item: T) {
+    queue.push_back(item);
+    queue.drain(..queue.len().saturating_sub(NOTES_MAX));
+}
+
+impl Record {
+    fn to_wire(&self, time_of: impl Fn(LeaseTime) -> u64) -> pb::ClaimRecord {
+        let (kind, slots) = leasehold_api::kind_to_wire(self.kind);
+        pb::ClaimRecord {
+            resource: self.resource.to_string(),
+            holder: self.holder.to_string(),
+            token: self.token.get(),
+            kind,
+            slot: self.slot,
+            slots,
+            state: self.state.into(),
+            since_ms: time_of(self.granted),
+            renewed_ms: time_of(self.renewed),
+            end_ms: time_of(self.ended),
+            ttl_ms: self.ttl_ms.into(),
+            lock_delay_ms: self.lock_delay_ms.into(),
+            late_renewal_ms: self.late_renewal_ms.into(),
+            note: String::new(),
+        }
+    }
+}

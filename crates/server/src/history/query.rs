@@ -1,0 +1,96 @@
+//! Answers a History call from the records.
+
+use leasehold_api::pb::admin::v1::{self as pb, HistoryRequest};
+
+use super::{History, Ring};
+
+/// A search lets other tasks run after this many records, which take about 50 µs.
+const RECORDS_TOGETHER: usize = 1_024;
+const DAY_MS: u64 = 86_400_000;
+
+impl History {
+    /// The fields of an answer that say what this node knows, without any claim.
+    pub(crate) fn coverage(&self, request: &HistoryRequest) -> pb::HistoryResponse {
+        let view = self.view();
+        let state = &view.state;
+        let dropped = self.rings_for(request).map(|ring| state.rings[ring].dropped.1);
+        // A history that begins with a snapshot knows nothing before it.
+        let first = state.missing.front().filter(|(from, _)| from.0 == 0).map(|(_, to)| *to);
+        let since_ms = view.time_of(dropped.chain(first).max().unwrap_or_default());
+        let missing = state.missing.iter().map(|(from, to)| pb::Gap {
+            from_ms: view.time_of(*from),
+            to_ms: view.time_of(*to),
+            leases_missing: true,
+        });
+        let gaps = view.downtimes().chain(missing);
+        let gaps = gaps.map(|gap| pb::Gap { from_ms: gap.from_ms.max(since_ms), ..gap });
+        let is_asked = |gap: &pb::Gap| gap.to_ms >= request.from_ms && gap.from_ms <= request.to_ms;
+        let forced = state.forced.iter().filter(|forced| request.covers(&forced.resource));
+        pb::HistoryResponse {
+            now_ms: view.shown(view.now_ms),
+            since_ms,
+            until_ms: view.time_of(state.reached.1),
+            gaps: gaps.filter(|gap| gap.from_ms < gap.to_ms && is_asked(gap)).collect(),
+            // The explanation of an end needs the leaders since the last renewal, a day at most.
+            leaders: view.leaders().filter(|it| it.to_ms + DAY_MS >= request.from_ms).collect(),
+            slow: view.slow().filter(|it| it.to_ms + DAY_MS >= request.from_ms).collect(),
+            forced_releases: forced.cloned().collect(),
+            ..Default::default()
+        }
+    }
+
+    fn rings_for(&self, request: &HistoryRequest) -> impl Iterator<Item = usize> {
+        let prefixes = &self.monitor.prefixes;
+        let groups = (0..prefixes.labels().count()).filter(|group| match request.exact {
+            true => *group == prefixes.group_of(&request.prefix),
+            false => prefixes.may_have(*group, &request.prefix),
+        });
+        groups.flat_map(|group| [2 * group, 2 * group + 1])
+    }
+
+    /// Adds the ended leases to an answer. Returns the number of records that it has looked at.
+    pub(crate) async fn search(
+        &self,
+        request: &HistoryRequest,
+        answer: &mut pb::HistoryResponse,
+    ) -> usize {
+        let (limit, mut visits) = (request.limit as usize, 0);
+        let mut found = [Vec::new(), Vec::new()];
+        for ring in self.rings_for(request).collect::<Vec<_>>() {
+            // The number of the record before which the search goes on, from the newest one back.
+            let (mut next, mut room) = (usize::MAX, limit + 1);
+            while next > 0 {
+                {
+                    let view = self.view();
+                    let Ring { records, dropped, .. } = &view.state.rings[ring];
+                    let first =
+                        records.partition_point(|it| view.time_of(it.ended) < request.from_ms);
+                    let end = next.saturating_sub(dropped.0).min(records.len()).max(first);
+                    let start = end.saturating_sub(RECORDS_TOGETHER).max(first);
+                    let matches = records.range(start..end).rev().filter(|record| {
+                        request.covers(record.resource.as_str())
+                            && view.time_of(record.granted) <= request.to_ms
+                    });
+                    let matches: Vec<_> = matches.take(room).cloned().collect();
+                    room -= matches.len();
+                    found[ring % 2].extend(matches);
+                    visits += end - start;
+                    next = if start == first || room == 0 { 0 } else { dropped.0 + start };
+                }
+                tokio::task::yield_now().await;
+            }
+        }
+        let view = self.view();
+        for list in &mut found {
+            list.sort_by_key(|record| std::cmp::Reverse((record.ended, record.token)));
+            if let Some(left_out) = list.drain(limit.min(list.len())..).next() {
+                answer.more_leases = true;
+                answer.since_ms = answer.since_ms.max(view.time_of(left_out.ended));
+            }
+        }
+        let mut found = found.concat();
+        found.sort_by_key(|record| (record.granted, record.token));
+        answer.claims.extend(found.iter().map(|it| it.to_wire(|at| view.time_of(at))));
+        visits
+    }
+}

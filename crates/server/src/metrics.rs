@@ -1,0 +1,289 @@
+//! The metrics and the readiness of a node. Requests are counted in the pipeline.
+//!
+//! Only the leader counts grants, ends and renewals, so that the sum over all nodes is right. Every
+//! node knows the numbers of leases and of waiting claims from the events, so a scrape reads no
+//! claim.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use leasehold_api::pb::admin::v1::ClaimState;
+use leasehold_core::LeaseState;
+use leasehold_host::{Daemon, Histogram, Monitor, Protection, Scrape, Timer};
+use leasehold_limits::Limit;
+use leasehold_limits::table::{CLAIM_BYTES, CLAIMS};
+use leasehold_raft::{AppliedBatch, Change, Member, Node, Role};
+use leasehold_types::{Event, EventKind, LeaseTime, NodeId, Revision};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use tracing::info;
+
+use crate::history::{History, end_of_lease};
+use crate::pipeline::Pipeline;
+
+/// The reasons of `ends_total`. The last one is for a claim that left the queue without a lease.
+const ENDS: [&str; 4] = ["released", "expired", "forced", "gave_up"];
+/// How long a scrape waits for the state machine, which may be installing a snapshot.
+const QUERY_MAX: Duration = Duration::from_secs(1);
+const NOT_COMPARED: &str = "the leader has not answered its calls, so its log may be behind";
+
+/// The numbers of one group of resources.
+#[derive(Clone, Debug)]
+struct Group {
+    leases: i64,
+    waiters: i64,
+    grants: u64,
+    ends: [u64; 4],
+    waits: Histogram,
+    holds: Histogram,
+}
+
+#[derive(Clone, Debug)]
+struct Counts {
+    groups: Vec<Group>,
+    /// The leases and waiters were counted in the state at this revision, so only later events
+    /// change them. `None` while a count is under way.
+    counted_at: Option<Revision>,
+    /// The timely ones, and the late ones.
+    renewals: [u64; 2],
+    last_leader: Option<NodeId>,
+    leader_changes: u64,
+    /// The time without a leader so far, and the start of the present one.
+    leaderless: (Duration, Option<Instant>),
+}
+
+/// Receives every change of the state and of the leader, for the metrics, the history and the
+/// audit.
+#[derive(Debug)]
+pub(crate) struct Recorder {
+    node: Node,
+    monitor: Arc<Monitor>,
+    history: Arc<History>,
+    counts: Mutex<Counts>,
+}
+
+impl Recorder {
+    pub(crate) fn new(node: Node, monitor: Arc<Monitor>, history: Arc<History>) -> Arc<Self> {
+        let groups = monitor.prefixes.labels().map(|_| {
+            let (waits, holds) = (Histogram::long(), Histogram::long());
+            Group { leases: 0, waiters: 0, grants: 0, ends: [0; 4], waits, holds }
+        });
+        let counts = Mutex::new(Counts {
+            groups: groups.collect(),
+            counted_at: Some(Revision(0)),
+            renewals: [0; 2],
+            last_leader: None,
+            leader_changes: 0,
+            leaderless: (Duration::ZERO, None),
+        });
+        Arc::new(Self { node, monitor, history, counts })
+    }
+
+    /// `lost_until`: the hub has lost the changes up to this revision.
+    pub(crate) fn on_change(self: &Arc<Self>, change: &Change, lost_until: Option<Revision>) {
+        match change {
+            Change::SnapshotInstalled { revision, at, .. } => self.on_gap(*revision, *at),
+            Change::Batch(batch) => {
+                lost_until.inspect(|revision| self.on_gap(*revision, batch.at));
+                self.history.on_batch(batch);
+                self.count(batch);
+            }
+        }
+    }
+
+    /// Counts the claims anew, because their events are missing.
+    fn on_gap(self: &Arc<Self>, revision: Revision, at: LeaseTime) {
+        self.history.on_gap(revision, at);
+        if self.counts.lock().counted_at.take_if(|counted| *counted < revision).is_none() {
+            return;
+        }
+        let (this, node) = (self.clone(), self.node.clone());
+        // No batch is applied while this runs, so the hub cannot have a later one yet.
+        let count = move |state: &LeaseState| {
+            let mut found = vec![(0, 0); this.monitor.prefixes.labels().count()];
+            for (name, leases, waiters) in state.counts() {
+                let group = &mut found[this.monitor.prefixes.group_of(name.as_str())];
+                *group = (group.0 + leases as i64, group.1 + waiters as i64);
+            }
+            let counts = &mut *this.counts.lock();
+            counts.groups.iter_mut().zip(found).for_each(|(it, n)| (it.leases, it.waiters) = n);
+            counts.counted_at = Some(state.revision());
+        };
+        // The query fails only if the node is stopping.
+        self.node.runtime().spawn(Box::pin(async move { drop(node.query(count).await) }));
+    }
+
+    fn count(&self, batch: &AppliedBatch) {
+        let counts = &mut *self.counts.lock();
+        let step = i64::from(counts.counted_at.is_some_and(|at| at < batch.revision));
+        for event in &batch.events {
+            let group = &mut counts.groups[self.monitor.prefixes.group_of(event.resource.as_str())];
+            let (leases, waiters) = match event.kind {
+                EventKind::Queued { .. } => (0, 1),
+                EventKind::Granted { .. } => (1, -i64::from(event.details.lasted_ms.is_some())),
+                EventKind::Ended { token: Some(_), .. } => (-1, 0),
+                EventKind::Ended { token: None, .. } => (0, -1),
+                EventKind::NoteSet { .. } => (0, 0),
+            };
+            group.leases += leases * step;
+            group.waiters += waiters * step;
+            if batch.is_proposed_here {
+                count_on_leader(group, event);
+            }
+        }
+        if batch.is_proposed_here {
+            counts.renewals[0] += batch.renewals.timely;
+            counts.renewals[1] += batch.renewals.late.len() as u64;
+        }
+    }
+
+    /// Records which leader this node knows from now on.
+    pub(crate) fn on_leader(&self, leader: Option<&Member>, term: u64) {
+        self.history.on_leader(leader, term);
+        let (counts, now) = (&mut *self.counts.lock(), self.node.runtime().now());
+        let (total, since) = &mut counts.leaderless;
+        *total += since.take().map_or(Duration::ZERO, |since| now - since);
+        match leader.map(Member::node_id) {
+            None => *since = Some(now),
+            new => {
+                let old = std::mem::replace(&mut counts.last_leader, new);
+                counts.leader_changes += u64::from(old.is_some() && old != new);
+            }
+        }
+    }
+
+    fn export(&self, scrape: &mut Scrape) {
+        let counts = self.counts.lock().clone();
+        let groups = || self.monitor.prefixes.labels().map(|it| [it]).zip(&counts.groups);
+        let known = || groups().filter(|_| counts.counted_at.is_some());
+        let by = ["prefix"];
+        let leases = known().map(|(prefix, it)| (prefix, it.leases as f64));
+        scrape.gauges("leases", "Leases that are held", by, leases);
+        let waiters = known().map(|(prefix, it)| (prefix, it.waiters as f64));
+        scrape.gauges("waiters", "Claims that wait in a queue", by, waiters);
+        let grants = groups().map(|(prefix, it)| (prefix, it.grants));
+        scrape.counters("grants", "Leases that this node has granted as the leader", by, grants);
+        let ends = groups().flat_map(|([prefix], it)| {
+            ENDS.map(|reason| [prefix, reason]).into_iter().zip(it.ends)
+        });
+        let help = "Claims that this node has ended as the leader";
+        scrape.counters("ends", help, ["prefix", "reason"], ends);
+        let waits = groups().map(|(prefix, it)| (prefix, it.waits.clone()));
+        scrape.add("wait_seconds", "Lease time from a claim to its grant", by, waits);
+        let holds = groups().map(|(prefix, it)| (prefix, it.holds.clone()));
+        scrape.add("held_seconds", "Lease time from a grant to the end of its lease", by, holds);
+        let renewals = [["false"], ["true"]].into_iter().zip(counts.renewals);
+        let help = "Renewed leases; late ones had less than a third of their ttl left";
+        scrape.counters("renewals", help, ["late"], renewals);
+        let changes = counts.leader_changes as f64;
+        scrape.counter("leader_changes", "Changes of the leader that this node has seen", changes);
+        let (total, since) = counts.leaderless;
+        let total = total + since.map_or(Duration::ZERO, |since| self.node.runtime().now() - since);
+        let help = "The time in which this node knew no leader";
+        scrape.counter("leaderless_seconds", help, total.as_secs_f64());
+    }
+}
+
+fn count_on_leader(group: &mut Group, event: &Event) {
+    let lasted = Duration::from_millis(event.details.lasted_ms.unwrap_or(0));
+    match (&event.kind, end_of_lease(event)) {
+        (EventKind::Granted { .. }, _) => {
+            group.grants += 1;
+            group.waits.observe(lasted);
+        }
+        (_, Some((token, end))) => {
+            group.holds.observe(lasted);
+            group.ends[end as usize - ClaimState::Released as usize] += 1;
+            if end == ClaimState::Expired {
+                let Event { resource, holder, details, .. } = event;
+                let (token, ttl_ms) = (token.get(), details.ttl_ms);
+                info!(target: "audit", %resource, %holder, token, ttl_ms, "a lease expired");
+            }
+        }
+        (EventKind::Ended { .. }, None) => group.ends[ENDS.len() - 1] += 1,
+        _ => {}
+    }
+}
+
+#[tonic::async_trait]
+impl Daemon for Pipeline {
+    fn protection(&self) -> &Protection {
+        &self.protection
+    }
+
+    fn syncs(&self) -> Timer {
+        self.node.measurements().syncs
+    }
+
+    fn on_tick(&self, lateness: Duration) {
+        self.history.on_pause(lateness);
+        self.history.on_latency(self.node.measurements().majority);
+    }
+
+    async fn check_ready(&self) -> Result<(), String> {
+        let status = self.node.status();
+        if self.node.was_removed() {
+            return Err("it was removed from its cluster".into());
+        } else if status.members.iter().all(|member| member.node_id() != status.node_id) {
+            return Err("it belongs to no cluster: run `leasehold cluster init` or `add`".into());
+        }
+        let Some(leader) = status.leader.filter(|_| status.serving && status.has_quorum) else {
+            return Err("it knows no leader with a majority".into());
+        };
+        let Some(peer) = self.node.measurements().peers.remove(&leader.node_id()) else {
+            let leads = leader.node_id() == status.node_id;
+            return if leads { Ok(()) } else { Err(NOT_COMPARED.into()) };
+        };
+        let own = status.applied_index.unwrap_or(0);
+        match peer.applied_index.filter(|_| peer.answers).map(|it| it.saturating_sub(own)) {
+            None => Err(NOT_COMPARED.into()),
+            Some(0 | 1) => Ok(()),
+            Some(lag) => Err(format!("its log is {lag} entries behind that of {}", leader.name)),
+        }
+    }
+
+    async fn limits(&self) -> Vec<(Limit, usize)> {
+        let quotas = [&self.watches, &self.waiting_calls, &self.subscriptions].map(|it| it.usage());
+        let queue = (self.limits.queue_commands_max(), self.node.measurements().queued);
+        let claims = self.node.query(|state| {
+            let (settings, bytes) = (state.settings(), state.claim_bytes() as usize);
+            [
+                (CLAIMS.with(settings.claims_max as usize), state.claims_len()),
+                (CLAIM_BYTES.with(settings.claim_bytes_max as usize), bytes),
+            ]
+        });
+        // A node without a cluster has no state.
+        let claims = self.node.runtime().timeout(QUERY_MAX, claims).await.and_then(Result::ok);
+        let own = quotas.into_iter().chain([self.sessions.usage(), queue]);
+        own.chain(claims.into_iter().flatten()).collect()
+    }
+
+    async fn export(&self, scrape: &mut Scrape) {
+        let (status, measured) = (self.node.status(), self.node.measurements());
+        let leads = status.role == Role::Leader && status.serving;
+        scrape.gauge("is_leader", "Whether this node leads, with a majority", leads.into());
+        let answers =
+            |id: &&NodeId| measured.peers.get(id).is_none_or(|it| it.answers && !it.disk_hangs);
+        let (answering, voters) =
+            (status.voters.iter().filter(answers).count(), status.voters.len());
+        let spare = leads.then(|| ([], answering.saturating_sub(voters / 2 + 1) as f64));
+        scrape.gauges("spare_voters", "How many more voters may fail", [], spare);
+        // During a replacement, two members can have one name.
+        let mut peers: Vec<_> =
+            measured.peers.values().map(|it| ([it.name.as_str()], it)).collect();
+        peers.sort_by_key(|(name, peer)| (*name, !peer.answers));
+        peers.dedup_by_key(|(name, _)| *name);
+        let (peers, by) = (|| peers.iter().copied(), ["peer"]);
+        let lags = peers().filter_map(|(name, it)| Some((name, it.lag.filter(|_| leads)? as f64)));
+        scrape.gauges("peer_lag_entries", "Entries of the leader that a member lacks", by, lags);
+        let reachable = peers().map(|(name, it)| (name, it.answers.into()));
+        scrape.gauges("peer_reachable", "Whether a member answers this node", by, reachable);
+        let round_trips = peers().map(|(name, it)| (name, it.round_trips.clone()));
+        scrape.add("peer_round_trip_seconds", "Round trips to a member", by, round_trips);
+        let help = "The time from the proposal of a batch to its outcomes";
+        scrape.histogram("commit_seconds", help, &measured.commits);
+        let election_min = self.timing.election_min.as_secs_f64();
+        scrape.gauge("election_min_seconds", "The setting timing.election_min", election_min);
+        self.recorder.export(scrape);
+    }
+}

@@ -1,0 +1,198 @@
+//! What operators see of a store: its metrics, its readiness, and the calls Diagnose and History.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use leasehold_access::{Right, rpcs};
+use leasehold_api::Problem;
+use leasehold_api::pb::admin::v1 as pb;
+use leasehold_host::{Context, Daemon, Protection, Scrape, Timer};
+use leasehold_limits::Limit;
+use leasehold_types::{AccessRefusal, BadField, StoreRefusal, resource_of_slot};
+use tokio::sync::oneshot;
+
+use super::{Answer, Call, Operation, Pipeline};
+
+/// The most refusals in the history.
+const REFUSALS_MAX: usize = 1_000;
+/// A refusal is counted with an earlier one for the same token, if that is among this many last
+/// ones. So a client that retries displaces nothing.
+const REPEATS_WITHIN: usize = 32;
+/// How long a probe waits for the disk or the database.
+const PROBE_MAX: Duration = Duration::from_secs(2);
+
+/// The requests that were refused because their leases had been lost.
+#[derive(Debug, Default)]
+pub(super) struct StaleRefusals {
+    /// For each group of resources.
+    pub(super) counts: Vec<u64>,
+    recent: VecDeque<pb::StaleRefusal>,
+    /// The time of the last one that was dropped.
+    dropped_ms: u64,
+}
+
+impl Pipeline {
+    /// A stale sequence is not recorded, because an ordinary retry can cause it.
+    pub(super) fn record_if_stale(
+        &self,
+        context: &Context,
+        (resource, is_write): (String, bool),
+        problem: &Problem,
+    ) {
+        use StoreRefusal::{BelowFloor, StaleToken};
+        let &Problem::Store(
+            StaleToken { token, mark_token: mark, .. } | BelowFloor { token, floor: mark },
+        ) = problem
+        else {
+            return;
+        };
+        let StaleRefusals { counts, recent, dropped_ms } = &mut *self.stale.lock();
+        counts[self.monitor.prefixes.group_of(&resource)] += 1;
+        let mut last = recent.iter_mut().rev().take(REPEATS_WITHIN);
+        let is_same = |it: &&mut pb::StaleRefusal| {
+            (it.token, it.is_write) == (token, is_write) && it.resource == resource
+        };
+        if let Some(earlier) = last.find(is_same) {
+            earlier.count += 1;
+            return;
+        }
+        let (principal, count) = (context.call.principal.to_string(), 1);
+        let time_ms = self.monitor.clock.time_of_day_ms();
+        recent.push_back(pb::StaleRefusal {
+            resource,
+            token,
+            mark,
+            principal,
+            time_ms,
+            count,
+            is_write,
+        });
+        if recent.len() > REFUSALS_MAX {
+            *dropped_ms = recent.pop_front().map_or(0, |oldest| oldest.time_ms);
+        }
+    }
+
+    /// Runs work of the engine on the store's own runtime, because a connection to the database
+    /// stays with the runtime that has opened it. `None` if the work takes too long.
+    async fn ask_engine<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> Option<T> {
+        let Some(runtime) = &self.runtime else { return Some(work.await) };
+        let (mut reply, answer) = oneshot::channel();
+        runtime.spawn(async move {
+            tokio::select! {
+                () = reply.closed() => {}
+                done = work => drop(reply.send(done)),
+            }
+        });
+        tokio::time::timeout(PROBE_MAX, answer).await.ok()?.ok()
+    }
+
+    async fn probe(&self, for_writes: bool) -> Result<(), String> {
+        let engine = self.store.engine.clone();
+        match self.ask_engine(async move { engine.probe(for_writes).await }).await {
+            Some(probed) => probed.map_err(|problem| problem.to_string()),
+            None => Err(format!("its disk or database has not answered within {PROBE_MAX:?}")),
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl Daemon for Pipeline {
+    fn protection(&self) -> &Protection {
+        &self.protection
+    }
+
+    fn syncs(&self) -> Timer {
+        self.store.health.syncs.clone()
+    }
+
+    async fn check_ready(&self) -> Result<(), String> {
+        self.probe(false).await
+    }
+
+    async fn limits(&self) -> Vec<(Limit, usize)> {
+        let engine = self.store.engine.clone();
+        self.ask_engine(async move { engine.limits().await }).await.unwrap_or_default()
+    }
+
+    async fn export(&self, scrape: &mut Scrape) {
+        let is_writable = self.probe(true).await.is_ok();
+        scrape.gauge("store_writable", "Whether the store accepts writes", is_writable.into());
+        let prefixes = self.monitor.prefixes.labels().map(|prefix| [prefix]);
+        let (help, counts) =
+            ("Requests with the token of a lost lease", self.stale.lock().counts.clone());
+        scrape.counters("stale_refusals", help, ["prefix"], prefixes.zip(counts));
+    }
+}
+
+impl Call for pb::DiagnoseRequest {
+    const RPC: rpcs::Rpc = rpcs::DIAGNOSE;
+    type Operation = Self;
+    type Response = pb::DiagnoseResponse;
+
+    fn check(self) -> Result<Self, BadField> {
+        Ok(self)
+    }
+
+    fn encode(answer: Answer<Self>, _: &Context) -> Self::Response {
+        answer
+    }
+}
+
+impl Operation for pb::DiagnoseRequest {
+    type Answer = pb::DiagnoseResponse;
+
+    async fn run(self, pipeline: &Pipeline, context: &Context) -> Result<Self::Answer, Problem> {
+        if self.only_clocks {
+            return Ok(pipeline.monitor.clocks());
+        }
+        context.call.keep_until_answered(context.call.permit_to_answer(&pipeline.diagnoses).await?);
+        let unready = pipeline.probe(true).await.err().unwrap_or_default();
+        Ok(pb::DiagnoseResponse { unready, ..pipeline.monitor.diagnose(context).await })
+    }
+}
+
+impl Call for pb::HistoryRequest {
+    const RPC: rpcs::Rpc = rpcs::HISTORY;
+    type Operation = Self;
+    type Response = pb::HistoryResponse;
+
+    /// The history of one resource needs the right only for this resource.
+    fn authorize(&self, context: &Context, _: &Protection) -> Result<(), AccessRefusal> {
+        context.authorize(if self.exact { &rpcs::GET } else { &Self::RPC }, &self.prefix)
+    }
+
+    fn check(self) -> Result<Self, BadField> {
+        self.checked()
+    }
+
+    fn encode(mut answer: Answer<Self>, context: &Context) -> Self::Response {
+        for pb::StaleRefusal { resource, principal, .. } in &mut answer.refusals {
+            if !context.may(Right::Force, resource_of_slot(resource).unwrap_or(resource)) {
+                principal.clear();
+            }
+        }
+        answer
+    }
+}
+
+impl Operation for pb::HistoryRequest {
+    type Answer = pb::HistoryResponse;
+
+    async fn run(self, pipeline: &Pipeline, context: &Context) -> Result<Self::Answer, Problem> {
+        context.call.keep_until_answered(context.call.permit_to_answer(&pipeline.reads).await?);
+        let (stale, now_ms) = (pipeline.stale.lock(), pipeline.monitor.clock.time_of_day_ms());
+        // A late write comes after its lease, so `to_ms` does not limit the refusals.
+        let is_asked =
+            |it: &&pb::StaleRefusal| it.time_ms >= self.from_ms && self.covers(&it.resource);
+        Ok(pb::HistoryResponse {
+            now_ms,
+            is_store: true,
+            since_ms: stale.dropped_ms.max(pipeline.monitor.started_ms()),
+            refusals: stale.recent.iter().filter(is_asked).cloned().collect(),
+            ..Default::default()
+        })
+    }
+}
