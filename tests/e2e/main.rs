@@ -17,6 +17,7 @@ mod lease_service;
 mod lock;
 mod logs;
 mod members;
+mod operators;
 mod other_cluster;
 mod process_tree;
 mod recipes;

@@ -259,6 +259,9 @@ async fn the_first_five_minutes_answer_as_the_readme_says() {
     let output = text(&output);
     let statuses: Vec<_> = output.lines().filter(|line| line.parse::<u8>().is_ok()).collect();
     assert_eq!(statuses, expected, "{output}");
+    let block = shell_blocks(&readme).find(|block| block.starts_with("leasehold history"));
+    let output = text(&shell(&cluster, block.expect("it is there")));
+    assert!(output.contains("refused a late write") && output.contains("CLOCK RATE"), "{output}");
 }
 
 #[tokio::test]

@@ -23,14 +23,14 @@ use tonic::transport::Endpoint;
 use crate::harness::{Cluster, Options, binary};
 
 /// A folder with certificates, an access file and keys for proofs.
-struct Files(tempfile::TempDir);
+pub(crate) struct Files(tempfile::TempDir);
 
 const EVERYTHING: &str = r#"resources = [""]
 may = ["hold", "inspect", "read", "write", "force", "admin"]
 "#;
 
 impl Files {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let files = Self(tempfile::tempdir().unwrap());
         files.make_certificates("certs", &["ann", "bob"]);
         let rules = format!(
@@ -43,11 +43,11 @@ impl Files {
         files
     }
 
-    fn path(&self, name: &str) -> std::path::PathBuf {
+    pub(crate) fn path(&self, name: &str) -> std::path::PathBuf {
         self.0.path().join(name)
     }
 
-    fn write(&self, name: &str, text: &str) {
+    pub(crate) fn write(&self, name: &str, text: &str) {
         std::fs::write(self.path("new"), text).unwrap();
         std::fs::rename(self.path("new"), self.path(name)).unwrap();
     }
@@ -72,7 +72,7 @@ impl Files {
         )
     }
 
-    fn options(&self) -> Options {
+    pub(crate) fn options(&self) -> Options {
         let keys = format!(
             "access = \"{}\"\ngrant_keys = \"{}\"\n",
             self.path("access.toml").display(),
@@ -100,7 +100,7 @@ impl Files {
     }
 
     /// Runs `leasehold` as this client.
-    async fn cli(&self, cluster: &Cluster, client: &str, arguments: &[&str]) -> Output {
+    pub(crate) async fn cli(&self, cluster: &Cluster, client: &str, arguments: &[&str]) -> Output {
         let mut command = cluster.command(&[&["--timeout=1m"], arguments].concat());
         let certs = self.path("certs");
         command.env("LEASEHOLD_CA", certs.join("ca.pem"));

@@ -5,7 +5,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use leasehold_client::{Admin, Client, ClientConfig, StoreClient, StoreConfig};
+use leasehold_client::{Admin, Client, ClientConfig, Inspector, StoreClient, StoreConfig};
 use leasehold_net::{Connector, TcpConnector, TlsConnector, TlsFiles};
 use leasehold_types::{FencingToken, with_causes};
 
@@ -66,7 +66,15 @@ impl Common {
         self.client().map(|_| self.admin())
     }
 
-    fn client_config(&self) -> ClientConfig {
+    /// Checks the endpoints and the addresses of the stores, which may be absent.
+    pub(crate) fn inspector(&self) -> Result<Inspector, Failure> {
+        if !self.store.is_empty() {
+            self.store_client("")?;
+        }
+        Ok(self.cluster_admin()?.inspector(&self.store))
+    }
+
+    pub(crate) fn client_config(&self) -> ClientConfig {
         ClientConfig {
             endpoints: self.endpoints.clone(),
             cluster_id: self.cluster_id.clone(),

@@ -15,6 +15,7 @@ mod exit;
 pub mod fuzz;
 mod lock;
 mod output;
+mod page;
 mod process;
 mod signals;
 mod unanswered;

@@ -1,7 +1,7 @@
-//! Output. Results go to stdout: as plain text without decoration, or as one JSON object per line.
+//! Output. Results go to stdout: as plain text, or as one JSON object per line.
 //! Messages for people go to stderr.
 
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
 
 use serde::Serialize;
@@ -34,6 +34,19 @@ impl Format {
         if text.is_empty() { Ok(()) } else { print_line(&text) }
     }
 
+    /// Shows results whose text has lines with tabs. On a terminal they form a table under
+    /// `header`. A pipe gets only the lines, because scripts read them.
+    pub(crate) fn show_table(self, header: &str, shown: &[impl Show]) -> Result<(), Failure> {
+        if self != Self::Text || !io::stdout().is_terminal() {
+            return shown.iter().try_for_each(|one| self.show(one));
+        }
+        let texts: Vec<_> = shown.iter().map(Show::text).collect();
+        let lines = || texts.iter().flat_map(|text| text.lines());
+        let columns = lines().map(|line| line.split('\t').count()).max().unwrap_or(usize::MAX);
+        let header = header.split('\t').take(columns).collect::<Vec<_>>().join("\t");
+        print_line(&aligned([&*header].into_iter().chain(lines())))
+    }
+
     pub(crate) fn complain(self, failure: &Failure) {
         let line = match self {
             Self::Text | Self::Csv => format!("leasehold: {failure}"),
@@ -46,6 +59,20 @@ impl Format {
         };
         say(&line);
     }
+}
+
+/// Aligns the columns of lines with tabs.
+pub(crate) fn aligned(lines: impl IntoIterator<Item = impl AsRef<str>>) -> String {
+    let (lines, mut widths) = (Vec::from_iter(lines), Vec::new());
+    for (column, cell) in lines.iter().flat_map(|line| line.as_ref().split('\t').enumerate()) {
+        widths.resize(widths.len().max(column + 1), 0);
+        widths[column] = cell.chars().count().max(widths[column]);
+    }
+    let line = |line: &str| {
+        let cells = line.split('\t').zip(&widths).map(|(cell, width)| format!("{cell:width$}"));
+        cells.collect::<Vec<_>>().join("  ").trim_end().to_owned()
+    };
+    lines.iter().map(|it| line(it.as_ref())).collect::<Vec<_>>().join("\n")
 }
 
 /// Prints a line on stdout and flushes it.
@@ -71,4 +98,17 @@ pub(crate) fn ms(duration: Duration) -> u64 {
 /// Formats a duration for people, rounded down to milliseconds.
 pub(crate) fn human(duration: Duration) -> String {
     humantime::format_duration(Duration::from_millis(ms(duration))).to_string()
+}
+
+/// Formats a unix time in milliseconds as in RFC 3339, such as `2026-12-28T03:12:45.120Z`.
+pub(crate) fn rfc3339(time_ms: u64) -> String {
+    format!("{}.{:03}Z", leasehold_client::utc(time_ms)[..19].replace(' ', "T"), time_ms % 1_000)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn columns_line_up_and_no_line_ends_in_spaces() {
+        assert_eq!(super::aligned(["a\tbb\tc", "aaa\tb\t"]), "a    bb  c\naaa  b");
+    }
 }

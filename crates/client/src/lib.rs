@@ -111,7 +111,8 @@
 //! # How it is built
 //!
 //! `transport` carries requests and retries them. `lease` and `store` are the clients of the two
-//! services, and `recipes` are built on leases. `admin` has the calls for operators: [`Admin`].
+//! services, and `recipes` are built on leases. `admin` has the calls for operators: [`Admin`],
+//! and [`Inspector`] for the health and the history of a cluster.
 //!
 //! Deliberately absent: one guard for several processes, re-entrant locks, callbacks on the
 //! runtime's threads, and any way to make a guard from a token.
@@ -136,10 +137,14 @@ mod tests;
 mod transport;
 
 pub use admin::change::Transfer;
-pub use admin::diagnosis::{Diagnosis, Finding};
+pub use admin::diagnosis::{Diagnosis, Verdict};
 pub use admin::handle::Admin;
 pub use admin::health::ServerKind;
 pub use admin::init::InitOptions;
+pub use admin::inspector::Inspector;
+pub use admin::inspector::findings::{Finding, Severity};
+pub use admin::inspector::health::{Estimate, Health, ServerHealth};
+pub use admin::inspector::history::{ClaimRecord, History, HistoryQuery, rounded, utc};
 pub use admin::membership::ClusterMembers;
 pub use admin::node::{Member, NodeReport, Role};
 pub use admin::store::MarkReset;

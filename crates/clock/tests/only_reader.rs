@@ -1,5 +1,5 @@
-//! Checks that only this crate reads the machine's clocks. Only two places read the time of day:
-//! the initialisation of a cluster, for its first token, and `leasehold watch`, to print it.
+//! Checks that only this crate reads the machine's clocks. The time of day has two uses: the first
+//! token of a cluster, and what operators see.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -35,17 +35,16 @@ fn mentions(word: &str) -> Vec<PathBuf> {
 }
 
 #[test]
-fn nothing_reads_the_time_of_day_after_the_initialisation_of_a_cluster() {
+fn the_time_of_day_is_only_shown_after_the_initialisation_of_a_cluster() {
     assert!(all_sources().len() > 100, "this test sees the sources");
-    let initialisation = |path: &PathBuf| path.ends_with("../clock/src/first_token.rs");
     let readers = mentions("SystemTime");
-    assert!(readers.iter().any(initialisation), "this test sees the initialisation");
-    let others: Vec<_> = readers.into_iter().filter(|path| !initialisation(path)).collect();
-    // It prints the time beside each event, for people.
-    assert!(
-        matches!(&others[..], [one] if one.ends_with("../cli/src/commands/watch.rs")),
-        "{others:?}"
-    );
+    let is_initialisation = |path: &PathBuf| path.ends_with("../clock/src/first_token.rs");
+    assert!(matches!(&readers[..], [one] if is_initialisation(one)), "{readers:?}");
+    let for_people = ["/clock/src/", "/monitor/", "/history", "/inspector/", "/diagnostics.rs"];
+    for path in mentions("time_of_day_ms") {
+        let path = path.display().to_string();
+        assert!(for_people.iter().any(|part| path.contains(part)), "{path}");
+    }
     for word in ["CLOCK_REALTIME", "ClockId::Realtime", "chrono::"] {
         assert_eq!(mentions(word), Vec::<PathBuf>::new(), "{word}");
     }

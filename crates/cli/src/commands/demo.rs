@@ -14,12 +14,17 @@ use crate::exit::{Exit, Failure, OTHER};
 #[command(after_long_help = "\
 Examples:
   leasehold demo
+  leasehold demo --ui
   NO_COLOR=1 leasehold demo
   leasehold --output json demo")]
-pub(crate) struct DemoArgs {}
+pub(crate) struct DemoArgs {
+    /// Show the story on a page, too: begin when a browser opens it, and serve it until Ctrl-C
+    #[arg(long)]
+    ui: bool,
+}
 
-pub(crate) async fn run(common: &Common, _args: &DemoArgs) -> Result<Exit, Failure> {
-    let played = story::play(common.output).await;
+pub(crate) async fn run(common: &Common, args: &DemoArgs) -> Result<Exit, Failure> {
+    let played = story::play(common.output, args.ui).await;
     // Every failure means that a step was not observed, so the exit code is always 1.
     played.map(|()| Exit::Done).map_err(|failure| Failure { code: OTHER, ..failure })
 }

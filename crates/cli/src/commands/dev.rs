@@ -18,7 +18,7 @@ use crate::signals::{self, Signals};
 
 const HINTS: &str = "
 The cluster is running. `leasehold dev -- bash` opens a shell with these variables set.
-Or paste the lines above in another terminal. Then try:
+Or paste the lines above in another terminal. Open LEASEHOLD_UI in a browser, and try:
 
   leasehold status
   token=$(leasehold acquire jobs/nightly --ttl 60s)
@@ -31,7 +31,8 @@ Ctrl-C stops the cluster.";
 ///
 /// Starts lease nodes and a store on free ports of 127.0.0.1. With CMD, runs CMD with
 /// LEASEHOLD_ENDPOINTS and LEASEHOLD_STORE set, then stops the cluster and exits with CMD's status.
-/// Without CMD, prints commands to try and runs until Ctrl-C.
+/// Without CMD, prints commands to try and runs until Ctrl-C. LEASEHOLD_UI is the address of a page
+/// that shows the cluster, as that of `leasehold ui` does.
 ///
 /// LEASEHOLD_DATA_DIR names the folder with configs, logs and data. The file "pids" in it has a
 /// line "node-1 PID" for each process, so that scripts can kill one. `dev` reports a process that
@@ -65,6 +66,7 @@ pub(crate) struct DevArgs {
 struct Addresses {
     endpoints: String,
     store: String,
+    ui: String,
     data_dir: PathBuf,
     ca: Option<PathBuf>,
     cert: Option<PathBuf>,
@@ -73,11 +75,12 @@ struct Addresses {
 
 impl Addresses {
     /// The environment of the cluster's clients. `None`: the variable must not be set.
-    fn environment(&self) -> [(&'static str, Option<OsString>); 8] {
+    fn environment(&self) -> [(&'static str, Option<OsString>); 9] {
         let path = |path: &Option<PathBuf>| path.clone().map(OsString::from);
         [
             ("LEASEHOLD_ENDPOINTS", Some(self.endpoints.clone().into())),
             ("LEASEHOLD_STORE", Some(self.store.clone().into())),
+            ("LEASEHOLD_UI", Some(self.ui.clone().into())),
             ("LEASEHOLD_DATA_DIR", Some(self.data_dir.clone().into())),
             ("LEASEHOLD_CA", path(&self.ca)),
             ("LEASEHOLD_CERT", path(&self.cert)),
@@ -106,7 +109,9 @@ pub(crate) async fn run(common: &Common, args: &DevArgs) -> Result<Exit, Failure
     };
     let Tls { ca, cert, key, .. } = cluster.tls.clone();
     let (endpoints, store) = (cluster.endpoints().join(","), cluster.store_address().to_owned());
-    let addresses = Addresses { endpoints, store, data_dir: cluster.folder.clone(), ca, cert, key };
+    let page = cluster.page().await?;
+    let (ui, data_dir) = (page.url.clone(), cluster.folder.clone());
+    let addresses = Addresses { endpoints, store, ui, data_dir, ca, cert, key };
     let work = async {
         if let Some((program, arguments)) = args.command.split_first() {
             return run_command(program, arguments, &addresses, &mut signals).await;

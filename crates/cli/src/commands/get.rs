@@ -17,11 +17,13 @@ use crate::output::{Format, Show, human, ms, say};
 /// Text: one line for each lease, each lock-delay and each waiting claim. The columns are resource,
 /// token, holder, time left, queue length, kind and note, separated by tabs; "-" stands for none.
 /// An exclusive lease without a note has only the first five. With the right `force`, an eighth
-/// column has the owner's principal, unless the owner is anonymous.
+/// column has the owner's principal, unless the owner is anonymous. A terminal gets a table with a
+/// header instead.
 ///
 /// JSON: resource, held, holders, queue_length, in_lock_delay, lock_delay_ends_in_ms, held_for_ms,
 /// and of the oldest lease token, holder, principal, ttl_ms, ends_in_ms, kind, slot, slots and
 /// note; null for none. The lists other_leases, lock_delays and queue have at most 100 claims each.
+/// Those in the queue also have waited_for_ms.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -31,6 +33,8 @@ pub(crate) struct GetArgs {
     /// Name of the resource
     name: String,
 }
+
+pub(super) const HEADER: &str = "RESOURCE\tTOKEN\tHOLDER\tENDS IN\tWAITING\tKIND\tNOTE\tPRINCIPAL";
 
 /// The kind and the note of a claim, as `get`, `list` and `watch` print them.
 #[derive(Debug, Default, Serialize)]
@@ -80,6 +84,8 @@ struct ClaimColumns {
     principal: Option<String>,
     ttl_ms: Option<u64>,
     ends_in_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    waited_for_ms: Option<u64>,
     #[serde(flatten)]
     terms: TermColumns,
 }
@@ -96,12 +102,14 @@ impl ClaimColumns {
             principal: if_shown(&lease.principal),
             ttl_ms: None,
             ends_in_ms: Some(lease.ends_in_ms),
+            waited_for_ms: None,
             terms: TermColumns { slot: lease.slot, ..TermColumns::default() },
         }
     }
 
     fn of_waiting(waiting: &WaitingStatus) -> Self {
-        Self::new(&waiting.claim, &Note::default(), &waiting.principal)
+        let waited_for_ms = Some(ms(waiting.waited_for));
+        Self { waited_for_ms, ..Self::new(&waiting.claim, &Note::default(), &waiting.principal) }
     }
 
     fn new(claim: &ClaimAnswer, note: &Note, principal: &PrincipalName) -> Self {
@@ -115,6 +123,7 @@ impl ClaimColumns {
             principal: if_shown(principal),
             ttl_ms: Some(claim.ttl.as_ms()),
             ends_in_ms: token.map(|_| claim.valid_for_ms),
+            waited_for_ms: None,
             terms: TermColumns::new(claim.kind, claim.slot, note),
         }
     }
@@ -259,7 +268,7 @@ pub(super) async fn status_of(client: &Client, name: &str) -> Result<ResourceSta
 pub(crate) async fn run(common: &Common, args: &GetArgs) -> Result<Exit, Failure> {
     let status = status_of(&common.client()?, &args.name).await?;
     let ResourceStatus { other_leases, queue, holders, queue_length, in_lock_delay, .. } = &status;
-    common.output.show(&Details {
+    let details = Details {
         resource: Resource::from(&status),
         lock_delays: status.lock_delays.iter().map(ClaimColumns::of_lock_delay).collect(),
         other_leases: other_leases
@@ -267,7 +276,8 @@ pub(crate) async fn run(common: &Common, args: &GetArgs) -> Result<Exit, Failure
             .map(|other| ClaimColumns::new(&other.lease, &other.note, &other.principal))
             .collect(),
         queue: queue.iter().map(ClaimColumns::of_waiting).collect(),
-    })?;
+    };
+    common.output.show_table(HEADER, &[details])?;
     let is_cut = *holders > other_leases.len() as u64 + 1
         || *queue_length > queue.len() as u64
         || *in_lock_delay > status.lock_delays.len() as u64;

@@ -1,6 +1,6 @@
 //! `leasehold list`: lists the resources that are held.
 
-use super::get::{OwnedClaim, Resource};
+use super::get::{HEADER, OwnedClaim, Resource};
 use crate::common::Common;
 use crate::exit::{Exit, Failure};
 
@@ -28,11 +28,10 @@ pub(crate) struct ListArgs {
 pub(crate) async fn run(common: &Common, args: &ListArgs) -> Result<Exit, Failure> {
     let principal = args.principal.as_ref().map_or("", |it| it.as_str());
     let listing = common.client()?.list_of(&args.prefix, principal).await?;
-    for status in listing.resources {
-        match args.principal {
-            Some(_) => common.output.show(&OwnedClaim::from(&status))?,
-            None => common.output.show(&Resource::from(&status))?,
-        }
+    let (all, output) = (listing.resources.iter(), common.output);
+    match args.principal {
+        Some(_) => output.show_table(HEADER, &Vec::from_iter(all.map(OwnedClaim::from)))?,
+        None => output.show_table(HEADER, &Vec::from_iter(all.map(Resource::from)))?,
     }
     Ok(Exit::Done)
 }

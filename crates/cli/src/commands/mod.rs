@@ -11,10 +11,12 @@ mod daemon;
 mod data;
 mod demo;
 mod dev;
+mod doctor;
 mod elect;
 mod force_release;
 mod get;
 mod health;
+mod history;
 mod lease_key;
 mod list;
 mod lock;
@@ -26,6 +28,7 @@ mod server;
 mod set_note;
 mod status;
 mod store;
+mod ui;
 mod watch;
 
 use clap::{CommandFactory, Parser, Subcommand};
@@ -61,12 +64,15 @@ enum Command {
     Get(get::GetArgs),
     List(list::ListArgs),
     Watch(watch::WatchArgs),
+    History(history::HistoryArgs),
     Lock(lock::LockArgs),
     Once(once::OnceArgs),
     Elect(elect::ElectArgs),
     Observe(observe::ObserveArgs),
     Data(data::DataArgs),
     Status(status::StatusArgs),
+    Doctor(doctor::DoctorArgs),
+    Ui(ui::UiArgs),
     Cluster(cluster::ClusterArgs),
     Health(health::HealthArgs),
     Dev(dev::DevArgs),
@@ -124,6 +130,9 @@ pub(crate) fn run(Cli { common, command }: &Cli) -> Result<Exit, Failure> {
         Command::Bench(args) => of_cluster(common, bench::run(common, args)).boxed_local(),
         Command::Data(args) => of_store(common, data::run(common, args)).boxed_local(),
         Command::Status(args) => status::run(common, args).boxed_local(),
+        Command::History(args) => history::run(common, args).boxed_local(),
+        Command::Doctor(args) => doctor::run(common, args).boxed_local(),
+        Command::Ui(args) => ui::run(common, args).boxed_local(),
         Command::Cluster(args) => cluster::run(common, args).boxed_local(),
         Command::Health(args) => health::run(common, args).boxed_local(),
         Command::Dev(args) => dev::run(common, args).boxed_local(),

@@ -4,13 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::try_join_all;
-use leasehold_client::{Diagnosis, Error, Finding, Member, NodeReport, StoreStatus};
+use leasehold_client::{Diagnosis, Error, Member, NodeReport, StoreStatus, Verdict};
 use leasehold_types::{Fault, StoreRefusal};
 use serde::Serialize;
 
 use crate::common::Common;
 use crate::exit::{Exit, Failure, OTHER, UNAVAILABLE};
-use crate::output::{Format, Show, ms, print_line};
+use crate::output::{Format, Show, aligned, ms, print_line};
 use crate::unanswered::store_reason;
 
 /// Show the nodes, the leader and the store
@@ -167,7 +167,7 @@ fn show_cluster(common: &Common, members: &Diagnosis) -> Result<(), Failure> {
     let cluster_id = members.cluster_id().filter(|_| other_clusters.is_none());
     let (majority, failure) = match (other_clusters, members.problem(), members.grace_period()) {
         (Some(failure), ..) => (false, Some(failure)),
-        (_, Some(Finding { serves: false, message }), _) => {
+        (_, Some(Verdict { serves: false, message }), _) => {
             (false, Some(Failure::new(UNAVAILABLE, "NO_LEADER", message)))
         }
         (_, missing, Some(grace_period)) => {
@@ -249,8 +249,8 @@ fn show_nodes(format: Format, members: &Diagnosis) -> Result<(), Failure> {
     }
 }
 
-const HEADER: [&str; 9] =
-    ["NODE", "ADDRESS", "ROLE", "TERM", "LEADER", "APPLIED", "CLAIMS", "LAST TOKEN", "COMMIT"];
+const HEADER: &str =
+    "NODE\tADDRESS\tROLE\tTERM\tLEADER\tAPPLIED\tCLAIMS\tLAST TOKEN\tCOMMIT\tVERSION";
 
 fn table(members: &Diagnosis) -> String {
     let none = || "-".to_owned();
@@ -265,27 +265,16 @@ fn table(members: &Diagnosis) -> String {
             node.claims.to_string(),
             node.last_token.to_string(),
             members.commit_time(node.node_id).map_or_else(none, |took| format!("{}ms", ms(took))),
+            node.version.clone(),
         ],
         Err(why) => {
             let role = if members.is_up(address) { "(up)".to_owned() } else { format!("({why})") };
             let name = members.member_at(address).map_or_else(none, |member| member.name.clone());
-            [name, address.clone(), role, none(), none(), none(), none(), none(), none()]
+            [name, address.clone(), role, none(), none(), none(), none(), none(), none(), none()]
         }
     };
-    let mut rows = vec![HEADER.map(str::to_owned)];
-    rows.extend(members.nodes().iter().map(row));
-    aligned(&rows)
-}
-
-fn aligned<const N: usize>(rows: &[[String; N]]) -> String {
-    let widths: [usize; N] = std::array::from_fn(|column| {
-        rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0)
-    });
-    let line = |row: &[String; N]| {
-        let cells = row.iter().zip(widths).map(|(cell, width)| format!("{cell:width$}"));
-        cells.collect::<Vec<_>>().join("  ").trim_end().to_owned()
-    };
-    rows.iter().map(line).collect::<Vec<_>>().join("\n")
+    let rows = members.nodes().iter().map(|node| row(node).join("\t"));
+    aligned([HEADER.to_owned()].into_iter().chain(rows))
 }
 
 impl Show for Node<'_> {
@@ -305,26 +294,16 @@ impl Show for Store<'_> {
         match (&self.report, &self.error) {
             (Some(store), _) => format!(
                 "store  {}  {} resources, {} keys, revision {}, highest token {}, {} stale \
-                 requests refused",
+                 requests refused, version {}",
                 self.address,
                 store.resources,
                 store.keys,
                 store.revision,
                 store.highest_token,
-                store.stale_refused
+                store.stale_refused,
+                store.version
             ),
             (None, _) => format!("store  {}  (no answer)", self.address),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn columns_line_up_and_no_line_ends_in_spaces() {
-        let rows = [["a", "bb", "c"], ["aaa", "b", ""]].map(|row| row.map(str::to_owned));
-        assert_eq!(aligned(&rows), "a    bb  c\naaa  b");
     }
 }

@@ -1,7 +1,5 @@
 //! `leasehold watch`: prints the events of leases and waiting claims.
 
-use std::time::SystemTime;
-
 use leasehold_client::{WatchEvent, WatchEventKind};
 use leasehold_types::Revision;
 use serde::Serialize;
@@ -9,17 +7,17 @@ use serde::Serialize;
 use super::get::TermColumns;
 use crate::common::Common;
 use crate::exit::{Exit, Failure};
-use crate::output::{Show, ms};
+use crate::output::{Show, ms, rfc3339};
 use crate::signals;
 
 /// Print events of leases and waiting claims until stopped
 ///
-/// The events are granted, queued, note_set, released and expired. Each is printed exactly once,
-/// even if connections break or the leader changes. After a restart of this command, continue with
-/// --after and the last revision that it printed.
+/// The events are granted, queued, note_set, released, forced (by an operator) and expired. Each is
+/// printed exactly once, even if connections break or the leader changes. After a restart of this
+/// command, continue with --after and the last revision that it printed.
 ///
 /// Text: time, revision, event, resource, token and holder, separated by tabs; "-" stands for none.
-/// The time is when the event arrived here, by this machine's clock. Kind and note follow, as in
+/// The time is when the event happened, by the clock of a lease node. Kind and note follow, as in
 /// `get`. JSON: time, revision, event, resource, token, holder, claim, ttl_ms, kind, slot, slots,
 /// note; null for none.
 #[derive(Debug, clap::Args)]
@@ -57,11 +55,12 @@ impl From<WatchEvent> for EventLine {
             WatchEventKind::Granted { token, ttl } => ("granted", Some(token), Some(ttl)),
             WatchEventKind::Queued { ttl } => ("queued", None, Some(ttl)),
             WatchEventKind::NoteSet { token } => ("note_set", token, None),
+            WatchEventKind::Released { token } if happened.is_forced => ("forced", token, None),
             WatchEventKind::Released { token } => ("released", token, None),
             WatchEventKind::Expired { token } => ("expired", token, None),
         };
         Self {
-            time: humantime::format_rfc3339_millis(SystemTime::now()).to_string(),
+            time: rfc3339(happened.time_ms),
             revision: happened.revision.0,
             event,
             resource: happened.resource.to_string(),

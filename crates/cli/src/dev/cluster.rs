@@ -22,6 +22,7 @@ use super::ports::Ports;
 use crate::common::Tls;
 use crate::connect::{connector, use_tls};
 use crate::exit::Failure;
+use crate::page::ServedPage;
 
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 const LOOK_EVERY: Duration = Duration::from_millis(20);
@@ -92,6 +93,13 @@ impl Cluster {
         let config = self.client_config(START_TIMEOUT);
         let endpoints = vec![self.store_address().to_owned()];
         Ok((Client::new(config.clone())?, StoreClient::with(StoreConfig { endpoints, ..config })?))
+    }
+
+    /// Serves the page for this cluster, on a free port.
+    pub(crate) async fn page(&self) -> Result<ServedPage, Failure> {
+        let config = self.client_config(ClientConfig::default().request_timeout);
+        let (listen, stores) = (([127, 0, 0, 1], 0).into(), vec![self.store_address().to_owned()]);
+        ServedPage::start((listen, None), (config, stores), Default::default(), None).await
     }
 
     /// The status of the leader. If several nodes say that they lead, the one with the latest term

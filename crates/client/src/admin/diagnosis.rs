@@ -52,7 +52,7 @@ enum Probe {
 
 /// What is wrong with a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Finding {
+pub struct Verdict {
     /// Whether the cluster still answers requests.
     pub serves: bool,
     /// What is wrong, and what to do.
@@ -381,7 +381,7 @@ impl Diagnosis {
     }
 
     /// What is wrong, if anything is.
-    pub fn problem(&self) -> Option<Finding> {
+    pub fn problem(&self) -> Option<Verdict> {
         if self.nodes.is_empty() {
             return None;
         }
@@ -452,7 +452,7 @@ impl Diagnosis {
             [self.slow.first().cloned(), self.reports().flat_map(NodeReport::slowness).next()];
         let slow = slow.into_iter().filter(|_| !serves);
         let message = clauses.into_iter().chain(slow).flatten().collect::<Vec<_>>().join("; ");
-        Some(Finding { serves, message })
+        Some(Verdict { serves, message })
     }
 }
 
@@ -494,7 +494,7 @@ mod tests {
         }
     }
 
-    fn problem(answers: Vec<Result<NodeReport, &str>>) -> Option<Finding> {
+    fn problem(answers: Vec<Result<NodeReport, &str>>) -> Option<Verdict> {
         let nodes = (1..).zip(answers);
         let nodes = nodes.map(|(n, answer)| {
             (format!("lease-{n}:7100"), answer.map_err(|why| Error::NoAnswer(why.into())))
@@ -540,7 +540,7 @@ mod tests {
         let found = problem(vec![Ok(node(1, 3, Some(1))), refused, Ok(node(3, 3, Some(1)))]);
         let message = "1 of 3 nodes does not answer: lease-2:7100 (connection refused); the \
             cluster still serves, but not if another node fails";
-        assert_eq!(found, Some(Finding { serves: true, message: message.to_owned() }));
+        assert_eq!(found, Some(Verdict { serves: true, message: message.to_owned() }));
     }
 
     #[test]
@@ -549,7 +549,7 @@ mod tests {
             problem(vec![Ok(node(1, 3, None)), Err("connection refused"), Err("no answer")]);
         let message = "2 of 3 nodes do not answer: lease-2:7100 (connection refused), lease-3:7100 \
             (no answer); one more is needed for a majority";
-        assert_eq!(found, Some(Finding { serves: false, message: message.to_owned() }));
+        assert_eq!(found, Some(Verdict { serves: false, message: message.to_owned() }));
     }
 
     #[test]

@@ -9,6 +9,7 @@ pub(crate) mod diagnosis;
 pub(crate) mod handle;
 pub(crate) mod health;
 pub(crate) mod init;
+pub(crate) mod inspector;
 pub(crate) mod membership;
 pub(crate) mod node;
 mod node_infos;

@@ -54,6 +54,9 @@ fn tls_advice(cause: Cause<'_>, is_encrypted: bool) -> Option<&'static str> {
         Some(InvalidCertificate(NotValidForName | NotValidForNameContext { .. })) => {
             "the server's certificate does not name this address"
         }
+        Some(InvalidCertificate(
+            CertificateError::Expired | CertificateError::ExpiredContext { .. },
+        )) => "the server's certificate has ended: give the server a new one",
         Some(InvalidMessage(_) | AlertReceived(AlertDescription::UnexpectedMessage)) => {
             "the server does not use TLS: leave out --ca"
         }

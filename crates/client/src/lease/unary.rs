@@ -86,6 +86,8 @@ pub struct WaitingStatus {
     pub claim: ClaimAnswer,
     /// The owner.
     pub principal: PrincipalName,
+    /// The lease time since the claim joined the queue.
+    pub waited_for: Duration,
 }
 
 /// The resources whose names start with a prefix and that have live claims.
@@ -280,8 +282,9 @@ fn resource_status(state: pb::ResourceState) -> Result<ResourceStatus, BadField>
     };
     let waiting = |claim: pb::Waiting| {
         let principal = PrincipalName::new(&claim.principal)?;
+        let waited_for = duration("waited_for", claim.waited_for)?.unwrap_or_default();
         let claim = pb::Claim { standing: Some(pb::claim::Standing::Waiting(claim)) };
-        answer_from_claim(&claim).map(|claim| WaitingStatus { claim, principal })
+        answer_from_claim(&claim).map(|claim| WaitingStatus { claim, principal, waited_for })
     };
     let lock_delay = |lease: &pb::LeaseInLockDelay| {
         let ends_in = duration("ends_in", lease.ends_in)?.unwrap_or_default();

@@ -38,6 +38,10 @@ pub struct WatchEvent {
     pub slot: Option<u32>,
     /// The note, if the claim was granted or its note was set.
     pub note: Note,
+    /// When it happened, as the unix time in milliseconds by the clock of a node. For people only.
+    pub time_ms: u64,
+    /// For a release: whether an operator has forced it.
+    pub is_forced: bool,
 }
 
 /// What happened to a claim.
@@ -60,7 +64,7 @@ pub enum WatchEventKind {
         /// The fencing token, if the claim is a lease.
         token: Option<FencingToken>,
     },
-    /// The client released or cancelled the claim.
+    /// The client released or cancelled the claim, or an operator has ended it.
     Released {
         /// The fencing token, if the claim was a lease.
         token: Option<FencingToken>,
@@ -253,5 +257,7 @@ fn event(raw: pb::Event) -> Result<WatchEvent, BadField> {
         lease_kind: kind_from_wire(raw.lease_kind, raw.slots)?,
         slot: raw.slot,
         note: Note::new(&raw.note)?,
+        time_ms: raw.time_ms,
+        is_forced: raw.is_forced,
     })
 }

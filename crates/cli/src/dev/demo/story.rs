@@ -5,32 +5,53 @@ use std::fmt::Debug;
 use std::time::{Duration, Instant};
 
 use leasehold_client::{Client, StoreClient};
+use leasehold_clock::time_of_day;
 use rustix::process::Signal;
 
 use super::actor::{Actor, KEY, Order, RESOURCE, Report, TTL};
 use super::timeline::{Timeline, Who};
 use crate::dev::cluster::{Cluster, poll};
 use crate::exit::Failure;
-use crate::output::{Format, human};
+use crate::output::{Format, human, rfc3339, say};
+use crate::page::ServedPage;
 use crate::signals;
 
 /// Time limit for an event that is observed by polling.
 const TIMEOUT: Duration = Duration::from_secs(15);
+/// The time between B's steps on the page, so that a viewer can tell them apart.
+const PAUSE_FOR_PAGE: Duration = Duration::from_secs(1);
 
 /// Runs the demonstration. Fails at the first expected event that is not observed, or at a signal.
-pub(crate) async fn play(format: Format) -> Result<(), Failure> {
+/// `with_page` begins when a browser has opened the page, and keeps the cluster until a signal.
+pub(crate) async fn play(format: Format, with_page: bool) -> Result<(), Failure> {
     let mut signals = signals::ending()?;
     let story = async {
-        let mut story = Story::begin(Timeline::begin(format)).await?;
+        let (mut story, mut page) = (Story::begin(Timeline::begin(format)).await?, None);
+        if with_page {
+            let ServedPage { url, page, .. } = page.insert(story.cluster.page().await?);
+            story.show(Who::Cluster, &format!("the story begins when you open {url}"))?;
+            page.opened().await;
+            story.pause = PAUSE_FOR_PAGE;
+        }
         story.without_the_fence().await?;
         story.with_the_fence().await?;
-        story.end().await
+        Ok::<_, Failure>((story.end().await?, page))
     };
-    let signal = tokio::select! {
-        ended = story => return ended,
-        signal = signals.next() => signal,
+    let (cluster, page) = tokio::select! {
+        ended = story => ended?,
+        signal = signals.next() => {
+            return Err(Failure::other(format!("interrupted by {}", signals::name(signal))));
+        }
     };
-    Err(Failure::other(format!("interrupted by {}", signals::name(signal))))
+    if let Some(ServedPage { url, .. }) = &page {
+        let middle = rfc3339(time_of_day().as_millis() as u64 - 5_000);
+        say(&format!(
+            "\nThe whole story is at {url}&time={middle}&range=12\nCtrl-C stops the page."
+        ));
+        signals.next().await;
+    }
+    cluster.stop().await;
+    Ok(())
 }
 
 struct Story {
@@ -41,6 +62,7 @@ struct Story {
     a: Actor,
     b: Actor,
     tokens: Vec<u64>,
+    pause: Duration,
 }
 
 impl Story {
@@ -56,7 +78,16 @@ impl Story {
         let (a, b) = (Actor::start("A", &cluster)?, Actor::start("B", &cluster)?);
         let pids = format!("A (pid {}) and B (pid {})", a.child.pid, b.child.pid);
         timeline.show(Who::Cluster, &format!("two clients of {RESOURCE}: {pids}"))?;
-        Ok(Self { timeline, cluster, client, store, a, b, tokens: Vec::new() })
+        Ok(Self {
+            timeline,
+            cluster,
+            client,
+            store,
+            a,
+            b,
+            tokens: Vec::new(),
+            pause: Duration::ZERO,
+        })
     }
 
     /// Shows that A's late write overwrites a plain file, although the lease works correctly.
@@ -148,6 +179,7 @@ impl Story {
 
     /// Resumes A with `write` as its next step, and returns its report.
     async fn a_wakes(&mut self, write: Order) -> Result<Report, Failure> {
+        tokio::time::sleep(self.pause).await;
         self.a.send(write).await?;
         self.a.child.signal(Signal::CONT)?;
         self.show(Who::Trouble, "A wakes up (SIGCONT) and goes on where it was: it writes")?;
@@ -158,6 +190,7 @@ impl Story {
         let report = self.a.ask(Order::Check).await?;
         let Report::Lost(why) = report else { return Err(unexpected("A's check", report, "lost")) };
         self.show(Who::A, &format!("asks again: may I write? No: {why}"))?;
+        tokio::time::sleep(self.pause).await;
         expect("B's release", self.b.ask(Order::Release).await?, Report::Released(true))?;
         self.show(Who::B, "gives the lease back")
     }
@@ -184,11 +217,10 @@ impl Story {
         self.show(Who::Cluster, &text).map(|()| old.name)
     }
 
-    async fn end(mut self) -> Result<(), Failure> {
+    async fn end(mut self) -> Result<Cluster, Failure> {
         let tokens = Vec::from_iter(self.tokens.iter().map(u64::to_string)).join(" < ");
         self.a.child.process.kill().await?;
         self.b.child.process.kill().await?;
-        self.cluster.stop().await;
         self.timeline.chapter("What was shown")?;
         self.timeline.sum_up(&[
             &format!(
@@ -198,7 +230,8 @@ impl Story {
             "Each grant came only after the previous lease had ended.",
             "A lease alone did not stop a client that was paused between asking and writing.",
             "The store did: it refused the late write and kept the newer value.",
-        ])
+        ])?;
+        Ok(self.cluster)
     }
 
     /// The token of a report. Fails if it is not larger than that of the previous grant.

@@ -1,0 +1,284 @@
+//! `leasehold history`: tells who held a resource, and why each lease ended.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use leasehold_client::{ClaimRecord, History, HistoryQuery, rounded, utc};
+use leasehold_clock::{Clock, MachineClock};
+use leasehold_types::resource_of_slot;
+use serde::Serialize;
+
+use crate::common::Common;
+use crate::exit::{Exit, Failure};
+use crate::output::{Show, aligned, human, ms};
+
+const DAY_MS: u64 = 86_400_000;
+
+/// Show who held a resource, and why each lease ended
+///
+/// Shows the last leases, each with its holder, its grant, its last renewal and its end. Also shows
+/// the times without a leader, and the late writes that the store in --store has refused. Needs the
+/// right `inspect` and one node that answers, but no leader. The last line says how far back the
+/// history reaches. All times are in UTC.
+///
+/// JSON: one object with the lists claims, refusals, leaders and gaps; times are unix milliseconds.
+/// Exits with 1 if the history does not reach back to the time in --at.
+#[derive(Debug, clap::Args)]
+#[command(after_long_help = "\
+Examples:
+  leasehold history jobs/nightly
+  leasehold history jobs/nightly --at 03:12
+  leasehold history jobs/nightly --at '2026-12-28 04:12:30+01:00'
+  leasehold history jobs/nightly --at '10m ago'
+  leasehold --output json history jobs/nightly | jq '.claims[] | select(.state == \"expired\")'")]
+pub(crate) struct HistoryArgs {
+    /// Name of the resource
+    name: String,
+    /// Show who held it in this minute or second, and the leases before: [DATE] HH:MM[:SS][+HH:MM],
+    /// in UTC unless it has an offset, or a duration such as "10m ago"
+    #[arg(long, value_name = "TIME")]
+    #[arg(value_parser = |text: &str| moment(text, MachineClock.time_of_day_ms()))]
+    at: Option<(u64, u64)>,
+    /// The most released leases, and the most expired or forced ones
+    #[arg(long, default_value_t = 20, value_name = "N")]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=1_000))]
+    limit: u32,
+}
+
+/// The first and the last millisecond of the minute or the second that `text` names. A time without
+/// a date is the last such time.
+fn moment(text: &str, now_ms: u64) -> Result<(u64, u64), String> {
+    let parse = || {
+        if let Ok(age) = humantime::parse_duration(text.trim_end_matches("ago")) {
+            return now_ms.checked_sub(ms(age)).map(|first| (first, first + 999));
+        }
+        let text = text.trim().trim_end_matches("UTC").trim_end_matches(['Z', ' ']);
+        let dated = text.split_once(['T', ' ']).filter(|(date, _)| date.len() == 10);
+        let (date, time) = dated.unwrap_or(("1970-01-02", text));
+        let (time, offset) = time.split_at(time.find(['+', '-']).unwrap_or(time.len()));
+        let unix_ms = |date: &str, time: &str| {
+            let (time, has_seconds) = (time.trim(), time.matches(':').count() > 1);
+            let time = if has_seconds { format!("{time:0>8}") } else { format!("{time:0>5}:00") };
+            let parsed = humantime::parse_rfc3339(&format!("{date}T{time}Z")).ok()?;
+            Some((
+                ms(parsed.duration_since(UNIX_EPOCH).ok()?),
+                if has_seconds { 999 } else { 59_999 },
+            ))
+        };
+        let (local, length) = unix_ms(date, time)?;
+        let first = match offset.split_at_checked(1) {
+            Some(("+", ahead)) => local.checked_sub(unix_ms("1970-01-01", ahead)?.0)?,
+            Some((_, behind)) => local + unix_ms("1970-01-01", behind)?.0,
+            None => local,
+        };
+        let first =
+            if dated.is_some() { first } else { now_ms - now_ms.checked_sub(first)? % DAY_MS };
+        Some((first, first + length))
+    };
+    match parse() {
+        None => Err("use 03:12, '2026-12-28 04:12:30+01:00' or '10m ago'".to_owned()),
+        Some((first, _)) if first > now_ms => Err(format!("it is only {} now", utc(now_ms))),
+        Some(moment) => Ok(moment),
+    }
+}
+
+#[derive(Debug, Serialize)]
+struct Report {
+    #[serde(flatten)]
+    history: History,
+    /// With --at: its first and its last millisecond.
+    at_ms: Option<(u64, u64)>,
+}
+
+impl Report {
+    /// The time of day, with the date unless it is today's.
+    fn time(&self, time_ms: u64) -> String {
+        let (time, now) = (utc(time_ms), utc(self.history.now_ms));
+        time[if time[..10] == now[..10] { 11 } else { 0 }..19].to_owned()
+    }
+
+    /// The leases that were held in the time of --at.
+    fn holders_at(&self, (first, last): (u64, u64)) -> impl Iterator<Item = &ClaimRecord> {
+        let leases =
+            self.history.claims.iter().filter(|it| it.token != 0 && it.state != "lock_delay");
+        leases.filter(move |it| it.since_ms <= last && (it.end_ms >= first || it.state == "held"))
+    }
+
+    /// Whether the history can say that nobody held the resource at that time.
+    fn covers(&self, (first, last): (u64, u64)) -> bool {
+        // A lease that ended in a gap can have begun at any time before it.
+        let mut gaps =
+            self.history.gaps.iter().filter(|it| it.leases_missing || it.from_ms <= last);
+        self.history.since_ms <= last && !gaps.any(|gap| gap.to_ms >= first)
+    }
+
+    fn headline(&self, at: (u64, u64)) -> String {
+        let holders = self.holders_at(at).map(|it| format!("{} (token {})", it.holder, it.token));
+        let holders = holders.collect::<Vec<_>>().join(", ");
+        let holders = match holders.is_empty() {
+            true if self.covers(at) => "nobody",
+            true => "(unknown)",
+            false => &holders,
+        };
+        let time = utc(at.0);
+        format!("Held at {} UTC by {holders}.", &time[..if at.1 - at.0 < 1_000 { 19 } else { 16 }])
+    }
+
+    /// The row of a claim, and the lines that stand under it.
+    fn row(&self, claim: &ClaimRecord) -> (String, Vec<String>) {
+        let ClaimRecord { holder, token, state, since_ms, renewed_ms, end_ms, .. } = claim;
+        let holder = match (claim.slot, claim.kind) {
+            (Some(slot), _) => format!("{holder} (slot {slot})"),
+            (None, "shared") => format!("{holder} (shared)"),
+            (None, _) => holder.clone(),
+        };
+        let [since, renewed, end] = [since_ms, renewed_ms, end_ms].map(|time| self.time(*time));
+        let renewed = if renewed_ms > since_ms { &renewed } else { "-" };
+        let row = match state.as_str() {
+            "waiting" => format!("-\t{holder}\t-\t-\t-\twaits since {since}"),
+            "lock_delay" => format!("{token}\t{holder}\t-\t-\t-\tlock-delay until {end}"),
+            "held" => format!("{token}\t{holder}\t{since}\t{renewed}\t-\theld"),
+            _ => format!("{token}\t{holder}\t{since}\t{renewed}\t{end}\t{state}"),
+        };
+        let delay = human(Duration::from_millis(claim.lock_delay_ms));
+        let delay = (claim.lock_delay_ms > 0).then(|| format!("It had a lock-delay of {delay}."));
+        let explanation = Some(claim.explanation.clone()).filter(|text| !text.is_empty());
+        (row, explanation.into_iter().chain(delay).collect())
+    }
+
+    fn refusals(&self, is_wanted: impl Fn(u64) -> bool) -> impl Iterator<Item = String> {
+        self.history.refusals.iter().filter(move |it| is_wanted(it.token)).map(|it| {
+            let what = if it.is_write { "write" } else { "read" };
+            let what = if it.count == 1 {
+                format!("a late {what}")
+            } else {
+                format!("{} late {what}s", it.count)
+            };
+            let by = if ["", "anonymous"].contains(&&*it.principal) {
+                String::new()
+            } else {
+                format!(" of {}", it.principal)
+            };
+            let (time, token, mark) = (self.time(it.time_ms), it.token, it.mark);
+            format!("At {time} the store refused {what}{by}: token {token} is older than {mark}.")
+        })
+    }
+}
+
+impl Show for Report {
+    fn text(&self) -> String {
+        let History { claims, leaders, gaps, source, .. } = &self.history;
+        let (rows, remarks): (Vec<_>, Vec<_>) = claims.iter().map(|it| self.row(it)).unzip();
+        let header = "TOKEN\tHOLDER\tGRANTED\tLAST RENEWAL\tENDED\tSTATE".to_owned();
+        let table = aligned([header].into_iter().chain(rows));
+        let (mut table, mut lines) = (table.lines().map(str::to_owned), Vec::new());
+        lines.extend(self.at_ms.map(|at| self.headline(at) + "\n"));
+        lines.extend(table.next().filter(|_| !claims.is_empty()));
+        let mut shown = Vec::new();
+        for ((row, remarks), claim) in table.zip(remarks).zip(claims) {
+            let is_first = !shown.contains(&claim.token);
+            let refusals = self.refusals(|token| is_first && token == claim.token);
+            lines.push(row);
+            lines.extend(remarks.into_iter().chain(refusals).map(|line| format!("  {line}")));
+            shown.push(claim.token);
+        }
+        lines.push(if claims.is_empty() {
+            "The history has no lease with exactly this name.\n".into()
+        } else {
+            String::new()
+        });
+        let first = claims
+            .iter()
+            .map(|it| it.since_ms)
+            .filter(|it| *it > 0)
+            .chain(self.at_ms.map(|it| it.0))
+            .min();
+        let last = claims.iter().map(|it| it.end_ms).chain(self.at_ms.map(|it| it.1)).max();
+        let is_shown = |from_ms, to_ms| first <= Some(to_ms) && Some(from_ms) <= last;
+        if self.at_ms.is_none() {
+            let others: Vec<_> = self.refusals(|token| !shown.contains(&token)).collect();
+            lines.extend(others.into_iter().rev().take(5).rev());
+        }
+        for span in leaders.iter().filter(|it| it.name.is_empty() && is_shown(it.from_ms, it.to_ms))
+        {
+            let lasted = rounded(span.to_ms - span.from_ms);
+            lines.push(format!(
+                "From {} the cluster had no leader for {lasted}.",
+                self.time(span.from_ms)
+            ));
+        }
+        if !self.history.has_leader {
+            lines.push(
+                "No node knows a leader now, so the living claims may be out of date.".into(),
+            );
+        }
+        for gap in gaps.iter().filter(|it| it.leases_missing || is_shown(it.from_ms, it.to_ms)) {
+            let what = if gap.leases_missing {
+                "lacks the leases that ended"
+            } else {
+                "was down or paused, so it only estimates the times"
+            };
+            lines.push(format!(
+                "{source} {what} from {} to {}.",
+                self.time(gap.from_ms),
+                self.time(gap.to_ms)
+            ));
+        }
+        lines.extend(self.history.notes.iter().cloned());
+        let refusals = self
+            .history
+            .refusals_since_ms
+            .map(|since| format!(", and refused writes since {}", self.time(since)));
+        let more =
+            if self.history.more_leases { " For older leases, use --at or --limit." } else { "" };
+        let (since, refusals) = (utc(self.history.since_ms), refusals.unwrap_or_default());
+        lines.push(format!("This shows all leases since {since} (from {source}){refusals}.{more}"));
+        lines.join("\n")
+    }
+}
+
+pub(crate) async fn run(common: &Common, args: &HistoryArgs) -> Result<Exit, Failure> {
+    let HistoryArgs { name, at, limit } = args;
+    if let Some(whole) = resource_of_slot(name) {
+        return Err(Failure::usage(format!("{name} is a slot; name its resource, {whole}")));
+    }
+    let (prefix, to_ms) = (name.clone(), at.map_or(0, |(_, last)| last));
+    let query = HistoryQuery { prefix, exact: true, from_ms: 0, to_ms, limit: *limit };
+    let mut history = common.inspector()?.history(query).await?;
+    history.claims.retain(|claim| at.is_none_or(|(_, last)| (1..=last).contains(&claim.since_ms)));
+    let report = Report { history, at_ms: *at };
+    common.output.show(&report)?;
+    match at.filter(|at| report.holders_at(*at).next().is_none() && !report.covers(*at)) {
+        None => Ok(Exit::Done),
+        Some((first, _)) => Err(Failure::other(format!(
+            "the history may lack the lease that was held at {}; for a full archive, keep the \
+             output of `leasehold watch`",
+            utc(first)
+        ))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_names_the_last_such_minute_or_second() {
+        let now_ms = 1_798_459_200_000; // 2026-12-28 12:00:00
+        let parsed = |text| moment(text, now_ms).map(|(first, last)| (utc(first), last - first));
+        for (text, first, length) in [
+            ("03:12", "2026-12-28 03:12:00 UTC", 59_999),
+            ("3:12", "2026-12-28 03:12:00 UTC", 59_999),
+            ("23:12:05", "2026-12-27 23:12:05 UTC", 999),
+            ("00:30+01:00", "2026-12-27 23:30:00 UTC", 59_999),
+            ("2026-12-01 04:12-05:00", "2026-12-01 09:12:00 UTC", 59_999),
+            ("2026-12-28T03:12:45.120Z", "2026-12-28 03:12:45 UTC", 999),
+            ("2026-12-28 03:12:45 UTC", "2026-12-28 03:12:45 UTC", 999),
+            ("10m ago", "2026-12-28 11:50:00 UTC", 999),
+        ] {
+            assert_eq!(parsed(text), Ok((first.to_owned(), length)), "{text}");
+        }
+        for text in ["", "noon", "25:00", "03:12+", "2026-12-29 00:00", "2026-12-28", "ä:ö"] {
+            assert!(parsed(text).is_err(), "{text}");
+        }
+    }
+}

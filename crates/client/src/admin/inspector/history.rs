@@ -1,0 +1,361 @@
+//! Joins the histories of the servers.
+//!
+//! The leases come from the node that has the most of the asked time. The leaders come from all
+//! nodes, because one node cannot tell a cluster without a leader from its own broken link.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use leasehold_api::kind_from_wire;
+use leasehold_api::pb::admin::v1::{self as pb, ClaimState, HistoryRequest, HistoryResponse};
+use leasehold_types::BadField;
+use serde::Serialize;
+
+use super::{Inspector, Service, Target};
+use crate::admin::handle::human;
+use crate::admin::unreachable::silence;
+use crate::error::{Error, unreadable};
+use crate::transport::identity::find_conflict;
+
+/// Answers whose times differ by more than this have different clocks.
+const CLOCKS_APART_MS: u64 = 5_000;
+/// A leader records its term a moment after its first grant at the latest.
+const NOTICE_MS: u64 = 50;
+/// A node whose last log entry is older by this much than that of another node is behind.
+const BEHIND_MS: u64 = 2_000;
+
+/// Which resources and which time a history is about.
+pub type HistoryQuery = HistoryRequest;
+
+/// What has happened to leases. All times are unix milliseconds by the clock of `source`.
+#[derive(Clone, Debug, Serialize)]
+#[expect(missing_docs, reason = "the message HistoryResponse explains the other fields")]
+pub struct History {
+    /// The node that the claims come from.
+    pub source: String,
+    pub now_ms: u64,
+    pub since_ms: u64,
+    /// Whether a node knows a leader now. Otherwise the living claims may be out of date.
+    pub has_leader: bool,
+    pub gaps: Vec<pb::Gap>,
+    /// Oldest first and without holes. A time without a leader has an empty name.
+    pub leaders: Vec<pb::LeaderSpan>,
+    pub resources: Vec<pb::ResourceSummary>,
+    pub more_resources: bool,
+    pub claims: Vec<ClaimRecord>,
+    pub more_leases: bool,
+    /// The stale tokens that the stores have refused, oldest first.
+    pub refusals: Vec<pb::StaleRefusal>,
+    /// The time from which `refusals` is complete. `None` if no store answers.
+    pub refusals_since_ms: Option<u64>,
+    /// What else the reader should know.
+    pub notes: Vec<String>,
+}
+
+/// A living claim, or a lease that has ended.
+#[derive(Clone, Debug, Serialize)]
+#[expect(missing_docs, reason = "the message ClaimRecord explains the other fields")]
+pub struct ClaimRecord {
+    pub resource: String,
+    pub holder: String,
+    pub token: u64,
+    /// "exclusive", "shared" or "slot".
+    pub kind: &'static str,
+    pub slot: Option<u32>,
+    pub slots: u32,
+    /// "waiting", "held", "lock_delay", "released", "expired" or "forced".
+    pub state: String,
+    pub since_ms: u64,
+    pub renewed_ms: u64,
+    pub end_ms: u64,
+    pub ttl_ms: u64,
+    pub lock_delay_ms: u64,
+    pub note: String,
+    /// Why a lease has ended, if `state` does not say it all.
+    pub explanation: String,
+}
+
+/// A unix time in milliseconds as `2026-12-28 03:12:45 UTC`.
+pub fn utc(time_ms: u64) -> String {
+    // The format ends with the year 9999.
+    let time = UNIX_EPOCH + Duration::from_millis(time_ms.min(253_402_300_799_000));
+    humantime::format_rfc3339_seconds(time).to_string().replace('T', " ").replace('Z', " UTC")
+}
+
+/// A duration in milliseconds as `385ms`, or from two seconds on as `1m 13s`.
+pub fn rounded(ms: u64) -> String {
+    human(Duration::from_millis(if ms < 2_000 { ms } else { (ms + 500) / 1_000 * 1_000 }))
+}
+
+impl Inspector {
+    /// Reads the history. Needs the right `inspect`, and one node that answers.
+    pub async fn history(&self, query: HistoryQuery) -> Result<History, Error> {
+        query.clone().checked()?;
+        if self.known.lock().is_empty() {
+            self.diagnose_all().await;
+        }
+        let targets = self.known.lock().clone();
+        let members = targets.iter().filter(|it| !it.cluster_id.is_empty());
+        let pinned = Some(&*self.admin.config.cluster_id).filter(|id| !id.is_empty());
+        if let Some(fault) =
+            find_conflict(pinned, members.map(|it| (&*it.address, &*it.cluster_id)))
+        {
+            return Err(fault.into());
+        }
+        let ask = |request: HistoryRequest| async move |mut to: Service| to.history(request).await;
+        let brief = HistoryRequest { limit: 0, ..query.clone() };
+        let mut all = self.ask_all(targets, false, |to| ask(brief.clone())(to)).await;
+        for (target, answer) in &mut all {
+            if answer.as_ref().is_ok_and(|it| it.is_store != target.is_store) {
+                *answer = Err(target.wrong_kind());
+            }
+        }
+        let answers = all.iter().filter_map(|(target, it)| Some((target, it.as_ref().ok()?)));
+        let (stores, mut nodes): (Vec<_>, Vec<_>) =
+            answers.partition(|(target, _)| target.is_store);
+        keep_right_clocks(&mut nodes, self.admin.config.clock.time_of_day_ms());
+        let errors = || all.iter().filter_map(|(target, it)| Some((target, it.as_ref().err()?)));
+        let Some(source) = best_node(&nodes, &query) else {
+            let of_nodes = || errors().filter(|(target, _)| !target.is_store);
+            let refusal = of_nodes().find(|(_, error)| matches!(error, Error::Denied(_)));
+            let each: Vec<_> =
+                of_nodes().map(|(it, why)| format!("{} ({why})", it.address)).collect();
+            let silent = Error::NoAnswer(format!("no lease node answers: {}", each.join(", ")));
+            return Err(refusal.map_or(silent, |(_, error)| error.clone()));
+        };
+        let whole = self.admin.in_time(ask(query.clone())(self.service(&source.address)?)).await;
+        let whole = self.answer_of(whole.ok_or_else(|| silence(&source.address))?)?;
+
+        let now_ms = nodes.iter().find(|(it, _)| *it == source).map_or(0, |(_, it)| it.now_ms);
+        // The clocks of the servers can differ.
+        let shifted =
+            |of: &HistoryResponse, time_ms: u64| (time_ms + now_ms).saturating_sub(of.now_ms);
+        let spans = nodes.iter().flat_map(|(_, node)| {
+            node.leaders.iter().map(move |span| pb::LeaderSpan {
+                from_ms: shifted(node, span.from_ms),
+                to_ms: if span.to_ms < node.now_ms {
+                    shifted(node, span.to_ms)
+                } else {
+                    whole.now_ms
+                },
+                ..span.clone()
+            })
+        });
+        let leaders = merge_leaders(spans.collect(), whole.now_ms);
+        let refusals = stores.iter().flat_map(|(_, store)| {
+            let shift = move |it: &pb::StaleRefusal| pb::StaleRefusal {
+                time_ms: shifted(store, it.time_ms),
+                ..it.clone()
+            };
+            store.refusals.iter().map(shift)
+        });
+        let mut refusals: Vec<_> = refusals.collect();
+        refusals.sort_by_key(|refusal| refusal.time_ms);
+        let forced: Vec<_> = nodes.iter().flat_map(|(_, node)| &node.forced_releases).collect();
+        let claims =
+            whole.claims.into_iter().map(|claim| explained(claim, &leaders, &whole.slow, &forced));
+        let silent = errors().filter(|(target, _)| target.is_store);
+        let silent = silent.map(|(it, why)| {
+            format!("The store {} does not say which writes it has refused: {why}.", it.name)
+        });
+        let unasked =
+            self.stores.is_empty().then(|| "Pass --store to see refused writes.".to_owned());
+        Ok(History {
+            source: source.name.clone(),
+            now_ms: whole.now_ms,
+            since_ms: whole.since_ms,
+            has_leader: leaders.last().is_some_and(|span| !span.name.is_empty()),
+            gaps: whole.gaps,
+            resources: whole.resources,
+            more_resources: whole.more_resources,
+            claims: claims.collect::<Result<_, _>>().map_err(unreadable)?,
+            more_leases: whole.more_leases,
+            refusals,
+            refusals_since_ms: stores.iter().map(|(_, it)| shifted(it, it.since_ms)).max(),
+            notes: silent.chain(unasked).collect(),
+            leaders: leaders.into_iter().filter(|span| span.to_ms >= query.from_ms).collect(),
+        })
+    }
+}
+
+/// Leaves out the nodes whose time of day is far from the median of all nodes and this machine.
+fn keep_right_clocks(nodes: &mut Vec<(&Target, &HistoryResponse)>, own_ms: u64) {
+    let mut times = Vec::from_iter(nodes.iter().map(|(_, node)| node.now_ms).chain([own_ms]));
+    times.sort_unstable();
+    let error_ms = |node: &HistoryResponse| node.now_ms.abs_diff(times[times.len() / 2]);
+    let least_ms = nodes.iter().map(|(_, node)| error_ms(node)).min().unwrap_or(0);
+    nodes.retain(|(_, node)| error_ms(node) <= least_ms + CLOCKS_APART_MS);
+}
+
+/// The node that lacks the least of the asked time. Then the one that has known a leader for the
+/// longest part of it, because a node that catches up can only estimate times. Then a follower,
+/// because the leader has more work.
+fn best_node<'a>(
+    nodes: &[(&'a Target, &HistoryResponse)],
+    query: &HistoryQuery,
+) -> Option<&'a Target> {
+    let asked = (query.from_ms, if query.to_ms == 0 { u64::MAX } else { query.to_ms });
+    let idle_ms = |it: &HistoryResponse| it.now_ms.saturating_sub(it.until_ms);
+    let seen_ms = |node: &HistoryResponse| -> u64 {
+        node.leaders.iter().map(|span| overlap_ms((span.from_ms, span.to_ms), asked)).sum()
+    };
+    // A node without a cluster has known no leader.
+    let members = || nodes.iter().map(|(_, node)| *node).filter(|node| !node.leaders.is_empty());
+    let (least_idle_ms, most_seen_ms) =
+        (members().map(idle_ms).min(), members().map(seen_ms).max());
+    let rank = |(target, node): &&(&Target, &HistoryResponse)| {
+        let is_behind =
+            idle_ms(node) > least_idle_ms.unwrap_or(0) + BEHIND_MS && node.until_ms < asked.1;
+        let missing = node.gaps.iter().filter(|gap| gap.leases_missing);
+        let missing = missing.map(|gap| (gap.from_ms, gap.to_ms)).chain([(0, node.since_ms)]);
+        let missing_ms: u64 = missing.map(|gap| overlap_ms(gap, asked)).sum();
+        let unseen_ms = most_seen_ms.unwrap_or(0) - seen_ms(node);
+        let leads = node.leaders.last().is_some_and(|span| span.name == target.name);
+        (node.leaders.is_empty(), is_behind, missing_ms / 10_000, unseen_ms / 1_000, leads)
+    };
+    nodes.iter().min_by_key(rank).map(|(target, _)| *target)
+}
+
+fn overlap_ms(one: (u64, u64), other: (u64, u64)) -> u64 {
+    one.1.min(other.1).saturating_sub(one.0.max(other.0))
+}
+
+/// Merges the spans of several nodes. The cluster had a leader if any node knew one. A later term
+/// ends the span of an earlier one, because a node that is cut off learns of it late.
+fn merge_leaders(mut spans: Vec<pb::LeaderSpan>, now_ms: u64) -> Vec<pb::LeaderSpan> {
+    spans.sort_by_key(|span| span.from_ms);
+    let none = |from_ms, to_ms| pb::LeaderSpan { from_ms, to_ms, ..Default::default() };
+    let mut merged: Vec<pb::LeaderSpan> = Vec::new();
+    for span in spans {
+        match merged.last_mut() {
+            Some(last) if last.term > span.term => continue,
+            Some(last) if last.to_ms < span.from_ms => {
+                let hole = none(last.to_ms, span.from_ms);
+                merged.push(hole);
+            }
+            Some(last) if last.term == span.term => {
+                last.to_ms = last.to_ms.max(span.to_ms);
+                continue;
+            }
+            Some(last) => last.to_ms = span.from_ms,
+            None => {}
+        }
+        merged.push(span);
+    }
+    let last_ms = merged.last().map(|span| span.to_ms).filter(|to_ms| *to_ms < now_ms);
+    merged.extend(last_ms.map(|from_ms| none(from_ms, now_ms)));
+    merged
+}
+
+/// The trouble of the cluster before the end of a lease, if that can have cost the lease. A holder
+/// renews after a third of its ttl, and must have the answer before the end.
+fn trouble(
+    claim: &pb::ClaimRecord,
+    leaders: &[pb::LeaderSpan],
+    slow: &[pb::SlowSpan],
+) -> Option<String> {
+    // The last renewal can have been committed when the holder had given up already.
+    let last = (claim.renewed_ms.saturating_sub(claim.ttl_ms).max(claim.since_ms), claim.end_ms);
+    let holes = leaders.iter().filter(|span| span.name.is_empty());
+    let leaderless_ms: u64 = holes.map(|it| overlap_ms((it.from_ms, it.to_ms), last)).sum();
+    let slow = slow.iter().filter(|it| overlap_ms((it.from_ms, it.to_ms), last) > 0);
+    let latency_ms = slow.map(|it| it.latency_ms).max().filter(|ms| *ms > claim.ttl_ms / 10);
+    if leaders.first().is_none_or(|first| first.from_ms > last.0 + NOTICE_MS) {
+        Some("may have been down; all nodes that answer have crashed since the grant".to_owned())
+    } else if leaderless_ms > claim.ttl_ms / 3 {
+        Some(format!("had no leader for {}", rounded(leaderless_ms)))
+    } else {
+        latency_ms.map(|ms| format!("was slow, with syncs and round trips of {}", rounded(ms)))
+    }
+}
+
+fn explained(
+    claim: pb::ClaimRecord,
+    leaders: &[pb::LeaderSpan],
+    slow: &[pb::SlowSpan],
+    forced: &[&pb::ForcedRelease],
+) -> Result<ClaimRecord, BadField> {
+    let (state, ttl) = (claim.state(), human(Duration::from_millis(claim.ttl_ms)));
+    let (was_renewed, unrenewed_ms) =
+        (claim.renewed_ms > claim.since_ms, claim.end_ms.saturating_sub(claim.renewed_ms));
+    // A holder that never renews can release at any time.
+    let silence_ms = claim.late_renewal_ms.max(if was_renewed { unrenewed_ms } else { 0 });
+    let lost = format!("The holder may have lost the lease (ttl {ttl}), because");
+    let mut acts =
+        forced.iter().filter(|it| it.token == claim.token).map(|it| match &*it.principal {
+            "" | "anonymous" => ("An operator".to_owned(), &it.reason),
+            principal => (format!("An operator ({principal})"), &it.reason),
+        });
+    let mut explanation = match (state, trouble(&claim, leaders, slow)) {
+        (ClaimState::Expired, trouble) => {
+            let silence = match was_renewed {
+                true => format!("No renewal came after {}", &utc(claim.renewed_ms)[11..19]),
+                false => "The holder never renewed it".to_owned(),
+            };
+            let healthy = "was working, so the holder was paused, dead or cut off";
+            format!("{silence} (ttl {ttl}). The cluster {}.", trouble.as_deref().unwrap_or(healthy))
+        }
+        // After a crash, this would be said of every earlier lease.
+        (ClaimState::Released, Some(trouble))
+            if claim.end_ms > leaders.first().map_or(u64::MAX, |it| it.from_ms) =>
+        {
+            format!("{lost} the cluster {trouble}.")
+        }
+        (ClaimState::Released, _) if silence_ms > claim.ttl_ms * 2 / 3 => {
+            format!("{lost} no renewal came for {}.", rounded(silence_ms))
+        }
+        (ClaimState::Forced, _) => match acts.next() {
+            Some((operator, reason)) => format!("{operator} ended it: {reason}"),
+            None => "An operator ended it. The log of a node has the reason.".to_owned(),
+        },
+        _ => String::new(),
+    };
+    if let Some((operator, reason)) = acts.next().filter(|_| claim.lock_delay_ms > 0) {
+        let sentence = format!("{explanation} {operator} ended its lock-delay early: {reason}");
+        explanation = sentence.trim_start().to_owned();
+    }
+    Ok(ClaimRecord {
+        kind: kind_from_wire(claim.kind, claim.slots)?.name(),
+        state: state.as_str_name().trim_start_matches("CLAIM_STATE_").to_lowercase(),
+        resource: claim.resource,
+        holder: claim.holder,
+        token: claim.token,
+        slot: claim.slot,
+        slots: claim.slots,
+        since_ms: claim.since_ms,
+        renewed_ms: claim.renewed_ms,
+        end_ms: claim.end_ms,
+        ttl_ms: claim.ttl_ms,
+        lock_delay_ms: claim.lock_delay_ms,
+        note: claim.note,
+        explanation,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn merged(spans: &[(&str, u64, u64, u64)]) -> Vec<(String, u64, u64)> {
+        let span = |&(name, term, from_ms, to_ms): &(&str, u64, u64, u64)| pb::LeaderSpan {
+            name: name.to_owned(),
+            term,
+            from_ms,
+            to_ms,
+        };
+        let merged = merge_leaders(spans.iter().map(span).collect(), 100).into_iter();
+        merged.map(|span| (span.name, span.from_ms, span.to_ms)).collect()
+    }
+
+    #[test]
+    fn a_node_that_is_cut_off_makes_no_time_without_a_leader() {
+        let spans = [("a", 1, 0, 20), ("a", 1, 80, 100), ("a", 1, 1, 100)];
+        assert_eq!(merged(&spans), [("a".into(), 0, 100)]);
+    }
+
+    #[test]
+    fn a_paused_leader_ends_when_the_next_begins_and_a_hole_has_no_name() {
+        let spans = [("a", 1, 0, 90), ("b", 2, 30, 50), ("a", 1, 40, 45), ("c", 3, 60, 70)];
+        let expected = [("a", 0, 30), ("b", 30, 50), ("", 50, 60), ("c", 60, 70), ("", 70, 100)];
+        assert_eq!(merged(&spans), expected.map(|(name, from, to)| (name.to_owned(), from, to)));
+    }
+}

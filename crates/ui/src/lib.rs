@@ -1,0 +1,232 @@
+//! The page for operators, and its server.
+//!
+//! The server is a client of the public API. So the access file of the cluster decides what a
+//! viewer may see and do, and nodes and stores have no code for the page. `page/` has the three
+//! files that the browser gets. `guard` decides whether a request may use the API.
+//!
+//! | Path | Answer |
+//! |---|---|
+//! | `GET /api/health` | `Health` |
+//! | `GET /api/history` with `prefix` or `resource`, `from`, `to` | `History` |
+//! | `POST /api/force-release` with `resource`, `token`, `reason` | nothing |
+//!
+//! Only the page uses these paths, so they can change with every version.
+
+mod guard;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use hyper::header::{self, HeaderValue};
+use hyper::{Method, Request, Response, StatusCode};
+use leasehold_client::{Admin, ClientConfig, Error, HistoryQuery, Inspector, TlsConnector};
+use leasehold_net::{Incoming, serve_http};
+use leasehold_types::{AccessRefusal, BadField, FencingToken, Refusal};
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use tokio::sync::Notify;
+
+pub use guard::Guard;
+
+/// The path, the type and the text of each file.
+const FILES: [(&str, &str, &str); 3] = [
+    ("/", "text/html; charset=utf-8", include_str!("../page/index.html")),
+    ("/page.css", "text/css; charset=utf-8", include_str!("../page/page.css")),
+    ("/page.js", "text/javascript; charset=utf-8", include_str!("../page/page.js")),
+];
+
+/// The headers of every answer. Under this policy the browser refuses `innerHTML`, so the name of a
+/// resource cannot become code.
+const HEADERS: [(&str, &str); 5] = [
+    (
+        "content-security-policy",
+        "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
+         frame-ancestors 'none'; require-trusted-types-for 'script'",
+    ),
+    ("x-content-type-options", "nosniff"),
+    ("cross-origin-resource-policy", "same-origin"),
+    ("referrer-policy", "same-origin"),
+    ("cache-control", "no-store"),
+];
+
+/// The most bearer tokens whose connections stay open.
+const VIEWERS_MAX: usize = 32;
+
+/// The server of the page.
+#[derive(Debug)]
+pub struct Page {
+    config: ClientConfig,
+    stores: Vec<String>,
+    guard: Guard,
+    /// Adds the bearer token of a viewer. `None`: all viewers use the connector of `config`.
+    passing: Option<TlsConnector>,
+    /// By their header `Authorization`. The most recent one is last.
+    viewers: Mutex<VecDeque<(Option<HeaderValue>, Arc<Viewer>)>>,
+    opened: Notify,
+}
+
+#[derive(Debug)]
+struct Viewer {
+    admin: Admin,
+    inspector: Inspector,
+}
+
+/// Why a request to the API fails.
+#[derive(Debug, Serialize)]
+struct Rejection {
+    #[serde(skip)]
+    status: StatusCode,
+    reason: &'static str,
+    message: String,
+}
+
+impl From<Error> for Rejection {
+    fn from(error: Error) -> Self {
+        let status = match &error {
+            Error::Denied(AccessRefusal::NotAuthenticated { .. }) => StatusCode::UNAUTHORIZED,
+            Error::Denied(_) => StatusCode::FORBIDDEN,
+            Error::BadField(_) => StatusCode::BAD_REQUEST,
+            Error::Refused(Refusal::NotHolder { .. }) => StatusCode::CONFLICT,
+            _ => StatusCode::SERVICE_UNAVAILABLE,
+        };
+        Self { status, reason: error.reason(), message: error.to_string() }
+    }
+}
+
+impl From<BadField> for Rejection {
+    fn from(bad: BadField) -> Self {
+        Error::from(bad).into()
+    }
+}
+
+#[derive(Deserialize)]
+struct ForceRelease {
+    resource: String,
+    token: String,
+    reason: String,
+}
+
+impl Page {
+    /// With `passing`, the server sends each viewer's bearer token over this connector.
+    pub fn new(
+        config: ClientConfig,
+        stores: Vec<String>,
+        guard: Guard,
+        passing: Option<TlsConnector>,
+    ) -> Arc<Self> {
+        let (viewers, opened) = Default::default();
+        Arc::new(Self { config, stores, guard, passing, viewers, opened })
+    }
+
+    /// Serves these connections until the future is dropped.
+    pub async fn serve(self: Arc<Self>, connections: Incoming) {
+        serve_http(connections, Arc::new(move |request| self.clone().answer(request).boxed()))
+            .await;
+    }
+
+    /// Waits until a browser has used the API.
+    pub async fn opened(&self) {
+        self.opened.notified().await;
+    }
+
+    async fn answer(self: Arc<Self>, request: Request<Bytes>) -> Response<Bytes> {
+        let file = FILES.iter().find(|(path, ..)| *path == request.uri().path());
+        let json = |value: Value| ("application/json", Bytes::from(value.to_string()));
+        let answer = match (self.guard.check_host(&request), file) {
+            (Err(rejection), _) => Err(rejection),
+            (Ok(()), Some((_, kind, text))) => Ok((*kind, Bytes::from_static(text.as_bytes()))),
+            (Ok(()), None) => self.call(&request).await.map(with_exact_tokens).map(json),
+        };
+        let status = answer.as_ref().map_or_else(|rejection| rejection.status, |_| StatusCode::OK);
+        let (kind, body) = answer.unwrap_or_else(|rejection| json(json!(rejection)));
+        let mut response = Response::new(body);
+        *response.status_mut() = status;
+        for (name, value) in HEADERS.into_iter().chain([("content-type", kind)]) {
+            response.headers_mut().insert(name, HeaderValue::from_static(value));
+        }
+        response
+    }
+
+    async fn call(&self, request: &Request<Bytes>) -> Result<Value, Rejection> {
+        let missing = || Rejection {
+            status: StatusCode::NOT_FOUND,
+            reason: "NOT_FOUND",
+            message: format!("there is no {} {}", request.method(), request.uri().path()),
+        };
+        let path = request.uri().path().strip_prefix("/api/").ok_or_else(missing)?;
+        self.guard.check_call(request)?;
+        self.opened.notify_one();
+        let viewer = self.viewer(request.headers().get(header::AUTHORIZATION));
+        match (request.method(), path) {
+            (&Method::GET, "health") => {
+                let mut health = json!(viewer.inspector.health().await);
+                health["accepts_token"] = self.passing.is_some().into();
+                Ok(health)
+            }
+            (&Method::GET, "history") => {
+                let query = history_query(request.uri().query().unwrap_or(""))?;
+                Ok(json!(viewer.inspector.history(query).await?))
+            }
+            (&Method::POST, "force-release") => {
+                let bad = |why| BadField::new("body", why, "a resource, a token and a reason");
+                let asked =
+                    serde_json::from_slice(request.body()).map_err(|it| bad(it.to_string()));
+                let ForceRelease { resource, token, reason } = asked?;
+                let token = FencingToken::from_wire(number("token", &token)?)?;
+                viewer.admin.force_release(&resource, token, &reason, false).await?;
+                Ok(json!({}))
+            }
+            _ => Err(missing()),
+        }
+    }
+
+    fn viewer(&self, token: Option<&HeaderValue>) -> Arc<Viewer> {
+        let (token, mut viewers) = (token.filter(|_| self.passing.is_some()), self.viewers.lock());
+        let known = viewers.iter().position(|(known, _)| known.as_ref() == token);
+        let (token, viewer) = known.and_then(|at| viewers.remove(at)).unwrap_or_else(|| {
+            let mut config = self.config.clone();
+            if let Some((connector, token)) = self.passing.as_ref().zip(token) {
+                config.connector = Arc::new(connector.with_authorization(token.clone()));
+            }
+            let admin = Admin::new(config);
+            (token.cloned(), Arc::new(Viewer { inspector: admin.inspector(&self.stores), admin }))
+        });
+        viewers.push_back((token, viewer.clone()));
+        if viewers.len() > VIEWERS_MAX {
+            viewers.pop_front();
+        }
+        viewer
+    }
+}
+
+fn number(field: &'static str, text: &str) -> Result<u64, BadField> {
+    text.parse().map_err(|_| BadField::new(field, format!("{text:?}"), "a whole number"))
+}
+
+fn history_query(text: &str) -> Result<HistoryQuery, BadField> {
+    let mut query = HistoryQuery { limit: HistoryQuery::LIMIT_MAX, ..HistoryQuery::default() };
+    for (name, value) in text.split('&').filter_map(|pair| pair.split_once('=')) {
+        let value = value.replace('+', " ");
+        let value = percent_encoding::percent_decode_str(&value).decode_utf8_lossy();
+        match name {
+            "prefix" | "resource" => (query.prefix, query.exact) = (value.into(), name != "prefix"),
+            "from" => query.from_ms = number("from", &value)?,
+            "to" => query.to_ms = number("to", &value)?,
+            _ => return Err(BadField::new("query", name, "prefix, resource, from and to")),
+        }
+    }
+    Ok(query)
+}
+
+/// Writes tokens as strings, because JavaScript rounds numbers above 2^53.
+fn with_exact_tokens(mut answer: Value) -> Value {
+    let lists = answer.as_object_mut().into_iter().flatten().filter_map(|it| it.1.as_array_mut());
+    let fields = lists.flatten().filter_map(Value::as_object_mut).flatten();
+    for (_, token) in fields.filter(|(name, _)| ["token", "mark"].contains(&name.as_str())) {
+        *token = token.to_string().into();
+    }
+    answer
+}

@@ -1,0 +1,45 @@
+//! What operators see: metrics and probes, `leasehold history` and `leasehold doctor`.
+
+mod doctor;
+mod history;
+mod metrics;
+
+use leasehold_testkit::SmallDisk;
+use serde_json::Value;
+
+use crate::harness::patient::eventually;
+use crate::harness::{Cluster, text};
+
+/// Runs a command whose words have no spaces. Returns its exit code and its output.
+async fn run(cluster: &Cluster, line: &str) -> (i32, String) {
+    let output = cluster.cli(&Vec::from_iter(line.split(' '))).await;
+    (output.status.code().unwrap(), text(&output))
+}
+
+/// The output of a command that must succeed.
+async fn done(cluster: &Cluster, line: &str) -> String {
+    let (code, output) = run(cluster, &format!("--timeout=1m {line}")).await;
+    assert_eq!(code, 0, "{line}: {output}");
+    output
+}
+
+fn json(text: &str) -> Value {
+    serde_json::from_str(text).unwrap_or_else(|error| panic!("{error}: {text}"))
+}
+
+/// Restarts the store on an empty disk of 48 MiB. `None` without root.
+async fn move_store_to_small_disk(cluster: &mut Cluster) -> Option<SmallDisk> {
+    cluster.kill_store();
+    let disk = SmallDisk::mount(&cluster.store().data, 48);
+    cluster.start_store();
+    cluster.wait_for_store().await;
+    disk.inspect_err(|error| eprintln!("skipped the small disk: {error}")).ok()
+}
+
+/// Waits until each running node has noticed that this node does not answer.
+async fn until_missed(cluster: &Cluster, missing: usize) {
+    for (at, node) in cluster.nodes.iter().enumerate().filter(|(at, _)| *at != missing) {
+        let misses = async || node.status().await.filter(|it| it.round_trips_us.len() == 1);
+        eventually(&format!("node {at} to miss node {missing}"), misses).await;
+    }
+}

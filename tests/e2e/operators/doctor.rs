@@ -1,0 +1,321 @@
+//! `leasehold doctor` finds planted faults, and nothing in a healthy cluster.
+
+use std::io;
+use std::process::Output;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use leasehold_clock::{Clock, MachineClock, Reading};
+use leasehold_disk::{Disk, DiskFile};
+use leasehold_net::{ByteStream, Channel, Connecting, Connector, Opening, TcpConnector};
+use leasehold_server::{Config, Listeners, Machine, serve_with};
+use leasehold_testkit::{self as testkit, Setup};
+use rcgen::{CertificateParams, DistinguishedName, DnType, Issuer, KeyPair, date_time_ymd};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tonic::transport::Endpoint;
+
+use super::{done, json, move_store_to_small_disk, run, until_missed};
+use crate::harness::patient::{eventually, until, until_rejoined};
+use crate::harness::{Cluster, binary, text, wait_for};
+use crate::security::Files;
+
+const DOCTOR: [&str; 3] = ["--output", "json", "doctor"];
+
+/// Each finding as "severity (check) server: value".
+fn findings(output: &Output) -> String {
+    let line = |it: &serde_json::Value| {
+        let [severity, check, server, value, limit, remedy] =
+            ["severity", "check", "server", "value", "limit", "remedy"]
+                .map(|field| it[field].as_str().unwrap());
+        assert!(!value.is_empty() && !limit.is_empty() && !remedy.is_empty(), "{it}");
+        format!("{severity} ({check}) {server}: {value}\n")
+    };
+    json(&text(output))["findings"].as_array().unwrap().iter().map(line).collect()
+}
+
+fn assert_has(findings: &str, expected: &[&str]) {
+    for part in expected {
+        assert!(findings.contains(part), "{part:?} is not in:\n{findings}");
+    }
+}
+
+/// Replaces a certificate by one for `host`, which is valid from the year 1975 to `until`.
+pub(super) fn sign(files: &Files, name: &str, host: &str, until: i32) {
+    let ca = std::fs::read_to_string(files.path("certs/ca.key")).unwrap();
+    let mut of_ca = CertificateParams::default();
+    of_ca.distinguished_name = DistinguishedName::new();
+    of_ca.distinguished_name.push(DnType::CommonName, "leasehold ca");
+    let mut params = CertificateParams::new([host.to_owned()]).unwrap();
+    (params.not_before, params.not_after) = (date_time_ymd(1975, 1, 1), date_time_ymd(until, 1, 1));
+    params.distinguished_name.push(DnType::CommonName, name);
+    let (key, ca) =
+        (KeyPair::generate().unwrap(), Issuer::new(of_ca, KeyPair::from_pem(&ca).unwrap()));
+    files.write(&format!("certs/{name}.key"), &key.serialize_pem());
+    files.write(&format!("certs/{name}.pem"), &params.signed_by(&key, &ca).unwrap().pem());
+}
+
+#[tokio::test]
+async fn a_healthy_cluster_gets_no_warning_and_one_without_a_majority_a_failure() {
+    let files = Files::new();
+    let mut options = files.options();
+    // The limits of the checks follow from these values, and this machine can be busy.
+    options.node_config += "[timing]\nheartbeat = '2s'\nelection_min = '8s'\nelection_max = '9s'";
+    let mut cluster = Cluster::start_with(3, options).await;
+    let is_ready = async || {
+        let mut ready = true;
+        for node in &cluster.nodes {
+            ready &=
+                node.status().await?.round_trips_us.values().filter(|us| **us > 0).count() == 2;
+        }
+        ready.then_some(())
+    };
+    eventually("a call on each link", is_ready).await;
+    let output = files.cli(&cluster, "bob", &DOCTOR).await;
+    assert_eq!((output.status.code(), findings(&output).as_str()), (Some(0), ""));
+    for server in json(&text(&output))["servers"].as_array().unwrap() {
+        assert!(server["clock_rate_ppm"]["uncertainty"].as_f64() > Some(0.0), "{server}");
+    }
+    cluster.kill(0);
+    cluster.kill(1);
+    until(&cluster, 2, |status| status.round_trips_us.is_empty() && status.leader_id == 0).await;
+    let output = cluster.cli(&DOCTOR).await;
+    assert_eq!(output.status.code(), Some(69));
+    assert_has(&findings(&output), &["failure (majority)", "failure (answer) node-1"]);
+}
+
+#[tokio::test]
+async fn doctor_finds_faults_in_files_limits_processes_and_the_store() {
+    let files = Files::new();
+    let mut options = files.options();
+    options.node_config += "[cluster]\nclaims_max = 4\n";
+    let mut cluster = Cluster::start_with(3, options).await;
+    let next_year =
+        leasehold_client::utc(MachineClock.time_of_day_ms())[..4].parse::<i32>().unwrap() + 2;
+    sign(&files, "old", "elsewhere", next_year);
+    sign(&files, "bob", "bob.example", next_year);
+    files.cli(&cluster, "bob", &["status"]).await;
+    files.write("other.keys", &"b2".repeat(32));
+    let rules = std::fs::read_to_string(files.path("access.toml")).unwrap();
+    files.write("other.toml", &rules.replace("cn:bob", "cn:carol"));
+    cluster.configure(0, |config| {
+        let config =
+            config.replace("certs/server.", "certs/old.").replace("grant.keys", "other.keys");
+        config.replace("access.toml", "other.toml") + "[timing]\nelection_max = '400ms'"
+    });
+    cluster.kill(0);
+    cluster.start_node(0);
+    until_rejoined(&cluster, 0).await;
+    let disk = move_store_to_small_disk(&mut cluster).await;
+    files.write("access.toml", "[[rule");
+    for number in 0..3 {
+        run(&cluster, &format!("--timeout=1m acquire r{number} --ttl 1h")).await;
+    }
+    wait_for("the broken file", || cluster.log(1).contains("access.toml").then_some(()));
+    cluster.pause(2);
+    until_missed(&cluster, 2).await;
+    cluster.resume(2);
+    until_rejoined(&cluster, 2).await;
+
+    let output = cluster.cli(&[&DOCTOR[..], &["--timeout=1m"]].concat()).await;
+    let expected = [
+        "warning (certificate) node-1: ",
+        "old.pem of node-1 does not name 127.0.0.1",
+        "the last certificate of the client dns:bob.example ends at",
+        "the values of [timing] differ",
+        "the access files differ",
+        "the grant keys differ",
+        "node-1 signs its grants with",
+        "node-2 still uses the old",
+        "node-3 was paused for",
+        "uses 2 of 4 (claims_max)",
+        "request(s) of 127.0.0.1, the last one at",
+    ];
+    assert_has(&findings(&output), &expected);
+    assert!(disk.is_none() || findings(&output).contains("failure (disk)"), "{output:?}");
+    assert_eq!(output.status.code(), Some(1));
+}
+
+#[tokio::test]
+async fn doctor_finds_a_forged_token_and_wrong_addresses_of_stores() {
+    let (own, other) = tokio::join!(Cluster::start(1), Cluster::start(1));
+    done(&own, &format!("data put r k v --token {}", u64::MAX / 2)).await;
+    done(&other, "lock r -- leasehold data put r k v --timeout=1m").await;
+    let stores =
+        format!("--store={},{},{}", own.store_address(), other.store_address(), own.address(0));
+    let output = own.cli(&[&DOCTOR[..], &[&stores, "--timeout=1m"]].concat()).await;
+    assert_has(
+        &findings(&output),
+        &["which no lease had", "belongs to cluster test-", "a lease node, not a store"],
+    );
+    assert_eq!(output.status.code(), Some(69));
+    assert_eq!(run(&own, &format!("history r --endpoints {}", own.store_address())).await.0, 69);
+}
+
+/// Runs 5 % fast, and its time of day is two minutes ahead.
+#[derive(Debug)]
+struct FastClock;
+
+impl Clock for FastClock {
+    fn read(&self) -> Reading {
+        let reading = MachineClock.read();
+        Reading { raw: reading.raw + reading.raw / 20, ..reading }
+    }
+
+    fn time_of_day_ms(&self) -> u64 {
+        MachineClock.time_of_day_ms() + 120_000
+    }
+}
+
+/// Cuts the link to one port, and delays all others, once the switch is on.
+#[derive(Debug)]
+struct BadLinks(Arc<AtomicBool>, u16);
+
+impl Connector for BadLinks {
+    fn connect(&self, endpoint: Endpoint) -> Connecting {
+        TcpConnector.connect(endpoint)
+    }
+
+    fn connect_lazily(&self, endpoint: Endpoint) -> Channel {
+        TcpConnector.connect_lazily(endpoint)
+    }
+
+    fn open(&self, endpoint: &Endpoint) -> Opening {
+        let (is_on, is_cut) = (self.0.clone(), endpoint.uri().port_u16() == Some(self.1));
+        let ((near, far), opening) = (tokio::io::duplex(1 << 16), TcpConnector.open(endpoint));
+        let relay = async move {
+            let (mut answers, mut to_peer) = tokio::io::split(opening.await?);
+            let ((mut calls, mut to_node), mut bytes) = (tokio::io::split(far), vec![0; 1 << 16]);
+            let send = async {
+                while let count @ 1.. = calls.read(&mut bytes).await? {
+                    match is_on.load(Ordering::Relaxed) {
+                        true if is_cut => break,
+                        true => tokio::time::sleep(Duration::from_millis(60)).await,
+                        false => {}
+                    }
+                    to_peer.write_all(&bytes[..count]).await?;
+                }
+                io::Result::Ok(0)
+            };
+            tokio::select! {
+                sent = send => sent,
+                received = tokio::io::copy(&mut answers, &mut to_node) => received,
+            }
+        };
+        tokio::spawn(relay);
+        async move { Ok(Box::new(near) as Box<dyn ByteStream>) }.boxed()
+    }
+}
+
+/// A disk, or a file on it, whose syncs take 300 ms.
+#[derive(Debug)]
+struct Slow<T>(T);
+
+impl Disk for Slow<Arc<dyn Disk>> {
+    fn list(&self) -> io::Result<Vec<String>> {
+        self.0.list()
+    }
+    fn read(&self, name: &str) -> io::Result<Vec<u8>> {
+        self.0.read(name)
+    }
+    fn create(&self, name: &str, len: u64) -> io::Result<Box<dyn DiskFile>> {
+        Ok(Box::new(Slow(self.0.create(name, len)?)))
+    }
+    fn open(&self, name: &str) -> io::Result<Box<dyn DiskFile>> {
+        Ok(Box::new(Slow(self.0.open(name)?)))
+    }
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        self.0.rename(from, to)
+    }
+    fn remove(&self, name: &str) -> io::Result<()> {
+        self.0.remove(name)
+    }
+    fn sync_directory(&self) -> io::Result<()> {
+        self.0.sync_directory()
+    }
+}
+
+impl DiskFile for Slow<Box<dyn DiskFile>> {
+    fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.0.write_at(offset, bytes)
+    }
+    fn allocate(&mut self, len: u64) -> io::Result<()> {
+        self.0.allocate(len)
+    }
+    fn sync(&mut self) -> io::Result<()> {
+        std::thread::sleep(Duration::from_millis(300));
+        self.0.sync()
+    }
+    fn len(&self) -> io::Result<u64> {
+        self.0.len()
+    }
+}
+
+/// The nodes run in this process, because their machines must be wrong.
+#[tokio::test(flavor = "multi_thread")]
+async fn doctor_finds_a_fast_clock_a_slow_disk_and_bad_links() {
+    let directory = tempfile::tempdir().unwrap();
+    let cluster = testkit::Cluster::on_loopback(Setup::new(binary(), directory.path()), 3).unwrap();
+    let (is_on, mut nodes) = (Arc::new(AtomicBool::new(false)), tokio::task::JoinSet::new());
+    for (at, node) in cluster.nodes.iter().enumerate() {
+        let config = Config::load(&node.config).unwrap();
+        let mut machine = Machine::open(&config).unwrap();
+        let cut = cluster.nodes[2].peer_address.unwrap().port();
+        match at {
+            0 => machine.clock = Arc::new(FastClock),
+            1 => machine.connector = Arc::new(BadLinks(is_on.clone(), cut)),
+            _ => machine.disk = Arc::new(Slow(machine.disk)),
+        }
+        let listeners = Listeners::bind(&config).await.unwrap();
+        nodes.spawn(serve_with(config, machine, listeners, std::future::pending()));
+    }
+    cluster.init().await.unwrap();
+    is_on.store(true, Ordering::Relaxed);
+    let has_noticed = async || {
+        let round_trips =
+            Vec::from_iter(cluster.nodes[1].status().await?.round_trips_us.into_values());
+        matches!(round_trips[..], [us] if us > 50_000).then_some(())
+    };
+    eventually("the bad links", has_noticed).await;
+    let mut doctor = tokio::process::Command::new(binary());
+    doctor.args(DOCTOR).args(["--timeout=1m", "--endpoints", &cluster.endpoints()[0]]);
+    let found = findings(&doctor.output().await.unwrap());
+    let expected = [
+        "failure (clock rate) node-1: the clock of node-1 runs",
+        "failure (time of day) node-1",
+        "warning (links) node-2: node-2 cannot call node-3",
+        "the round trip from node-2 to node-1 takes",
+        "failure (sync) node-3",
+    ];
+    assert_has(&found, &expected);
+    assert_eq!(found.matches("(clock rate)").count(), 1, "{found}");
+    let mut history = tokio::process::Command::new(binary());
+    history.args(["history", "r", "--timeout=1m", "--endpoints", &cluster.endpoints()[0]]);
+    let shown = text(&history.output().await.unwrap());
+    assert!(shown.contains("(from node-") && !shown.contains("(from node-1)"), "{shown}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_history_does_not_blame_the_holder_for_a_slow_disk() {
+    let directory = tempfile::tempdir().unwrap();
+    let cluster = testkit::Cluster::on_loopback(Setup::new(binary(), directory.path()), 1).unwrap();
+    let config = Config::load(&cluster.nodes[0].config).unwrap();
+    let (machine, listeners) = (Machine::open(&config).unwrap(), Listeners::bind(&config).await);
+    let machine = Machine { disk: Arc::new(Slow(machine.disk)), ..machine };
+    tokio::spawn(serve_with(config, machine, listeners.unwrap(), std::future::pending()));
+    cluster.init().await.unwrap();
+    let run = async |line: &str| {
+        let mut command = tokio::process::Command::new(binary());
+        command.args(line.split(' ')).args([
+            "--timeout=1m",
+            "--endpoints",
+            &cluster.endpoints()[0],
+        ]);
+        text(&command.output().await.unwrap())
+    };
+    run("acquire r --ttl 2s").await;
+    let has_expired = async || Some(run("history r").await).filter(|it| it.contains("expired"));
+    let shown = eventually("the expiry", has_expired).await;
+    assert!(shown.contains("The cluster was slow"), "{shown}");
+}

@@ -1,0 +1,204 @@
+//! `leasehold history`, the times in `leasehold watch`, and the headers of tables.
+
+use std::process::Stdio;
+
+use leasehold_client::utc;
+use serde_json::Value;
+
+use super::{done, json, run, until_missed};
+use crate::harness::patient::{eventually, status, steady_cluster, until, until_rejoined};
+use crate::harness::{Cluster, Options, lines, text};
+
+async fn history(cluster: &Cluster, name: &str) -> Value {
+    json(&done(cluster, &format!("--output json history {name} --limit 1000")).await)
+}
+
+/// The holder and the state of each claim.
+fn states(history: &Value) -> Vec<String> {
+    let state = |claim: &Value| format!("{} {}", claim["holder"], claim["state"]).replace('"', "");
+    history["claims"].as_array().unwrap().iter().map(state).collect()
+}
+
+/// The option `--at` for the second of a unix time.
+fn at(time_ms: &Value) -> String {
+    format!("--at {}Z", utc(time_ms.as_u64().unwrap())[..19].replace(' ', "T"))
+}
+
+async fn hold_and_release(cluster: &Cluster, resource: &str, holder: &str) {
+    let token = done(cluster, &format!("acquire {resource} --holder {holder} --ttl 1h")).await;
+    done(cluster, &format!("release {resource} --token {token}")).await;
+}
+
+#[tokio::test]
+async fn the_history_tells_who_held_a_resource_why_it_ended_and_which_write_was_refused() {
+    let cluster = steady_cluster(3).await;
+    let start = status(&cluster, cluster.wait_for_leader().await).await.revision.to_string();
+    let old = done(&cluster, "acquire job --holder paused --ttl 3s").await;
+    let new = done(&cluster, "acquire job --holder hung --ttl 1h --wait 1m").await;
+    done(&cluster, &format!("data put job k v --token {new}")).await;
+    assert_eq!(run(&cluster, &format!("data put job k v --token {old}")).await.0, 73);
+    done(&cluster, &format!("force-release job --token {new} --reason ticket-7")).await;
+    hold_and_release(&cluster, "job", "tidy").await;
+    hold_and_release(&cluster, "job2", "neighbour").await;
+    done(&cluster, "acquire job --holder present --ttl 1h").await;
+
+    let is_whole = async || Some(history(&cluster, "job").await).filter(|it| states(it).len() == 4);
+    let all = eventually("all four leases", is_whole).await;
+    assert_eq!(states(&all), ["paused expired", "hung forced", "tidy released", "present held"]);
+    let shown = done(&cluster, &format!("history job {}", at(&all["claims"][0]["since_ms"]))).await;
+    for part in [
+        &format!("UTC by paused (token {old}).\n"),
+        "The holder never renewed it (ttl 3s). The cluster ",
+        &format!("the store refused a late write: token {old} is older than {new}."),
+        "This shows all leases since",
+    ] {
+        assert!(shown.contains(part), "{part}\n{shown}");
+    }
+    assert!(done(&cluster, "history job").await.contains("ended it: ticket-7"));
+    let (code, shown) = run(&cluster, "history job --at 1h").await;
+    assert!(code == 1 && shown.contains("by (unknown)"), "{shown}");
+
+    let watch = ["--output", "json", "watch", "job", "--after", &start];
+    let mut watch = cluster.command(&watch).stdout(Stdio::piped()).spawn().unwrap();
+    let events = lines(&mut watch).map(|line| json(&line));
+    let events: Vec<_> = events.filter(|it| it["event"] != "queued").take(4).collect();
+    watch.kill().unwrap();
+    watch.wait().unwrap();
+    let names = Vec::from_iter(events.iter().map(|event| event["event"].as_str().unwrap()));
+    assert_eq!(names, ["granted", "expired", "granted", "forced"]);
+    let time = |at: usize| humantime::parse_rfc3339(events[at]["time"].as_str().unwrap()).unwrap();
+    let held = time(1).duration_since(time(0)).unwrap();
+    assert!(held.as_secs() >= 1, "events that are printed together have their own times");
+}
+
+/// The paused node learns late that its leader has died, and the restarted one has forgotten it.
+#[tokio::test]
+async fn the_history_needs_no_leader_and_knows_the_whole_time_without_one() {
+    let mut cluster = Cluster::start(3).await;
+    let token = done(&cluster, "acquire job --holder patient --ttl 1h").await;
+    let leader = cluster.wait_for_leader().await;
+    let paused = (leader + 1) % 3;
+    cluster.pause(paused);
+    until_missed(&cluster, paused).await;
+    cluster.kill(leader);
+    let outage_ms = |history: &Value| {
+        let holes = history["leaders"].as_array().unwrap().iter().filter(|it| it["name"] == "");
+        let lengths =
+            holes.map(|it| it["to_ms"].as_u64().unwrap() - it["from_ms"].as_u64().unwrap());
+        lengths.max().unwrap_or(0)
+    };
+    let is_long = async || Some(history(&cluster, "job").await).filter(|it| outage_ms(it) > 2_000);
+    let during = eventually("two seconds without a leader", is_long).await;
+    assert_eq!(
+        (states(&during), &during["has_leader"]),
+        (vec!["patient held".into()], &false.into())
+    );
+    cluster.resume(paused);
+    cluster.start_node(leader);
+    done(&cluster, &format!("release job --token {token}")).await;
+    until_rejoined(&cluster, leader).await;
+    let after = history(&cluster, "job").await;
+    assert!(outage_ms(&after) > 1_000, "{after}");
+    let [then, now] = [during, after].map(|it| it["claims"][0]["since_ms"].as_u64().unwrap());
+    assert!(then.abs_diff(now) < 2_000, "the outage has not moved the grant: {then} and {now}");
+    assert!(done(&cluster, "history job").await.contains("the cluster had no leader for"));
+}
+
+#[tokio::test]
+async fn a_stop_keeps_the_history_and_a_crash_leaves_a_gap_that_the_answer_names() {
+    let node_config = "[snapshots]\nentries = 4\nkeep = 0".to_owned();
+    let mut cluster = Cluster::start_with(1, Options { node_config, ..Options::default() }).await;
+    let compact = async |cluster: &Cluster| {
+        for _ in 0..10 {
+            hold_and_release(cluster, "other", "busy").await;
+        }
+    };
+    hold_and_release(&cluster, "job", "saved").await;
+    compact(&cluster).await;
+    assert!(cluster.terminate(0).success());
+    cluster.start_node(0);
+    hold_and_release(&cluster, "job", "lost").await;
+    let before = history(&cluster, "job").await;
+    assert_eq!(states(&before), ["saved released", "lost released"]);
+    compact(&cluster).await;
+    cluster.kill(0);
+    cluster.start_node(0);
+    cluster.wait_for_leader().await;
+    assert_eq!(states(&history(&cluster, "job").await), ["saved released"]);
+    let shown = done(&cluster, "history job").await;
+    assert!(shown.contains("node-1 lacks the leases that ended from"), "{shown}");
+
+    cluster.kill(0);
+    std::fs::write(cluster.nodes[0].data.join("history"), "damaged").unwrap();
+    cluster.start_node(0);
+    hold_and_release(&cluster, "job", "next").await;
+    assert_eq!(states(&history(&cluster, "job").await), ["next released"]);
+    assert!(cluster.log(0).contains("the saved history cannot be read"));
+}
+
+#[tokio::test]
+async fn a_crash_of_all_nodes_is_not_blamed_on_the_holder() {
+    let mut cluster = Cluster::start(1).await;
+    done(&cluster, "acquire job --ttl 9s").await;
+    let (granted, leader) = (status(&cluster, 0).await.applied_index, 0);
+    until(&cluster, leader, |now| now.applied_index > granted + 1).await;
+    cluster.kill(leader);
+    cluster.start_node(leader);
+    let has_expired =
+        async || Some(run(&cluster, "history job").await.1).filter(|it| it.contains("expired"));
+    let shown = eventually("the expiry", has_expired).await;
+    assert!(shown.contains("may have been down") && shown.contains("only estimates"), "{shown}");
+}
+
+#[tokio::test]
+async fn a_release_after_a_late_renewal_is_not_taken_for_an_ordinary_one() {
+    let cluster = Cluster::start(1).await;
+    let attempt = async || {
+        let token = run(&cluster, "acquire job --ttl 6s").await.1;
+        let is_late = async || {
+            let left = json(&done(&cluster, "--output json get job").await)["ends_in_ms"].as_u64();
+            (left < Some(1_900)).then_some(())
+        };
+        eventually("the last third of the ttl", is_late).await;
+        let renewed = run(&cluster, &format!("renew job --token {token}")).await.0 == 0;
+        (run(&cluster, &format!("release job --token {token}")).await.0 == 0 && renewed)
+            .then_some(())
+    };
+    eventually("a late renewal", attempt).await;
+    let shown = done(&cluster, "history job").await;
+    assert!(shown.contains("The holder may have lost the lease (ttl 6s)"), "{shown}");
+}
+
+#[tokio::test]
+async fn busy_resources_displace_neither_another_prefix_nor_an_expired_lease() {
+    let node_keys = "prefixes = ['busy/']".to_owned();
+    let node_config = "[limits]\nhistory_records_max = 10".to_owned();
+    let options = Options { node_keys, node_config, ..Options::default() };
+    let cluster = Cluster::start_with(1, options).await;
+    hold_and_release(&cluster, "quiet", "first").await;
+    done(&cluster, "acquire busy/a --holder dead --ttl 1s").await;
+    let token = done(&cluster, "acquire busy/a --holder next --wait 1m").await;
+    done(&cluster, &format!("release busy/a --token {token}")).await;
+    for _ in 0..5 {
+        hold_and_release(&cluster, "busy/b", "busy").await;
+    }
+    let (quiet, busy) = (history(&cluster, "quiet").await, history(&cluster, "busy/a").await);
+    assert_eq!(states(&quiet), ["first released"]);
+    assert_eq!(states(&busy), ["dead expired"]);
+    assert!(busy["since_ms"].as_u64() > quiet["since_ms"].as_u64(), "{busy} {quiet}");
+}
+
+#[tokio::test]
+async fn get_and_list_have_a_header_on_a_terminal_and_status_shows_versions() {
+    let cluster = Cluster::start(1).await;
+    done(&cluster, "acquire job --ttl 1h").await;
+    for line in ["get job", "list"] {
+        assert!(done(&cluster, line).await.starts_with("job\t"), "a script gets no header");
+        let mut terminal = cluster.program("script");
+        terminal.args(["-qec", &format!("leasehold {line}"), "/dev/null"]);
+        let Ok(output) = terminal.output() else { return eprintln!("skipped: needs `script`") };
+        assert!(text(&output).starts_with("RESOURCE  TOKEN"), "{output:?}");
+    }
+    let status = done(&cluster, "status").await;
+    assert_eq!(status.matches(env!("CARGO_PKG_VERSION")).count(), 2, "{status}");
+}

@@ -1,0 +1,276 @@
+//! The HTTP port of nodes and stores.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::time::Duration;
+
+use leasehold_api::pb::lease::v1::{GetRequest, RenewRequest};
+use leasehold_testkit::{Daemon, fill, free_address};
+
+use super::{done, move_store_to_small_disk, run, until_missed};
+use crate::harness::patient::{eventually, until};
+use crate::harness::wire::{self, acquire};
+use crate::harness::{Cluster, Options, wait_for};
+use crate::security::Files;
+
+const PREFIXES: &str = "prefixes = ['jobs/', 'jobs/nightly/']\n";
+const HTTP: &str = "[http]\nlisten = '127.0.0.1:0'\n";
+
+/// The status and the body of the answer. `None` if the port is closed.
+fn get(address: &str, path: &str) -> Option<(u16, String)> {
+    let (mut stream, mut answer) = (TcpStream::connect(address).ok()?, String::new());
+    write!(stream, "GET {path} HTTP/1.0\r\n\r\n").ok()?;
+    stream.read_to_string(&mut answer).ok()?;
+    Some((answer.get(9..12)?.parse().ok()?, answer.split_once("\r\n\r\n")?.1.to_owned()))
+}
+
+fn ask(daemon: &Daemon, path: &str) -> (u16, String) {
+    wait_for(&format!("{path} of {}", daemon.name), || {
+        let log = daemon.log();
+        let line = log.lines().rfind(|line| line.contains("serving /metrics"))?;
+        get(line.split_once("address=")?.1, path)
+    })
+}
+
+/// Each series, summed over the daemons that run.
+fn scrape(cluster: &Cluster) -> BTreeMap<String, f64> {
+    let mut sums = BTreeMap::new();
+    for daemon in cluster.daemons().filter(|it| it.is_up() && !it.is_paused()) {
+        for line in ask(daemon, "/metrics").1.lines().filter(|line| !line.starts_with('#')) {
+            let (series, value) = line.trim_start_matches("leasehold_").rsplit_once(' ').unwrap();
+            *sums.entry(series.replace('"', "")).or_default() += value.parse::<f64>().unwrap();
+        }
+    }
+    sums
+}
+
+/// Compares scrapes with the one before, and remembers which metrics have moved.
+struct Observer {
+    last: BTreeMap<String, f64>,
+    moved: BTreeSet<String>,
+}
+
+impl Observer {
+    /// Waits for changes such as `leases{prefix=other} -3`. `+` alone stands for any increase. A
+    /// name without labels stands for the sum of its series.
+    async fn sees(&mut self, cluster: &Cluster, changes: &[&str]) {
+        for (name, expected) in changes.iter().map(|it| it.split_once(' ').unwrap()) {
+            let sum = |all: &BTreeMap<String, f64>| {
+                let is_meant = |series: &str| series == name || family(series) == name;
+                all.iter().filter(|it| is_meant(it.0)).map(|it| it.1).sum::<f64>()
+            };
+            let has_moved = |change: f64| match expected {
+                "+" => change > 0.0,
+                "-" => change < 0.0,
+                _ => Ok(change) == expected.parse(),
+            };
+            let look = async || has_moved(sum(&scrape(cluster)) - sum(&self.last)).then_some(());
+            eventually(&format!("{name} {expected} after {}", sum(&self.last)), look).await;
+            self.moved.insert(family(name).trim_end_matches("_count").to_owned());
+        }
+        self.last = scrape(cluster);
+    }
+}
+
+fn family(series: &str) -> &str {
+    series.split('{').next().unwrap()
+}
+
+/// Renews a lease with less than a third of its ttl left. Tries again if it comes too late.
+async fn renew_late(cluster: &Cluster) {
+    let (ttl, mut client) = (Duration::from_secs(3), cluster.lease_client(0));
+    let attempt = async || {
+        let lease = cluster.acquire(acquire("late", "slow", ttl)).await.ok()?;
+        let is_late = async || {
+            let answer = client.get(GetRequest { resource: "late".into() }).await.ok()?;
+            let left = answer.into_inner().state?.lease.and_then(|lease| lease.valid_for);
+            left.is_none_or(|left| left.seconds == 0).then_some(())
+        };
+        eventually("the last second of the lease", is_late).await;
+        let renew = RenewRequest { tokens: vec![lease.token], request_ids: vec![] };
+        client.renew(renew).await.ok()?;
+        (scrape(cluster)["renewals_total{late=true}"] > 0.0).then_some(())
+    };
+    eventually("a late renewal", attempt).await;
+}
+
+#[tokio::test]
+async fn each_event_moves_its_metric_and_no_client_adds_a_series() {
+    let files = Files::new();
+    let Options { node_keys, node_config, store_config, .. } = files.options();
+    let settings =
+        "[timing]\nelection_min = '4s'\nelection_max = '5s'\n[cluster]\nclaims_max = 6\n";
+    let options = Options {
+        node_keys: format!("{PREFIXES}{node_keys}"),
+        node_config: format!("{node_config}{settings}{HTTP}"),
+        store_config: format!("{PREFIXES}{}{HTTP}", store_config.replace("grant_keys", "# ")),
+        stderr: None,
+    };
+    let mut cluster = Cluster::start_with(3, options).await;
+    let is_settled = async || Some(scrape(&cluster)).filter(|all| all["ready"] == 4.0);
+    let first = eventually("four ready servers", is_settled).await;
+    let mut observer = Observer { last: first.clone(), moved: BTreeSet::new() };
+
+    let old = done(&cluster, "acquire jobs/nightly/a --ttl 1h").await;
+    let changes = [
+        "grants_total{prefix=jobs/nightly/} +1",
+        "leases{prefix=jobs/nightly/} +3",
+        "limit_used{limit=claims_max} +3",
+        "wait_seconds_count +1",
+        "requests_total{method=Acquire,outcome=ok} +",
+        "request_seconds_count{method=Acquire} +",
+        "commit_seconds_count +",
+        "sync_seconds_count +",
+    ];
+    observer.sees(&cluster, &changes).await;
+    assert_eq!(run(&cluster, "acquire jobs/nightly/a").await.0, 75);
+    let changes = ["requests_total{method=Acquire,outcome=refused} +1", "problems_total +1"];
+    observer.sees(&cluster, &changes).await;
+    done(&cluster, &format!("renew jobs/nightly/a --token {old}")).await;
+    observer.sees(&cluster, &["renewals_total{late=false} +1"]).await;
+
+    let wait = ["lock", "jobs/nightly/a", "--wait=1h", "--", "true"];
+    let mut waiter = cluster.command(&wait).spawn().unwrap();
+    observer.sees(&cluster, &["waiters{prefix=jobs/nightly/} +3"]).await;
+    let pid = rustix::process::Pid::from_child(&waiter);
+    rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();
+    waiter.wait().unwrap();
+    let changes = ["waiters -3", "ends_total{prefix=jobs/nightly/,reason=gave_up} +1"];
+    observer.sees(&cluster, &changes).await;
+
+    done(&cluster, &format!("force-release jobs/nightly/a --token {old} --reason test")).await;
+    let changes = ["ends_total{prefix=jobs/nightly/,reason=forced} +1", "held_seconds_count +1"];
+    observer.sees(&cluster, &changes).await;
+    let new = done(&cluster, "acquire jobs/b --ttl 1h").await;
+    done(&cluster, &format!("release jobs/b --token {new}")).await;
+    observer.sees(&cluster, &["ends_total{prefix=jobs/,reason=released} +1"]).await;
+    done(&cluster, &format!("data put jobs/b k v --token {new}")).await;
+    assert_eq!(run(&cluster, &format!("data put jobs/b k v --token {old}")).await.0, 73);
+    observer.sees(&cluster, &["stale_refusals_total{prefix=jobs/} +1"]).await;
+    renew_late(&cluster).await;
+    let changes = ["ends_total{prefix=other,reason=expired} +", "renewals_total{late=true} +"];
+    observer.sees(&cluster, &changes).await;
+
+    for number in 0..4 {
+        run(&cluster, &format!("acquire a\"}}{number} --holder h{number} --ttl 1h")).await;
+    }
+    observer.sees(&cluster, &["limit_reached_total{limit=claims_max} +"]).await;
+    assert!(observer.last.keys().eq(first.keys()), "all series exist from the start");
+
+    done(&cluster, "cluster set claims_max 100").await;
+    observer.sees(&cluster, &["limit_max{limit=claims_max} +282"]).await;
+    files.write("grant.keys", "no key");
+    observer.sees(&cluster, &["file_invalid +3"]).await;
+    super::doctor::sign(&files, "server", "127.0.0.1", 4000);
+    let changes = ["certificate_end_timestamp_seconds +", "certificate_left_ratio -"];
+    observer.sees(&cluster, &changes).await;
+
+    let leader = cluster.wait_for_leader().await;
+    let follower = (leader + 1) % 3;
+    cluster.pause(follower);
+    until_missed(&cluster, follower).await;
+    observer.sees(&cluster, &["spare_voters -1", "peer_reachable -4"]).await;
+    observer.sees(&cluster, &["peer_lag_entries +", "peer_round_trip_seconds_count +"]).await;
+    cluster.resume(follower);
+    let pauses = |all: BTreeMap<String, f64>| {
+        (all["pause_seconds_bucket{le=+Inf}"] > all["pause_seconds_bucket{le=0.25}"]).then_some(())
+    };
+    eventually("the pause", async || pauses(scrape(&cluster))).await;
+    observer.sees(&cluster, &["pause_seconds_count +", "clock_raw_seconds +"]).await;
+
+    assert!(cluster.terminate(leader).success());
+    observer.sees(&cluster, &["leader_changes_total +"]).await;
+    cluster.kill(follower);
+    observer.last = scrape(&cluster);
+    let mut survivor = cluster.lease_client(3 - leader - follower);
+    survivor.acquire(acquire("jobs/c", "h", Duration::from_secs(9))).await.unwrap_err();
+    observer.sees(&cluster, &["leaderless_seconds_total +"]).await;
+    let last = &observer.last;
+    assert_eq!((last["is_leader"], last["ready"]), (0.0, 1.0), "only the store is ready");
+    assert!(last["requests_total{method=Acquire,outcome=fault}"] > 0.0);
+
+    // The other tests move the first four, and the rest are no events.
+    let others = "is_leader ready store_writable log_lines_lost_total disk_free_bytes build_info \
+        election_min_seconds";
+    let names = first.keys().map(|it| family(it)).filter(|name| !name.starts_with("process_"));
+    let names = names.filter(|name| !name.ends_with("_bucket") && !name.ends_with("_sum"));
+    let mut unmoved: BTreeSet<_> = names.map(|name| name.trim_end_matches("_count")).collect();
+    unmoved.retain(|name| !observer.moved.contains(*name));
+    assert_eq!(unmoved, others.split_whitespace().collect());
+}
+
+#[tokio::test]
+async fn a_node_that_has_installed_a_snapshot_knows_the_number_of_leases() {
+    let node_config = format!("[snapshots]\nentries = 5\nkeep = 0\n{HTTP}");
+    let mut cluster = Cluster::start_with(3, Options { node_config, ..Options::default() }).await;
+    let follower = (cluster.wait_for_leader().await + 1) % 3;
+    cluster.kill(follower);
+    for number in 0..30 {
+        cluster
+            .acquire(acquire(&format!("r{number}"), "h", Duration::from_secs(3_600)))
+            .await
+            .unwrap();
+    }
+    let leader = cluster.wait_for_leader().await;
+    until(&cluster, leader, |status| status.snapshot_index > 20).await;
+    cluster.start_node(follower);
+    let has_all = async || {
+        ask(&cluster.nodes[follower], "/metrics")
+            .1
+            .contains("leases{prefix=\"other\"} 30")
+            .then_some(())
+    };
+    eventually("30 leases", has_all).await;
+    let metrics = ask(&cluster.nodes[follower], "/metrics").1;
+    assert!(metrics.contains("grants_total{prefix=\"other\"} 0\n"), "{metrics}");
+}
+
+#[tokio::test]
+async fn a_node_without_a_cluster_or_a_majority_is_live_but_not_ready() {
+    let mut cluster =
+        Cluster::start_with(3, Options { node_config: HTTP.into(), ..Options::default() }).await;
+    let new = cluster.start_new_node();
+    let says = async |node: &Daemon, status: u16, text: &str| {
+        let is_said = |(code, body): &(u16, String)| *code == status && body.contains(text);
+        eventually(text, async || Some(ask(node, "/readyz")).filter(is_said)).await;
+        assert_eq!(ask(node, "/livez"), (200, "ok\n".to_owned()));
+    };
+    says(&cluster.nodes[new], 503, "belongs to no cluster").await;
+    says(&cluster.nodes[0], 200, "ok").await;
+    cluster.kill(1);
+    cluster.kill(2);
+    says(&cluster.nodes[0], 503, "no leader with a majority").await;
+    cluster.start_node(1);
+    says(&cluster.nodes[0], 200, "ok").await;
+    assert_eq!(ask(&cluster.nodes[0], "/other").0, 404);
+}
+
+#[tokio::test]
+async fn a_store_with_a_full_disk_and_a_full_log_is_ready_and_reports_both() {
+    let address = free_address().to_string();
+    let options = Options {
+        store_config: format!("[http]\nlisten = '{address}'"),
+        stderr: Some(|| File::create("/dev/full").unwrap().into()),
+        ..Options::default()
+    };
+    let mut cluster = Cluster::start_with(1, options).await;
+    let value = |name: &str| {
+        let (_, metrics) = get(&address, "/metrics").unwrap();
+        let value = metrics.lines().find_map(|it| it.strip_prefix(&format!("leasehold_{name} ")));
+        value.unwrap().parse::<f64>().unwrap()
+    };
+    wait_for("lost lines", || (value("log_lines_lost_total") > 0.0).then_some(()));
+    let Some(disk) = move_store_to_small_disk(&mut cluster).await else { return };
+    assert_eq!(value("store_writable"), 1.0);
+    let filler = disk.path().join("filler");
+    fill(File::create(&filler).unwrap());
+    let (mut store, large) = (cluster.store_client(), "x".repeat(1 << 20));
+    let mut keys = (1..).map(|number| wire::write("r", 1, number, &number.to_string(), &large));
+    while store.write(keys.next().unwrap()).await.is_ok() {}
+    assert_eq!((value("store_writable"), value("ready")), (0.0, 1.0));
+    wait_for("the full disk", || (value("disk_free_bytes") < 8e6).then_some(()));
+    std::fs::remove_file(filler).unwrap();
+    assert_eq!(value("store_writable"), 1.0);
+}
