@@ -8,6 +8,7 @@
 #   export LEASEHOLD_ENDPOINTS=127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103
 #   export LEASEHOLD_STORE=127.0.0.1:7300
 #   leasehold status
+#   leasehold ui
 version: "3.7"
 
 x-tls: &tls
@@ -39,6 +40,10 @@ services:
   store:
     <<: *tls
     volumes: ["store:/data", "./compose/tls:/etc/leasehold:ro", "certs:/certs:ro"]
+  # This cluster admits only clients with a certificate, and a page that others can reach must not have one.
+  # So run `leasehold ui` on the host, with your own certificate.
+  ui:
+    deploy: {replicas: 0}
 
 volumes:
   certs:

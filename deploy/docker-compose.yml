@@ -6,6 +6,8 @@
 #   export LEASEHOLD_STORE=127.0.0.1:7300
 #   leasehold status
 #
+# The page is at http://127.0.0.1:7600.
+#
 # Ports are published on 127.0.0.1 only, because this cluster has no TLS. `docker-compose.tls.yml` beside this file adds it.
 version: "3.7"
 
@@ -59,6 +61,16 @@ services:
       timeout: 5s
       retries: 30
       start_period: 5s
+  # The page. It has no credentials of its own, and this cluster asks for none.
+  ui:
+    image: leasehold:local
+    restart: unless-stopped
+    command: ["ui", "--listen", "0.0.0.0:7600"]
+    environment:
+      LEASEHOLD_ENDPOINTS: lease-1:7100,lease-2:7100,lease-3:7100
+      LEASEHOLD_STORE: store:7300
+    ports: ["127.0.0.1:7600:7600"]
+    depends_on: ["lease-1", "lease-2", "lease-3", "store"]
 
 volumes:
   lease-1:
