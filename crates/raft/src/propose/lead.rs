@@ -27,7 +27,7 @@ impl<RT: AsyncRuntime> Proposer<RT> {
             self.lease_clock = None;
             return;
         };
-        self.enter_leadership(anchor);
+        self.enter_leadership(anchor).await;
         if self.held_back() {
             return;
         }
@@ -46,7 +46,7 @@ impl<RT: AsyncRuntime> Proposer<RT> {
         }
     }
 
-    fn enter_leadership(&mut self, anchor: Anchor) {
+    async fn enter_leadership(&mut self, anchor: Anchor) {
         let entered = self.lease_clock.as_ref().is_some_and(|clock| clock.term() == anchor.term);
         if !entered {
             self.lease_clock = Some(LeaseClock::from_anchor(anchor));
@@ -56,6 +56,9 @@ impl<RT: AsyncRuntime> Proposer<RT> {
                 lease_time = anchor.at.0,
                 "this node is now the leader"
             );
+            // The first stamp should differ from the last one of the old leader, because the
+            // history could not tell otherwise which events came after the time without a leader.
+            RT::sleep(Duration::from_millis(1)).await;
         }
     }
 
