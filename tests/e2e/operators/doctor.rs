@@ -35,10 +35,18 @@ fn findings(output: &Output) -> String {
     json(&text(output))["findings"].as_array().unwrap().iter().map(line).collect()
 }
 
-fn assert_has(findings: &str, expected: &[&str]) {
-    for part in expected {
-        assert!(findings.contains(part), "{part:?} is not in:\n{findings}");
+/// Runs `doctor` until it finds all that is expected, or nothing if nothing is. It gets three runs,
+/// because a server that answers late on a busy machine counts as silent.
+async fn assert_finds(doctor: impl AsyncFn() -> Output, expected: &[&str]) -> Output {
+    let mut found = String::new();
+    for _ in 0..3 {
+        let output = doctor().await;
+        found = findings(&output);
+        if expected.iter().all(|it| found.contains(it)) && expected.is_empty() == found.is_empty() {
+            return output;
+        }
     }
+    panic!("expected {expected:#?}, but found:\n{found}");
 }
 
 /// Replaces a certificate by one for `host`, which is valid from the year 1975 to `until`.
@@ -72,17 +80,17 @@ async fn a_healthy_cluster_gets_no_warning_and_one_without_a_majority_a_failure(
         ready.then_some(())
     };
     eventually("a call on each link", is_ready).await;
-    let output = files.cli(&cluster, "bob", &DOCTOR).await;
-    assert_eq!((output.status.code(), findings(&output).as_str()), (Some(0), ""));
+    let output = assert_finds(async || files.cli(&cluster, "bob", &DOCTOR).await, &[]).await;
+    assert_eq!(output.status.code(), Some(0));
     for server in json(&text(&output))["servers"].as_array().unwrap() {
         assert!(server["clock_rate_ppm"]["uncertainty"].as_f64() > Some(0.0), "{server}");
     }
     cluster.kill(0);
     cluster.kill(1);
     until(&cluster, 2, |status| status.round_trips_us.is_empty() && status.leader_id == 0).await;
-    let output = cluster.cli(&DOCTOR).await;
+    let expected = ["failure (majority)", "failure (answer) node-1"];
+    let output = assert_finds(async || cluster.cli(&DOCTOR).await, &expected).await;
     assert_eq!(output.status.code(), Some(69));
-    assert_has(&findings(&output), &["failure (majority)", "failure (answer) node-1"]);
 }
 
 #[tokio::test]
@@ -118,7 +126,7 @@ async fn doctor_finds_faults_in_files_limits_processes_and_the_store() {
     cluster.resume(2);
     until_rejoined(&cluster, 2).await;
 
-    let output = cluster.cli(&[&DOCTOR[..], &["--timeout=1m"]].concat()).await;
+    let doctor = async || cluster.cli(&[&DOCTOR[..], &["--timeout=1m"]].concat()).await;
     let expected = [
         "warning (certificate) node-1: ",
         "old.pem of node-1 does not name 127.0.0.1",
@@ -132,7 +140,7 @@ async fn doctor_finds_faults_in_files_limits_processes_and_the_store() {
         "uses 2 of 4 (claims_max)",
         "request(s) of 127.0.0.1, the last one at",
     ];
-    assert_has(&findings(&output), &expected);
+    let output = assert_finds(doctor, &expected).await;
     assert!(disk.is_none() || findings(&output).contains("failure (disk)"), "{output:?}");
     assert_eq!(output.status.code(), Some(1));
 }
@@ -144,11 +152,9 @@ async fn doctor_finds_a_forged_token_and_wrong_addresses_of_stores() {
     done(&other, "lock r -- leasehold data put r k v --timeout=1m").await;
     let stores =
         format!("--store={},{},{}", own.store_address(), other.store_address(), own.address(0));
-    let output = own.cli(&[&DOCTOR[..], &[&stores, "--timeout=1m"]].concat()).await;
-    assert_has(
-        &findings(&output),
-        &["which no lease had", "belongs to cluster test-", "a lease node, not a store"],
-    );
+    let doctor = async || own.cli(&[&DOCTOR[..], &[&stores, "--timeout=1m"]].concat()).await;
+    let expected = ["which no lease had", "belongs to cluster test-", "a lease node, not a store"];
+    let output = assert_finds(doctor, &expected).await;
     assert_eq!(output.status.code(), Some(69));
     assert_eq!(run(&own, &format!("history r --endpoints {}", own.store_address())).await.0, 69);
 }
@@ -252,6 +258,12 @@ impl DiskFile for Slow<Box<dyn DiskFile>> {
     }
 }
 
+async fn run_against(cluster: &testkit::Cluster, line: &str) -> Output {
+    let mut command = tokio::process::Command::new(binary());
+    command.args(line.split(' ')).args(["--timeout=1m", "--endpoints", &cluster.endpoints()[0]]);
+    command.output().await.unwrap()
+}
+
 /// The nodes run in this process, because their machines must be wrong.
 #[tokio::test(flavor = "multi_thread")]
 async fn doctor_finds_a_fast_clock_a_slow_disk_and_bad_links() {
@@ -278,9 +290,6 @@ async fn doctor_finds_a_fast_clock_a_slow_disk_and_bad_links() {
         matches!(round_trips[..], [us] if us > 50_000).then_some(())
     };
     eventually("the bad links", has_noticed).await;
-    let mut doctor = tokio::process::Command::new(binary());
-    doctor.args(DOCTOR).args(["--timeout=1m", "--endpoints", &cluster.endpoints()[0]]);
-    let found = findings(&doctor.output().await.unwrap());
     let expected = [
         "failure (clock rate) node-1: the clock of node-1 runs",
         "failure (time of day) node-1",
@@ -288,12 +297,15 @@ async fn doctor_finds_a_fast_clock_a_slow_disk_and_bad_links() {
         "the round trip from node-2 to node-1 takes",
         "failure (sync) node-3",
     ];
-    assert_has(&found, &expected);
+    let doctor = async || run_against(&cluster, &DOCTOR.join(" ")).await;
+    let found = findings(&assert_finds(doctor, &expected).await);
     assert_eq!(found.matches("(clock rate)").count(), 1, "{found}");
-    let mut history = tokio::process::Command::new(binary());
-    history.args(["history", "r", "--timeout=1m", "--endpoints", &cluster.endpoints()[0]]);
-    let shown = text(&history.output().await.unwrap());
-    assert!(shown.contains("(from node-") && !shown.contains("(from node-1)"), "{shown}");
+    let history = async || {
+        Some(text(&run_against(&cluster, "history r").await))
+            .filter(|it| it.contains("(from node-") && !it.contains("not answered"))
+    };
+    let shown = eventually("a history from all nodes", history).await;
+    assert!(!shown.contains("(from node-1)"), "its clock is wrong: {shown}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -305,15 +317,7 @@ async fn the_history_does_not_blame_the_holder_for_a_slow_disk() {
     let machine = Machine { disk: Arc::new(Slow(machine.disk)), ..machine };
     tokio::spawn(serve_with(config, machine, listeners.unwrap(), std::future::pending()));
     cluster.init().await.unwrap();
-    let run = async |line: &str| {
-        let mut command = tokio::process::Command::new(binary());
-        command.args(line.split(' ')).args([
-            "--timeout=1m",
-            "--endpoints",
-            &cluster.endpoints()[0],
-        ]);
-        text(&command.output().await.unwrap())
-    };
+    let run = async |line| text(&run_against(&cluster, line).await);
     run("acquire r --ttl 2s").await;
     let has_expired = async || Some(run("history r").await).filter(|it| it.contains("expired"));
     let shown = eventually("the expiry", has_expired).await;

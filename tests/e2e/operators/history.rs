@@ -97,11 +97,21 @@ async fn the_history_needs_no_leader_and_knows_the_whole_time_without_one() {
     cluster.start_node(leader);
     done(&cluster, &format!("release job --token {token}")).await;
     until_rejoined(&cluster, leader).await;
-    let after = history(&cluster, "job").await;
+    let is_whole = |it: &Value| {
+        it["silent_nodes"] == Value::Array(vec![]) && states(it) == ["patient released"]
+    };
+    let after =
+        eventually("all nodes", async || Some(history(&cluster, "job").await).filter(is_whole))
+            .await;
     assert!(outage_ms(&after) > 1_000, "{after}");
+    let [granted, ended] =
+        ["since_ms", "end_ms"].map(|it| after["claims"][0][it].as_u64().unwrap());
+    assert!(ended > granted + outage_ms(&after), "the release came after the outage: {after}");
     let [then, now] = [during, after].map(|it| it["claims"][0]["since_ms"].as_u64().unwrap());
     assert!(then.abs_diff(now) < 2_000, "the outage has not moved the grant: {then} and {now}");
-    assert!(done(&cluster, "history job").await.contains("the cluster had no leader for"));
+    let is_named =
+        async || done(&cluster, "history job").await.contains("no leader for").then_some(());
+    eventually("the outage in the text", is_named).await;
 }
 
 #[tokio::test]

@@ -223,6 +223,8 @@ impl Show for Report {
                 self.time(gap.to_ms)
             ));
         }
+        let silent = self.history.silent_nodes.iter();
+        lines.extend(silent.map(|name| format!("{name} has not answered, and may know more.")));
         lines.extend(self.history.notes.iter().cloned());
         let refusals = self
             .history

@@ -47,6 +47,8 @@ pub struct History {
     pub refusals: Vec<pb::StaleRefusal>,
     /// The time from which `refusals` is complete. `None` if no store answers.
     pub refusals_since_ms: Option<u64>,
+    /// The nodes that have not answered. They may know more.
+    pub silent_nodes: Vec<String>,
     /// What else the reader should know.
     pub notes: Vec<String>,
 }
@@ -171,6 +173,10 @@ impl Inspector {
             more_leases: whole.more_leases,
             refusals,
             refusals_since_ms: stores.iter().map(|(_, it)| shifted(it, it.since_ms)).max(),
+            silent_nodes: errors()
+                .filter(|it| !it.0.is_store)
+                .map(|it| it.0.name.clone())
+                .collect(),
             notes: silent.chain(unasked).collect(),
             leaders: leaders.into_iter().filter(|span| span.to_ms >= query.from_ms).collect(),
         })
