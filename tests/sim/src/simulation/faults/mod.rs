@@ -7,6 +7,7 @@ mod processes;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use leasehold_raft::{NodeFailure, Role};
 
 use super::delays::Slowness;
@@ -161,7 +162,8 @@ impl World {
 
     /// Kills nodes that have stopped because of a disk fault, so that they can be started again.
     fn end_failed(&mut self) {
-        let failed = |machine: &Machine| machine.node.as_ref()?.status().failed;
+        // The status would not do, because it shows a failure a moment later.
+        let failed = |machine: &Machine| machine.node.as_ref()?.failed().now_or_never();
         let nodes = self.machines.iter();
         let failed: Vec<_> = nodes.filter_map(|(id, m)| Some((*id, failed(m)?))).collect();
         for (id, failure) in failed {
