@@ -178,7 +178,12 @@ impl Scene {
         let mut again = Vec::new();
         let mut watch = soon("a second watch", self.watcher.watch("crowd/", Some(start))).await?;
         read(&mut watch, &mut again, EventKind::Released, 3 * self.names.len()).await?;
-        match again == events {
+        // A node corrects the time of an event when a later batch arrives with less delay.
+        let is_same = |(again, first): (&WatchEvent, &WatchEvent)| {
+            Duration::from_millis(again.time_ms.abs_diff(first.time_ms)) < SOON
+                && WatchEvent { time_ms: first.time_ms, ..again.clone() } == *first
+        };
+        match again.len() == events.len() && again.iter().zip(events).all(is_same) {
             true => Ok(()),
             false => Err(Wrong("a watch from the same revision saw other events".to_owned())),
         }

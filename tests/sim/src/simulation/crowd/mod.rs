@@ -95,6 +95,8 @@ pub fn one_after_another(size: usize) -> Result<(), Wrong> {
     let limits = NodeLimits {
         queue_commands_max: 4 * size,
         events_retained_max: 20 * size,
+        // The history is full before the first measurement.
+        history_records_max: 20 * size,
         ..NodeLimits::default()
     };
     play(size, limits, 10 * size, |scene| scene.one_after_another().boxed())
