@@ -339,19 +339,19 @@ mod tests {
                 let handle = handle(state, 4);
                 state.claims.by_request.remove(handle, &id(4));
             }),
-            (I3, "ids that name each other's claims", |state| {
-                let (one, other) = (handle(state, 1), handle(state, 4));
-                state.claims.slab.get_mut(one).request = id(4);
-                state.claims.slab.get_mut(other).request = id(1);
+            (I3, "an id that names another claim", |state| {
+                let (own, other) = (handle(state, 4), handle(state, 1));
+                state.claims.by_request.remove(own, &id(4));
+                state.claims.by_request.insert(&state.claims.slab, other, &id(4));
             }),
             (I3, "a token that is not indexed", |state| {
                 let (handle, token) = (handle(state, 4), token(state, 4));
                 state.claims.by_token.remove(handle, &token);
             }),
-            (I3, "tokens that name each other's claims", |state| {
-                let (one, other) = (claim(state, 1).phase, claim(state, 4).phase);
-                claim(state, 1).phase = other;
-                claim(state, 4).phase = one;
+            (I3, "a token that names another claim", |state| {
+                let (own, other, token) = (handle(state, 4), handle(state, 1), token(state, 4));
+                state.claims.by_token.remove(own, &token);
+                state.claims.by_token.insert(&state.claims.slab, other, &token);
             }),
             (I3, "deadlines that are not indexed", |state| {
                 state.claims.deadlines = Deadlines::default();
@@ -474,14 +474,9 @@ mod tests {
             }),
         ];
         for (invariant, what, break_it) in breaks {
-            // If two exchanged ids have the same short hash, a table still finds both. Each state
-            // has another seed.
-            let is_named = (0..4).any(|_| {
-                let mut state = sound();
-                break_it(&mut state);
-                state.broken_invariants().contains(&invariant)
-            });
-            assert!(is_named, "{what}");
+            let mut state = sound();
+            break_it(&mut state);
+            assert!(state.broken_invariants().contains(&invariant), "{what}");
         }
     }
 
