@@ -125,11 +125,16 @@ async fn each_event_moves_its_metric_and_no_client_adds_a_series() {
         "sync_seconds_count +",
     ];
     observer.sees(&cluster, &changes).await;
-    assert_eq!(run(&cluster, "acquire jobs/nightly/a").await.0, 75);
-    let changes = ["requests_total{method=Acquire,outcome=refused} +1", "problems_total +1"];
+    let rival = acquire("jobs/nightly/a", "rival", Duration::from_secs(9));
+    cluster.lease_client(0).acquire(rival).await.unwrap_err();
+    let changes =
+        ["requests_total{method=Acquire,outcome=refused} +1", "problems_total{reason=HELD} +1"];
     observer.sees(&cluster, &changes).await;
+    // Only an increase is certain for a command, because it repeats a request that is slow.
+    assert_eq!(run(&cluster, "acquire jobs/nightly/a").await.0, 75);
+    observer.sees(&cluster, &["requests_total{method=Acquire,outcome=refused} +"]).await;
     done(&cluster, &format!("renew jobs/nightly/a --token {old}")).await;
-    observer.sees(&cluster, &["renewals_total{late=false} +1"]).await;
+    observer.sees(&cluster, &["renewals_total{late=false} +"]).await;
 
     let wait = ["lock", "jobs/nightly/a", "--wait=1h", "--", "true"];
     let mut waiter = cluster.command(&wait).spawn().unwrap();
@@ -148,7 +153,7 @@ async fn each_event_moves_its_metric_and_no_client_adds_a_series() {
     observer.sees(&cluster, &["ends_total{prefix=jobs/,reason=released} +1"]).await;
     done(&cluster, &format!("data put jobs/b k v --token {new}")).await;
     assert_eq!(run(&cluster, &format!("data put jobs/b k v --token {old}")).await.0, 73);
-    observer.sees(&cluster, &["stale_refusals_total{prefix=jobs/} +1"]).await;
+    observer.sees(&cluster, &["stale_refusals_total{prefix=jobs/} +"]).await;
     renew_late(&cluster).await;
     let changes = ["ends_total{prefix=other,reason=expired} +", "renewals_total{late=true} +"];
     observer.sees(&cluster, &changes).await;
