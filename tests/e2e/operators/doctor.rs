@@ -94,6 +94,14 @@ async fn a_healthy_cluster_gets_no_warning_and_one_without_a_majority_a_failure(
 }
 
 #[tokio::test]
+async fn another_cluster_than_the_pinned_one_is_not_taken_for_an_outage() {
+    let cluster = Cluster::start(1).await;
+    let pinned = [&["--cluster-id", "prod-0000000000000000"], &DOCTOR[..]].concat();
+    let output = assert_finds(async || cluster.cli(&pinned).await, &["failure (config)"]).await;
+    assert!(!findings(&output).contains("(majority)"), "{output:?}");
+}
+
+#[tokio::test]
 async fn doctor_finds_faults_in_files_limits_processes_and_the_store() {
     let files = Files::new();
     let mut options = files.options();

@@ -125,7 +125,8 @@ impl Inspector {
         let all = self.diagnose_all().await;
         let servers = self.measure(&all, READS_OF_DOCTOR).await;
         self.sum_up(&all, servers, |checks| {
-            checks.commits(diagnosis.problem());
+            // Nothing was committed through the nodes of another cluster, which is no outage.
+            checks.commits(diagnosis.problem().filter(|_| diagnosis.conflict().is_none()));
             stores.iter().for_each(|(address, status)| checks.store(address, status));
         })
     }
