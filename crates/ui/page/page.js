@@ -397,11 +397,14 @@ function drawLeaders(scale) {
       fits(title) && text(name && 'on-bar', left + 9, 20, svg('tspan.bold', title),
         outage && fits(title + outage) && svg('tspan', { dx: 9 }, outage))));
   });
-  const gap = { from_ms: 0, to_ms: leaders[0]?.from_ms ?? scale.to };
-  const width = scale.x(gap.to_ms) - scale.left;
+  // The times between the spans, which no node remembers.
+  const gaps = [...leaders, { from_ms: answers.list.now_ms }]
+    .map(({ from_ms }, index) => ({ from_ms: leaders[index - 1]?.to_ms ?? 0, to_ms: from_ms }))
+    .filter(gap => gap.to_ms > Math.max(gap.from_ms, scale.from) && gap.from_ms < scale.to);
+  const width = scale.x(leaders[0]?.from_ms ?? scale.to) - scale.left;
   const gapTitle = width > 80 && text('middle', scale.left + width / 2, 20, 'no history');
   return html('div.row', html('b.label', 'Leader of the cluster'),
-    plot(scale, 40, [gap], [gapTitle, terms, outages]));
+    plot(scale, 40, gaps, [gapTitle, terms, outages]));
 }
 
 /**
@@ -722,6 +725,8 @@ function problemMessage({ reason, message: cause }) {
         + 'file.', signIn);
     case 'UNREACHABLE':
       return message('No connection', cause, 'Check that leasehold ui still runs.');
+    case 'OTHER_CLUSTER':
+      return message('Another cluster answers', sentence(cause));
     case 'BAD_FIELD': case 'FORBIDDEN':
       return message('The request was refused', sentence(cause));
     default:
@@ -759,7 +764,8 @@ function stateMessage(shown, found) {
 function notices(scale) {
   const { list } = answers;
   if (!list) return [];
-  const outage = list.leaders.length ? ` since ${moment(list.leaders.at(-1).from_ms)}` : '';
+  const last = list.leaders.at(-1);
+  const outage = last?.name === '' ? ` since ${moment(last.from_ms)}` : '';
   const notice = (tone, title, rest) => html(`p.${tone}`, title && html('b', title, ' '), rest);
   return [
     problems.list ? notice('failure', `Outdated since ${moment(list.now_ms)}.`,
@@ -771,7 +777,7 @@ function notices(scale) {
     gapsOf(list, scale).filter(gap => gap.from_ms).slice(-2).map(gap => notice('neutral', '',
       `The history is uncertain from ${moment(gap.from_ms)} to ${moment(gap.to_ms)}. `
       + (gap.leases_missing ? 'Leases may be missing.'
-        : 'The node was down or paused, so it estimates these times.'))),
+        : 'The node was down or paused, so it estimates these times. They can be too late.'))),
     list.notes.map(note => notice('neutral', '', sentence(note))),
   ];
 }

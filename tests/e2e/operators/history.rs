@@ -160,6 +160,42 @@ async fn a_crash_of_all_nodes_is_not_blamed_on_the_holder() {
     assert!(shown.contains("may have been down") && shown.contains("only estimates"), "{shown}");
 }
 
+/// The crash moves the leases before it to later times.
+#[tokio::test]
+async fn an_estimate_or_a_part_of_the_holders_is_never_given_as_the_answer() {
+    let mut cluster = Cluster::start(1).await;
+    let expire = async |cluster: &Cluster, resource: &str| {
+        done(cluster, &format!("acquire {resource} --ttl 1s")).await;
+        done(cluster, &format!("acquire {resource} --wait 1m --ttl 1h")).await;
+    };
+    expire(&cluster, "saved").await;
+    let in_one_second = async || {
+        for holder in ["first", "second"] {
+            hold_and_release(&cluster, "many", holder).await;
+        }
+        let claims = history(&cluster, "many").await["claims"].as_array()?.clone();
+        let [.., first, second] = &claims[..] else { return None };
+        Some(at(&first["end_ms"])).filter(|it| *it == at(&second["since_ms"]))
+    };
+    let second = eventually("two leases in one second", in_one_second).await;
+    let shown = done(&cluster, &format!("history many --limit 1 {second}")).await;
+    assert!(shown.contains("and others that --limit leaves out"), "{shown}");
+    assert!(run(&cluster, "history many --at 1h").await.1.contains("until then"));
+
+    assert!(cluster.terminate(0).success());
+    cluster.start_node(0);
+    hold_and_release(&cluster, "job", "moved").await;
+    expire(&cluster, "last").await;
+    cluster.kill(0);
+    cluster.start_node(0);
+    hold_and_release(&cluster, "other", "next").await;
+    let moved = at(&history(&cluster, "job").await["claims"][0]["since_ms"]);
+    let (code, shown) = run(&cluster, &format!("history job {moved}")).await;
+    assert!(code == 1 && shown.contains("by (unknown)") && shown.contains("moved   ~"), "{shown}");
+    let shown = done(&cluster, "history saved").await;
+    assert!(shown.contains("The cluster was "), "the crash has not erased the leaders: {shown}");
+}
+
 #[tokio::test]
 async fn a_release_after_a_late_renewal_is_not_taken_for_an_ordinary_one() {
     let cluster = Cluster::start(1).await;

@@ -1343,7 +1343,7 @@ pub struct Gap {
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaderSpan {
-    /// The name of the leader.
+    /// The name of the leader. Empty if a crash has made the node forget the leaders of this time.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
     #[prost(uint64, tag = "2")]

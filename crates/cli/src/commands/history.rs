@@ -18,10 +18,10 @@ const DAY_MS: u64 = 86_400_000;
 /// Shows the last leases, each with its holder, its grant, its last renewal and its end. Also shows
 /// the times without a leader, and the late writes that the store in --store has refused. Needs the
 /// right `inspect` and one node that answers, but no leader. The last line says how far back the
-/// history reaches. All times are in UTC.
+/// history reaches. All times are in UTC. A time with ~ is an estimate, which can be too late.
 ///
 /// JSON: one object with the lists claims, refusals, leaders and gaps; times are unix milliseconds.
-/// Exits with 1 if the history does not reach back to the time in --at.
+/// Exits with 1 if the history cannot say who held the resource at the time in --at.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
@@ -111,14 +111,31 @@ impl Report {
         self.history.since_ms <= last && !gaps.any(|gap| gap.to_ms >= first)
     }
 
+    /// Whether the node was down at this time. It dates such events back from the next one that it
+    /// has seen, so they are too late by any time without a leader in between.
+    fn is_estimate(&self, time_ms: u64) -> bool {
+        let mut downtimes = self.history.gaps.iter().filter(|gap| !gap.leases_missing);
+        downtimes.any(|gap| (gap.from_ms..gap.to_ms).contains(&time_ms))
+    }
+
+    /// The holders in the time of --at. `None` if the history cannot name them for sure.
+    fn answer(&self, at: (u64, u64)) -> Option<String> {
+        let holders: Vec<_> = self.holders_at(at).collect();
+        let is_moved =
+            |it: &&ClaimRecord| self.is_estimate(it.since_ms) || self.is_estimate(it.end_ms);
+        let is_doubtful =
+            (self.is_estimate(at.0) || self.is_estimate(at.1)) && holders.iter().any(is_moved);
+        if holders.is_empty() || is_doubtful {
+            return self.covers(at).then(|| "nobody".to_owned());
+        }
+        let names = holders.iter().map(|it| format!("{} (token {})", it.holder, it.token));
+        let is_cut = self.history.more_leases && self.history.since_ms >= at.0;
+        let others = is_cut.then(|| "and others that --limit leaves out".to_owned());
+        Some(names.chain(others).collect::<Vec<_>>().join(", "))
+    }
+
     fn headline(&self, at: (u64, u64)) -> String {
-        let holders = self.holders_at(at).map(|it| format!("{} (token {})", it.holder, it.token));
-        let holders = holders.collect::<Vec<_>>().join(", ");
-        let holders = match holders.is_empty() {
-            true if self.covers(at) => "nobody",
-            true => "(unknown)",
-            false => &holders,
-        };
+        let holders = self.answer(at).unwrap_or_else(|| "(unknown)".to_owned());
         let time = utc(at.0);
         format!("Held at {} UTC by {holders}.", &time[..if at.1 - at.0 < 1_000 { 19 } else { 16 }])
     }
@@ -131,7 +148,9 @@ impl Report {
             (None, "shared") => format!("{holder} (shared)"),
             (None, _) => holder.clone(),
         };
-        let [since, renewed, end] = [since_ms, renewed_ms, end_ms].map(|time| self.time(*time));
+        let [since, renewed, end] = [*since_ms, *renewed_ms, *end_ms].map(|time| {
+            format!("{}{}", if self.is_estimate(time) { "~" } else { "" }, self.time(time))
+        });
         let renewed = if renewed_ms > since_ms { &renewed } else { "-" };
         let row = match state.as_str() {
             "waiting" => format!("-\t{holder}\t-\t-\t-\twaits since {since}"),
@@ -181,10 +200,10 @@ impl Show for Report {
             lines.extend(remarks.into_iter().chain(refusals).map(|line| format!("  {line}")));
             shown.push(claim.token);
         }
-        lines.push(if claims.is_empty() {
-            "The history has no lease with exactly this name.\n".into()
-        } else {
-            String::new()
+        lines.push(match (claims.is_empty(), self.at_ms) {
+            (true, None) => "The history has no lease with exactly this name.\n".into(),
+            (true, Some(_)) => "The history has no lease with this name until then.\n".into(),
+            (false, _) => String::new(),
         });
         let first = claims
             .iter()
@@ -215,7 +234,7 @@ impl Show for Report {
             let what = if gap.leases_missing {
                 "lacks the leases that ended"
             } else {
-                "was down or paused, so it only estimates the times"
+                "was down or paused, so it only estimates the times (~)"
             };
             lines.push(format!(
                 "{source} {what} from {} to {}.",
@@ -232,7 +251,9 @@ impl Show for Report {
             .map(|since| format!(", and refused writes since {}", self.time(since)));
         let more =
             if self.history.more_leases { " For older leases, use --at or --limit." } else { "" };
-        let (since, refusals) = (utc(self.history.since_ms), refusals.unwrap_or_default());
+        // Other leases of the same second can be left out.
+        let since = utc(self.history.since_ms + if self.history.more_leases { 1_000 } else { 0 });
+        let refusals = refusals.unwrap_or_default();
         lines.push(format!("This shows all leases since {since} (from {source}){refusals}.{more}"));
         lines.join("\n")
     }
@@ -249,14 +270,17 @@ pub(crate) async fn run(common: &Common, args: &HistoryArgs) -> Result<Exit, Fai
     history.claims.retain(|claim| at.is_none_or(|(_, last)| (1..=last).contains(&claim.since_ms)));
     let report = Report { history, at_ms: *at };
     common.output.show(&report)?;
-    match at.filter(|at| report.holders_at(*at).next().is_none() && !report.covers(*at)) {
-        None => Ok(Exit::Done),
-        Some((first, _)) => Err(Failure::other(format!(
-            "the history may lack the lease that was held at {}; for a full archive, keep the \
-             output of `leasehold watch`",
-            utc(first)
-        ))),
-    }
+    let Some((first, _)) = at.filter(|at| report.answer(*at).is_none()) else {
+        return Ok(Exit::Done);
+    };
+    let (time, remedy) = (utc(first), "for a full archive, keep the output of `leasehold watch`");
+    Err(Failure::other(match report.is_estimate(first) {
+        true => format!(
+            "the times around {time} are estimates, which can be too late; without --at, you see \
+             the order of the holders; {remedy}"
+        ),
+        false => format!("the history may lack the lease that was held at {time}; {remedy}"),
+    }))
 }
 
 #[cfg(test)]

@@ -92,10 +92,14 @@ impl History {
         (state.missing, state.downtimes) = (missing.collect(), downtimes.into());
         let (from_ms, to_ms) = (history.now_ms, u64::MAX);
         push_bounded(&mut state.downtimes, pb::Gap { from_ms, to_ms, leases_missing: false });
-        // After a crash, the leaders since the last stop are unknown. That would look like a time
-        // without a leader.
-        if saved.incarnation + 1 == incarnation {
-            state.leaders = history.leaders.into();
+        state.leaders = history.leaders.into();
+        // After a crash, the time since the last stop must not look like a time without a leader.
+        if saved.incarnation + 1 != incarnation {
+            let to_ms = self.started_ms.max(from_ms);
+            push_bounded(
+                &mut state.leaders,
+                pb::LeaderSpan { from_ms, to_ms, ..Default::default() },
+            );
         }
         Ok(())
     }

@@ -20,6 +20,8 @@ use crate::transport::identity::find_conflict;
 const CLOCKS_APART_MS: u64 = 5_000;
 /// A leader records its term a moment after its first grant at the latest.
 const NOTICE_MS: u64 = 50;
+/// The time in which the nodes usually notice that they have no leader.
+const OUTAGE_NOTICE_MS: u64 = 2_000;
 /// A node whose last log entry is older by this much than that of another node is behind.
 const BEHIND_MS: u64 = 2_000;
 
@@ -37,7 +39,8 @@ pub struct History {
     /// Whether a node knows a leader now. Otherwise the living claims may be out of date.
     pub has_leader: bool,
     pub gaps: Vec<pb::Gap>,
-    /// Oldest first and without holes. A time without a leader has an empty name.
+    /// Oldest first. A time without a leader has an empty name. A time that all nodes have
+    /// forgotten is left out.
     pub leaders: Vec<pb::LeaderSpan>,
     pub resources: Vec<pb::ResourceSummary>,
     pub more_resources: bool,
@@ -131,8 +134,8 @@ impl Inspector {
         // The clocks of the servers can differ.
         let shifted =
             |of: &HistoryResponse, time_ms: u64| (time_ms + now_ms).saturating_sub(of.now_ms);
-        let spans = nodes.iter().flat_map(|(_, node)| {
-            node.leaders.iter().map(move |span| pb::LeaderSpan {
+        let spans = nodes.iter().map(|(_, node)| {
+            let shift = |span: &pb::LeaderSpan| pb::LeaderSpan {
                 from_ms: shifted(node, span.from_ms),
                 to_ms: if span.to_ms < node.now_ms {
                     shifted(node, span.to_ms)
@@ -140,9 +143,10 @@ impl Inspector {
                     whole.now_ms
                 },
                 ..span.clone()
-            })
+            };
+            node.leaders.iter().map(shift).collect()
         });
-        let leaders = merge_leaders(spans.collect(), whole.now_ms);
+        let leaders = merge_leaders(&spans.collect::<Vec<_>>(), whole.now_ms);
         let refusals = stores.iter().flat_map(|(_, store)| {
             let shift = move |it: &pb::StaleRefusal| pb::StaleRefusal {
                 time_ms: shifted(store, it.time_ms),
@@ -165,7 +169,7 @@ impl Inspector {
             source: source.name.clone(),
             now_ms: whole.now_ms,
             since_ms: whole.since_ms,
-            has_leader: leaders.last().is_some_and(|span| !span.name.is_empty()),
+            has_leader: leaders.iter().any(|it| it.to_ms == whole.now_ms && !it.name.is_empty()),
             gaps: whole.gaps,
             resources: whole.resources,
             more_resources: whole.more_resources,
@@ -202,7 +206,8 @@ fn best_node<'a>(
     let asked = (query.from_ms, if query.to_ms == 0 { u64::MAX } else { query.to_ms });
     let idle_ms = |it: &HistoryResponse| it.now_ms.saturating_sub(it.until_ms);
     let seen_ms = |node: &HistoryResponse| -> u64 {
-        node.leaders.iter().map(|span| overlap_ms((span.from_ms, span.to_ms), asked)).sum()
+        let known = node.leaders.iter().filter(|span| !span.name.is_empty());
+        known.map(|span| overlap_ms((span.from_ms, span.to_ms), asked)).sum()
     };
     // A node without a cluster has known no leader.
     let members = || nodes.iter().map(|(_, node)| *node).filter(|node| !node.leaders.is_empty());
@@ -227,7 +232,9 @@ fn overlap_ms(one: (u64, u64), other: (u64, u64)) -> u64 {
 
 /// Merges the spans of several nodes. The cluster had a leader if any node knew one. A later term
 /// ends the span of an earlier one, because a node that is cut off learns of it late.
-fn merge_leaders(mut spans: Vec<pb::LeaderSpan>, now_ms: u64) -> Vec<pb::LeaderSpan> {
+fn merge_leaders(nodes: &[Vec<pb::LeaderSpan>], now_ms: u64) -> Vec<pb::LeaderSpan> {
+    let mut spans = nodes.concat();
+    spans.retain(|span| !span.name.is_empty());
     spans.sort_by_key(|span| span.from_ms);
     let none = |from_ms, to_ms| pb::LeaderSpan { from_ms, to_ms, ..Default::default() };
     let mut merged: Vec<pb::LeaderSpan> = Vec::new();
@@ -249,6 +256,15 @@ fn merge_leaders(mut spans: Vec<pb::LeaderSpan>, now_ms: u64) -> Vec<pb::LeaderS
     }
     let last_ms = merged.last().map(|span| span.to_ms).filter(|to_ms| *to_ms < now_ms);
     merged.extend(last_ms.map(|from_ms| none(from_ms, now_ms)));
+    // Only a node that remembers all of a time can say that it had no leader.
+    let remembers = |node: &[pb::LeaderSpan], time: (u64, u64)| {
+        let mut forgotten = node.iter().filter(|span| span.name.is_empty());
+        node.first().is_some_and(|first| first.from_ms <= time.0)
+            && !forgotten.any(|span| overlap_ms((span.from_ms, span.to_ms), time) > 0)
+    };
+    merged.retain(|span| {
+        !span.name.is_empty() || nodes.iter().any(|it| remembers(it, (span.from_ms, span.to_ms)))
+    });
     merged
 }
 
@@ -261,11 +277,14 @@ fn trouble(
 ) -> Option<String> {
     // The last renewal can have been committed when the holder had given up already.
     let last = (claim.renewed_ms.saturating_sub(claim.ttl_ms).max(claim.since_ms), claim.end_ms);
-    let holes = leaders.iter().filter(|span| span.name.is_empty());
-    let leaderless_ms: u64 = holes.map(|it| overlap_ms((it.from_ms, it.to_ms), last)).sum();
+    let part_ms = |span: &pb::LeaderSpan| overlap_ms((span.from_ms, span.to_ms), last);
+    // A later outage is no excuse, because the holder had missed its renewal before.
+    let missed_ms = claim.renewed_ms + claim.ttl_ms / 3 + OUTAGE_NOTICE_MS.max(claim.ttl_ms / 3);
+    let holes = leaders.iter().filter(|span| span.name.is_empty() && span.from_ms < missed_ms);
+    let leaderless_ms: u64 = holes.map(part_ms).sum();
     let slow = slow.iter().filter(|it| overlap_ms((it.from_ms, it.to_ms), last) > 0);
     let latency_ms = slow.map(|it| it.latency_ms).max().filter(|ms| *ms > claim.ttl_ms / 10);
-    if leaders.first().is_none_or(|first| first.from_ms > last.0 + NOTICE_MS) {
+    if leaders.iter().map(part_ms).sum::<u64>() + NOTICE_MS < last.1.saturating_sub(last.0) {
         Some("may have been down; all nodes that answer have crashed since the grant".to_owned())
     } else if leaderless_ms > claim.ttl_ms / 3 {
         Some(format!("had no leader for {}", rounded(leaderless_ms)))
@@ -302,7 +321,7 @@ fn explained(
         }
         // After a crash, this would be said of every earlier lease.
         (ClaimState::Released, Some(trouble))
-            if claim.end_ms > leaders.first().map_or(u64::MAX, |it| it.from_ms) =>
+            if leaders.iter().any(|it| (it.from_ms + 1..=it.to_ms).contains(&claim.end_ms)) =>
         {
             format!("{lost} the cluster {trouble}.")
         }
@@ -341,27 +360,53 @@ fn explained(
 mod tests {
     use super::*;
 
-    fn merged(spans: &[(&str, u64, u64, u64)]) -> Vec<(String, u64, u64)> {
-        let span = |&(name, term, from_ms, to_ms): &(&str, u64, u64, u64)| pb::LeaderSpan {
+    /// The name, the term, the start and the end.
+    type Span = (&'static str, u64, u64, u64);
+
+    fn spans(spans: &[Span]) -> Vec<pb::LeaderSpan> {
+        let span = |&(name, term, from_ms, to_ms): &Span| pb::LeaderSpan {
             name: name.to_owned(),
             term,
             from_ms,
             to_ms,
         };
-        let merged = merge_leaders(spans.iter().map(span).collect(), 100).into_iter();
-        merged.map(|span| (span.name, span.from_ms, span.to_ms)).collect()
+        spans.iter().map(span).collect()
+    }
+
+    fn merged(nodes: &[&[Span]]) -> Vec<pb::LeaderSpan> {
+        merge_leaders(&Vec::from_iter(nodes.iter().map(|node| spans(node))), 100)
     }
 
     #[test]
     fn a_node_that_is_cut_off_makes_no_time_without_a_leader() {
-        let spans = [("a", 1, 0, 20), ("a", 1, 80, 100), ("a", 1, 1, 100)];
-        assert_eq!(merged(&spans), [("a".into(), 0, 100)]);
+        let merged = merged(&[&[("a", 1, 0, 20), ("a", 1, 80, 100)], &[("a", 1, 1, 100)]]);
+        assert_eq!(merged, spans(&[("a", 1, 0, 100)]));
     }
 
     #[test]
     fn a_paused_leader_ends_when_the_next_begins_and_a_hole_has_no_name() {
-        let spans = [("a", 1, 0, 90), ("b", 2, 30, 50), ("a", 1, 40, 45), ("c", 3, 60, 70)];
-        let expected = [("a", 0, 30), ("b", 30, 50), ("", 50, 60), ("c", 60, 70), ("", 70, 100)];
-        assert_eq!(merged(&spans), expected.map(|(name, from, to)| (name.to_owned(), from, to)));
+        let others = [("b", 2, 30, 50), ("c", 3, 60, 70)];
+        let merged = merged(&[&[("a", 1, 0, 90)], &[("a", 1, 40, 45)], &others]);
+        let expected = [("a", 1, 0, 30), others[0], ("", 0, 50, 60), others[1], ("", 0, 70, 100)];
+        assert_eq!(merged, spans(&expected));
+    }
+
+    #[test]
+    fn a_time_that_all_nodes_have_forgotten_is_no_time_without_a_leader() {
+        let (before, after) = (("a", 1, 0, 20), ("a", 2, 80, 100));
+        let crashed = [before, ("", 0, 21, 79), after];
+        assert_eq!(merged(&[&crashed, &[after]]), spans(&[before, after]));
+        let expected = [before, ("", 0, 20, 80), after];
+        assert_eq!(merged(&[&crashed, &[before, after]]), spans(&expected));
+    }
+
+    #[test]
+    fn an_outage_explains_an_expiry_only_if_it_began_before_the_holder_missed_its_renewal() {
+        let claim = pb::ClaimRecord { end_ms: 90_000, ttl_ms: 30_000, ..Default::default() };
+        for (from_ms, is_the_cause) in [(1_000, true), (12_000, true), (25_000, false)] {
+            let to_ms = from_ms + 60_000;
+            let leaders = [("a", 1, 0, from_ms), ("", 0, from_ms, to_ms), ("a", 2, to_ms, 99_000)];
+            assert_eq!(trouble(&claim, &spans(&leaders), &[]).is_some(), is_the_cause, "{from_ms}");
+        }
     }
 }
