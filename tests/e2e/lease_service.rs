@@ -247,13 +247,14 @@ async fn list_pages_through_live_claims_in_order_of_their_names() {
     assert_eq!(names, expected);
 }
 
-/// Reads a watch until it has delivered `count` events.
+/// Reads a watch until it has delivered `count` events. Leaves out their times, because a node
+/// corrects them when a later batch arrives with less delay.
 async fn events(stream: &mut Watch, count: usize) -> Vec<pb::Event> {
     let mut seen = Vec::new();
     while seen.len() < count {
         let message = tokio::time::timeout(TIMEOUT, stream.message()).await;
         let message = message.expect("an event comes").unwrap().expect("the watch goes on");
-        seen.extend(message.events);
+        seen.extend(message.events.into_iter().map(|event| pb::Event { time_ms: 0, ..event }));
     }
     seen
 }
