@@ -2,6 +2,7 @@
 //! each lease, the memory in use grows.
 
 use std::collections::HashSet;
+use std::ops::Range;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -32,19 +33,21 @@ impl Scene {
     pub(super) async fn one_after_another(self) -> Outcome<()> {
         self.begin().await?;
         let mut session = RawSession::open(&self).await?;
-        for round in 0..ROUNDS {
-            self.round(round, &mut session).await?;
-        }
-        let before = self.memory_when_all_is_over().await?;
-        for round in ROUNDS..2 * ROUNDS {
-            self.round(round, &mut session).await?;
-        }
-        let after = self.memory_when_all_is_over().await?;
-        let leases = ROUNDS * self.names.len();
-        if after > before + leases * BYTES_KEPT_MAX {
-            let what =
-                format!("{} bytes were not given back after {leases} leases", after - before);
-            return Err(Wrong(what));
+        let mut before = self.memory_after(0..ROUNDS, &mut session).await?;
+        // A hash table with many removals can double once, at a time that depends on its random
+        // seed. A leak shows again when the number of rounds is doubled again.
+        for (done, is_last) in [(ROUNDS, false), (2 * ROUNDS, true)] {
+            let after = self.memory_after(done..2 * done, &mut session).await?;
+            let (kept, leases) = (after.saturating_sub(before), done * self.names.len());
+            if kept <= leases * BYTES_KEPT_MAX {
+                break;
+            }
+            let what = format!("{kept} bytes were not given back after {leases} leases");
+            if is_last {
+                return Err(Wrong(what));
+            }
+            eprintln!("{what}; measuring again");
+            before = after;
         }
         match session.burst(BURST / 10).await? {
             done if done == 2 * (BURST / 10) => Ok(()),
@@ -101,7 +104,11 @@ impl Scene {
         caller.release(release).await.map(drop).map_err(wrong("a release by a call"))
     }
 
-    async fn memory_when_all_is_over(&self) -> Outcome<usize> {
+    /// The memory in use when these rounds are over and forgotten.
+    async fn memory_after(&self, rounds: Range<usize>, session: &mut RawSession) -> Outcome<usize> {
+        for round in rounds {
+            self.round(round, session).await?;
+        }
         SimProcesses::sleep(2 * CALL_TTL).await;
         let listing = self.watcher.list("").await.map_err(wrong("a list"))?;
         if let Some(left) = listing.resources.first() {
