@@ -169,16 +169,17 @@ async fn an_estimate_or_a_part_of_the_holders_is_never_given_as_the_answer() {
         done(cluster, &format!("acquire {resource} --wait 1m --ttl 1h")).await;
     };
     expire(&cluster, "saved").await;
-    let in_one_second = async || {
+    let in_one_minute = async || {
         for holder in ["first", "second"] {
             hold_and_release(&cluster, "many", holder).await;
         }
         let claims = history(&cluster, "many").await["claims"].as_array()?.clone();
         let [.., first, second] = &claims[..] else { return None };
-        Some(at(&first["end_ms"])).filter(|it| *it == at(&second["since_ms"]))
+        let minute = |time_ms: &Value| utc(time_ms.as_u64().unwrap())[11..16].to_owned();
+        Some(minute(&first["end_ms"])).filter(|it| *it == minute(&second["since_ms"]))
     };
-    let second = eventually("two leases in one second", in_one_second).await;
-    let shown = done(&cluster, &format!("history many --limit 1 {second}")).await;
+    let minute = eventually("two leases in one minute", in_one_minute).await;
+    let shown = done(&cluster, &format!("history many --limit 1 --at {minute}")).await;
     assert!(shown.contains("and others that --limit leaves out"), "{shown}");
     assert!(run(&cluster, "history many --at 1h").await.1.contains("until then"));
 

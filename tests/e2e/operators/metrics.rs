@@ -80,15 +80,15 @@ fn family(series: &str) -> &str {
 
 /// Renews a lease with less than a third of its ttl left. Tries again if it comes too late.
 async fn renew_late(cluster: &Cluster) {
-    let (ttl, mut client) = (Duration::from_secs(3), cluster.lease_client(0));
+    let (ttl, mut client) = (Duration::from_secs(9), cluster.lease_client(0));
     let attempt = async || {
         let lease = cluster.acquire(acquire("late", "slow", ttl)).await.ok()?;
         let is_late = async || {
             let answer = client.get(GetRequest { resource: "late".into() }).await.ok()?;
             let left = answer.into_inner().state?.lease.and_then(|lease| lease.valid_for);
-            left.is_none_or(|left| left.seconds == 0).then_some(())
+            left.is_none_or(|left| (left.seconds, left.nanos) < (2, 800_000_000)).then_some(())
         };
-        eventually("the last second of the lease", is_late).await;
+        eventually("the last third of the ttl", is_late).await;
         let renew = RenewRequest { tokens: vec![lease.token], request_ids: vec![] };
         client.renew(renew).await.ok()?;
         (scrape(cluster)["renewals_total{late=true}"] > 0.0).then_some(())
