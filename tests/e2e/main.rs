@@ -12,6 +12,7 @@ mod files;
 mod handbook;
 mod harness;
 mod history;
+mod http;
 mod kinds;
 mod lease_service;
 mod lock;

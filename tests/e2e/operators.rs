@@ -2,7 +2,7 @@
 
 mod doctor;
 mod history;
-mod metrics;
+pub(crate) mod metrics;
 
 use leasehold_testkit::SmallDisk;
 use serde_json::Value;

@@ -88,7 +88,7 @@ impl Files {
         }
     }
 
-    fn connector(&self, client: &str) -> TlsConnector {
+    pub(crate) fn connector(&self, client: &str) -> TlsConnector {
         connector(&self.path("certs"), client)
     }
 

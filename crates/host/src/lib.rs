@@ -1,8 +1,8 @@
 //! What all daemons share: config file, log, ports, metrics, and supervision of tasks.
 //!
 //! Reading order: `config`, `port`, `security` (TLS), `protection` (who may do what), `context`
-//! (who sent a request), `monitor` (metrics and probes), then `log` with its parts `stderr` and
-//! `repeats`.
+//! (who sent a request), `connect` (HTTP/JSON), `monitor` (metrics and probes), then `log` with its
+//! parts `stderr` and `repeats`.
 //!
 //! Invariants:
 //! * **Logging never blocks and never panics.** If stderr fails or its reader has stopped, log
@@ -11,6 +11,7 @@
 
 mod common_services;
 mod config;
+mod connect;
 mod context;
 mod files;
 mod log;

@@ -10,12 +10,17 @@ use tokio::net::{TcpListener, TcpSocket};
 use tokio::task::JoinSet;
 use tonic::transport::server::TcpIncoming;
 
+use crate::connect;
 use crate::stopping::{Stopper, stopping};
 
 /// The listen backlog. The kernel reduces it to its own limit, on Linux `net.core.somaxconn`. The
 /// default of 128 is too small, because all clients of a failed node connect at once, and a dropped
 /// attempt costs a second.
 const BACKLOG: u32 = 65_535;
+
+/// The interval of TCP keepalive, because HTTP/1.1 has no pings. A client that has vanished loses
+/// its connection, and so its waiting call or its watch, after six intervals.
+const KEEPALIVE: Duration = Duration::from_secs(10);
 
 /// The daemon cannot listen on an address.
 #[derive(Debug, thiserror::Error)]
@@ -57,7 +62,11 @@ fn bind(address: SocketAddr) -> io::Result<TcpListener> {
 
 /// The incoming connections of a listener, with TLS if there is a `tls`.
 pub fn incoming(port: TcpListener, tls: Option<TlsServer>) -> Incoming {
-    let accepted = TcpIncoming::from(port).with_nodelay(Some(true));
+    let accepted = TcpIncoming::from(port)
+        .with_nodelay(Some(true))
+        .with_keepalive(Some(3 * KEEPALIVE))
+        .with_keepalive_interval(Some(KEEPALIVE))
+        .with_keepalive_retries(Some(3));
     match tls {
         Some(server) => Incoming::with_tls(accepted, server),
         None => Incoming::new(accepted),
@@ -82,7 +91,7 @@ pub struct Port {
 }
 
 impl Port {
-    /// Starts to serve these connections.
+    /// Starts to serve these connections with gRPC. A port for clients also serves HTTP/JSON.
     pub fn open(
         name: &'static str,
         routes: Routes,
@@ -92,7 +101,9 @@ impl Port {
         let (stopper, signal) = stopping();
         let mut task = JoinSet::new();
         let shutdown = async move { signal.begun().await }.boxed();
-        task.spawn(serve(routes, connections, options, shutdown));
+        let gateway =
+            (!options.members_only).then(|| connect::gateway(routes.clone(), connections.status()));
+        task.spawn(serve(routes, gateway, connections, options, shutdown));
         Self { name, stopper, task }
     }
 

@@ -181,6 +181,9 @@ limits! {
     /// It holds while the address has had its share of work. A session then also handles only this
     /// many commands before other tasks run.
     BURST_ITEMS burst_items_max = 32, "renewed claims a second on one connection", CALLER;
+    /// Three times as many as the largest valid request has. A parsed value takes up to 800 bytes.
+    JSON_VALUES json_values_max = 16_000, "values in one JSON request", CALLER;
+    JSON_WAITING json_waiting_max = 4_096, "large messages that wait for their conversion", ALL;
     PORT_BYTES port_bytes_max = 256 * MIB, "bytes for open calls and their buffers", ALL;
 }
 

@@ -22,8 +22,8 @@ mod window;
 pub use accept::call::{CallInfo, HeldBytes, STREAM_BYTES};
 pub use accept::files::{TooFewFiles, connections_within_files};
 pub use accept::http::{HttpHandler, serve_http};
-pub use accept::routes::Routes;
-pub use accept::serve::{Incoming, PortOptions, PortStatus, serve};
+pub use accept::routes::{Answer, Routes};
+pub use accept::serve::{Gateway, Incoming, PortOptions, PortStatus, serve};
 pub use accept::source::Remote;
 pub use dial::connector::{
     CLUSTER_ID_HEADER, Channel, ChannelError, Connecting, Connector, Opening, TcpConnector,

@@ -35,7 +35,7 @@ fn ask(daemon: &Daemon, path: &str) -> (u16, String) {
 }
 
 /// Each series, summed over the daemons that run.
-fn scrape(cluster: &Cluster) -> BTreeMap<String, f64> {
+pub(crate) fn scrape(cluster: &Cluster) -> BTreeMap<String, f64> {
     let mut sums = BTreeMap::new();
     for daemon in cluster.daemons().filter(|it| it.is_up() && !it.is_paused()) {
         for line in ask(daemon, "/metrics").1.lines().filter(|line| !line.starts_with('#')) {

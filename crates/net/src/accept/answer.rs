@@ -1,5 +1,5 @@
-//! The response body of a call. Its bytes count towards the connection's memory limit until HTTP/2
-//! has written them.
+//! The response body of a call. Its bytes count towards the connection's memory limit until the HTTP
+//! library has written them.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
@@ -22,6 +22,9 @@ const PIECE_BYTES: usize = 16 << 10;
 #[derive(Debug)]
 pub(crate) struct AnswerBody {
     call: OpenCall,
+    /// Whether the client reads a status from the trailers. Other answers end with an error,
+    /// because their client would take a part for the whole.
+    is_grpc: bool,
     is_over: bool,
     /// The largest chunk so far. The encoder of a stream keeps a buffer of this size.
     largest: usize,
@@ -32,10 +35,10 @@ pub(crate) struct AnswerBody {
 type Next = Option<Result<Frame<Bytes>, Status>>;
 
 impl AnswerBody {
-    pub(crate) fn new(call: OpenCall, body: Body) -> Self {
+    pub(crate) fn new(call: OpenCall, body: Body, is_grpc: bool) -> Self {
         let is_over = body.is_end_stream();
         *call.answer.lock() = Unsent { body: Some(body), ..Unsent::default() };
-        Self { call, is_over, largest: 0, uncounted: 0 }
+        Self { call, is_grpc, is_over, largest: 0, uncounted: 0 }
     }
 
     /// Returns `Full` if the call was ended, or must end because its client does not read.
@@ -115,7 +118,12 @@ impl http_body::Body for AnswerBody {
             next.unwrap_or_else(|full| {
                 self.is_over = true;
                 drop(self.call.answer.lock().end());
-                Some(Ok(Frame::trailers(not_read_trailers(full))))
+                let status = Status::from(not_read(full.0));
+                Some(if self.is_grpc {
+                    Ok(Frame::trailers(trailers(&status)))
+                } else {
+                    Err(status)
+                })
             })
         })
     }
@@ -125,9 +133,8 @@ impl http_body::Body for AnswerBody {
     }
 }
 
-fn not_read_trailers(Full(limit): Full) -> HeaderMap {
+fn trailers(status: &Status) -> HeaderMap {
     let mut trailers = HeaderMap::new();
-    let status = Status::from(not_read(limit));
     if let Err(other) = status.add_header(&mut trailers) {
         tracing::error!(%other, "a status does not fit into trailers");
     }
@@ -158,7 +165,7 @@ mod tests {
 
     fn answer(slot: &Arc<ConnectionSlot>, bytes: usize) -> AnswerBody {
         let body = Body::new(Chunks(vec![vec![7; bytes].into()]));
-        AnswerBody::new(OpenCall::new(slot), body)
+        AnswerBody::new(OpenCall::new(slot), body, true)
     }
 
     fn next(answer: &mut AnswerBody) -> Option<Frame<Bytes>> {
@@ -207,5 +214,14 @@ mod tests {
         let trailers = next(&mut answer).expect("an end").into_trailers().expect("trailers");
         assert!(trailers["grpc-message"].to_str().expect("text").contains("not%20read"));
         assert!(next(&mut answer).is_none());
+    }
+
+    #[test]
+    fn without_grpc_such_an_answer_breaks_off() {
+        let slot = SlotTable::new(2).take(source(1, 1));
+        let mut answer = answer(&slot, leasehold_limits::table::CONNECTION_BYTES.value + 1);
+        answer.is_grpc = false;
+        let end = Pin::new(&mut answer).poll_frame(&mut Context::from_waker(noop_waker_ref()));
+        assert!(matches!(end, Poll::Ready(Some(Err(_)))), "{end:?}");
     }
 }

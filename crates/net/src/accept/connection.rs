@@ -11,18 +11,20 @@ use futures_util::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 
-use crate::accept::frames::Http2Frames;
+use crate::accept::frames::{FrameCounts, Http2Frames};
 use crate::accept::slot::{ConnectionSlot, SILENCE_MAX};
 use crate::accept::work::{FREE_WORK, ROUND_WORK, work_of_frames};
 use crate::stream::ByteStream;
 
-/// Length of the HTTP/2 preface, which every client sends first (RFC 9113, section 3.4). After it,
-/// pings show whether the client is alive.
-const PREFACE_BYTES: usize = 24;
+/// The first bytes of an HTTP/2 connection (RFC 9113, section 3.4). After them, pings show whether
+/// the client is alive. A client that begins with other bytes speaks HTTP/1.1.
+const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// How many bytes are read at a time, beyond the current frame. They can contain 40 calls.
 const READ_BYTES: usize = 640;
 const BURST_READ_BYTES: usize = 32;
+/// HTTP/1.1 reads as much as an HTTP/2 frame has, because it starts only one call at a time.
+const HTTP1_READ_BYTES: usize = 16 << 10;
 /// A protected connection reads this many times more, its bytes count as many times less, and it
 /// waits for as many times fewer rounds.
 const PROTECTED_FACTOR: usize = 8;
@@ -60,6 +62,7 @@ pub(crate) struct Connection {
     socket: Socket,
     slot: Arc<ConnectionSlot>,
     probation: Option<Probation>,
+    head: HeadTimeout,
     input: Input,
     /// The timeout for a client that reads nothing.
     stalled: Option<Pin<Box<Sleep>>>,
@@ -71,7 +74,10 @@ pub(crate) struct Connection {
 /// only a little at a time, and lets other tasks run after each [`ROUND_WORK`].
 #[derive(Debug)]
 struct Input {
-    frames: Http2Frames,
+    /// The part of the [`PREFACE`] that has not arrived.
+    preface: &'static [u8],
+    /// `None` for HTTP/1.1, whose calls count their work themselves.
+    frames: Option<Http2Frames>,
     /// The work since the last turn ended.
     work: usize,
     /// The work for the frames since the last pause. Their bytes do not count, so that a holder can
@@ -88,7 +94,13 @@ struct Input {
 
 impl Input {
     fn count(&mut self, data: &[u8], factor: usize, slot: &Arc<ConnectionSlot>) {
-        let counts = self.frames.count(data);
+        let (expected, rest) = self.preface.split_at(self.preface.len().min(data.len()));
+        self.preface = rest;
+        if !data.starts_with(expected) {
+            (self.preface, self.frames) = (&[], None);
+        }
+        let one_read = FrameCounts { frames: 1, ..FrameCounts::default() };
+        let counts = self.frames.as_mut().map_or(one_read, |frames| frames.count(data));
         self.data_bytes += counts.data_bytes;
         if let Some(max) = &mut self.buffered_max {
             let buffered = self.data_bytes.saturating_sub(slot.consumed.load(Ordering::Relaxed));
@@ -114,13 +126,31 @@ impl Input {
     }
 }
 
-/// The conditions that a new client must meet before the timer ends: send the HTTP/2 preface and,
-/// on a port for members, make a call that is accepted.
+/// The conditions that a new client must meet before the timer ends: show which version of HTTP it
+/// speaks and, on a port for members, make a call that is accepted.
 #[derive(Debug)]
 struct Probation {
-    preface_missing: usize,
     needs_accepted_call: bool,
     timer: Pin<Box<Sleep>>,
+}
+
+/// The time limit for the head of an HTTP/1.1 request, from its first byte. The library's own limit
+/// would also close idle connections, and so would break requests that are on their way.
+#[derive(Debug, Default)]
+struct HeadTimeout {
+    has_begun: bool,
+    timer: Option<Pin<Box<Sleep>>>,
+}
+
+impl HeadTimeout {
+    fn check(&mut self, context: &mut Context<'_>) -> io::Result<()> {
+        let start = || Box::pin(sleep(SILENCE_MAX));
+        if self.has_begun && self.timer.get_or_insert_with(start).as_mut().poll(context).is_ready()
+        {
+            return Err(io::ErrorKind::TimedOut.into());
+        }
+        Ok(())
+    }
 }
 
 impl Connection {
@@ -130,14 +160,17 @@ impl Connection {
         needs_accepted_call: bool,
     ) -> Self {
         let timer = Box::pin(sleep(SILENCE_MAX));
-        let probation =
-            Some(Probation { preface_missing: PREFACE_BYTES, needs_accepted_call, timer });
-        let frames = Http2Frames::after(PREFACE_BYTES);
-        let buffered_max = (!needs_accepted_call).then_some(0);
-        let last_turn = Instant::now();
-        let input =
-            Input { frames, work: 0, without_pause: 0, last_turn, data_bytes: 0, buffered_max };
-        Self { socket, slot, probation, input, stalled: None }
+        let probation = Some(Probation { needs_accepted_call, timer });
+        let input = Input {
+            preface: PREFACE,
+            frames: Some(Http2Frames::after(PREFACE.len())),
+            work: 0,
+            without_pause: 0,
+            last_turn: Instant::now(),
+            data_bytes: 0,
+            buffered_max: (!needs_accepted_call).then_some(0),
+        };
+        Self { socket, slot, probation, head: HeadTimeout::default(), input, stalled: None }
     }
 
     fn check_slot(&self, context: &Context<'_>) -> io::Result<()> {
@@ -153,7 +186,7 @@ impl Connection {
         while let Some(probation) = &mut self.probation
             && probation.timer.as_mut().poll(context).is_ready()
         {
-            let is_late = probation.preface_missing > 0 || !self.slot.has_calls();
+            let is_late = !self.input.preface.is_empty() || !self.slot.has_calls();
             if self.slot.is_protected() {
                 self.probation = None;
             } else if is_late {
@@ -168,12 +201,8 @@ impl Connection {
     }
 
     fn on_read(&mut self, bytes: usize) {
-        if let Some(probation) = &mut self.probation {
-            probation.preface_missing = probation.preface_missing.saturating_sub(bytes);
-            if probation.preface_missing == 0 && !probation.needs_accepted_call {
-                self.probation = None;
-            }
-        }
+        self.probation.take_if(|it| self.input.preface.is_empty() && !it.needs_accepted_call);
+        self.head.has_begun |= bytes > 0 && self.input.frames.is_none() && !self.slot.has_calls();
     }
 
     /// Fails if the client has read nothing for too long.
@@ -182,6 +211,7 @@ impl Connection {
         written: Poll<io::Result<usize>>,
         context: &mut Context<'_>,
     ) -> Poll<io::Result<usize>> {
+        self.head = HeadTimeout::default();
         if written.is_ready() {
             self.stalled = None;
             return written;
@@ -211,7 +241,8 @@ impl AsyncRead for Connection {
         let Self { socket, input, slot, .. } = &mut *self;
         let factor = if slot.is_protected() { PROTECTED_FACTOR } else { 1 };
         let ahead = if slot.work().is_bursting() { BURST_READ_BYTES } else { factor * READ_BYTES };
-        let room = buffer.remaining().min(input.frames.missing + ahead);
+        let room = input.frames.as_ref().map_or(HTTP1_READ_BYTES, |frames| frames.missing + ahead);
+        let room = buffer.remaining().min(room);
         let mut part = ReadBuf::new(buffer.initialize_unfilled_to(room));
         let read = socket.poll_with(context, |it, cx| it.poll_read(cx, &mut part));
         match read {
@@ -224,6 +255,9 @@ impl AsyncRead for Connection {
             Poll::Pending => {
                 input.without_pause = 0;
                 self.check_probation(context)?;
+                if !self.slot.has_calls() {
+                    self.head.check(context)?;
+                }
             }
         }
         read
@@ -259,6 +293,10 @@ impl AsyncWrite for Connection {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        // HTTP/1.1 only flushes while a call waits and the next request has already arrived.
+        if self.input.frames.is_none() {
+            self.check_slot(context)?;
+        }
         self.socket.poll_with(context, |it, cx| it.poll_flush(cx))
     }
 
@@ -288,6 +326,10 @@ mod tests {
         (client, Connection::new(Socket::Open(Box::new(stream)), slot, needs_accepted_call))
     }
 
+    fn skip_preface(connection: &mut Connection) {
+        (connection.input.preface, connection.input.frames) = (&[], Some(Http2Frames::after(0)));
+    }
+
     async fn read(connection: &mut Connection) -> io::Result<usize> {
         timeout(HOUR, connection.read(&mut [0; 100])).await.expect("within an hour")
     }
@@ -295,8 +337,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_client_that_does_not_finish_its_preface_is_left() {
         let (mut client, mut connection) = connection(false);
-        client.write_all(&[1; PREFACE_BYTES - 1]).await.expect("sent");
-        assert_eq!(read(&mut connection).await.expect("half a preface"), PREFACE_BYTES - 1);
+        client.write_all(&PREFACE[..23]).await.expect("sent");
+        assert_eq!(read(&mut connection).await.expect("half a preface"), 23);
         assert_eq!(read(&mut connection).await.expect_err("late").kind(), io::ErrorKind::TimedOut);
     }
 
@@ -305,7 +347,7 @@ mod tests {
     {
         for needs_accepted_call in [false, true] {
             let (mut client, mut connection) = connection(needs_accepted_call);
-            client.write_all(&[1; PREFACE_BYTES]).await.expect("sent");
+            client.write_all(PREFACE).await.expect("sent");
             assert!(read(&mut connection).await.is_ok());
             let next = timeout(HOUR, connection.read(&mut [0; 100])).await;
             assert_eq!(next.is_ok(), needs_accepted_call, "{next:?}");
@@ -333,7 +375,7 @@ mod tests {
     async fn after_a_round_of_calls_or_of_many_more_frames_a_read_waits_for_the_ready_tasks() {
         for (kind, count) in [(1, 30), (0, 443)] {
             let (mut client, mut connection) = connection(false);
-            connection.input.frames = Http2Frames::after(0);
+            skip_preface(&mut connection);
             pass(&mut client, &mut connection, kind, count - 1).await;
             assert!(!connection.slot.has_read());
             pass(&mut client, &mut connection, kind, 1).await;
@@ -351,7 +393,7 @@ mod tests {
             let (mut client, stream) = duplex(1_000);
             let slot = slots.take(source(caller, number));
             let mut connection = Connection::new(Socket::Open(Box::new(stream)), slot, false);
-            connection.input.frames = Http2Frames::after(0);
+            skip_preface(&mut connection);
             let calls = [0, 0, 1, 1, 0, 0, 0, 0, 1, 9].repeat(29);
             // No other task runs during this test.
             unconstrained(client.write_all(&calls)).now_or_never().expect("room").expect("sent");
@@ -367,7 +409,7 @@ mod tests {
     async fn a_frame_that_concerns_all_streams_costs_more_with_more_streams() {
         for (streams, ends_turn) in [(10, false), (5_000, true)] {
             let (mut client, mut connection) = connection(false);
-            connection.input.frames = Http2Frames::after(0);
+            skip_preface(&mut connection);
             connection.slot.add_overhead(streams * 4_000);
             pass(&mut client, &mut connection, 4, 1).await;
             assert_eq!(connection.slot.has_read(), ends_turn);
@@ -377,7 +419,7 @@ mod tests {
     #[tokio::test]
     async fn the_most_frames_that_were_unread_at_one_time_count_as_memory() {
         let (mut client, mut connection) = connection(false);
-        connection.input.frames = Http2Frames::after(0);
+        skip_preface(&mut connection);
         for count in [10, 100, 50] {
             pass(&mut client, &mut connection, 0, count).await;
             connection.slot.consumed.fetch_add(count * 257, Ordering::Relaxed);

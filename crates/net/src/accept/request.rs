@@ -30,6 +30,8 @@ pub(crate) struct RequestBody<B> {
     body: B,
     message_bytes_max: Limit,
     framing: Messages,
+    /// Whether the body is one message without a header. It is withheld until its end.
+    is_one_message: bool,
     idle_timeout: IdleTimeout,
     /// The error that ends the body, after the complete messages that came in the same frame.
     error: Option<Status>,
@@ -51,6 +53,7 @@ impl<B> RequestBody<B> {
             body,
             message_bytes_max,
             framing,
+            is_one_message: false,
             idle_timeout,
             error: None,
             received: 0,
@@ -63,6 +66,11 @@ impl<B> RequestBody<B> {
     /// For a service that reads a stream before it answers, as a member reads a snapshot.
     pub(crate) fn pass_on_at_once(&mut self) {
         self.withheld = None;
+    }
+
+    /// For a protocol without the headers that gRPC puts before each message.
+    pub(crate) fn read_as_one_message(&mut self) {
+        self.is_one_message = true;
     }
 
     /// Whether the client must send more now. It may be silent between two messages of a stream,
@@ -78,7 +86,8 @@ impl<B> RequestBody<B> {
         }
     }
 
-    fn on_data(&mut self, data: &[u8]) -> Result<(), Status> {
+    /// `announced` is the number of further bytes that the header `Content-Length` promises.
+    fn on_data(&mut self, data: &[u8], announced: usize) -> Result<(), Status> {
         self.call.slot.consumed.fetch_add(data_frame_bytes(data.len()), Ordering::Relaxed);
         self.received += data.len();
         self.idle_timeout.reward(data.len());
@@ -86,7 +95,10 @@ impl<B> RequestBody<B> {
         if self.withheld.is_none() && self.framing.missing <= data.len() {
             self.charge_decoding();
         }
-        let unfinished = self.framing.follow(data);
+        let unfinished = match self.is_one_message {
+            true => self.received.saturating_add(announced),
+            false => self.framing.follow(data),
+        };
         if unfinished > self.message_bytes_max.value {
             let reached = self.message_bytes_max.reached();
             let why = format!("the message has {unfinished} bytes: {reached}; send smaller ones");
@@ -174,10 +186,10 @@ where
         self.idle_timeout.pause();
         if let Some(Ok(frame)) = &next
             && let Some(data) = frame.data_ref()
-            && let Err(status) = self.on_data(data)
+            && let Err(status) = self.on_data(data, self.body.size_hint().lower() as usize)
         {
             let complete = data.len().saturating_sub(self.framing.begun_bytes());
-            if complete == 0 {
+            if complete == 0 || self.is_one_message {
                 return Poll::Ready(Some(Err(status)));
             }
             self.error = Some(status);

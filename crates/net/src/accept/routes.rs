@@ -14,7 +14,8 @@ use tonic::codegen::http::{Request, Response};
 use tonic::codegen::{Service, StdError};
 use tonic::server::NamedService;
 
-pub(crate) type Answer = BoxFuture<'static, Result<Response<Body>, Infallible>>;
+/// The answer to a call.
+pub type Answer = BoxFuture<'static, Result<Response<Body>, Infallible>>;
 type Handler = Arc<dyn Fn(Request<Body>) -> Answer + Send + Sync>;
 
 /// The generated gRPC services of a port, by name. tonic's own router costs a tenth of a unary
@@ -37,13 +38,22 @@ impl Routes {
         self
     }
 
-    /// Starts a call. An unknown service answers UNIMPLEMENTED.
-    pub(crate) fn start(&self, request: Request<Body>) -> Answer {
-        let name = request.uri().path().split('/').nth(1);
-        match self.0.iter().find(|(known, _)| Some(*known) == name) {
-            Some((_, handler)) => handler(request),
+    /// Whether there is a service for this path, which is `/SERVICE/METHOD`.
+    pub fn serves(&self, path: &str) -> bool {
+        self.handler(path).is_some()
+    }
+
+    /// Starts a gRPC call. An unknown service answers UNIMPLEMENTED.
+    pub fn start(&self, request: Request<Body>) -> Answer {
+        match self.handler(request.uri().path()) {
+            Some(handler) => handler(request),
             None => Box::pin(ready(Ok(Status::unimplemented("").into_http()))),
         }
+    }
+
+    fn handler(&self, path: &str) -> Option<&Handler> {
+        let name = path.split('/').nth(1)?;
+        self.0.iter().find(|(known, _)| *known == name).map(|(_, handler)| handler)
     }
 }
 

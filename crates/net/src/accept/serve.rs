@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt, TryFutureExt};
 use futures_util::stream::{self, BoxStream, Stream, StreamExt};
-use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::server::conn::auto;
 use hyper_util::server::graceful::GracefulShutdown;
 use leasehold_access::{BearerHash, Principal, Rules};
 use leasehold_api::Problem;
@@ -24,7 +24,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tonic::Status;
 use tonic::body::Body;
-use tonic::codegen::http::{HeaderMap, Request, Response};
+use tonic::codegen::http::{HeaderMap, Request, Response, Version, header};
 use tonic::transport::server::Connected;
 
 use crate::accept::answer::AnswerBody;
@@ -53,7 +53,7 @@ const REFLECTION_BYTES: usize = 256 << 10;
 /// immediate retry would fail too.
 pub(super) const AFTER_ERROR: Duration = Duration::from_millis(50);
 
-/// The incoming connections of a port. They have one type on every network, so that the HTTP/2
+/// The incoming connections of a port. They have one type on every network, so that the HTTP
 /// server is compiled only once.
 pub struct Incoming(pub(super) BoxStream<'static, io::Result<Accepted>>, Arc<PortStatus>);
 
@@ -64,8 +64,15 @@ pub struct PortStatus {
     pub connections: AtomicUsize,
     /// `None` for a port without TLS.
     pub tls: Option<TlsServer>,
-    /// Gets the path of each call whose bearer token is refused, because no service sees it.
+    /// Gets the path of each call that is refused before a service sees it.
     pub on_refusal: OnceLock<OnRefusal>,
+}
+
+impl PortStatus {
+    /// Reports a refused call to [`Self::on_refusal`].
+    pub fn count_refusal(&self, path: &str, problem: &Problem) {
+        self.on_refusal.get().inspect(|count| count(path, problem));
+    }
 }
 
 type OnRefusal = Box<dyn Fn(&str, &Problem) + Send + Sync>;
@@ -137,17 +144,25 @@ pub struct PortOptions {
     pub access: Option<Reloaded<Rules>>,
 }
 
+/// Answers a request that is not gRPC. Its body has the port's limits, and its extensions have the
+/// [`CallInfo`]. If the port has refused the request, the status stands in place of the body.
+pub type Gateway = Arc<dyn Fn(Request<Result<Body, Status>>) -> Answer + Send + Sync>;
+
 /// Serves these connections until `shutdown` resolves and the calls under way are done. Ends early
-/// if `connections` ends.
+/// if `connections` ends. With a `gateway`, the port also accepts HTTP/1.1.
 pub fn serve(
     routes: Routes,
+    gateway: Option<Gateway>,
     connections: Incoming,
     options: PortOptions,
     shutdown: BoxFuture<'static, ()>,
 ) -> BoxFuture<'static, ()> {
     let window = if options.members_only { MEMBER_WINDOW_BYTES } else { STREAM_WINDOW_BYTES };
-    let mut http2 = http2::Builder::new(TokioExecutor::new());
-    http2
+    let http = auto::Builder::new(TokioExecutor::new());
+    let mut http = if gateway.is_some() { http } else { http.http2_only() };
+    // With `writev`, an answer is not copied, so its bytes count until they are written.
+    http.http1().max_buf_size(HEADER_BYTES_MAX as usize).writev(true).auto_date_header(false);
+    http.http2()
         .timer(TokioTimer::new())
         .max_concurrent_streams(u32::try_from(options.streams_per_connection_max).ok())
         .initial_stream_window_size(window)
@@ -166,9 +181,10 @@ pub fn serve(
             let connection = Connection::new(socket, info.slot.clone(), options.members_only);
             status.connections.fetch_add(1, Ordering::Relaxed);
             let (routes, options, status) = (routes.clone(), options.clone(), status.clone());
-            let calls = Calls { routes, options, info, status };
+            let calls = Calls { routes, gateway: gateway.clone(), options, info, status };
             let service = service_fn(move |request| calls.answer(request));
-            let served = all.watch(http2.serve_connection(TokioIo::new(connection), service));
+            let served = http.serve_connection(TokioIo::new(connection), service).into_owned();
+            let served = all.watch(served);
             tokio::spawn(served.inspect_err(|error| tracing::debug!(%error, "a connection broke")));
             ready(())
         });
@@ -215,6 +231,7 @@ fn with_slots(
 /// Answers the calls of one connection, and counts the memory that each of them uses.
 struct Calls {
     routes: Arc<Routes>,
+    gateway: Option<Gateway>,
     options: PortOptions,
     info: ConnectionInfo,
     status: Arc<PortStatus>,
@@ -274,6 +291,13 @@ fn timeout_in(headers: &HeaderMap) -> Option<Duration> {
     unit.checked_mul(number.parse().ok()?)
 }
 
+/// gRPC needs HTTP/2. Over HTTP/1.1, a web page could reach the calls for operators.
+fn is_grpc<B>(request: &Request<B>) -> bool {
+    let content_type = request.headers().get(header::CONTENT_TYPE);
+    let suffix = content_type.and_then(|it| it.as_bytes().strip_prefix(b"application/grpc"));
+    request.version() == Version::HTTP_2 && matches!(suffix, Some([] | [b'+' | b';', ..]))
+}
+
 /// The memory that a call takes before its first message.
 fn overhead_of<B>(request: &Request<B>) -> usize {
     let (uri, headers) = (request.uri(), request.headers().iter());
@@ -296,8 +320,22 @@ impl Calls {
     ) -> impl Future<Output = Result<Response<AnswerBody>, Infallible>> + use<> {
         // Before anything is refused, because each call counts for its connection.
         let call = OpenCall::new(&self.info.slot);
-        let timeout = timeout_in(request.headers());
-        let (started, members_only) = (self.start(&call, request), self.options.members_only);
+        let gateway = self.gateway.as_ref().filter(|_| !is_grpc(&request));
+        let (is_grpc, members_only) = (gateway.is_none(), self.options.members_only);
+        let timeout = timeout_in(request.headers()).filter(|_| is_grpc);
+        let (head, body) = self.admit(&call, request, is_grpc).into_parts();
+        let started = match gateway {
+            None => body.map(|body| self.routes.start(Request::from_parts(head, body))),
+            Some(gateway) => {
+                let (gateway, slot) = (gateway.clone(), call.slot.clone());
+                Ok(Box::pin(async move {
+                    if head.version != Version::HTTP_2 {
+                        slot.begin_http1_call().await;
+                    }
+                    gateway(Request::from_parts(head, body)).await
+                }) as Answer)
+            }
+        };
         async move {
             let answer = match (started, timeout) {
                 (Ok(answer), None) => answer.await?,
@@ -315,36 +353,47 @@ impl Calls {
                     false => call.slot.protect_for_ever(),
                 }
             }
-            Ok(answer.map(|body| AnswerBody::new(call, body)))
+            Ok(answer.map(|body| AnswerBody::new(call, body, is_grpc)))
         }
     }
 
-    fn start(
+    /// Applies the port's limits to a request. A refused one gets a status in place of its body.
+    fn admit(
         &self,
         call: &OpenCall,
-        request: Request<hyper::body::Incoming>,
-    ) -> Result<Answer, Status> {
-        let PortOptions { access, message_bytes_max, .. } = &self.options;
-        let info = authenticate(request.headers(), &self.info, access.as_ref());
+        mut request: Request<hyper::body::Incoming>,
+        is_grpc: bool,
+    ) -> Request<Result<Body, Status>> {
+        match self.identify(call, &request) {
+            Ok(info) => request.extensions_mut().insert(info),
+            Err(refusal) => return request.map(|_| Err(refusal)),
+        };
+        let is_common = request.uri().path().starts_with(COMMON_PATHS);
+        let max = if is_common { COMMON_MESSAGE_BYTES } else { self.options.message_bytes_max };
+        // Without gRPC, only reflection reads a stream of messages.
+        let is_one_message = !(is_grpc || is_common && request.version() == Version::HTTP_2);
+        request.map(|body| {
+            let mut body = RequestBody::new(Arc::clone(call), body, max);
+            if self.options.members_only {
+                body.pass_on_at_once();
+            } else if is_one_message {
+                body.read_as_one_message();
+            }
+            Ok(Body::new(body))
+        })
+    }
+
+    fn identify<B>(&self, call: &OpenCall, request: &Request<B>) -> Result<CallInfo, Status> {
+        let info = authenticate(request.headers(), &self.info, self.options.access.as_ref());
         let info = info.map_err(|refusal| {
             let address = self.info.address.map(tracing::field::display);
             tracing::info!(target: "audit", address, reason = %refusal, "refused a request");
             let problem = Problem::from(refusal);
-            self.status.on_refusal.get().inspect(|count| count(request.uri().path(), &problem));
+            self.status.count_refusal(request.uri().path(), &problem);
             problem
         })?;
-        call.add_overhead(overhead_of(&request))?;
-        let is_common = request.uri().path().starts_with(COMMON_PATHS);
-        let bytes_max = if is_common { COMMON_MESSAGE_BYTES } else { *message_bytes_max };
-        let mut request = request.map(|body| {
-            let mut body = RequestBody::new(Arc::clone(call), body, bytes_max);
-            if self.options.members_only {
-                body.pass_on_at_once();
-            }
-            Body::new(body)
-        });
-        request.extensions_mut().insert(CallInfo { call: Some(Arc::clone(call)), ..info });
-        Ok(self.routes.start(request))
+        call.add_overhead(overhead_of(request))?;
+        Ok(CallInfo { call: Some(Arc::clone(call)), ..info })
     }
 }
 

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use futures_util::task::AtomicWaker;
 use hashbrown::HashMap;
-use leasehold_limits::table::{CONNECTION_BYTES, PORT_BYTES};
+use leasehold_limits::table::{BURST_ITEMS, CONNECTION_BYTES, PORT_BYTES};
 use leasehold_limits::{Limit, Priority, choose_victims};
 use leasehold_types::{Caller, Source};
 use parking_lot::Mutex;
@@ -26,7 +26,7 @@ use slab::Slab;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
-use crate::accept::work::{CallerWork, FreeItems, requeue};
+use crate::accept::work::{CallerWork, FreeItems, HTTP1_CALL_WORK, requeue};
 
 /// How long a client may pause within a message, or leave its answers unread.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(5);
@@ -304,6 +304,17 @@ impl ConnectionSlot {
             self.change_bytes(|now| now).ok_or(Full(&PORT_BYTES))?;
         }
         Ok(())
+    }
+
+    /// Waits for the turn of an HTTP/1.1 call, and counts its work. Four calls a second do not
+    /// wait, as in HTTP/2.
+    pub(crate) async fn begin_http1_call(&self) {
+        if self.work().is_bursting() && !self.free_items.take(BURST_ITEMS.value / 4) {
+            while self.work().is_bursting() {
+                requeue().await;
+            }
+        }
+        self.work().add(HTTP1_CALL_WORK);
     }
 
     /// Ends the connection's turn to read. The next turn begins after other tasks have run, and

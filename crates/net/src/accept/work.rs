@@ -16,6 +16,8 @@ use tokio::time::Instant;
 use crate::accept::frames::FrameCounts;
 
 const CALL_WORK: usize = 1 << 10;
+/// An HTTP/1.1 call has system calls of its own, and no frames that count for it.
+pub(crate) const HTTP1_CALL_WORK: usize = 4 * CALL_WORK;
 const FRAME_WORK: usize = 64;
 const HEADER_BYTE_WORK: usize = 4;
 /// The work for one command of a session or one claim of a renewal.

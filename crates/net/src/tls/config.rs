@@ -87,13 +87,13 @@ impl TlsServer {
         allowed: Option<Vec<Pattern>>,
         plain_text: bool,
     ) -> Result<Self, LoadError> {
-        let server = Self::for_protocol(files, certificate_needed, HTTP2)?;
+        let server = Self::for_protocols(files, certificate_needed, &[HTTP2, HTTP1])?;
         Ok(Self { allowed: allowed.map(Into::into), plain_text, ..server })
     }
 
     /// Reads the certificate and the key for a port with HTTP/1.1, which asks for no certificate.
     pub fn for_http(files: &TlsFiles) -> Result<Self, LoadError> {
-        Self::for_protocol(&TlsFiles { ca: None, ..files.clone() }, false, b"http/1.1")
+        Self::for_protocols(&TlsFiles { ca: None, ..files.clone() }, false, &[HTTP1])
     }
 
     /// The certificates in use. `announced` is the host that the server's own one must name.
@@ -116,10 +116,10 @@ impl TlsServer {
         self.config.status()
     }
 
-    fn for_protocol(
+    fn for_protocols(
         files: &TlsFiles,
         certificate_needed: bool,
-        protocol: &'static [u8],
+        protocols: &'static [&[u8]],
     ) -> Result<Self, LoadError> {
         let config = load(files, move |pair, ca| {
             let (certificates, key) =
@@ -139,7 +139,7 @@ impl TlsServer {
                 }
             };
             let mut config = builder.with_single_cert(certificates, key)?;
-            config.alpn_protocols = vec![protocol.to_vec()];
+            config.alpn_protocols = protocols.iter().map(|name| name.to_vec()).collect();
             config.send_tls13_tickets = 0;
             Ok(config)
         })?;
@@ -185,6 +185,7 @@ impl TlsClient {
     }
 }
 
+const HTTP1: &[u8] = b"http/1.1";
 const HTTP2: &[u8] = b"h2";
 
 /// The cryptography of TLS. It is named everywhere, because a program with two providers must

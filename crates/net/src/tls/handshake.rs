@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
 use leasehold_access::Principal;
-use tokio::io::{AsyncReadExt, join};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, join, sink};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConnection;
@@ -13,8 +13,13 @@ use tokio_rustls::rustls::ServerConnection;
 use crate::stream::ByteStream;
 use crate::tls::config::TlsServer;
 
-/// The first byte of a TLS connection. One without TLS begins with `P`, the preface of HTTP/2.
+/// The first byte of a TLS connection. One without TLS begins with a letter.
 const HANDSHAKE: u8 = 0x16;
+
+/// The answer to HTTP/1.1 without TLS. curl would report a TLS alert as "HTTP/0.9".
+const NEEDS_TLS: &[u8] = b"HTTP/1.1 401 Unauthorized\r\ncontent-type: application/json\r\n\
+    connection: close\r\n\r\n\
+    {\"code\":\"unauthenticated\",\"message\":\"this port needs TLS: use https://\"}\n";
 
 /// How many bytes a client may send in its handshake. Certificates have a few thousand. Without
 /// this limit, many connections with unfinished handshakes would take much memory.
@@ -23,14 +28,14 @@ const HANDSHAKE_BYTES_MAX: u64 = 16 << 10;
 /// Performs the handshake and sets `principal`, unless client and server both use plain text.
 /// Writes a refusal to the audit.
 pub(crate) async fn handshake(
-    stream: TcpStream,
+    mut stream: TcpStream,
     server: TlsServer,
     address: Option<IpAddr>,
     principal: Arc<OnceLock<Principal>>,
 ) -> io::Result<Box<dyn ByteStream>> {
-    let mut first = [0];
+    let mut first = [0; 4];
     stream.peek(&mut first).await?;
-    if server.plain_text && first != [HANDSHAKE] {
+    if server.plain_text && first[0] != HANDSHAKE {
         return Ok(Box::new(stream));
     }
     let refuse = |reason: io::Error| {
@@ -38,6 +43,14 @@ pub(crate) async fn handshake(
         tracing::info!(target: "audit", address, %reason, "refused a connection");
         reason
     };
+    if matches!(&first, b"POST" | b"GET ") {
+        let refusal = refuse(io::Error::other("the client sent HTTP without TLS"));
+        stream.write_all(NEEDS_TLS).await?;
+        stream.shutdown().await?;
+        // Closing a socket with unread data resets the connection, which can discard the answer.
+        copy(&mut stream.take(HANDSHAKE_BYTES_MAX), &mut sink()).await?;
+        return Err(refusal);
+    }
     let (reader, writer) = stream.into_split();
     let limited = join(reader.take(HANDSHAKE_BYTES_MAX), writer);
     let acceptor = TlsAcceptor::from(server.config.get().config.clone());

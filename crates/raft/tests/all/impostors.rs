@@ -46,7 +46,7 @@ async fn port_of(node: &Node) -> Address {
     };
     let routes = Routes::default().add_service(grpc::peer_service(node, &Limits::default()));
     let incoming = Incoming::new(TcpIncoming::from(listener));
-    tokio::spawn(serve(routes, incoming, options, future::pending().boxed()));
+    tokio::spawn(serve(routes, None, incoming, options, future::pending().boxed()));
     address
 }
 

@@ -1,0 +1,87 @@
+//! The methods that HTTP serves. Sessions, write streams and the calls for operators need gRPC.
+
+use std::sync::LazyLock;
+
+use leasehold_api::DESCRIPTORS;
+use prost_reflect::{DescriptorPool, MethodDescriptor};
+
+/// The path of each method, and a good request for its errors. No example has a real request id,
+/// because clients that copy one would all hold the same lease.
+const EXAMPLES: &[(&str, &str)] = &[
+    (
+        "/leasehold.lease.v1.LeaseService/Acquire",
+        r#"{"resource":"jobs/report","requestId":"$(openssl rand -base64 16)","ttl":"30s"}"#,
+    ),
+    ("/leasehold.lease.v1.LeaseService/Renew", r#"{"requestIds":["$REQUEST_ID"]}"#),
+    ("/leasehold.lease.v1.LeaseService/SetNote", r#"{"requestId":"$REQUEST_ID","note":"busy"}"#),
+    ("/leasehold.lease.v1.LeaseService/Release", r#"{"resource":"jobs/report","token":"$TOKEN"}"#),
+    (
+        "/leasehold.lease.v1.LeaseService/Cancel",
+        r#"{"requestId":"$REQUEST_ID","workStopped":true}"#,
+    ),
+    ("/leasehold.lease.v1.LeaseService/Get", r#"{"resource":"jobs/report"}"#),
+    ("/leasehold.lease.v1.LeaseService/List", r#"{"prefix":"jobs/"}"#),
+    ("/leasehold.lease.v1.LeaseService/Watch", r#"{"prefix":"jobs/"}"#),
+    ("/leasehold.lease.v1.ClusterService/Status", "{}"),
+    (
+        "/leasehold.store.v1.StoreService/Write",
+        concat!(
+            r#"{"resource":"jobs/report","token":"$TOKEN","#,
+            r#""mutations":[{"put":{"key":"status","value":"$(printf done | base64)"}}]}"#
+        ),
+    ),
+    ("/leasehold.store.v1.StoreService/Get", r#"{"resource":"jobs/report","key":"status"}"#),
+    ("/leasehold.store.v1.StoreService/List", r#"{"resource":"jobs/report"}"#),
+    ("/leasehold.store.v1.StoreService/Status", "{}"),
+    // `buf curl` learns the other methods from these.
+    ("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", "{}"),
+    ("/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", "{}"),
+];
+
+/// The shape of a method's calls.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Calls {
+    Unary,
+    /// One request, and a stream of answers.
+    Watch,
+    /// A stream in each direction, only with protobuf.
+    Reflection,
+}
+
+pub(super) struct Method {
+    pub(super) path: &'static str,
+    pub(super) example: &'static str,
+    pub(super) calls: Calls,
+    /// `None` for reflection.
+    pub(super) descriptor: Option<MethodDescriptor>,
+}
+
+impl Method {
+    /// The content type for protobuf, then that for JSON.
+    pub(super) fn content_types(&self) -> &'static [&'static str] {
+        match self.calls {
+            Calls::Unary => &["application/proto", "application/json"],
+            Calls::Watch => &["application/connect+proto", "application/connect+json"],
+            Calls::Reflection => &["application/connect+proto"],
+        }
+    }
+}
+
+pub(super) fn all() -> &'static [Method] {
+    static ALL: LazyLock<Vec<Method>> = LazyLock::new(|| {
+        let pool = DescriptorPool::decode(DESCRIPTORS).expect("they are compiled in");
+        let method = |&(path, example): &(&'static str, _)| {
+            let (service, name) = path[1..].split_once('/').expect("a path has two parts");
+            let service = pool.get_service_by_name(service);
+            let descriptor = service.and_then(|it| it.methods().find(|it| it.name() == name));
+            let calls = match descriptor.as_ref().map(MethodDescriptor::is_server_streaming) {
+                Some(false) => Calls::Unary,
+                Some(true) => Calls::Watch,
+                None => Calls::Reflection,
+            };
+            Method { path, example, calls, descriptor }
+        };
+        EXAMPLES.iter().map(method).collect()
+    });
+    &ALL
+}

@@ -1,0 +1,280 @@
+//! HTTP/JSON by the [Connect protocol](https://connectrpc.com/docs/protocol).
+//!
+//! The gateway turns each request into a gRPC call of the same port, and converts the answer back.
+//! So rights, limits, audit and metrics are those of gRPC.
+
+mod error;
+mod json;
+mod method;
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use futures_util::{Stream, StreamExt, stream};
+use http_body::Frame;
+use http_body_util::{BodyExt, Full, StreamBody};
+use hyper::header::{self, HeaderMap, HeaderValue};
+use hyper::http::request::Parts;
+use hyper::{Request, Response, StatusCode};
+use leasehold_api::Problem;
+use leasehold_net::{CallInfo, Gateway, PortStatus, Routes};
+use leasehold_types::BadField;
+use tokio::time::{Instant, timeout_at};
+use tonic::Status;
+use tonic::body::Body;
+
+use error::Error;
+use json::Converter;
+use method::{Calls, Method};
+
+/// The header of a message in gRPC and in Connect's streams: flags, and four bytes of length.
+const ENVELOPE_BYTES: usize = 5;
+/// The flag of the last message of a stream.
+const END_STREAM: u8 = 2;
+
+/// The gateway to the services in `routes`.
+pub(crate) fn gateway(routes: Routes, status: Arc<PortStatus>) -> Gateway {
+    let connect = Arc::new(Connect { routes, status, converter: Converter::new() });
+    Arc::new(move |request| {
+        let connect = connect.clone();
+        Box::pin(async move { Ok(connect.answer(request).await) })
+    })
+}
+
+struct Connect {
+    routes: Routes,
+    status: Arc<PortStatus>,
+    converter: Converter,
+}
+
+/// A request whose head is valid.
+#[derive(Clone, Copy)]
+struct Call {
+    method: &'static Method,
+    is_json: bool,
+    deadline: Option<Instant>,
+}
+
+impl Call {
+    fn content_type(self) -> &'static str {
+        self.method.content_types()[usize::from(self.is_json)]
+    }
+}
+
+impl Connect {
+    async fn answer(self: Arc<Self>, request: Request<Result<Body, Status>>) -> Response<Body> {
+        let (head, body) = request.into_parts();
+        let call = match self.check(&head) {
+            Ok(call) => call,
+            Err(refusal) => return refusal.into_response(),
+        };
+        let answer = until(call.deadline, async { self.forward(call, head, body?).await }).await;
+        answer.unwrap_or_else(|status| match call.method.calls {
+            Calls::Unary => Error::of(&status, call.method).into_response(),
+            _ => whole(call.content_type(), end_of_stream(call, Some(&status))),
+        })
+    }
+
+    fn check(&self, head: &Parts) -> Result<Call, Box<Error>> {
+        let served = || method::all().iter().filter(|it| self.routes.serves(it.path));
+        let (path, headers) = (head.uri.path(), &head.headers);
+        let Some(method) = served().find(|method| method.path == path) else {
+            let paths = served().filter(|it| it.calls != Calls::Reflection).map(|it| it.path);
+            let paths = paths.collect::<Vec<_>>().join(", ");
+            let why = format!("this port has no HTTP method {path:.200}; send a POST to {paths}");
+            return Err(Error::of_head(StatusCode::NOT_FOUND, why, served().next()));
+        };
+        let refuse = |status, why: String| Err(Error::of_head(status, why, Some(method)));
+        if head.method != hyper::Method::POST {
+            let why = format!("the request is a {:.20}, but must be a POST", head.method.as_str());
+            return refuse(StatusCode::METHOD_NOT_ALLOWED, why);
+        }
+        // Browsers send this header with each POST. The lack of CORS headers would not stop a page
+        // whose own name leads to this port (DNS rebinding).
+        if headers.contains_key(header::ORIGIN) {
+            let why = "the request has the header Origin, but web pages may not call this port";
+            return refuse(StatusCode::FORBIDDEN, why.to_owned());
+        }
+        let (got, allowed) = (text(headers, "content-type").unwrap_or(""), method.content_types());
+        let media_type = got.split(';').next().unwrap_or(got).trim();
+        let Some(position) = allowed.iter().position(|it| it.eq_ignore_ascii_case(media_type))
+        else {
+            let allowed = allowed.iter().rev().copied().collect::<Vec<_>>().join(" or ");
+            let why = format!("the Content-Type is \"{got:.100}\", but must be {allowed}");
+            return refuse(StatusCode::UNSUPPORTED_MEDIA_TYPE, why);
+        };
+        for name in ["content-encoding", "connect-content-encoding"] {
+            if let Some(got) = text(headers, name).filter(|got| *got != "identity") {
+                let why = format!("the request is compressed with {got:.20}; send it uncompressed");
+                return refuse(StatusCode::NOT_IMPLEMENTED, why);
+            }
+        }
+        // Query parameters must not vanish, like unknown fields.
+        if let Some(query) = head.uri.query() {
+            let why = format!("the address ends in ?{query:.100}, but fields belong into the body");
+            return refuse(StatusCode::BAD_REQUEST, why);
+        }
+        let mut deadline = None;
+        if let Some(got) = text(headers, "connect-timeout-ms") {
+            let (Ok(ms), ..=10) = (got.parse(), got.len()) else {
+                let why =
+                    format!("Connect-Timeout-Ms is \"{got:.20}\", but must be 1 to 10 digits");
+                return refuse(StatusCode::BAD_REQUEST, why);
+            };
+            deadline = Some(Instant::now() + Duration::from_millis(ms));
+        }
+        Ok(Call { method, is_json: position == 1, deadline })
+    }
+
+    async fn forward(
+        self: &Arc<Self>,
+        call: Call,
+        head: Parts,
+        mut body: Body,
+    ) -> Result<Response<Body>, Status> {
+        let info = head.extensions.get::<CallInfo>().expect("the port adds it").clone();
+        if call.method.calls != Calls::Reflection {
+            // The old body lives until the end of the conversion, because its bytes count so long.
+            let message = (&mut body).collect().await?.to_bytes();
+            let message = self.decode(call, &info, message).await;
+            let count = |problem: &Problem| self.status.count_refusal(call.method.path, problem);
+            body = Body::new(Full::new(envelope(0, &message.inspect_err(count)?)));
+        }
+        let Ok(answer) = self.routes.start(Request::from_parts(head, body)).await;
+        check_status(answer.headers())?;
+        let mut messages = Messages { body: answer.into_body(), buffer: BytesMut::new() };
+        if call.method.calls == Calls::Unary {
+            let message = messages.next().await?;
+            messages.next().await?;
+            drop(messages);
+            let message = message.ok_or_else(|| Status::internal("the answer is missing"))?;
+            return Ok(whole(call.content_type(), self.encode(call, &info, message).await?));
+        }
+        let frames = self.clone().stream(call, info, messages).map(Frame::data);
+        let body = StreamBody::new(frames.map(Ok::<_, Infallible>));
+        Ok(response(call.content_type(), Body::new(body)))
+    }
+
+    /// Converts the body of a request to a protobuf message.
+    async fn decode(&self, call: Call, info: &CallInfo, mut body: Bytes) -> Result<Bytes, Problem> {
+        if call.method.calls == Calls::Watch {
+            let length = body.len().saturating_sub(ENVELOPE_BYTES);
+            if !body.starts_with(&envelope_header(0, length)) {
+                let allowed = "a zero byte, the length of the message in four bytes, the message";
+                return Err(BadField::new("body", "no envelope", allowed).into());
+            }
+            body = body.slice(ENVELOPE_BYTES..);
+        }
+        match call.method.descriptor.as_ref().filter(|_| call.is_json) {
+            Some(method) => self.converter.parse(info, method.input(), body).await,
+            None => Ok(body),
+        }
+    }
+
+    /// Converts the protobuf message of an answer to the format of the request.
+    async fn encode(&self, call: Call, info: &CallInfo, message: Bytes) -> Result<Bytes, Status> {
+        match call.method.descriptor.as_ref().filter(|_| call.is_json) {
+            Some(method) => self.converter.print(info, method.output(), message).await,
+            None => Ok(message),
+        }
+    }
+
+    /// The envelopes of a streamed answer. The last one has the status.
+    fn stream(
+        self: Arc<Self>,
+        call: Call,
+        info: CallInfo,
+        messages: Messages,
+    ) -> impl Stream<Item = Bytes> {
+        stream::unfold(Some((self, info, messages)), move |state| async move {
+            let (connect, info, mut messages) = state?;
+            let next = async {
+                let Some(message) = messages.next().await? else { return Ok(None) };
+                connect.encode(call, &info, message).await.map(Some)
+            };
+            Some(match until(call.deadline, next).await {
+                Ok(Some(message)) => (envelope(0, &message), Some((connect, info, messages))),
+                end => (end_of_stream(call, end.err().as_ref()), None),
+            })
+        })
+    }
+}
+
+/// Reads the messages of a gRPC answer.
+struct Messages {
+    body: Body,
+    buffer: BytesMut,
+}
+
+impl Messages {
+    /// `None` after the last message of a call that has succeeded.
+    async fn next(&mut self) -> Result<Option<Bytes>, Status> {
+        loop {
+            if let Some([_, length @ ..]) = self.buffer.first_chunk::<ENVELOPE_BYTES>()
+                && let end = ENVELOPE_BYTES + u32::from_be_bytes(*length) as usize
+                && self.buffer.len() >= end
+            {
+                return Ok(Some(self.buffer.split_to(end).freeze().slice(ENVELOPE_BYTES..)));
+            }
+            // An idle stream must not keep the memory of its largest message.
+            if self.buffer.is_empty() {
+                self.buffer = BytesMut::new();
+            }
+            match self.body.frame().await.transpose()?.map(Frame::into_data) {
+                Some(Ok(data)) => self.buffer.extend_from_slice(&data),
+                Some(Err(trailers)) => trailers.trailers_ref().map_or(Ok(()), check_status)?,
+                None => return Ok(None),
+            }
+        }
+    }
+}
+
+async fn until<T>(
+    deadline: Option<Instant>,
+    call: impl Future<Output = Result<T, Status>>,
+) -> Result<T, Status> {
+    let Some(deadline) = deadline else { return call.await };
+    let late = |_| Err(Status::deadline_exceeded("the call's deadline has passed"));
+    timeout_at(deadline, call).await.unwrap_or_else(late)
+}
+
+fn check_status(headers: &HeaderMap) -> Result<(), Status> {
+    match headers.get("grpc-status") {
+        Some(code) if code != "0" => Status::from_header_map(headers).map_or(Ok(()), Err),
+        _ => Ok(()),
+    }
+}
+
+/// The value of a header, or `?` if it is not ASCII.
+fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+    headers.get(name).map(|value| value.to_str().unwrap_or("?"))
+}
+
+fn envelope_header(flags: u8, length: usize) -> [u8; ENVELOPE_BYTES] {
+    let [a, b, c, d] = (length as u32).to_be_bytes();
+    [flags, a, b, c, d]
+}
+
+fn envelope(flags: u8, message: &[u8]) -> Bytes {
+    [&envelope_header(flags, message.len()), message].concat().into()
+}
+
+fn end_of_stream(call: Call, status: Option<&Status>) -> Bytes {
+    let error = status.map(|status| format!("\"error\":{}", Error::of(status, call.method).json()));
+    envelope(END_STREAM, format!("{{{}}}", error.unwrap_or_default()).as_bytes())
+}
+
+fn response(content_type: &'static str, body: Body) -> Response<Body> {
+    let mut response = Response::new(body);
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
+    response
+}
+
+fn whole(content_type: &'static str, body: Bytes) -> Response<Body> {
+    let length = body.len().into();
+    let mut response = response(content_type, Body::new(Full::new(body)));
+    response.headers_mut().insert(header::CONTENT_LENGTH, length);
+    response
+}
