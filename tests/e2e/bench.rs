@@ -1,4 +1,4 @@
-//! Runs every workload of `leasehold bench` for a short time, over sessions and over unary calls.
+//! Runs every workload of `leasehold bench` for a short time, over each transport.
 //!
 //! The tests check counts and formats, never times. On a busy machine, a short run may do too
 //! little. Then the test repeats it with four times the duration or the ttl.
@@ -86,6 +86,18 @@ async fn every_workload_that_a_given_cluster_can_bear_counts_what_it_did() {
         })
         .await;
     }
+    let run = async |time: &str| {
+        let mut arguments = vec!["--output=json", "bench", "pair", "renew", "--over=http"];
+        arguments.extend(["--clients=4", "--warmup=0s", "--timeout=1m", "--ttl=5m"]);
+        cluster.cli(&[&arguments[..], &["--duration", time]].concat()).await
+    };
+    until_enough(run, |rows| {
+        for workload in ["pair", "renew"] {
+            demand(count(rows, [workload, "http", workload, "ok"]) > 0, workload)?;
+        }
+        nothing_refused(rows)
+    })
+    .await;
     // The cluster raises a ttl below one second.
     let run = async |ttl: &str| bench(&["hold", "expire", "--ttl", ttl, "--duration", "1s"]).await;
     until_enough(run, |rows| {

@@ -23,7 +23,7 @@ use crate::time::{Clock, MachineClock};
 #[derive(Debug)]
 pub(crate) struct Run {
     pub(crate) workload: Workload,
-    /// Name of the connections in the report: `session`, `unary`, or a name for another system.
+    /// Name of the connections in the report: a value of `--over`, or a name for another system.
     pub(crate) way: &'static str,
     pub(crate) settings: Settings,
     pub(crate) target: Target,

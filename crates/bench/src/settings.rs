@@ -42,7 +42,7 @@ impl fmt::Display for Workload {
     }
 }
 
-/// The kind of gRPC calls that carry the requests.
+/// The kind of calls that carry the requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum Over {
     /// Session streams to the cluster, and WriteStreams to the store
@@ -50,6 +50,8 @@ pub enum Over {
     Session,
     /// A unary call for each request
     Unary,
+    /// JSON over HTTP/1.1, with a connection for each client
+    Http,
 }
 
 /// The settings of a run.
@@ -86,7 +88,7 @@ pub struct Settings {
     /// How many times the leader is killed (workload failover)
     #[arg(long, default_value_t = 5, value_parser = within(1..=100_000))]
     pub kills: usize,
-    /// The kind of gRPC calls. The command makes a run for each value of `--over`.
+    /// The kind of calls. The command makes a run for each value of `--over`.
     #[arg(skip)]
     pub over: Over,
     /// Time limit for the answer to an operation: the common option `--timeout`.
@@ -116,6 +118,11 @@ impl Settings {
         let (flag, why) = match workload {
             _ if self.rate.is_some() && !matches!(workload, Pair | Renew | Watch | Store) => {
                 ("--rate", "cannot run at a fixed rate; omit the flag".to_owned())
+            }
+            _ if self.over == Over::Http
+                && !matches!(workload, Pair | Handover | Queue | Renew) =>
+            {
+                ("--over", "cannot run over http; use session or unary".to_owned())
             }
             Handover | Queue if clients < 2 * resources => {
                 let least = 2 * resources;

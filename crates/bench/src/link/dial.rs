@@ -38,6 +38,7 @@ impl Default for Target {
 /// An open Session stream, and the connection it is on.
 pub(crate) struct Stream {
     cluster_id: String,
+    pub(crate) node: Endpoint,
     pub(crate) channel: Channel,
     pub(crate) outgoing: mpsc::Sender<SessionRequest>,
     pub(crate) incoming: Streaming<SessionResponse>,
@@ -77,16 +78,20 @@ async fn dial(target: &Target, address: &str) -> Result<(Stream, Option<String>)
         };
         let elsewhere = welcome.leader_id != welcome.node_id && !welcome.leader_address.is_empty();
         let leader = elsewhere.then_some(welcome.leader_address);
-        Ok((Stream { channel, outgoing, incoming, cluster_id: welcome.cluster_id }, leader))
+        let (node, cluster_id) = (endpoint(address)?, welcome.cluster_id);
+        Ok((Stream { cluster_id, node, channel, outgoing, incoming }, leader))
     });
     welcomed.await.map_err(late)?
 }
 
 /// Opens a connection to `address`: `host:port`, with or without a scheme.
 pub(crate) async fn connect(target: &Target, address: &str) -> Result<Channel, String> {
+    target.connector.connect(endpoint(address)?).await.map_err(|_| "cannot connect".to_owned())
+}
+
+fn endpoint(address: &str) -> Result<Endpoint, String> {
     let bare = address.split_once("://").map_or(address, |(_, bare)| bare);
     let endpoint = Endpoint::from_shared(format!("http://{bare}"));
     let endpoint = endpoint.map_err(|error| error.to_string())?;
-    let endpoint = endpoint.connect_timeout(DIAL_TIMEOUT).tcp_nodelay(true);
-    target.connector.connect(endpoint).await.map_err(|_| "cannot connect".to_owned())
+    Ok(endpoint.connect_timeout(DIAL_TIMEOUT).tcp_nodelay(true))
 }

@@ -5,9 +5,11 @@
 //! benchmark through it would measure the library instead of the cluster.
 //!
 //! Many clients share a connection. Each connection carries one Session stream ([`session`]) or
-//! unary calls ([`unary`]). Like the client library, the benchmark connects to the leader.
+//! unary calls ([`unary`]). Only with [`http`] does each client need its own. Like the client
+//! library, the benchmark connects to the leader.
 
 pub(crate) mod dial;
+mod http;
 mod session;
 mod unary;
 pub(crate) mod wire;
@@ -21,6 +23,7 @@ use leasehold_api::pb::lease::v1::{ReleaseRequest, RenewRequest};
 use crate::locks::{Failed, LockRequest, Locks, Renewed};
 use crate::settings::{Over, Settings};
 use dial::{Target, dial_leader};
+use http::Http;
 use session::Session;
 use unary::Unary;
 use wire::BROKEN;
@@ -30,6 +33,7 @@ use wire::BROKEN;
 pub(crate) enum Link {
     Session(Session),
     Unary(Unary),
+    Http(Http),
 }
 
 impl Link {
@@ -40,6 +44,7 @@ impl Link {
         Ok(match over {
             Over::Session => Self::Session(Session::new(stream, target, ttl, timeout)),
             Over::Unary => Self::Unary(Unary::new(stream.channel, target, timeout)),
+            Over::Http => Self::Http(Http::new(target, stream.node, timeout)),
         })
     }
 }
@@ -54,6 +59,7 @@ impl Locks for Link {
                 let answer = unary.call(ask.wait, unary.client().acquire(ask.into_wire())).await?;
                 Ok(answer.lease.unwrap_or_default().token)
             }
+            Self::Http(http) => http.acquire(ask).await,
         }
     }
 
@@ -67,6 +73,7 @@ impl Locks for Link {
             Self::Unary(unary) => {
                 unary.call(Duration::ZERO, unary.client().renew(request)).await.map(Renewed::from)
             }
+            Self::Http(http) => http.renew(tokens).await,
         }
     }
 
@@ -80,6 +87,7 @@ impl Locks for Link {
             Self::Unary(unary) => {
                 unary.call(Duration::ZERO, unary.client().release(request)).await.map(drop)
             }
+            Self::Http(http) => http.release(resource, token).await,
         }
     }
 }

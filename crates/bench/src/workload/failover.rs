@@ -64,7 +64,7 @@ pub(super) async fn run(run: &Run, victim: Option<&mut dyn Victim>) -> Result<Ve
         let granted = tokio::time::timeout(TIMEOUT, async {
             match run.settings.over {
                 Over::Session => next_grant(run, &client, &resource, &figures).await,
-                Over::Unary => next_answer(run, &resource, &figures).await,
+                Over::Unary | Over::Http => next_answer(run, &resource, &figures).await,
             }
         });
         if granted.await.is_err() {

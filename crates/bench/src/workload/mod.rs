@@ -29,6 +29,7 @@ pub fn run<'a>(
     let way = match settings.over {
         Over::Session => "session",
         Over::Unary => "unary",
+        Over::Http => "http",
     };
     // Boxed, because an `async fn` is compiled again, with all that it calls, in each crate that
     // calls it.

@@ -77,7 +77,9 @@ async fn links(run: &Run, address: &str) -> Result<Vec<StoreLink>, Error> {
         // Also for the library, so that a store that is down ends the run at once.
         let channel = connect(&run.target, address).await.map_err(unavailable)?;
         links.push(match run.settings.over {
-            Over::Unary => StoreLink::Unary(StoreServiceClient::new(channel), run.settings.timeout),
+            Over::Unary | Over::Http => {
+                StoreLink::Unary(StoreServiceClient::new(channel), run.settings.timeout)
+            }
             Over::Session => {
                 let store = StoreClient::with(StoreConfig {
                     endpoints: vec![address.to_owned()],

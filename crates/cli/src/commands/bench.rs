@@ -40,7 +40,7 @@ const TMPFS: rustix::fs::FsWord = 0x0102_1994;
 #[command(after_long_help = "\
 Examples:
   leasehold bench floor pair
-  leasehold bench pair --clients 256 --over session,unary --floor
+  leasehold bench pair --clients 256 --over session,unary,http --floor
   leasehold bench pair --rate 20000 --duration 30s
   leasehold bench handover queue --clients 64
   leasehold bench hold --resources 100000 --clients 1000 --ttl 10s --duration 60s
@@ -55,8 +55,7 @@ pub(crate) struct BenchArgs {
     /// First measure the floor: the shortest time of a durable commit on the disk of --data-dir
     #[arg(long)]
     floor: bool,
-    /// Send requests over session streams (WriteStreams for the store), over unary calls, or both
-    /// in turn
+    /// How requests are sent; several ways run in turn
     #[arg(long, value_delimiter = ',', default_value = "session", value_name = "WAY,...")]
     over: Vec<Over>,
     #[command(flatten)]
@@ -139,9 +138,11 @@ fn plan(common: &Common, args: &BenchArgs) -> Result<Vec<(Workload, Settings)>, 
             let why = "the workload store needs --store HOST:PORT or LEASEHOLD_STORE";
             return Err(Failure::usage(why));
         }
-        args.settings.check(workload)?;
-        let settings = |over| Settings { over, timeout: common.timeout, ..args.settings.clone() };
-        plan.extend(args.over.iter().map(|over| (workload, settings(*over))));
+        for &over in &args.over {
+            let settings = Settings { over, timeout: common.timeout, ..args.settings.clone() };
+            settings.check(workload)?;
+            plan.push((workload, settings));
+        }
     }
     Ok(plan)
 }
