@@ -8,7 +8,7 @@ use crate::attacks::{
     files, floods, idle, logs, memory, peers, quotas, renewals, store, streams, tenants,
 };
 use crate::rig::{OpenFiles, Setup, Stderr, peer_address};
-use crate::target::{Origin, Target};
+use crate::target::{Origin, Over, Target};
 
 /// A running attack.
 pub(crate) type Strike = Pin<Box<dyn Future<Output = Outcome<()>> + Send>>;
@@ -31,7 +31,17 @@ pub(crate) struct Attack {
     /// Whether another attack or a quick test meets the same defences, so that only the long
     /// profile runs this one.
     pub(crate) is_variant: bool,
+    pub(crate) http: Http,
     pub(crate) strike: fn(Target) -> Strike,
+}
+
+/// When an attack is repeated over HTTP/1.1.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Http {
+    /// It makes no call as a client, or it uses a frame that only HTTP/2 has.
+    Never,
+    Long,
+    Always,
 }
 
 /// What counts as harm. In every attack, it is harm if a process ends, takes too much memory, or
@@ -50,6 +60,12 @@ pub(crate) enum Judged {
     Everything,
 }
 
+impl Attack {
+    pub(crate) fn name_over(&self, over: Over) -> String {
+        format!("{}{}", self.name, if over == Over::Http { "-over-http" } else { "" })
+    }
+}
+
 impl fmt::Display for Attack {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:<28}{}", self.name, self.does)
@@ -66,6 +82,7 @@ const USUAL: Attack = Attack {
     least: &[],
     did_harm: true,
     is_variant: false,
+    http: Http::Long,
     strike: |_| Box::pin(async { Ok(()) }),
 };
 
@@ -77,6 +94,7 @@ const FEW_FILES: Setup = Setup { open_files: Some(OpenFiles::Hard(1_500)), ..Set
 pub(crate) static ATTACKS: &[Attack] = &[
     Attack {
         name: "control",
+        http: Http::Never,
         does: "nothing: the load alone must look harmless",
         did_harm: false,
         strike: |target| {
@@ -89,6 +107,7 @@ pub(crate) static ATTACKS: &[Attack] = &[
     },
     Attack {
         name: "renewals",
+        http: Http::Always,
         does: "six sessions renew 5,000 unknown tokens at a time, from the holders' address",
         from: Origin::HonestAddress,
         least: &[("renewals sent", 100)],
@@ -155,6 +174,7 @@ pub(crate) static ATTACKS: &[Attack] = &[
     },
     Attack {
         name: "idle-silent",
+        http: Http::Never,
         does: "1,100 connections to each port of each process send nothing, while a follower \
             starts again",
         setup: FEW_FILES,
@@ -174,6 +194,7 @@ pub(crate) static ATTACKS: &[Attack] = &[
     },
     Attack {
         name: "idle-header",
+        http: Http::Always,
         does: "the same send half a header frame",
         setup: FEW_FILES,
         least: &[("connections opened", 3_000)],
@@ -198,6 +219,7 @@ pub(crate) static ATTACKS: &[Attack] = &[
     },
     Attack {
         name: "memory-messages",
+        http: Http::Always,
         does: "1,500 messages of 1 MiB, none of them whole",
         least: &[("requests", 200)],
         is_variant: true,
@@ -227,6 +249,7 @@ pub(crate) static ATTACKS: &[Attack] = &[
     },
     Attack {
         name: "open-files",
+        http: Http::Never,
         does: "1,100 silent connections to each port; every process may open 1,024 files",
         setup: Setup {
             open_files: Some(OpenFiles::Soft(1_024)),
@@ -239,6 +262,7 @@ pub(crate) static ATTACKS: &[Attack] = &[
     },
     Attack {
         name: "logs-full-disk",
+        http: Http::Never,
         does: "no process can write its log, because the disk is full; then the leader is ended",
         setup: Setup { stderr: Stderr::FullDisk, ..Setup::USUAL },
         judged: Judged::Leases,
@@ -249,6 +273,7 @@ pub(crate) static ATTACKS: &[Attack] = &[
     },
     Attack {
         name: "logs-closed-pipe",
+        http: Http::Never,
         does: "the same, because the reader of the pipe is gone",
         setup: Setup { stderr: Stderr::ClosedPipe, ..Setup::USUAL },
         judged: Judged::Leases,
@@ -259,6 +284,7 @@ pub(crate) static ATTACKS: &[Attack] = &[
     },
     Attack {
         name: "logs-unread-pipe",
+        http: Http::Never,
         is_variant: true,
         does: "the same, because the reader of the pipe does not read and the pipe is full",
         setup: Setup { stderr: Stderr::UnreadPipe, ..Setup::USUAL },
@@ -299,6 +325,7 @@ pub(crate) static ATTACKS: &[Attack] = &[
     },
     Attack {
         name: "store-full-disk",
+        http: Http::Never,
         does: "the store's disk is full, and later it is not",
         setup: Setup { small_store_disk: true, ..Setup::USUAL },
         judged: Judged::Leases,
@@ -343,6 +370,7 @@ pub(crate) static ATTACKS: &[Attack] = &[
     },
     Attack {
         name: "log-volume-strangers",
+        http: Http::Never,
         is_variant: true,
         does: "strangers call the peer ports and are refused, over and over",
         least: &[("refused calls", 500)],
@@ -351,6 +379,7 @@ pub(crate) static ATTACKS: &[Attack] = &[
     },
     Attack {
         name: "log-volume-wiped-peer",
+        http: Http::Never,
         does: "a follower comes back with an empty disk",
         judged: Judged::Processes,
         is_variant: true,
@@ -359,6 +388,7 @@ pub(crate) static ATTACKS: &[Attack] = &[
     },
     Attack {
         name: "log-volume-no-majority",
+        http: Http::Never,
         does: "two of three nodes are gone",
         judged: Judged::Processes,
         is_variant: true,
@@ -367,6 +397,7 @@ pub(crate) static ATTACKS: &[Attack] = &[
     },
     Attack {
         name: "peers-impersonation",
+        http: Http::Never,
         does: "a stranger calls each node in the names of the others, with the ids that refusals \
             contain",
         least: &[("forged calls", 100)],
@@ -376,6 +407,7 @@ pub(crate) static ATTACKS: &[Attack] = &[
     },
     Attack {
         name: "peers-restart",
+        http: Http::Never,
         is_variant: true,
         does: "the same, and then all nodes are started again",
         judged: Judged::Processes,
@@ -385,6 +417,7 @@ pub(crate) static ATTACKS: &[Attack] = &[
     },
     Attack {
         name: "peers-impostor",
+        http: Http::Never,
         does: "a stranger listens at a dead member's address, and repeats what it gets with forged \
             pre-votes; then all nodes are started again",
         judged: Judged::Processes,
@@ -394,6 +427,7 @@ pub(crate) static ATTACKS: &[Attack] = &[
     },
     Attack {
         name: "peers-init",
+        http: Http::Never,
         does: "a stranger calls the first node of a new cluster before the others are there",
         judged: Judged::Leases,
         least: &[("forged calls", 2)],
@@ -444,6 +478,7 @@ pub(crate) static ATTACKS: &[Attack] = &[
     },
     Attack {
         name: "flood-connects",
+        http: Http::Never,
         does: "100 clients connect to every port and disconnect at once",
         did_harm: false,
         least: &[("connections opened", 10_000)],
@@ -453,6 +488,7 @@ pub(crate) static ATTACKS: &[Attack] = &[
     },
     Attack {
         name: "flood-handshakes",
+        http: Http::Never,
         does: "strangers complete up to 800 TLS handshakes a second, and have no certificate",
         setup: Setup { accepts_tls: true, ..Setup::USUAL },
         did_harm: false,
@@ -472,6 +508,7 @@ pub(crate) static ATTACKS: &[Attack] = &[
     },
     Attack {
         name: "flood-calls",
+        http: Http::Always,
         does: "36 connections call a method that does not exist, with 10,000 calls unanswered on \
             each",
         least: &[("requests", 10_000)],
@@ -587,6 +624,7 @@ pub(crate) static ATTACKS: &[Attack] = &[
     },
     Attack {
         name: "streams-settings",
+        http: Http::Never,
         does: "two connections with 7,000 streams each send SETTINGS frames",
         from: Origin::EightAddresses,
         least: &[("frames", 10_000)],

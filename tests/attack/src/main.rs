@@ -10,12 +10,14 @@
 //! defences (`--expect-harm`).
 //!
 //! Reading order: [`catalogue`] (the attacks), [`trial`] (one run of one attack), [`rig`] (the
-//! processes), [`honest`] (the load), [`wire`] (gRPC for attackers), [`attacks`].
+//! processes), [`honest`] (the load), [`wire`] and [`http1`] (calls for attackers),
+//! [`attacks`].
 
 mod attacks;
 mod catalogue;
 mod evidence;
 mod honest;
+mod http1;
 mod rig;
 mod target;
 mod torrent;
@@ -29,7 +31,8 @@ use std::time::Duration;
 
 use clap::{Parser, Subcommand, ValueEnum};
 
-use catalogue::Attack;
+use catalogue::{Attack, Http};
+use target::Over;
 
 pub(crate) use leasehold_testkit::Outcome;
 
@@ -87,6 +90,9 @@ struct RunArgs {
     /// Only the attacks whose names begin with one of these, separated by commas
     #[arg(long, value_delimiter = ',', value_name = "NAME")]
     only: Vec<String>,
+    /// The protocols in which the attacks call the ports for clients
+    #[arg(long, value_delimiter = ',', default_value = "grpc,http")]
+    over: Vec<Over>,
     /// The program to attack
     #[arg(long, default_value = "target/release/leasehold")]
     binary: PathBuf,
@@ -120,19 +126,20 @@ fn main() -> ExitCode {
 }
 
 fn run(args: &RunArgs) -> Outcome<bool> {
-    let attacks = chosen(&args.only, args.profile)?;
+    let attacks = chosen(args)?;
     let binary = rig::binary(&args.binary)?;
     rig::raise_open_files()?;
     let directory = leasehold_testkit::Directory::new(args.directory.as_deref())?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut summary = verdict::Summary::new(args.expect_harm);
-    for attack in attacks {
-        let below = directory.path().join(attack.name);
-        eprintln!("--- {}: {}", attack.name, attack.does);
-        let trial = trial::run_until_sure(attack, args.profile.duration(), &binary, &below);
+    for (attack, over) in attacks {
+        let name = attack.name_over(over);
+        let below = directory.path().join(&name);
+        eprintln!("--- {name}: {}", attack.does);
+        let trial = trial::run_until_sure((attack, over), args.profile.duration(), &binary, &below);
         match runtime.block_on(trial) {
-            Ok(evidence) => summary.add(attack, &evidence),
-            Err(error) => summary.add_without_verdict(attack, &*error),
+            Ok(evidence) => summary.add((attack, over), &evidence),
+            Err(error) => summary.add_without_verdict(&name, &*error),
         }
     }
     summary.finish(args.json.as_deref())?;
@@ -141,10 +148,13 @@ fn run(args: &RunArgs) -> Outcome<bool> {
 }
 
 /// The attacks with these names, or those of the profile.
-fn chosen(only: &[String], profile: Profile) -> Outcome<Vec<&'static Attack>> {
-    let is_chosen = |attack: &&Attack| match only {
-        [] => profile == Profile::Long || !attack.is_variant,
-        names => names.iter().any(|name| attack.name.starts_with(name.as_str())),
+fn chosen(RunArgs { only, profile, over, .. }: &RunArgs) -> Outcome<Vec<(&'static Attack, Over)>> {
+    let is_chosen = |&(attack, over): &(&Attack, Over)| match (&only[..], over) {
+        (_, Over::Http) if attack.http == Http::Never => false,
+        ([], _) if *profile == Profile::Long => true,
+        ([], Over::Grpc) => !attack.is_variant,
+        ([], Over::Http) => attack.http == Http::Always,
+        (names, _) => names.iter().any(|name| attack.name.starts_with(name.as_str())),
     };
     for name in only {
         if !catalogue::ATTACKS.iter().any(|attack| attack.name.starts_with(name.as_str())) {
@@ -153,5 +163,6 @@ fn chosen(only: &[String], profile: Profile) -> Outcome<Vec<&'static Attack>> {
             return Err(message.into());
         }
     }
-    Ok(catalogue::ATTACKS.iter().filter(is_chosen).collect())
+    let all = over.iter().flat_map(|over| catalogue::ATTACKS.iter().map(|attack| (attack, *over)));
+    Ok(all.filter(is_chosen).collect())
 }

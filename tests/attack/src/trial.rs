@@ -15,7 +15,7 @@ use crate::catalogue::{Attack, Judged};
 use crate::evidence::{Evidence, note};
 use crate::honest::{self, Honest, Latencies};
 use crate::rig::Cluster;
-use crate::target::{Origin, Target};
+use crate::target::{Origin, Over, Target};
 
 /// How long the load runs alone, to measure its latencies without an attack.
 const IDLE: Duration = Duration::from_secs(3);
@@ -45,25 +45,25 @@ const RUNS_MAX: usize = 5;
 /// because the machine itself is slow now and then. A harmful attack slows the cluster down every
 /// time.
 pub(crate) async fn run_until_sure(
-    attack: &Attack,
+    (attack, over): (&Attack, Over),
     duration: Duration,
     binary: &Path,
     directory: &Path,
 ) -> Outcome<Evidence> {
     let directory_of = |number: usize| directory.join(format!("run-{number}"));
     for number in 1..RUNS_MAX {
-        let evidence = run(attack, duration, binary, &directory_of(number)).await?;
+        let evidence = run((attack, over), duration, binary, &directory_of(number)).await?;
         if !evidence.only_harm_is(SLOW) {
             return Ok(evidence);
         }
         note("only slow: once more, to tell the attack from the machine");
     }
-    run(attack, duration, binary, &directory_of(RUNS_MAX)).await
+    run((attack, over), duration, binary, &directory_of(RUNS_MAX)).await
 }
 
 /// Runs one attack once.
 async fn run(
-    attack: &Attack,
+    (attack, over): (&Attack, Over),
     duration: Duration,
     binary: &Path,
     directory: &Path,
@@ -93,6 +93,7 @@ async fn run(
         cluster: Arc::clone(&cluster),
         leader: before.node,
         from: attack.from,
+        over,
         until: began + duration,
         evidence: evidence.clone(),
     };

@@ -9,6 +9,7 @@ use std::path::Path;
 use crate::Outcome;
 use crate::catalogue::Attack;
 use crate::evidence::Evidence;
+use crate::target::Over;
 
 /// The results of all attacks so far.
 #[derive(Debug)]
@@ -26,7 +27,7 @@ impl Summary {
     }
 
     /// Judges one attack and prints its result.
-    pub(crate) fn add(&mut self, attack: &Attack, evidence: &Evidence) {
+    pub(crate) fn add(&mut self, (attack, over): (&Attack, Over), evidence: &Evidence) {
         self.attacks += 1;
         let harm = evidence.harm_done();
         self.harmful += u64::from(!harm.is_empty());
@@ -36,10 +37,12 @@ impl Summary {
             // Peaks are not added up.
             *total = if what.starts_with("peak") { count.max(*total) } else { *total + count };
         }
-        let name = attack.name;
+        let name = attack.name_over(over);
         for (what, least) in attack.least {
+            // HTTP/1.1 needs a connection for each call, and an attacker has only so many.
+            let least = if over == Over::Http { *least.min(&5_000) } else { *least };
             let count = evidence.get(what);
-            if count < *least {
+            if count < least {
                 let short =
                     format!("{name}: too weak: {what} {count}, at least {least} are needed");
                 self.failures.push(short);
@@ -59,9 +62,9 @@ impl Summary {
     }
 
     /// Records an error in the run itself, which prevents a verdict on the attack.
-    pub(crate) fn add_without_verdict(&mut self, attack: &Attack, error: &dyn Error) {
-        println!("{}: no verdict: {error}", attack.name);
-        self.failures.push(format!("{}: no verdict: {error}", attack.name));
+    pub(crate) fn add_without_verdict(&mut self, name: &str, error: &dyn Error) {
+        println!("{name}: no verdict: {error}");
+        self.failures.push(format!("{name}: no verdict: {error}"));
     }
 
     pub(crate) fn is_good(&self) -> bool {

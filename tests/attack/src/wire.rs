@@ -1,5 +1,5 @@
-//! gRPC over raw HTTP/2. The attacker itself controls what it sends, what it reads, and what it
-//! leaves unfinished.
+//! Calls over raw HTTP/2 or HTTP/1.1. The attacker itself controls what it sends, what it reads,
+//! and what it leaves unfinished.
 
 use std::future::poll_fn;
 use std::net::SocketAddr;
@@ -8,11 +8,12 @@ use bytes::{BufMut, Bytes, BytesMut};
 use h2::client::{ResponseFuture, SendRequest};
 use h2::{RecvStream, SendStream};
 use prost::Message;
+use tokio::io::AsyncWriteExt as _;
 use tokio::task::JoinHandle;
 
-use crate::Outcome;
 use crate::evidence::Evidence;
-use crate::target::Target;
+use crate::target::{Over, Target};
+use crate::{Outcome, http1};
 
 pub(crate) const ACQUIRE: &str = "/leasehold.lease.v1.LeaseService/Acquire";
 pub(crate) const CANCEL: &str = "/leasehold.lease.v1.LeaseService/Cancel";
@@ -27,15 +28,18 @@ pub(crate) const REFLECTION: &str = "/grpc.reflection.v1.ServerReflection/Server
 pub(crate) const INTRODUCE: &str = "/leasehold.peer.v1.PeerService/Introduce";
 pub(crate) const STORE_WRITE: &str = "/leasehold.store.v1.StoreService/Write";
 pub(crate) const WRITE_STREAM: &str = "/leasehold.store.v1.StoreService/WriteStream";
+pub(crate) const STORE_LIST: &str = "/leasehold.store.v1.StoreService/List";
 pub(crate) const STORE_GET: &str = "/leasehold.store.v1.StoreService/Get";
 
-/// An HTTP/2 connection. It closes when it is dropped.
+/// A client of one port. Its connections close when it and its calls are dropped.
 #[derive(Debug)]
 pub(crate) struct Wire {
-    requests: SendRequest<Bytes>,
-    driver: JoinHandle<()>,
-    evidence: Evidence,
+    target: Target,
     to: SocketAddr,
+    /// The connection for all gRPC calls, and its task. `None` over HTTP/1.1.
+    http2: Option<(SendRequest<Bytes>, JoinHandle<()>)>,
+    /// The HTTP/1.1 connection of the last call that was answered.
+    idle: Option<(http1::Writer, http1::Reader)>,
 }
 
 impl Wire {
@@ -46,6 +50,10 @@ impl Wire {
 
     /// Connects, and lets the server send this many bytes ahead.
     pub(crate) async fn with_window(target: &Target, to: SocketAddr, bytes: u32) -> Outcome<Self> {
+        let mut wire = Self { target: target.clone(), to, http2: None, idle: None };
+        if target.over == Over::Http {
+            return Ok(wire);
+        }
         let stream = target.connect(to).await?;
         let mut settings = h2::client::Builder::new();
         settings.initial_window_size(bytes).initial_connection_window_size(bytes);
@@ -56,28 +64,46 @@ impl Wire {
             // If the server closes the connection, the next request fails.
             let _ = connection.await;
         });
-        Ok(Self { requests, driver, evidence: target.evidence.clone(), to })
+        wire.http2 = Some((requests, driver));
+        Ok(wire)
     }
 
-    /// Whether the connection is closed.
+    /// Whether the connection for gRPC is closed.
     pub(crate) fn is_closed(&self) -> bool {
-        self.driver.is_finished()
+        self.http2.as_ref().is_some_and(|(_, driver)| driver.is_finished())
     }
 
-    /// Opens a stream and sends only its headers.
-    pub(crate) async fn begin(&mut self, method: &str) -> Outcome<Call> {
-        let request = http::Request::post(format!("http://{}{method}", self.to))
-            .header("content-type", "application/grpc")
-            .header("te", "trailers")
-            .body(())?;
-        poll_fn(|context| self.requests.poll_ready(context)).await?;
-        let (answer, outgoing) = self.requests.send_request(request, false)?;
-        self.evidence.count("requests", 1);
-        Ok(Call { outgoing, answer, evidence: self.evidence.clone() })
+    /// Opens a call and sends no message.
+    pub(crate) async fn begin(&mut self, method: &'static str) -> Outcome<Call> {
+        let (writer, answer) = match &mut self.http2 {
+            Some((requests, _)) => {
+                let request = http::Request::post(format!("http://{}{method}", self.to))
+                    .header("content-type", "application/grpc")
+                    .header("te", "trailers")
+                    .body(())?;
+                poll_fn(|context| requests.poll_ready(context)).await?;
+                let (answer, stream) = requests.send_request(request, false)?;
+                (Writer::Http2(stream), Answer::Http2(answer))
+            }
+            None => {
+                let (writer, reader) = match self.idle.take() {
+                    Some(idle) => idle,
+                    None => http1::connect(&self.target, self.to).await?,
+                };
+                (Writer::Http1(writer), Answer::Http1(reader, method))
+            }
+        };
+        let evidence = self.target.evidence.clone();
+        evidence.count("requests", 1);
+        Ok(Call { outgoing: Outgoing { writer, method, evidence }, answer })
     }
 
     /// Sends a complete request and does not wait for the answer.
-    pub(crate) async fn send(&mut self, method: &str, message: &impl Message) -> Outcome<Call> {
+    pub(crate) async fn send(
+        &mut self,
+        method: &'static str,
+        message: &impl Message,
+    ) -> Outcome<Call> {
         let mut call = self.begin(method).await?;
         call.push(framed(message), true).await?;
         Ok(call)
@@ -86,39 +112,100 @@ impl Wire {
     /// Sends a complete request and reads the answer.
     pub(crate) async fn ask<A: Message + Default>(
         &mut self,
-        method: &str,
+        method: &'static str,
         message: &impl Message,
     ) -> Outcome<A> {
-        self.send(method, message).await?.answer().await
+        let mut call = self.send(method, message).await?;
+        let answer = call.answer.read().await;
+        if let (Writer::Http1(writer), Answer::Http1(reader, _)) =
+            (call.outgoing.writer, call.answer)
+        {
+            self.idle = answer.is_ok().then_some((writer, reader));
+        }
+        answer
     }
 }
 
 impl Drop for Wire {
     fn drop(&mut self) {
-        self.driver.abort();
+        self.http2.iter().for_each(|(_, driver)| driver.abort());
     }
 }
 
-/// One gRPC call, which is a stream of the connection.
+/// One call. One task can send on it while another task reads.
 #[derive(Debug)]
 pub(crate) struct Call {
-    pub(crate) outgoing: SendStream<Bytes>,
-    pub(crate) answer: ResponseFuture,
-    evidence: Evidence,
+    pub(crate) outgoing: Outgoing,
+    pub(crate) answer: Answer,
 }
 
 impl Call {
-    /// Sends bytes as fast as the server accepts them.
+    /// See [`Outgoing::push`].
     pub(crate) async fn push(&mut self, bytes: Bytes, ends: bool) -> Outcome<()> {
-        push(&mut self.outgoing, bytes, ends, &self.evidence).await
+        self.outgoing.push(bytes, ends).await
     }
+}
 
-    /// Reads the answer, which must have exactly one message.
+#[derive(Debug)]
+pub(crate) struct Outgoing {
+    pub(crate) writer: Writer,
+    method: &'static str,
+    evidence: Evidence,
+}
+
+#[derive(Debug)]
+pub(crate) enum Writer {
+    Http2(SendStream<Bytes>),
+    Http1(http1::Writer),
+}
+
+impl Outgoing {
+    /// Sends gRPC messages as fast as the server accepts them. Without bytes, only opens the stream.
+    pub(crate) async fn push(&mut self, mut bytes: Bytes, ends: bool) -> Outcome<()> {
+        let outgoing = match &mut self.writer {
+            Writer::Http2(stream) => stream,
+            Writer::Http1(writer) => {
+                let requests = match bytes.is_empty() {
+                    true => http1::opening(self.method)?,
+                    false => http1::translate(self.method, &bytes)?,
+                };
+                self.evidence.count("bytes sent", requests.len());
+                return Ok(writer.write_all(&requests).await?);
+            }
+        };
+        while !bytes.is_empty() {
+            outgoing.reserve_capacity(bytes.len());
+            while outgoing.capacity() == 0 {
+                poll_fn(|context| outgoing.poll_capacity(context))
+                    .await
+                    .ok_or("the stream ended")??;
+            }
+            let piece = bytes.split_to(outgoing.capacity().min(bytes.len()));
+            self.evidence.count("bytes sent", piece.len());
+            let is_last = ends && bytes.is_empty();
+            outgoing.send_data(piece, is_last)?;
+        }
+        Ok(())
+    }
+}
+
+#[derive(Debug)]
+pub(crate) enum Answer {
+    Http2(ResponseFuture),
+    /// With the method of the call.
+    Http1(http1::Reader, &'static str),
+}
+
+impl Answer {
+    /// Reads an answer that must have exactly one message.
     ///
     /// # Errors
-    /// The gRPC status, if it is not OK.
-    pub(crate) async fn answer<A: Message + Default>(self) -> Outcome<A> {
-        let response = self.answer.await?;
+    /// The status, if it is not OK.
+    pub(crate) async fn read<A: Message + Default>(&mut self) -> Outcome<A> {
+        let response = match self {
+            Self::Http2(answer) => answer.await?,
+            Self::Http1(reader, method) => return reader.message(method).await,
+        };
         refuse_status(response.headers())?;
         let mut body = response.into_body();
         let mut bytes = BytesMut::new();
@@ -132,39 +219,20 @@ impl Call {
         Ok(A::decode(message)?)
     }
 
-    /// Splits the call, so that one task can send while another task reads.
-    pub(crate) fn split(self) -> (SendStream<Bytes>, ResponseFuture) {
-        (self.outgoing, self.answer)
-    }
-}
-
-/// Sends bytes as fast as the server accepts them.
-pub(crate) async fn push(
-    outgoing: &mut SendStream<Bytes>,
-    mut bytes: Bytes,
-    ends: bool,
-    evidence: &Evidence,
-) -> Outcome<()> {
-    while !bytes.is_empty() {
-        outgoing.reserve_capacity(bytes.len());
-        while outgoing.capacity() == 0 {
-            poll_fn(|context| outgoing.poll_capacity(context))
-                .await
-                .ok_or("the stream ended")??;
+    /// Reads the answer to its end and drops it.
+    pub(crate) async fn discard(self) -> Outcome<()> {
+        match self {
+            Self::Http2(answer) => {
+                let mut body = answer.await?.into_body();
+                while read(&mut body).await?.is_some() {}
+            }
+            Self::Http1(mut reader, SESSION | WRITE_STREAM) => loop {
+                reader.answer().await?;
+            },
+            Self::Http1(mut reader, _) => drop(reader.answer().await?),
         }
-        let piece = bytes.split_to(outgoing.capacity().min(bytes.len()));
-        evidence.count("bytes sent", piece.len());
-        let is_last = ends && bytes.is_empty();
-        outgoing.send_data(piece, is_last)?;
+        Ok(())
     }
-    Ok(())
-}
-
-/// Reads an answer to its end and drops it.
-pub(crate) async fn discard(answer: ResponseFuture) -> Outcome<()> {
-    let mut body = answer.await?.into_body();
-    while read(&mut body).await?.is_some() {}
-    Ok(())
 }
 
 async fn read(body: &mut RecvStream) -> Outcome<Option<Bytes>> {
@@ -184,7 +252,7 @@ fn refuse_status(headers: &http::HeaderMap) -> Outcome<()> {
 }
 
 /// Length of the prefix of a gRPC message: a flag for compression, and the length of the message.
-const PREFIX: usize = 5;
+pub(crate) const PREFIX: usize = 5;
 
 /// Encodes a message with its gRPC prefix.
 pub(crate) fn framed(message: &impl Message) -> Bytes {

@@ -72,7 +72,7 @@ pub(crate) async fn requests(target: Target, request: Request) -> Outcome<()> {
     let attacker = move |target: Target, _| async move {
         torrent::pour(&target, target.leader(), request).await
     };
-    target.swarm(100, attacker).await
+    target.swarm(target.connections(100), attacker).await
 }
 
 /// Sends a request again and again on 12 connections to one port of each node.
@@ -85,7 +85,7 @@ pub(crate) async fn everywhere(
         let nodes = &target.cluster.nodes;
         torrent::pour(&target, port(&nodes[number % nodes.len()]), request).await
     };
-    target.swarm(36, attacker).await
+    target.swarm(target.connections(36), attacker).await
 }
 
 /// Connects to all ports, and disconnects at once.
@@ -169,7 +169,11 @@ async fn open_streams(target: Target, method: &'static str) -> Outcome<()> {
         // A session stays open for more messages, but a watch begins with exactly one.
         streams.push(match method {
             HEALTH_WATCH => wire.send(method, &()).await?,
-            _ => wire.begin(method).await?,
+            _ => {
+                let mut session = wire.begin(method).await?;
+                session.push(bytes::Bytes::new(), false).await?;
+                session
+            }
         });
     }
     tokio::time::sleep_until(target.until.into()).await;

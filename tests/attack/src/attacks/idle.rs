@@ -6,7 +6,7 @@ use std::time::Instant;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::Outcome;
-use crate::target::Target;
+use crate::target::{Over, Target};
 use crate::wire::{ACQUIRE, INTRODUCE, STORE_WRITE, Wire};
 
 /// Number of connections to each port. A peer port accepts fewer.
@@ -50,13 +50,14 @@ pub(crate) async fn hold(target: &Target, to: SocketAddr, sends: Sends) -> Outco
         return hold_half_message(target, to).await;
     }
     let mut stream = target.connect(to).await?;
-    match sends {
-        Sends::Nothing | Sends::HalfMessage => {}
-        Sends::HalfPreface => stream.write_all(&PREFACE[..12]).await?,
-        Sends::HalfHeader => {
-            stream.write_all(&[PREFACE, HEADERS, &[0x83]].concat()).await?;
-        }
-    }
+    let bytes = match (sends, target.over) {
+        (Sends::Nothing | Sends::HalfMessage, _) => Vec::new(),
+        (Sends::HalfPreface, Over::Grpc) => PREFACE[..12].to_vec(),
+        (Sends::HalfPreface, Over::Http) => b"POST /lease".to_vec(),
+        (Sends::HalfHeader, Over::Grpc) => [PREFACE, HEADERS, &[0x83]].concat(),
+        (Sends::HalfHeader, Over::Http) => format!("POST / HTTP/1.1\r\na: {:16000}", 0).into(),
+    };
+    stream.write_all(&bytes).await?;
     let mut buffer = [0; 256];
     while stream.read(&mut buffer).await? > 0 {}
     Err("the server closed the connection".into())
@@ -73,6 +74,6 @@ async fn hold_half_message(target: &Target, to: SocketAddr) -> Outcome<()> {
     let mut call = wire.begin(method).await?;
     // Announces a message of 1,000 bytes, but sends only 10 of them.
     call.push(b"\0\0\0\x03\xe80123456789"[..].into(), false).await?;
-    call.answer.await?;
+    call.answer.discard().await?;
     Err("the server ended the stream".into())
 }

@@ -9,8 +9,8 @@ use leasehold_types::Refusal;
 
 use crate::Outcome;
 use crate::honest;
-use crate::target::{Origin, Target};
-use crate::wire::{self, ACQUIRE, CANCEL, RELEASE, SESSION, WATCH, Wire};
+use crate::target::{Origin, Over, Target};
+use crate::wire::{self, ACQUIRE, CANCEL, Call, RELEASE, SESSION, WATCH, Wire};
 
 /// The limit of ended ids in the attacked cluster. It is lower than by default, so that the attack
 /// takes only seconds.
@@ -93,13 +93,22 @@ pub(crate) async fn fill_a_queue(target: Target) -> Outcome<()> {
     let held: LeaseGuard = client.acquire(RESOURCE).await?;
     let queue = |target: Target, _| async move {
         let mut wire = Wire::open(&target, target.leader()).await?;
-        let (mut outgoing, answer) = wire.begin(SESSION).await?.split();
+        // Over HTTP, each claim needs a call that waits.
+        if target.over == Over::Http {
+            let mut calls = Vec::new();
+            for _ in 0..2 * WAITERS_MAX {
+                calls.push(wire.send(ACQUIRE, &acquire(RESOURCE, DAY.as_secs(), DAY)).await?);
+                target.evidence.count("claims queued", 1);
+            }
+            return std::future::pending().await;
+        }
+        let Call { mut outgoing, answer } = wire.begin(SESSION).await?;
         let send = async {
             for attempt in 1..=2 * WAITERS_MAX as u64 {
                 let claim = acquire(RESOURCE, DAY.as_secs(), DAY);
                 let command = Some(pb::session_request::Command::Acquire(claim));
                 let request = pb::SessionRequest { attempt, command };
-                wire::push(&mut outgoing, wire::framed(&request), false, &target.evidence).await?;
+                outgoing.push(wire::framed(&request), false).await?;
                 target.evidence.count("claims queued", 1);
                 // Stays below the limit of unanswered requests in a session.
                 if attempt % 500 == 0 {
@@ -111,7 +120,7 @@ pub(crate) async fn fill_a_queue(target: Target) -> Outcome<()> {
         };
         tokio::select! {
             sent = send => sent,
-            read = wire::discard(answer) => read,
+            read = answer.discard() => read,
         }
     };
     let honest = async {

@@ -8,7 +8,7 @@ use leasehold_api::pb::lease::v1 as pb;
 use crate::Outcome;
 use crate::attacks::quotas::acquire;
 use crate::target::Target;
-use crate::wire::{self, ACQUIRE, RENEW, SESSION, Wire};
+use crate::wire::{self, ACQUIRE, Call, RENEW, SESSION, Wire};
 
 const TOKENS: usize = 5_000;
 
@@ -46,7 +46,7 @@ pub(crate) async fn long_answers(
         }
         let mut calls = tokio::task::JoinSet::new();
         loop {
-            calls.spawn(wire::discard(wire.send(RENEW, &renew).await?.answer));
+            calls.spawn(wire.send(RENEW, &renew).await?.answer.discard());
             target.evidence.count("renewals sent", 1);
             if calls.len() >= 16 {
                 calls.join_next().await;
@@ -61,19 +61,19 @@ async fn over_session(
     mut wire: Wire,
     renewal: impl Fn() -> pb::RenewRequest,
 ) -> Outcome<()> {
-    let (mut outgoing, answer) = wire.begin(SESSION).await?.split();
+    let Call { mut outgoing, answer } = wire.begin(SESSION).await?;
     let send = async {
         for attempt in 1.. {
             let command = Some(pb::session_request::Command::Renew(renewal()));
             let message = wire::framed(&pb::SessionRequest { attempt, command });
-            wire::push(&mut outgoing, message, false, &target.evidence).await?;
+            outgoing.push(message, false).await?;
             target.evidence.count("renewals sent", 1);
         }
         Outcome::Ok(())
     };
     tokio::select! {
         sent = send => sent,
-        read = wire::discard(answer) => read,
+        read = answer.discard() => read,
     }
 }
 

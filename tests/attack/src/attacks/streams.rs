@@ -10,9 +10,9 @@ use tokio::task::JoinSet;
 
 use crate::Outcome;
 use crate::attacks::quotas::acquire;
-use crate::target::Target;
-use crate::torrent;
-use crate::wire::{self, ACQUIRE, REFLECTION, SESSION, WATCH, WRITE_STREAM, Wire};
+use crate::target::{Over, Target};
+use crate::wire::{self, ACQUIRE, Call, REFLECTION, SESSION, WATCH, WRITE_STREAM, Wire, Writer};
+use crate::{http1, torrent};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
@@ -86,6 +86,11 @@ async fn first_messages(target: Target, sessions: usize, message: Bytes) -> Outc
 /// Write streams read no answers, so the store stops reading them. Then they fill their windows
 /// with frames of one byte.
 pub(crate) async fn tiny_frames(target: Target) -> Outcome<()> {
+    if target.over == Over::Http {
+        return target
+            .swarm(128, |target, _| async move { http1::tiny_chunks(&target).await })
+            .await;
+    }
     let attacker = |target: Target, _| async move {
         let mut wire = Wire::open(&target, target.store()).await?;
         let mut streams = Vec::new();
@@ -93,9 +98,10 @@ pub(crate) async fn tiny_frames(target: Target) -> Outcome<()> {
             let mut stream = wire.begin(WRITE_STREAM).await?;
             // Five zeros are an empty message.
             stream.push(vec![0; 5 * 2_000].into(), false).await?;
+            let Writer::Http2(frames) = &mut stream.outgoing.writer else { break };
             for _ in 0..50 {
                 for _ in 0..1_000 {
-                    stream.outgoing.send_data(Bytes::from_static(&[0]), false)?;
+                    frames.send_data(Bytes::from_static(&[0]), false)?;
                 }
                 target.evidence.count("frames", 1_000);
                 tokio::time::sleep(Duration::from_millis(1)).await;
@@ -133,34 +139,36 @@ pub(crate) async fn replays(target: Target) -> Outcome<()> {
         let (prefix, after_revision) = ("streams/".to_owned(), Some(0));
         wire::framed(&pb::WatchRequest { prefix, after_revision, exact: false })
     };
-    let watches = torrent::Request { method: WATCH, message, resets: false, unanswered_max: 10 };
+    let connections = target.connections(40);
+    let unanswered_max = 400 / connections;
+    let watches = torrent::Request { method: WATCH, message, resets: false, unanswered_max };
     let attacker = move |target: Target, _| async move {
         let read = torrent::pour(&target, target.leader(), watches);
         target.evidence.count("replays", watches.unanswered_max);
         let time = Duration::from_millis(fastrand::u64(500..1_500));
         tokio::time::timeout(time, read).await.unwrap_or(Ok(()))
     };
-    target.swarm(40, attacker).await
+    target.swarm(connections, attacker).await
 }
 
 /// Each of eight sessions acquires as many leases as it gets, with notes of this length.
 pub(crate) async fn claims(target: Target, note_bytes: usize) -> Outcome<()> {
     let attacker = move |target: Target, _| async move {
         let mut wire = Wire::open(&target, target.leader()).await?;
-        let (mut outgoing, answer) = wire.begin(SESSION).await?.split();
-        tokio::spawn(wire::discard(answer));
+        let Call { mut outgoing, answer } = wire.begin(SESSION).await?;
+        tokio::spawn(answer.discard());
         let claim = |_| {
             let claim = acquire(&a_resource(), 0, HOUR);
             request(Command::Acquire(pb::AcquireRequest { note: "n".repeat(note_bytes), ..claim }))
         };
         loop {
             let claims: Vec<_> = (0..100).map(claim).collect();
-            wire::push(&mut outgoing, claims.concat().into(), false, &target.evidence).await?;
+            outgoing.push(claims.concat().into(), false).await?;
             target.evidence.count("claims", 100);
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    target.swarm(8, attacker).await
+    target.swarm(target.connections(8), attacker).await
 }
 
 /// Acquires leases. Returns their tokens.
@@ -173,8 +181,8 @@ async fn leases(target: &Target, count: usize, note: &str) -> Outcome<Vec<u64>> 
             let claim = pb::AcquireRequest { note: note.into(), ..acquire(&a_resource(), 0, HOUR) };
             calls.push(wire.send(ACQUIRE, &claim).await?);
         }
-        for call in calls {
-            let pb::AcquireResponse { lease, .. } = call.answer().await?;
+        for mut call in calls {
+            let pb::AcquireResponse { lease, .. } = call.answer.read().await?;
             leases.push(lease.ok_or("a grant without a lease")?.token);
         }
     }
@@ -186,7 +194,7 @@ async fn leases(target: &Target, count: usize, note: &str) -> Outcome<Vec<u64>> 
 async fn keep_open(
     target: &Target,
     to: SocketAddr,
-    method: &str,
+    method: &'static str,
     count: usize,
     first: impl Fn() -> Bytes,
 ) -> Outcome<()> {
@@ -197,8 +205,8 @@ async fn keep_open(
             let mut stream = wire.begin(method).await?;
             stream.push(first(), false).await?;
             streams.spawn(async move {
-                let (_outgoing, answer) = stream.split();
-                wire::discard(answer).await
+                let Call { outgoing: _outgoing, answer } = stream;
+                answer.discard().await
             });
         }
         if let Some(Ok(Err(error))) = streams.join_next().await {

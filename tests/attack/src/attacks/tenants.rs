@@ -1,42 +1,43 @@
 //! Eight tenants of a store, each with its own address, take its resources and its time.
 
-use std::net::Ipv4Addr;
-
 use leasehold_api::pb::store::v1 as pb;
 use pb::mutation::Operation;
-use pb::store_service_client::StoreServiceClient;
-use tonic::transport::{Channel, Endpoint};
 
 use crate::Outcome;
-use crate::target::Target;
+use crate::target::{Origin, Target};
+use crate::wire::{STORE_LIST, STORE_WRITE, Wire};
 
 const TENANTS: usize = 8;
 
-fn client(target: &Target, tenant: usize) -> Outcome<StoreServiceClient<Channel>> {
-    let from = Ipv4Addr::new(127, 0, 0, u8::try_from(2 + tenant)?);
-    let endpoint = Endpoint::from_shared(format!("http://{}", target.store()))?;
-    Ok(StoreServiceClient::new(endpoint.local_address(Some(from.into())).connect_lazy()))
+async fn client(target: &Target, tenant: usize) -> Outcome<Wire> {
+    let from = Origin::Tenant(u8::try_from(tenant)?);
+    Wire::open(&Target { from, ..target.clone() }, target.store()).await
 }
 
-fn write(resource: String, operations: impl IntoIterator<Item = Operation>) -> pb::WriteRequest {
+async fn write(
+    store: &mut Wire,
+    resource: &str,
+    operations: Vec<Operation>,
+) -> Outcome<pb::WriteResponse> {
     let mutation = |it| pb::Mutation { operation: Some(it), expected_version: None };
-    let mutations = operations.into_iter().map(mutation).collect();
-    pb::WriteRequest { resource, token: 1, mutations, ..Default::default() }
+    let (resource, mutations) = (resource.into(), operations.into_iter().map(mutation).collect());
+    let write = pb::WriteRequest { resource, token: 1, mutations, ..Default::default() };
+    store.ask(STORE_WRITE, &write).await
 }
 
 /// Each tenant creates resources until it is refused. Then a ninth one needs a new resource.
 pub(crate) async fn resources(target: Target) -> Outcome<()> {
     let attacker = |target: Target, number: usize| async move {
-        let mut store = client(&target, number % TENANTS)?;
+        let mut store = client(&target, number % TENANTS).await?;
         for count in 0_u64.. {
             let resource = format!("tenant/{number}/{count}");
             let refusal = if count % 2 == 0 {
-                store.write(write(resource, [])).await.err()
+                write(&mut store, &resource, Vec::new()).await.err()
             } else {
                 let list = pb::ListRequest { resource, token: Some(1), ..Default::default() };
-                store.list(list).await.err()
+                store.ask::<pb::ListResponse>(STORE_LIST, &list).await.err()
             };
-            if refusal.is_some_and(|status| status.message().contains("resources_max")) {
+            if refusal.is_some_and(|error| error.to_string().contains("resources_max")) {
                 target.evidence.count("writes refused", 1);
                 break;
             }
@@ -44,8 +45,8 @@ pub(crate) async fn resources(target: Target) -> Outcome<()> {
         std::future::pending().await
     };
     target.swarm(8 * TENANTS, attacker).await?;
-    if let Err(status) = client(&target, TENANTS)?.write(write("ninth".into(), [])).await {
-        target.evidence.harm("write failed", status.message());
+    if let Err(error) = write(&mut client(&target, TENANTS).await?, "ninth", Vec::new()).await {
+        target.evidence.harm("write failed", &error.to_string());
     }
     Ok(())
 }
@@ -54,17 +55,16 @@ pub(crate) async fn resources(target: Target) -> Outcome<()> {
 /// again and again.
 pub(crate) async fn rewrites(target: Target, keys: usize, bytes: usize) -> Outcome<()> {
     let attacker = move |target: Target, tenant: usize| async move {
-        let (mut store, resource) = (client(&target, tenant)?, format!("tenant/{tenant}"));
+        let (mut store, resource) = (client(&target, tenant).await?, format!("tenant/{tenant}"));
         let append = |key: usize, bytes: usize| {
             Operation::Append(pb::Append { key: key.to_string(), value: vec![7; bytes].into() })
         };
         for some in Vec::from_iter(0..keys).chunks(1_000_000 / bytes) {
-            store
-                .write(write(resource.clone(), some.iter().map(|key| append(*key, bytes))))
-                .await?;
+            let appends = some.iter().map(|key| append(*key, bytes));
+            write(&mut store, &resource, appends.collect()).await?;
         }
         loop {
-            store.write(write(resource.clone(), (0..keys).map(|key| append(key, 1)))).await?;
+            write(&mut store, &resource, (0..keys).map(|key| append(key, 1)).collect()).await?;
             target.evidence.count("append requests", 1);
         }
     };
