@@ -34,6 +34,9 @@ pub enum Error {
     /// one.
     #[error(transparent)]
     Fault(#[from] Fault),
+    /// The acquire has ended, because [`Client::close`](crate::Client::close) was called.
+    #[error("the client is closed, so it acquires no lease; create a new client")]
+    Closed,
     /// The client itself considers the lease lost.
     #[error("the lease is lost ({0}), so the request was not applied; acquire a new lease")]
     Lost(LostReason),
@@ -74,6 +77,7 @@ impl Error {
             Self::Members(refusal) => refusal.codes(),
             Self::Denied(refusal) => refusal.codes(),
             Self::Fault(fault) => fault.codes(),
+            Self::Closed => return ("CLOSED", exit_code::OTHER),
             Self::Lost(_) => return ("LEASE_LOST", exit_code::LEASE_LOST),
             Self::NoAnswer(_) => return ("NO_ANSWER", exit_code::UNAVAILABLE),
             Self::WrongService => return ("WRONG_SERVER", exit_code::OTHER),
@@ -123,7 +127,7 @@ pub enum LostReason {
     /// The cluster has no lease for this claim.
     #[error("the cluster has no such lease")]
     NotHolder,
-    /// This process released the lease or dropped its guard.
+    /// This process released the lease, dropped its guard or closed its client.
     #[error("this process released the lease")]
     Released,
 }

@@ -69,6 +69,9 @@ impl<T> AcquireBuilder<T> {
 
     /// How long to wait in the queue if another client holds the resource: 0 to 24 h. Default: 0,
     /// which means that the acquire fails at once.
+    ///
+    /// For one resource, [`Duration::MAX`] waits for ever, also while the cluster cannot be
+    /// reached. After each 24 h the claim then joins the end of the queue again.
     pub fn wait(mut self, wait: Duration) -> Self {
         self.wait = wait;
         self
@@ -177,7 +180,21 @@ impl IntoFuture for AcquireBuilder {
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(async move { self.claim(&self.target, self.wait).await })
+        Box::pin(async move {
+            if self.wait != Duration::MAX {
+                return self.claim(&self.target, self.wait).await;
+            }
+            let wait = Duration::from_millis(WaitLimit::MAX.as_ms());
+            loop {
+                match self.claim(&self.target, wait).await {
+                    Err(Error::Refused(Refusal::WaitOver | Refusal::GracePeriod { .. })) => {}
+                    // The wait has ended during an outage.
+                    Err(error)
+                        if error.is_outage() && !self.client.session().requests.is_closed() => {}
+                    answer => return answer,
+                }
+            }
+        })
     }
 }
 

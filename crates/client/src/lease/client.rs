@@ -6,12 +6,13 @@ use std::sync::{Arc, OnceLock};
 use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
 use leasehold_net::Channel;
 use leasehold_types::BadField;
+use tokio::sync::oneshot;
 use tonic::{Response, Status};
 
 use crate::config::{CheckedConfig, ClientConfig};
-use crate::error::Error;
+use crate::error::{Error, outcome_unknown, shut_down};
 use crate::lease::claims::ClaimKey;
-use crate::lease::session::SessionHandle;
+use crate::lease::session::{EndRequest, SessionHandle};
 use crate::transport::identity::{Identity, Purpose};
 use crate::transport::retry::Retrier;
 
@@ -22,7 +23,7 @@ use crate::transport::retry::Retrier;
 /// If no answers arrive, it ends after a ttl plus the request timeout.
 ///
 /// Dropping a guard does not wait for its release. To be sure that a lease is released before the
-/// program exits, await [`LeaseGuard::release`](crate::LeaseGuard::release).
+/// program exits, await [`LeaseGuard::release`](crate::LeaseGuard::release) or [`Client::close`].
 #[derive(Clone, Debug)]
 pub struct Client {
     inner: Arc<Inner>,
@@ -50,6 +51,25 @@ impl Client {
             retrier: Retrier::new(config),
         };
         Ok(Self { inner: Arc::new(inner) })
+    }
+
+    /// Ends all claims of this client and its clones, and waits for the cluster's answers. Leases
+    /// are lost, and their lock-delays apply, because their work may go on. Waiting and later
+    /// acquires fail with [`Error::Closed`]. Reads and watches go on.
+    ///
+    /// Cancel safe: the client goes on ending the claims in the background.
+    ///
+    /// # Errors
+    /// A fault, if an answer is missing after the request timeout. That claim ends with its ttl at
+    /// the latest.
+    pub async fn close(&self) -> Result<(), Error> {
+        let (reply, answer) = oneshot::channel();
+        self.session().end(EndRequest::Close(reply));
+        let CheckedConfig { runtime, request_timeout, .. } = self.config();
+        match runtime.timeout(*request_timeout, answer).await {
+            Some(answer) => answer.map_err(|_| shut_down()),
+            None => Err(outcome_unknown("the end of a claim was not answered in time").into()),
+        }
     }
 
     pub(crate) fn config(&self) -> &CheckedConfig {

@@ -73,6 +73,13 @@ impl Owners {
         }
     }
 
+    /// Fails each waiting acquire with [`Error::Closed`]. Returns the keys of all claims.
+    pub(crate) fn close(&mut self) -> Vec<ClaimKey> {
+        let waiting = self.owners.values_mut().filter(|it| matches!(it.role, Role::Waiting(_)));
+        waiting.for_each(|owner| owner.fail(Error::Closed));
+        self.owners.keys().copied().collect()
+    }
+
     /// Reports an event to the application. Returns false if the guard already considers the lease
     /// lost. Then the claim must be given up, because the application no longer uses the lease.
     #[must_use]
@@ -104,12 +111,7 @@ impl Owners {
                     let _ = reply.send(Ok(lease));
                 }
             }
-            ClaimEvent::Failed(error) => {
-                if let Role::Waiting(reply) = std::mem::replace(&mut owner.role, Role::Done) {
-                    // Fails only if the application has stopped waiting.
-                    let _ = reply.send(Err(error));
-                }
-            }
+            ClaimEvent::Failed(error) => owner.fail(error),
             ClaimEvent::Proven(validity) => return owner.prove(validity),
             ClaimEvent::Lost(reason) => {
                 if let Role::Holding(view) = &owner.role {
@@ -127,6 +129,13 @@ impl Owners {
 }
 
 impl Owner {
+    fn fail(&mut self, error: Error) {
+        if let Role::Waiting(reply) = std::mem::replace(&mut self.role, Role::Done) {
+            // Fails only if the application has stopped waiting.
+            let _ = reply.send(Err(error));
+        }
+    }
+
     fn prove(&self, validity: Validity) -> bool {
         match &self.role {
             // After a release, the guard's own message says how the claim ends: with or without its

@@ -76,6 +76,8 @@ pub(crate) enum EndRequest {
     Release { key: ClaimKey, work_stopped: bool, reply: Option<ReleaseReply> },
     /// Stop renewing the lease without releasing it.
     Leave(ClaimKey),
+    /// Give up all claims and refuse new ones, then report when all are over.
+    Close(oneshot::Sender<()>),
 }
 
 /// The channels to the background task.
@@ -116,6 +118,8 @@ struct Session {
     endings: Option<mpsc::UnboundedReceiver<EndRequest>>,
     claims: Claims,
     owners: Owners,
+    /// The calls of `close` that wait. `None` until the client is closed.
+    closing: Option<Vec<oneshot::Sender<()>>>,
     started: Reading,
     endpoints: Endpoints,
     connection: Option<Connection>,
@@ -174,6 +178,7 @@ impl Session {
             endpoints: Endpoints::new(config.endpoints.clone(), first),
             requests: Some(requests),
             endings: Some(endings),
+            closing: None,
             started,
             connection: None,
             is_leaving: false,
@@ -257,6 +262,7 @@ impl Session {
                 }
             }
             Event::Ending(Some(EndRequest::Leave(key))) => self.claims.leave(key, now),
+            Event::Ending(Some(EndRequest::Close(reply))) => self.close(reply, now),
             Event::Ending(None) => self.endings = None,
             Event::NodeMessage(Ok(NodeMessage::Answered(attempt, answer))) => {
                 self.answered(attempt, answer, now)
@@ -290,6 +296,10 @@ impl Session {
         }
         self.close_other_cluster(now);
         self.report(now);
+        if let (Some(closing), true) = (&mut self.closing, self.claims.is_empty()) {
+            // Sending fails only if the application has stopped waiting.
+            closing.drain(..).for_each(|reply| _ = reply.send(()));
+        }
         self.old_streams.retain(|(_, numbers)| self.claims.awaits(numbers.clone()));
         let needs_stream = self.connection.is_none() || self.is_leaving;
         if needs_stream && self.dial.is_none() && !self.claims.is_empty() {
@@ -379,11 +389,23 @@ impl Session {
 
     fn requested(&mut self, request: Request, now: Reading) {
         let Request { key, acquire, reply } = request;
+        if self.closing.is_some() {
+            // Fails only if the application has stopped waiting.
+            let _ = reply.send(Err(Error::Closed));
+            return;
+        }
         // Skips a request whose acquire was dropped. Its `EndRequest` message may have arrived
         // before the request, and then nothing would ever end this claim.
         if !reply.is_closed() {
             self.owners.add(key, (acquire.resource.clone(), acquire.terms.kind), reply);
             self.claims.acquire(key, acquire, now);
+        }
+    }
+
+    fn close(&mut self, reply: oneshot::Sender<()>, now: Reading) {
+        self.closing.get_or_insert_default().push(reply);
+        for key in self.owners.close() {
+            self.claims.give_up(key, now);
         }
     }
 

@@ -6,7 +6,7 @@ use std::ops::Deref;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use leasehold_types::{FencingToken, Holder, LeaseKind, Note, Refusal, Standing, WaitLimit};
+use leasehold_types::{FencingToken, Holder, LeaseKind, Note, Standing};
 
 use crate::error::Error;
 use crate::lease::acquire::AcquireBuilder;
@@ -20,7 +20,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 impl Client {
     /// Takes part in the election `name`. Set the options, then `.await` the leadership.
     pub fn campaign(&self, name: &str) -> Campaign {
-        Campaign(self.acquire(name))
+        Campaign(self.acquire(name).wait(Duration::MAX))
     }
 
     /// Follows the leaders of the election `name`, and their notes. Needs the right to inspect this
@@ -66,18 +66,7 @@ impl IntoFuture for Campaign {
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let wait = Duration::from_millis(WaitLimit::MAX.as_ms());
-        Box::pin(async move {
-            loop {
-                match self.0.claim(&self.0.target, wait).await {
-                    Err(Error::Refused(Refusal::WaitOver | Refusal::GracePeriod { .. })) => {}
-                    // The wait has ended during an outage.
-                    Err(error)
-                        if error.is_outage() && !self.0.client.session().requests.is_closed() => {}
-                    answer => return answer.map(Leadership),
-                }
-            }
-        })
+        Box::pin(async move { self.0.await.map(Leadership) })
     }
 }
 

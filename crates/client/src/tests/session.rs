@@ -67,6 +67,24 @@ async fn dropping_a_guard_releases() {
 }
 
 #[tokio::test]
+async fn closing_ends_every_claim_and_only_leases_keep_their_lock_delay() {
+    let (cluster, clock) = FakeCluster::start(1).await;
+    let client = client(cluster.endpoints(), &clock);
+    let guard = within(client.acquire("r").ttl(TTL)).await.unwrap();
+    let waiter = tokio::spawn(client.acquire("r").shared().wait(Duration::MAX).into_future());
+    until("the wait", || yes(cluster.acquires().len() == 2)).await;
+    within(client.close()).await.unwrap();
+    assert!(matches!(
+        cluster.ends()[..],
+        [Command::Release { work_stopped: false, .. }, Command::Cancel { work_stopped: true, .. }]
+    ));
+    assert_eq!(guard.check(), Err(LostReason::Released));
+    assert_eq!(within(waiter).await.unwrap().unwrap_err(), Error::Closed);
+    assert_eq!(within(client.acquire("later")).await.unwrap_err(), Error::Closed);
+    within(client.close()).await.unwrap();
+}
+
+#[tokio::test]
 async fn only_the_release_of_a_valid_or_unused_lease_says_that_the_work_has_stopped() {
     let (cluster, clock) = FakeCluster::start(1).await;
     let client = client(cluster.endpoints(), &clock);
