@@ -331,6 +331,21 @@ fn a_grant_that_is_too_old_when_it_is_heard_of_is_renewed_first() {
 }
 
 #[test]
+fn a_grant_with_less_than_half_of_its_ttl_left_on_arrival_is_renewed_once() {
+    let mut desk = Desk::asking(60_000);
+    let (first, command) = desk.one_at(0);
+    let (second, _) = desk.one_at(1_000);
+    desk.now = at(6_000);
+    assert_eq!(desk.answer(first, acquired(&command, held(5), TTL)), []);
+    assert_eq!(desk.answer(second, acquired(&command, held(5), TTL)), []);
+    let (sent, (attempt, renewal)) = desk.next_message();
+    // On a link that is always so slow, more renewals would not help.
+    desk.now = at(sent + 5_000);
+    let changes = desk.answer(attempt, renewed(&renewal, held(5), TTL));
+    assert!(matches!(changes[..], [ClaimEvent::Granted { .. }]), "{changes:?}");
+}
+
+#[test]
 fn silence_makes_a_lease_uncertain_and_at_the_bound_lost_and_then_it_is_released() {
     let mut desk = Desk::holding();
     let (sent_at, _) = desk.next_message();

@@ -178,7 +178,7 @@ impl Claim {
                 self.phase = Phase::Accepted;
             }
             (Phase::Asking | Phase::Accepted, Standing::Held { token }) => {
-                self.hold(token, answer.slot, step);
+                self.hold(token, answer.slot, sent, step);
             }
             (Phase::Held { token }, Standing::Held { token: other }) if *token != other => {
                 self.not_known(step);

@@ -21,7 +21,8 @@
 //!   also mean that the Acquire has not arrived yet.
 //! * A granted claim becomes `Held` only when an answer shows that at least half of the ttl is
 //!   left. If less is left, or if only a pushed event reported the grant, the claim is renewed
-//!   first.
+//!   first. An answer that has lost so much time on its way causes only one renewal, because the
+//!   link may always be so slow.
 //! * The application learns that a lease is lost before the Release is sent. The loss is final,
 //!   even if the cluster still has the lease. The client then releases the lease, so that the next
 //!   acquire of this program need not wait for it to expire.
@@ -129,6 +130,8 @@ pub(crate) struct Claim {
     /// The ttl that the cluster applies. Until the first answer, the requested one.
     ttl: LeaseTtl,
     validity: Option<Validity>,
+    /// When a grant first arrived with less than half of its ttl left.
+    aged_grant_at: Option<Reading>,
     /// When the current request id was first sent.
     first_sent: Option<Duration>,
     /// Number of Acquires with the current request id that may still be applied.
@@ -205,6 +208,7 @@ impl Claim {
             ttl: acquire.ttl,
             acquire,
             validity: None,
+            aged_grant_at: None,
             first_sent: None,
             unsettled: 0,
             met_old_member: false,
@@ -344,9 +348,17 @@ impl Claim {
         self.must_ask_again = is_accepted || self.in_flight.is_none();
     }
 
-    fn hold(&mut self, token: FencingToken, slot: Option<u32>, step: &mut Step<'_>) {
+    /// Gives the lease to the application, unless it must be renewed first. `sent` is from the
+    /// attempt that was answered.
+    fn hold(&mut self, token: FencingToken, slot: Option<u32>, sent: Reading, step: &mut Step<'_>) {
         let Some(validity) = self.validity else { return };
-        if validity.bound().has_come(&step.now) {
+        let left = validity.bound().remaining(&step.now);
+        let is_aged = left < self.ttl() / 2 && {
+            // An attempt from after the first aged grant is its renewal.
+            let aged_at = self.aged_grant_at.get_or_insert(step.now);
+            aged_at.holder_elapsed_since(&sent) > Duration::ZERO
+        };
+        if is_aged || left.is_zero() {
             self.phase = Phase::Accepted;
             return;
         }
@@ -417,6 +429,7 @@ impl Claim {
         self.phase = Phase::Asking;
         self.ttl = self.acquire.ttl;
         self.validity = None;
+        self.aged_grant_at = None;
         self.first_sent = None;
         self.unsettled = 0;
         self.in_flight = None;
