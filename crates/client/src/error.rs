@@ -1,5 +1,7 @@
 //! [`Error`], the error of every call of this library.
 
+use std::collections::HashMap;
+
 use leasehold_api::Problem;
 use leasehold_types::{
     AccessRefusal, BadField, Codes, EndReason, Fault, MembersRefusal, Refusal, StoreRefusal,
@@ -66,6 +68,21 @@ impl Error {
     /// The status with which a command exits after this error, see [`exit_code`].
     pub fn exit_code(&self) -> u8 {
         self.reason_and_exit_code().1
+    }
+
+    /// The values in the message by their names, as the proto files list them for each reason.
+    pub fn metadata(&self) -> HashMap<String, String> {
+        let problem: Problem = match self.clone() {
+            Self::BadField(bad) => bad.into(),
+            Self::Refused(refusal) => refusal.into(),
+            Self::Store(refusal) => refusal.into(),
+            Self::Watch(refusal) => refusal.into(),
+            Self::Members(refusal) => refusal.into(),
+            Self::Denied(refusal) => refusal.into(),
+            Self::Fault(fault) => fault.into(),
+            _ => return HashMap::new(),
+        };
+        problem.metadata()
     }
 
     fn reason_and_exit_code(&self) -> (&'static str, u8) {

@@ -95,6 +95,11 @@ impl Claims {
         self.entries.is_empty()
     }
 
+    /// Whether a Release or Cancel is unanswered.
+    pub fn is_any_ending(&self) -> bool {
+        self.entries.values().any(|entry| entry.claim.is_ending())
+    }
+
     /// Adds a claim. Its Acquire is sent with the next [`Self::take_messages`].
     pub fn acquire(&mut self, key: ClaimKey, acquire: Acquire, now: Reading) {
         self.move_to(&now);

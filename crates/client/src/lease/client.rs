@@ -63,8 +63,18 @@ impl Client {
     /// A fault, if an answer is missing after the request timeout. That claim ends with its ttl at
     /// the latest.
     pub async fn close(&self) -> Result<(), Error> {
+        self.session().end(EndRequest::Close);
+        self.flush().await
+    }
+
+    /// Waits until no release or cancellation is under way, such as that of a dropped guard or a
+    /// dropped acquire. Ends nothing. Call it before the program exits.
+    ///
+    /// # Errors
+    /// As for [`close`](Self::close).
+    pub async fn flush(&self) -> Result<(), Error> {
         let (reply, answer) = oneshot::channel();
-        self.session().end(EndRequest::Close(reply));
+        self.session().end(EndRequest::Flush(reply));
         let CheckedConfig { runtime, request_timeout, .. } = self.config();
         match runtime.timeout(*request_timeout, answer).await {
             Some(answer) => answer.map_err(|_| shut_down()),

@@ -146,8 +146,7 @@ impl LeaseGuard {
     /// The fault, if no definite answer came within the ttl plus the request timeout. The lease has
     /// then expired, or will expire once the cluster has a leader.
     pub async fn release(self) -> Result<bool, Error> {
-        let work_stopped = self.check().is_ok();
-        self.end_and_wait(work_stopped).await
+        self.end(true).await
     }
 
     /// Like [`release`](Self::release), but the lock-delay applies. Use it if a request of the work
@@ -156,13 +155,16 @@ impl LeaseGuard {
     /// # Errors
     /// As for `release`.
     pub async fn abandon(self) -> Result<bool, Error> {
-        self.end_and_wait(false).await
+        self.end(false).await
     }
 
-    async fn end_and_wait(self, work_stopped: bool) -> Result<bool, Error> {
+    /// [`release`](Self::release) with `work_stopped`, or else [`abandon`](Self::abandon), for a
+    /// guard that several tasks share. The lease ends with this call, and the future only waits for
+    /// the answer. Call it once, because a second call takes the answer from the first.
+    pub fn end(&self, work_stopped: bool) -> impl Future<Output = Result<bool, Error>> + use<> {
         let (reply, answer) = oneshot::channel();
-        self.end(work_stopped, Some(reply));
-        answer.await.unwrap_or_else(|_| Err(shut_down()))
+        self.send_end(work_stopped && self.check().is_ok(), Some(reply));
+        async move { answer.await.unwrap_or_else(|_| Err(shut_down())) }
     }
 
     /// Stops renewing, but does not release: the lease remains held until its ttl runs out. Returns
@@ -175,7 +177,7 @@ impl LeaseGuard {
         bound
     }
 
-    pub(crate) fn end(&self, work_stopped: bool, reply: Option<ReleaseReply>) {
+    pub(crate) fn send_end(&self, work_stopped: bool, reply: Option<ReleaseReply>) {
         self.lease.view.lose(LostReason::Released);
         self.client.session().end(EndRequest::Release { key: self.lease.key, work_stopped, reply });
     }
@@ -183,6 +185,6 @@ impl LeaseGuard {
 
 impl Drop for LeaseGuard {
     fn drop(&mut self) {
-        self.end(false, None);
+        self.send_end(false, None);
     }
 }

@@ -76,8 +76,10 @@ pub(crate) enum EndRequest {
     Release { key: ClaimKey, work_stopped: bool, reply: Option<ReleaseReply> },
     /// Stop renewing the lease without releasing it.
     Leave(ClaimKey),
-    /// Give up all claims and refuse new ones, then report when all are over.
-    Close(oneshot::Sender<()>),
+    /// Give up all claims and refuse new ones.
+    Close,
+    /// Report when no claim is ending.
+    Flush(oneshot::Sender<()>),
 }
 
 /// The channels to the background task.
@@ -118,8 +120,9 @@ struct Session {
     endings: Option<mpsc::UnboundedReceiver<EndRequest>>,
     claims: Claims,
     owners: Owners,
-    /// The calls of `close` that wait. `None` until the client is closed.
-    closing: Option<Vec<oneshot::Sender<()>>>,
+    is_closed: bool,
+    /// The calls of `flush` that wait.
+    flushes: Vec<oneshot::Sender<()>>,
     started: Reading,
     endpoints: Endpoints,
     connection: Option<Connection>,
@@ -178,7 +181,8 @@ impl Session {
             endpoints: Endpoints::new(config.endpoints.clone(), first),
             requests: Some(requests),
             endings: Some(endings),
-            closing: None,
+            is_closed: false,
+            flushes: Vec::new(),
             started,
             connection: None,
             is_leaving: false,
@@ -262,7 +266,8 @@ impl Session {
                 }
             }
             Event::Ending(Some(EndRequest::Leave(key))) => self.claims.leave(key, now),
-            Event::Ending(Some(EndRequest::Close(reply))) => self.close(reply, now),
+            Event::Ending(Some(EndRequest::Close)) => self.close(now),
+            Event::Ending(Some(EndRequest::Flush(reply))) => self.flushes.push(reply),
             Event::Ending(None) => self.endings = None,
             Event::NodeMessage(Ok(NodeMessage::Answered(attempt, answer))) => {
                 self.answered(attempt, answer, now)
@@ -296,9 +301,9 @@ impl Session {
         }
         self.close_other_cluster(now);
         self.report(now);
-        if let (Some(closing), true) = (&mut self.closing, self.claims.is_empty()) {
+        if !self.flushes.is_empty() && !self.claims.is_any_ending() {
             // Sending fails only if the application has stopped waiting.
-            closing.drain(..).for_each(|reply| _ = reply.send(()));
+            self.flushes.drain(..).for_each(|reply| _ = reply.send(()));
         }
         self.old_streams.retain(|(_, numbers)| self.claims.awaits(numbers.clone()));
         let needs_stream = self.connection.is_none() || self.is_leaving;
@@ -389,7 +394,7 @@ impl Session {
 
     fn requested(&mut self, request: Request, now: Reading) {
         let Request { key, acquire, reply } = request;
-        if self.closing.is_some() {
+        if self.is_closed {
             // Fails only if the application has stopped waiting.
             let _ = reply.send(Err(Error::Closed));
             return;
@@ -402,8 +407,8 @@ impl Session {
         }
     }
 
-    fn close(&mut self, reply: oneshot::Sender<()>, now: Reading) {
-        self.closing.get_or_insert_default().push(reply);
+    fn close(&mut self, now: Reading) {
+        self.is_closed = true;
         for key in self.owners.close() {
             self.claims.give_up(key, now);
         }

@@ -85,7 +85,7 @@ impl UnusedLeases {
 
 impl Drop for UnusedLeases {
     fn drop(&mut self) {
-        self.0.iter().for_each(|lease| lease.end(true, None));
+        self.0.iter().for_each(|lease| lease.send_end(true, None));
     }
 }
 

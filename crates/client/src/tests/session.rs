@@ -85,6 +85,18 @@ async fn closing_ends_every_claim_and_only_leases_keep_their_lock_delay() {
 }
 
 #[tokio::test]
+async fn a_flush_waits_for_a_release_and_ends_no_lease() {
+    let (cluster, clock) = FakeCluster::start(1).await;
+    let client = client(cluster.endpoints(), &clock);
+    let kept = within(client.acquire("kept").ttl(TTL)).await.unwrap();
+    let ended = within(client.acquire("ended").ttl(TTL)).await.unwrap();
+    drop(ended.end(true));
+    assert_eq!(ended.check(), Err(LostReason::Released));
+    within(client.flush()).await.unwrap();
+    assert!(cluster.is_free("ended") && !cluster.is_free("kept") && kept.check().is_ok());
+}
+
+#[tokio::test]
 async fn only_the_release_of_a_valid_or_unused_lease_says_that_the_work_has_stopped() {
     let (cluster, clock) = FakeCluster::start(1).await;
     let client = client(cluster.endpoints(), &clock);

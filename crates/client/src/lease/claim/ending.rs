@@ -115,7 +115,7 @@ impl Claim {
         step.at + ttl + step.settings.request_timeout
     }
 
-    pub(super) const fn is_ending(&self) -> bool {
+    pub(crate) const fn is_ending(&self) -> bool {
         matches!(self.phase, Phase::Ending(_))
     }
 }
