@@ -27,7 +27,12 @@ const NAMES_MAX: usize = 1_024;
 /// Further addresses of one name are ignored.
 const ADDRESSES_MAX: usize = 32;
 
-static NAMES: Mutex<BTreeMap<String, Name>> = Mutex::new(BTreeMap::new());
+static NAMES: Mutex<BTreeMap<(u32, String), Name>> = Mutex::new(BTreeMap::new());
+
+/// The key has the process id, because a forked child lacks the threads of its parent's look-ups.
+fn key(host: &str) -> (u32, String) {
+    (std::process::id(), host.to_owned())
+}
 
 /// The cache entry of one host name.
 #[derive(Clone, Debug, Default)]
@@ -48,10 +53,10 @@ struct State {
 impl Name {
     pub(crate) fn of(host: &str) -> Self {
         let mut names = NAMES.lock();
-        if names.len() >= NAMES_MAX && !names.contains_key(host) {
+        if names.len() >= NAMES_MAX && !names.contains_key(&key(host)) {
             names.clear();
         }
-        names.entry(host.to_owned()).or_default().clone()
+        names.entry(key(host)).or_default().clone()
     }
 
     /// Starts a look-up, unless one is running or has just ended.
@@ -168,7 +173,7 @@ pub(crate) async fn addresses(address: Address) -> Vec<Address> {
 /// Describes the look-up of this address, with its duration, if it is or was slow.
 pub fn slow_look_up(address: &Address) -> Option<String> {
     let names = NAMES.lock();
-    names.get(address.host())?.0.borrow().slowness(address.host())
+    names.get(&key(address.host()))?.0.borrow().slowness(address.host())
 }
 
 /// The error text for an address that has not answered in time. Names a slow look-up.
