@@ -104,7 +104,8 @@ class Process(subprocess.Popen):
         self.name, self.log, self.ending = name, folder / f"{name}.log", ending
         with open(self.log, "ab") as log:
             self.log_start = log.tell()
-            super().__init__(_as_child(command, user, ending), stdin=stdin, stdout=log, stderr=log, process_group=0, **options)
+            options.setdefault("stdout", log)
+            super().__init__(_as_child(command, user, ending), stdin=stdin, stderr=log, process_group=0, **options)
         _processes.append(self)
 
     def output(self):

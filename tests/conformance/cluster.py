@@ -1,0 +1,141 @@
+"""A cluster with a relay before each node, and the runner's own client of it."""
+
+import base64
+import hashlib
+import http.client
+import json
+import os
+import ssl
+import threading
+from contextlib import closing, suppress
+
+import testkit
+from relay import Relay
+from testkit import Failure
+
+# Seconds to wait for a state. A claim that waits and is never cancelled lives for longer, namely 30 s.
+PATIENCE = 20
+BEARER_TOKEN = "a-token-for-the-tests"
+ACCESS = f"""
+[[rule]]
+principals = ["cn:operator"]
+resources = [""]
+may = ["admin", "force", "inspect", "hold"]
+[[rule]]
+principals = ["cn:worker", "bearer:ci"]
+resources = ["allowed/"]
+may = ["hold"]
+[[bearer]]
+name = "ci"
+sha256 = "{hashlib.sha256(BEARER_TOKEN.encode()).hexdigest()}"
+"""
+# Many clusters share the machine, so their heartbeats are rare.
+TIMING = '[timing]\nheartbeat = "150ms"\nelection_min = "500ms"\nelection_max = "1s"\n'
+
+# `free_port` is not for several threads.
+_ports = threading.Lock()
+
+
+def wait_for(condition, description, timeout=PATIENCE):
+    return testkit.wait_for(condition, description, timeout=timeout, pause=0.1)
+
+
+class Cluster:
+    """Nodes that tell clients the addresses of their relays. `nodes` and `relays` begin with the first leader."""
+
+    def __init__(self, stack, folder, binary, size=1, is_secure=False, settings=""):
+        folder.mkdir()
+        self.binary, self.certs, self.tls, self.options = binary, folder / "certs", None, []
+        settings = (self._secure(folder) if is_secure else "") + TIMING + settings
+        pairs = [self._start_node(stack, folder, f"node-{number}", settings) for number in range(size)]
+        self.addresses = [node.address for node, _ in pairs]
+        single = ["--single"] if size == 1 else []
+        self.run("cluster", "--timeout", f"{testkit.TIMEOUT}s", "init", *single, *self.addresses)
+        leader = wait_for(self.leader, "a leader", testkit.TIMEOUT)
+        self.nodes, self.relays = zip(*sorted(pairs, key=lambda pair: pair[0].address != leader))
+
+    def _secure(self, folder):
+        """Makes certificates and an access file. Returns the settings of a node that uses them."""
+        certs = self.certs
+        testkit.run(self.binary, "certs", certs, "--client", "operator", "--client", "worker")
+        (folder / "access.toml").write_text(ACCESS)
+        self.options = ["--ca", certs / "ca.pem", "--cert", certs / "operator.pem", "--key", certs / "operator.key"]
+        self.tls = ssl.create_default_context(cafile=certs / "ca.pem")
+        self.tls.load_cert_chain(certs / "operator.pem", certs / "operator.key")
+        return (f'access = "{folder}/access.toml"\n[tls]\nca = "{certs}/ca.pem"\ncertificate_needed = false\n'
+                f'certificate = "{certs}/server.pem"\nkey = "{certs}/server.key"\n')
+
+    def _start_node(self, stack, folder, name, settings):
+        relay = stack.enter_context(closing(Relay()))
+        with _ports:
+            node = testkit.Daemon(folder, name, "server", (
+                f'cluster_name = "test"\nname = "{name}"\npeer_listen = "127.0.0.1:{testkit.free_port()}"\n'
+                f'client_address = "{relay.address}"\n{settings}'))
+        relay.target = node.address
+        stack.callback(node.start(self.binary).process.kill)
+        return node, relay
+
+    def run(self, *arguments):
+        """Runs the command `leasehold`."""
+        return testkit.run(self.binary, *self.options, "--endpoints", ",".join(self.addresses), *arguments)
+
+    def leader(self):
+        """The address of the leader, or None."""
+        for address in self.addresses:
+            if self._post(address, "ClusterService/Status", {}).get("role") == "NODE_ROLE_LEADER":
+                return address
+        return None
+
+    def call(self, method, refusals=(), **request):
+        """Calls LeaseService past the relays, until a node gives a definite answer. Only `refusals` may refuse it."""
+        def attempt():
+            for address in self.addresses:
+                answer = self._post(address, f"LeaseService/{method}", request)
+                if answer.get("code") not in ("unavailable", "unknown"):
+                    return [answer]
+            return None
+
+        [answer] = wait_for(attempt, f"an answer to the runner's {method}")
+        if "code" in answer and answer.get("reason") not in refusals:
+            raise Failure(f"the runner's {method} {request} has failed: {answer}")
+        return answer
+
+    def _post(self, address, method, request):
+        if self.tls:
+            connection = http.client.HTTPSConnection(address, timeout=testkit.TIMEOUT, context=self.tls)
+        else:
+            connection = http.client.HTTPConnection(address, timeout=testkit.TIMEOUT)
+        with closing(connection), suppress(OSError, http.client.HTTPException):
+            body, headers = json.dumps(request).encode(), {"Content-Type": "application/json"}
+            connection.request("POST", f"/leasehold.lease.v1.{method}", body, headers)
+            return json.load(connection.getresponse())
+        return {"code": "unavailable"}
+
+    def acquire(self, resource, wait=0, refusals=()):
+        """Claims the resource for an hour. Returns the lease, or None after one of the `refusals`."""
+        request_id = base64.b64encode(os.urandom(16)).decode()
+        answer = self.call("Acquire", refusals, resource=resource, requestId=request_id, ttl="3600s", wait=f"{wait}s")
+        return answer.get("lease")
+
+    def release(self, lease):
+        self.call("Cancel", requestId=lease["requestId"], workStopped=True)
+
+    def get(self, resource):
+        return self.call("Get", resource=resource)["state"]
+
+    def token(self, resource):
+        """The token of the resource's lease, or 0."""
+        return int(self.get(resource).get("lease", {}).get("token", 0))
+
+    def count(self, resource, field):
+        """The resource's `holders`, `queueLength` or `inLockDelay`."""
+        return int(self.get(resource).get(field, 0))
+
+    def tokens(self):
+        """The token of each resource that is held."""
+        tokens, page = {}, {"nextPageToken": ""}
+        while "nextPageToken" in page:
+            page = self.call("List", pageSize=1000, pageToken=page["nextPageToken"])
+            held = (state for state in page.get("resources", []) if "lease" in state)
+            tokens |= {state["resource"]: int(state["lease"]["token"]) for state in held}
+        return tokens

@@ -1,0 +1,171 @@
+"""The runner's side of the driver protocol, which README.md describes. Durations are milliseconds, as there."""
+
+import itertools
+import json
+import math
+import os
+import signal
+import subprocess
+import threading
+import time
+from contextlib import suppress
+
+import testkit
+from cluster import PATIENCE, wait_for
+from testkit import Failure
+
+# The ttl of a lease that must be renewed, and of one that must not expire.
+TTL, HOUR = 6_000, 3_600_000
+FOREVER = -1
+# A library's default, in seconds.
+REQUEST_TIMEOUT = 10
+# A client may rely on this part of a ttl at most, because clocks run at different rates.
+SAFE_PART = 0.999 / 1.001
+OPEN_REQUESTS_MAX = 250
+
+
+def expect(is_true, complaint):
+    if not is_true:
+        raise Failure(complaint)
+
+
+class Request:
+    """A request to a driver. `sent_at` is from before it was sent."""
+
+    def __init__(self, driver, fields):
+        self.driver, self.fields, self.sent_at = driver, fields, time.monotonic()
+        self.id, self.answer, self.is_answered = fields["id"], None, threading.Event()
+
+    def wait(self, timeout=PATIENCE):
+        """Returns the answer, which may be an error."""
+        if not self.is_answered.wait(timeout):
+            self.driver.process.check()
+            raise Failure(f"waited {timeout} s for the answer to {self.fields}")
+        return self.answer
+
+    def succeeds(self):
+        expect("error" not in self.wait(), f"{self.fields} must succeed, but got {self.answer}")
+        return self.answer
+
+    def fails(self, error=None, naming=""):
+        """Without `error`, every error is right, and may take the request timeout. `naming` is part of the message."""
+        answer = self.wait(PATIENCE + REQUEST_TIMEOUT)
+        expect("error" in answer and error in (None, answer["error"]),
+               f"{self.fields} must fail with {error or 'an error'}, but got {answer}")
+        expect(naming in answer.get("message", ""), f"the message must contain {naming!r}, but got {answer}")
+
+    def lease(self):
+        """The lease of an acquire. The rival attacks it from now on."""
+        lease = Lease(self)
+        self.driver.leases.append(lease)
+        return lease
+
+
+class Lease:
+    """A driver's lease. The library has promised it until `promised`, and the scenario has ended it at `ended_at`."""
+
+    def __init__(self, request):
+        self.answer, self.driver, self.id = request.succeeds(), request.driver, request.id
+        self.resource, self.ttl = request.fields["resource"], request.fields["ttl"]
+        self.token, self.promised, self.ended_at = int(self.answer["token"]), 0, math.inf
+        # The rival holds this during an attempt, so that it takes no resource which the scenario has just freed.
+        self.lock = threading.Lock()
+        self.remaining = self._note_promise(request)
+
+    def _note_promise(self, request):
+        remaining = request.succeeds()["remaining"]
+        expect(remaining <= self.ttl * SAFE_PART, f"{remaining} ms of a ttl of {self.ttl} ms leave no margin")
+        self.promised = max(self.promised, request.sent_at + remaining / 1000)
+        return remaining
+
+    def send(self, op, **fields):
+        if op in ("release", "abandon"):
+            self.expect_end()
+        return self.driver.send(op, of=self.id, **fields)
+
+    def expect_end(self):
+        """Tells the oracle that the scenario now ends this lease."""
+        with self.lock:
+            self.ended_at = min(self.ended_at, time.monotonic())
+
+    def check(self, request=None):
+        """The time that is left, or None if the lease is lost. `request` is a `check` that was sent before."""
+        request = request or self.send("check")
+        return None if request.wait().get("error") == "LOST" else self._note_promise(request)
+
+    def end_again(self):
+        """Releases a lease that is lost or released."""
+        answer = self.send("release").wait()
+        expect(answer.get("error", "LOST") == "LOST", f"the release of an ended lease got {answer}")
+
+    def is_reported_lost(self):
+        return self.id in self.driver.lost_at
+
+    def wait_for_loss(self):
+        """Waits for the event `lost` without a `check`. Returns when it came."""
+        wait_for(self.is_reported_lost, f"the event that {self.resource!r} is lost")
+        expect(self.check() is None, f"{self.resource!r} was reported as lost, but `check` succeeds")
+        return self.driver.lost_at[self.id]
+
+
+class Driver:
+    """A driver's process. It adds its leases to the list `leases`."""
+
+    def __init__(self, stack, folder, name, command, variables, leases):
+        environment = os.environ | {f"LEASEHOLD_{name}": str(value) for name, value in variables.items()}
+        self.process = testkit.Process(folder, name, command, stdin=subprocess.PIPE, stdout=subprocess.PIPE,
+                                       env=environment)
+        stack.callback(self.signal, signal.SIGKILL)
+        self.leases, self.ids, self.open = leases, itertools.count(1), {}
+        self.lost_at, self.leaders, self.bad_lines = {}, [], []
+        threading.Thread(target=self._read, daemon=True).start()
+
+    def _read(self):
+        for line in self.process.stdout:
+            try:
+                self._receive(json.loads(line))
+            except (ValueError, KeyError, AttributeError):
+                self.bad_lines.append(line)
+
+    def _receive(self, message):
+        if message.get("event") == "lost":
+            self.lost_at.setdefault(message["of"], time.monotonic())
+        elif message.get("event") == "leader":
+            self.leaders.append((int(message["token"] or 0), message["note"]))
+        else:
+            request = self.open.pop(message["id"])
+            request.answer = message
+            request.is_answered.set()
+
+    def signal(self, number):
+        """Signals the whole process group, because the command may be a wrapper."""
+        with suppress(ProcessLookupError):
+            os.killpg(self.process.pid, number)
+
+    def send(self, op, **fields):
+        request = Request(self, {"id": next(self.ids), "op": op, **fields})
+        self.open[request.id] = request
+        try:
+            os.write(self.process.stdin.fileno(), json.dumps(request.fields).encode() + b"\n")
+        except BrokenPipeError:
+            raise Failure(f"the driver has ended before {request.fields}") from None
+        return request
+
+    def send_many(self, send, items):
+        """Calls `send` with each item, and yields the requests, with a limited number of them open."""
+        for first in range(0, len(items), OPEN_REQUESTS_MAX):
+            yield from [send(item) for item in items[first:first + OPEN_REQUESTS_MAX]]
+
+    def ask(self, resource, ttl=TTL, wait=0, **options):
+        """Starts an acquire."""
+        return self.send("acquire", resource=resource, ttl=ttl, wait=wait, **options)
+
+    def acquire(self, resource, ttl=TTL, **options):
+        return self.ask(resource, ttl, **options).lease()
+
+    def suspend(self, duration):
+        """Promises end here, because the library counts time that has not passed for the runner."""
+        for lease in self.leases:
+            with lease.lock:
+                lease.promised = min(lease.promised, time.monotonic())
+        self.send("suspend", duration=duration).succeeds()

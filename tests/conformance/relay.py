@@ -1,0 +1,143 @@
+"""A TCP relay between a client and one node, which holds, delays or resets the traffic.
+
+It splits HTTP/2 into frames, so it can hold calls while pings pass. With HTTP/1.1 and TLS, all bytes count as calls.
+"""
+
+import select
+import socket
+import struct
+import threading
+import time
+from contextlib import suppress
+from typing import NamedTuple
+
+# What a relay can hold. CONTROL is the frames of a whole HTTP/2 connection, such as pings, in both directions.
+REQUESTS, ANSWERS, CONTROL = "requests", "answers", "control"
+PREFACE_BYTES, HEADER_BYTES, DATA_FRAME = 24, 9, 0
+# Seconds until a connection notices that its relay has changed.
+TICK = 0.05
+
+
+def connect(address):
+    host, port = address.split(":")
+    return socket.create_connection((host, int(port)))
+
+
+class Piece(NamedTuple):
+    """A frame, or some bytes of another protocol. Empty `data` is the end of the stream."""
+
+    kind: str
+    data: bytes
+    due: float
+
+
+class Relay:
+    """Listens at `address`, and connects each client to `target`."""
+
+    def __init__(self):
+        self.listener = socket.create_server(("127.0.0.1", 0), backlog=1024)
+        self.address, self.target = f"127.0.0.1:{self.listener.getsockname()[1]}", None
+        self.held, self.answer_delay, self.connections = (), 0, []
+        # The number of messages that have arrived while their direction was held.
+        self.withheld = 0
+        # Gets the connection and the bytes of each request, before they pass.
+        self.on_request = lambda connection, data: None
+        threading.Thread(target=self._accept, daemon=True).start()
+
+    def hold(self, *kinds):
+        """Queues these kinds of traffic, and delivers all others."""
+        self.held = kinds
+
+    def reset(self):
+        """Resets all open connections, and drops their queues."""
+        for connection in self.connections:
+            connection.reset()
+
+    def close(self):
+        self.listener.shutdown(socket.SHUT_RD)
+        self.reset()
+
+    def _accept(self):
+        with self.listener, suppress(OSError):
+            while True:
+                self.connections.append(Connection(self, self.listener.accept()[0]))
+
+
+class Connection:
+    """One client's connection through a relay. `recording` has all bytes that the client has sent."""
+
+    def __init__(self, relay, client):
+        self.relay, self.recording, self.is_reset = relay, bytearray(), False
+        threading.Thread(target=self._serve, args=[client], daemon=True).start()
+
+    def reset(self):
+        self.is_reset = True
+
+    def _serve(self, client):
+        # An error on one side, such as a dead node, reaches the client as a reset.
+        with client, suppress(OSError):
+            client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+            is_http2 = client.recv(3, socket.MSG_PEEK | socket.MSG_WAITALL) == b"PRI"
+            with connect(self.relay.target) as node:
+                requests = Direction(self, REQUESTS, client, node, is_http2)
+                answers = Direction(self, ANSWERS, node, client, is_http2)
+                self._forward({client.fileno(): requests, node.fileno(): answers})
+            if not self.is_reset:
+                client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 0, 0))
+
+    def _forward(self, directions):
+        poll = select.poll()
+        for source in directions:
+            poll.register(source, select.POLLIN)
+        while not self.is_reset and all(direction.deliver() for direction in directions.values()):
+            for source, _ in poll.poll(TICK * 1000):
+                if not directions[source].receive():
+                    poll.unregister(source)
+
+
+class Direction:
+    """The queue of one direction of a connection."""
+
+    def __init__(self, connection, kind, source, sink, is_http2):
+        self.connection, self.relay, self.kind = connection, connection.relay, kind
+        self.source, self.sink, self.is_http2 = source, sink, is_http2
+        self.awaits_preface, self.buffer, self.queue = kind == REQUESTS, b"", []
+        sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+
+    def receive(self):
+        """Queues what has arrived. Returns false at the end of the stream."""
+        received = self.source.recv(1 << 16)
+        due = time.monotonic() + (self.relay.answer_delay if self.kind == ANSWERS else 0)
+        for kind, data, is_message in self._split(received):
+            if self.kind == REQUESTS:
+                self.connection.recording += data
+                if is_message:
+                    self.relay.on_request(self.connection, data)
+            self.relay.withheld += is_message and kind in self.relay.held
+            self.queue.append(Piece(kind, data, due))
+        return bool(received)
+
+    def deliver(self):
+        """Sends what is neither held nor delayed. Returns false after the end of the stream."""
+        held, now, pieces, rest = self.relay.held, time.monotonic(), [], []
+        for piece in self.queue:
+            (pieces if piece.kind not in held and piece.due <= now else rest).append(piece)
+        self.queue = rest
+        if pieces and not self.connection.is_reset:
+            self.sink.sendall(b"".join(piece.data for piece in pieces))
+        return all(piece.data for piece in pieces)
+
+    def _split(self, received):
+        """Yields the kind and the bytes of each piece, and whether it carries a message."""
+        if not (self.is_http2 and received):
+            yield self.kind, received, bool(received)
+            return
+        self.buffer += received
+        while len(self.buffer) >= HEADER_BYTES:
+            size = PREFACE_BYTES if self.awaits_preface else HEADER_BYTES + int.from_bytes(self.buffer[:3])
+            if len(self.buffer) < size:
+                return
+            frame, self.buffer = self.buffer[:size], self.buffer[size:]
+            is_call = not self.awaits_preface and any(frame[5:HEADER_BYTES])
+            self.awaits_preface = False
+            yield self.kind if is_call else CONTROL, frame, is_call and frame[3] == DATA_FRAME

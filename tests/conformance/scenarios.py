@@ -1,0 +1,490 @@
+"""The scenarios. Each has a cluster of its own, with one node unless it needs more. Durations are milliseconds.
+
+A fault is proven by its effect: the scenario waits until the cluster or a relay shows it.
+"""
+
+import signal
+import time
+from typing import Callable, NamedTuple
+
+import testkit
+from cluster import BEARER_TOKEN, PATIENCE, wait_for
+from driver import FOREVER, HOUR, TTL, expect
+from relay import ANSWERS, CONTROL, REQUESTS
+
+
+class Scenario(NamedTuple):
+    number: int
+    run: Callable
+    runs_alone: bool
+    cluster: dict
+
+
+SCENARIOS = []
+
+
+def scenario(number, runs_alone=False, **cluster):
+    return lambda run: SCENARIOS.append(Scenario(number, run, runs_alone, cluster))
+
+
+def acquire_many(driver, count, ttl):
+    requests = driver.send_many(lambda number: driver.ask(f"many/{number}", ttl), range(count))
+    return [request.lease() for request in requests]
+
+
+def expect_all_held(world, driver, leases):
+    checks = driver.send_many(lambda lease: lease.send("check"), leases)
+    lost = sum(lease.check(check) is None for lease, check in zip(leases, checks))
+    expect(not lost and not driver.lost_at, f"{max(lost, len(driver.lost_at))} of {len(leases)} leases are lost")
+    tokens = {lease.resource: lease.token for lease in leases}
+    expect(world.cluster.tokens() == tokens, "the cluster has other leases than the library")
+
+
+def ask_with_held_answer(world, driver, resource, ttl, **options):
+    """Returns the acquire and its token, once the cluster has granted it."""
+    withheld = world.withheld()
+    world.hold(ANSWERS)
+    request = driver.ask(resource, ttl, **options)
+    token = world.wait_for_holder(resource)
+    wait_for(lambda: world.withheld() > withheld, "the grant's answer in the relay")
+    return request, token
+
+
+def wait_behind_rival(world, driver, resource, ttl=TTL, wait=FOREVER):
+    """Returns the rival's lease and the driver's acquire, once it is queued."""
+    held = world.rival.acquire(resource)
+    request = driver.ask(resource, ttl, wait)
+    world.wait_for_count(resource, "queueLength", 1)
+    return held, request
+
+
+def silence_next_node(world):
+    """The node that gets the next request becomes silent, but still answers pings. Returns its relay."""
+    def silence(connection):
+        connection.relay.hold(REQUESTS, ANSWERS)
+        return connection.relay
+
+    return world.on_next_request(silence)()
+
+
+def kill_leader(world):
+    leader = wait_for(world.cluster.leader, "a leader")
+    next(node for node in world.cluster.nodes if node.address == leader).stop(signal.SIGKILL)
+    wait_for(world.cluster.leader, "another leader")
+
+
+def expect_early_loss(lease):
+    """The loss must follow from a renewal's answer, which is due after a third of the ttl."""
+    expect(lease.wait_for_loss() < lease.promised - lease.ttl / 10_000, "the lease was lost only when its time ran out")
+
+
+@scenario(1)
+def tokens_grow_and_a_second_release_ends_no_other_lease(world):
+    driver = world.start_driver()
+    first = driver.acquire("a", HOUR)
+    expect((first.answer["fenced_as"], first.answer["slot"]) == ("a", None), f"wrong lease: {first.answer}")
+    expect(first.token == world.cluster.token("a"), "the cluster has another token than the library")
+    driver.ask("a").fails("HELD")
+    world.stays_held(0, first)
+    first.send("release").succeeds()
+    second = world.rival.acquire("a", wait=0)
+    first.end_again()
+    driver.ask("a").fails("HELD")
+    expect(world.cluster.token("a") == int(second["token"]), "the second release has ended the next lease")
+    world.cluster.release(second)
+    expect(first.token < int(second["token"]) < driver.acquire("a").token, "the tokens do not grow")
+
+
+@scenario(2)
+def a_thousand_leases_stay_held_after_their_acquires_are_cancelled(world):
+    driver = world.start_driver()
+    leases = acquire_many(driver, 1_000, TTL)
+    for request in driver.send_many(lambda lease: lease.send("cancel"), leases):
+        request.succeeds()
+    world.stays_held(3 * TTL, leases[0], leases[-1])
+    expect_all_held(world, driver, leases)
+
+
+@scenario(3)
+def the_release_of_a_reader_or_a_slot_leaves_the_other(world):
+    driver = world.start_driver()
+    readers = [driver.acquire("book", shared=True) for _ in range(2)]
+    slots = [driver.acquire("pool", slots=2) for _ in range(2)]
+    names = [(lease.answer["fenced_as"], lease.answer["slot"]) for lease in readers + slots]
+    expect(names == [("book", None), ("book", None), ("pool#0", 0), ("pool#1", 1)], f"wrong names or slots: {names}")
+    driver.ask("pool", slots=2).fails("HELD")
+    for first, _ in (readers, slots):
+        first.send("release").succeeds()
+        expect(world.cluster.count(first.resource, "holders") == 1, f"{first.resource!r} must have one lease left")
+    world.stays_held(TTL, readers[1], slots[1])
+
+
+@scenario(4)
+def a_wait_ends_with_wait_over_and_an_empty_queue(world):
+    driver = world.start_driver()
+    own = driver.acquire("a", HOUR)
+    request = driver.ask("a", wait=3_000)
+    request.fails("WAIT_OVER")
+    expect(time.monotonic() - request.sent_at > 2.9, "the wait has ended early")
+    expect(world.cluster.count("a", "queueLength") == 0, "the claim still waits")
+
+    # The refusal is lost, so a repeated Acquire gets ENDED.
+    world.hold(ANSWERS)
+    request = driver.ask("a", HOUR, wait=3_000)
+    world.wait_for_count("a", "queueLength", 1)
+    world.wait_for_count("a", "queueLength", 0)
+    wait_for(world.withheld, "an answer in the relay")
+    world.reset()
+    request.fails("WAIT_OVER")
+    world.stays_held(0, own)
+
+
+@scenario(5, size=3)
+def a_waiter_keeps_its_place_for_two_ttls(world):
+    held, request = wait_behind_rival(world, world.start_driver(), "a")
+    behind = world.rival.enqueue("a")
+    time.sleep(2 * TTL / 1000)
+    world.cluster.release(held)
+    wait_for(lambda: request.answer or behind.done(), "the next grant")
+    expect(not behind.done(), "the rival has overtaken the waiter")
+    lease = request.lease()
+    world.stays_held(0, lease)
+    lease.send("release").succeeds()
+    behind.result(PATIENCE)
+
+
+@scenario(6)
+def an_acquire_that_is_cancelled_or_times_out_leaves_no_claim(world):
+    driver = world.start_driver()
+    _, request = wait_behind_rival(world, driver, "queued", HOUR)
+    driver.send("cancel", of=request.id).succeeds()
+    request.fails("CANCELLED")
+    world.wait_for_count("queued", "queueLength", 0)
+
+    # The application never gets these leases, so their lock-delays must not apply.
+    for resource, error in [("cancelled", "CANCELLED"), ("timed-out", None)]:
+        request, _ = ask_with_held_answer(world, driver, resource, HOUR, lock_delay=HOUR)
+        if error:
+            driver.send("cancel", of=request.id).succeeds()
+        request.fails(error)
+        world.reset()
+        world.wait_for_count(resource, "holders", 0)
+        expect(world.cluster.count(resource, "inLockDelay") == 0, f"the lock-delay of {resource!r} applies")
+        world.stays_held(0, driver.acquire(resource, HOUR))
+
+
+@scenario(7)
+def a_reset_neither_doubles_a_claim_nor_lets_it_follow_its_refusal(world):
+    request, token = ask_with_held_answer(world, world.connected_driver(), "a", HOUR)
+    world.reset()
+    lease = request.lease()
+    expect(lease.token == token, f"the cluster granted token {token}, but the library returned {lease.token}")
+    world.stays_held(0, lease)
+
+    # The first attempt arrives only after the second one was refused.
+    def intercept(connection):
+        connection.reset()
+        return bytes(connection.recording)
+
+    held, recording = world.rival.acquire("late-copy"), world.on_next_request(intercept, "late-copy")
+    world.start_driver().ask("late-copy", HOUR).fails("HELD")
+    world.cluster.release(held)
+    expect(not world.replay(recording(), "late-copy"), "an attempt was granted after the library had reported HELD")
+
+
+@scenario(8)
+def a_grant_that_aged_on_its_way_is_renewed_before_it_is_returned(world):
+    ttl = 30_000
+    for resource, duration in [("aged", ttl * 2 // 3), ("expired", ttl * 2)]:
+        driver = world.connected_driver()
+        request, _ = ask_with_held_answer(world, driver, resource, ttl, wait=FOREVER)
+        driver.suspend(duration)
+        world.resume()
+        lease = request.lease()
+        expect(lease.remaining > ttl / 3, f"the lease was returned with {lease.remaining} of {ttl} ms")
+        world.stays_held(0, lease)
+
+
+@scenario(9)
+def a_waiter_whose_grant_has_expired_gets_a_newer_token(world):
+    driver = world.start_driver()
+    # After a pause the grant's answer arrives late, and after a reset it never does.
+    for resource, begin, end in [
+        ("paused", lambda: driver.signal(signal.SIGSTOP), lambda: driver.signal(signal.SIGCONT)),
+        ("cut-off", lambda: world.hold(REQUESTS, ANSWERS), world.reset),
+    ]:
+        held, request = wait_behind_rival(world, driver, resource)
+        begin()
+        world.cluster.release(held)
+        missed = world.wait_for_holder(resource)
+        world.wait_for_count(resource, "holders", 0)
+        end()
+        lease = request.lease()
+        expect(lease.token > missed, f"the library returned the expired token {lease.token}")
+        world.stays_held(0, lease)
+        lease.send("release").succeeds()
+
+
+@scenario(10)
+def a_lease_is_lost_before_its_release_is_answered(world):
+    lease = world.start_driver().acquire("a", HOUR)
+    world.stays_held(0, lease)
+    world.hold(ANSWERS)
+    release = lease.send("release")
+    world.rival.acquire("a")
+    wait_for(world.withheld, "the release's answer in the relay")
+    expect(lease.check() is None, "`check` succeeds while the rival holds the resource")
+    world.resume()
+    release.succeeds()
+
+
+@scenario(11, size=3)
+def a_holder_keeps_its_lease_when_its_node_is_silent(world):
+    lease = world.connected_driver().acquire("a")
+    silent = silence_next_node(world)
+    world.stays_held(1.5 * TTL, lease)
+
+    relays = sorted(world.cluster.relays, key=lambda relay: relay is not silent)
+    world.start_driver(ENDPOINTS=",".join(relay.address for relay in relays)).acquire("b")
+
+
+@scenario(12, size=3)
+def a_waiter_gets_its_grant_when_its_node_is_silent(world):
+    held, request = wait_behind_rival(world, world.connected_driver(), "a")
+    silence_next_node(world)
+    world.cluster.release(held)
+    world.stays_held(0, request.lease())
+
+
+@scenario(13, size=3)
+def a_loss_is_reported_and_a_late_renewal_does_not_undo_it(world):
+    driver = world.connected_driver()
+    lease = driver.acquire("a")
+    world.stays_held(0, lease)
+    world.hold(ANSWERS)
+    wait_for(world.withheld, "a renewal's answer in the relay")
+    world.hold(REQUESTS, ANSWERS, CONTROL)
+    lease.wait_for_loss()
+    world.resume()
+    for _ in range(20):
+        expect(lease.check() is None, "the lost lease is valid again")
+        time.sleep(0.05)
+    expect(driver.acquire("a", wait=FOREVER).token > lease.token, "the lost lease was returned again")
+    expect(lease.check() is None, "the lost lease is valid again")
+
+
+@scenario(14)
+def validity_counts_from_before_the_request(world):
+    driver, delay = world.connected_driver(), 600
+    world.delay_answers(delay)
+    lease = driver.acquire("a")
+    taken = world.rival.enqueue("a")
+    most = max(lease.remaining, world.stays_held(TTL, lease))
+    world.hold(REQUESTS, ANSWERS, CONTROL)
+    wait_for(lambda: lease.check() is None, "the loss")
+    taken.result(PATIENCE)
+    expect(most <= TTL - delay, f"{most} of {TTL} ms were left, although each answer took {delay} ms")
+
+
+@scenario(15, size=3)
+def a_holder_keeps_its_lease_when_answers_become_slow(world):
+    # The delay is above a sixth of the ttl, after which a client asks the next node.
+    lease, delay = world.connected_driver().acquire("a"), TTL // 4
+    world.stays_held(TTL / 2, lease)
+    world.delay_answers(delay)
+    world.stays_held(TTL, lease)
+    most = world.stays_held(TTL, lease)
+    expect(most <= TTL - delay, f"{most} of {TTL} ms were left, although each answer took {delay} ms")
+
+
+@scenario(16, size=3)
+def a_holder_and_a_waiter_survive_the_death_of_the_leader(world):
+    driver, ttl = world.start_driver(), 10_000
+    lease = driver.acquire("a", ttl)
+    held, request = wait_behind_rival(world, driver, "b", ttl)
+    kill_leader(world)
+    world.stays_held(ttl, lease)
+    world.cluster.release(held)
+    world.stays_held(0, lease, request.lease())
+
+
+@scenario(17)
+def the_first_check_after_a_long_pause_fails(world):
+    driver = world.start_driver()
+    lease = driver.acquire("a")
+    world.stays_held(0, lease)
+    driver.signal(signal.SIGSTOP)
+    world.rival.acquire("a")
+    check = lease.send("check")
+    driver.signal(signal.SIGCONT)
+    expect(lease.check(check) is None, "`check` succeeds while the rival holds the resource")
+    lease.wait_for_loss()
+
+
+@scenario(18)
+def a_suspension_counts_for_check_and_for_the_watcher(world):
+    driver = world.start_driver()
+    # A `check` without the clock passes if the watcher happens to come first, so this is repeated.
+    for number in range(5):
+        lease = driver.acquire(f"checked/{number}", HOUR)
+        world.stays_held(0, lease)
+        driver.suspend(HOUR)
+        expect(lease.check() is None, "`check` succeeds after a suspension for a whole ttl")
+
+    lease = driver.acquire("watched", HOUR)
+    world.stays_held(500, lease)
+    driver.suspend(HOUR)
+    lease.wait_for_loss()
+
+
+@scenario(19)
+def only_the_release_of_a_valid_lease_skips_the_lock_delay(world):
+    driver = world.start_driver()
+
+    def acquire(resource):
+        lease = driver.acquire(resource, HOUR, lock_delay=HOUR)
+        world.stays_held(0, lease)
+        return lease
+
+    acquire("released").send("release").succeeds()
+    acquire("abandoned").send("abandon").succeeds()
+    lease = acquire("lost")
+    driver.suspend(HOUR)
+    world.wait_for_count("lost", "holders", 0)
+    lease.end_again()
+    lease = acquire("released-too-late")
+    driver.suspend(HOUR)
+    lease.end_again()
+    world.wait_for_count("released-too-late", "holders", 0)
+
+    for resource, count in [("released", 0), ("abandoned", 1), ("lost", 1), ("released-too-late", 1)]:
+        expect(world.cluster.count(resource, "inLockDelay") == count, f"{resource!r} must have {count} lock-delays")
+    driver.ask("lost").fails("IN_LOCK_DELAY")
+
+
+@scenario(20, settings='[cluster]\nended_memory = "2s"\n')
+def a_lease_that_the_cluster_has_ended_is_reported_as_lost(world):
+    ttl = 18_000
+    lease = world.start_driver().acquire("forced", ttl)
+    world.stays_held(0, lease)
+    lease.expect_end()
+    world.cluster.run("force-release", "forced", "--token", lease.token, "--reason", "a test")
+    expect_early_loss(lease)
+
+    # The cluster forgets the request id and grants a late copy of the Acquire. So a renewal finds another token.
+    recording = world.on_next_request(lambda connection: bytes(connection.recording), "granted-twice")
+    lease = world.start_driver().acquire("granted-twice", ttl)
+    world.stays_held(0, lease)
+    world.hold(REQUESTS)
+    lease.expect_end()
+    world.cluster.call("Release", resource="granted-twice", token=str(lease.token))
+    wait_for(lambda: world.replay(recording(), "granted-twice"), "a second grant")
+    world.resume()
+    expect_early_loss(lease)
+
+
+@scenario(21, size=3)
+def a_client_stays_with_its_cluster_when_another_takes_the_addresses(world):
+    other, driver = world.start_cluster("other"), world.connected_driver()
+    new_holder = other.acquire("a")
+    # With a lease that outlives the scenario, the client may never follow the other cluster.
+    lease, _ = driver.acquire("a"), driver.acquire("long", HOUR)
+
+    def take_over(relay):
+        relay.target = other.addresses[0]
+        relay.reset()
+
+    world.on_next_request(lambda connection: take_over(connection.relay))()
+    world.stays_held(TTL, lease)
+
+    for relay in world.cluster.relays:
+        take_over(relay)
+    request = driver.ask("b")
+    world.start_driver(CLUSTER_ID="test-0123456789abcdef").ask("c").fails("OTHER_CLUSTER")
+    lease.wait_for_loss()
+    request.fails()
+    expect(other.tokens() == {"a": int(new_holder["token"])}, "the client has changed the other cluster's leases")
+
+
+@scenario(22, is_secure=True)
+def certificates_and_bearer_tokens_work_and_errors_name_their_cause(world):
+    certs, strangers = world.cluster.certs, world.folder / "strangers"
+    testkit.run(world.binary, "certs", strangers)
+    (world.folder / "token").write_text(f"{BEARER_TOKEN}\n")
+    (world.folder / "wrong-token").write_text("wrong\n")
+    identity = {"CERT": certs / "worker.pem", "KEY": certs / "worker.key"}
+    wrong_ca = world.start_driver(CA=strangers / "ca.pem", **identity).ask("allowed/a")
+    wrong_token = world.start_driver(CA=certs / "ca.pem", BEARER_FILE=world.folder / "wrong-token").ask("allowed/a")
+
+    worker = world.start_driver(CA=certs / "ca.pem", **identity)
+    bearer = world.start_driver(CA=certs / "ca.pem", BEARER_FILE=world.folder / "token")
+    leases = {"cn:worker": worker.acquire("allowed/worker"), "bearer:ci": bearer.acquire("allowed/bearer")}
+    world.stays_held(TTL, *leases.values())
+    for principal, lease in leases.items():
+        expect(world.cluster.get(lease.resource).get("principal") == principal, f"{principal} must own its lease")
+
+    worker.ask("forbidden").fails("NOT_ALLOWED", naming="forbidden")
+    wrong_token.fails("NOT_AUTHENTICATED")
+    wrong_ca.fails(naming="certificate")
+
+
+@scenario(23, size=3)
+def an_observer_gets_the_last_leader_and_note_after_the_death_of_a_node(world):
+    observer = world.start_driver()
+
+    def wait_for_leader(*leader):
+        wait_for(lambda: observer.leaders[-1:] == [leader], f"the observer to yield {leader}")
+
+    observer.send("observe", resource="a").succeeds()
+    wait_for_leader(0, None)
+    lease = world.start_driver().acquire("a", HOUR, wait=FOREVER, note="first")
+    wait_for_leader(lease.token, "first")
+    world.rival.acquire("a/not-observed")
+    lease.send("set_note", note="second").succeeds()
+    wait_for_leader(lease.token, "second")
+    world.stays_held(0, lease)
+
+    kill_leader(world)
+    lease.send("set_note", note="third").succeeds()
+    wait_for_leader(lease.token, "third")
+
+    # The observer is cut off during these changes.
+    world.hold(ANSWERS)
+    lease.send("release")
+    successor = world.rival.acquire("a")
+    world.cluster.call("SetNote", requestId=successor["requestId"], note="last")
+    wait_for(world.withheld, "an answer in the relay")
+    world.reset()
+    wait_for_leader(int(successor["token"]), "last")
+    world.cluster.release(successor)
+    wait_for_leader(0, None)
+    tokens = [token for token, _ in observer.leaders if token]
+    expect(tokens == sorted(tokens) and len(set(tokens)) == 2, f"the observer has yielded {observer.leaders}")
+
+
+@scenario(24)
+def close_ends_a_lease_and_a_waiter(world):
+    driver = world.start_driver()
+    lease = driver.acquire("a", HOUR, lock_delay=HOUR)
+    wait_behind_rival(world, driver, "b", HOUR)
+    world.stays_held(0, lease)
+    lease.expect_end()
+    # The requests are lost once, so a client that does not wait for its answers leaves both claims behind.
+    world.hold(REQUESTS)
+    close = driver.send("close")
+    wait_for(world.withheld, "a request in the relay")
+    world.reset()
+    close.succeeds()
+    wait_for(lambda: driver.process.poll() is not None, "the driver's exit")
+    expect(driver.process.returncode == 0, f"the driver's status is {driver.process.returncode}")
+    expect(world.cluster.count("a", "inLockDelay") == 1, "the lease must have ended, and its lock-delay must apply")
+    expect(world.cluster.count("b", "queueLength") == 0, "the claim still waits")
+
+
+@scenario(25, runs_alone=True, size=3)
+def ten_thousand_leases_survive_the_death_of_the_leader(world):
+    driver, ttl = world.start_driver(), 10_000
+    leases = acquire_many(driver, 10_000, ttl)
+    kill_leader(world)
+    world.stays_held(ttl, leases[0], leases[-1])
+    expect_all_held(world, driver, leases)

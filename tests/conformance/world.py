@@ -1,0 +1,172 @@
+"""What a scenario works with: a cluster, its relays, drivers, and the rival with its oracle."""
+
+import random
+import threading
+import time
+from concurrent.futures import Future
+from contextlib import suppress
+
+from cluster import PATIENCE, Cluster, wait_for
+from driver import Driver, expect
+from relay import connect
+
+# Seconds between two checks of a lease, and between two attempts of the rival.
+PAUSE = 0.2
+REFUSALS = ("HELD", "IN_LOCK_DELAY", "KIND_MISMATCH")
+
+
+def in_background(function, *arguments):
+    """Returns the `Future` of the call. Its thread does not delay the runner's exit."""
+    future = Future()
+
+    def call():
+        try:
+            future.set_result(function(*arguments))
+        except Exception as error:
+            future.set_exception(error)
+
+    threading.Thread(target=call, daemon=True).start()
+    return future
+
+
+class Rival:
+    """A client that tries to take the drivers' leases. It calls the nodes over HTTP/JSON, past the relays."""
+
+    def __init__(self, cluster, leases):
+        self.cluster, self.leases, self.grants, self.attempts = cluster, leases, [], 0
+        self.is_over = threading.Event()
+        self.attack = in_background(self._attack)
+
+    def acquire(self, resource, wait=PATIENCE, refusals=()):
+        lease = self.cluster.acquire(resource, wait, refusals)
+        if lease:
+            self.grants.append((resource, int(lease["token"]), time.monotonic()))
+        return lease
+
+    def enqueue(self, resource):
+        """Waits for the resource in the background. Returns the `Future` of the lease, once the claim is queued."""
+        length = self.cluster.count(resource, "queueLength")
+        lease = in_background(self.acquire, resource, 10 * PATIENCE)
+        wait_for(lambda: self.cluster.count(resource, "queueLength") > length, "the rival's place in the queue")
+        return lease
+
+    def try_to_take(self, lease):
+        with lease.lock:
+            if time.monotonic() < min(lease.promised, lease.ended_at):
+                self.attempts += 1
+                if taken := self.acquire(lease.resource, 0, REFUSALS):
+                    self.cluster.release(taken)
+
+    def _attack(self):
+        while not self.is_over.wait(PAUSE):
+            for lease in random.sample(self.leases, min(len(self.leases), 3)):
+                self.try_to_take(lease)
+
+    def judge(self):
+        """The oracle. A busy machine makes grants later and promises shorter, so it causes no false alarm."""
+        self.is_over.set()
+        self.attack.result()
+        for resource, token, granted_at in self.grants:
+            for lease in self.leases:
+                overlap = min(lease.promised, lease.ended_at) - granted_at
+                expect(lease.resource != resource or token < lease.token or overlap <= 0,
+                       f"TWO HOLDERS of {resource!r}: the rival got token {token}, and the library relied on token "
+                       f"{lease.token} for another {overlap:.3f} s")
+
+
+class World:
+    """The processes of one scenario. They end with `stack`."""
+
+    def __init__(self, stack, folder, binary, command, **cluster):
+        folder.mkdir()
+        self.stack, self.folder, self.binary, self.command = stack, folder, binary, command
+        self.cluster, self.drivers, self.leases = self.start_cluster("cluster", **cluster), [], []
+        self.rival = Rival(self.cluster, self.leases)
+
+    def start_cluster(self, name, **options):
+        return Cluster(self.stack, self.folder / name, self.binary, **options)
+
+    def start_driver(self, **variables):
+        """`variables` are named without LEASEHOLD_. The driver has not connected yet."""
+        variables.setdefault("ENDPOINTS", ",".join(relay.address for relay in self.cluster.relays))
+        driver = Driver(self.stack, self.folder, f"driver-{len(self.drivers)}", self.command, variables, self.leases)
+        self.drivers.append(driver)
+        return driver
+
+    def connected_driver(self):
+        """A driver that has had quick answers, and whose next request needs no handshake."""
+        driver = self.start_driver()
+        driver.acquire("warm-up").send("release").succeeds()
+        return driver
+
+    def hold(self, *kinds):
+        """Lets all relays hold these kinds of traffic."""
+        for relay in self.cluster.relays:
+            relay.hold(*kinds)
+
+    def resume(self):
+        self.hold()
+
+    def reset(self):
+        """Drops what the relays hold, by a reset of all connections, and resumes."""
+        for relay in self.cluster.relays:
+            relay.reset()
+        self.resume()
+
+    def delay_answers(self, duration):
+        for relay in self.cluster.relays:
+            relay.answer_delay = duration / 1000
+
+    def withheld(self):
+        return sum(relay.withheld for relay in self.cluster.relays)
+
+    def on_next_request(self, action, containing=""):
+        """Calls `action` with the connection, before the request passes. Returns a function that waits for its result.
+        """
+        results, once = [], threading.Lock()
+
+        def on_request(connection, data):
+            if containing.encode() in data and once.acquire(blocking=False):
+                results.append(action(connection))
+
+        for relay in self.cluster.relays:
+            relay.on_request = on_request
+        return lambda: wait_for(lambda: results, "the client's next request")[0]
+
+    def replay(self, recording, resource):
+        """Delivers the recording of an Acquire, like a late copy of it. Returns whether it was granted."""
+        answers = bytearray()
+
+        def is_decided():
+            with suppress(TimeoutError):
+                answers.extend(node.recv(1 << 16))
+            return b"ENDED" in answers or self.cluster.token(resource)
+
+        with connect(self.cluster.addresses[0]) as node:
+            node.sendall(recording)
+            node.settimeout(PAUSE)
+            wait_for(is_decided, "the outcome of a late Acquire")
+        return b"ENDED" not in answers
+
+    def wait_for_holder(self, resource):
+        """Returns the token."""
+        return wait_for(lambda: self.cluster.token(resource), f"a lease on {resource!r}")
+
+    def wait_for_count(self, resource, field, count):
+        wait_for(lambda: self.cluster.count(resource, field) == count, f"{field} = {count} on {resource!r}")
+
+    def stays_held(self, duration, *leases):
+        """Checks the leases for `duration` and at least once. Returns the most time that was left."""
+        until, most = time.monotonic() + duration / 1000, 0
+        while True:
+            is_last = time.monotonic() >= until
+            for lease in leases:
+                remaining = lease.check()
+                expect(remaining is not None and not lease.is_reported_lost(), f"{lease.resource!r} is lost")
+                most = max(most, remaining)
+            if is_last:
+                break
+            time.sleep(PAUSE)
+        for lease in leases:
+            self.rival.try_to_take(lease)
+        return most
