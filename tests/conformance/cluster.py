@@ -52,7 +52,8 @@ class Cluster:
         single = ["--single"] if size == 1 else []
         self.run("cluster", "--timeout", f"{testkit.TIMEOUT}s", "init", *single, *self.addresses)
         leader = wait_for(self.leader, "a leader", testkit.TIMEOUT)
-        self.nodes, self.relays = zip(*sorted(pairs, key=lambda pair: pair[0].address != leader))
+        pairs.sort(key=lambda pair: pair[0].address != leader)
+        self.nodes, self.relays = [node for node, _ in pairs], [relay for _, relay in pairs]
 
     def _secure(self, folder):
         """Makes certificates and an access file. Returns the settings of a node that uses them."""

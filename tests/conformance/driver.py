@@ -34,13 +34,12 @@ class Request:
 
     def __init__(self, driver, fields):
         self.driver, self.fields, self.sent_at = driver, fields, time.monotonic()
-        self.id, self.answer, self.is_answered = fields["id"], None, threading.Event()
+        self.id, self.answer, self.is_over = fields["id"], None, threading.Event()
 
     def wait(self, timeout=PATIENCE):
         """Returns the answer, which may be an error."""
-        if not self.is_answered.wait(timeout):
-            self.driver.process.check()
-            raise Failure(f"waited {timeout} s for the answer to {self.fields}")
+        expect(self.is_over.wait(timeout), f"waited {timeout} s for the answer to {self.fields}")
+        expect(self.answer, f"the driver has ended without an answer to {self.fields}")
         return self.answer
 
     def succeeds(self):
@@ -112,7 +111,7 @@ class Driver:
     """A driver's process. It adds its leases to the list `leases`."""
 
     def __init__(self, stack, folder, name, command, variables, leases):
-        environment = os.environ | {f"LEASEHOLD_{name}": str(value) for name, value in variables.items()}
+        environment = os.environ | {f"LEASEHOLD_{key}": str(value) for key, value in variables.items()}
         self.process = testkit.Process(folder, name, command, stdin=subprocess.PIPE, stdout=subprocess.PIPE,
                                        env=environment)
         stack.callback(self.signal, signal.SIGKILL)
@@ -124,8 +123,10 @@ class Driver:
         for line in self.process.stdout:
             try:
                 self._receive(json.loads(line))
-            except (ValueError, KeyError, AttributeError):
+            except (ValueError, KeyError, AttributeError, TypeError):
                 self.bad_lines.append(line)
+        for request in list(self.open.values()):
+            request.is_over.set()
 
     def _receive(self, message):
         if message.get("event") == "lost":
@@ -135,7 +136,13 @@ class Driver:
         else:
             request = self.open.pop(message["id"])
             request.answer = message
-            request.is_answered.set()
+            request.is_over.set()
+
+    def wait_for_exit(self):
+        """Fails after a status other than 0, by which Go reports a data race, for example."""
+        wait_for(lambda: self.process.poll() is not None, "the driver's exit")
+        expect(self.process.returncode == 0, f"the driver has ended with status {self.process.returncode}")
+        expect(not self.bad_lines, f"these lines are neither answers nor events: {self.bad_lines[:3]}")
 
     def signal(self, number):
         """Signals the whole process group, because the command may be a wrapper."""

@@ -34,7 +34,7 @@ def acquire_many(driver, count, ttl):
 
 def expect_all_held(world, driver, leases):
     checks = driver.send_many(lambda lease: lease.send("check"), leases)
-    lost = sum(lease.check(check) is None for lease, check in zip(leases, checks))
+    lost = sum(lease.check(check) is None for lease, check in zip(leases, checks, strict=True))
     expect(not lost and not driver.lost_at, f"{max(lost, len(driver.lost_at))} of {len(leases)} leases are lost")
     tokens = {lease.resource: lease.token for lease in leases}
     expect(world.cluster.tokens() == tokens, "the cluster has other leases than the library")
@@ -75,7 +75,8 @@ def kill_leader(world):
 
 def expect_early_loss(lease):
     """The loss must follow from a renewal's answer, which is due after a third of the ttl."""
-    expect(lease.wait_for_loss() < lease.promised - lease.ttl / 10_000, "the lease was lost only when its time ran out")
+    left = (lease.promised - lease.wait_for_loss()) * 1000
+    expect(left > lease.ttl / 2, f"the loss was reported late, with {left:.0f} of {lease.ttl} ms left")
 
 
 @scenario(1)
@@ -364,7 +365,7 @@ def only_the_release_of_a_valid_lease_skips_the_lock_delay(world):
 
 @scenario(20, settings='[cluster]\nended_memory = "2s"\n')
 def a_lease_that_the_cluster_has_ended_is_reported_as_lost(world):
-    ttl = 18_000
+    ttl = 24_000
     lease = world.start_driver().acquire("forced", ttl)
     world.stays_held(0, lease)
     lease.expect_end()
@@ -475,8 +476,7 @@ def close_ends_a_lease_and_a_waiter(world):
     wait_for(world.withheld, "a request in the relay")
     world.reset()
     close.succeeds()
-    wait_for(lambda: driver.process.poll() is not None, "the driver's exit")
-    expect(driver.process.returncode == 0, f"the driver's status is {driver.process.returncode}")
+    driver.wait_for_exit()
     expect(world.cluster.count("a", "inLockDelay") == 1, "the lease must have ended, and its lock-delay must apply")
     expect(world.cluster.count("b", "queueLength") == 0, "the claim still waits")
 

@@ -121,8 +121,7 @@ class World:
         return sum(relay.withheld for relay in self.cluster.relays)
 
     def on_next_request(self, action, containing=""):
-        """Calls `action` with the connection, before the request passes. Returns a function that waits for its result.
-        """
+        """Calls `action` with the connection before the request passes. Returns a function that awaits its result."""
         results, once = [], threading.Lock()
 
         def on_request(connection, data):
