@@ -118,6 +118,8 @@ class Driver:
         self.leases, self.ids, self.open = leases, itertools.count(1), {}
         self.lost_at, self.leaders, self.bad_lines = {}, [], []
         threading.Thread(target=self._read, daemon=True).start()
+        # The start of a program can take long on a busy machine, and must not count for its first real request.
+        self.send("suspend", duration=0).wait(testkit.TIMEOUT)
 
     def _read(self):
         for line in self.process.stdout:
