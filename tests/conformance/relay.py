@@ -14,6 +14,8 @@ from typing import NamedTuple
 # What a relay can hold. CONTROL is the frames of a whole HTTP/2 connection, such as pings, in both directions.
 REQUESTS, ANSWERS, CONTROL = "requests", "answers", "control"
 PREFACE_BYTES, HEADER_BYTES, DATA_FRAME = 24, 9, 0
+# A message without fields, such as a Status request, has at most this size. It is about no claim, and does not count.
+EMPTY_MESSAGE_BYTES = 5
 # Seconds until a connection notices that its relay has changed.
 TICK = 0.05
 
@@ -140,4 +142,5 @@ class Direction:
             frame, self.buffer = self.buffer[:size], self.buffer[size:]
             is_call = not self.awaits_preface and any(frame[5:HEADER_BYTES])
             self.awaits_preface = False
-            yield self.kind if is_call else CONTROL, frame, is_call and frame[3] == DATA_FRAME
+            is_message = is_call and frame[3] == DATA_FRAME and size > HEADER_BYTES + EMPTY_MESSAGE_BYTES
+            yield self.kind if is_call else CONTROL, frame, is_message

@@ -98,11 +98,11 @@ def tokens_grow_and_a_second_release_ends_no_other_lease(world):
 
 @scenario(2)
 def a_thousand_leases_stay_held_after_their_acquires_are_cancelled(world):
-    driver = world.start_driver()
-    leases = acquire_many(driver, 1_000, TTL)
+    driver, ttl = world.start_driver(), 10_000
+    leases = acquire_many(driver, 1_000, ttl)
     for request in driver.send_many(lambda lease: lease.send("cancel"), leases):
         request.succeeds()
-    world.stays_held(3 * TTL, leases[0], leases[-1])
+    world.stays_held(3 * ttl, leases[0], leases[-1])
     expect_all_held(world, driver, leases)
 
 
