@@ -1,0 +1,238 @@
+package leasehold
+
+import (
+	"cmp"
+	"context"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"example.com/leasehold/clients/go/internal/clock"
+)
+
+const (
+	// The bounds of the hedge: the time after which an unanswered call also goes to the next node.
+	hedgeMin = 200 * time.Millisecond
+	hedgeMax = 5 * time.Second
+	// No attempt stays open for longer, so that the attempts at a silent node do not pile up.
+	attemptMax = time.Minute
+)
+
+// A call is a request of the lease service with all its attempts. Repeating it is safe, because a claim has a request
+// id, a note has a number, and a read changes nothing.
+type call struct {
+	method   string
+	request  func() any // makes the message for one attempt
+	deadline time.Time
+	// interval is the time between the attempts of an Acquire that waits in a queue, and 0 for other calls.
+	interval time.Duration
+
+	// unsettled counts the attempts that have had an effect, or may still have one.
+	unsettled int
+}
+
+// An attempt is one message of a call, and its outcome.
+type attempt[T any] struct {
+	link      *link
+	clusterID string
+	began     time.Time
+	sent      clock.Reading
+	response  T
+	failure   *Error
+}
+
+// run repeats a call on one node after another, until an attempt has a definite answer or the deadline has passed. A
+// timeout starts another attempt and does not end the first, because its node may only be slow.
+func run[T any](ctx context.Context, c *cluster, call *call) (*attempt[T], error) {
+	if ctx.Err() != nil {
+		return nil, interrupted(ctx, nil)
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	r := &retrier[T]{call: call, cluster: c, outcomes: make(chan *attempt[T])}
+	timer := time.NewTimer(min(r.send(ctx), time.Until(call.deadline)))
+	defer timer.Stop()
+	for {
+		var next time.Duration
+		var err error
+		select {
+		case <-ctx.Done():
+			return nil, interrupted(ctx, r.faults.summary(call))
+		case <-timer.C:
+			next, err = r.onTimer(ctx)
+		case a := <-r.outcomes:
+			if a.failure != nil && !a.failure.mayBeApplied() {
+				call.unsettled--
+			}
+			if a.failure == nil || !a.failure.isFault() {
+				return r.onAnswer(a)
+			}
+			if a != r.latest || ctx.Err() != nil {
+				continue // The timeout of an earlier attempt has already caused a retry.
+			}
+			next, err = r.onFault(ctx, a.failure)
+		}
+		if err != nil {
+			return nil, err
+		}
+		timer.Reset(min(next, time.Until(call.deadline)))
+	}
+}
+
+// A retrier is the state of run. Its methods return the time until onTimer is due.
+type retrier[T any] struct {
+	*call
+	cluster       *cluster
+	outcomes      chan *attempt[T]
+	first, latest *attempt[T]
+	timeout       time.Duration // of the latest attempt, or 0 after its fault
+	faults        faults
+}
+
+func (r *retrier[T]) send(ctx context.Context) time.Duration {
+	var previous *node
+	if r.latest != nil {
+		previous = r.latest.link.node
+	}
+	n, clusterID := r.cluster.pick(previous)
+	a := &attempt[T]{link: n.link(callLane), clusterID: clusterID, began: time.Now(), sent: clock.Now()}
+	limit, request := min(r.cluster.timeout, attemptMax), r.request()
+	r.timeout = r.cluster.hedge()
+	if r.interval > 0 {
+		// Each attempt lasts two intervals, so that two nodes keep the claim alive and one may be silent.
+		limit, r.timeout = max(2*r.interval, r.timeout), r.interval
+		if r.first == nil {
+			r.timeout = min(r.timeout, time.Second)
+		}
+	}
+	r.first, r.latest = cmp.Or(r.first, a), a
+	r.unsettled++
+	go func() {
+		a.failure = a.link.post(ctx, leaseService+r.method, clusterID, limit, request, &a.response)
+		select {
+		case r.outcomes <- a:
+		case <-ctx.Done():
+		}
+	}()
+	return r.timeout
+}
+
+func (r *retrier[T]) onAnswer(a *attempt[T]) (*attempt[T], error) {
+	took := time.Since(a.began)
+	if r.interval == 0 {
+		r.cluster.measured(took)
+	}
+	// A claim that has waited says nothing about its nodes.
+	if a != r.first && (r.interval == 0 || took < hedgeMin) {
+		r.cluster.prefer(a.link.node)
+	}
+	if a.failure != nil {
+		return nil, a.failure
+	}
+	return a, nil
+}
+
+func (r *retrier[T]) onFault(ctx context.Context, fault *Error) (time.Duration, error) {
+	r.timeout = 0
+	r.cluster.doubt()
+	r.faults.add(r.latest.link.node, fault)
+	if fault.Reason == "OTHER_CLUSTER" {
+		if err := r.cluster.ready(ctx, r.deadline, false); err != nil {
+			return 0, err
+		}
+	}
+	if time.Since(r.faults.since) > r.cluster.timeout {
+		r.cluster.warn(r.faults.summary(r.call))
+	}
+	return backoff(r.faults.count, fault), nil
+}
+
+func (r *retrier[T]) onTimer(ctx context.Context) (time.Duration, error) {
+	link, waited, isOver := r.latest.link, time.Since(r.latest.began), !time.Now().Before(r.deadline)
+	switch quiet := link.quietFor(); {
+	case r.timeout == 0:
+	case r.interval > 0 && !isOver:
+		r.faults = faults{} // Silence is no fault while the claim waits.
+	case quiet < r.timeout && waited < min(hedgeMax, r.cluster.timeout/3) && !isOver:
+		// The node answers other calls, so it is only busy. Another attempt would add to its load.
+		return r.timeout - quiet, nil
+	default:
+		r.cluster.timedOut(r.timeout)
+		link.timedOut(r.timeout)
+		r.faults.add(link.node, link.node.silence(waited))
+	}
+	if isOver {
+		return 0, r.faults.summary(r.call)
+	}
+	return r.send(ctx), nil
+}
+
+// faults keeps the last fault of each node during a call.
+type faults struct {
+	count int
+	since time.Time
+	nodes []*node
+	last  []*Error // in the order of nodes, which ends with the latest
+}
+
+func (f *faults) add(n *node, fault *Error) {
+	if f.count++; f.count == 1 {
+		f.since = time.Now()
+	}
+	if at := slices.Index(f.nodes, n); at >= 0 {
+		f.nodes, f.last = slices.Delete(f.nodes, at, at+1), slices.Delete(f.last, at, at+1)
+	}
+	f.nodes, f.last = append(f.nodes, n), append(f.last, fault)
+}
+
+// summary returns the error of a call that ends without a definite answer, or nil if there was no fault.
+func (f *faults) summary(call *call) *Error {
+	if len(f.last) == 0 {
+		return nil
+	}
+	latest := f.last[len(f.last)-1]
+	summary := join(latest.Reason, call.method+" got no definite answer", f.last)
+	summary.Metadata = latest.Metadata
+	if call.unsettled > 0 {
+		summary.Reason, summary.Metadata = "OUTCOME_UNKNOWN", nil
+	}
+	return summary
+}
+
+// hedge returns the timeout for an attempt. It leaves time for the other nodes.
+func (c *cluster) hedge() time.Duration {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return max(min(c.hedgeAfter, c.timeout/3), hedgeMin)
+}
+
+// measured adapts the hedge to the round trip of a definite answer.
+func (c *cluster) measured(roundTrip time.Duration) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.hedgeAfter = min(max(3*roundTrip, c.hedgeAfter/2, hedgeMin), hedgeMax)
+}
+
+// timedOut doubles the hedge. Attempts that time out together double it only once.
+func (c *cluster) timedOut(timeout time.Duration) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.hedgeAfter, c.surveyGap = min(max(c.hedgeAfter, 2*timeout), hedgeMax), min(c.surveyGap, surveyGapMin)
+}
+
+// backoff returns the pause after this many faults in a row. It doubles from 20 ms to 500 ms, and a random part is
+// taken off, so that clients that failed together do not return together. The node can ask for up to 1 s.
+func backoff(faults int, last *Error) time.Duration {
+	pause := min(10*time.Millisecond<<min(faults, 6), 500*time.Millisecond)
+	return max(pause-rand.N(pause/2), min(last.retryAfter, time.Second))
+}
+
+// sleep returns false if the context ends first.
+func sleep(ctx context.Context, duration time.Duration) bool {
+	select {
+	case <-ctx.Done():
+		return false
+	case <-time.After(duration):
+		return true
+	}
+}

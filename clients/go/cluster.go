@@ -1,0 +1,303 @@
+package leasehold
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+)
+
+const (
+	// The time between two surveys: after a fault, and otherwise.
+	surveyGapMin = time.Second
+	surveyGapMax = time.Minute
+	// When most endpoints have answered, a new client waits this long for the others.
+	stragglers = 200 * time.Millisecond
+	// Further addresses of one name are ignored.
+	addressesMax = 32
+)
+
+// A cluster knows the nodes that the client may call, and the id of the cluster that they must belong to.
+//
+// An address does not prove an id, because another cluster can answer there. So the client looks up all names, and
+// asks each address for its status: a survey. Only the first call waits for one.
+//
+//   - The id comes from the configuration, or else from the configured endpoints. A learned address never changes it.
+//   - Endpoints of two clusters are a conflict. It stops new claims, but never renewals or releases.
+//   - The client follows a new cluster only if it holds no lease, no id is configured, and every endpoint answers for
+//     the new cluster.
+type cluster struct {
+	ctx         context.Context // ends when the client is closed
+	credentials *credentials
+	timeout     time.Duration
+	isPinned    bool
+
+	mu          sync.Mutex
+	id          string
+	isConfirmed bool // whether the endpoints have ever agreed on id
+	conflict    *Error
+	leases      int
+	names       []*name
+	ring        []*node // the nodes in the order in which retries go to them
+	preferred   *node   // gets the first attempt of a call
+	hedgeAfter  time.Duration
+	warnedAt    time.Time
+
+	surveyedAt time.Time
+	surveyGap  time.Duration
+	unanswered int           // look-ups and status calls under way
+	answeredAt time.Time     // when the first endpoint named a cluster, plus the time that this took
+	changed    chan struct{} // closed and replaced by update
+}
+
+// A name is a host and a port, with the nodes that its last successful look-up has found.
+type name struct {
+	address     string
+	isLearned   bool // from a node's list of members
+	nodes       []*node
+	isLookingUp bool
+	failure     *Error // of the last look-up
+}
+
+// A status is the last thing that a node has said about itself.
+type status struct {
+	clusterID string // empty if the node has not named a cluster
+	members   int
+	at        time.Time // when the node named it
+	isSilent  bool
+	failure   *Error
+}
+
+func newCluster(ctx context.Context, config Config, credentials *credentials) *cluster {
+	c := &cluster{
+		ctx: ctx, credentials: credentials, timeout: config.Timeout, isPinned: config.ClusterID != "",
+		id: config.ClusterID, hedgeAfter: time.Second, changed: make(chan struct{}),
+	}
+	for _, address := range config.Endpoints {
+		c.names = append(c.names, &name{address: address})
+	}
+	return c
+}
+
+// pick returns the node for an attempt, and the id of the cluster. A first attempt has no previous node. Calls may use
+// pick once ready has succeeded.
+func (c *cluster) pick(previous *node) (*node, string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if time.Since(c.surveyedAt) >= c.surveyGap {
+		c.surveyAll()
+	}
+	if previous == nil && slices.Contains(c.ring, c.preferred) {
+		return c.preferred, c.id
+	}
+	return c.ring[(slices.Index(c.ring, previous)+1)%len(c.ring)], c.id
+}
+
+// prefer records that n has answered in place of another node. The next survey looks for the leader.
+func (c *cluster) prefer(n *node) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.preferred, c.surveyGap = n, min(c.surveyGap, surveyGapMin)
+}
+
+// doubt brings the next survey forward, because an attempt has failed.
+func (c *cluster) doubt() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.surveyGap = min(c.surveyGap, surveyGapMin)
+}
+
+// saw records that another cluster has answered at n.
+func (c *cluster) saw(n *node, clusterID string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if n.status.clusterID != clusterID {
+		n.status, c.surveyGap = status{clusterID: clusterID}, 0
+		c.update()
+	}
+}
+
+// addLease counts a lease. It returns false if the client has left the cluster that granted it.
+func (c *cluster) addLease(clusterID string) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if clusterID != c.id {
+		return false
+	}
+	c.leases++
+	return true
+}
+
+func (c *cluster) removeLease() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.leases--
+}
+
+// ready waits until the client knows its cluster. It fails if other clusters answer at all addresses. For a new claim,
+// one endpoint of another cluster is enough.
+func (c *cluster) ready(ctx context.Context, deadline time.Time, isNewClaim bool) error {
+	for began := time.Now(); ; {
+		c.mu.Lock()
+		isFinal, failure := c.decide(isNewClaim)
+		changed := c.changed
+		c.mu.Unlock()
+		switch {
+		case failure == nil:
+			return nil
+		case isFinal || time.Now().After(deadline):
+			return failure
+		case time.Since(began) > c.timeout:
+			c.warn(failure)
+		}
+		select {
+		case <-ctx.Done():
+			return interrupted(ctx, failure)
+		case <-changed:
+		case <-time.After(stragglers / 4):
+		}
+	}
+}
+
+// decide confirms a cluster or follows a new one, if the answers of the endpoints allow it. Otherwise it returns why
+// not, and whether waiting is useless. The caller holds c.mu.
+func (c *cluster) decide(isNewClaim bool) (isFinal bool, failure *Error) {
+	if c.isConfirmed && c.conflict == nil {
+		return true, nil
+	}
+	if time.Since(c.surveyedAt) >= min(c.surveyGap, surveyGapMin) {
+		c.surveyAll()
+	}
+	count := c.countEndpoints()
+	if c.conflict == nil {
+		return c.confirm(count)
+	}
+	if count.agreeing == count.all && !c.isPinned && c.leases == 0 {
+		// The logger belongs to the application, and must not block renewals.
+		go slog.Warn("leasehold: all endpoints belong to a new cluster, so the client follows it",
+			"old", c.id, "new", count.clusterID)
+		c.id = count.clusterID
+		c.names = slices.DeleteFunc(c.names, func(name *name) bool { return name.isLearned })
+		c.update()
+		return true, nil
+	}
+	mayBeOwn := func(n *node) bool { return n.status.clusterID == c.id || n.status.clusterID == "" }
+	if !isNewClaim && c.isConfirmed && slices.ContainsFunc(c.ring, mayBeOwn) {
+		return true, nil
+	}
+	return c.unanswered == 0 || time.Since(c.surveyedAt) > surveyGapMin/2, c.conflict
+}
+
+// confirm is the part of decide that chooses the first cluster.
+func (c *cluster) confirm(count tally) (isFinal bool, failure *Error) {
+	if count.clusterID == "" {
+		isRefusal := func(e *Error) bool { return !e.Is(ErrUnavailable) }
+		if at := slices.IndexFunc(count.failures, isRefusal); at >= 0 {
+			return c.unanswered == 0, count.failures[at]
+		}
+		return false, join("UNREACHABLE", "no endpoint names its cluster", count.failures)
+	}
+	wait := time.Second
+	if count.agreeing*2 > count.all {
+		wait = stragglers
+	}
+	// A cluster that is too small for the endpoints may be one node that was initialised by mistake.
+	isTooSmall := !c.isPinned && count.silent*2 > count.all && count.members*2 < count.all
+	if isTooSmall || count.silent > 0 && time.Since(c.answeredAt) < min(wait, c.timeout/4) {
+		return false, join("UNREACHABLE", "too few endpoints name the cluster "+count.clusterID, count.failures)
+	}
+	c.id, c.isConfirmed = count.clusterID, true
+	c.update()
+	return true, nil
+}
+
+// A tally sums up the statuses of the endpoints. Each address of a name counts as one.
+type tally struct {
+	clusterID             string // the first that an endpoint has named
+	all, agreeing, silent int
+	members               int      // the most that a node has listed
+	failures              []*Error // of the endpoints without a cluster
+}
+
+func (t *tally) add(status status) {
+	t.all++
+	t.clusterID, t.members = cmp.Or(t.clusterID, status.clusterID), max(t.members, status.members)
+	if status.isSilent {
+		t.silent++
+	}
+	if status.clusterID == "" {
+		t.failures = append(t.failures, status.failure)
+	} else if status.clusterID == t.clusterID {
+		t.agreeing++
+	}
+}
+
+func (c *cluster) countEndpoints() (count tally) {
+	for _, name := range c.names {
+		switch {
+		case name.isLearned:
+		case len(name.nodes) > 0:
+			for _, n := range name.nodes {
+				count.add(n.status)
+			}
+		case name.failure != nil:
+			count.add(status{failure: name.failure})
+		default:
+			failure := newError("UNREACHABLE", "the look-up of %s has not ended", name.address)
+			count.add(status{isSilent: true, failure: failure})
+		}
+	}
+	return count
+}
+
+// update computes the ring and the conflict from the statuses, and wakes the calls in ready. A learned node is in the
+// ring only while it answers, because a firewall may hide it. The caller holds c.mu.
+func (c *cluster) update() {
+	expected := c.id
+	c.ring, c.conflict = nil, nil
+	for _, name := range c.names {
+		for _, n := range name.nodes {
+			found := n.status.clusterID
+			if name.isLearned {
+				isKnown := slices.ContainsFunc(c.ring, func(other *node) bool { return other.address == n.address })
+				if found != "" && found == c.id && !isKnown {
+					c.ring = append(c.ring, n)
+				}
+				continue
+			}
+			c.ring = append(c.ring, n)
+			if expected = cmp.Or(expected, found); found != "" && found != expected {
+				c.conflict = newError("OTHER_CLUSTER", "%s belongs to cluster %s, not to %s; check that all endpoints "+
+					"are nodes of one cluster, and that a configured cluster id is right", n, found, expected)
+				c.conflict.Metadata = map[string]string{"address": n.name, "found": found, "expected": expected}
+			}
+		}
+	}
+	close(c.changed)
+	c.changed = make(chan struct{})
+}
+
+// warn logs why a long call makes no progress, at most once a minute.
+func (c *cluster) warn(failure *Error) {
+	c.mu.Lock()
+	isDue := time.Since(c.warnedAt) > time.Minute
+	if isDue {
+		c.warnedAt = time.Now()
+	}
+	c.mu.Unlock()
+	if isDue {
+		slog.Warn("leasehold: the cluster is unavailable, and the client goes on trying", "error", failure.Message)
+	}
+}
+
+// join makes one error of the failures of several nodes.
+func join(reason, problem string, failures []*Error) *Error {
+	var messages []string
+	for _, failure := range failures {
+		messages = append(messages, failure.Message)
+	}
+	return &Error{Reason: reason, Message: problem + ": " + strings.Join(messages, "; ")}
+}

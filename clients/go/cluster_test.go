@@ -1,0 +1,201 @@
+package leasehold_test
+
+import (
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	leasehold "example.com/leasehold/clients/go"
+)
+
+func TestABadConfigIsRefusedWithItsCause(t *testing.T) {
+	t.Setenv("LEASEHOLD_ENDPOINTS", "")
+	one := []string{"127.0.0.1:1"}
+	for word, config := range map[string]leasehold.Config{
+		"LEASEHOLD_ENDPOINTS": {},
+		"host:port":           {Endpoints: []string{"127.0.0.1"}},
+		"for https://":        {Endpoints: []string{"https://127.0.0.1:1"}},
+		"Config.Timeout":      {Endpoints: one, Timeout: 10},
+		"cluster id":          {Endpoints: one, ClusterID: "two\nlines"},
+		"needs TLS":           {Endpoints: one, BearerFile: "token"},
+	} {
+		_, err := leasehold.New(config)
+		fails(t, err, "BAD_FIELD", word)
+	}
+	for _, file := range []string{"missing.pem", "go.mod"} {
+		t.Setenv("LEASEHOLD_CA", file)
+		_, err := leasehold.New(leasehold.Config{Endpoints: one})
+		fails(t, err, "BAD_FIELD", file)
+	}
+}
+
+func TestAnErrorNamesEachEndpointThatIsNoLeaseNode(t *testing.T) {
+	t.Parallel()
+	store := os.Getenv("LEASEHOLD_STORE")
+	client := connect(t, leasehold.Config{Endpoints: []string{"127.0.0.1:1", store}, Timeout: time.Second})
+	waitFor(t, "the store's answer", func() bool {
+		_, err := client.Get(t.Context(), "a")
+		matches(t, err, leasehold.ErrUnavailable)
+		fails(t, err, "UNREACHABLE", "127.0.0.1:1", store)
+		return strings.Contains(err.Error(), "lease node") && strings.Contains(err.Error(), "refused")
+	})
+
+	ctx, cancel := context.WithTimeout(t.Context(), 1500*time.Millisecond)
+	defer cancel()
+	_, err := client.Acquire(ctx, "a", leasehold.Options{Wait: leasehold.Forever})
+	if matches(t, err, context.DeadlineExceeded); !strings.Contains(err.Error(), store) {
+		t.Errorf("%q does not say why the wait was in vain", err)
+	}
+}
+
+func TestASilentNameServerStopsNoOtherEndpoint(t *testing.T) {
+	t.Parallel()
+	_, port, err := net.SplitHostPort(endpoints()[0])
+	must(t, err)
+	client := connect(t, leasehold.Config{Endpoints: []string{"silent.test:1", "http://localhost:" + port}})
+	acquire(t, client, newResource(t), leasehold.Options{})
+	waitFor(t, "the look-up", func() bool { return lookUps.Load() > 0 })
+}
+
+func TestAHolderGoesOnWithLearnedNodesWhenItsOnlyEndpointIsGone(t *testing.T) {
+	t.Parallel()
+	relay := startRelay(t, endpoints()[0])
+	lease := acquire(t, connect(t, leasehold.Config{Endpoints: []string{relay.address}}), newResource(t), renewing)
+	relay.switchTo("")
+	waitForRenewal(t, lease)
+}
+
+func TestASilentConnectionToABalancerIsReplaced(t *testing.T) {
+	t.Parallel()
+	relay := startRelay(t, startCluster(t, ""))
+	client := connect(t, leasehold.Config{Endpoints: []string{relay.address}})
+	// The ttl is too short for pings to find the silent connection.
+	lease := acquire(t, client, "a", leasehold.Options{TTL: 9500 * time.Millisecond})
+	waitForRenewal(t, lease)
+	relay.silence()
+	acquire(t, client, "b", leasehold.Options{})
+	waitForRenewal(t, lease)
+	if relay.dropped.Load() == 0 {
+		t.Error("no request went to a silent connection")
+	}
+}
+
+func TestEndpointsOfTwoClustersAreAnError(t *testing.T) {
+	own, resource := begin(t)
+	id, other := acquire(t, own, resource, leasehold.Options{}).ClusterID(), startCluster(t, "")
+	for _, configured := range []string{"", id} {
+		client := connect(t, leasehold.Config{Endpoints: []string{endpoints()[0], other}, ClusterID: configured})
+		// A busy machine can delay one answer for so long that the first call does not wait for it.
+		waitFor(t, "the conflict", func() bool {
+			_, err := client.Acquire(t.Context(), newResource(t), leasehold.Options{})
+			return reasonOf(err) == "OTHER_CLUSTER" && strings.Contains(err.Error(), id)
+		})
+	}
+}
+
+func TestAClientFollowsANewClusterOnlyWithoutALeaseAndWithoutAConfiguredID(t *testing.T) {
+	t.Parallel()
+	old, successor := startCluster(t, ""), startCluster(t, "")
+	relay := startRelay(t, old)
+	config := leasehold.Config{Endpoints: []string{relay.address}}
+	holder := connect(t, config)
+	lease := acquire(t, holder, "a", leasehold.Options{})
+	config.ClusterID = lease.ClusterID()
+	pinned := connect(t, config)
+	must(t, acquire(t, pinned, "b", leasehold.Options{}).Release(t.Context()))
+
+	relay.switchTo(successor)
+	for _, client := range []*leasehold.Client{holder, pinned} {
+		_, err := client.Acquire(t.Context(), "c", leasehold.Options{Wait: leasehold.Forever})
+		fails(t, err, "OTHER_CLUSTER", lease.ClusterID())
+	}
+	must(t, lease.Release(t.Context()))
+	if acquire(t, holder, "a", leasehold.Options{}).ClusterID() == lease.ClusterID() {
+		t.Error("the old cluster has answered")
+	}
+}
+
+func TestAWaiterOutlastsAnOutageAndAHolderIsUncertainDuringIt(t *testing.T) {
+	t.Parallel()
+	node := startCluster(t, "")
+	relay := startRelay(t, node)
+	config := leasehold.Config{Endpoints: []string{relay.address}}
+	lease := acquire(t, connect(t, config), "a", renewing)
+	relay.switchTo("")
+
+	config.Timeout = time.Second
+	waiter, err := leasehold.New(config)
+	must(t, err)
+	defer waiter.Close()
+	granted := make(chan error)
+	go func() {
+		_, err := waiter.Acquire(t.Context(), "b", leasehold.Options{Wait: leasehold.Forever})
+		granted <- err
+	}()
+	_, err = waiter.Acquire(t.Context(), "b", leasehold.Options{})
+	matches(t, err, leasehold.ErrUnavailable)
+	waitFor(t, "doubt", func() bool { return lease.State() == leasehold.Uncertain })
+
+	relay.switchTo(node)
+	must(t, <-granted)
+	waitFor(t, "a renewal", func() bool { return lease.State() == leasehold.Held })
+}
+
+func TestTheDefaultTTLFitsTheClusterAndAWaiterOutlastsItsGracePeriod(t *testing.T) {
+	t.Parallel()
+	node := startCluster(t, "[cluster]\nttl_max = '20s'", "--grace-period", "12s")
+	client := connect(t, leasehold.Config{Endpoints: []string{node}})
+	_, err := client.Acquire(t.Context(), "a", leasehold.Options{})
+	fails(t, err, "GRACE_PERIOD")
+	_, err = client.Acquire(t.Context(), "a", leasehold.Options{Wait: patience})
+	must(t, err)
+	_, err = client.Acquire(t.Context(), "b", leasehold.Options{TTL: 30 * time.Second})
+	fails(t, err, "TTL_TOO_LONG")
+}
+
+func TestChangedCredentialsAreReadAgainAndErrorsNameTheWrongOne(t *testing.T) {
+	folder, strangers := t.TempDir(), t.TempDir()
+	command(t, "certs", folder, "--client", "worker")
+	command(t, "certs", strangers, "--client", "worker")
+	access := write(t, folder, "access.toml", fmt.Sprintf(`
+		rule = [{ principals = ["*"], resources = [""], may = ["admin", "hold"] }]
+		bearer = [{ name = "ci", sha256 = "%x" }]`, sha256.Sum256([]byte("right"))))
+	node := startCluster(t, fmt.Sprintf(`access = %q
+		tls = { ca = "%s/ca.pem", certificate = "%[2]s/server.pem", key = "%[2]s/server.key" }`, access, folder),
+		"--ca", folder+"/ca.pem", "--cert", folder+"/worker.pem", "--key", folder+"/worker.key")
+
+	address, used := startRelay(t, node).address, t.TempDir()
+	plain := connect(t, leasehold.Config{Endpoints: []string{address}, Timeout: 200 * time.Millisecond})
+	use := func(from, name string) string {
+		content, err := os.ReadFile(filepath.Join(from, name))
+		must(t, err)
+		return write(t, used, name, string(content))
+	}
+	t.Setenv("LEASEHOLD_CA", use(strangers, "ca.pem"))
+	t.Setenv("LEASEHOLD_CERT", use(strangers, "worker.pem"))
+	t.Setenv("LEASEHOLD_KEY", use(strangers, "worker.key"))
+	t.Setenv("LEASEHOLD_BEARER_FILE", write(t, used, "token", "wrong"))
+	client := connect(t, leasehold.Config{Endpoints: []string{"https://" + address}})
+	expect := func(client *leasehold.Client, reason, word string) {
+		waitFor(t, reason+" with "+word, func() bool {
+			_, err := client.Get(t.Context(), "a")
+			return reasonOf(err) == reason && strings.Contains(err.Error(), word)
+		})
+	}
+	expect(plain, "UNREACHABLE", "LEASEHOLD_CA")
+	expect(client, "BAD_CERTIFICATE", "LEASEHOLD_CA")
+	use(folder, "ca.pem")
+	expect(client, "BAD_CERTIFICATE", "LEASEHOLD_CERT")
+	use(folder, "worker.pem")
+	use(folder, "worker.key")
+	expect(client, "NOT_AUTHENTICATED", "token")
+	write(t, used, "token", "right\n")
+	expect(client, "NOT_ALLOWED", "inspect")
+	acquire(t, client, "a", leasehold.Options{})
+}

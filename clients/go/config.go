@@ -1,0 +1,179 @@
+package leasehold
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"fmt"
+	"log/slog"
+	"maps"
+	"net"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"time"
+)
+
+// Config configures a [Client]. The zero Config takes everything from the environment variables that the command
+// leasehold reads.
+type Config struct {
+	// Endpoints are the addresses of 1 to 64 nodes, as "host:port". Name all nodes, although the client learns of the
+	// others from the first that answers. A name stands for all its IP addresses, and an address may be that of a TCP
+	// balancer. Default: LEASEHOLD_ENDPOINTS, separated by commas.
+	Endpoints []string
+
+	// ClusterID is the id of the only cluster that the client may use, as "leasehold status" shows it. Default:
+	// LEASEHOLD_CLUSTER_ID, or else the cluster that answers at the endpoints. Without a configured id, the client
+	// follows a new cluster if it holds no lease and every endpoint answers for the new one, as after a restore.
+	ClusterID string
+
+	// Holder is the name under which people see the leases of this client: at most 256 bytes. Default:
+	// "host/pid/program".
+	Holder string
+
+	// Timeout limits a request with all its retries: 1 ms to 1 h. The time in the queue of a resource does not count.
+	// Default: 10 s.
+	Timeout time.Duration
+
+	// TLS encrypts all connections. Default: TLS if LEASEHOLD_CA names the CA of the nodes' certificates, with the
+	// client's certificate in LEASEHOLD_CERT and LEASEHOLD_KEY. The client reads changed files within two seconds.
+	TLS *tls.Config
+
+	// BearerFile is the path of a file with a bearer token, which needs TLS. The client reads a changed file within two
+	// seconds. Default: LEASEHOLD_BEARER_FILE.
+	BearerFile string
+}
+
+// withDefaults checks the fields, and fills those that are empty.
+func (c Config) withDefaults(usesTLS bool) (Config, error) {
+	c.ClusterID = cmp.Or(c.ClusterID, strings.TrimSpace(os.Getenv("LEASEHOLD_CLUSTER_ID")))
+	c.Holder = cmp.Or(c.Holder, defaultHolder())
+	c.Timeout = cmp.Or(c.Timeout, 10*time.Second)
+	endpoints := c.Endpoints
+	if listed := os.Getenv("LEASEHOLD_ENDPOINTS"); len(endpoints) == 0 && listed != "" {
+		endpoints = strings.Split(listed, ",")
+	}
+	switch {
+	case len(endpoints) == 0 || len(endpoints) > 64:
+		return c, badField("the number of endpoints", len(endpoints),
+			"1 to 64; set Config.Endpoints or LEASEHOLD_ENDPOINTS")
+	case c.Timeout < time.Millisecond || c.Timeout > time.Hour:
+		return c, badField("Config.Timeout", c.Timeout, "1 ms to 1 h")
+	case len(c.ClusterID) > 256 || strings.ContainsFunc(c.ClusterID, isNotGraphic):
+		return c, badField("the cluster id", strconv.Quote(c.ClusterID), "the id that `leasehold status` shows")
+	}
+	scheme, allowed := "http://", "host:port; for https://, set Config.TLS or LEASEHOLD_CA"
+	if usesTLS {
+		scheme, allowed = "https://", "host:port or https://host:port, because this client uses TLS"
+	}
+	c.Endpoints = nil
+	for _, endpoint := range endpoints {
+		address := strings.TrimSuffix(strings.TrimPrefix(strings.TrimSpace(endpoint), scheme), "/")
+		if !isAddress(address) {
+			return c, badField("an endpoint", strconv.Quote(endpoint), allowed)
+		}
+		c.Endpoints = append(c.Endpoints, address)
+	}
+	return c, checkText("Config.Holder", c.Holder)
+}
+
+func isAddress(address string) bool {
+	host, port, err := net.SplitHostPort(address)
+	number, portErr := strconv.ParseUint(port, 10, 16)
+	return err == nil && portErr == nil && number > 0 && host != "" && !strings.ContainsAny(host, "/ ,@")
+}
+
+func isNotGraphic(r rune) bool { return r <= ' ' || r > '~' }
+
+func defaultHolder() string {
+	host, _ := os.Hostname() // The name is only for people, so it may lack the host.
+	program, _ := os.Executable()
+	short := func(text string) string {
+		text = strings.Join(strings.FieldsFunc(text, isNotGraphic), "")
+		return text[:min(len(text), 60)]
+	}
+	return fmt.Sprintf("%s/%d/%s", short(host), os.Getpid(), short(filepath.Base(program)))
+}
+
+// credentials are the TLS settings and the bearer token of a client. Their files can change at any time.
+type credentials struct {
+	ca, cert, key, bearerFile string // paths, or empty
+
+	contents map[string][]byte // of the files in use, by path
+	tls      atomic.Pointer[tls.Config]
+	bearer   atomic.Pointer[string]
+}
+
+func loadCredentials(config Config) (*credentials, error) {
+	c := &credentials{bearerFile: cmp.Or(config.BearerFile, os.Getenv("LEASEHOLD_BEARER_FILE"))}
+	if config.TLS == nil {
+		c.ca, c.cert, c.key = os.Getenv("LEASEHOLD_CA"), os.Getenv("LEASEHOLD_CERT"), os.Getenv("LEASEHOLD_KEY")
+	}
+	switch secret := cmp.Or(c.bearerFile, c.cert, c.key); {
+	case secret != "" && config.TLS == nil && c.ca == "":
+		return nil, newError("BAD_FIELD", "%s needs TLS; set Config.TLS or LEASEHOLD_CA", secret)
+	case (c.cert == "") != (c.key == ""):
+		return nil, newError("BAD_FIELD", "LEASEHOLD_CERT and LEASEHOLD_KEY belong together; set both, or none")
+	}
+	c.tls.Store(config.TLS.Clone())
+	if err := c.read(); err != nil {
+		return nil, newError("BAD_FIELD", "%v", err)
+	}
+	return c, nil
+}
+
+// read takes the contents of the files into use, if all are valid.
+func (c *credentials) read() error {
+	contents := map[string][]byte{}
+	for _, path := range []string{c.ca, c.cert, c.key, c.bearerFile} {
+		if path == "" {
+			continue
+		}
+		content, err := os.ReadFile(path)
+		if err != nil {
+			return err
+		}
+		contents[path] = content
+	}
+	if maps.EqualFunc(contents, c.contents, bytes.Equal) {
+		return nil
+	}
+	token := strings.TrimSpace(string(contents[c.bearerFile]))
+	if c.bearerFile != "" && (token == "" || strings.ContainsFunc(token, isNotGraphic)) {
+		return fmt.Errorf("%s has no bearer token; allowed: one word of ASCII", c.bearerFile)
+	}
+	if c.ca != "" {
+		config := &tls.Config{RootCAs: x509.NewCertPool()}
+		if !config.RootCAs.AppendCertsFromPEM(contents[c.ca]) {
+			return fmt.Errorf("%s (LEASEHOLD_CA) has no certificate in PEM format", c.ca)
+		}
+		if c.cert != "" {
+			pair, err := tls.X509KeyPair(contents[c.cert], contents[c.key])
+			if err != nil {
+				return fmt.Errorf("%s and %s are no certificate with its key: %w", c.cert, c.key, err)
+			}
+			config.Certificates = []tls.Certificate{pair}
+		}
+		c.tls.Store(config)
+	}
+	if token != "" {
+		c.bearer.Store(&token)
+	}
+	c.contents = contents
+	return nil
+}
+
+// reload reads the files every second. It has a goroutine of its own, so that a slow disk delays no renewal.
+func (c *credentials) reload(ctx context.Context) {
+	for failed := false; len(c.contents) > 0 && sleep(ctx, time.Second); {
+		err := c.read()
+		if err != nil && !failed {
+			slog.Warn("leasehold: the old credentials stay in use", "error", err)
+		}
+		failed = err != nil
+	}
+}

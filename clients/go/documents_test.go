@@ -1,0 +1,94 @@
+package leasehold_test
+
+import (
+	"bufio"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+)
+
+// blocks returns the code blocks of a document that are in this language.
+func blocks(t *testing.T, document, language string) (found []string) {
+	text, err := os.ReadFile(document)
+	must(t, err)
+	for _, rest := range strings.Split(string(text), "```"+language+"\n")[1:] {
+		block, _, _ := strings.Cut(rest, "```")
+		found = append(found, block)
+	}
+	return found
+}
+
+// inFreshModule runs a script in a new folder with this main.go. Returns the folder and the output.
+func inFreshModule(t *testing.T, program, script string) (string, string) {
+	checkout, err := filepath.Abs("../..")
+	must(t, err)
+	shell := exec.Command("sh", "-ec", `leasehold() { command "$BINARY" "$@"; }`+"\n"+script)
+	shell.Dir, shell.Env = t.TempDir(), append(os.Environ(), "CHECKOUT="+checkout, "BINARY="+binary)
+	write(t, shell.Dir, "main.go", program)
+	output, err := shell.CombinedOutput()
+	if err != nil {
+		t.Fatalf("%v: %s", err, output)
+	}
+	return shell.Dir, string(output)
+}
+
+func TestEachProgramInTheDocumentsRunsInAFreshModule(t *testing.T) {
+	t.Parallel()
+	first, script := blocks(t, "README.md", "go")[0], blocks(t, "README.md", "sh")[0]
+	if _, output := inFreshModule(t, first, script); !strings.Contains(output, "working with token") {
+		t.Errorf("the first example has not worked: %s", output)
+	}
+	install, _, _ := strings.Cut(script, "leasehold dev")
+	loops := 0
+	for _, document := range []string{"README.md", "../../docs/clients.md", "../../docs/recipes.md"} {
+		for _, program := range blocks(t, document, "go") {
+			if strings.Contains(program, "func lead(") {
+				folder, _ := inFreshModule(t, program, install+"go build -o leader")
+				checkLeaderLoop(t, filepath.Join(folder, "leader"))
+				loops++
+			} else if program != first {
+				inFreshModule(t, program, install+"go run .")
+			}
+		}
+	}
+	if loops != 1 {
+		t.Errorf("the documents have %d leader loops", loops)
+	}
+}
+
+// checkLeaderLoop shows that a leader campaigns again after a loss, and that another takes over after SIGTERM.
+func checkLeaderLoop(t *testing.T, program string) {
+	start := func(address string) (process *exec.Cmd, nextToken func() string) {
+		process = exec.CommandContext(t.Context(), program, address)
+		output, err := process.StderrPipe()
+		must(t, err)
+		must(t, process.Start())
+		lines := bufio.NewScanner(output)
+		return process, func() string {
+			for lines.Scan() {
+				if _, token, isLeading := strings.Cut(lines.Text(), "leading with token "); isLeading {
+					return token
+				}
+			}
+			t.Fatalf("%s has ended: %v", address, process.Wait())
+			return ""
+		}
+	}
+	stop := func(process *exec.Cmd) {
+		must(t, process.Process.Signal(syscall.SIGTERM))
+		must(t, process.Wait())
+	}
+	a, nextOfA := start("a")
+	command(t, "force-release", "services/api", "--token", nextOfA(), "--reason", "a test")
+	nextOfA()
+	b, nextOfB := start("b")
+	stop(a)
+	token := nextOfB()
+	if leader := command(t, "observe", "services/api", "--first"); !strings.Contains(leader, token) {
+		t.Errorf("b leads with %s, but the cluster names %s", token, leader)
+	}
+	stop(b)
+}

@@ -1,0 +1,3 @@
+module example.com/leasehold/clients/go
+
+go 1.24

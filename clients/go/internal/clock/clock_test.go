@@ -1,0 +1,29 @@
+package clock
+
+import (
+	"testing"
+	"time"
+)
+
+func TestAHolderCountsTheFasterClockAndTheSuspendedTime(t *testing.T) {
+	for later, want := range map[Reading]time.Duration{
+		{monotonic: 108, raw: 100, boot: 108}: 108,
+		{monotonic: 92, raw: 100, boot: 92}:   100,
+		{monotonic: 92, raw: 100, boot: 592}:  600,
+		{monotonic: 100, raw: 100, boot: -50}: 100,
+		{monotonic: -1, raw: -1, boot: -1}:    0,
+	} {
+		if got := later.Since(Reading{}); got != want {
+			t.Errorf("%+v: %d, want %d", later, got, want)
+		}
+	}
+}
+
+func TestEachClockOfTheMachineAdvances(t *testing.T) {
+	earlier := Now()
+	time.Sleep(20 * time.Millisecond)
+	now := Now()
+	if now.monotonic <= earlier.monotonic || now.raw <= earlier.raw || now.boot <= earlier.boot {
+		t.Errorf("%+v is not after %+v", now, earlier)
+	}
+}

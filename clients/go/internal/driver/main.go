@@ -1,0 +1,147 @@
+// Command driver lets the suite in tests/conformance use the library. The README there describes the protocol.
+package main
+
+import (
+	"bufio"
+	"context"
+	"encoding/json"
+	"errors"
+	"log"
+	"os"
+	"strconv"
+	"sync"
+	"time"
+
+	leasehold "example.com/leasehold/clients/go"
+	"example.com/leasehold/clients/go/internal/clock"
+)
+
+type request struct {
+	ID, Of, Slots       int
+	Op, Resource, Note  string
+	Shared              bool
+	TTL, Wait, Duration time.Duration // in milliseconds
+	LockDelay           time.Duration `json:"lock_delay"`
+}
+
+type object = map[string]any
+
+var (
+	client  *leasehold.Client
+	leases  sync.Map // *leasehold.Lease by the id of its acquire
+	writing sync.Mutex
+)
+
+func main() {
+	var err error
+	if client, err = leasehold.New(leasehold.Config{}); err != nil {
+		log.Fatal(err)
+	}
+	cancels := map[int]context.CancelFunc{}
+	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
+		var r request
+		if err := json.Unmarshal(lines.Bytes(), &r); err != nil {
+			log.Fatal(err)
+		}
+		switch r.Op {
+		case "acquire":
+			var ctx context.Context
+			ctx, cancels[r.ID] = context.WithCancel(context.Background())
+			go acquire(ctx, r)
+		case "cancel":
+			cancels[r.Of]()
+			answer(r, object{}, nil)
+		case "observe":
+			answer(r, object{}, nil)
+			go observe(r)
+		case "suspend":
+			clock.Suspend(r.Duration * time.Millisecond)
+			answer(r, object{}, nil)
+		case "close":
+			answer(r, object{}, client.Close())
+			return
+		default:
+			go useLease(r)
+		}
+	}
+}
+
+func acquire(ctx context.Context, r request) {
+	options := leasehold.Options{
+		TTL: r.TTL * time.Millisecond, Wait: r.Wait * time.Millisecond, LockDelay: r.LockDelay * time.Millisecond,
+		Shared: r.Shared, Slots: r.Slots, Note: r.Note,
+	}
+	if r.Wait < 0 {
+		options.Wait = leasehold.Forever
+	}
+	lease, err := client.Acquire(ctx, r.Resource, options)
+	if err != nil {
+		answer(r, nil, err)
+		return
+	}
+	leases.Store(r.ID, lease)
+	fields := object{
+		"token": strconv.FormatUint(lease.Token(), 10), "fenced_as": lease.FencedAs(), "slot": nil,
+		"remaining": lease.Remaining().Milliseconds(),
+	}
+	if slot, ok := lease.Slot(); ok {
+		fields["slot"] = slot
+	}
+	answer(r, fields, nil)
+	context.AfterFunc(lease.Context(), func() { write(object{"event": "lost", "of": r.ID}) })
+}
+
+func useLease(r request) {
+	found, _ := leases.Load(r.Of)
+	switch lease, ctx := found.(*leasehold.Lease), context.Background(); r.Op {
+	case "check":
+		err := lease.Check()
+		answer(r, object{"remaining": lease.Remaining().Milliseconds()}, err)
+	case "release":
+		answer(r, object{}, lease.Release(ctx))
+	case "abandon":
+		answer(r, object{}, lease.Abandon(ctx))
+	case "set_note":
+		answer(r, object{}, lease.SetNote(ctx, r.Note))
+	default:
+		log.Fatalf("unknown op %q", r.Op)
+	}
+}
+
+func observe(r request) {
+	for holder, err := range client.Observe(context.Background(), r.Resource) {
+		if err != nil {
+			log.Print(err)
+			return
+		}
+		event := object{"event": "leader", "of": r.ID, "token": nil, "note": nil}
+		if holder != nil {
+			event["token"], event["note"] = strconv.FormatUint(holder.Token, 10), holder.Note
+		}
+		write(event)
+	}
+}
+
+func answer(r request, fields object, err error) {
+	var details *leasehold.Error
+	switch {
+	case errors.Is(err, leasehold.ErrLost):
+		fields = object{"error": "LOST", "message": err.Error()}
+	case errors.Is(err, context.Canceled):
+		fields = object{"error": "CANCELLED", "message": err.Error()}
+	case errors.As(err, &details):
+		fields = object{"error": details.Reason, "message": err.Error()}
+	case err != nil:
+		log.Fatalf("an error of no known kind: %v", err)
+	}
+	fields["id"] = r.ID
+	write(fields)
+}
+
+func write(message object) {
+	writing.Lock()
+	defer writing.Unlock()
+	if err := json.NewEncoder(os.Stdout).Encode(message); err != nil {
+		log.Fatal(err)
+	}
+}

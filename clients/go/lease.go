@@ -1,0 +1,234 @@
+package leasehold
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"example.com/leasehold/clients/go/internal/clock"
+)
+
+// A State says whether the holder of a lease may act.
+type State int
+
+const (
+	// Lost means that the lease is over for good. Stop acting.
+	Lost State = iota
+	// Uncertain means that the lease is valid, but a renewal has failed or is overdue. Finish the current work, and
+	// start nothing new.
+	Uncertain
+	// Held means that the lease is valid, and the cluster answers renewals.
+	Held
+)
+
+// String returns "lost", "uncertain" or "held".
+func (s State) String() string {
+	switch s {
+	case Held:
+		return "held"
+	case Uncertain:
+		return "uncertain"
+	}
+	return "lost"
+}
+
+// A Lease is the right to use a resource, until it is lost or released. It is safe for concurrent use.
+type Lease struct {
+	client    *Client
+	requestID []byte
+	resource  string
+	fencedAs  string
+	clusterID string
+	token     uint64
+	slot      int
+	isSlot    bool
+	ttl       time.Duration
+	notes     atomic.Uint64 // the number of the last SetNote
+	ctx       context.Context
+	cancel    context.CancelCauseFunc
+
+	mu         sync.Mutex
+	validUntil clock.Moment
+	overdueAt  clock.Moment // the lease is uncertain from then on
+	proof      []byte
+	schedule   schedule
+	loss       *Error        // nil while the lease is valid
+	release    *cancellation // set if the application has ended the lease while it was valid
+}
+
+func newLease(c *Client, request acquireRequest, granted *attempt[acquireResponse]) *Lease {
+	grant := granted.response.Lease
+	l := &Lease{
+		client: c, requestID: request.RequestID, resource: request.Resource, clusterID: granted.response.ClusterID,
+		fencedAs: cmp.Or(grant.FencedAs, request.Resource), token: grant.Token,
+		slot: grant.Slot, isSlot: request.Slots > 0, ttl: time.Duration(grant.TTL), proof: grant.Proof,
+	}
+	l.ctx, l.cancel = context.WithCancelCause(context.Background())
+	l.extend(granted.sent, grant, clock.Now())
+	return l
+}
+
+// Resource returns the name that was given to [Client.Acquire].
+func (l *Lease) Resource() string { return l.resource }
+
+// Token returns the fencing token, which is larger than the tokens of all earlier leases that exclude this one. Send it
+// with every write. Shared leases that are held together have the same token.
+func (l *Lease) Token() uint64 { return l.token }
+
+// FencedAs returns the name under which storage must compare tokens: "jobs/pool#3" for slot 3 of "jobs/pool", and
+// the resource for other leases.
+func (l *Lease) FencedAs() string { return l.fencedAs }
+
+// Slot returns the number of the slot, from 0, and whether the lease was acquired with [Options.Slots].
+func (l *Lease) Slot() (int, bool) { return l.slot, l.isSlot }
+
+// ClusterID returns the id of the cluster that granted the lease. A store refuses the tokens of other clusters.
+func (l *Lease) ClusterID() string { return l.clusterID }
+
+// Proof returns the proof of the grant for stores that check it, or nil if the cluster makes no proofs. A renewal can
+// bring a new one.
+func (l *Lease) Proof() []byte {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return bytes.Clone(l.proof)
+}
+
+// String describes the lease for logs. It hides the request id, because that is the key to the lease.
+func (l *Lease) String() string { return fmt.Sprintf("%s with token %d", l.fencedAs, l.token) }
+
+// Check returns nil if the lease is valid now. Otherwise its error matches [ErrLost], and says why. It reads the clock
+// and makes no request, so it is cheap, and right even after a pause of the process.
+//
+// The process can still pause after Check has returned. Only storage that checks [Lease.Token] stops a late write.
+func (l *Lease) Check() error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.remaining(clock.Now()) == 0 {
+		return l.loss
+	}
+	return nil
+}
+
+// Remaining returns how long the lease stays valid if no further renewal succeeds, or 0 if it is lost.
+func (l *Lease) Remaining() time.Duration {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.remaining(clock.Now())
+}
+
+// State returns the state of the lease now.
+func (l *Lease) State() State {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	switch now := clock.Now(); {
+	case l.remaining(now) == 0:
+		return Lost
+	case l.schedule.faults > 0 || l.overdueAt.Remaining(now) == 0:
+		return Uncertain
+	}
+	return Held
+}
+
+// Context returns a context that ends when the lease is lost or released. Its [context.Cause] matches [ErrLost]. After
+// a suspension of the machine it ends within 200 ms, whereas [Lease.Check] fails at once.
+func (l *Lease) Context() context.Context { return l.ctx }
+
+// SetNote replaces the [Options.Note] of the lease. An empty note removes it. A delayed request never replaces the note
+// of a later call. If the lease is over, the error matches [ErrLost].
+func (l *Lease) SetNote(ctx context.Context, note string) error {
+	if err := cmp.Or(checkText("the note", note), l.Check()); err != nil {
+		return err
+	}
+	c, request := l.client, setNoteRequest{l.requestID, note, l.notes.Add(1)}
+	ctx, unbind := c.bind(ctx)
+	defer unbind()
+	_, err := run[struct{}](ctx, c.cluster, &call{
+		method: "SetNote", deadline: time.Now().Add(c.config.Timeout), request: func() any { return request },
+	})
+	if failure := detailsOf(err); failure.Reason == "ENDED" {
+		l.lose(endedBy(failure))
+		return l.Check()
+	}
+	return err
+}
+
+// Release ends the lease, and says that the work under it has stopped. So there is no lock-delay. From this call on,
+// [Lease.Check] fails, whatever the cluster answers.
+//
+// Release waits for the answer until ctx ends or [Config.Timeout] has passed. After that, the release goes on in the
+// background. If the lease was lost before this call, the error matches [ErrLost], and the lock-delay applies.
+//
+// Only the first call of Release or [Lease.Abandon] has an effect. Later calls wait for the same result.
+func (l *Lease) Release(ctx context.Context) error { return l.end(ctx, true) }
+
+// Abandon is like [Lease.Release], but the lock-delay applies. Use it if a request of the work may still be under way.
+func (l *Lease) Abandon(ctx context.Context) error { return l.end(ctx, false) }
+
+func (l *Lease) end(ctx context.Context, workStopped bool) error {
+	l.mu.Lock()
+	if l.remaining(clock.Now()) > 0 {
+		l.release = l.finish("this process has ended it", workStopped)
+	}
+	release, loss := l.release, l.loss
+	l.mu.Unlock()
+	if release == nil {
+		return loss
+	}
+	return release.wait(ctx)
+}
+
+// lose ends the lease, unless it is over.
+func (l *Lease) lose(why string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.loss == nil {
+		l.finish(why, false)
+	}
+}
+
+// remaining returns the time that is left, and ends the lease if there is none. The caller holds l.mu.
+func (l *Lease) remaining(now clock.Reading) time.Duration {
+	if l.loss != nil {
+		return 0
+	}
+	left := l.validUntil.Remaining(now)
+	if left == 0 {
+		l.finish("no renewal was answered in time"+l.schedule.explanation(), false)
+	}
+	return left
+}
+
+// finish marks the lease as lost for good, and only then tells the cluster. The caller holds l.mu.
+func (l *Lease) finish(why string, workStopped bool) *cancellation {
+	l.loss = newError("LEASE_LOST", "the lease on %s is over: %s", l, why)
+	l.cancel(l.loss)
+	defer l.client.forget(l)
+	return l.client.cancel(l.requestID, l.ttl, workStopped)
+}
+
+// extend applies the answer to a request that was sent at sent, and reports whether it prolongs the lease. The caller
+// holds l.mu, or has the only reference to l.
+//
+// The cluster applied the request after it was sent, so the lease lasts at least ValidFor from then. The clocks of the
+// leader and the client may each be wrong by 0.1 %, and the cluster rounds twice to a millisecond.
+func (l *Lease) extend(sent clock.Reading, answer wireLease, now clock.Reading) bool {
+	validFor := time.Duration(answer.ValidFor)/1001*999 - 2*time.Millisecond
+	if sent.Add(validFor).Remaining(now) <= l.validUntil.Remaining(now) {
+		return false
+	}
+	renewAfter := validFor - l.ttl*2/3
+	l.validUntil, l.overdueAt = sent.Add(validFor), sent.Add(renewAfter+l.ttl/6)
+	l.schedule = schedule{sendAt: sent.Add(renewAfter)}
+	if answer.Proof != nil {
+		l.proof = answer.Proof
+	}
+	return true
+}
+
+func endedBy(refusal *Error) string {
+	return "the cluster has ended it (" + cmp.Or(refusal.Metadata["why"], refusal.Message) + ")"
+}

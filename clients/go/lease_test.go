@@ -1,0 +1,263 @@
+package leasehold_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"runtime"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	leasehold "example.com/leasehold/clients/go"
+	"example.com/leasehold/clients/go/internal/clock"
+)
+
+var (
+	delayed = leasehold.Options{TTL: time.Hour, LockDelay: time.Hour}
+	// renewing has a ttl that is renewed soon, and that a busy machine can keep.
+	renewing  = leasehold.Options{TTL: 12 * time.Second}
+	errOfWork = errors.New("the work has failed")
+)
+
+func forceRelease(t *testing.T, lease *leasehold.Lease) {
+	token := fmt.Sprint(lease.Token())
+	command(t, "force-release", lease.Resource(), "--token", token, "--reason", "a test", "--work-stopped")
+}
+
+func waitForWaiter(t *testing.T, resource string) {
+	waitFor(t, "a claim in the queue", func() bool {
+		return strings.Contains(command(t, "--output", "json", "get", resource), `"queue_length":1`)
+	})
+}
+
+func TestDoReleasesAfterSuccess(t *testing.T) {
+	client, resource := begin(t)
+	var held *leasehold.Lease
+	must(t, client.Do(t.Context(), resource, delayed, func(_ context.Context, lease *leasehold.Lease) error {
+		held = lease
+		return lease.Check()
+	}))
+	matches(t, held.Check(), leasehold.ErrLost)
+	matches(t, context.Cause(held.Context()), leasehold.ErrLost)
+	if held.State() != leasehold.Lost || held.Remaining() != 0 {
+		t.Errorf("the released lease is %v for %v", held.State(), held.Remaining())
+	}
+	acquire(t, client, resource, leasehold.Options{})
+}
+
+func TestDoAbandonsAfterAnErrorAndReturnsIt(t *testing.T) {
+	client, resource := begin(t)
+	err := client.Do(t.Context(), resource, delayed, func(context.Context, *leasehold.Lease) error { return errOfWork })
+	if err != errOfWork {
+		t.Fatalf("got %v", err)
+	}
+	_, err = client.Acquire(t.Context(), resource, leasehold.Options{})
+	fails(t, err, "IN_LOCK_DELAY")
+	matches(t, err, leasehold.ErrHeld)
+}
+
+func TestDoAbandonsAfterAPanicAndPassesItOn(t *testing.T) {
+	client, resource := begin(t)
+	defer func() {
+		if value := recover(); value != errOfWork {
+			t.Fatalf("recovered %v", value)
+		}
+		_, err := client.Acquire(t.Context(), resource, leasehold.Options{})
+		fails(t, err, "IN_LOCK_DELAY")
+	}()
+	client.Do(t.Context(), resource, delayed, func(context.Context, *leasehold.Lease) error { panic(errOfWork) })
+}
+
+func TestDoRenewsAfterACancellationUntilTheWorkReturns(t *testing.T) {
+	client, resource := begin(t)
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	must(t, client.Do(ctx, resource, renewing, func(ctx context.Context, lease *leasehold.Lease) error {
+		cancel()
+		<-ctx.Done()
+		waitForRenewal(t, lease)
+		return nil
+	}))
+	acquire(t, client, resource, leasehold.Options{})
+}
+
+func TestDoEndsTheContextAndReportsALossWhateverTheWorkReturns(t *testing.T) {
+	client, resource := begin(t)
+	for _, result := range []error{nil, errOfWork} {
+		err := client.Do(t.Context(), resource, delayed, func(ctx context.Context, lease *leasehold.Lease) error {
+			forceRelease(t, lease)
+			matches(t, lease.SetNote(ctx, "finds the loss"), leasehold.ErrLost)
+			<-ctx.Done()
+			matches(t, context.Cause(ctx), leasehold.ErrLost)
+			return result
+		})
+		fails(t, err, "LEASE_LOST", resource, "released")
+		if result != nil {
+			matches(t, err, result)
+		}
+	}
+}
+
+func TestDoRunsNoWorkWithoutTheLease(t *testing.T) {
+	client, resource := begin(t)
+	held := acquire(t, client, resource, leasehold.Options{})
+	work := func(context.Context, *leasehold.Lease) error { panic("the work runs") }
+
+	var refusal *leasehold.Error
+	err := client.Do(t.Context(), resource, leasehold.Options{}, work)
+	if !errors.As(err, &refusal) || refusal.Metadata["token"] != fmt.Sprint(held.Token()) {
+		t.Fatalf("%#v does not name %v", err, held)
+	}
+	matches(t, err, leasehold.ErrHeld)
+	matches(t, client.Do(t.Context(), resource, leasehold.Options{Wait: time.Millisecond}, work), leasehold.ErrHeld)
+
+	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+	defer cancel()
+	matches(t, client.Do(ctx, resource, leasehold.Options{Wait: leasehold.Forever}, work), context.DeadlineExceeded)
+	matches(t, client.Do(ctx, resource+"/free", leasehold.Options{}, work), context.DeadlineExceeded)
+}
+
+func TestReleaseWithACancelledContextGoesOnInTheBackground(t *testing.T) {
+	client, resource := begin(t)
+	lease := acquire(t, client, resource, delayed)
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	if err := lease.Release(ctx); err != nil {
+		matches(t, err, context.Canceled)
+	}
+	matches(t, lease.Check(), leasehold.ErrLost)
+	acquire(t, client, resource, leasehold.Options{Wait: patience})
+	must(t, lease.Abandon(t.Context()))
+}
+
+func TestBadOptionsAreRefusedWithTheirName(t *testing.T) {
+	client, resource := begin(t)
+	for word, options := range map[string]leasehold.Options{
+		"Options.TTL is 30ns": {TTL: 30},
+		"ttl":                 {TTL: 25 * time.Hour},
+		"Options.Wait":        {Wait: -1},
+		"Options.LockDelay":   {LockDelay: -1},
+		"Options.Slots is -1": {Slots: -1},
+		"Options.Shared":      {Slots: 2, Shared: true},
+		"Options.Note":        {Note: "\xff"},
+		"note":                {Note: "two\nlines"},
+	} {
+		_, err := client.Acquire(t.Context(), resource, options)
+		fails(t, err, "BAD_FIELD", word)
+	}
+	for _, resource := range []string{"", "\xff", "pool#1"} {
+		_, err := client.Acquire(t.Context(), resource, leasehold.Options{})
+		fails(t, err, "BAD_FIELD", "resource")
+	}
+}
+
+func TestGetReturnsAllHoldersOldestFirst(t *testing.T) {
+	_, resource := begin(t)
+	client := connect(t, leasehold.Config{Holder: "worker"})
+	var want []leasehold.Holder
+	for slot, note := range []string{"", "second", "dritte ✓"} {
+		holders, err := client.Get(t.Context(), resource)
+		if must(t, err); !slices.Equal(holders, want) {
+			t.Fatalf("got %v, want %v", holders, want)
+		}
+		lease := acquire(t, client, resource, leasehold.Options{Slots: 3, Note: "replaced"})
+		must(t, lease.SetNote(t.Context(), note))
+		want = append(want, leasehold.Holder{Name: "worker", Token: lease.Token(), Note: note, Slot: slot})
+	}
+}
+
+func TestTheNextCandidateTakesOverAndTheOldLeaderCampaignsAgain(t *testing.T) {
+	client, election := begin(t)
+	terms := make(chan *leasehold.Lease)
+	lead := func(ctx context.Context, lease *leasehold.Lease) error {
+		terms <- lease
+		<-ctx.Done()
+		return nil
+	}
+	start := func(address string) (resign func()) {
+		ctx, cancel := context.WithCancel(t.Context())
+		candidate, ended := connect(t, leasehold.Config{}), make(chan error)
+		go func() { ended <- campaign(ctx, candidate, election, address, lead) }()
+		return func() {
+			cancel()
+			must(t, <-ended)
+		}
+	}
+	next, stop := iter.Pull2(client.Observe(t.Context(), election))
+	defer stop()
+	expectLeader := func(address string) *leasehold.Lease {
+		lease := <-terms
+		for {
+			leader, err, _ := next()
+			if must(t, err); leader == nil {
+				continue
+			}
+			if leader.Note != address || leader.Token != lease.Token() {
+				t.Fatalf("observed %+v, want %s with %v", leader, address, lease)
+			}
+			return lease
+		}
+	}
+
+	resignA := start("a")
+	first := expectLeader("a")
+	resignB := start("b")
+	waitForWaiter(t, election)
+	forceRelease(t, first)
+	expectLeader("b")
+	<-first.Context().Done()
+	resignB()
+	expectLeader("a")
+	resignA()
+}
+
+// goroutines returns the stacks of the goroutines of the library and of net/http.
+func goroutines() (stacks []string) {
+	all := make([]byte, 1<<20)
+	for stack := range strings.SplitSeq(string(all[:runtime.Stack(all, true)]), "\n\n") {
+		if strings.Contains(stack, "clients/go.") || strings.Contains(stack, "net/http.") {
+			stacks = append(stacks, stack)
+		}
+	}
+	return stacks
+}
+
+// This test runs alone, because it moves the clock and counts the goroutines of the whole process.
+func TestCloseEndsAllCallsLeasesAndGoroutines(t *testing.T) {
+	client, resource := connect(t, leasehold.Config{}), newResource(t)
+	lease := acquire(t, client, resource, leasehold.Options{})
+	clock.Suspend(30 * time.Minute)
+	waitFor(t, "a renewal", func() bool { return lease.Remaining() > 45*time.Minute })
+
+	command(t, "acquire", resource+"/held", "--ttl", "1h")
+	ended := make(chan error)
+	go func() {
+		_, err := client.Acquire(t.Context(), resource+"/held", leasehold.Options{Wait: leasehold.Forever})
+		ended <- err
+	}()
+	go func() {
+		for _, err := range client.Observe(t.Context(), resource+"/held") {
+			ended <- err
+		}
+	}()
+	must(t, <-ended)
+	waitForWaiter(t, resource+"/held")
+
+	if len(goroutines()) == 0 {
+		t.Fatal("this test does not see the library's goroutines")
+	}
+	must(t, client.Close())
+	matches(t, <-ended, leasehold.ErrClosed)
+	matches(t, <-ended, leasehold.ErrClosed)
+	fails(t, lease.Release(t.Context()), "LEASE_LOST", "closed")
+	_, err := client.Acquire(t.Context(), resource, leasehold.Options{})
+	matches(t, err, leasehold.ErrClosed)
+	_, err = client.Get(t.Context(), resource)
+	matches(t, err, leasehold.ErrClosed)
+
+	defer func() { t.Log(goroutines()) }()
+	waitFor(t, "the end of all goroutines", func() bool { return len(goroutines()) == 0 })
+}

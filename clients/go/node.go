@@ -1,0 +1,291 @@
+package leasehold
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/tls"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/url"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+const (
+	connectTimeout = 10 * time.Second
+	// A connection is pinged after this much silence, and closed after as much again.
+	keepAlive      = 5 * time.Second
+	idleTimeout    = 90 * time.Second
+	answerBytesMax = 16 << 20
+	// The first byte of a TLS alert. That of HTTP/2 is 0.
+	tlsAlert = 0x15
+)
+
+// A lane is a kind of traffic with a connection of its own. So renewals never wait behind other calls, and the limits
+// that a node has for one connection cannot stop them.
+type lane int
+
+const (
+	callLane lane = iota
+	renewalLane
+)
+
+// A node is one IP address and port at which a lease node may answer.
+type node struct {
+	cluster *cluster
+	name    string // host:port, as it was configured or learned
+	address string // ip:port
+
+	status status // guarded by cluster.mu
+
+	mu    sync.Mutex
+	links [2]*link // by lane
+}
+
+// A link is an HTTP/2 connection to a node, which is opened again when it breaks.
+type link struct {
+	node      *node
+	lane      lane
+	transport *http.Transport
+	// rejection is why the newest connection has ended at once, which net/http does not report.
+	rejection atomic.Pointer[error]
+
+	// Guarded by node.mu.
+	answeredAt time.Time
+	isSilent   bool
+}
+
+func (n *node) String() string {
+	if n.name == n.address {
+		return n.name
+	}
+	return n.name + " (" + n.address + ")"
+}
+
+// link returns the link for a new attempt. It replaces a silent link, because a balancer may choose another node for
+// a new connection. The attempts on the old link go on.
+func (n *node) link(lane lane) *link {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if old := n.links[lane]; old == nil || old.isSilent {
+		var protocols http.Protocols
+		protocols.SetUnencryptedHTTP2(true)
+		l := &link{node: n, lane: lane}
+		l.transport = &http.Transport{
+			Protocols:          &protocols,
+			DialContext:        l.dial,
+			MaxConnsPerHost:    1,
+			IdleConnTimeout:    idleTimeout,
+			DisableCompression: true,
+			HTTP2:              &http.HTTP2Config{SendPingTimeout: keepAlive, PingTimeout: keepAlive},
+		}
+		n.use(l)
+	}
+	return n.links[lane]
+}
+
+// use makes l the link for new attempts. The caller holds n.mu.
+func (n *node) use(l *link) {
+	if old := n.links[l.lane]; old != nil && old != l {
+		go old.transport.CloseIdleConnections()
+	}
+	n.links[l.lane] = l
+}
+
+// A dialError says that no connection was opened, so the request was not sent.
+type dialError struct{ error }
+
+func (e dialError) Unwrap() error { return e.error }
+
+// dial opens a connection that lives at most as long as the client. It makes the TLS handshake in place of net/http,
+// because the credentials can change. No attempt's timeout ends it, because a slow connection can serve the next
+// attempt.
+func (l *link) dial(context.Context, string, string) (net.Conn, error) {
+	n := l.node
+	l.rejection.Store(nil)
+	ctx, cancel := context.WithTimeout(n.cluster.ctx, connectTimeout)
+	defer cancel()
+	raw, err := new(net.Dialer).DialContext(ctx, "tcp", n.address)
+	if err != nil {
+		return nil, dialError{err}
+	}
+	opened := raw
+	if config := n.cluster.credentials.tls.Load().Clone(); config != nil {
+		host, _, _ := net.SplitHostPort(n.name) // The name has passed isAddress.
+		config.ServerName, config.NextProtos = cmp.Or(config.ServerName, host), []string{"h2"}
+		encrypted := tls.Client(raw, config)
+		if err := encrypted.HandshakeContext(ctx); err != nil {
+			raw.Close()
+			return nil, dialError{err}
+		}
+		opened = encrypted
+	}
+	return &connection{Conn: opened, link: l, forget: context.AfterFunc(n.cluster.ctx, func() { raw.Close() })}, nil
+}
+
+type connection struct {
+	net.Conn
+	link    *link
+	forget  func() bool
+	hasRead bool
+}
+
+func (c *connection) Read(buffer []byte) (int, error) {
+	count, err := c.Conn.Read(buffer)
+	if !c.hasRead {
+		c.hasRead = true
+		rejection := err
+		if count > 0 && buffer[0] == tlsAlert {
+			rejection = errors.New("the node uses TLS; set Config.TLS or LEASEHOLD_CA")
+		}
+		if rejection != nil && !errors.Is(rejection, net.ErrClosed) {
+			c.link.rejection.Store(&rejection)
+		}
+	}
+	return count, err
+}
+
+func (c *connection) Close() error {
+	c.forget()
+	return c.Conn.Close()
+}
+
+// quietFor returns the time since the last answer on this link.
+func (l *link) quietFor() time.Duration {
+	l.node.mu.Lock()
+	defer l.node.mu.Unlock()
+	return time.Since(l.answeredAt)
+}
+
+// timedOut marks the link as silent, unless it has answered within the timeout.
+func (l *link) timedOut(timeout time.Duration) {
+	l.node.mu.Lock()
+	defer l.node.mu.Unlock()
+	l.isSilent = l.isSilent || time.Since(l.answeredAt) >= timeout
+}
+
+// finished records the end of an attempt. A replaced link that answers was only slow, so it is used again.
+func (l *link) finished(isAnswered bool) {
+	n := l.node
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if isAnswered {
+		l.answeredAt, l.isSilent = time.Now(), false
+		n.use(l)
+	} else if n.links[l.lane] != l {
+		go l.transport.CloseIdleConnections()
+	}
+}
+
+// post makes one attempt of a unary call, and decodes the answer into response. With a clusterID, only a node of that
+// cluster accepts it. The node ends the call after limit, and the client a little later.
+func (l *link) post(ctx context.Context, method, clusterID string, limit time.Duration, request, response any) *Error {
+	ctx, cancel := context.WithTimeout(ctx, limit+limit/4)
+	defer cancel()
+	header := http.Header{
+		"Content-Type":       {"application/json"},
+		"Connect-Timeout-Ms": {strconv.FormatInt(max(limit.Milliseconds(), 1), 10)},
+	}
+	body, failure := l.send(ctx, method, clusterID, header, encode(request))
+	if failure == nil {
+		failure = l.read(body, response)
+	}
+	if failure != nil && ctx.Err() == context.DeadlineExceeded {
+		l.timedOut(limit)
+		failure = l.node.silence(limit)
+	}
+	l.finished(failure == nil || !failure.isFault())
+	return failure
+}
+
+// send returns the body of a successful answer. The caller must close it.
+func (l *link) send(ctx context.Context, method, clusterID string, header http.Header, body []byte) (
+	io.ReadCloser, *Error,
+) {
+	if clusterID != "" {
+		header["Leasehold-Cluster-Id"] = []string{clusterID}
+	}
+	if token := l.node.cluster.credentials.bearer.Load(); token != nil {
+		header["Authorization"] = []string{"Bearer " + *token}
+	}
+	open := func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(body)), nil }
+	request := http.Request{
+		Method:        http.MethodPost,
+		URL:           &url.URL{Scheme: "http", Host: l.node.name, Path: method},
+		Header:        header,
+		Body:          io.NopCloser(bytes.NewReader(body)),
+		GetBody:       open,
+		ContentLength: int64(len(body)),
+	}
+	answer, err := l.transport.RoundTrip(request.WithContext(ctx))
+	if err != nil {
+		if rejection := l.rejection.Load(); rejection != nil {
+			err = fmt.Errorf("the connection has ended at once: %w", *rejection)
+		}
+		return nil, l.node.broken(err)
+	}
+	if answer.StatusCode == http.StatusOK {
+		return answer.Body, nil
+	}
+	var failure wireError
+	if l.read(answer.Body, &failure) != nil || failure.Code == "unimplemented" {
+		return nil, newError("OUTCOME_UNKNOWN", "%s answers %q; check that it is a lease node", l.node, answer.Status)
+	}
+	return nil, l.node.refused(&failure)
+}
+
+func (l *link) read(body io.ReadCloser, response any) *Error {
+	defer body.Close()
+	content, err := io.ReadAll(io.LimitReader(body, answerBytesMax))
+	if err == nil {
+		err = json.Unmarshal(content, response)
+	}
+	if err != nil {
+		return l.node.broken(err)
+	}
+	return nil
+}
+
+func encode(request any) []byte {
+	body, err := json.Marshal(request)
+	if err != nil {
+		panic(err) // The requests in wire.go have only strings, numbers and bytes.
+	}
+	return body
+}
+
+// refused converts an error that the node has sent.
+func (n *node) refused(sent *wireError) *Error {
+	failure := sent.decode()
+	if failure.Reason == "OTHER_CLUSTER" {
+		n.cluster.saw(n, failure.Metadata["found"])
+	} else if failure.isFault() {
+		failure.Message = n.String() + ": " + failure.Message
+	}
+	return failure
+}
+
+// broken converts an error of the connection.
+func (n *node) broken(err error) *Error {
+	var network *net.OpError
+	switch {
+	case errors.As(err, new(*tls.CertificateVerificationError)):
+		return newError("BAD_CERTIFICATE", "%s: %v; check the CA in Config.TLS or LEASEHOLD_CA", n, err)
+	case errors.As(err, &network) && network.Op == "remote error":
+		return newError("BAD_CERTIFICATE", "%s: %v; check the certificate in Config.TLS or LEASEHOLD_CERT", n, err)
+	case errors.As(err, new(dialError)):
+		return newError("UNREACHABLE", "%s: %v", n, err)
+	}
+	return newError("OUTCOME_UNKNOWN", "%s: %v", n, err)
+}
+
+func (n *node) silence(waited time.Duration) *Error {
+	return newError("OUTCOME_UNKNOWN", "%s has not answered for %v", n, waited.Round(time.Millisecond))
+}

@@ -1,0 +1,221 @@
+package leasehold
+
+import (
+	"maps"
+	"math"
+	"slices"
+	"time"
+
+	"example.com/leasehold/clients/go/internal/clock"
+)
+
+const (
+	// The renewer reads the clock at least this often, because Go's timers stand still during a suspension.
+	watchInterval = 200 * time.Millisecond
+	// The time until the next visit of a renewer without leases.
+	never time.Duration = math.MaxInt64
+	// The most leases in one Renew call. The cluster allows 5,000.
+	renewalLeasesMax = 1_000
+)
+
+// A schedule says when and where a lease is renewed next. An answer that prolongs the lease resets it.
+type schedule struct {
+	sendAt clock.Moment
+	latest *renewal // nil before the first attempt
+	faults int
+	fault  *Error // of the latest attempt
+}
+
+// A renewal is one attempt to renew some leases.
+type renewal struct {
+	link      *link
+	clusterID string
+	isRetry   bool
+	began     time.Time
+	leases    []*Lease
+}
+
+// explanation describes the latest attempt, as the end of a sentence.
+func (s *schedule) explanation() string {
+	switch {
+	case s.fault != nil:
+		return "; " + s.fault.Message
+	case s.latest != nil:
+		return "; " + s.latest.link.node.silence(time.Since(s.latest.began)).Message
+	}
+	return ", because this process was paused"
+}
+
+// keep hands a new lease to the renewer. The caller is counted in c.claims.
+func (c *Client) keep(lease *Lease) error {
+	defer c.visitBy(lease.schedule.sendAt) // after the unlock
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.open.Err() != nil {
+		return closed()
+	}
+	if !c.cluster.addLease(lease.clusterID) {
+		return newError("OTHER_CLUSTER", "the client has left the cluster %s, which granted %s", lease.clusterID, lease)
+	}
+	c.claims.Add(1)
+	c.leases[lease] = struct{}{}
+	return nil
+}
+
+// forget undoes keep.
+func (c *Client) forget(lease *Lease) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	delete(c.leases, lease)
+	c.cluster.removeLease()
+	c.claims.Done()
+}
+
+func (c *Client) held() []*Lease {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return slices.AppendSeq(make([]*Lease, 0, len(c.leases)), maps.Keys(c.leases))
+}
+
+// visitBy makes the renewer visit all leases at this moment or before.
+func (c *Client) visitBy(moment clock.Moment) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if now := clock.Now(); moment.Remaining(now) < c.visitAt.Remaining(now) {
+		c.visitAt = moment
+		select {
+		case c.wake <- struct{}{}:
+		default:
+		}
+	}
+}
+
+// renewer is the goroutine that renews all leases, and ends those whose validity has run out. It never waits for an
+// answer.
+func (c *Client) renewer() {
+	for timer := time.NewTimer(never); ; {
+		select {
+		case <-c.open.Done():
+			return
+		case <-c.wake:
+		case <-timer.C:
+		}
+		c.mu.Lock()
+		now := clock.Now()
+		wait := c.visitAt.Remaining(now)
+		if wait == 0 {
+			c.visitAt = now.Add(never)
+		}
+		c.mu.Unlock()
+		if wait == 0 {
+			c.visitBy(now.Add(c.visit(now)))
+		} else if wait < never/2 {
+			timer.Reset(min(wait, watchInterval))
+		}
+	}
+}
+
+// visit starts the renewals that are due, and returns the time until the next visit. Leases that are due within a
+// twelfth of their ttl go along, so that many leases need few calls and few visits.
+func (c *Client) visit(now clock.Reading) time.Duration {
+	next := never
+	var soon []*Lease
+	for _, l := range c.held() {
+		l.mu.Lock()
+		if left := l.remaining(now); left > 0 {
+			wait := l.schedule.sendAt.Remaining(now)
+			next = min(next, left)
+			if wait == 0 || wait < l.ttl/12 && l.schedule.latest == nil {
+				soon = append(soon, l)
+			} else {
+				next = min(next, wait)
+			}
+		}
+		l.mu.Unlock()
+	}
+	// Each lease goes to the node after that of its last attempt.
+	open := map[*node]*renewal{}
+	var renewals []*renewal
+	for _, l := range soon {
+		l.mu.Lock()
+		timeout := min(l.ttl/6, hedgeMax)
+		var previous *node
+		if latest := l.schedule.latest; latest != nil {
+			previous = latest.link.node
+			if l.schedule.fault == nil {
+				latest.link.timedOut(timeout)
+			}
+		}
+		r := open[previous]
+		if r == nil || len(r.leases) == renewalLeasesMax {
+			n, clusterID := c.cluster.pick(previous)
+			r = &renewal{link: n.link(renewalLane), clusterID: clusterID, isRetry: previous != nil, began: time.Now()}
+			open[previous], renewals = r, append(renewals, r)
+		}
+		r.leases = append(r.leases, l)
+		l.schedule.latest, l.schedule.fault, l.schedule.sendAt = r, nil, now.Add(timeout)
+		next = min(next, timeout)
+		l.mu.Unlock()
+	}
+	for _, r := range renewals {
+		go c.renew(r)
+	}
+	return next
+}
+
+// renew makes one attempt. Its answer counts even if later attempts have begun, but it never revives a lost lease.
+func (c *Client) renew(r *renewal) {
+	var request renewRequest
+	var response renewResponse
+	var limit time.Duration
+	for _, l := range r.leases {
+		request.RequestIDs, limit = append(request.RequestIDs, l.requestID), max(limit, min(l.ttl, attemptMax))
+	}
+	sent := clock.Now()
+	fault := r.link.post(c.open, leaseService+"Renew", r.clusterID, limit, request, &response)
+	if fault == nil && len(response.Results) != len(r.leases) {
+		fault = newError("OUTCOME_UNKNOWN", "%s sent %d results for %d leases",
+			r.link.node, len(response.Results), len(r.leases))
+	}
+	if fault != nil {
+		c.retry(r, fault)
+		return
+	}
+	now, next := clock.Now(), never
+	for i, l := range r.leases {
+		l.mu.Lock()
+		switch result := &response.Results[i]; {
+		case l.remaining(now) == 0:
+		case result.Refused != nil:
+			l.finish(endedBy(result.Refused.decode()), false)
+		case result.Claim.Lease.Token != l.token:
+			// The cluster had forgotten the request id, and a late Acquire has made a new claim with it.
+			l.finish("the cluster has another claim in its place", false)
+		case l.extend(sent, result.Claim.Lease, now):
+			next = min(next, l.schedule.sendAt.Remaining(now))
+		}
+		l.mu.Unlock()
+	}
+	if next != never && r.isRetry {
+		c.cluster.prefer(r.link.node)
+	}
+	c.visitBy(now.Add(next))
+}
+
+// retry schedules the next attempt after a fault, for the leases that have no later attempt yet.
+func (c *Client) retry(r *renewal, fault *Error) {
+	c.cluster.doubt()
+	now, next, pause := clock.Now(), never, time.Duration(0)
+	for _, l := range r.leases {
+		l.mu.Lock()
+		if s := &l.schedule; s.latest == r {
+			if s.faults++; pause == 0 {
+				pause = backoff(s.faults, fault)
+			}
+			wait := min(pause, l.ttl/12)
+			s.fault, s.sendAt, next = fault, now.Add(wait), min(next, wait)
+		}
+		l.mu.Unlock()
+	}
+	c.visitBy(now.Add(next))
+}

@@ -1,0 +1,237 @@
+package leasehold_test
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"log"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	leasehold "example.com/leasehold/clients/go"
+)
+
+// patience limits every wait for a state. It is long, because the machine may be busy.
+const patience = 2 * time.Minute
+
+var (
+	binary = cmp.Or(os.Getenv("LEASEHOLD_BINARY"), "leasehold")
+	// lookUps counts the questions to the name server, which never answers.
+	lookUps atomic.Int64
+)
+
+func TestMain(m *testing.M) {
+	if os.Getenv("LEASEHOLD_ENDPOINTS") == "" {
+		log.Fatal("the tests need a cluster; run them with `leasehold dev -- go test -race ./...`")
+	}
+	net.DefaultResolver = &net.Resolver{PreferGo: true, Dial: func(ctx context.Context, _, _ string) (net.Conn, error) {
+		lookUps.Add(1)
+		<-ctx.Done()
+		return nil, ctx.Err()
+	}}
+	m.Run()
+}
+
+func endpoints() []string { return strings.Split(os.Getenv("LEASEHOLD_ENDPOINTS"), ",") }
+
+// begin returns a client of the cluster in the environment, and a new resource. The test runs beside others.
+func begin(t *testing.T) (*leasehold.Client, string) {
+	t.Parallel()
+	return connect(t, leasehold.Config{}), newResource(t)
+}
+
+func newResource(t *testing.T) string { return t.Name() + "/" + rand.Text() }
+
+func connect(t *testing.T, config leasehold.Config) *leasehold.Client {
+	t.Helper()
+	config.Timeout = cmp.Or(config.Timeout, patience)
+	client, err := leasehold.New(config)
+	must(t, err)
+	t.Cleanup(func() { must(t, client.Close()) })
+	return client
+}
+
+func acquire(t *testing.T, client *leasehold.Client, resource string, options leasehold.Options) *leasehold.Lease {
+	t.Helper()
+	options.TTL = cmp.Or(options.TTL, time.Hour)
+	lease, err := client.Acquire(t.Context(), resource, options)
+	must(t, err)
+	return lease
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func reasonOf(err error) string {
+	details := &leasehold.Error{}
+	errors.As(err, &details)
+	return details.Reason
+}
+
+// fails checks the reason of an error, and that its text has all the words.
+func fails(t *testing.T, err error, reason string, words ...string) {
+	t.Helper()
+	if reasonOf(err) != reason {
+		t.Fatalf("got %q (%v), want %s", reasonOf(err), err, reason)
+	}
+	for _, word := range words {
+		if !strings.Contains(err.Error(), word) {
+			t.Fatalf("%q does not name %q", err, word)
+		}
+	}
+}
+
+func matches(t *testing.T, err error, kinds ...error) {
+	t.Helper()
+	for _, kind := range kinds {
+		if !errors.Is(err, kind) {
+			t.Fatalf("%v does not match %q", err, kind)
+		}
+	}
+}
+
+func waitFor(t *testing.T, state string, isReached func() bool) {
+	t.Helper()
+	for began := time.Now(); !isReached(); time.Sleep(20 * time.Millisecond) {
+		if time.Since(began) > patience {
+			t.Fatalf("waited in vain for %s", state)
+		}
+	}
+}
+
+// waitForRenewal waits until the remaining time of the lease has grown.
+func waitForRenewal(t *testing.T, lease *leasehold.Lease) {
+	t.Helper()
+	least := lease.Remaining()
+	waitFor(t, "a renewal", func() bool {
+		left := lease.Remaining()
+		must(t, lease.Check())
+		least = min(least, left)
+		return left > least+time.Second
+	})
+}
+
+// command runs leasehold, and returns its output.
+func command(t *testing.T, arguments ...string) string {
+	t.Helper()
+	output, err := exec.Command(binary, arguments...).CombinedOutput()
+	if err != nil {
+		t.Fatalf("leasehold %v: %v: %s", arguments, err, output)
+	}
+	return string(output)
+}
+
+// startCluster starts another cluster of one node on a loopback address of its own, and returns that address. The node
+// tells clients an address that they cannot reach, as behind a balancer. The options are for "leasehold cluster init".
+func startCluster(t *testing.T, settings string, options ...string) string {
+	t.Helper()
+	var random [3]byte
+	rand.Read(random[:])
+	host, folder := net.IPv4(127, random[0]|1, random[1], random[2]&0xfe).String(), t.TempDir()
+	config := write(t, folder, "node.toml", fmt.Sprintf(`cluster_name = "other"
+		name = "node"
+		data_dir = "%s/data"
+		client_listen = "%s:7100"
+		client_address = "127.0.0.1:1"
+		peer_listen = "%[2]s:7200"
+		%s`, folder, host, settings))
+	// The node ends with its input, even if the test panics.
+	node := exec.Command("sh", "-c", `"$0" server --config "$1" & read -r _; kill -9 $!; wait`, binary, config)
+	node.Env = []string{"PATH=" + os.Getenv("PATH")}
+	input, err := node.StdinPipe()
+	must(t, errors.Join(err, node.Start()))
+	t.Cleanup(func() { must(t, errors.Join(input.Close(), node.Wait())) })
+	init := []string{"cluster", "init", "--timeout", patience.String(), "--single", startRelay(t, host+":7100").address}
+	command(t, append(init, options...)...)
+	return host + ":7100"
+}
+
+func write(t *testing.T, folder, name, content string) string {
+	t.Helper()
+	path := filepath.Join(folder, name)
+	must(t, os.WriteFile(path, []byte(content), 0o600))
+	return path
+}
+
+// A relay passes TCP connections to a node, as a balancer does.
+type relay struct {
+	address string
+	dropped atomic.Int64 // bytes
+
+	mu      sync.Mutex
+	target  string
+	sockets []net.Conn
+	silent  int // the number of sockets whose bytes are dropped
+}
+
+func startRelay(t *testing.T, target string) *relay {
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	must(t, err)
+	r := &relay{address: listener.Addr().String(), target: target}
+	t.Cleanup(func() {
+		listener.Close()
+		r.switchTo("")
+	})
+	go func() {
+		for client, err := listener.Accept(); err == nil; client, err = listener.Accept() {
+			r.mu.Lock()
+			if node, err := net.Dial("tcp", r.target); err == nil {
+				go r.pass(client, node, len(r.sockets))
+				go r.pass(node, client, len(r.sockets))
+				r.sockets = append(r.sockets, client, node)
+			} else {
+				client.Close()
+			}
+			r.mu.Unlock()
+		}
+	}()
+	return r
+}
+
+func (r *relay) pass(from, to net.Conn, number int) {
+	defer from.Close()
+	for buffer := make([]byte, 4096); ; {
+		count, err := from.Read(buffer)
+		r.mu.Lock()
+		isSilent := number < r.silent
+		r.mu.Unlock()
+		if isSilent {
+			r.dropped.Add(int64(count))
+		} else if _, failure := to.Write(buffer[:count]); err != nil || failure != nil {
+			to.Close()
+		}
+		if err != nil {
+			return
+		}
+	}
+}
+
+// silence drops all further bytes of the open connections. New connections work.
+func (r *relay) silence() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.silent = len(r.sockets)
+}
+
+// switchTo closes all connections, and passes new ones to the target. Without a target, it closes them, too.
+func (r *relay) switchTo(target string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.target = target
+	for _, socket := range r.sockets {
+		socket.Close()
+	}
+}

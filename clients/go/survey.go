@@ -1,0 +1,116 @@
+package leasehold
+
+import (
+	"net"
+	"slices"
+	"time"
+)
+
+// surveyAll starts a survey in the background. The caller holds c.mu.
+func (c *cluster) surveyAll() {
+	c.surveyedAt, c.surveyGap = time.Now(), surveyGapMax
+	for _, name := range c.names {
+		c.survey(name)
+	}
+}
+
+// survey asks the known nodes of a name at once, because its look-up may be slow. The caller holds c.mu.
+func (c *cluster) survey(name *name) {
+	for _, n := range name.nodes {
+		c.unanswered++
+		go c.ask(name, n)
+	}
+	if !name.isLookingUp {
+		name.isLookingUp = true
+		c.unanswered++
+		go c.lookUp(name)
+	}
+}
+
+// lookUp replaces the nodes of a name, and asks the new ones. After a failure the old ones stay.
+func (c *cluster) lookUp(name *name) {
+	host, port, _ := net.SplitHostPort(name.address) // The address has passed isAddress.
+	ips, err := net.DefaultResolver.LookupHost(c.ctx, host)
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	defer c.update()
+	c.unanswered--
+	name.isLookingUp = false
+	if err != nil || len(ips) == 0 {
+		name.failure = newError("UNREACHABLE", "%s has no IP address: %v", host, err)
+		return
+	}
+	slices.Sort(ips) // Name servers rotate their answers, but retries need one order.
+	old := name.nodes
+	name.nodes = nil
+	for _, ip := range ips[:min(len(ips), addressesMax)] {
+		n := &node{cluster: c, name: name.address, address: net.JoinHostPort(ip, port)}
+		if at := slices.IndexFunc(old, func(other *node) bool { return other.address == n.address }); at >= 0 {
+			n = old[at]
+		} else {
+			n.status = status{isSilent: true, failure: newError("UNREACHABLE", "%s does not answer", n)}
+			c.unanswered++
+			go c.ask(name, n)
+		}
+		name.nodes = append(name.nodes, n)
+	}
+}
+
+// ask records the status of a node. It prefers the leader, because other nodes must forward each request to it.
+func (c *cluster) ask(name *name, n *node) {
+	var answer statusResponse
+	began, link := time.Now(), n.link(callLane)
+	silence := time.AfterFunc(surveyGapMin/2, func() { link.timedOut(surveyGapMin / 2) })
+	failure := link.post(c.ctx, statusMethod, "", connectTimeout, struct{}{}, &answer)
+	silence.Stop()
+	took := time.Since(began)
+	switch {
+	case failure != nil:
+	case answer.Role == "NODE_ROLE_REMOVED":
+		failure = newError("NODE_REMOVED", "%s was removed from its cluster; name the current nodes", n)
+	case answer.ClusterID == "":
+		failure = newError("NO_LEADER", "%s belongs to no cluster yet; run `leasehold cluster init`", n)
+	}
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	defer c.update()
+	c.unanswered--
+	if failure != nil {
+		if took <= time.Since(n.status.at) { // A later survey may have got an answer.
+			n.status = status{isSilent: took >= time.Second, failure: failure}
+		}
+		return
+	}
+	n.status = status{clusterID: answer.ClusterID, members: len(answer.Members), at: time.Now()}
+	if c.answeredAt.IsZero() {
+		c.answeredAt = time.Now().Add(min(took, c.timeout/4))
+	}
+	if answer.ClusterID == c.id || c.id == "" && !name.isLearned {
+		isLeader := answer.Role == "NODE_ROLE_LEADER"
+		if c.preferred == nil || isLeader && took < c.hedgeAfter {
+			c.preferred = n
+		}
+		c.learn(answer, isLeader)
+	}
+}
+
+// learn adds the members that a node has listed. Only the leader's list removes members, because the list of another
+// node may be old. The caller holds c.mu.
+func (c *cluster) learn(answer statusResponse, isLeader bool) {
+	listed := map[string]bool{}
+	for _, member := range answer.Members {
+		address := member.ClientAddress
+		listed[address] = true
+		isKnown := slices.ContainsFunc(c.names, func(name *name) bool { return name.address == address })
+		if !isKnown && isAddress(address) {
+			learned := &name{address: address, isLearned: true}
+			c.names = append(c.names, learned)
+			c.survey(learned)
+		}
+	}
+	if isLeader {
+		c.names = slices.DeleteFunc(c.names, func(name *name) bool { return name.isLearned && !listed[name.address] })
+	}
+}

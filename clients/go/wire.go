@@ -1,0 +1,129 @@
+package leasehold
+
+// The messages of proto/leasehold/lease/v1 in proto3 JSON, with the fields that this client uses. Rare answers have
+// no tags, because encoding/json also finds a field whose name differs in case.
+
+import (
+	"cmp"
+	"fmt"
+	"time"
+)
+
+const (
+	leaseService = "/leasehold.lease.v1.LeaseService/"
+	statusMethod = "/leasehold.lease.v1.ClusterService/Status"
+)
+
+// A duration is written in seconds, such as "1.500s".
+type duration time.Duration
+
+func (d duration) MarshalText() ([]byte, error) {
+	return fmt.Appendf(nil, "%d.%09ds", d/1e9, d%1e9), nil
+}
+
+func (d *duration) UnmarshalText(text []byte) error {
+	parsed, err := time.ParseDuration(string(text))
+	*d = duration(parsed)
+	return err
+}
+
+type acquireRequest struct {
+	Resource  string   `json:"resource"`
+	Holder    string   `json:"holder"`
+	RequestID []byte   `json:"requestId"`
+	TTL       duration `json:"ttl"`
+	Wait      duration `json:"wait,omitempty"`
+	Kind      string   `json:"kind,omitempty"`
+	Slots     int      `json:"slots,omitempty"`
+	LockDelay duration `json:"lockDelay,omitempty"`
+	Note      string   `json:"note,omitempty"`
+}
+
+type acquireResponse struct {
+	Lease     wireLease `json:"lease"`
+	ClusterID string    `json:"clusterId"`
+}
+
+type wireLease struct {
+	Token    uint64   `json:"token,string"`
+	Holder   string   `json:"holder"`
+	TTL      duration `json:"ttl"`
+	ValidFor duration `json:"validFor"`
+	Proof    []byte   `json:"proof"`
+	Kind     string   `json:"kind"`
+	Slot     int      `json:"slot"`
+	FencedAs string   `json:"fencedAs"`
+	Note     string   `json:"note"`
+}
+
+type renewRequest struct {
+	RequestIDs [][]byte `json:"requestIds"`
+}
+
+type renewResponse struct {
+	Results []struct {
+		Claim struct {
+			Lease wireLease `json:"lease"`
+		} `json:"claim"`
+		Refused *wireError `json:"refused"`
+	} `json:"results"`
+}
+
+type cancelRequest struct {
+	RequestID   []byte `json:"requestId"`
+	WorkStopped bool   `json:"workStopped"`
+}
+
+type setNoteRequest struct {
+	RequestID []byte `json:"requestId"`
+	Note      string `json:"note"`
+	Sequence  uint64 `json:"sequence,string"`
+}
+
+type getRequest struct {
+	Resource string `json:"resource"`
+}
+
+type getResponse struct {
+	State struct {
+		Lease       *wireLease
+		OtherLeases []wireLease
+	}
+	Revision uint64 `json:",string"`
+}
+
+type watchRequest struct {
+	Prefix        string `json:"prefix"`
+	AfterRevision uint64 `json:"afterRevision,string"`
+	Exact         bool   `json:"exact"`
+}
+
+type watchResponse struct {
+	Events []struct {
+		Kind, LeaseKind, Holder, Note string
+		Token                         uint64 `json:",string"`
+	}
+}
+
+type statusResponse struct {
+	ClusterID, Role string
+	Members         []struct{ ClientAddress string }
+}
+
+type wireError struct {
+	Code            any // a name, but a number in the result of a renewal
+	Reason, Message string
+	Metadata        map[string]string
+	RetryAfter      duration
+}
+
+// decode converts the error. Without a reason the outcome is unknown, unless the node could not read the request.
+func (w *wireError) decode() *Error {
+	reason := "OUTCOME_UNKNOWN"
+	if w.Code == "out_of_range" || w.Code == "invalid_argument" {
+		reason = "BAD_FIELD"
+	}
+	return &Error{cmp.Or(w.Reason, reason), w.Message, w.Metadata, time.Duration(w.RetryAfter)}
+}
+
+func isExclusive(kind string) bool { return kind == "" || kind == "LEASE_KIND_EXCLUSIVE" }
