@@ -1,0 +1,41 @@
+"""The exceptions. The native module raises them too."""
+
+from __future__ import annotations
+
+
+class Error(Exception):
+    """The base of this package's exceptions. A bad argument raises `ValueError` or `TypeError` instead.
+
+    Attributes:
+        reason: The stable name of the error, such as "HELD". The proto files list those of the servers. The client
+            adds "LEASE_LOST", "CLOSED" after `close`, and "FORKED" for a call that a forked child has inherited.
+        metadata: The values in the message by their names, such as {"resource": "jobs/report"}.
+    """
+
+    def __init__(self, message: str, reason: str = "", metadata: dict[str, str] | None = None) -> None:
+        super().__init__(message)
+        self.reason = reason
+        self.metadata = metadata or {}
+
+
+class Refused(Error):
+    """A definite no from the cluster or the store. No attempt of the request can take effect later."""
+
+
+class Held(Refused):
+    """The lease was not acquired, because the resource is not free.
+
+    The reason is "HELD" without a wait, "WAIT_OVER" after one, or "IN_LOCK_DELAY".
+    """
+
+
+class StaleToken(Refused):
+    """The store has seen the token of a newer lease. Nothing was written. Stop the work."""
+
+
+class Unavailable(Error):
+    """No definite answer came in time. A write may still be applied. An acquire is cancelled in the background."""
+
+
+class LeaseLost(Error):
+    """The lease is over for good, and another client may hold the resource. Stop the work."""

@@ -1,0 +1,81 @@
+"""Waits for the calls of the native module.
+
+A call is a Rust future. Python polls it, and in between waits for a pipe, which Rust writes to. So signal handlers,
+gevent and asyncio work as with any other file. An exception during the wait drops the future, which cancels the
+request.
+"""
+
+from __future__ import annotations
+
+import atexit
+import select
+from typing import TYPE_CHECKING, TypeVar
+from weakref import WeakKeyDictionary
+
+from ._native import Call, Inbox, finish
+
+if TYPE_CHECKING:
+    import asyncio
+
+T = TypeVar("T")
+
+
+def block_on(call: Call[T]) -> T:
+    """Blocks this thread or greenlet until the call is over."""
+    try:
+        # Each call has its own pipe, so that threads, greenlets, signal handlers and forks share nothing.
+        inbox = Inbox()
+        poller = select.poll()
+        poller.register(inbox.fileno(), select.POLLIN)
+        while not call.poll(inbox, 0):
+            poller.poll()
+            inbox.take()
+        return call.result
+    finally:
+        call.cancel()
+
+
+class _Waiters:
+    """The calls that wait in one event loop. They share one pipe, because there can be thousands."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.inbox = Inbox()
+        self.futures: dict[int, asyncio.Future[None]] = {}
+        loop.add_reader(self.inbox.fileno(), self._wake)
+
+    def _wake(self) -> None:
+        for key in self.inbox.take():
+            future = self.futures.get(key)
+            if future is not None and not future.done():
+                future.set_result(None)
+
+
+_loops: WeakKeyDictionary[asyncio.AbstractEventLoop, _Waiters] = WeakKeyDictionary()
+
+
+async def complete(call: Call[T]) -> T:
+    """Suspends this task until the call is over."""
+    # Not at the top, because asyncio imports ssl, which gevent must patch first.
+    import asyncio
+
+    try:
+        loop, key = asyncio.get_running_loop(), id(call)
+        waiters = _loops.get(loop)
+        if waiters is None or waiters.inbox.is_inherited:
+            waiters = _loops[loop] = _Waiters(loop)
+        while not call.poll(waiters.inbox, key):
+            waiters.futures[key] = loop.create_future()
+            try:
+                await waiters.futures[key]
+            finally:
+                del waiters.futures[key]
+        return call.result
+    finally:
+        call.cancel()
+
+
+@atexit.register
+def _finish() -> None:
+    """Completes the releases and cancellations that are under way. Ends no lease, because daemon threads may work."""
+    if call := finish():
+        block_on(call)

@@ -1,0 +1,151 @@
+//! Rust futures that Python polls, and the pipe that says when to poll again.
+
+use std::io::{self, PipeReader, PipeWriter, Read, Write};
+use std::os::fd::{AsRawFd, RawFd};
+use std::pin::Pin;
+use std::sync::{Arc, OnceLock};
+use std::task::{Context, Poll, Wake, Waker};
+
+use leasehold_client::Error;
+use parking_lot::Mutex;
+use pyo3::IntoPyObjectExt;
+use pyo3::exceptions::PyRuntimeError;
+use pyo3::prelude::*;
+use tokio::task::JoinSet;
+
+use crate::error::to_python;
+use crate::process::{Local, Process};
+
+/// Converts a result for Python. That can run any Python code, so it must not happen under a lock.
+type Conversion = Box<dyn FnOnce(Python<'_>) -> PyResult<Py<PyAny>> + Send>;
+type Running = Pin<Box<dyn Future<Output = Conversion> + Send>>;
+
+/// A future that advances only while Python polls it. So no acquire completes after its
+/// cancellation.
+#[pyclass(frozen)]
+pub(crate) struct Call {
+    running: Local<Mutex<Option<Running>>>,
+    result: OnceLock<Py<PyAny>>,
+}
+
+impl Call {
+    pub(crate) fn new<T>(future: impl Future<Output = Result<T, Error>> + Send + 'static) -> Self
+    where
+        T: for<'py> IntoPyObject<'py> + Send + 'static,
+    {
+        let future = async move {
+            let result = future.await;
+            Box::new(move |py: Python<'_>| result.map_err(to_python)?.into_py_any(py)) as Conversion
+        };
+        Self { running: Local::new(Mutex::new(Some(Box::pin(future)))), result: OnceLock::new() }
+    }
+
+    /// For a future that uses the network itself. It runs as a task, because its timeouts must not
+    /// pass while it waits for the GIL. Cancelling the call ends the task.
+    pub(crate) fn spawn<T>(future: impl Future<Output = Result<T, Error>> + Send + 'static) -> Self
+    where
+        T: for<'py> IntoPyObject<'py> + Send + 'static,
+    {
+        Self::new(async move {
+            let mut task = JoinSet::new();
+            task.spawn(future);
+            join(&mut task).await
+        })
+    }
+}
+
+/// Waits for the only task of a set. Cancel safe.
+pub(crate) async fn join<T: 'static>(task: &mut JoinSet<T>) -> T {
+    task.join_next().await.expect("the set has a task").expect("the task does not panic")
+}
+
+#[pymethods]
+impl Call {
+    /// Returns whether the result is there. If not, `key` later arrives in the inbox.
+    fn poll(&self, py: Python<'_>, inbox: &Inbox, key: u64) -> PyResult<bool> {
+        let convert = {
+            let mut running = self.running.get()?.lock();
+            let over = || PyRuntimeError::new_err("the call is over");
+            let future = running.as_mut().ok_or_else(over)?;
+            let waker = Waker::from(Arc::new(Notice { queue: Arc::clone(inbox.0.get()?), key }));
+            let _entered = Process::current()?.runtime.enter();
+            match future.as_mut().poll(&mut Context::from_waker(&waker)) {
+                Poll::Pending => return Ok(false),
+                Poll::Ready(convert) => {
+                    *running = None;
+                    convert
+                }
+            }
+        };
+        Ok(self.result.set(convert(py)?).is_ok())
+    }
+
+    #[getter]
+    fn result(&self) -> Option<&Py<PyAny>> {
+        self.result.get()
+    }
+
+    /// Drops the future, unless it is over or inherited.
+    fn cancel(&self) {
+        if let Some(running) = self.running.own() {
+            running.lock().take();
+        }
+    }
+}
+
+/// The keys of the calls that should be polled again. Its file is readable while there are any.
+#[pyclass(frozen)]
+pub(crate) struct Inbox(Local<Arc<Queue>>);
+
+/// The pipe holds one byte for all keys, so it is never full.
+struct Queue {
+    keys: Mutex<Vec<u64>>,
+    reader: PipeReader,
+    writer: PipeWriter,
+}
+
+#[pymethods]
+impl Inbox {
+    #[new]
+    fn new() -> io::Result<Self> {
+        let (reader, writer) = io::pipe()?;
+        Ok(Self(Local::new(Arc::new(Queue { keys: Mutex::default(), reader, writer }))))
+    }
+
+    #[getter]
+    fn is_inherited(&self) -> bool {
+        self.0.own().is_none()
+    }
+
+    fn fileno(&self) -> PyResult<RawFd> {
+        Ok(self.0.get()?.reader.as_raw_fd())
+    }
+
+    /// Removes all keys. A forked child gets none, because the byte in the pipe is its parent's.
+    fn take(&self) -> io::Result<Vec<u64>> {
+        let Some(queue) = self.0.own() else { return Ok(Vec::new()) };
+        let keys = std::mem::take(&mut *queue.keys.lock());
+        if !keys.is_empty() {
+            (&queue.reader).read_exact(&mut [0])?;
+        }
+        Ok(keys)
+    }
+}
+
+/// The waker of one call.
+struct Notice {
+    queue: Arc<Queue>,
+    key: u64,
+}
+
+impl Wake for Notice {
+    fn wake(self: Arc<Self>) {
+        let mut keys = self.queue.keys.lock();
+        keys.push(self.key);
+        let is_first = keys.len() == 1;
+        drop(keys);
+        if is_first {
+            (&self.queue.writer).write_all(&[0]).expect("the pipe is open and has room");
+        }
+    }
+}

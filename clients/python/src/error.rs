@@ -1,0 +1,45 @@
+//! The Python exceptions for the errors of the library.
+
+use std::collections::HashMap;
+
+use leasehold_client::Error;
+use leasehold_client::types::{Refusal, StoreRefusal};
+use pyo3::PyErr;
+use pyo3::exceptions::PyValueError;
+
+mod python {
+    pyo3::import_exception!(leasehold_client._errors, Error);
+    pyo3::import_exception!(leasehold_client._errors, Held);
+    pyo3::import_exception!(leasehold_client._errors, LeaseLost);
+    pyo3::import_exception!(leasehold_client._errors, Refused);
+    pyo3::import_exception!(leasehold_client._errors, StaleToken);
+    pyo3::import_exception!(leasehold_client._errors, Unavailable);
+}
+
+type Arguments = (String, &'static str, HashMap<String, String>);
+
+pub(crate) fn to_python(error: impl Into<Error>) -> PyErr {
+    let error = error.into();
+    let create: fn(Arguments) -> PyErr = match &error {
+        Error::BadField(bad) => return PyValueError::new_err(bad.to_string()),
+        Error::Refused(Refusal::Held { .. } | Refusal::WaitOver | Refusal::InLockDelay { .. }) => {
+            python::Held::new_err
+        }
+        Error::Lost(_) | Error::Refused(Refusal::Ended { .. } | Refusal::NotHolder { .. }) => {
+            python::LeaseLost::new_err
+        }
+        Error::Store(StoreRefusal::StaleToken { .. } | StoreRefusal::BelowFloor { .. }) => {
+            python::StaleToken::new_err
+        }
+        Error::Refused(_) | Error::Store(_) | Error::Denied(_) => python::Refused::new_err,
+        Error::Fault(_) => python::Unavailable::new_err,
+        _ => python::Error::new_err,
+    };
+    create((error.to_string(), error.reason(), error.metadata()))
+}
+
+/// The exception for a call that was under way during a fork, in the child.
+pub(crate) fn inherited() -> PyErr {
+    let message = "this call began before a fork, and belongs to the parent process; call again";
+    python::Error::new_err((message, "FORKED"))
+}

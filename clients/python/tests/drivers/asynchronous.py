@@ -1,0 +1,60 @@
+"""The driver of `AsyncClient` for `tests/conformance`."""
+
+import asyncio
+import json
+import sys
+
+from leasehold_client import AsyncClient, AsyncLease, _native
+from protocol import Message, answering, describe, options, send, send_leader
+
+
+async def main() -> None:
+    client = AsyncClient()
+    leases: dict[int, AsyncLease] = {}
+    tasks: dict[int, asyncio.Task[None]] = {}
+    watchers: list[asyncio.Task[None]] = []
+
+    async def watch(of: int) -> None:
+        await leases[of].wait_lost()
+        send({"event": "lost", "of": of})
+
+    async def observe(request: Message) -> None:
+        async for leader in client.observe(request["resource"]):
+            send_leader(request["id"], leader)
+
+    async def serve(request: Message) -> None:
+        of = request["of" if "of" in request else "id"]
+        with answering(request, asyncio.CancelledError) as answer:
+            match request["op"]:
+                case "acquire":
+                    leases[of] = await client.acquire(**options(request))
+                    answer |= describe(leases[of])
+                    watchers.append(asyncio.create_task(watch(of)))
+                case "check":
+                    leases[of].check()
+                    answer |= describe(leases[of])
+                case "cancel":
+                    tasks[of].cancel()
+                case "release":
+                    await leases[of].release()
+                case "abandon":
+                    await leases[of].abandon()
+                case "set_note":
+                    await leases[of].set_note(request["note"])
+                case "observe":
+                    watchers.append(asyncio.create_task(observe(request)))
+                case "suspend":
+                    _native.suspend(request["duration"])
+                case "close":
+                    await client.close()
+
+    lines = asyncio.StreamReader()
+    await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(lines), sys.stdin)
+    async for line in lines:
+        request = json.loads(line)
+        if request["op"] == "close":
+            return await serve(request)
+        tasks[request["id"]] = asyncio.create_task(serve(request))
+
+
+asyncio.run(main())

@@ -1,0 +1,48 @@
+"""The messages of `tests/conformance`, for both drivers."""
+
+import json
+import math
+import os
+import traceback
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from leasehold_client import AsyncLease, Error, Holder, Lease, LeaseLost
+
+Message = dict[str, Any]
+
+
+def send(message: Message) -> None:
+    print(json.dumps(message), flush=True)
+
+
+def options(request: Message) -> Message:
+    durations = {name: request[name] / 1000 for name in ("ttl", "wait", "lock_delay") if name in request}
+    others = {name: request[name] for name in ("resource", "shared", "slots", "note") if name in request}
+    return durations | others | ({"wait": math.inf} if request["wait"] == -1 else {})
+
+
+def describe(lease: Lease | AsyncLease) -> Message:
+    remaining = int(lease.remaining * 1000)
+    return {"token": str(lease.token), "fenced_as": lease.fenced_as, "slot": lease.slot, "remaining": remaining}
+
+
+def send_leader(of: int, leader: Holder | None) -> None:
+    send({"event": "leader", "of": of, "token": leader and str(leader.token), "note": leader and leader.note})
+
+
+@contextmanager
+def answering(request: Message, cancellation: type[BaseException]) -> Iterator[Message]:
+    """Sends the answer that the block has filled in, or its error."""
+    answer = {"id": request["id"]}
+    try:
+        yield answer
+    except Error as error:
+        answer |= {"error": "LOST" if isinstance(error, LeaseLost) else error.reason, "message": str(error)}
+    except cancellation:
+        answer["error"] = "CANCELLED"
+    except Exception:
+        traceback.print_exc()
+        os._exit(1)
+    send(answer)

@@ -1,0 +1,314 @@
+"""The blocking API. `tests/conformance` tests the protocol below it."""
+
+import gc
+import itertools
+import math
+import os
+import pickle
+import signal
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
+from subprocess import TimeoutExpired
+
+import pytest
+from leasehold_client import Client, Error, Held, Holder, LeaseLost, Refused, StaleToken, Store, Unavailable
+from testkit import free_port
+
+
+def test_a_lease_excludes_others_until_the_end_of_its_block(client, resource):
+    with client.acquire(resource, ttl=timedelta(minutes=1), lock_delay=600, note="here") as lease:
+        assert (lease.resource, lease.fenced_as, lease.slot) == (resource, resource, None)
+        assert lease.check() == lease.token and lease.state != "lost" and 0 < lease.remaining < 60
+        assert client.get(resource) == [Holder("test", lease.token, "here", None)]
+        with pytest.raises(Held, match='is held by "test"') as refusal:
+            Client(cluster_id=lease.cluster_id).acquire(resource)
+        assert (refusal.value.reason, refusal.value.metadata["resource"]) == ("HELD", resource)
+        with pytest.raises(Held, check=lambda refusal: refusal.reason == "WAIT_OVER"):
+            client.acquire(resource, wait=0.01)
+        assert not lease.wait_lost(0.01)
+    assert (lease.state, lease.remaining, lease.wait_lost()) == ("lost", 0, True)
+    with pytest.raises(LeaseLost, match=f"the lease on {resource} is lost: this process released"):
+        lease.check()
+    assert client.acquire(resource).token > lease.token
+
+
+def test_an_exception_abandons_the_lease_and_passes(client, resource):
+    with pytest.raises(ZeroDivisionError), client.acquire(resource, lock_delay=600):
+        1 / 0
+    with pytest.raises(Held, check=lambda refusal: refusal.reason == "IN_LOCK_DELAY"):
+        client.acquire(resource)
+
+
+@pytest.mark.parametrize("error", [None, KeyError])
+def test_the_end_of_a_block_reports_a_loss_but_hides_no_exception(cluster, client, resource, error):
+    with pytest.raises(error or LeaseLost), client.acquire(resource, ttl=3) as lease:
+        cluster.force_release(lease)
+        assert lease.wait_lost()
+        if error:
+            raise error
+
+
+def test_a_release_within_the_block_is_no_loss(client, resource):
+    with client.acquire(resource) as lease:
+        lease.release()
+        lease.release()
+        later = client.acquire(resource)
+    assert [holder.token for holder in client.get(resource)] == [later.token]
+
+
+def test_a_release_without_an_answer_raises_but_the_end_of_a_block_only_logs(cluster, resource, caplog):
+    client = Client(timeout=2)
+    first, second = (client.acquire(f"{resource}/{number}", ttl=300, wait=60) for number in (1, 2))
+    with cluster.frozen():
+        with ThreadPoolExecutor() as threads:
+            release = threads.submit(first.release)
+            with second:
+                pass
+        assert isinstance(release.exception(), Unavailable)
+    assert f"the release of {second.resource} is not confirmed" in caplog.text
+    for lease in (first, second):
+        Client().acquire(lease.resource, wait=100).release()
+
+
+def test_close_abandons_the_leases_and_ends_the_waits_of_other_threads(cluster, resource):
+    with ThreadPoolExecutor() as threads, Client() as client:
+        lease = client.acquire(resource, lock_delay=600)
+        waiter = threads.submit(client.acquire, resource, wait=math.inf)
+        cluster.wait_for_queue(resource, 1)
+    assert (lease.state, waiter.exception().reason, cluster.waiting(resource)) == ("lost", "CLOSED", 0)
+    with pytest.raises(Error, match="the client is closed"):
+        client.acquire(resource)
+    with pytest.raises(Held, match="lock-delay"):
+        Client().acquire(resource)
+
+
+def test_readers_and_slots_have_several_holders(client, resource):
+    readers = [client.acquire(resource, shared=True) for _ in range(2)]
+    assert [holder.token for holder in client.get(resource)] == [reader.token for reader in readers]
+    with pytest.raises(Refused, check=lambda refusal: refusal.reason == "KIND_MISMATCH"):
+        client.acquire(resource, slots=2)
+    slots = [client.acquire(f"{resource}/pool", slots=2) for _ in range(2)]
+    assert [lease.fenced_as for lease in slots] == [f"{resource}/pool#0", f"{resource}/pool#1"]
+    assert [holder.slot for holder in client.get(f"{resource}/pool")] == [lease.slot for lease in slots] == [0, 1]
+
+
+def test_an_observer_sees_each_leader_and_note(client, resource):
+    leaders = client.observe(resource)
+    assert next(leaders) is None
+    with Client().acquire(resource, note="a") as lease:
+        lease.set_note("b")
+    first = next(leaders)
+    assert first.name.endswith(f"/{os.getpid()}/python") and (first.token, first.note) == (lease.token, "a")
+    assert (next(leaders).note, next(leaders)) == ("b", None)
+
+
+def test_the_store_keeps_values_and_refuses_a_late_holder(cluster, client, resource):
+    with client.acquire(resource) as lease:
+        fenced = Store().fenced(lease)
+        fenced.put("text", "größe")
+        fenced.put("bytes", b"\xff")
+        assert (fenced.get("text"), fenced.get("bytes")) == ("größe".encode(), b"\xff")
+        fenced.delete("bytes")
+        assert fenced.get("bytes") is None
+        # The store has seen a later holder, and this client does not know it yet.
+        cluster.run("data", "put", resource, "text", "later", "--token", lease.token + 1)
+        for late in (lambda: fenced.put("text", "late"), lambda: fenced.get("text"), lambda: fenced.delete("text")):
+            with pytest.raises(StaleToken, check=lambda refusal: refusal.reason == "STALE_TOKEN"):
+                late()
+    with pytest.raises(LeaseLost):
+        fenced.put("text", "late")
+    assert cluster.run("data", "get", resource, "text").strip() == "later"
+
+
+def test_threads_that_share_a_client_lose_no_increment(client, resource):
+    store = Store()
+
+    def increment(_):
+        with client.acquire(resource, wait=math.inf) as lease:
+            count = int(store.fenced(lease).get("count") or 0)
+            store.fenced(lease).put("count", str(count + 1))
+            return count
+
+    with ThreadPoolExecutor(16) as threads:
+        assert sorted(threads.map(increment, range(48))) == list(range(48))
+
+
+def test_garbage_collection_ends_no_lease(client, resource):
+    token = Client().acquire(resource, ttl=3).token
+    gc.collect()
+    with pytest.raises(Held):
+        client.acquire(resource, wait=4)
+    assert client.get(resource)[0].token == token
+
+
+def test_a_client_that_is_not_closed_leaves_no_open_file(start):
+    program = start("""
+        def use():
+            with Client().acquire(resource) as lease:
+                Store().fenced(lease).put("key", "value")
+            return len(os.listdir("/proc/self/fd"))
+        before = use()
+        for _ in range(5):
+            use()
+        while len(os.listdir("/proc/self/fd")) > before:
+            time.sleep(0.05)
+    """)
+    program.finish()
+
+
+def test_a_lease_is_renewed_beside_a_call_that_holds_the_gil(start):
+    program = start("""
+        import ctypes
+        ticks = []
+        def tick():
+            while True:
+                ticks.append(time.monotonic())
+                time.sleep(0.01)
+        threading.Thread(target=tick, daemon=True).start()
+        with Client().acquire(resource, ttl=3) as lease:
+            began = time.monotonic()
+            ctypes.PyDLL(None).sleep(5)
+            lease.check()
+        assert not [at for at in ticks if began + 1 < at < began + 5], "another thread has run"
+    """)
+    program.finish()
+
+
+def test_ctrl_c_ends_a_wait_and_leaves_no_claim(cluster, client, resource, start):
+    client.acquire(resource)
+    program = start("""
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+        Client().acquire(resource, ttl=300, wait=math.inf)
+    """)
+    cluster.wait_for_queue(resource, 1, program)
+    program.send_signal(signal.SIGINT)
+    assert program.wait() == -signal.SIGINT and program.output().endswith("KeyboardInterrupt\n")
+    assert cluster.waiting(resource) == 0
+
+
+def test_an_interrupt_after_any_step_of_an_acquire_leaves_no_lease(client, resource):
+    def interrupt(frame, event, _):
+        if event in ("call", "c_return") and next(steps) == step:
+            raise KeyboardInterrupt
+
+    for step in itertools.count():
+        steps = itertools.count()
+        try:
+            sys.setprofile(interrupt)
+            client.acquire(resource, wait=20, lock_delay=600)
+            sys.setprofile(None)
+            break
+        except KeyboardInterrupt:
+            client.acquire(resource, wait=20).release()
+    assert step > 10
+
+
+def test_a_signal_handler_can_close_the_client_for_which_its_thread_waits(cluster, client, resource, start):
+    client.acquire(resource)
+    program = start("""
+        client = Client()
+        signal.signal(signal.SIGTERM, lambda *_: client.close())
+        assert raises(Error, lambda: client.acquire(resource, wait=math.inf)).reason == "CLOSED"
+    """)
+    cluster.wait_for_queue(resource, 1, program)
+    program.terminate()
+    program.finish()
+
+
+def test_the_exit_completes_a_release_and_ends_no_other_lease(cluster, client, resource, start):
+    program = start("""
+        client = Client()
+        kept = client.acquire(resource + "/kept", ttl=300)
+        threading.Thread(target=kept.wait_lost, daemon=True).start()
+        def work():
+            with Client(timeout=60).acquire(resource, ttl=300):
+                yield
+        generator = work()
+        next(generator)
+        print("held")
+        input()
+        # Begins the release, and drops its client.
+        del generator
+        import atexit
+        atexit.register(print, "exiting")
+    """)
+    program.expect("held")
+    with cluster.frozen():
+        program.go_on()
+        program.expect("exiting")
+        with pytest.raises(TimeoutExpired):
+            program.wait(0.5)
+    assert program.finish() == "held\nexiting\n"
+    assert not client.get(resource) and client.get(f"{resource}/kept")
+
+
+def test_greenlets_run_while_others_wait_and_can_be_interrupted(start):
+    program = start("""
+        assert "ssl" not in sys.modules, "gevent cannot patch it any more"
+        from gevent import monkey, sleep, spawn, Timeout
+        monkey.patch_all()
+        client, inside = Client(), []
+        def work():
+            with client.acquire(resource, wait=math.inf):
+                inside.append(1)
+                sleep(0.001)
+                assert inside.pop() and not inside
+        with client.acquire(resource):
+            workers = [spawn(work) for _ in range(50)]
+            with Timeout(0.1, False):
+                client.acquire(resource, ttl=300, wait=math.inf)
+                raise AssertionError("acquired twice")
+        for worker in workers:
+            worker.get()
+        client.acquire(resource, wait=100).release()
+    """)
+    program.finish()
+
+
+def test_no_cluster_is_unavailable_and_the_error_can_be_pickled():
+    address = f"127.0.0.1:{free_port()}"
+    with pytest.raises(Unavailable, match=address) as raised:
+        Client([address], timeout=0.5).acquire("a")
+    copy = pickle.loads(pickle.dumps(raised.value))
+    assert (type(copy), str(copy), vars(copy)) == (Unavailable, str(raised.value), vars(raised.value))
+
+
+BAD = {
+    "client.acquire(7)": "TypeError: resource: got 7 (int), expected a str",
+    "client.acquire('')": "ValueError: resource: got ",
+    "client.acquire('a', ttl='30s')": "TypeError: ttl: got '30s' (str), expected seconds or a timedelta",
+    "client.acquire('a', ttl=0)": "ValueError: ttl: got ",
+    "client.acquire('a', ttl=math.inf)": "ValueError: ttl: got ",
+    "client.acquire('a', wait=True)": "TypeError: wait: got True (bool), expected seconds or a timedelta, or math.inf",
+    "client.acquire('a', wait=-1)": "ValueError: wait: got -1, expected 0 or more seconds",
+    "client.acquire('a', wait=1e6)": "ValueError: wait: got ",
+    "client.acquire('a', lock_delay=math.nan)": "ValueError: lock_delay: got nan, expected 0 or more seconds",
+    "client.acquire('a', slots=-1)": "ValueError: slots: got -1, expected 1 to 1,000,000",
+    "client.acquire('a', slots=2, shared=True)": "ValueError: got shared and slots, expected only one",
+    "client.acquire('a', note='a\\nb')": "ValueError: note: got ",
+    "Client('host')": 'ValueError: endpoints[0]: got "host", expected host:port',
+    "Client([('host', 1)])": "TypeError: endpoints[0]: got ('host', 1) (tuple), expected a str",
+    "Client(timeout=0)": "ValueError: timeout: got 0, expected 0.001 to 3600 seconds",
+    "Client(bearer_file='token')": "ValueError: bearer_file needs TLS: pass ca",
+    "Client(ca='ca.pem', key='key.pem')": "ValueError: cert and key belong together",
+    "Client(ca='missing.pem')": "ValueError: missing.pem cannot be read: No such file",
+    "Store('host')": 'ValueError: addresses[0]: got "host", expected host:port',
+    "Store().fenced(7)": "TypeError: lease: got 7 (int), expected the lease that `acquire` returns",
+    "Store().fenced(client.acquire('b')).put('key', 7)": "TypeError: value: got 7 (int), expected bytes or a str",
+    "Store().fenced(client.acquire('c', shared=True)).delete('key')": "ValueError: lease: got a shared lease",
+    "pickle.dumps(client.acquire('d'))": "TypeError: a lease cannot be copied or sent to another process",
+}
+
+
+@pytest.mark.parametrize("call", BAD)
+def test_a_bad_argument_is_explained(client, call):
+    with pytest.raises((TypeError, ValueError)) as raised:
+        eval(call)
+    assert raised.exconly().startswith(BAD[call])
+
+
+def test_missing_endpoints_name_their_variable(monkeypatch):
+    monkeypatch.delenv("LEASEHOLD_ENDPOINTS")
+    with pytest.raises(ValueError, match="no endpoints given: .* or set LEASEHOLD_ENDPOINTS"):
+        Client()

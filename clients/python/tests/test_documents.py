@@ -1,0 +1,104 @@
+"""Runs the Python programs of the documents exactly as they are written there."""
+
+import sys
+import textwrap
+
+from servers import start_primary
+from testkit import ROOT, run
+
+RECIPES = (ROOT / "docs/recipes.md").read_text()
+
+
+def blocks(document):
+    return [rest.split("```")[0] for rest in document.split("```python\n")[1:]]
+
+
+def copy_recipe(folder, file):
+    [recipe] = [block for block in blocks(RECIPES) if block.startswith(f"# {file}")]
+    (folder / file).write_text(recipe)
+
+
+def test_the_examples_run_and_have_strict_types(folder):
+    documents = [(ROOT / path).read_text() for path in ("README.md", "docs/clients.md", "clients/python/README.md")]
+    examples = {block for document in documents for block in blocks(document) if "leasehold_client" in block}
+    assert len(examples) >= 2
+    for number, example in enumerate(sorted(examples)):
+        (folder / f"example_{number}.py").write_text(example)
+        run(sys.executable, f"example_{number}.py", cwd=folder)
+    run(sys.executable, "-m", "mypy", "--strict", "--cache-dir", f"{sys.prefix}/mypy", ".", cwd=folder)
+
+
+def test_a_scheduled_job_runs_once_although_one_timer_fires_late(folder, client, start):
+    copy_recipe(folder, "schedule.py")
+    (folder / "reports.py").write_text("def send_report(): print('sent')")
+    source = """
+        from datetime import datetime
+        from apscheduler.events import EVENT_JOB_EXECUTED
+        from schedule import scheduler
+        scheduler.add_listener(lambda _: print("fired"), EVENT_JOB_EXECUTED)
+        print("ready")
+        input()
+        scheduler.get_jobs()[0].modify(next_run_time=datetime.now())
+        input()
+    """
+    workers = [start(source, f"worker_{number}") for number in range(4)]
+    *punctual, late = workers
+    for worker in workers:
+        worker.expect("ready")
+    for worker in punctual:
+        worker.go_on()
+    for worker in punctual:
+        worker.expect("fired")
+    assert not client.get("jobs/hourly-report")
+    late.go_on()
+    late.expect("fired")
+    assert sum(worker.output().count("sent") for worker in workers) == 1
+
+
+def test_django_rolls_back_the_transaction_of_a_late_holder(cluster, folder, client, start):
+    database = start_primary(folder)
+    database.sql(
+        "create role app login",
+        "create table accounts (id int primary key, balance int); insert into accounts values (7, 0)",
+        "create table visits (id int); grant all on accounts, visits to app",
+        *[line.removeprefix("orders=# ") for line in RECIPES.splitlines() if line.startswith("orders=# ")],
+    )
+    copy_recipe(folder, "payments.py")
+    (folder / "bank").mkdir()
+    (folder / "bank/models.py").write_text(textwrap.dedent("""
+        from django.db import models
+        class Account(models.Model):
+            balance = models.IntegerField()
+            class Meta:
+                db_table = "accounts"
+    """))
+    source = f"""
+        import django
+        from django.conf import settings
+        from django.db import DatabaseError, connection, transaction
+        database = dict(NAME="postgres", USER="app", HOST="{folder}", PORT={database.port})
+        database["ENGINE"] = "django.db.backends.postgresql"
+        settings.configure(INSTALLED_APPS=["bank"], DATABASES=dict(default=database))
+        django.setup()
+        from payments import Account, pay
+    """
+    late = start(source + """
+        def pause(execute, sql, *rest):
+            if "leasehold.fence" in sql:
+                connection.connection.execute("insert into visits values (1)")
+                print("paused")
+                input()
+            return execute(sql, *rest)
+        with connection.execute_wrapper(pause):
+            assert raises(DatabaseError, lambda: pay(7, 1000)).__cause__.sqlstate == "LH001"
+    """, "late")
+    late.expect("paused")
+    cluster.run("force-release", "account/7", "--token", client.get("account/7")[0].token, "--reason", "test")
+    start(source + """
+        pay(7, 1)
+        raises(RuntimeError, transaction.atomic(lambda: pay(7, 10)))
+        raises(DatabaseError, lambda: Account.objects.update(balance=100))
+    """).finish()
+    late.go_on()
+    late.finish()
+    assert database.sql("select balance, (select count(*) from visits) from accounts") == [(1, 0)]
