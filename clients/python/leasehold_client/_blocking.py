@@ -88,6 +88,8 @@ class Client(BaseClient):
     def close(self) -> None:
         """Abandons all leases of this client, and makes its waiting and later acquires fail with the reason "CLOSED".
 
+        `get` and `observe` go on.
+
         Raises:
             Unavailable: The cluster gave no answer in time. The leases are lost anyway. `with` only logs this.
         """

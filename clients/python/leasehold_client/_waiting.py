@@ -10,9 +10,9 @@ from __future__ import annotations
 import atexit
 import select
 from typing import TYPE_CHECKING, TypeVar
-from weakref import WeakKeyDictionary
+from weakref import WeakValueDictionary
 
-from ._native import Call, Inbox, finish
+from ._native import Call, Inbox, finish, this_process
 
 if TYPE_CHECKING:
     import asyncio
@@ -50,7 +50,8 @@ class _Waiters:
                 future.set_result(None)
 
 
-_loops: WeakKeyDictionary[asyncio.AbstractEventLoop, _Waiters] = WeakKeyDictionary()
+# Weak, because the loop owns its waiters until it is closed.
+_waiters: WeakValueDictionary[object, _Waiters] = WeakValueDictionary()
 
 
 async def complete(call: Call[T]) -> T:
@@ -60,9 +61,8 @@ async def complete(call: Call[T]) -> T:
 
     try:
         loop, key = asyncio.get_running_loop(), id(call)
-        waiters = _loops.get(loop)
-        if waiters is None or waiters.inbox.is_inherited:
-            waiters = _loops[loop] = _Waiters(loop)
+        place = (this_process(), id(loop))
+        waiters = _waiters.get(place) or _waiters.setdefault(place, _Waiters(loop))
         while not call.poll(waiters.inbox, key):
             waiters.futures[key] = loop.create_future()
             try:

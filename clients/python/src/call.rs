@@ -112,11 +112,6 @@ impl Inbox {
         Ok(Self(Local::new(Arc::new(Queue { keys: Mutex::default(), reader, writer }))))
     }
 
-    #[getter]
-    fn is_inherited(&self) -> bool {
-        self.0.own().is_none()
-    }
-
     fn fileno(&self) -> PyResult<RawFd> {
         Ok(self.0.get()?.reader.as_raw_fd())
     }

@@ -138,11 +138,11 @@ impl Client {
     }
 }
 
-type NextLeader = JoinSet<Result<Option<library::Leader>, Error>>;
+type NextLeader = Arc<Mutex<JoinSet<Result<Option<library::Leader>, Error>>>>;
 
 /// The task that waits for the next leader outlives a cancelled call, so that no change is lost.
 #[pyclass(frozen)]
-pub(crate) struct Observer(Local<(Arc<Mutex<library::Observer>>, Arc<Mutex<NextLeader>>)>);
+pub(crate) struct Observer(Local<(Arc<Mutex<library::Observer>>, NextLeader)>);
 
 #[pymethods]
 impl Observer {

@@ -1,6 +1,7 @@
 """What asyncio adds: cancellation, and event loops."""
 
 import asyncio
+import gc
 import math
 
 import pytest
@@ -65,6 +66,17 @@ def test_timeouts_that_race_with_grants_leave_nothing_behind(client, resource):
     racer = AsyncClient()
     asyncio.run(main())
     client.acquire(resource, wait=100)
+
+
+def test_an_acquire_that_is_left_in_a_closed_loop_is_cancelled(cluster, client, resource):
+    client.acquire(resource)
+    loop = asyncio.new_event_loop()
+    loop.create_task(AsyncClient().acquire(resource, ttl=300, wait=math.inf))
+    loop.run_until_complete(asyncio.sleep(0))
+    cluster.wait_for_queue(resource, 1)
+    loop.close()
+    gc.collect()
+    cluster.wait_for_queue(resource, 0)
 
 
 def test_a_cancelled_block_abandons_its_lease(client, resource):

@@ -29,12 +29,14 @@ def test_a_child_does_not_end_the_lease_of_its_parent(start, ending):
 
 def test_a_child_cannot_use_the_lease_of_its_parent_but_the_client_and_the_store(start):
     program = start("""
-        import gc, multiprocessing
+        import asyncio, gc, multiprocessing
         client, store = Client(), Store()
         lease = client.acquire(resource)
         fenced, leaders = store.fenced(lease), client.observe(resource)
         fenced.put("key", "parent")
         next(leaders)
+        asynchronous = AsyncClient()
+        asyncio.run(asynchronous.get(resource))
 
         def child():
             global client, store, lease, fenced, leaders
@@ -47,6 +49,9 @@ def test_a_child_cannot_use_the_lease_of_its_parent_but_the_client_and_the_store
             with client.acquire(resource + "/child") as own:
                 store.fenced(own).put("key", "child")
                 assert f"/{os.getpid()}/" in client.get(own.resource)[0].name
+            async def acquire():
+                await (await asynchronous.acquire(resource + "/child")).release()
+            asyncio.run(acquire())
             del client, store, lease, fenced, leaders, own
             gc.collect()
 
@@ -197,8 +202,9 @@ def test_the_workers_of_gunicorn_share_a_preloaded_client(folder, resource, kind
         increment()
     """))
     address = f"127.0.0.1:{free_port()}"
-    command = [sys.executable, "-m", "gunicorn", "--preload", "--workers=2", f"--worker-class={kind}", "--bind", address]
-    server = Process(folder, "gunicorn", [*command, "counter"], ending=signal.SIGINT, cwd=folder)
+    command = [sys.executable, "-m", "gunicorn", "--preload", "--workers=2", "-k", kind, "--bind", address]
+    command += ["--no-control-socket", "counter"]
+    server = Process(folder, "gunicorn", command, ending=signal.SIGINT, cwd=folder)
     wait_for(lambda: "Booting worker" in server.output(), "gunicorn", server)
     answers = []
 
