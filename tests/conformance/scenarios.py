@@ -390,6 +390,9 @@ def a_client_stays_with_its_cluster_when_another_takes_the_addresses(world):
     new_holder = other.acquire("a")
     # With a lease that outlives the scenario, the client may never follow the other cluster.
     lease, _ = driver.acquire("a"), driver.acquire("long", HOUR)
+    # This client has no reason to call a node before its next acquire.
+    unsuspecting = world.connected_driver()
+    unsuspecting.acquire("quiet", HOUR)
 
     def take_over(relay):
         relay.target = other.addresses[0]
@@ -400,11 +403,13 @@ def a_client_stays_with_its_cluster_when_another_takes_the_addresses(world):
 
     for relay in world.cluster.relays:
         take_over(relay)
-    request = driver.ask("b")
+    requests = [driver.ask("b"), unsuspecting.ask("d")]
     world.start_driver(CLUSTER_ID="test-0123456789abcdef").ask("c").fails("OTHER_CLUSTER")
     lease.wait_for_loss()
-    request.fails()
-    expect(other.tokens() == {"a": int(new_holder["token"])}, "the client has changed the other cluster's leases")
+    for request in requests:
+        request.fails()
+    expect(int(other.acquire("next")["token"]) == int(new_holder["token"]) + 1, "the other cluster has granted a lease")
+    expect(other.token("a") == int(new_holder["token"]), "the client has ended the other cluster's lease")
 
 
 @scenario(22, is_secure=True)
