@@ -265,6 +265,15 @@ async fn the_first_five_minutes_answer_as_the_readme_says() {
 }
 
 #[tokio::test]
+async fn the_first_command_of_the_readme_writes_under_a_lease() {
+    let cluster = Cluster::start(1).await;
+    let readme = document("README.md");
+    let first = shell_blocks(&readme).next().expect("it is there");
+    let output = shell(&cluster, &format!("{first}leasehold data get jobs/report status"));
+    assert_eq!(text(&output), "done", "{output:?}");
+}
+
+#[tokio::test]
 async fn the_commands_for_those_who_come_from_another_system_work() {
     let cluster = Cluster::start(3).await;
     let text_of = document("docs/coming-from.md");
