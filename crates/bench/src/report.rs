@@ -22,7 +22,7 @@ pub struct Report {
 pub struct Setup {
     /// The workload.
     pub workload: Workload,
-    /// `session`, `unary`, `http`, or a name for another system's connections. Absent for the floor.
+    /// A value of `--over`, or a name for another system's connections. Absent for the floor.
     pub over: Option<&'static str>,
     /// Number of clients.
     pub clients: usize,

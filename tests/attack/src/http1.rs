@@ -29,7 +29,7 @@ pub(crate) type Writer = WriteHalf<TcpStream>;
 #[derive(Debug)]
 pub(crate) struct Reader {
     stream: BufReader<ReadHalf<TcpStream>>,
-    _permit: SemaphorePermit<'static>,
+    _permit: Option<SemaphorePermit<'static>>,
 }
 
 pub(crate) async fn connect(target: &Target, to: SocketAddr) -> Outcome<(Writer, Reader)> {
@@ -37,8 +37,13 @@ pub(crate) async fn connect(target: &Target, to: SocketAddr) -> Outcome<(Writer,
     let stream = target.connect(to).await?;
     // Otherwise the attacker runs out of ports.
     stream.set_zero_linger()?;
+    let (writer, reader) = split(stream);
+    Ok((writer, Reader { _permit: Some(permit), ..reader }))
+}
+
+pub(crate) fn split(stream: TcpStream) -> (Writer, Reader) {
     let (reader, writer) = tokio::io::split(stream);
-    Ok((writer, Reader { stream: BufReader::new(reader), _permit: permit }))
+    (writer, Reader { stream: BufReader::new(reader), _permit: None })
 }
 
 impl Reader {

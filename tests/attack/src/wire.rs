@@ -160,7 +160,7 @@ pub(crate) enum Writer {
 }
 
 impl Outgoing {
-    /// Sends gRPC messages as fast as the server accepts them. Without bytes, only opens the stream.
+    /// Sends gRPC messages as fast as the server accepts them. No bytes only open the stream.
     pub(crate) async fn push(&mut self, mut bytes: Bytes, ends: bool) -> Outcome<()> {
         let outgoing = match &mut self.writer {
             Writer::Http2(stream) => stream,

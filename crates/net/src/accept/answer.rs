@@ -1,5 +1,5 @@
-//! The response body of a call. Its bytes count towards the connection's memory limit until the HTTP
-//! library has written them.
+//! The response body of a call. Its bytes count towards the connection's memory limit until the
+//! HTTP library has written them.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};

@@ -19,6 +19,7 @@ use tokio::task::JoinSet;
 use crate::Outcome;
 use crate::evidence::Evidence;
 use crate::rig::Cluster;
+use crate::target::Over;
 use journal::Journal;
 pub(crate) use latency::Latencies;
 
@@ -89,8 +90,10 @@ impl Honest {
             clients.spawn(tokio::time::timeout(TIMEOUT, running).await??);
         }
         for node in 0..cluster.nodes.len() {
-            let held = plain::hold(&context, cluster.endpoints(), node);
-            clients.spawn(tokio::time::timeout(TIMEOUT, held).await??);
+            for over in [Over::Grpc, Over::Http] {
+                let held = plain::hold(&context, cluster.endpoints(), node, over);
+                clients.spawn(tokio::time::timeout(TIMEOUT, held).await??);
+            }
         }
         clients.spawn(newcomers::come(context.clone(), cluster.endpoints()));
         let jobs = jobs::Jobs::new(&context, cluster, &acquires, &writes)?;

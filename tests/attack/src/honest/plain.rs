@@ -1,16 +1,20 @@
-//! A holder without the client library. It stays with one node, which forwards its renewals to the
-//! leader.
+//! A holder without the client library, over gRPC or HTTP/1.1. It stays with one node, which
+//! forwards its renewals to the leader.
 
 use std::time::{Duration, Instant};
 
 use leasehold_api::duration_from_std;
 use leasehold_api::pb::lease::v1::lease_service_client::LeaseServiceClient;
-use leasehold_api::pb::lease::v1::{AcquireRequest, RenewRequest, renew_result};
+use leasehold_api::pb::lease::v1::{AcquireRequest, RenewRequest, RenewResponse, renew_result};
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::TcpStream;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
 
 use super::Context;
-use crate::Outcome;
+use crate::target::Over;
+use crate::wire::{RENEW, framed};
+use crate::{Outcome, http1};
 
 const TTL: Duration = Duration::from_secs(5);
 /// How long one renewal may take before the next attempt.
@@ -22,7 +26,11 @@ const PAUSE: Duration = Duration::from_millis(100);
 struct Holder {
     context: Context,
     nodes: Vec<LeaseServiceClient<Channel>>,
+    endpoints: Vec<String>,
     node: usize,
+    over: Over,
+    /// The HTTP/1.1 connection, if the last renewal on it was answered.
+    idle: Option<(http1::Writer, http1::Reader)>,
     resource: String,
     token: u64,
 }
@@ -32,13 +40,14 @@ pub(super) async fn hold(
     context: &Context,
     endpoints: Vec<String>,
     node: usize,
+    over: Over,
 ) -> Outcome<impl Future<Output = Outcome<()>> + Send + use<>> {
     let connect = |endpoint: &String| {
         let endpoint = Endpoint::from_shared(format!("http://{endpoint}"))?;
         Ok(LeaseServiceClient::new(endpoint.connect_timeout(ATTEMPT).connect_lazy()))
     };
     let mut nodes = endpoints.iter().map(connect).collect::<Outcome<Vec<_>>>()?;
-    let resource = format!("plain/node-{}", node + 1);
+    let resource = format!("plain/{over:?}/node-{}", node + 1);
     let sent = Instant::now();
     let answer = nodes[node].acquire(AcquireRequest {
         resource: resource.clone(),
@@ -49,7 +58,8 @@ pub(super) async fn hold(
         ..Default::default()
     });
     let lease = answer.await?.into_inner().lease.ok_or("a grant without a lease")?;
-    let holder = Holder { context: context.clone(), nodes, node, resource, token: lease.token };
+    let (context, token) = (context.clone(), lease.token);
+    let holder = Holder { context, nodes, endpoints, node, over, idle: None, resource, token };
     Ok(holder.keep(sent + TTL))
 }
 
@@ -86,12 +96,29 @@ impl Holder {
 
     async fn renew(&mut self) -> Result<(), Status> {
         let message = RenewRequest { tokens: vec![self.token], request_ids: Vec::new() };
-        let mut request = Request::new(message);
-        request.set_timeout(ATTEMPT);
-        let answer = self.nodes[self.node].renew(request).await?.into_inner();
+        let answer = if self.over == Over::Http {
+            let answer = tokio::time::timeout(ATTEMPT, self.post(&message)).await;
+            let answer = answer.map_err(|_| Status::deadline_exceeded("no answer"))?;
+            answer.map_err(|error| Status::unavailable(error.to_string()))?
+        } else {
+            let mut request = Request::new(message);
+            request.set_timeout(ATTEMPT);
+            self.nodes[self.node].renew(request).await?.into_inner()
+        };
         match answer.results.into_iter().next().and_then(|result| result.result) {
             Some(renew_result::Result::Claim(_)) => Ok(()),
             other => Err(Status::unknown(format!("{other:?}"))),
         }
+    }
+
+    async fn post(&mut self, message: &RenewRequest) -> Outcome<RenewResponse> {
+        let (mut writer, mut reader) = match self.idle.take() {
+            Some(idle) => idle,
+            None => http1::split(TcpStream::connect(&self.endpoints[self.node]).await?),
+        };
+        writer.write_all(&http1::translate(RENEW, &framed(message))?).await?;
+        let answer = reader.message(RENEW).await?;
+        self.idle = Some((writer, reader));
+        Ok(answer)
     }
 }
