@@ -80,7 +80,7 @@ fn every_mutation_breaks_a_rule_that_has_a_name() {
         ("P", 4),
         ("S", 11),
         ("story ", 11),
-        ("security ", 7),
+        ("security ", 8),
         ("scenario ", 51),
     ];
     for Mutation { name, rules, breaks, .. } in mutations() {
