@@ -141,7 +141,8 @@ async fn every_method_shows_a_good_request_for_a_misspelled_one() {
             unknown["message"].as_str().unwrap().split_once("POST to ").unwrap().1.split(", ")
         {
             let (status, error) = http.call(path, json!({ "lockdelay": "1s" })).await;
-            let example = error["example"].to_string().replace("$(printf done | base64)", "eA==");
+            let example =
+                error["example"].to_string().replace("$(printf done | openssl base64 -A)", "eA==");
             let example = example.replace("$(openssl rand -base64 16)", &id);
             let example = example.replace("$REQUEST_ID", &id).replace("$TOKEN", &token);
             if path.ends_with("Watch") {
@@ -179,11 +180,13 @@ async fn a_bad_request_is_told_what_is_wrong_and_changes_nothing() {
         (&path, JSON.into(), with("ttl", json!(30)), 400, "'90s'"),
         (&path, JSON.into(), with("ttl", Value::Null), 400, "ttl: "),
         (&path, JSON.into(), with("requestId", uuid), 400, "16 random bytes"),
-        (&path, JSON.into(), with("kind", json!("shared")), 400, "'shared'"),
+        (&path, JSON.into(), with("kind", json!("shared")), 400, "LEASE_KIND_SHARED"),
+        (&path, JSON.into(), with("request_id", json!("")), 400, "twice"),
+        (&path, JSON.into(), with("slots", json!(1e19)), 400, "exact"),
         (&path, JSON.into(), format!("{good}{good}"), 400, "trailing"),
         (&path, JSON.into(), String::new(), 400, "EOF"),
-        (&path, JSON.into(), "[".repeat(10_000), 400, "sequence"),
-        (&path, JSON.into(), many, 400, "20000 values"),
+        (&path, JSON.into(), "[".repeat(10_000), 400, "recursion"),
+        (&path, JSON.into(), many, 400, "json_values_max"),
         (&path, "content-type: text/plain\r\n".into(), good.clone(), 415, "application/json"),
         (&path, "content-type: application/grpc\r\n".into(), good.clone(), 415, "application/json"),
         (&path, String::new(), good.clone(), 415, "application/json"),
@@ -195,22 +198,25 @@ async fn a_bad_request_is_told_what_is_wrong_and_changes_nothing() {
         (&format!("{STORE}/Write"), JSON.into(), "{}".into(), 404, &path),
         ("/leasehold.admin.v1.AdminService/NodeInfo", JSON.into(), "{}".into(), 404, &path),
     ];
+    let mut http = Http::to(cluster.address(0)).await;
     for (path, headers, body, status, words) in cases {
-        let mut http = Http::to(cluster.address(0)).await;
         http.send(path, &headers, &body).await;
         let (got, error) = http.answer().await;
         let says_why = error["message"].as_str().unwrap().contains(words);
         assert!(got == status && says_why, "{path} {headers} {body:.99}: {got} {error}");
         assert_eq!(error["example"]["requestId"], "$(openssl rand -base64 16)");
     }
-    let mut http = Http::to(cluster.address(0)).await;
     http.write(format!("OPTIONS {path} HTTP/1.1\r\norigin: http://a.example\r\n\r\n")).await;
     assert_eq!(http.answer().await.0, 405);
     assert_eq!(http.lease("List", json!({})).await["resources"], Value::Null);
-    // The limit applies to the announced length, so the server need not read the body.
-    http.write(format!("POST {path} HTTP/1.1\r\n{JSON}content-length: 2000000\r\n\r\n{{")).await;
-    let (status, error) = http.answer().await;
-    assert!(status == 400 && error.to_string().contains("message_bytes_max"), "{error}");
+    // Many clients read no answer before they have sent everything.
+    http.send(&path, JSON, vec![b' '; 12 << 20]).await;
+    let mut answer = String::new();
+    http.0.read_to_string(&mut answer).await.unwrap();
+    assert!(
+        answer.contains("connection: close") && answer.contains("message_bytes_max"),
+        "{answer}"
+    );
 }
 
 #[tokio::test]

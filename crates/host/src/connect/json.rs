@@ -4,6 +4,9 @@
 //! their client. Large ones run on another thread, one at a time and in turns for the clients,
 //! because each would delay all renewals by many milliseconds.
 
+use std::collections::BTreeSet;
+use std::fmt;
+
 use bytes::Bytes;
 use leasehold_api::Problem;
 use leasehold_limits::FairSemaphore;
@@ -11,7 +14,8 @@ use leasehold_limits::table::{JSON_VALUES, JSON_WAITING};
 use leasehold_net::CallInfo;
 use leasehold_types::{BadField, Fault};
 use prost::Message;
-use prost_reflect::{DynamicMessage, MessageDescriptor};
+use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MessageDescriptor};
+use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use tonic::Status;
 
 /// The largest message that is converted on the thread that serves clients.
@@ -76,26 +80,40 @@ impl Converter {
 }
 
 fn parse(descriptor: MessageDescriptor, json: &[u8]) -> Result<Bytes, BadField> {
-    if json.len() > JSON_VALUES.value && commas(json) >= JSON_VALUES.value {
-        let allowed = format!("at most {} values", JSON_VALUES.value);
-        return Err(BadField::new("body", format!("{} values", commas(json) + 1), allowed));
-    }
-    let mut reader = serde_json::Deserializer::from_slice(json);
-    let message = DynamicMessage::deserialize(descriptor.clone(), &mut reader);
-    let message = message.and_then(|message| reader.end().map(|()| message));
-    message.map(|message| message.encode_to_vec().into()).map_err(|error| {
-        let line = json.split(|byte| *byte == b'\n').nth(error.line().saturating_sub(1));
-        let line = line.unwrap_or_default();
-        let end = error.column().min(line.len());
-        let quote = String::from_utf8_lossy(&line[end.saturating_sub(QUOTED_BYTES)..end]);
-        let fields = descriptor.fields().map(|field| field.json_name().to_owned());
+    let read = || {
+        let reader = || serde_json::Deserializer::from_slice(json);
+        let mut first = reader();
+        Strict { values: &mut 0 }.deserialize(&mut first)?;
+        first.end()?;
+        DynamicMessage::deserialize(descriptor.clone(), &mut reader())
+    };
+    read().map(|message| message.encode_to_vec().into()).map_err(|error| {
+        let lines =
+            json.split_inclusive(|byte| *byte == b'\n').take(error.line().saturating_sub(1));
+        let end = (lines.map(<[u8]>::len).sum::<usize>() + error.column().max(1)).min(json.len());
+        let quote = String::from_utf8_lossy(&json[end.saturating_sub(QUOTED_BYTES)..end]);
         let allowed = format!(
-            "a JSON object with some of the fields [{}], durations in seconds such as '90s', and \
+            "a JSON object with some of the fields {}, durations in seconds such as '90s', and \
              bytes in base64",
-            fields.collect::<Vec<_>>().join(", ")
+            fields(&descriptor)
         );
         BadField::new("body", format!("`{quote}` ({:.200})", error.to_string()), allowed)
     })
+}
+
+/// The names of a message's fields, with those of nested messages and the values of enums.
+fn fields(message: &MessageDescriptor) -> String {
+    let field = |field: FieldDescriptor| match (field.json_name(), field.kind()) {
+        (name, Kind::Message(inner)) if inner.package_name() == message.package_name() => {
+            format!("{name} {}", fields(&inner))
+        }
+        (name, Kind::Enum(values)) => {
+            let values: Vec<_> = values.values().skip(1).map(|it| it.name().to_owned()).collect();
+            format!("{name} ({})", values.join(" or "))
+        }
+        (name, _) => name.to_owned(),
+    };
+    format!("[{}]", message.fields().map(field).collect::<Vec<_>>().join(", "))
 }
 
 fn print(descriptor: MessageDescriptor, message: Bytes) -> Result<Bytes, String> {
@@ -108,16 +126,74 @@ fn print(descriptor: MessageDescriptor, message: Bytes) -> Result<Bytes, String>
     Ok(json.into())
 }
 
-/// Counts the commas outside of strings.
-fn commas(json: &[u8]) -> usize {
-    let (mut count, mut is_in_string, mut bytes) = (0, false, json.iter());
-    while let Some(byte) = bytes.next() {
-        match byte {
-            b'\\' => drop(bytes.next()),
-            b'"' => is_in_string = !is_in_string,
-            b',' if !is_in_string => count += 1,
-            _ => {}
+/// Reads any JSON and keeps nothing. Refuses what the library would accept with harm: too many
+/// values, a field that replaces an earlier one, and a number that was rounded.
+struct Strict<'a> {
+    values: &'a mut usize,
+}
+
+impl<'de> DeserializeSeed<'de> for Strict<'_> {
+    type Value = ();
+
+    fn deserialize<D: Deserializer<'de>>(self, json: D) -> Result<(), D::Error> {
+        *self.values += 1;
+        if *self.values > JSON_VALUES.value {
+            return Err(D::Error::custom(JSON_VALUES.reached()));
+        }
+        json.deserialize_any(self)
+    }
+}
+
+impl<'de> Visitor<'de> for Strict<'_> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("JSON")
+    }
+
+    fn visit_unit<E>(self) -> Result<(), E> {
+        Ok(())
+    }
+
+    fn visit_bool<E>(self, _: bool) -> Result<(), E> {
+        Ok(())
+    }
+
+    fn visit_str<E>(self, _: &str) -> Result<(), E> {
+        Ok(())
+    }
+
+    fn visit_u64<E>(self, _: u64) -> Result<(), E> {
+        Ok(())
+    }
+
+    fn visit_i64<E>(self, _: i64) -> Result<(), E> {
+        Ok(())
+    }
+
+    fn visit_f64<E: Error>(self, number: f64) -> Result<(), E> {
+        match number.abs() < (1_u64 << f64::MANTISSA_DIGITS) as f64 {
+            true => Ok(()),
+            false => Err(E::custom("this number cannot be exact; send its digits as a string")),
         }
     }
-    count
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<(), A::Error> {
+        while items.next_element_seed(Strict { values: self.values })?.is_some() {}
+        Ok(())
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<(), A::Error> {
+        let mut seen = BTreeSet::new();
+        while let Some(mut name) = fields.next_key::<String>()? {
+            // `lockDelay` and `lock_delay` are the same field.
+            name.retain(|letter| letter != '_');
+            name.make_ascii_lowercase();
+            if !seen.insert(name) {
+                return Err(A::Error::custom("this field is sent twice"));
+            }
+            fields.next_value_seed(Strict { values: self.values })?;
+        }
+        Ok(())
+    }
 }

@@ -27,7 +27,7 @@ const EXAMPLES: &[(&str, &str)] = &[
         "/leasehold.store.v1.StoreService/Write",
         concat!(
             r#"{"resource":"jobs/report","token":"$TOKEN","#,
-            r#""mutations":[{"put":{"key":"status","value":"$(printf done | base64)"}}]}"#
+            r#""mutations":[{"put":{"key":"status","value":"$(printf done | openssl base64 -A)"}}]}"#
         ),
     ),
     ("/leasehold.store.v1.StoreService/Get", r#"{"resource":"jobs/report","key":"status"}"#),

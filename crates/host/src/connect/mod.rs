@@ -68,7 +68,13 @@ impl Connect {
         let (head, body) = request.into_parts();
         let call = match self.check(&head) {
             Ok(call) => call,
-            Err(refusal) => return refusal.into_response(),
+            Err(refusal) => {
+                // The connection stays usable if the body is read. Its own error would say less.
+                if let Ok(body) = body {
+                    drop(body.collect().await);
+                }
+                return refusal.into_response();
+            }
         };
         let answer = until(call.deadline, async { self.forward(call, head, body?).await }).await;
         answer.unwrap_or_else(|status| match call.method.calls {

@@ -300,8 +300,21 @@ impl AsyncWrite for Connection {
         self.socket.poll_with(context, |it, cx| it.poll_flush(cx))
     }
 
+    /// Discards the rest of an unread request, for as long as a head may take. Closing at once
+    /// would reset the connection, and a client that still sends would never see its answer.
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.socket.poll_with(context, |it, cx| it.poll_shutdown(cx))
+        ready!(self.socket.poll_with(context, |it, cx| it.poll_shutdown(cx)))?;
+        while self.slot.has_unread_body.load(Ordering::Relaxed) {
+            self.head.has_begun = true;
+            self.head.check(context)?;
+            let mut discarded = [0; HTTP1_READ_BYTES];
+            let mut discarded = ReadBuf::new(&mut discarded);
+            ready!(self.as_mut().poll_read(context, &mut discarded))?;
+            if discarded.filled().is_empty() {
+                break;
+            }
+        }
+        Poll::Ready(Ok(()))
     }
 }
 

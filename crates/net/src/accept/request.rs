@@ -184,6 +184,9 @@ where
             }
         };
         self.idle_timeout.pause();
+        if self.is_one_message && next.is_none() {
+            self.call.slot.has_unread_body.store(false, Ordering::Relaxed);
+        }
         if let Some(Ok(frame)) = &next
             && let Some(data) = frame.data_ref()
             && let Err(status) = self.on_data(data, self.body.size_hint().lower() as usize)

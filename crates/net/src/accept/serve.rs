@@ -24,7 +24,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tonic::Status;
 use tonic::body::Body;
-use tonic::codegen::http::{HeaderMap, Request, Response, Version, header};
+use tonic::codegen::http::{HeaderMap, HeaderValue, Request, Response, Version, header};
 use tonic::transport::server::Connected;
 
 use crate::accept::answer::AnswerBody;
@@ -323,16 +323,27 @@ impl Calls {
         let gateway = self.gateway.as_ref().filter(|_| !is_grpc(&request));
         let (is_grpc, members_only) = (gateway.is_none(), self.options.members_only);
         let timeout = timeout_in(request.headers()).filter(|_| is_grpc);
+        let is_http1 = request.version() != Version::HTTP_2;
+        if is_http1 {
+            let has_body = !http_body::Body::is_end_stream(request.body());
+            call.slot.has_unread_body.store(has_body, Ordering::Relaxed);
+        }
         let (head, body) = self.admit(&call, request, is_grpc).into_parts();
         let started = match gateway {
             None => body.map(|body| self.routes.start(Request::from_parts(head, body))),
             Some(gateway) => {
                 let (gateway, slot) = (gateway.clone(), call.slot.clone());
                 Ok(Box::pin(async move {
-                    if head.version != Version::HTTP_2 {
+                    if is_http1 {
                         slot.begin_http1_call().await;
                     }
-                    gateway(Request::from_parts(head, body)).await
+                    let mut answer = gateway(Request::from_parts(head, body)).await?;
+                    // The rest of the body hides the next request, so the connection must end.
+                    if is_http1 && slot.has_unread_body.load(Ordering::Relaxed) {
+                        let close = HeaderValue::from_static("close");
+                        answer.headers_mut().insert(header::CONNECTION, close);
+                    }
+                    Ok(answer)
                 }) as Answer)
             }
         };

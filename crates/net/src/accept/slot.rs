@@ -120,6 +120,8 @@ pub(crate) struct ConnectionSlot {
     pub(crate) free_items: FreeItems,
     /// See [`crate::CallInfo::take_free_request`].
     pub(crate) has_free_request: AtomicBool,
+    /// Whether the body of the current HTTP/1.1 request was not read to its end.
+    pub(crate) has_unread_body: AtomicBool,
     is_closed: AtomicBool,
     /// The task that reads from and writes to the connection.
     task: AtomicWaker,
@@ -162,6 +164,7 @@ impl SlotTable {
             protected_until: AtomicU64::new(0),
             free_items: FreeItems::new(),
             has_free_request: AtomicBool::new(true),
+            has_unread_body: AtomicBool::new(false),
             is_closed: AtomicBool::new(false),
             task: AtomicWaker::new(),
             calls: Mutex::default(),
