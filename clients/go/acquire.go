@@ -32,13 +32,13 @@ type Options struct {
 	// that is less.
 	TTL time.Duration
 
-	// Wait is how long to wait if the resource is held, up to [Forever]. Clients are served in the order in which they
-	// came. After each 24 h, a client joins the end of the queue again. Default: no wait.
+	// Wait is how long to wait if the resource is held: 1 ms to [Forever]. Clients are served in the order in which
+	// they came. After each 24 h, a client joins the end of the queue again. Default: no wait.
 	Wait time.Duration
 
-	// LockDelay keeps the resource closed for this long after the lease: 0 to 24 h, and at most the cluster's
+	// LockDelay keeps the resource closed for this long after the lease: 1 ms to 24 h, and at most the cluster's
 	// lock_delay_max. It gives late writes time to arrive at storage that cannot check tokens. Only [Lease.Release]
-	// ends a lease without it.
+	// ends a lease without it. Default: none.
 	LockDelay time.Duration
 
 	// Shared asks for a reader's lease. Any number of them can be held at a time, but never beside an exclusive lease.
@@ -55,12 +55,12 @@ type Options struct {
 // check finds the errors that the cluster cannot see. The cluster checks the other limits.
 func (o Options) check() error {
 	switch {
-	case o.TTL != 0 && o.TTL < time.Millisecond:
+	case isTooShort(o.TTL):
 		return badField("Options.TTL", o.TTL, "1 ms to 24 h, such as 30 * time.Second")
-	case o.Wait < 0:
-		return badField("Options.Wait", o.Wait, "0 or more, or leasehold.Forever")
-	case o.LockDelay < 0:
-		return badField("Options.LockDelay", o.LockDelay, "0 to 24 h")
+	case isTooShort(o.Wait):
+		return badField("Options.Wait", o.Wait, "0, or 1 ms to leasehold.Forever, such as 10 * time.Minute")
+	case isTooShort(o.LockDelay):
+		return badField("Options.LockDelay", o.LockDelay, "0, or 1 ms to 24 h, such as 60 * time.Second")
 	case o.Slots < 0 || o.Slots > 1_000_000:
 		return badField("Options.Slots", o.Slots, "0 to 1,000,000")
 	case o.Slots > 0 && o.Shared:
@@ -68,6 +68,9 @@ func (o Options) check() error {
 	}
 	return checkText("Options.Note", o.Note)
 }
+
+// isTooShort also finds a number without a unit, because Go takes 60 as 60 ns.
+func isTooShort(d time.Duration) bool { return d != 0 && d < time.Millisecond }
 
 // checkText refuses bytes that are not UTF-8, because encoding/json would replace them, and so merge two names.
 func checkText(field, text string) error {

@@ -161,10 +161,10 @@ func TestTheDefaultTTLFitsTheClusterAndAWaiterOutlastsItsGracePeriod(t *testing.
 
 func TestChangedCredentialsAreReadAgainAndErrorsNameTheWrongOne(t *testing.T) {
 	folder, strangers := t.TempDir(), t.TempDir()
-	command(t, "certs", folder, "--client", "worker")
+	command(t, "certs", folder, "--client", "worker", "--client", "nobody")
 	command(t, "certs", strangers, "--client", "worker")
 	access := write(t, folder, "access.toml", fmt.Sprintf(`
-		rule = [{ principals = ["*"], resources = [""], may = ["admin", "hold"] }]
+		rule = [{ principals = ["cn:worker", "bearer:ci"], resources = [""], may = ["admin", "hold"] }]
 		bearer = [{ name = "ci", sha256 = "%x" }]`, sha256.Sum256([]byte("right"))))
 	node := startCluster(t, fmt.Sprintf(`access = %q
 		tls = { ca = "%s/ca.pem", certificate = "%[2]s/server.pem", key = "%[2]s/server.key" }`, access, folder),
@@ -198,4 +198,10 @@ func TestChangedCredentialsAreReadAgainAndErrorsNameTheWrongOne(t *testing.T) {
 	write(t, used, "token", "right\n")
 	expect(client, "NOT_ALLOWED", "inspect")
 	acquire(t, client, "a", leasehold.Options{})
+
+	t.Setenv("LEASEHOLD_CERT", folder+"/nobody.pem")
+	t.Setenv("LEASEHOLD_KEY", folder+"/nobody.key")
+	t.Setenv("LEASEHOLD_BEARER_FILE", "")
+	_, err := connect(t, leasehold.Config{Endpoints: []string{address}}).Acquire(t.Context(), "a", leasehold.Options{})
+	fails(t, err, "NOT_ALLOWED", "cn:nobody has no right at all", "hold")
 }

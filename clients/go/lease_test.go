@@ -140,6 +140,8 @@ func TestBadOptionsAreRefusedWithTheirName(t *testing.T) {
 		"ttl":                 {TTL: 25 * time.Hour},
 		"Options.Wait":        {Wait: -1},
 		"Options.LockDelay":   {LockDelay: -1},
+		"Wait is 600ns":       {Wait: 600},
+		"LockDelay is 60ns":   {LockDelay: 60},
 		"Options.Slots is -1": {Slots: -1},
 		"Options.Shared":      {Slots: 2, Shared: true},
 		"Options.Note":        {Note: "\xff"},

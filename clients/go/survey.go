@@ -66,6 +66,12 @@ func (c *cluster) ask(name *name, n *node) {
 	silence.Stop()
 	took := time.Since(began)
 	switch {
+	case failure != nil && failure.Reason == "NOT_ALLOWED":
+		// Any right allows Status. The node names "inspect" for all resources, which is far more than a client needs.
+		principal := failure.Metadata["principal"]
+		failure = newError("NOT_ALLOWED", "%s has no right at all; a rule in the access file of %s must give it one, "+
+			"such as \"hold\" for its resources", principal, n)
+		failure.Metadata = map[string]string{"principal": principal}
 	case failure != nil:
 	case answer.Role == "NODE_ROLE_REMOVED":
 		failure = newError("NODE_REMOVED", "%s was removed from its cluster; name the current nodes", n)
