@@ -11,6 +11,8 @@ from typing import TypeAlias
 Duration: TypeAlias = float | timedelta
 File: TypeAlias = str | os.PathLike[str]
 
+_NEEDS_TLS = "needs TLS: pass ca, the CA of the servers' certificates, or set LEASEHOLD_CA"
+
 
 def wrong_type(name: str, value: object, expected: str) -> TypeError:
     return TypeError(f"{name}: got {reprlib.repr(value)} ({type(value).__name__}), expected {expected}")
@@ -73,7 +75,10 @@ class Settings:
             raise ValueError(f"timeout: got {timeout!r}, expected 0.001 to 3600 seconds")
         for name in ("cert", "key", "bearer_file"):
             if self.ca is None and getattr(self, name) is not None:
-                raise ValueError(f"{name} needs TLS: pass ca, the CA of the servers' certificates, or set LEASEHOLD_CA")
+                raise ValueError(f"{name} {_NEEDS_TLS}")
+        for address in addresses:
+            if self.ca is None and address.startswith("https://"):
+                raise ValueError(f"{address} {_NEEDS_TLS}")
         if (self.cert is None) != (self.key is None):
             raise ValueError("cert and key belong together: give both, or none")
 

@@ -1,4 +1,4 @@
-"""The blocking API, for threads and gevent."""
+"""The blocking API, for threads and greenlets."""
 
 from __future__ import annotations
 
@@ -38,6 +38,9 @@ class Client(BaseClient):
 
         Durations are seconds or a timedelta, of at most 24 hours. An exception during the wait, such as
         KeyboardInterrupt, cancels the claim. For an election, pass `wait=math.inf` and the address as `note`.
+
+        If no node serves, a wait that outlasts the client's `timeout` logs the cause to "leasehold_client", as a
+        warning and at most once a minute.
 
         Args:
             resource: The name to lock, such as "jobs/report".
@@ -81,7 +84,8 @@ class Client(BaseClient):
         The endless iterator first yields the current holder, or None if there is none. Then it waits for each change:
         another holder, another note, or None. After a long outage it skips to the current holder.
 
-        The iterator raises the errors of `get`. After the first result, it waits out an outage without an error.
+        The iterator raises the errors of `get`. After the first result, it waits out an outage without an error, and
+        logs it like `acquire`.
         """
         return _Observer(self._native.observe(text("resource", resource)))
 

@@ -90,7 +90,7 @@ class BaseClient:
                 the cluster that answers.
             holder: This holder's name, for people to read. Default: "host/pid/python".
             timeout: The limit for a request with its retries, in seconds or as a timedelta. The wait of an acquire
-                does not count.
+                does not count. After it, the client takes up to 2 s more to find the cause for the error.
             ca: The PEM file with the CA of the nodes' certificates. It switches TLS on. Default: LEASEHOLD_CA.
             cert: The PEM file with this client's certificate. Default: LEASEHOLD_CERT.
             key: The PEM file with the key of that certificate. Default: LEASEHOLD_KEY.
@@ -141,8 +141,11 @@ class BaseLease:
         return self._native.cluster_id
 
     @property
-    def proof(self) -> str | None:
-        """The proof of the grant, as in LEASEHOLD_PROOF, for stores that check it. None if the cluster makes none."""
+    def proof(self) -> bytes | None:
+        """The proof of the grant, for stores that check it. None if the cluster makes none.
+
+        `Store` sends it by itself. HTTP/JSON needs `base64.b64encode(proof)`, and LEASEHOLD_PROOF needs `proof.hex()`.
+        """
         return self._native.proof
 
     @property

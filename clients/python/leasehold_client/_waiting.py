@@ -1,13 +1,14 @@
 """Waits for the calls of the native module.
 
 A call is a Rust future. Python polls it, and in between waits for a pipe, which Rust writes to. So signal handlers,
-gevent and asyncio work as with any other file. An exception during the wait drops the future, which cancels the
+greenlets and asyncio work as with any other file. An exception during the wait drops the future, which cancels the
 request.
 """
 
 from __future__ import annotations
 
 import atexit
+import logging
 import select
 from typing import TYPE_CHECKING, TypeVar
 from weakref import WeakValueDictionary
@@ -20,15 +21,32 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
+def _poll(call: Call[T], inbox: Inbox, key: int) -> bool:
+    """Returns whether the call is over. Logs its warning, because Rust's threads must not call Python."""
+    if call.poll(inbox, key):
+        return True
+    if warning := call.take_warning():
+        logging.getLogger("leasehold_client").warning("%s; still trying", warning)
+    return False
+
+
+def _wait_until_readable(file: int) -> None:
+    if hasattr(select, "poll"):
+        poller = select.poll()
+        poller.register(file, select.POLLIN)
+        poller.poll()
+    else:
+        # eventlet removes `poll`. Its `select` also takes files above 1,023, unlike that of Python.
+        select.select([file], [], [])
+
+
 def block_on(call: Call[T]) -> T:
     """Blocks this thread or greenlet until the call is over."""
     try:
         # Each call has its own pipe, so that threads, greenlets, signal handlers and forks share nothing.
         inbox = Inbox()
-        poller = select.poll()
-        poller.register(inbox.fileno(), select.POLLIN)
-        while not call.poll(inbox, 0):
-            poller.poll()
+        while not _poll(call, inbox, 0):
+            _wait_until_readable(inbox.fileno())
             inbox.take()
         return call.result
     finally:
@@ -63,7 +81,7 @@ async def complete(call: Call[T]) -> T:
         loop, key = asyncio.get_running_loop(), id(call)
         place = (this_process(), id(loop))
         waiters = _waiters.get(place) or _waiters.setdefault(place, _Waiters(loop))
-        while not call.poll(waiters.inbox, key):
+        while not _poll(call, waiters.inbox, key):
             waiters.futures[key] = loop.create_future()
             try:
                 await waiters.futures[key]

@@ -6,19 +6,20 @@ use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Wake, Waker};
 
-use leasehold_client::Error;
 use parking_lot::Mutex;
 use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::PyRuntimeError;
 use pyo3::prelude::*;
 use tokio::task::JoinSet;
 
-use crate::error::to_python;
+use crate::error::{Failure, to_python};
 use crate::process::{Local, Process};
 
 /// Converts a result for Python. That can run any Python code, so it must not happen under a lock.
 type Conversion = Box<dyn FnOnce(Python<'_>) -> PyResult<Py<PyAny>> + Send>;
 type Running = Pin<Box<dyn Future<Output = Conversion> + Send>>;
+/// A text that the future of a call leaves for Python's log. Only threads with the GIL lock it.
+pub(crate) type Warning = Arc<Mutex<Option<String>>>;
 
 /// A future that advances only while Python polls it. So no acquire completes after its
 /// cancellation.
@@ -26,10 +27,21 @@ type Running = Pin<Box<dyn Future<Output = Conversion> + Send>>;
 pub(crate) struct Call {
     running: Local<Mutex<Option<Running>>>,
     result: OnceLock<Py<PyAny>>,
+    warning: Warning,
 }
 
 impl Call {
-    pub(crate) fn new<T>(future: impl Future<Output = Result<T, Error>> + Send + 'static) -> Self
+    pub(crate) fn new<T>(future: impl Future<Output = Result<T, Failure>> + Send + 'static) -> Self
+    where
+        T: for<'py> IntoPyObject<'py> + Send + 'static,
+    {
+        Self::with_warning(Warning::default(), future)
+    }
+
+    pub(crate) fn with_warning<T>(
+        warning: Warning,
+        future: impl Future<Output = Result<T, Failure>> + Send + 'static,
+    ) -> Self
     where
         T: for<'py> IntoPyObject<'py> + Send + 'static,
     {
@@ -37,12 +49,15 @@ impl Call {
             let result = future.await;
             Box::new(move |py: Python<'_>| result.map_err(to_python)?.into_py_any(py)) as Conversion
         };
-        Self { running: Local::new(Mutex::new(Some(Box::pin(future)))), result: OnceLock::new() }
+        let future: Running = Box::pin(future);
+        Self { running: Local::new(Mutex::new(Some(future))), result: OnceLock::new(), warning }
     }
 
     /// For a future that uses the network itself. It runs as a task, because its timeouts must not
     /// pass while it waits for the GIL. Cancelling the call ends the task.
-    pub(crate) fn spawn<T>(future: impl Future<Output = Result<T, Error>> + Send + 'static) -> Self
+    pub(crate) fn spawn<T>(
+        future: impl Future<Output = Result<T, Failure>> + Send + 'static,
+    ) -> Self
     where
         T: for<'py> IntoPyObject<'py> + Send + 'static,
     {
@@ -83,6 +98,11 @@ impl Call {
     #[getter]
     fn result(&self) -> Option<&Py<PyAny>> {
         self.result.get()
+    }
+
+    /// Why the call makes no progress, if the last poll has found that out.
+    fn take_warning(&self) -> Option<String> {
+        self.warning.lock().take()
     }
 
     /// Drops the future, unless it is over or inherited.

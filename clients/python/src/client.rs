@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use leasehold_client::types::{ClaimAnswer, Fault, Note, Standing, with_causes};
+use leasehold_client::types::{ClaimAnswer, Fault, Note, Refusal, Standing, with_causes};
 use leasehold_client::{self as library, ClientConfig, Error, LeaseGuard, LeaseState};
-use leasehold_client::{TlsConnector, TlsFiles};
+use leasehold_client::{ServerKind, TlsConnector, TlsFiles};
 use leasehold_clock::{Clock, MachineClock, Reading};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
@@ -16,8 +16,9 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::call::{Call, join};
-use crate::error::to_python;
+use crate::error::{Failure, to_python};
 use crate::process::{Deferred, Local, Process};
+use crate::servers::Servers;
 
 /// The attributes of `Settings` in Python.
 #[derive(FromPyObject)]
@@ -79,7 +80,7 @@ pub(crate) struct Client(Local<Arc<Shared>>);
 /// Shared by a client, its acquires and its leases.
 struct Shared {
     client: library::Client,
-    timeout: Duration,
+    servers: Arc<Servers>,
     /// Completes the releases and cancellations that are under way at the exit.
     flush: OnceLock<Deferred>,
 }
@@ -89,9 +90,9 @@ impl Client {
     #[new]
     fn new(settings: Settings, cluster_id: String, holder: String) -> PyResult<Self> {
         let config = ClientConfig { cluster_id, holder, ..settings.into_config()? };
-        let timeout = config.request_timeout;
+        let servers = Servers::new(ServerKind::Node, &config);
         let client = library::Client::new(config).map_err(to_python)?;
-        Ok(Self(Local::new(Arc::new(Shared { client, timeout, flush: OnceLock::new() }))))
+        Ok(Self(Local::new(Arc::new(Shared { client, servers, flush: OnceLock::new() }))))
     }
 
     fn acquire(&self, request: Request) -> PyResult<Call> {
@@ -101,8 +102,9 @@ impl Client {
             // After a failure, the claims end with their ttl.
             process.defer(async move { _ = client.flush().await })
         });
+        let (servers, wait) = (Arc::clone(&shared.servers), duration(request.wait));
         let mut acquire = (shared.client.acquire(&request.resource))
-            .wait(duration(request.wait))
+            .wait(wait)
             .lock_delay(duration(request.lock_delay))
             .note(&request.note);
         if let Some(ttl) = request.ttl {
@@ -114,27 +116,43 @@ impl Client {
         if request.shared {
             acquire = acquire.shared();
         }
-        Ok(Call::new(async move { Ok(Lease::new(acquire.await?, shared)) }))
+        let resource = request.resource;
+        let lease = async move {
+            match Arc::clone(&shared.servers).explain(acquire.into_future()).await {
+                Err(Failure { error: error @ Error::Refused(Refusal::WaitOver), .. }) => {
+                    let message = format!("{resource} was not acquired within {wait:?}");
+                    Err(Failure { error, message })
+                }
+                guard => Ok(Lease::new(guard?, shared)),
+            }
+        };
+        Ok(if wait.is_zero() { Call::new(lease) } else { servers.long_call(lease) })
     }
 
     fn get(&self, resource: String) -> PyResult<Call> {
-        let client = self.0.get()?.client.clone();
-        Ok(Call::spawn(async move {
+        let (client, servers) = (self.0.get()?.client.clone(), self.servers()?);
+        Ok(Call::spawn(servers.explain(async move {
             let status = client.get(&resource).await?;
             let oldest = status.lease.iter().map(|lease| holder(lease, &status.note));
             let others = status.other_leases.iter().map(|other| holder(&other.lease, &other.note));
             Ok(oldest.chain(others).flatten().collect::<Vec<_>>())
-        }))
+        })))
     }
 
     fn observe(&self, resource: &str) -> PyResult<Observer> {
         let observer = Arc::new(Mutex::new(self.0.get()?.client.observe(resource)));
-        Ok(Observer(Local::new((observer, Arc::default()))))
+        Ok(Observer(Local::new((observer, Arc::default(), self.servers()?))))
     }
 
     fn close(&self) -> PyResult<Call> {
         let client = self.0.get()?.client.clone();
-        Ok(Call::new(async move { client.close().await }))
+        Ok(Call::new(self.servers()?.explain(async move { client.close().await })))
+    }
+}
+
+impl Client {
+    fn servers(&self) -> PyResult<Arc<Servers>> {
+        Ok(Arc::clone(&self.0.get()?.servers))
     }
 }
 
@@ -142,13 +160,13 @@ type NextLeader = Arc<Mutex<JoinSet<Result<Option<library::Leader>, Error>>>>;
 
 /// The task that waits for the next leader outlives a cancelled call, so that no change is lost.
 #[pyclass(frozen)]
-pub(crate) struct Observer(Local<(Arc<Mutex<library::Observer>>, NextLeader)>);
+pub(crate) struct Observer(Local<(Arc<Mutex<library::Observer>>, NextLeader, Arc<Servers>)>);
 
 #[pymethods]
 impl Observer {
     fn next(&self) -> PyResult<Call> {
-        let (observer, task) = self.0.get()?.clone();
-        Ok(Call::new(async move {
+        let (observer, task, servers) = self.0.get()?.clone();
+        Ok(Arc::clone(&servers).long_call(servers.explain(async move {
             let mut task = task.lock().await;
             if task.is_empty() {
                 task.spawn(async move { observer.lock().await.next().await });
@@ -156,7 +174,7 @@ impl Observer {
             Ok(join(&mut task).await?.map(|leader| -> Holder {
                 (leader.holder.to_string(), leader.token.get(), leader.note.to_string(), None)
             }))
-        }))
+        })))
     }
 }
 
@@ -215,8 +233,8 @@ impl Lease {
 #[pymethods]
 impl Lease {
     #[getter]
-    fn proof(&self) -> Option<String> {
-        Some(self.guard()?.proof()?.to_string())
+    fn proof(&self) -> Option<Vec<u8>> {
+        Some(self.guard()?.proof()?.as_bytes().to_vec())
     }
 
     /// The name of the state, and the seconds that are left.
@@ -248,18 +266,19 @@ impl Lease {
 
     fn set_note(&self, note: String) -> PyResult<Call> {
         let held = Arc::clone(self.held.get()?);
-        Ok(Call::spawn(async move { held.guard.set_note(&note).await }))
+        let servers = Arc::clone(&held.shared.servers);
+        Ok(Call::spawn(servers.explain(async move { held.guard.set_note(&note).await })))
     }
 
     /// Ends the lease now. The call only waits for the answer. `None` if the lease is lost, because
     /// the client then ends it by itself.
     fn end(&self, work_stopped: bool) -> Option<Call> {
         let held = self.held.own().filter(|held| held.guard.check().is_ok())?;
-        let (answer, limit) = (held.guard.end(work_stopped), held.shared.timeout);
-        Some(Call::new(async move {
+        let (answer, limit) = (held.guard.end(work_stopped), held.shared.servers.timeout);
+        Some(Call::new(Arc::clone(&held.shared.servers).explain(async move {
             let why = || format!("the release got no answer within {limit:?}");
             timeout(limit, answer).await.map_err(|_| Fault::OutcomeUnknown { why: why() })?
-        }))
+        })))
     }
 }
 

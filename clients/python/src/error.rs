@@ -18,10 +18,23 @@ mod python {
 
 type Arguments = (String, &'static str, HashMap<String, String>);
 
-pub(crate) fn to_python(error: impl Into<Error>) -> PyErr {
-    let error = error.into();
+/// An error of the library, with the message for Python.
+pub(crate) struct Failure {
+    pub(crate) error: Error,
+    pub(crate) message: String,
+}
+
+impl<E: Into<Error>> From<E> for Failure {
+    fn from(error: E) -> Self {
+        let error = error.into();
+        Self { message: error.to_string(), error }
+    }
+}
+
+pub(crate) fn to_python(failure: impl Into<Failure>) -> PyErr {
+    let Failure { error, message } = failure.into();
     let create: fn(Arguments) -> PyErr = match &error {
-        Error::BadField(bad) => return PyValueError::new_err(bad.to_string()),
+        Error::BadField(_) => return PyValueError::new_err(message),
         Error::Refused(Refusal::Held { .. } | Refusal::WaitOver | Refusal::InLockDelay { .. }) => {
             python::Held::new_err
         }
@@ -35,7 +48,7 @@ pub(crate) fn to_python(error: impl Into<Error>) -> PyErr {
         Error::Fault(_) => python::Unavailable::new_err,
         _ => python::Error::new_err,
     };
-    create((error.to_string(), error.reason(), error.metadata()))
+    create((message, error.reason(), error.metadata()))
 }
 
 /// The exception for a call that was under way during a fork, in the child.

@@ -8,6 +8,7 @@ mod call;
 mod client;
 mod error;
 mod process;
+mod servers;
 mod store;
 
 #[pyo3::pymodule]

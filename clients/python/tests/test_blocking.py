@@ -24,8 +24,9 @@ def test_a_lease_excludes_others_until_the_end_of_its_block(client, resource):
         with pytest.raises(Held, match='is held by "test"') as refusal:
             Client(cluster_id=lease.cluster_id).acquire(resource)
         assert (refusal.value.reason, refusal.value.metadata["resource"]) == ("HELD", resource)
-        with pytest.raises(Held, check=lambda refusal: refusal.reason == "WAIT_OVER"):
+        with pytest.raises(Held, match=f"{resource} was not acquired within 10ms") as refusal:
             client.acquire(resource, wait=0.01)
+        assert refusal.value.reason == "WAIT_OVER"
         assert not lease.wait_lost(0.01)
     assert (lease.state, lease.remaining, lease.wait_lost()) == ("lost", 0, True)
     with pytest.raises(LeaseLost, match=f"the lease on {resource} is lost: this process released"):
@@ -243,11 +244,17 @@ def test_the_exit_completes_a_release_and_ends_no_other_lease(cluster, client, r
     assert not client.get(resource) and client.get(f"{resource}/kept")
 
 
-def test_greenlets_run_while_others_wait_and_can_be_interrupted(start):
-    program = start("""
-        assert "ssl" not in sys.modules, "gevent cannot patch it any more"
-        from gevent import monkey, sleep, spawn, Timeout
-        monkey.patch_all()
+GREENLETS = {
+    "gevent": "from gevent import monkey, sleep, spawn, Greenlet, Timeout; monkey.patch_all(); join = Greenlet.get",
+    "eventlet": "from eventlet import monkey_patch, sleep, spawn, Timeout; monkey_patch(); join = lambda it: it.wait()",
+}
+
+
+@pytest.mark.parametrize("library", GREENLETS)
+def test_greenlets_run_while_others_wait_and_can_be_interrupted(start, library):
+    program = start(f"""
+        assert "ssl" not in sys.modules, "{library} cannot patch it any more"
+        {GREENLETS[library]}
         client, inside = Client(), []
         def work():
             with client.acquire(resource, wait=math.inf):
@@ -260,7 +267,7 @@ def test_greenlets_run_while_others_wait_and_can_be_interrupted(start):
                 client.acquire(resource, ttl=300, wait=math.inf)
                 raise AssertionError("acquired twice")
         for worker in workers:
-            worker.get()
+            join(worker)
         client.acquire(resource, wait=100).release()
     """)
     program.finish()
@@ -291,6 +298,7 @@ BAD = {
     "Client([('host', 1)])": "TypeError: endpoints[0]: got ('host', 1) (tuple), expected a str",
     "Client(timeout=0)": "ValueError: timeout: got 0, expected 0.001 to 3600 seconds",
     "Client(bearer_file='token')": "ValueError: bearer_file needs TLS: pass ca",
+    "Store('https://host:1')": "ValueError: https://host:1 needs TLS: pass ca",
     "Client(ca='ca.pem', key='key.pem')": "ValueError: cert and key belong together",
     "Client(ca='missing.pem')": "ValueError: missing.pem cannot be read: No such file",
     "Store('host')": 'ValueError: addresses[0]: got "host", expected host:port',

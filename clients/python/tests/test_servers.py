@@ -1,0 +1,103 @@
+"""Servers with TLS and grant keys, and the errors for wrong addresses and settings."""
+
+import asyncio
+import base64
+import json
+import math
+import os
+import ssl
+from urllib.request import Request, urlopen
+
+import pytest
+from leasehold_client import AsyncClient, Client, Store, Unavailable
+from testkit import LEASEHOLD, Daemon, free_port, run, temporary_folder, wait_for
+
+
+@pytest.fixture(scope="module")
+def secured():
+    """The addresses of a node and a store with TLS and grant keys, and the arguments for their clients."""
+    with temporary_folder() as folder:
+        certs, keys = folder / "certs", folder / "grant.keys"
+        run(LEASEHOLD, "certs", certs, "--client", "app")
+        keys.touch(0o600)
+        keys.write_text(os.urandom(32).hex())
+        settings = f"""grant_keys = "{keys}"
+            tls = {{ ca = "{certs}/ca.pem", certificate = "{certs}/server.pem", key = "{certs}/server.key" }}"""
+        node, store = new_node(folder, settings), Daemon(folder, "store", "store", settings).start(LEASEHOLD)
+        tls = {"ca": certs / "ca.pem", "cert": certs / "app.pem", "key": certs / "app.key"}
+        options = [f"--{name}={file}" for name, file in tls.items()]
+        run(LEASEHOLD, "cluster", "init", "--timeout=300s", "--single", node.address, *options)
+        yield node.address, store.address, tls
+
+
+def new_node(folder, settings=""):
+    names = f'cluster_name = "other"\nname = "node"\npeer_listen = "127.0.0.1:{free_port()}"\n'
+    return Daemon(folder, "node", "server", names + settings).start(LEASEHOLD)
+
+
+def expect_error(call, *words):
+    """Repeats the call, because on a busy machine the cause can be "no answer"."""
+
+    def has_words():
+        with pytest.raises(Unavailable) as raised:
+            call()
+        print(raised.value)
+        return all(word in str(raised.value) for word in words)
+
+    wait_for(has_words, f"an error with {words}", timeout=30)
+
+
+def test_a_store_with_grant_keys_accepts_the_proof_of_a_lease(secured):
+    node, store, tls = secured
+    context = ssl.create_default_context(cafile=tls["ca"])
+    context.load_cert_chain(tls["cert"], tls["key"])
+    with Client(node, timeout=60, **tls).acquire("a", ttl=300) as lease:
+        Store(store, timeout=60, **tls).fenced(lease).put("key", "value")
+        proof = base64.b64encode(lease.proof).decode()
+        write = {"resource": "a", "token": str(lease.token), "clusterId": lease.cluster_id, "proof": proof}
+        url = f"https://{store}/leasehold.store.v1.StoreService/Write"
+        request = Request(url, json.dumps(write).encode(), {"Content-Type": "application/json"})
+        with urlopen(request, context=context) as answer:
+            assert json.load(answer)["mark"]["token"] == str(lease.token)
+
+
+def test_a_wrong_tls_setting_is_named(cluster, secured):
+    node, _, tls = secured
+    plain = cluster.endpoints[0]
+    expect_error(lambda: Client(node, timeout=0.3).acquire("b"), f"{node}: the server seems to use TLS: pass `ca`")
+    expect_error(lambda: Client(node, timeout=0.3, ca=tls["ca"]).get("b"), node, "`cert`", "`key`")
+    expect_error(lambda: next(Client(plain, timeout=0.3, **tls).observe("b")), plain, "leave out `ca`")
+
+
+def test_each_wrong_address_is_named_with_its_cause(cluster, client, resource, folder):
+    dead, node, empty = f"127.0.0.1:{free_port()}", cluster.endpoints[0], new_node(folder).address
+    causes = [f"{dead}: connection refused", f"{cluster.store}: it is not a lease node", "`leasehold cluster init`"]
+    expect_error(lambda: Client([dead, cluster.store, empty], timeout=0.3).acquire(resource), *causes, "`endpoints`")
+    for address, cause in ((dead, "connection refused"), (node, "it is a lease node")):
+        with client.acquire(f"{resource}/{address}", ttl=300) as lease:
+            fenced = Store(address, timeout=0.3).fenced(lease)
+            for call in (lambda: fenced.put("key", "value"), lambda: fenced.get("key")):
+                expect_error(call, f"no store serves: {address}: {cause}", "`addresses`")
+
+
+def test_an_endless_wait_logs_why_no_node_serves(start):
+    dead = f"127.0.0.1:{free_port()}"
+    program = start(f"Client('{dead}', timeout=1).acquire(resource, wait=math.inf)")
+    wait_for(lambda: "still trying" in program.output(), "a warning", program, timeout=30)
+    assert f"no lease node serves: {dead}: " in program.output()
+
+
+def test_the_waits_of_a_client_share_one_warning_and_only_in_an_outage(cluster, client, resource, caplog):
+    async def main():
+        healthy, cut_off = AsyncClient(timeout=2), AsyncClient(cluster.store, timeout=1)
+        waits = [asyncio.create_task(it.acquire(resource, wait=math.inf)) for it in [healthy] + [cut_off] * 10]
+        while not caplog.records:
+            await asyncio.sleep(0.05)
+        done, _ = await asyncio.wait(waits, timeout=2)
+        assert not done
+
+    with client.acquire(resource):
+        asyncio.run(asyncio.wait_for(main(), 30))
+    # A busy machine can delay the status of the nodes.
+    [warning] = [message for message in caplog.messages if cluster.store in message or "no answer" not in message]
+    assert f"{cluster.store}: " in warning
