@@ -9,6 +9,7 @@ import subprocess
 import threading
 import time
 from contextlib import suppress
+from pathlib import Path
 
 import testkit
 from cluster import PATIENCE, wait_for
@@ -150,6 +151,20 @@ class Driver:
         """Signals the whole process group, because the command may be a wrapper."""
         with suppress(ProcessLookupError):
             os.killpg(self.process.pid, number)
+
+    def pause(self):
+        """Sends SIGSTOP and waits until all threads have stopped, because they can run on for a while."""
+        def states(process):
+            with suppress(OSError):
+                if os.getpgid(int(process.name)) == self.process.pid:
+                    return [stat.read_text().rpartition(") ")[2][0] for stat in process.glob("task/*/stat")]
+            return []
+
+        def is_stopped():
+            return {state for process in Path("/proc").glob("[0-9]*") for state in states(process)} - {"Z"} == {"T"}
+
+        self.signal(signal.SIGSTOP)
+        wait_for(is_stopped, "the driver to stop")
 
     def send(self, op, **fields):
         request = Request(self, {"id": next(self.ids), "op": op, **fields})

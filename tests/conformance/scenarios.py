@@ -211,7 +211,7 @@ def a_waiter_whose_grant_has_expired_gets_a_newer_token(world):
     driver = world.start_driver()
     # After a pause the grant's answer arrives late, and after a reset it never does.
     for resource, begin, end in [
-        ("paused", lambda: driver.signal(signal.SIGSTOP), lambda: driver.signal(signal.SIGCONT)),
+        ("paused", driver.pause, lambda: driver.signal(signal.SIGCONT)),
         ("cut-off", lambda: world.hold(REQUESTS, ANSWERS), world.reset),
     ]:
         held, request = wait_behind_rival(world, driver, resource)
@@ -266,10 +266,12 @@ def a_loss_is_reported_and_a_late_renewal_does_not_undo_it(world):
     wait_for(world.withheld, "a renewal's answer in the relay")
     world.hold(REQUESTS, ANSWERS, CONTROL)
     lease.wait_for_loss()
-    world.resume()
+    # Only the late answer arrives, because the refusal of a later renewal would hide a revival.
+    world.hold(REQUESTS)
     for _ in range(20):
         expect(lease.check() is None, "the lost lease is valid again")
         time.sleep(0.05)
+    world.resume()
     expect(driver.acquire("a", wait=FOREVER).token > lease.token, "the lost lease was returned again")
     expect(lease.check() is None, "the lost lease is valid again")
 
@@ -314,7 +316,7 @@ def the_first_check_after_a_long_pause_fails(world):
     driver = world.start_driver()
     lease = driver.acquire("a")
     world.stays_held(0, lease)
-    driver.signal(signal.SIGSTOP)
+    driver.pause()
     world.rival.acquire("a")
     check = lease.send("check")
     driver.signal(signal.SIGCONT)
