@@ -18,6 +18,7 @@ use crate::security::Files;
 
 const LEASE: &str = "/leasehold.lease.v1.LeaseService";
 const STORE: &str = "/leasehold.store.v1.StoreService";
+const REFLECTION: &str = "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo";
 const JSON: &str = "content-type: application/json\r\n";
 const STREAM: &str = "content-type: application/connect+json\r\n";
 
@@ -197,6 +198,7 @@ async fn a_bad_request_is_told_what_is_wrong_and_changes_nothing() {
         (&format!("{LEASE}/Session"), JSON.into(), "{}".into(), 404, &path),
         (&format!("{STORE}/Write"), JSON.into(), "{}".into(), 404, &path),
         ("/leasehold.admin.v1.AdminService/NodeInfo", JSON.into(), "{}".into(), 404, &path),
+        (REFLECTION, JSON.into(), "{}".into(), 404, &path),
     ];
     let mut http = Http::to(cluster.address(0)).await;
     for (path, headers, body, status, words) in cases {

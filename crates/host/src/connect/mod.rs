@@ -17,7 +17,7 @@ use http_body::Frame;
 use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::header::{self, HeaderMap, HeaderValue};
 use hyper::http::request::Parts;
-use hyper::{Request, Response, StatusCode};
+use hyper::{Request, Response, StatusCode, Version};
 use leasehold_api::Problem;
 use leasehold_net::{CallInfo, Gateway, PortStatus, Routes};
 use leasehold_types::BadField;
@@ -84,7 +84,9 @@ impl Connect {
     }
 
     fn check(&self, head: &Parts) -> Result<Call, Box<Error>> {
-        let served = || method::all().iter().filter(|it| self.routes.serves(it.path));
+        // Reflection needs the flow control of HTTP/2, because its answers are large.
+        let fits = |it: &&Method| it.calls != Calls::Reflection || head.version == Version::HTTP_2;
+        let served = || method::all().iter().filter(|it| self.routes.serves(it.path)).filter(fits);
         let (path, headers) = (head.uri.path(), &head.headers);
         let Some(method) = served().find(|method| method.path == path) else {
             let paths = served().filter(|it| it.calls != Calls::Reflection).map(|it| it.path);
