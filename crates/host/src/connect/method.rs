@@ -26,8 +26,8 @@ const EXAMPLES: &[(&str, &str)] = &[
     (
         "/leasehold.store.v1.StoreService/Write",
         concat!(
-            r#"{"resource":"jobs/report","token":"$TOKEN","#,
-            r#""mutations":[{"put":{"key":"status","value":"$(printf done | openssl base64 -A)"}}]}"#
+            r#"{"resource":"jobs/report","token":"$TOKEN","mutations":["#,
+            r#"{"put":{"key":"status","value":"$(printf done | openssl base64 -A)"}}]}"#
         ),
     ),
     ("/leasehold.store.v1.StoreService/Get", r#"{"resource":"jobs/report","key":"status"}"#),
