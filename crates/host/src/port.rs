@@ -19,7 +19,8 @@ use crate::stopping::{Stopper, stopping};
 const BACKLOG: u32 = 65_535;
 
 /// The interval of TCP keepalive, because HTTP/1.1 has no pings. A client that has vanished loses
-/// its connection, and so its waiting call or its watch, after six intervals.
+/// its connection, and so its waiting call or its watch, after six intervals. The client's
+/// kernel answers the probes, so a slow or paused client keeps its connection.
 const KEEPALIVE: Duration = Duration::from_secs(10);
 
 /// The daemon cannot listen on an address.

@@ -39,7 +39,8 @@ impl Summary {
         }
         let name = attack.name_over(over);
         for (what, least) in attack.least {
-            // HTTP/1.1 needs a connection for each call, and an attacker has only so many.
+            // The minimum is lower over HTTP/1.1, because each open call needs a connection, and
+            // the attacker opens at most 9,000 at a time.
             let least = if over == Over::Http { *least.min(&5_000) } else { *least };
             let count = evidence.get(what);
             if count < least {

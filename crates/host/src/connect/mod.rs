@@ -155,6 +155,7 @@ impl Connect {
         let mut messages = Messages { body: answer.into_body(), buffer: BytesMut::new() };
         if call.method.calls == Calls::Unary {
             let message = messages.next().await?;
+            // The status follows the message.
             messages.next().await?;
             drop(messages);
             let message = message.ok_or_else(|| Status::internal("the answer is missing"))?;
