@@ -21,6 +21,7 @@ pub(crate) struct Calm {
     /// Duration of a disk sync.
     pub(crate) sync: Duration,
     pub(crate) limits: NodeLimits,
+    pub(crate) settings: Settings,
     pub(crate) snapshots: SnapshotPolicy,
     pub(crate) network: Network,
     pub(crate) reporter: Reporter,
@@ -48,7 +49,7 @@ impl Calm {
             },
             snapshots: self.snapshots.clone(),
             execution: Execution::Tasks { sync: self.sync },
-            settings: Settings::default(),
+            settings: self.settings.clone(),
         };
         let (pid, disk) = (process::new_process(), FakeDisk::new(id));
         let boot = machine::Boot {

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_client::{Client, Random};
+use leasehold_core::Settings;
 use leasehold_raft::{AsyncRuntime, Change, SnapshotPolicy, Timing};
 use leasehold_server::NodeLimits;
 use openraft_rt_sim::SimRuntime;
@@ -111,6 +112,7 @@ pub fn measure(cell: Cell) -> Measured {
             timing: cell.timing(),
             sync: cell.sync,
             limits: NodeLimits::default(),
+            settings: Settings::default(),
             snapshots: SnapshotPolicy::default(),
             network: network.clone(),
             reporter,

@@ -21,6 +21,7 @@ use leasehold_api::pb::store::v1::store_service_client::StoreServiceClient;
 use leasehold_client::{
     Channel, Client, Error, LeaseGuard, Random, StoreClient, Watch, WatchEvent,
 };
+use leasehold_core::Settings;
 use leasehold_fake_disk::FakeDisk;
 use leasehold_net::Connector;
 use leasehold_raft::{AsyncRuntime, SnapshotPolicy, Timing};
@@ -83,7 +84,7 @@ pub fn all_at_once(size: usize) -> Result<(), Wrong> {
     };
     // One client address may have half of it.
     let writes_max = 2 * size + 2 * all_at_once::STREAMS;
-    play(size, limits, writes_max, |scene| scene.all_at_once().boxed())
+    play(size, limits, Settings::default(), writes_max, |scene| scene.all_at_once().boxed())
 }
 
 /// Uses `size` leases at one time, again and again. Callers leave at all moments, and one client
@@ -99,13 +100,17 @@ pub fn one_after_another(size: usize) -> Result<(), Wrong> {
         history_records_max: 20 * size,
         ..NodeLimits::default()
     };
-    play(size, limits, 10 * size, |scene| scene.one_after_another().boxed())
+    // A hash table with many removals doubles once, at a time that depends on its random seed. For
+    // the request ids of a minute, that adds 480 kB on each node and looks like a leak.
+    let settings = Settings { ended_memory_ms: 1_000, ..Settings::default() };
+    play(size, limits, settings, 10 * size, |scene| scene.one_after_another().boxed())
 }
 
 /// Starts a cluster, a store and the clients.
 fn play(
     size: usize,
     limits: NodeLimits,
+    settings: Settings,
     writes_max: usize,
     play: impl FnOnce(Scene) -> BoxFuture<'static, Outcome<()>> + Send + 'static,
 ) -> Outcome<()> {
@@ -127,6 +132,7 @@ fn play(
             timing: Timing::default(),
             sync: SYNC,
             limits,
+            settings,
             snapshots: SnapshotPolicy { entries: 100, keep: 10, ..SnapshotPolicy::default() },
             network: network.clone(),
             reporter: reporter.clone(),

@@ -19,10 +19,13 @@ use tonic::Streaming;
 use super::super::process::SimProcesses;
 use super::{FORGOTTEN, LONG, Outcome, SHORT, Scene, VERY_LATE, Wrong, all, request, start, wrong};
 
-/// Rounds before the memory in use is measured for the first time, and again until the second time.
-const ROUNDS: usize = 150;
-/// Maximum number of bytes that are not given back for each lease of the second half. A single
-/// request id takes more.
+/// Rounds before the first measurement of the memory in use.
+const WARM_UP: usize = 150;
+/// Rounds between the two measurements. They are so many because the buffers in use differ by up to
+/// 200 kB, which must stay well below the limit.
+const ROUNDS: usize = 600;
+/// Maximum number of bytes that are not given back for each lease of these rounds. A single request
+/// id takes more.
 const BYTES_KEPT_MAX: usize = 10;
 /// The ttl of claims whose callers leave without a word.
 const CALL_TTL: Duration = Duration::from_secs(2);
@@ -33,21 +36,11 @@ impl Scene {
     pub(super) async fn one_after_another(self) -> Outcome<()> {
         self.begin().await?;
         let mut session = RawSession::open(&self).await?;
-        let mut before = self.memory_after(0..ROUNDS, &mut session).await?;
-        // A hash table with many removals can double once, at a time that depends on its random
-        // seed. A leak shows again when the number of rounds is doubled again.
-        for (done, is_last) in [(ROUNDS, false), (2 * ROUNDS, true)] {
-            let after = self.memory_after(done..2 * done, &mut session).await?;
-            let (kept, leases) = (after.saturating_sub(before), done * self.names.len());
-            if kept <= leases * BYTES_KEPT_MAX {
-                break;
-            }
-            let what = format!("{kept} bytes were not given back after {leases} leases");
-            if is_last {
-                return Err(Wrong(what));
-            }
-            eprintln!("{what}; measuring again");
-            before = after;
+        let before = self.memory_after(0..WARM_UP, &mut session).await?;
+        let after = self.memory_after(WARM_UP..WARM_UP + ROUNDS, &mut session).await?;
+        let (kept, leases) = (after.saturating_sub(before), ROUNDS * self.names.len());
+        if kept > leases * BYTES_KEPT_MAX {
+            return Err(Wrong(format!("{kept} bytes were not given back after {leases} leases")));
         }
         match session.burst(BURST / 10).await? {
             done if done == 2 * (BURST / 10) => Ok(()),
