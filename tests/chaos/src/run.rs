@@ -67,8 +67,8 @@ async fn campaign(
     let mut rig = Rig::start(size, directory, binary, profile.workload(), seed).await?;
     println!("{} nodes, {} stores, {} clients", size.nodes, size.stores, size.clients);
     let (started, mut told) = (Instant::now(), Instant::now());
-    while started.elapsed() < time {
-        let nemesis = Nemesis::draw(&mut rig.random, profile == Profile::Increments);
+    let schedule = Nemesis::schedule(rig.random.fork(), profile == Profile::Increments);
+    for nemesis in schedule.take_while(|_| started.elapsed() < time) {
         rig.tally.add(&format!("nemesis {nemesis:?}"), 1);
         nemesis.strike(&mut rig).await?;
         let most = u64::try_from(profile.breath().as_millis())?;

@@ -9,6 +9,8 @@ mod members;
 mod pauses;
 mod starvation;
 
+use std::iter::{repeat_n, repeat_with};
+
 use crate::Outcome;
 use crate::rig::Rig;
 
@@ -41,8 +43,8 @@ pub(crate) enum Nemesis {
 
 use Nemesis::*;
 
-/// The kinds of faults, each with its weight in the draw.
-const EVERYTHING: &[(u32, Nemesis)] = &[
+/// The kinds of faults, each with its number in one round.
+const EVERYTHING: &[(usize, Nemesis)] = &[
     (12, KillAny),
     (10, KillLeader),
     (10, KillAll),
@@ -68,7 +70,7 @@ const EVERYTHING: &[(u32, Nemesis)] = &[
 ];
 
 /// Fewer and milder faults, so that clients make many increments.
-const FEW: &[(u32, Nemesis)] = &[
+const FEW: &[(usize, Nemesis)] = &[
     (2, KillAny),
     (4, KillLeader),
     (1, KillAll),
@@ -82,18 +84,16 @@ const FEW: &[(u32, Nemesis)] = &[
 ];
 
 impl Nemesis {
-    /// Picks a fault at random.
-    pub(crate) fn draw(random: &mut fastrand::Rng, few: bool) -> Self {
+    /// Endless rounds of faults, each in a new random order. With independent draws, some runs
+    /// would have too few faults of one kind.
+    pub(crate) fn schedule(mut random: fastrand::Rng, few: bool) -> impl Iterator<Item = Self> {
         let table = if few { FEW } else { EVERYTHING };
-        let total: u32 = table.iter().map(|(weight, _)| weight).sum();
-        let mut at = random.u32(..total);
-        for (weight, nemesis) in table {
-            match at.checked_sub(*weight) {
-                None => return *nemesis,
-                Some(rest) => at = rest,
-            }
-        }
-        unreachable!("a number below the sum of the weights falls on one of them")
+        let mut round = Vec::from_iter(table.iter().flat_map(|&(times, it)| repeat_n(it, times)));
+        repeat_with(move || {
+            random.shuffle(&mut round);
+            round.clone()
+        })
+        .flatten()
     }
 
     /// Injects the fault and returns when it is over. Changed dates stay.
