@@ -53,20 +53,25 @@ impl Call {
         Self { running: Local::new(Mutex::new(Some(future))), result: OnceLock::new(), warning }
     }
 
-    /// For a future that uses the network itself. It runs as a task, because its timeouts must not
-    /// pass while it waits for the GIL. Cancelling the call ends the task.
+    /// For a future that uses the network itself. See [`as_task`].
     pub(crate) fn spawn<T>(
         future: impl Future<Output = Result<T, Failure>> + Send + 'static,
     ) -> Self
     where
         T: for<'py> IntoPyObject<'py> + Send + 'static,
     {
-        Self::new(async move {
-            let mut task = JoinSet::new();
-            task.spawn(future);
-            join(&mut task).await
-        })
+        Self::new(as_task(future))
     }
+}
+
+/// Runs a future as a task, because its timeouts must not pass while Python waits for the GIL. The
+/// task starts at the first poll, and ends when the result is dropped.
+pub(crate) async fn as_task<T: Send + 'static>(
+    future: impl Future<Output = T> + Send + 'static,
+) -> T {
+    let mut task = JoinSet::new();
+    task.spawn(future);
+    join(&mut task).await
 }
 
 /// Waits for the only task of a set. Cancel safe.

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::call::{Call, Warning, join};
+use crate::call::{Call, Warning, as_task, join};
 use crate::error::Failure;
 
 /// The longest wait for a status. It is short, because it delays an error.
@@ -104,19 +104,18 @@ impl Servers {
         is_due
     }
 
-    /// What is wrong and what to do, or `None` if a server works. It runs as a task, like
-    /// [`Call::spawn`].
+    /// What is wrong and what to do, or `None` if a server works.
     async fn diagnose(self: &Arc<Self>) -> Option<String> {
-        let (servers, mut task) = (Arc::clone(self), JoinSet::new());
-        task.spawn(async move {
+        let servers = Arc::clone(self);
+        as_task(async move {
             let mut latest = servers.latest.lock().await;
             if latest.as_ref().is_none_or(|(ended, _)| ended.elapsed() > REUSE) {
                 let problem = servers.ask_all().await;
                 *latest = Some((Instant::now(), problem));
             }
             latest.clone()?.1
-        });
-        join(&mut task).await
+        })
+        .await
     }
 
     async fn ask_all(self: &Arc<Self>) -> Option<String> {
