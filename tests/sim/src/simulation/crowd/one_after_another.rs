@@ -21,8 +21,8 @@ use super::{FORGOTTEN, LONG, Outcome, SHORT, Scene, VERY_LATE, Wrong, all, reque
 
 /// Rounds before the first measurement of the memory in use.
 const WARM_UP: usize = 150;
-/// Rounds between the two measurements. They are so many because the buffers in use differ by up to
-/// 200 kB, which must stay well below the limit.
+/// Rounds between the two measurements. Without any leak, buffers make the measurements differ by
+/// up to 200 kB. The allowed growth rises with each round, and is 390 kB after these.
 const ROUNDS: usize = 600;
 /// Maximum number of bytes that are not given back for each lease of these rounds. A single request
 /// id takes more.
