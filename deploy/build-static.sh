@@ -1,0 +1,8 @@
+#!/usr/bin/env bash
+# Builds target/static/release/leasehold, the statically linked command of the image and the packages.
+# It shares the libraries of `cargo build --release`, and leaves target/release/leasehold as it is.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+
+cargo rustc --locked --release --package leasehold --bin leasehold --features postgres \
+  --config 'build.build-dir="target"' --target-dir target/static -- -C target-feature=+crt-static
