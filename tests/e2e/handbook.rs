@@ -3,17 +3,17 @@
 //!
 //! Each machine of the documents is a folder and an address of this machine, so `/etc`, `/var/lib`
 //! and `10.0.0.1` are replaced in the commands. A machine has its own groups and its own working
-//! directory. A new one has only the command and the folder `deploy`. The programs that need root
-//! are scripts, which fail where the real ones do.
+//! directory. A new one has only the files of a release. The programs that need root are scripts,
+//! which fail where the real ones do. The suite `packages` uses the real ones.
 //!
 //! Comments in the documents stand for what has no command. `lost: NAMES` kills what runs on these
 //! machines, and deletes their disks. `copied: FILES` copies files from the operator's machine to
-//! the machines of the next block.
+//! the machines of the next block. `installed: NAMES` repeats the first block of `lease-1` on these
+//! machines.
 #![cfg(target_os = "linux")]
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -42,7 +42,7 @@ for group in $(sed -En 's/^(User|Group|SupplementaryGroups)=//p' "$file"); do
   grep -qsx "$group" "$MACHINE/etc/group" || { echo "$unit: there is no group $group" >&2; exit 1; }
 done
 line=$(sed -n 's/^ExecStart=//p' "$file")
-line=${line//\/usr\/local/$MACHINE/usr/local}
+line=${line//\/usr\/bin/$MACHINE/usr/bin}
 line=${line//\/etc/$MACHINE/etc}
 config=${line##* }
 for needed in "$config" $(grep -o "$MACHINE/etc/[^\"]*" "$config"); do
@@ -77,12 +77,29 @@ const STATUS: &str = r#"leasehold() {
   return 1
 }"#;
 
-/// Provides the command that these tests were built with.
-const CARGO: &str = r#"#!/bin/bash
+/// `apt install -y FILE` installs the command that these tests were built with, the units and the
+/// group.
+const APT: &str = r#"#!/bin/bash
 set -eu
-[ "$*" = "build --release --package leasehold --features postgres" ]
-mkdir -p target/release
-ln -sf "$BUILT" target/release/leasehold
+[ "$1 $2" = "install -y" ]
+[ -f "$3" ]
+ln -sf "$BUILT" "$MACHINE/usr/bin/leasehold"
+install -D -m 644 -t "$MACHINE/etc/systemd/system" "$SOURCES"/deploy/systemd/*
+mkdir -p "$MACHINE/etc/leasehold"
+groupadd leasehold
+"#;
+
+/// Unpacks the part of the archive that the document uses.
+const TAR: &str = r#"#!/bin/bash
+set -eu
+[ -f "$2" ]
+ln -s "$BUILT" leasehold
+ln -s "$SOURCES/deploy/systemd" systemd
+"#;
+
+/// `deploy/release packages`.
+const RELEASE: &str = r#"#!/bin/bash
+mkdir -p target/dist && touch target/dist/leasehold_1.0.0_amd64.deb
 "#;
 
 struct Story {
@@ -106,7 +123,8 @@ impl Story {
             ("systemctl", SYSTEMCTL),
             ("groupadd", GROUPADD),
             ("install", INSTALL),
-            ("cargo", CARGO),
+            ("apt", APT),
+            ("tar", TAR),
         ];
         for (name, script) in scripts {
             write_script(&folder.path().join("bin").join(name), script);
@@ -122,11 +140,14 @@ impl Story {
     fn home(&mut self, machine: &str) -> PathBuf {
         let home = self.disk(machine).join("root");
         if self.machines.insert(machine.to_owned()) {
-            fs::create_dir_all(self.disk(machine).join("usr/local/bin")).unwrap();
-            fs::create_dir_all(home.join("target/release")).unwrap();
-            symlink(root().join("deploy"), home.join("deploy")).unwrap();
-            if machine != "here" {
-                symlink(binary(), home.join("target/release/leasehold")).unwrap();
+            fs::create_dir_all(self.disk(machine).join("usr/bin")).unwrap();
+            fs::create_dir_all(home.join("deploy")).unwrap();
+            if machine == "here" {
+                write_script(&home.join("deploy/release"), RELEASE);
+            } else {
+                for file in ["leasehold_1.0.0_amd64.deb", "leasehold-1.0.0-linux-x86_64.tar.gz"] {
+                    fs::write(home.join(file), "").unwrap();
+                }
             }
         }
         home
@@ -163,7 +184,7 @@ impl Story {
         let (disk, home) = (self.disk(machine), self.home(machine));
         let mut commands = commands.replace("10.0.0.", &format!("{}.", self.network));
         commands = commands.replace("--grace-period 2m", &format!("--grace-period {GRACE_PERIOD}"));
-        for folder in ["/etc/", "/var/lib/", "/usr/local/"] {
+        for folder in ["/etc/", "/var/lib/", "/usr/bin/"] {
             commands = commands.replace(folder, &format!("{}{folder}", disk.display()));
         }
         commands = commands.replace("prod-7f3c9a12e04b55d1", &self.cluster);
@@ -175,7 +196,7 @@ impl Story {
         );
         let path = format!(
             "{}:{}:{}",
-            disk.join("usr/local/bin").display(),
+            disk.join("usr/bin").display(),
             self.folder.path().join("bin").display(),
             std::env::var("PATH").unwrap()
         );
@@ -185,6 +206,7 @@ impl Story {
             .env("PATH", path)
             .env("MACHINE", &disk)
             .env("BUILT", binary())
+            .env("SOURCES", root())
             .stdin(Stdio::null())
             .output()
             .unwrap();
@@ -259,18 +281,26 @@ fn root() -> PathBuf {
 fn steps(document: &str) -> Vec<Step> {
     let document = fs::read_to_string(root().join("docs").join(document)).unwrap();
     let (mut steps, mut copied) = (Vec::new(), None);
+    let mut installation: Option<String> = None;
     let mut lines = document.lines().map(str::trim_start);
     while let Some(line) = lines.next() {
         if let Some(lost) = line.strip_prefix("<!-- lost: ") {
             steps.push(Step::Lose(machines_in(lost)));
         } else if let Some(files) = line.strip_prefix("<!-- copied: ") {
             copied = Some(files.trim_end_matches("-->").to_owned());
+        } else if let Some(named) = line.strip_prefix("<!-- installed: ") {
+            let machines = machines_in(named);
+            let commands = as_on(&machines[0], "lease-1", installation.as_deref().unwrap());
+            steps.push(Step::Run { machines, copied: None, commands });
         } else if line == "```sh" {
             let block: Vec<&str> = lines.by_ref().take_while(|line| *line != "```").collect();
             let machines = match block[0].strip_prefix("# on ") {
                 Some(named) => machines_in(named),
                 None => vec!["here".to_owned()],
             };
+            if machines[0] == "lease-1" {
+                installation.get_or_insert_with(|| block.join("\n"));
+            }
             steps.push(Step::Run { machines, copied: copied.take(), commands: block.join("\n") });
         }
     }
