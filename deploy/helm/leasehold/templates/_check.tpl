@@ -1,0 +1,77 @@
+{{/* All keys of values.yaml with their types. A JSON schema could not say in its errors what is allowed. */}}
+{{- define "leasehold.types" -}}
+init: bool
+gracePeriod: string
+image: {repository: string, tag: string, pullPolicy: string, pullSecrets: list}
+nodes: {replicas: number, volume: &volume {size: string, storageClass: string}, settings: map, resources: map, podAnnotations: map, podSpec: map}
+store: {enabled: bool, replicas: number, postgres: {urlSecret: string, caSecret: string}, volume: *volume, settings: map, resources: map,
+  podAnnotations: map, podSpec: map}
+page: {enabled: bool, hosts: list, resources: map, podAnnotations: map, podSpec: map}
+tls: {serverSecret: string, clientSecret: string, peerSecret: string}
+accessSecret: string
+grantKeysSecret: string
+podSecurityContext: map
+networkPolicy: {enabled: bool, clients: list}
+monitoring: {enabled: bool, rules: string, labels: map}
+{{- end }}
+
+{{/* Ends the rendering. Takes a format and its arguments. */}}
+{{- define "leasehold.fail" -}}
+{{- $text := first . }}
+{{- range rest . }}{{ $text = join (toString .) (regexSplit "%v" $text 2) }}{{ end }}
+{{- fail (print "\n\n" $text) }}
+{{- end }}
+
+{{/* Takes a path, its values and their types. A missing map or list becomes empty, so that null clears a default. */}}
+{{- define "leasehold.checkTypes" -}}
+{{- $path := index . 0 }}{{ $values := index . 1 }}{{ $types := index . 2 }}
+{{- range $key, $_ := $values }}
+  {{- if not (hasKey $types $key) }}
+    {{- include "leasehold.fail" (list "%v%v is no value of this chart. Use one of these: %v%v. `helm show values` explains them."
+      $path $key $path (keys $types | sortAlpha | join (print ", " $path))) }}
+  {{- end }}
+{{- end }}
+{{- range $key, $type := $types }}
+  {{- $wanted := kindIs "map" $type | ternary "map" $type }}
+  {{- if and (kindIs "invalid" (index $values $key)) (eq $wanted "map") }}{{ $_ := set $values $key dict }}{{ end }}
+  {{- $value := index $values $key }}
+  {{- $got := get (dict "int64" "number" "float64" "number" "int" "number" "slice" "list") (kindOf $value) | default (kindOf $value) }}
+  {{- if and (ne $got $wanted) (not (and (eq $got "invalid") (or (eq $key "init") (eq $wanted "list")))) }}
+    {{- $hints := dict "bool" "true or false, without quotes" "number" "a number, without quotes" "list" "a list, such as --set 'KEY={a,b}'"
+      "string" "a string. Put it into quotes, or use --set-string" "map" "a map. Set one of its keys, as in values.yaml" }}
+    {{- include "leasehold.fail" (list "%v%v is %v, but must be %v." $path $key (toJson $value) (get $hints $wanted)) }}
+  {{- end }}
+  {{- if kindIs "map" $type }}{{ include "leasehold.checkTypes" (list (print $path $key ".") $value $type) }}{{ end }}
+{{- end }}
+{{- end }}
+
+{{/* Checks the values. Each template begins with this, because Helm renders them in its own order. */}}
+{{- define "leasehold.check" -}}
+{{- $name := include "leasehold.name" . }}{{ $v := .Values }}
+{{- if and (hasKey $v "gracePeriod") (not (regexMatch "^([0-9]+ ?(ms|s|m|min|h|d|days?) ?)*$" (toString $v.gracePeriod))) }}
+  {{- include "leasehold.fail" (list "gracePeriod is %v, but must be a duration with a unit, such as 90s or 2m." $v.gracePeriod) }}
+{{- end }}
+{{- /* A parent chart adds these two keys. */}}
+{{- include "leasehold.checkTypes" (list "" (omit $v "global" "enabled") (include "leasehold.types" . | fromYaml)) }}
+{{- if not (regexMatch "^[a-z][-a-z0-9]{0,41}$" $name) }}
+  {{- include "leasehold.fail" (list "The names of this release would begin with %v, but this may have at most 42 characters and no dot, and must begin with a letter. Choose another name for the release." $name) }}
+{{- else if not (has (toString $v.nodes.replicas) (list "3" "5")) }}
+  {{- include "leasehold.fail" (list "nodes.replicas is %v, but must be 3 or 5. Three nodes survive the loss of one, and five the loss of two. One machine can run all of them." $v.nodes.replicas) }}
+{{- else if lt (int $v.store.replicas) 1 }}
+  {{- include "leasehold.fail" (list "store.replicas is %v, but must be at least 1. For no store, set store.enabled=false." $v.store.replicas) }}
+{{- else if and (gt (int $v.store.replicas) 1) (not $v.store.postgres.urlSecret) }}
+  {{- include "leasehold.fail" (list "store.replicas is %v, but must be 1, because stores with their own volumes would accept each other's old tokens. For more stores, set store.postgres.urlSecret." $v.store.replicas) }}
+{{- else if and $v.store.postgres.caSecret (not $v.store.postgres.urlSecret) }}
+  {{- include "leasehold.fail" (list "store.postgres.caSecret needs store.postgres.urlSecret. Set both, or neither.") }}
+{{- else if ne (empty $v.tls.serverSecret) (empty $v.tls.clientSecret) }}
+  {{- include "leasehold.fail" (list "tls.serverSecret and tls.clientSecret belong together, because the chart's own commands need a certificate. Set both, or neither.") }}
+{{- else if and $v.monitoring.rules (not (hasKey (fromYaml $v.monitoring.rules) "groups")) }}
+  {{- include "leasehold.fail" (list "monitoring.rules must be the content of a file of rules. Use --set-file monitoring.rules=deploy/monitoring/alerts.yml.") }}
+{{- end }}
+{{- range $key := list "nodes" "store" }}
+  {{- $size := (get $v $key).volume.size }}
+  {{- if not (regexMatch "^[0-9.]+[MGT]i?$" $size) }}
+    {{- include "leasehold.fail" (list "%v.volume.size is %v, but must be a size such as 500Mi or 10Gi." $key $size) }}
+  {{- end }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,153 @@
+{{/* The name of the nodes' StatefulSet. All other names begin with it. */}}
+{{- define "leasehold.name" -}}
+{{ .Release.Name }}{{ if not (contains "leasehold" .Release.Name) }}-leasehold{{ end }}
+{{- end }}
+
+{{/* The client addresses of the first nodes, with commas. Takes the context and their number. */}}
+{{- define "leasehold.addresses" -}}
+{{- $ := first . }}
+{{- range until (int (last .)) }}{{ if . }},{{ end }}{{ include "leasehold.name" $ }}-{{ . }}.{{ $.Release.Namespace }}.svc:7100{{ end }}
+{{- end }}
+
+{{/* The prefix of a command that runs in the first node. */}}
+{{- define "leasehold.exec" -}}
+kubectl exec -n {{ .Release.Namespace }} {{ include "leasehold.name" . }}-0 -- leasehold
+{{- end }}
+
+{{/* Labels for one line of YAML. Takes the context, and optionally a component. */}}
+{{- define "leasehold.labels" -}}
+app.kubernetes.io/name: leasehold, app.kubernetes.io/instance: {{ quote (first .).Release.Name }}
+{{- range rest . }}, app.kubernetes.io/component: {{ . }}{{ end }}
+{{- end }}
+
+{{/* Takes the context, the ending of the name, and optionally a component. */}}
+{{- define "leasehold.metadata" -}}
+{{- $ := first . -}}
+metadata:
+  name: {{ include "leasehold.name" $ }}{{ index . 1 }}
+  namespace: {{ quote $.Release.Namespace }}
+  labels: { {{- include "leasehold.labels" (prepend (slice . 2) $) }}}
+{{- end }}
+
+{{/* The fields of a pod besides its container. Takes the context, a component, its values, and its Secrets by folder. */}}
+{{- define "leasehold.pod" -}}
+{{- $ := first . }}
+{{- $spec := dict "enableServiceLinks" false "automountServiceAccountToken" false "securityContext" $.Values.podSecurityContext }}
+{{- $pullSecrets := list }}
+{{- range $.Values.image.pullSecrets }}{{ $pullSecrets = append $pullSecrets (dict "name" .) }}{{ end }}
+{{- with $pullSecrets }}{{ $_ := set $spec "imagePullSecrets" . }}{{ end }}
+{{- if has (index . 1) (list "node" "store") }}
+  {{- $selector := dict "matchLabels" (printf "labels: {%s}" (include "leasehold.labels" (slice . 0 2)) | fromYaml).labels }}
+  {{- $terms := list }}
+  {{- range $key, $weight := dict "kubernetes.io/hostname" 100 "topology.kubernetes.io/zone" 50 }}
+    {{- $terms = append $terms (dict "weight" $weight "podAffinityTerm" (dict "topologyKey" $key "labelSelector" $selector)) }}
+  {{- end }}
+  {{- $_ := set $spec "affinity" (dict "podAntiAffinity" (dict "preferredDuringSchedulingIgnoredDuringExecution" $terms)) }}
+{{- end }}
+{{- range $key, $value := (index . 2).podSpec }}{{ $_ := set $spec $key $value }}{{ end }}
+{{- toYaml $spec }}
+volumes:
+{{- range $folder, $secret := last . }}{{ if $secret }}
+  - {name: {{ $folder }}, secret: {secretName: {{ quote $secret }}, defaultMode: 288}} # 0440
+{{- end }}{{ end }}
+{{- end }}
+
+{{/*
+The fields that all containers have. Takes the same list as "leasehold.pod". The last field is the list of mounts.
+No mount has a subPath, because Kubernetes would not update its files.
+*/}}
+{{- define "leasehold.container" -}}
+{{- $ := first . -}}
+name: {{ index . 1 }}
+image: {{ printf "%s:%s" $.Values.image.repository $.Values.image.tag | quote }}
+imagePullPolicy: {{ $.Values.image.pullPolicy }}
+resources: {{ toJson (index . 2).resources }}
+securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
+terminationMessagePolicy: FallbackToLogsOnError
+volumeMounts:
+{{- range $folder, $secret := last . }}{{ if $secret }}
+  - {name: {{ $folder }}, mountPath: /etc/leasehold/{{ $folder }}, readOnly: true}
+{{- end }}{{ end }}
+{{- end }}
+
+{{/* The probes of a node or a store. They use HTTP, because the gRPC probes of Kubernetes cannot use TLS. */}}
+{{- define "leasehold.probes" -}}
+startupProbe: {httpGet: {path: /livez, port: metrics}, periodSeconds: 1, timeoutSeconds: 5, failureThreshold: 1800}
+livenessProbe: {httpGet: {path: /livez, port: metrics}, periodSeconds: 10, timeoutSeconds: 5}
+readinessProbe: {httpGet: {path: /readyz, port: metrics}, periodSeconds: 2, timeoutSeconds: 5}
+{{- end }}
+
+{{/*
+The variables with which the command finds the servers. They name only three nodes, because otherwise scaling would
+restart all pods.
+*/}}
+{{- define "leasehold.endpoints" -}}
+- {name: LEASEHOLD_ENDPOINTS, value: {{ include "leasehold.addresses" (list . 3) | quote }}}
+{{- if .Values.store.enabled }}
+- {name: LEASEHOLD_STORE, value: "{{ include "leasehold.name" . }}-store.{{ .Release.Namespace }}.svc:7300"}
+{{- end }}
+{{- end }}
+
+{{/* The variables with the command's own certificate. */}}
+{{- define "leasehold.credentials" -}}
+{{- if .Values.tls.clientSecret -}}
+- {name: LEASEHOLD_CA, value: /etc/leasehold/client/ca.crt}
+- {name: LEASEHOLD_CERT, value: /etc/leasehold/client/tls.crt}
+- {name: LEASEHOLD_KEY, value: /etc/leasehold/client/tls.key}
+{{- end }}
+{{- end }}
+
+{{/* A section [tls] or [peer_tls]. Takes the folder and its Secret. */}}
+{{- define "leasehold.tls" -}}
+{{- if last . -}}
+{certificate: /etc/leasehold/{{ first . }}/tls.crt, key: /etc/leasehold/{{ first . }}/tls.key, ca: /etc/leasehold/{{ first . }}/ca.crt}
+{{- else -}}
+{plain_text: true}
+{{- end }}
+{{- end }}
+
+{{/* The settings that nodes and stores share. */}}
+{{- define "leasehold.security" -}}
+tls: {{ include "leasehold.tls" (list "server" .Values.tls.serverSecret) }}
+{{ if .Values.accessSecret }}access: /etc/leasehold/access/access.toml{{ end }}
+{{ if .Values.grantKeysSecret }}grant_keys: /etc/leasehold/grant/grant.keys{{ end }}
+{{- end }}
+
+{{/* Turns nested settings into variables. Takes their path in the values, the chart's settings, and the user's. */}}
+{{- define "leasehold.settings" -}}
+{{- $path := index . 0 }}{{ $own := index . 1 }}{{ $users := index . 2 }}
+{{- range $key := concat (keys $own) (keys $users) | uniq | sortAlpha }}
+  {{- $name := printf "%s.%s" $path $key }}
+  {{- $value := ternary (get $own $key) (get $users $key) (hasKey $own $key) }}
+  {{- if kindIs "map" $value }}
+    {{- $section := get $users $key | default dict }}
+    {{- if not (kindIs "map" $section) }}{{ fail (printf "\n\n%s is %v, but must be a section. Set one of its keys: %s.KEY=VALUE" $name $section $name) }}{{ end }}
+    {{- include "leasehold.settings" (list $name (get $own $key | default dict) $section) }}
+  {{- else if and (hasKey $own $key) (hasKey $users $key) }}
+    {{- fail (printf "\n\n%s cannot be changed, because the chart sets it to %v. Remove it from your values." $name $value) }}
+  {{- else if not (kindIs "invalid" $value) }}
+    {{- /* JSON has all digits of a large number, where Helm would print 1e+06. */}}
+- name: LEASEHOLD__{{ slice (splitList "." $name) 2 | join "__" | upper }}
+  value: {{ kindIs "string" $value | ternary $value (toJson $value) | quote }}
+  {{- end }}
+{{- end }}
+{{- end }}
+
+{{/* The volume of a StatefulSet. Kubernetes keeps it after scaling down and after `helm uninstall`. */}}
+{{- define "leasehold.volume" -}}
+volumeClaimTemplates:
+  - apiVersion: v1
+    kind: PersistentVolumeClaim
+    metadata: {name: data}
+    spec:
+      accessModes: [ReadWriteOnce]
+      resources: {requests: {storage: {{ quote .size }}}}
+      {{- with .storageClass }}
+      storageClassName: {{ quote . }}
+      {{- end }}
+{{- end }}
+
+{{/* "true" if the page needs a certificate of its own. It may then listen only on loopback. */}}
+{{- define "leasehold.pageIsPrivate" -}}
+{{ if and .Values.tls.serverSecret (dig "tls" "certificate_needed" true .Values.nodes.settings) }}true{{ end }}
+{{- end }}

@@ -1,0 +1,57 @@
+{{- /* Refuses an install or upgrade that would hang or do harm. `helm template` cannot look objects up, and skips all of this. */}}
+{{- include "leasehold.check" . }}
+{{- $name := include "leasehold.name" . }}{{ $namespace := .Release.Namespace }}{{ $exec := include "leasehold.exec" . }}
+{{- with lookup "v1" "PersistentVolumeClaim" $namespace "" }}
+
+{{- $hasVolume := false }}{{ $hasStoreVolume := false }}
+{{- range .items }}
+  {{- if regexMatch (printf "^data-%s-[0-9]$" $name) .metadata.name }}{{ $hasVolume = true }}{{ end }}
+  {{- if eq (printf "data-%s-store-0" $name) .metadata.name }}{{ $hasStoreVolume = true }}{{ end }}
+{{- end }}
+{{- $grace := "clients may still hold its leases. Then also set gracePeriod to their longest ttl plus lock-delay, such as --set gracePeriod=2m." }}
+{{- if and $.Release.IsInstall (not $hasVolume) }}
+  {{- if kindIs "invalid" $.Values.init }}
+    {{- include "leasehold.fail" (list "No node of %v has a volume, so there is no cluster yet. Add --set init=true to make a new one.\nIf an earlier cluster has lost all volumes, %v\nTo run `leasehold cluster init` or `restore` yourself, add --set init=false, and leave out --wait." $name $grace) }}
+  {{- else if and $.Values.init $hasStoreVolume (not $.Values.gracePeriod) }}
+    {{- include "leasehold.fail" (list "WARNING: the store of %v has a volume, but no node has one. If an earlier cluster is lost, %v\nIf no client holds a lease, use --set gracePeriod=0s." $name $grace) }}
+  {{- end }}
+{{- end }}
+
+{{- $ready := list }}
+{{- range until 5 }}
+  {{- $pod := printf "%s-%d" $name . }}
+  {{- range dig "status" "conditions" list (lookup "v1" "Pod" $namespace $pod) }}
+    {{- if and (eq .type "Ready") (eq .status "True") }}{{ $ready = append $ready $pod }}{{ end }}
+  {{- end }}
+{{- end }}
+{{- if and $.Release.IsUpgrade $.Values.init (not $ready) }}
+  {{- include "leasehold.fail" (list `No node of %v is ready, and init=true acts only in "helm install". This says what is wrong:
+  %v status
+- If the install has just begun, wait: kubectl rollout status -n %v statefulset/%v
+- If the pods have never started, run "helm uninstall", and install again with the right values.
+- If the nodes belong to no cluster, make one. WARNING: if an earlier cluster has lost all volumes, clients may still hold its leases.
+  The grace period must be their longest ttl plus lock-delay:
+  %v cluster init --grace-period 2m %v
+- To upgrade anyway, add --set init=false.` $name $exec $namespace $name $exec (include "leasehold.addresses" (list $ $.Values.nodes.replicas))) }}
+{{- end }}
+{{- range untilStep (int $.Values.nodes.replicas) 5 1 }}
+  {{- $pod := printf "%s-%d" $name . }}
+  {{- if and $.Release.IsUpgrade (has $pod $ready) }}
+    {{- include "leasehold.fail" (list "nodes.replicas is %v, but %v is still a member. Set nodes.replicas=5, or remove the member and wait until its pod is not ready:\n  %v cluster remove %v" $.Values.nodes.replicas $pod $exec $pod) }}
+  {{- end }}
+{{- end }}
+
+{{- $store := print $name "-store" }}
+{{- $otherKind := ternary "Deployment" "StatefulSet" (empty $.Values.store.postgres.urlSecret) }}
+{{- if and $.Values.store.enabled (lookup "apps/v1" $otherKind $namespace $store) }}
+  {{- include "leasehold.fail" (list "store.postgres.urlSecret is %v, so the store would move to another database. That one has no data, and accepts old tokens.\nUse the earlier value. If you want the move, first run: kubectl delete -n %v %v %v" (quote $.Values.store.postgres.urlSecret) $namespace (lower $otherKind) $store) }}
+{{- end }}
+{{- range $key, $set := dict "nodes" $name "store" $store }}
+  {{- $new := toJson (get $.Values $key).volume }}
+  {{- $old := dig "metadata" "annotations" "leasehold/volume" $new (lookup "apps/v1" "StatefulSet" $namespace $set) }}
+  {{- if and (ne $old $new) (or (eq $key "nodes") $.Values.store.enabled) }}
+    {{- include "leasehold.fail" (list "%v.volume is %v, but was %v, and a StatefulSet cannot change it. Use the earlier value, or enlarge the PersistentVolumeClaims yourself and then run this before the upgrade:\n  kubectl delete -n %v statefulset %v --cascade=orphan" $key $new $old $namespace $set) }}
+  {{- end }}
+{{- end }}
+
+{{- end }}

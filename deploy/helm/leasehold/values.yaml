@@ -1,0 +1,99 @@
+# The values of the chart, with their defaults. An unknown key is an error. docs/kubernetes.md is the guide.
+
+# true: a Job initialises a new cluster. It acts only in `helm install`. Never keep it in a file of values, because after a
+# loss of all volumes the new cluster would grant leases that clients still hold.
+# false: you initialise or restore the cluster yourself.
+init:
+# With `init`, after a loss of all volumes: the new cluster grants nothing for this long, such as "2m". Use the longest ttl
+# of any client plus its lock-delay.
+gracePeriod: ""
+
+image:
+  repository: leasehold
+  tag: local
+  pullPolicy: IfNotPresent
+  # Names of Secrets.
+  pullSecrets: []
+
+nodes:
+  # 3 or 5. A change also needs `leasehold cluster add` or `remove`.
+  replicas: 3
+  volume:
+    size: 4Gi
+    # Empty: the default class.
+    storageClass: ""
+  # Keys of config/leasehold.toml, such as {timing: {heartbeat: 100ms}, prefixes: [jobs/]}.
+  settings: {}
+  # Set no limit for the processor, because throttling pauses the leader.
+  resources:
+    requests: {cpu: 100m, memory: 256Mi}
+  podAnnotations: {}
+  # More fields of the pod, such as nodeSelector, tolerations and priorityClassName. By default, the nodes prefer different
+  # machines and zones. An `affinity` here replaces that.
+  podSpec: {}
+
+store:
+  enabled: true
+  # More than 1 needs PostgreSQL.
+  replicas: 1
+  # With `urlSecret`, the data is in PostgreSQL, and the store has no volume.
+  postgres:
+    # A Secret with the key `url`.
+    urlSecret: ""
+    # A Secret with the key `ca.crt`, the CA of the database's certificate.
+    caSecret: ""
+  volume:
+    size: 10Gi
+    storageClass: ""
+  # Keys of config/store.toml.
+  settings: {}
+  resources:
+    requests: {cpu: 100m, memory: 256Mi}
+  podAnnotations: {}
+  podSpec: {}
+
+page:
+  enabled: true
+  # Names that browsers use for the page, such as the host of your Ingress.
+  hosts: []
+  resources:
+    requests: {cpu: 10m, memory: 32Mi}
+  podAnnotations: {}
+  podSpec: {}
+
+# Secrets with the keys `tls.crt`, `tls.key` and `ca.crt`, as cert-manager writes them.
+tls:
+  # For the ports that clients connect to. Needs `clientSecret`.
+  serverSecret: ""
+  # For `kubectl exec POD -- leasehold`, the Job and the page. An access file must give this client the right `admin`.
+  clientSecret: ""
+  # For the port between the nodes. Its CA must sign nothing else.
+  peerSecret: ""
+
+# A Secret with the key `access.toml`, which says who may do what.
+accessSecret: ""
+# A Secret with the key `grant.keys`, with which stores check that a token is real.
+grantKeysSecret: ""
+
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile: {type: RuntimeDefault}
+
+# Only the nodes may reach the port 7200.
+networkPolicy:
+  enabled: true
+  # Who may reach the other ports, as in `from` of a NetworkPolicy. Include Prometheus. Empty: everybody.
+  clients: []
+
+# For the Prometheus Operator.
+monitoring:
+  # Makes a PodMonitor.
+  enabled: false
+  # Makes a PrometheusRule: --set-file monitoring.rules=deploy/monitoring/alerts.yml. One serves all releases.
+  rules: ""
+  # The labels by which your Prometheus selects both.
+  labels: {}

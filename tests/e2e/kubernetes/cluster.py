@@ -1,0 +1,194 @@
+"""A real Kubernetes with one machine, in namespaces of its own. All its processes, mounts and files end with the script.
+
+It has no storage provisioner, and does not enforce NetworkPolicies.
+"""
+
+import hashlib
+import io
+import json
+import os
+import shutil
+import socket
+import subprocess
+import sys
+import tarfile
+from contextlib import suppress
+from pathlib import Path
+
+from testkit import ROOT, Failure, Process, attempt, run, temporary_folder, wait_for
+
+IP = "10.99.0.1"
+IMAGE = "leasehold:local"
+TOOLS = ROOT / "target" / "kubernetes" / "bin"
+# The kubelet would change these for the whole machine.
+SYSCTLS = ["vm/overcommit_memory", "vm/panic_on_oom", "kernel/panic", "kernel/panic_on_oops", "kernel/keys/root_maxkeys",
+           "kernel/keys/root_maxbytes"]
+CONTROLLERS = ["statefulset", "deployment", "replicaset", "job", "endpoint", "endpointslice", "serviceaccount", "garbagecollector",
+               "disruption", "persistentvolume-binder", "pvc-protection", "pv-protection", "namespace", "nodelifecycle"]
+
+
+def isolated():
+    """Runs this script again in new namespaces, and exits with its status. In there, returns a folder with the image."""
+    if folder := os.environ.get("KUBERNETES_TEST_FOLDER"):
+        return Path(folder)
+    os.environ["PATH"] += f":{TOOLS}:/usr/sbin"
+    needed = ["kubelet", "kube-apiserver", "kubectl", "helm", "etcd", "coredns", "containerd", "busybox", "nft", "/usr/lib/cni/bridge"]
+    if missing := [program for program in needed if not shutil.which(program)]:
+        raise Failure(f"{', '.join(missing)} not found; install them as `install_tools` in .ci/run does")
+    if os.getuid():
+        raise Failure("this test needs root")
+    with temporary_folder() as folder:
+        if attempt("docker", "save", "--output", folder / "leasehold.tar", IMAGE).returncode:
+            raise Failure(f"Docker has no image {IMAGE}; run deploy/build-image.sh")
+        # The cgroups of the containers are the only thing that outlives the namespaces.
+        earlier = cgroups()
+        try:
+            namespaces = ["--net", "--mount", "--pid", "--uts", "--ipc", "--fork", "--mount-proc", "--kill-child"]
+            # The shell is the first process, because that one must reap the orphans of containerd.
+            command = ["unshare", *namespaces, "sh", "-c", '"$@"; exit', "sh", sys.executable, *sys.argv]
+            variables = os.environ | {"KUBERNETES_TEST_FOLDER": str(folder)}
+            sys.exit(subprocess.run(["setpriv", "--pdeathsig=KILL", *command], env=variables, check=False).returncode)
+        finally:
+            with suppress(Failure):
+                wait_for(lambda: remove_empty(cgroups() - earlier), "the end of the containers", timeout=10, pause=0.2)
+
+
+def cgroups():
+    return {path for pattern in ("k8s.io", "*/k8s.io", "k8s.io/*/", "*/k8s.io/*/") for path in Path("/sys/fs/cgroup").glob(pattern)}
+
+
+def remove_empty(paths):
+    for path in sorted(paths, reverse=True):
+        with suppress(OSError):
+            path.rmdir()
+    return not any(path.exists() for path in paths)
+
+
+def archive(files):
+    """A tar file with these executable files."""
+    data = io.BytesIO()
+    with tarfile.open(fileobj=data, mode="w") as tar:
+        for name, content in files.items():
+            entry = tarfile.TarInfo(name)
+            entry.size, entry.mode = len(content), 0o755
+            tar.addfile(entry, io.BytesIO(content))
+    return data.getvalue()
+
+
+def file_of_image(path, name):
+    with tarfile.open(path) as image:
+        for layer in json.load(image.extractfile("manifest.json"))[0]["Layers"]:
+            with tarfile.open(fileobj=image.extractfile(layer)) as files, suppress(KeyError):
+                return files.extractfile(name).read()
+    raise Failure(f"the image has no {name}")
+
+
+def kubectl(*arguments, **options):
+    return run("kubectl", *arguments, **options)
+
+
+def create(*objects):
+    kubectl("create", "--filename=-", input=json.dumps({"apiVersion": "v1", "kind": "List", "items": objects}))
+
+
+class Kubernetes:
+    """Starts the cluster. Afterwards this process reaches Services by their names, and has the image's `leasehold` in its PATH."""
+
+    def __init__(self, outside):
+        self.folder, self.volumes = outside / "node", 0
+        self.folder.mkdir()
+        run("mount", "-t", "tmpfs", "-o", "mode=755", "tmpfs", self.folder)
+        self.isolate()
+        self.configure()
+        self.write("bin/leasehold", file_of_image(outside / "leasehold.tar", "usr/bin/leasehold")).chmod(0o755)
+        os.environ["PATH"] = f"{self.folder / 'bin'}:{os.environ['PATH']}"
+        self.processes = []
+        self.start("etcd")
+        self.start("containerd", "--config=containerd.toml")
+        self.start("kube-apiserver", "--etcd-servers=http://127.0.0.1:2379", "--cert-dir=certs", f"--advertise-address={IP}",
+                   "--token-auth-file=tokens", "--service-account-key-file=sa.key", "--service-account-signing-key-file=sa.key",
+                   "--service-account-issuer=test", "--service-cluster-ip-range=10.98.0.0/16", "--kubelet-preferred-address-types=InternalIP")
+        self.wait_for("ctr", "version")
+        run("ctr", "--namespace=k8s.io", "images", "import", outside / "leasehold.tar")
+        run("ctr", "--namespace=k8s.io", "images", "tag", f"docker.io/library/{IMAGE}", "docker.io/library/leasehold:next")
+        self.add_image("pause:1", {}, "busybox", "sleep", "infinity")
+        self.wait_for("kubectl", "get", "--raw=/readyz")
+        config = f"--kubeconfig={os.environ['KUBECONFIG']}"
+        self.start("kube-controller-manager", config, "--leader-elect=false", f"--controllers={','.join(CONTROLLERS)}")
+        self.start("kube-scheduler", config, "--leader-elect=false")
+        self.start("kube-proxy", config, "--proxy-mode=nftables", "--conntrack-max-per-core=0", "--oom-score-adj=0")
+        self.start("kubelet", config, "--config=kubelet.json", f"--node-ip={IP}")
+        self.start("coredns")
+        self.wait_for("kubectl", "wait", "--for=condition=Ready", "node/node")
+        self.wait_for("getent", "hosts", "kubernetes.default.svc")
+
+    def write(self, name, content):
+        path = self.folder / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_bytes(content if isinstance(content, bytes) else (content if isinstance(content, str) else json.dumps(content)).encode())
+        return path
+
+    def start(self, *command):
+        self.processes.append(Process(self.folder, command[0], command, cwd=self.folder))
+
+    def wait_for(self, *command):
+        wait_for(lambda: attempt(*command).returncode == 0, " ".join(command), *self.processes, pause=0.5)
+
+    def isolate(self):
+        socket.sethostname("node")
+        run("mount", "--make-rshared", "/")
+        files = {f"/proc/sys/{name}": Path("/proc/sys", name).read_text() for name in SYSCTLS}
+        for path, text in (files | {"/etc/resolv.conf": f"nameserver {IP}\nsearch cluster.local\noptions ndots:5\n"}).items():
+            run("mount", "--bind", self.write(Path(path).name, text), path)
+        for path in "/run", "/var/lib", "/var/log":
+            run("mount", "-t", "tmpfs", "-o", "mode=755", "tmpfs", path)
+        run("ip", "-batch", "-", input=f"link set lo up\nlink add cni0 up type bridge\naddr add {IP}/24 dev cni0\nroute add default dev cni0\n")
+
+    def configure(self):
+        for name in list(os.environ):
+            if name.lower().endswith("_proxy") or name.startswith(("LEASEHOLD_", "HELM_", "KUBERNETES_SERVICE")):
+                del os.environ[name]
+        os.environ["HOME"] = str(self.folder)
+        os.environ["KUBECONFIG"] = str(self.write("config", {
+            "kind": "Config", "apiVersion": "v1", "current-context": "test", "users": [{"name": "test", "user": {"token": "secret"}}],
+            "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
+            "clusters": [{"name": "test", "cluster": {"server": f"https://{IP}:6443", "insecure-skip-tls-verify": True}}]}))
+        os.chmod(os.environ["KUBECONFIG"], 0o600)
+        self.write("tokens", "secret,admin,1,system:masters\n")
+        self.write("sa.key", run("openssl", "genrsa"))
+        self.write("cni/pods.conflist", {"cniVersion": "1.0.0", "name": "pods", "plugins": [
+            {"type": "bridge", "isDefaultGateway": True, "hairpinMode": True, "ipam": {"type": "host-local", "subnet": f"{IP[:-1]}0/24"}}]})
+        self.write("containerd.toml", f"""version = 2
+            disabled_plugins = ['io.containerd.internal.v1.opt']
+            [plugins.'io.containerd.grpc.v1.cri']
+            sandbox_image = 'pause:1'
+            restrict_oom_score_adj = true
+            cni = {{bin_dir = '/usr/lib/cni', conf_dir = '{self.folder}/cni'}}""")
+        self.write("kubelet.json", {
+            "kind": "KubeletConfiguration", "apiVersion": "kubelet.config.k8s.io/v1beta1", "cgroupsPerQOS": False, "enforceNodeAllocatable": [],
+            "oomScoreAdj": 0, "failSwapOn": False, "evictionHard": {"nodefs.available": "1%"}, "imageGCHighThresholdPercent": 100,
+            "volumePluginDir": "/var/lib/kubelet/volume-plugins", "clusterDNS": [IP], "clusterDomain": "cluster.local", "resolvConf": "",
+            "authentication": {"anonymous": {"enabled": True}, "webhook": {"enabled": False}}, "authorization": {"mode": "AlwaysAllow"}})
+        # Most clusters cache names for 30 s.
+        self.write("Corefile", ". {\nkubernetes cluster.local {\nkubeconfig config test\nttl 30\n}\ncache 30\n}")
+
+    def add_image(self, name, files, *entrypoint):
+        """Makes an image of busybox and these files."""
+        layer = archive({"bin/busybox": Path(shutil.which("busybox")).read_bytes()} | files)
+        config = {"architecture": {"x86_64": "amd64", "aarch64": "arm64"}[os.uname().machine], "os": "linux",
+                  "config": {"Entrypoint": entrypoint, "Env": ["PATH=/bin:/usr/bin"], "User": "65532"},
+                  "rootfs": {"type": "layers", "diff_ids": [f"sha256:{hashlib.sha256(layer).hexdigest()}"]}}
+        manifest = [{"Config": "config.json", "RepoTags": [name], "Layers": ["layer.tar"]}]
+        image = archive({"layer.tar": layer, "config.json": json.dumps(config).encode(), "manifest.json": json.dumps(manifest).encode()})
+        run("ctr", "--namespace=k8s.io", "images", "import", self.write("image.tar", image))
+
+    def add_volumes(self, count):
+        """Each is used once. Like a new disk, it belongs to root and has a folder lost+found."""
+        names = [f"volume-{number}" for number in range(self.volumes, self.volumes + count)]
+        self.volumes += count
+        for name in names:
+            (self.folder / name / "lost+found").mkdir(parents=True, mode=0o700)
+        here = {"nodeSelectorTerms": [{"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "Exists"}]}]}
+        create(*({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": name}, "spec": {
+            "capacity": {"storage": "100Gi"}, "accessModes": ["ReadWriteOnce"], "local": {"path": str(self.folder / name)},
+            "nodeAffinity": {"required": here}}} for name in names))

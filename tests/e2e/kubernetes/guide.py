@@ -1,0 +1,286 @@
+"""The tests that follow docs/kubernetes.md, and those with faults."""
+
+import json
+import os
+import re
+import shutil
+import signal
+import ssl
+import time
+from contextlib import suppress
+from pathlib import Path
+from urllib.parse import quote
+from urllib.request import urlopen
+
+from cluster import IP, create, kubectl
+from release import CHART, Contest, expect, noticed, refused
+from testkit import ROOT, TIMEOUT, Process, attempt, run, wait_for
+
+BAD_VALUES = {
+    "replicaCount=5": "Use one of these: accessSecret,",
+    "nodes.replica=5": "nodes.replicas",
+    **{f"nodes.replicas={number}": "must be 3 or 5" for number in (0, 1, 2, 4, 7)},
+    "nodes.replicas=three": "must be a number",
+    "nodes=3": "must be a map",
+    "init=yes": "must be true or false",
+    "gracePeriod=120": "a duration with a unit",
+    "image.tag=2": "--set-string",
+    "nodes.volume.size=10GB": "such as 500Mi",
+    "store.replicas=2": "set store.postgres.urlSecret",
+    "store.replicas=0": "set store.enabled=false",
+    "store.postgres.caSecret=ca": "Set both",
+    "tls.serverSecret=server": "Set both",
+    "nodes.settings.data_dir=/tmp": "Remove it",
+    "nodes.settings.http.tls=true": "Remove it",
+    "nodes.settings.http=off": "must be a section",
+    "monitoring.rules=alerts.yml": "--set-file",
+}
+
+
+def a_bad_value_is_refused_with_its_remedy(release):
+    run("helm", "lint", "--strict", CHART, "--set=init=true")
+    for value, remedy in BAD_VALUES.items():
+        refused(release.try_helm("template", f"--set={value}"), value.partition("=")[0], remedy)
+    for name in "a" * 33, "1st", "a.b":
+        refused(attempt("helm", "template", name, CHART), "Choose another name")
+    (release.folder / "values.yaml").write_text("nodes: {settings: {prefixes: [a/, b/], cluster: {claims_max: 5000000}}}")
+    rendered = release.helm("template", "--values", release.folder / "values.yaml")
+    variables = {name: json.loads(value) for name, value in re.findall(r"name: (LEASEHOLD__\w+)\n +value: (.*)", rendered.split("[store]")[0])}
+    variables = {name: value.replace("$(POD)", "pod") for name, value in variables.items()} | {"LEASEHOLD__DATA_DIR": str(release.folder)}
+    config = run("leasehold", "server", "--check", env=os.environ | variables)
+    expect("claims_max = 5000000" in config and '"b/"' in config, config)
+
+
+def fetch(url):
+    with suppress(OSError):
+        return urlopen(url, timeout=5).read().decode()
+
+
+def check_page(release):
+    forward = Process(release.folder, "port-forward", ["bash", "-c", "exec " + release.block("port-forward deployment")])
+    wait_for(lambda: "Leasehold" in (fetch("http://127.0.0.1:7600") or ""), "the page", forward, pause=0.5)
+    forward.stop()
+
+
+def the_guide_leads_to_a_refused_late_write_and_an_upgrade_loses_no_lease(release):
+    started = time.monotonic()
+    notes = release.follow("--set init=true --wait\nkubectl exec")
+    print(f"the chart serves after {time.monotonic() - started:.0f} s", flush=True)
+    expect("WARNING" in notes and "gracePeriod" in notes, notes)
+    expect("refused with 73" in release.follow("status late"), "the late write was accepted")
+    expect(release.run("data", "get", "jobs/report", "status").strip() == "done", "the late write has changed the value")
+    check_page(release)
+    with Contest(release, "10s") as contest:
+        old, started = release.uids(), time.monotonic()
+        release.follow("image.tag=next")
+        images = [pod["spec"]["containers"][0]["image"] for pod in release.get("pods").values()]
+        expect(not old & release.uids() and images == ["leasehold:next"] * 3, f"not all nodes are new: {images}")
+        contest.wait_for_rival()
+        print(f"the upgrade took {time.monotonic() - started:.0f} s, with {len(contest.statuses)} attempts of the rival", flush=True)
+    expect(not release.get("jobs", "init"), "the upgrade has a Job")
+
+
+def kill(pod):
+    """Sends SIGKILL to the pod's program, and waits until Kubernetes has started it again."""
+    container = lambda: json.loads(kubectl("get", "pod", pod, "--output=json"))["status"]["containerStatuses"][0]
+    before = container()
+    run("ctr", "--namespace=k8s.io", "tasks", "kill", "--signal=KILL", before["containerID"].removeprefix("containerd://"))
+    wait_for(lambda: container()["restartCount"] > before["restartCount"], f"the restart of {pod}", pause=1)
+
+
+def a_lease_survives_a_killed_leader_and_the_deletion_of_all_pods(release):
+    release.install()
+    with Contest(release, "10s") as contest:
+        [leader] = release.wait(lambda: [node for node in release.nodes() if node.get("role") == "leader"], "a leader")
+        kill(leader["name"])
+        release.wait_until_healthy()
+        expect(all(node["term"] > leader["term"] for node in release.nodes()), "there was no election")
+        contest.wait_for_rival()
+    with Contest(release, "30s") as contest:
+        old = release.uids()
+        kubectl("delete", "pods", "--all")
+        release.wait_until_healthy()
+        expect(not old & release.uids(), "a pod is left")
+        contest.wait_for_rival()
+    with noticed("has lost its lease"), Contest(release, "10s") as contest:
+        kubectl("scale", "statefulset", "leasehold", "--replicas=1")
+        contest.holder.wait(TIMEOUT)
+
+
+def only_one_node_can_be_evicted_at_a_time(release):
+    """The first pod stays, and so uses up the budget."""
+    def evict(pod):
+        eviction = json.dumps({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}})
+        return attempt("kubectl", "create", f"--raw=/api/v1/namespaces/{release.namespace}/pods/{pod}/eviction", "--filename=-", input=eviction)
+
+    kubectl("patch", "pod", "leasehold-2", '--patch={"metadata": {"finalizers": ["leasehold/test"]}}')
+    release.wait(lambda: evict("leasehold-2").returncode == 0, "the first eviction")
+    refused(evict("leasehold-1"), "disruption budget")
+    kubectl("patch", "pod", "leasehold-2", '--patch={"metadata": {"finalizers": null}}')
+    release.wait_until_healthy()
+
+
+def a_lease_survives_an_eviction_and_a_lost_volume_and_an_empty_store_learns_to_refuse_old_tokens(release):
+    release.install()
+    with Contest(release, "10s") as contest:
+        only_one_node_can_be_evicted_at_a_time(release)
+        release.lose_volumes(1)
+        release.wait_for_status("run `leasehold cluster replace leasehold-1`")
+        release.follow("cluster replace")
+        release.wait_until_healthy()
+        contest.wait_for_rival()
+        token = release.run("acquire", "old", "--ttl=1s").strip()
+        release.lose_volumes("store-0")
+        release.wait_until_healthy()
+        release.follow("data adopt")
+        expect(release.attempt("data", "put", "old", "key", "late", "--token", token).returncode == 73, "the empty store accepts an old token")
+
+
+def a_lease_survives_scaling_to_five_and_back_without_a_restart(release):
+    release.install()
+    with Contest(release, "10s") as contest:
+        first = release.uids()
+        release.follow("nodes.replicas=5")
+        release.wait_until_healthy(5)
+        expect(len(release.nodes()) == 5, "the cluster has not five members")
+        refused(release.try_helm("upgrade", "--set=nodes.replicas=3"), "leasehold-3 is still a member", "cluster remove leasehold-3")
+        release.follow("nodes.replicas=3")
+        release.wait_until_healthy()
+        expect(len(release.nodes()) == 3 and release.uids() == first, "the first three pods are not the cluster")
+        contest.wait_for_rival()
+
+
+def tls_options(release):
+    return [f"--{option}={release.folder}/certs/{file}" for option, file in [("ca", "ca.pem"), ("cert", "operator.pem"), ("key", "operator.key")]]
+
+
+def served_certificate(release, service, port):
+    return ssl.get_server_certificate((release.address(service).partition(":")[0], port), timeout=10)
+
+
+def with_tls_a_lease_survives_new_certificates_and_a_lost_volume_is_replaced_by_itself(release):
+    release.follow("leasehold certs")
+    release.follow("tls.serverSecret")
+    expect("without TLS" not in release.run("status"), "a port accepts plain text")
+    refused(attempt(*release.client(tls_options(release)[0], "--timeout=3s", "acquire", "stranger")), "certificate")
+    expect("key" in release.wait(lambda: kubectl("logs", "deployment/leasehold-page"), "the page's address"), "the page has no key")
+    check_page(release)
+    with Contest(release, "10s", *tls_options(release)) as contest:
+        release.lose_volumes(1)
+        release.shell("rm certs/server.* certs/peer.*\n" + release.block("leasehold certs"))
+        pods, new = release.uids(), (release.folder / "certs" / "server.pem").read_text()
+        for service, port in ("leasehold-0", 7100), ("leasehold-store", 7300):
+            release.wait(lambda: served_certificate(release, service, port) == new, f"the new certificate of {service}")
+        release.wait_until_healthy()
+        expect(release.uids() == pods, "a pod was restarted")
+        contest.wait_for_rival()
+
+
+def a_running_cluster_switches_on_tls_rights_and_proofs_and_keeps_its_lease(release):
+    release.install()
+    release.follow("leasehold certs")
+    plain = lambda value: [f"--set={section}.plain_text={value}" for section in ("nodes.settings.tls", "nodes.settings.peer_tls", "store.settings.tls")]
+    with Contest(release, "10s") as contest:
+        release.helm("upgrade", "--reuse-values", "--wait", *plain("true"), re.search(r"--set tls\S+", release.block("tls.serverSecret"))[0].replace(" ", "="))
+        contest.wait_for_rival()
+    rules = '[[rule]]\nprincipals = ["cn:operator"]\nresources = [""]\nmay = ["admin", "inspect", "hold", "read", "write"]'
+    kubectl("create", "secret", "generic", "rights", f"--from-literal=access.toml={rules}", f"--from-literal=grant.keys={os.urandom(32).hex()}")
+    with Contest(release, "10s", *tls_options(release)) as contest:
+        release.helm("upgrade", "--reuse-values", "--wait", *plain("false"), "--set=accessSecret=rights,grantKeysSecret=rights",
+                     "--set=nodes.settings.tls.certificate_needed=false,store.settings.tls.certificate_needed=false")
+        contest.wait_for_rival()
+    release.wait_until_healthy()
+    expect("without TLS" not in release.run("status"), "a port accepts plain text")
+    for command in ["acquire", "stranger"], ["data", "get", "job", "key"]:
+        expect(attempt(*release.client(tls_options(release)[0], *command)).returncode == 77, f"a stranger may {command}")
+    release.run("lock", "job", "--", "leasehold", "data", "put", "job", "key", "value")
+    refused(release.attempt("data", "put", "job", "key", "forged", f"--token={1 << 62}"), "proof")
+    release.wait(lambda: fetch(f"http://{release.address('leasehold-page', 7600)}"), "the page behind its Service")
+
+
+def start_postgresql(folder):
+    """A server without a standby. Returns the environment of the guide's commands."""
+    programs, data = max(Path("/usr/lib/postgresql").glob("*/bin")), folder / "postgres"
+    run("leasehold", "certs", data, "--host", IP)
+    shutil.copy(data / "ca.pem", folder / "database-ca.pem")
+    run("chown", "-R", "postgres", data)
+    run(programs / "initdb", "-D", data / "data", "-A", "trust", "--no-sync", user="postgres", cwd=data)
+    (data / "data" / "pg_hba.conf").write_text("host all postgres 127.0.0.1/32 trust\nhostssl all store all scram-sha-256\n")
+    settings = ["listen_addresses=*", "unix_socket_directories=", "ssl=on", f"ssl_cert_file={data}/server.pem", f"ssl_key_file={data}/server.key"]
+    server = Process(folder, "postgres", [programs / "postgres", "-D", data / "data", *[f"--{it}" for it in settings]], "postgres", signal.SIGQUIT, cwd=data)
+    wait_for(lambda: "ready to accept" in server.output(), "PostgreSQL", server)
+    admin, password = "postgresql://postgres@127.0.0.1/postgres", "a$(POD),[b"
+    run("psql", admin, "-c", f"create role store login password '{password}'")
+    return f"ADMIN_URL={admin} STORE_URL=postgresql://store:{quote(password)}@{IP}/postgres\n"
+
+
+def two_stores_in_postgresql_refuse_a_late_write_also_after_a_restart(release):
+    release.shell(start_postgresql(release.folder) + release.block("install-sql").rstrip() + " --set store.settings.postgres.single=true")
+    release.wait_until_healthy()
+    expect("refused with 73" in release.follow("status late"), "the late write was accepted")
+    old = release.uids("pods", "store")
+    kubectl("delete", "pods", release.selector("store"))
+    release.wait(lambda: len(release.ready("store")) == 2, "two new stores")
+    expect(not old & release.uids("pods", "store") and not release.get("pvc", "store"), "a store has kept something")
+    for pod in release.get("pods", "store").values():
+        late = attempt("leasehold", f"--store={pod['status']['podIP']}:7300", "data", "put", "jobs/report", "status", "late", "--token=1")
+        expect(late.returncode == 73, late.stderr)
+    refused(release.try_helm("upgrade", "--reset-values"), "another database")
+
+
+def prometheus_finds_all_servers_with_the_labels_of_the_alerts(release):
+    """The test translates the PodMonitor as the operator does, because it cannot run the operator."""
+    group, schema = "monitoring.coreos.com", {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
+    create(*({"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition", "metadata": {"name": f"{kind.lower()}s.{group}"}, "spec": {
+        "group": group, "scope": "Namespaced", "names": {"kind": kind, "plural": f"{kind.lower()}s"},
+        "versions": [{"name": "v1", "served": True, "storage": True, "schema": schema}]}} for kind in ("PodMonitor", "PrometheusRule")))
+    release.install()
+    release.follow("monitoring.enabled")
+    monitor, rules = (json.loads(kubectl("get", kind, "leasehold", "--output=jsonpath={.spec}")) for kind in ("podmonitor", "prometheusrule"))
+    [endpoint] = monitor["podMetricsEndpoints"]
+    discovery = {"role": "pod", "kubeconfig_file": os.environ["KUBECONFIG"], "namespaces": {"names": [release.namespace]},
+                 "selectors": [{"role": "pod", "label": ",".join(map("=".join, monitor["selector"]["matchLabels"].items()))}]}
+    port = {"action": "keep", "sourceLabels": ["__meta_kubernetes_pod_container_port_name"], "regex": endpoint["port"]}
+    job = {"job_name": "pods", "scrape_interval": "1s", "kubernetes_sd_configs": [discovery], "relabel_configs": [port, *endpoint["relabelings"]]}
+    config = json.dumps({"rule_files": ["rules.json"], "scrape_configs": [job]}).replace("sourceL", "source_l").replace("targetL", "target_l")
+    (release.folder / "rules.json").write_text(json.dumps(rules))
+    (release.folder / "prometheus.json").write_text(config)
+    prometheus = Process(release.folder, "prometheus", ["prometheus", "--config.file=prometheus.json", "--storage.tsdb.path=tsdb"], cwd=release.folder)
+    ask = lambda path: fetch(f"http://127.0.0.1:9090/api/v1/{path}") or ""
+    for job, pod in [("node", "0"), ("node", "1"), ("node", "2"), ("store", "store-0")]:
+        query = f'leasehold_ready{{job="leasehold-{job}", instance="leasehold-{pod}", cluster="{release.namespace}/leasehold"}}'
+        wait_for(lambda: "leasehold_ready" in ask(f"query?query={quote(query)}"), query, prometheus, pause=1)
+    expect(ask("rules").count('"alerting"') == (ROOT / "deploy/monitoring/alerts.yml").read_text().count("- alert:"), "rules are missing")
+
+
+def the_pods_of_the_recipe_lead_one_after_another(release):
+    """Each leader appends its name to a log in the store, again and again."""
+    release.install()
+    path = release.block("COPY --from", "recipes.md", "dockerfile").split()[-1]
+    work = b'#!/bin/busybox sh\nwhile leasehold data append services/worker log "$HOSTNAME "; do busybox sleep 0.3; done'
+    release.kubernetes.add_image("worker:1", {path[1:]: Path(shutil.which("leasehold")).read_bytes(), "app/work": work})
+    kubectl("label", "namespace", release.namespace, "pod-security.kubernetes.io/enforce-")
+    kubectl("apply", "--filename=-", input=release.block("# worker.yaml", "recipes.md", "yaml"))
+    log = lambda: release.attempt("data", "get", "services/worker", "log").stdout.split()
+    release.wait(lambda: release.run("--output=json", "list").count("services/worker") == 3, "three candidates")
+    leaders = []
+    for end in (lambda pod: kubectl("delete", "pod", pod)), kill, (lambda _: None):
+        leaders.append(release.wait(lambda: [name for name in log() if name not in leaders], "the next leader")[0])
+        address = kubectl("get", "pod", leaders[-1], "--output=jsonpath={.status.podIP}")
+        expect(address in release.run("observe", "services/worker", "--first"), "the note is not the leader's address")
+        end(leaders[-1])
+    names = log()
+    expect(names == sorted(names, key=leaders.index), f"two pods have led at the same time: {names}")
+
+
+QUICK = [a_bad_value_is_refused_with_its_remedy, the_guide_leads_to_a_refused_late_write_and_an_upgrade_loses_no_lease]
+LONG = [
+    a_lease_survives_a_killed_leader_and_the_deletion_of_all_pods,
+    a_lease_survives_an_eviction_and_a_lost_volume_and_an_empty_store_learns_to_refuse_old_tokens,
+    a_lease_survives_scaling_to_five_and_back_without_a_restart,
+    with_tls_a_lease_survives_new_certificates_and_a_lost_volume_is_replaced_by_itself,
+    a_running_cluster_switches_on_tls_rights_and_proofs_and_keeps_its_lease,
+    two_stores_in_postgresql_refuse_a_late_write_also_after_a_restart,
+    prometheus_finds_all_servers_with_the_labels_of_the_alerts,
+    the_pods_of_the_recipe_lead_one_after_another,
+]
