@@ -1,8 +1,8 @@
 //! The `leasehold` command: the daemons, a development cluster, a demonstration, a benchmark, and a
 //! command for each request to the lease cluster and the store.
 //!
-//! Reading order: [`common`], [`exit`], [`output`], and [`commands`]. Then [`lock`], which runs a
-//! program under a lease, and [`dev`], which runs a whole cluster.
+//! Reading order: `common`, `exit`, `output`, and `commands`. Then `lock`, which runs a
+//! program under a lease, and `dev`, which runs a whole cluster.
 
 mod backup;
 mod commands;

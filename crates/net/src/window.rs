@@ -28,7 +28,7 @@ pub const STREAM_WINDOW_BYTES: u32 = 65_535;
 pub(crate) const MEMBER_WINDOW_BYTES: u32 = 1 << 20;
 
 /// The unread bytes that one connection may have. This is enough for the overhead limit of `h2`
-/// when the windows of [`STREAMS_FULL`] streams are full of the smallest messages.
+/// when the windows of `STREAMS_FULL` streams are full of the smallest messages.
 pub const CONNECTION_WINDOW_BYTES: u32 = 2 * STREAMS_FULL * STREAM_OVERHEAD_BYTES;
 
 /// Streams of one connection that may all be full at one moment.

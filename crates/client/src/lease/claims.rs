@@ -29,7 +29,7 @@ pub struct ClaimKey(pub u64);
 /// sends other messages.
 const TIMEOUTS_IN_A_ROW_MAX: u32 = 2;
 
-/// All claims of a client. See the [module](self).
+/// All claims of a client.
 #[derive(Debug)]
 pub struct Claims {
     settings: Settings,

@@ -1,9 +1,9 @@
 //! Damages every durable file, and cuts the power at every step. Every damage must be detected or
 //! harmless.
 //!
-//! A script runs once on a simulated cluster ([`history`]). Then each case damages one disk in one
-//! way ([`harm`], [`cases`]). Nodes start on copies of the disks, and a trial decides whether they
-//! detect the damage ([`trial`]). The store is tested in the same way ([`store`]). [`mutation`] has
+//! A script runs once on a simulated cluster (`history`). Then each case damages one disk in one
+//! way (`harm`, `cases`). Nodes start on copies of the disks, and a trial decides whether they
+//! detect the damage (`trial`). The store is tested in the same way (`store`). `mutation` has
 //! known bugs that the trials must detect.
 //!
 //! Deliberately absent: two faults at once, except a power cut of all nodes. `tests/sim/damage.md`
