@@ -42,7 +42,8 @@ def a_second_install_upgrade_or_release_changes_no_lease(release):
         expect("initialises no cluster" in release.helm("upgrade", "--install", "--set=init=true", "--wait"), "the notes are silent")
         expect(release.uids() == pods, "the nodes were restarted")
         other = Release(release.kubernetes, release.folder, release.namespace, "b" * 22 + "-leasehold-" + "b" * 9)
-        other.install()
+        other.install("--set=image.pullSecrets={registry},networkPolicy.clients[0].podSelector.matchLabels.app=web,page.hosts={example.com}",
+                      "--set=nodes.podSpec.tolerations[0].operator=Exists,nodes.podAnnotations.team=web,store.resources=null")
         other.run("acquire", "held")
         contest.wait_for_rival()
         run("helm", "uninstall", other.name)
@@ -90,8 +91,10 @@ def scaling_without_reading_loses_at_most_the_quorum_and_can_be_undone(release):
         scale("leasehold-store", 1)
         # This upgrade waits for the new pods, which wait to be added.
         pods = {release.get("pods")[f"leasehold-{number}"]["metadata"]["uid"] for number in range(3)}
+        release.shell(advice(refused(release.try_helm("upgrade", "--set=nodes.replicas=5"), "kubectl has scaled"), "--replicas=5"))
         notes = release.helm("upgrade", "--set=nodes.replicas=5,image.tag=next")
-        release.wait(lambda: "cluster add" in attempt("kubectl", "logs", "leasehold-4").stdout, "the fifth pod")
+        image = lambda: attempt("kubectl", "get", "pod", "leasehold-4", "--output=jsonpath={.spec.containers[0].image}").stdout
+        release.wait(lambda: image() == "leasehold:next", "the upgrade of the fifth pod")
         contest.wait_for_rival()
         expect(pods < release.uids(), "a member was restarted while the new pods were not ready")
         release.shell(advice(notes, "cluster add") + " --timeout 2m")
@@ -132,7 +135,7 @@ def after_a_loss_of_volumes_no_upgrade_rollback_or_job_makes_a_second_cluster(re
 def after_a_total_loss_the_grace_period_outlasts_the_holder_and_the_store_follows_the_new_cluster(release):
     release.install()
     token = release.run("acquire", "old").strip()
-    release.run("data", "put", "old", "key", "first", "--token", token)
+    release.run("lock", "job", "--", "leasehold", "data", "put", "job", "key", "value")
     with Contest(release, "1h") as contest:
         release.shell(release.block("gracePeriod=2m").replace("2m", "1h"))
         release.wait_for_status("leasehold data adopt")

@@ -24,14 +24,14 @@ TOOLS = ROOT / "target" / "kubernetes" / "bin"
 SYSCTLS = ["vm/overcommit_memory", "vm/panic_on_oom", "kernel/panic", "kernel/panic_on_oops", "kernel/keys/root_maxkeys",
            "kernel/keys/root_maxbytes"]
 CONTROLLERS = ["statefulset", "deployment", "replicaset", "job", "endpoint", "endpointslice", "serviceaccount", "garbagecollector",
-               "disruption", "persistentvolume-binder", "pvc-protection", "pv-protection", "namespace", "nodelifecycle"]
+               "disruption", "persistentvolume-binder", "pvc-protection", "pv-protection", "namespace", "nodelifecycle", "root-ca-cert-publisher"]
 
 
 def isolated():
     """Runs this script again in new namespaces, and exits with its status. In there, returns a folder with the image."""
     if folder := os.environ.get("KUBERNETES_TEST_FOLDER"):
         return Path(folder)
-    os.environ["PATH"] += f":{TOOLS}:/usr/sbin"
+    os.environ["PATH"] = f"{TOOLS}:{os.environ['PATH']}:/usr/sbin"
     needed = ["kubelet", "kube-apiserver", "kubectl", "helm", "etcd", "coredns", "containerd", "busybox", "nft", "/usr/lib/cni/bridge"]
     if missing := [program for program in needed if not shutil.which(program)]:
         raise Failure(f"{', '.join(missing)} not found; install them as `install_tools` in .ci/run does")
@@ -41,7 +41,7 @@ def isolated():
         if attempt("docker", "save", "--output", folder / "leasehold.tar", IMAGE).returncode:
             raise Failure(f"Docker has no image {IMAGE}; run deploy/build-image.sh")
         # The cgroups of the containers are the only thing that outlives the namespaces.
-        earlier = cgroups()
+        earlier = {path for path in cgroups() if path.name != "k8s.io" or any(path.glob("*/"))}
         try:
             namespaces = ["--net", "--mount", "--pid", "--uts", "--ipc", "--fork", "--mount-proc", "--kill-child"]
             # The shell is the first process, because that one must reap the orphans of containerd.
@@ -114,7 +114,8 @@ class Kubernetes:
         self.add_image("pause:1", {}, "busybox", "sleep", "infinity")
         self.wait_for("kubectl", "get", "--raw=/readyz")
         config = f"--kubeconfig={os.environ['KUBECONFIG']}"
-        self.start("kube-controller-manager", config, "--leader-elect=false", f"--controllers={','.join(CONTROLLERS)}")
+        self.start("kube-controller-manager", config, "--leader-elect=false", "--root-ca-file=certs/apiserver.crt",
+                   f"--controllers={','.join(CONTROLLERS)}")
         self.start("kube-scheduler", config, "--leader-elect=false")
         self.start("kube-proxy", config, "--proxy-mode=nftables", "--conntrack-max-per-core=0", "--oom-score-adj=0")
         self.start("kubelet", config, "--config=kubelet.json", f"--node-ip={IP}")
@@ -125,7 +126,8 @@ class Kubernetes:
     def write(self, name, content):
         path = self.folder / name
         path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_bytes(content if isinstance(content, bytes) else (content if isinstance(content, str) else json.dumps(content)).encode())
+        content = json.dumps(content) if isinstance(content, dict) else content
+        path.write_bytes(content.encode() if isinstance(content, str) else content)
         return path
 
     def start(self, *command):

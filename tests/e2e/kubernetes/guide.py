@@ -44,10 +44,9 @@ def a_bad_value_is_refused_with_its_remedy(release):
     for name in "a" * 33, "1st", "a.b":
         refused(attempt("helm", "template", name, CHART), "Choose another name")
     (release.folder / "values.yaml").write_text("nodes: {settings: {prefixes: [a/, b/], cluster: {claims_max: 5000000}}}")
-    rendered = release.helm("template", "--values", release.folder / "values.yaml")
-    variables = {name: json.loads(value) for name, value in re.findall(r"name: (LEASEHOLD__\w+)\n +value: (.*)", rendered.split("[store]")[0])}
-    variables = {name: value.replace("$(POD)", "pod") for name, value in variables.items()} | {"LEASEHOLD__DATA_DIR": str(release.folder)}
-    config = run("leasehold", "server", "--check", env=os.environ | variables)
+    rendered = release.helm("template", "--set=store.enabled=false", "--values", release.folder / "values.yaml")
+    variables = re.findall(r"name: (LEASEHOLD__\w+)\n +value: (.*)", rendered.replace("$(POD)", "pod").replace('"/data"', f'"{release.folder}"'))
+    config = run("leasehold", "server", "--check", env=os.environ | {name: json.loads(value) for name, value in variables})
     expect("claims_max = 5000000" in config and '"b/"' in config, config)
 
 
@@ -107,8 +106,8 @@ def a_lease_survives_a_killed_leader_and_the_deletion_of_all_pods(release):
         contest.holder.wait(TIMEOUT)
 
 
-def only_one_node_can_be_evicted_at_a_time(release):
-    """The first pod stays, and so uses up the budget."""
+def check_disruption_budget(release):
+    """A finalizer keeps the first evicted pod from being replaced, so it uses up the budget."""
     def evict(pod):
         eviction = json.dumps({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}})
         return attempt("kubectl", "create", f"--raw=/api/v1/namespaces/{release.namespace}/pods/{pod}/eviction", "--filename=-", input=eviction)
@@ -123,7 +122,7 @@ def only_one_node_can_be_evicted_at_a_time(release):
 def a_lease_survives_an_eviction_and_a_lost_volume_and_an_empty_store_learns_to_refuse_old_tokens(release):
     release.install()
     with Contest(release, "10s") as contest:
-        only_one_node_can_be_evicted_at_a_time(release)
+        check_disruption_budget(release)
         release.lose_volumes(1)
         release.wait_for_status("run `leasehold cluster replace leasehold-1`")
         release.follow("cluster replace")
@@ -163,7 +162,7 @@ def with_tls_a_lease_survives_new_certificates_and_a_lost_volume_is_replaced_by_
     release.follow("tls.serverSecret")
     expect("without TLS" not in release.run("status"), "a port accepts plain text")
     refused(attempt(*release.client(tls_options(release)[0], "--timeout=3s", "acquire", "stranger")), "certificate")
-    expect("key" in release.wait(lambda: kubectl("logs", "deployment/leasehold-page"), "the page's address"), "the page has no key")
+    release.wait(lambda: re.search("http://127.0.0.1:7600/.*key=", kubectl("logs", "deployment/leasehold-page")), "the page's address")
     check_page(release)
     with Contest(release, "10s", *tls_options(release)) as contest:
         release.lose_volumes(1)
@@ -179,9 +178,11 @@ def with_tls_a_lease_survives_new_certificates_and_a_lost_volume_is_replaced_by_
 def a_running_cluster_switches_on_tls_rights_and_proofs_and_keeps_its_lease(release):
     release.install()
     release.follow("leasehold certs")
-    plain = lambda value: [f"--set={section}.plain_text={value}" for section in ("nodes.settings.tls", "nodes.settings.peer_tls", "store.settings.tls")]
+    sections = "nodes.settings.tls", "nodes.settings.peer_tls", "store.settings.tls"
+    plain = lambda value: [f"--set={section}.plain_text={value}" for section in sections]
+    secrets = release.block("tls.serverSecret").split()[-1]
     with Contest(release, "10s") as contest:
-        release.helm("upgrade", "--reuse-values", "--wait", *plain("true"), re.search(r"--set tls\S+", release.block("tls.serverSecret"))[0].replace(" ", "="))
+        release.helm("upgrade", "--reuse-values", "--wait", "--set", secrets, *plain("true"))
         contest.wait_for_rival()
     rules = '[[rule]]\nprincipals = ["cn:operator"]\nresources = [""]\nmay = ["admin", "inspect", "hold", "read", "write"]'
     kubectl("create", "secret", "generic", "rights", f"--from-literal=access.toml={rules}", f"--from-literal=grant.keys={os.urandom(32).hex()}")
@@ -207,7 +208,8 @@ def start_postgresql(folder):
     run(programs / "initdb", "-D", data / "data", "-A", "trust", "--no-sync", user="postgres", cwd=data)
     (data / "data" / "pg_hba.conf").write_text("host all postgres 127.0.0.1/32 trust\nhostssl all store all scram-sha-256\n")
     settings = ["listen_addresses=*", "unix_socket_directories=", "ssl=on", f"ssl_cert_file={data}/server.pem", f"ssl_key_file={data}/server.key"]
-    server = Process(folder, "postgres", [programs / "postgres", "-D", data / "data", *[f"--{it}" for it in settings]], "postgres", signal.SIGQUIT, cwd=data)
+    command = [programs / "postgres", "-D", data / "data", *[f"--{it}" for it in settings]]
+    server = Process(folder, "postgres", command, user="postgres", ending=signal.SIGQUIT, cwd=data)
     wait_for(lambda: "ready to accept" in server.output(), "PostgreSQL", server)
     admin, password = "postgresql://postgres@127.0.0.1/postgres", "a$(POD),[b"
     run("psql", admin, "-c", f"create role store login password '{password}'")
@@ -229,7 +231,7 @@ def two_stores_in_postgresql_refuse_a_late_write_also_after_a_restart(release):
 
 
 def prometheus_finds_all_servers_with_the_labels_of_the_alerts(release):
-    """The test translates the PodMonitor as the operator does, because it cannot run the operator."""
+    """The test turns the PodMonitor into targets itself, because it has no image of the operator."""
     group, schema = "monitoring.coreos.com", {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
     create(*({"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition", "metadata": {"name": f"{kind.lower()}s.{group}"}, "spec": {
         "group": group, "scope": "Namespaced", "names": {"kind": kind, "plural": f"{kind.lower()}s"},
@@ -238,10 +240,14 @@ def prometheus_finds_all_servers_with_the_labels_of_the_alerts(release):
     release.follow("monitoring.enabled")
     monitor, rules = (json.loads(kubectl("get", kind, "leasehold", "--output=jsonpath={.spec}")) for kind in ("podmonitor", "prometheusrule"))
     [endpoint] = monitor["podMetricsEndpoints"]
-    discovery = {"role": "pod", "kubeconfig_file": os.environ["KUBECONFIG"], "namespaces": {"names": [release.namespace]},
-                 "selectors": [{"role": "pod", "label": ",".join(map("=".join, monitor["selector"]["matchLabels"].items()))}]}
-    port = {"action": "keep", "sourceLabels": ["__meta_kubernetes_pod_container_port_name"], "regex": endpoint["port"]}
-    job = {"job_name": "pods", "scrape_interval": "1s", "kubernetes_sd_configs": [discovery], "relabel_configs": [port, *endpoint["relabelings"]]}
+    selector = ",".join(map("=".join, monitor["selector"]["matchLabels"].items()))
+    targets = []
+    for pod in json.loads(kubectl("get", "pods", "--selector", selector, "--output=json"))["items"]:
+        labels = {"label_" + re.sub(r"\W", "_", key): value for key, value in pod["metadata"]["labels"].items()} | {"name": pod["metadata"]["name"]}
+        ports = [port["containerPort"] for port in pod["spec"]["containers"][0].get("ports", []) if port["name"] == endpoint["port"]]
+        targets.append({"targets": [f"{pod['status']['podIP']}:{port}" for port in ports],
+                        "labels": {f"__meta_kubernetes_pod_{key}": value for key, value in labels.items()}})
+    job = {"job_name": "pods", "scrape_interval": "1s", "static_configs": targets, "relabel_configs": endpoint["relabelings"]}
     config = json.dumps({"rule_files": ["rules.json"], "scrape_configs": [job]}).replace("sourceL", "source_l").replace("targetL", "target_l")
     (release.folder / "rules.json").write_text(json.dumps(rules))
     (release.folder / "prometheus.json").write_text(config)
@@ -262,7 +268,7 @@ def the_pods_of_the_recipe_lead_one_after_another(release):
     kubectl("label", "namespace", release.namespace, "pod-security.kubernetes.io/enforce-")
     kubectl("apply", "--filename=-", input=release.block("# worker.yaml", "recipes.md", "yaml"))
     log = lambda: release.attempt("data", "get", "services/worker", "log").stdout.split()
-    release.wait(lambda: release.run("--output=json", "list").count("services/worker") == 3, "three candidates")
+    release.wait(lambda: '"queue_length":2' in release.run("--output=json", "list"), "three candidates")
     leaders = []
     for end in (lambda pod: kubectl("delete", "pod", pod)), kill, (lambda _: None):
         leaders.append(release.wait(lambda: [name for name in log() if name not in leaders], "the next leader")[0])

@@ -47,10 +47,18 @@
   {{- include "leasehold.fail" (list "store.postgres.urlSecret is %v, so the store would move to another database. That one has no data, and accepts old tokens.\nUse the earlier value. If you want the move, first run: kubectl delete -n %v %v %v" (quote $.Values.store.postgres.urlSecret) $namespace (lower $otherKind) $store) }}
 {{- end }}
 {{- range $key, $set := dict "nodes" $name "store" $store }}
-  {{- $new := toJson (get $.Values $key).volume }}
-  {{- $old := dig "metadata" "annotations" "leasehold/volume" $new (lookup "apps/v1" "StatefulSet" $namespace $set) }}
-  {{- if and (ne $old $new) (or (eq $key "nodes") $.Values.store.enabled) }}
-    {{- include "leasehold.fail" (list "%v.volume is %v, but was %v, and a StatefulSet cannot change it. Use the earlier value, or enlarge the PersistentVolumeClaims yourself and then run this before the upgrade:\n  kubectl delete -n %v statefulset %v --cascade=orphan" $key $new $old $namespace $set) }}
+  {{- $values := get $.Values $key }}{{ $kind := ternary "StatefulSet" "Deployment" (empty (dig "postgres" "urlSecret" "" $values)) }}
+  {{- with and (dig "enabled" true $values) (lookup "apps/v1" $kind $namespace $set) }}
+    {{- $new := toJson $values.volume }}{{ $old := dig "annotations" "leasehold/volume" $new .metadata }}{{ $replicas := int .spec.replicas }}
+    {{- if ne $old $new }}
+      {{- include "leasehold.fail" (list "%v.volume is %v, but was %v, and a StatefulSet cannot change it. Use the earlier value, or enlarge the PersistentVolumeClaims yourself and then run this before the upgrade:\n  kubectl delete -n %v statefulset %v --cascade=orphan" $key $new $old $namespace $set) }}
+    {{- end }}
+    {{- /* Helm 4 would only report a conflict. */}}
+    {{- range .metadata.managedFields }}
+      {{- if and (eq (get . "subresource") "scale") (ne $replicas (int $values.replicas)) }}
+        {{- include "leasehold.fail" (list "%v.replicas is %v, but %v has scaled %v to %v. Scale it in the same way before the upgrade:\n  kubectl scale -n %v %v %v --replicas=%v" $key $values.replicas .manager $set $replicas $namespace (lower $kind) $set $values.replicas) }}
+      {{- end }}
+    {{- end }}
   {{- end }}
 {{- end }}
 

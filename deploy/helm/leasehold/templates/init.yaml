@@ -1,12 +1,13 @@
 {{- /* This Job is no hook, because `helm install --wait` runs hooks only after the nodes are ready. */}}
 {{- include "leasehold.check" . }}
 {{- if and .Values.init .Release.IsInstall }}
-{{- $values := dict "resources" .Values.nodes.resources "podSpec" (omit .Values.nodes.podSpec "affinity" "topologySpreadConstraints") }}
+{{- $values := dict "resources" .Values.nodes.resources "podSpec" (omit .Values.nodes.podSpec "affinity" "topologySpreadConstraints" "terminationGracePeriodSeconds") }}
 {{- $pod := list . "init" $values (dict "client" .Values.tls.clientSecret) }}
 {{- /* The result is empty in `helm template`. */}}
 {{- $isHelm := lookup "v1" "PersistentVolumeClaim" .Release.Namespace "" | empty | not }}
-{{- /* The name changes with the values, because a Job cannot change, and with each install, because the hook outlives a release. */}}
-{{- $ending := ternary uuidv4 (toJson (list .Values .Chart.Version)) $isHelm | sha256sum | trunc 6 | printf "-init-%s" }}
+{{- /* The name changes with the pod, because a Job cannot change. With Helm it is random, because the hook outlives a release. */}}
+{{- $inputs := list (include "leasehold.pod" $pod) (include "leasehold.container" $pod) .Values.nodes.podAnnotations .Values.gracePeriod .Chart.Version }}
+{{- $ending := ternary uuidv4 (toJson $inputs) $isHelm | sha256sum | trunc 6 | printf "-init-%s" }}
 {{- $name := print (include "leasehold.name" .) $ending }}
 # WARNING: this Job makes a new cluster if all volumes are empty. After a loss of all volumes, that cluster grants leases that
 # clients still hold, unless you set gracePeriod. Remove init=true as soon as the nodes are ready.
@@ -23,6 +24,8 @@ spec:
       annotations: {{ toJson .Values.nodes.podAnnotations }}
     spec:
       restartPolicy: Never
+      # The pod of a deleted Job must not initialise the nodes of the next install.
+      terminationGracePeriodSeconds: 0
       {{- include "leasehold.pod" $pod | nindent 6 }}
       containers:
         - args: [cluster, init, --timeout=10m, {{ with .Values.gracePeriod }}--grace-period={{ . }}, {{ end }}$(NODES)]
