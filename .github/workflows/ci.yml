@@ -17,7 +17,7 @@ jobs:
       - uses: actions/checkout@v5
         with: { persist-credentials: false }
       - uses: EmbarkStudios/cargo-deny-action@v2
-        with: { command: check licenses bans sources }
+        with: { command: check licenses bans sources, rust-version: 1.95.0 }
 
   tests:
     runs-on: ubuntu-24.04

@@ -93,8 +93,8 @@ groupadd leasehold
 const TAR: &str = r#"#!/bin/bash
 set -eu
 [ -f "$2" ]
-ln -s "$BUILT" leasehold
-ln -s "$SOURCES/deploy/systemd" systemd
+ln -s "$BUILT" "$4/leasehold"
+ln -s "$SOURCES/deploy/systemd" "$4/systemd"
 "#;
 
 /// `deploy/release packages`.

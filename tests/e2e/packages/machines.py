@@ -4,7 +4,7 @@ import os
 import shutil
 import signal
 import subprocess
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 
 from testkit import Failure, Process, attempt, run, temporary_folder, wait_for
@@ -30,13 +30,15 @@ class Machine:
             "sh", "-c", 'echo $$ > "$0/cgroup.procs" && exec "$@"', self.cgroup,
             "unshare", "--mount", "--pid", "--net", "--uts", "--ipc", "--cgroup", "--kill-child",
             Path(__file__).with_name("boot"), network.folder / name, name])
-        self.init = wait_for(lambda: first_child(self.process), f"the first process of {name}", self.process)
+
+    def wait_for_start(self):
+        self.init = wait_for(lambda: first_child(self.process), f"the first process of {self.name}", self.process)
         self.root = Path(f"/proc/{self.init}/root")
         self.home = self.root / "root"
-        wait_for(lambda: Path(f"/proc/{self.init}/comm").read_text() == "systemd\n", f"systemd on {name}", self.process)
+        # Before that, a command would run among the real files of this machine.
+        wait_for(lambda: Path(f"/proc/{self.init}/comm").read_text() == "systemd\n", f"systemd on {self.name}", self.process)
         wait_for(lambda: self.attempt("systemctl is-active test.target systemd-journald").stdout == "active\nactive\n",
-                 f"the start of {name}", self.process)
-        network.connect(self)
+                 f"the start of {self.name}", self.process)
 
     def attempt(self, commands):
         """Runs commands as root, until one fails. Exported variables last."""
@@ -82,8 +84,10 @@ class Network:
         machine.run(f"ip address add 10.0.0.{number(machine.name)}/24 dev eth0; ip link set eth0 up; ip link set lo up")
 
     def boot(self, name):
-        self.machines[name] = Machine(self, name)
-        return self.machines[name]
+        machine = self.machines[name] = Machine(self, name)
+        machine.wait_for_start()
+        self.connect(machine)
+        return machine
 
     def lose(self, name):
         self.machines.pop(name).destroy()
@@ -99,5 +103,4 @@ def network():
         finally:
             for name in list(made.machines):
                 made.lose(name)
-            with suppress(OSError):
-                made.cgroup.rmdir()
+            made.cgroup.rmdir()
