@@ -65,6 +65,7 @@ async fn a_caller_of_another_cluster_a_misled_one_and_a_peer_that_is_not_there_a
     // Wait until both nodes know the cluster's secret. Otherwise the refusals below would contain
     // no reason.
     for id in [1, 2] {
+        until(cluster.node(id), "a leader", |status| status.leader.is_some()).await;
         cluster.node(id).barrier().await.expect("a majority answers");
     }
     let config = cluster.config(1);
