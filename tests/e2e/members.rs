@@ -433,3 +433,35 @@ async fn a_member_is_not_replaced_twice_nor_joined_by_a_node_at_its_address() {
     assert!(said.any(|line| line.contains("nothing to replace")));
     assert_eq!(waiting.wait().unwrap().code(), Some(2));
 }
+
+#[tokio::test]
+async fn an_init_that_waits_makes_no_second_cluster_when_all_disks_are_lost() {
+    let mut cluster = Cluster::start(1).await;
+    let late = cluster.start_new_node();
+    cluster.kill(late);
+    let arguments = ["cluster", "--timeout=5m", "init", cluster.address(0), cluster.address(late)];
+    let mut init = cluster.command(&arguments).stderr(Stdio::piped()).spawn().unwrap();
+    let mut said = BufReader::new(init.stderr.take().unwrap()).lines().map_while(Result::ok);
+    assert!(said.any(|line| line.contains("waiting for")));
+    cluster.start_wiped(0);
+    cluster.start_node(late);
+    let said: String = said.collect();
+    assert!(!init.wait().unwrap().success() && said.contains("--grace-period"), "{said}");
+    assert_eq!(status(&cluster, 0).await.cluster_id, "");
+}
+
+#[tokio::test]
+async fn two_emptied_members_of_three_make_a_new_cluster_only_with_a_grace_period() {
+    let mut cluster = Cluster::start(3).await;
+    for emptied in [1, 2] {
+        cluster.start_wiped(emptied);
+        until(&cluster, emptied, |status| status.members.is_empty()).await;
+    }
+    until(&cluster, 0, |status| status.leader_id == 0).await;
+    let advice = text(&cluster.cli(&["status", "--timeout=3s"]).await);
+    assert!(advice.contains("node-2, node-3 have empty disks"), "{advice}");
+    assert!(!advice.contains("cluster replace") && !advice.contains("another node"), "{advice}");
+    let init = ["init", cluster.address(1), cluster.address(2)];
+    assert!(refused(&cluster, &init).await.contains("--grace-period"));
+    done(&cluster, &[&init[..], &["--grace-period=1m"]].concat()).await;
+}

@@ -24,6 +24,10 @@ const ATTEMPTS: usize = 3;
 /// What to do about nodes that call each other at old addresses.
 pub(super) const MOVED: &str = "nodes have new addresses that the others do not know: run \
     `leasehold cluster readdress` with the addresses of all nodes";
+/// What to do when the members that still have their disks are no majority.
+const MAJORITY_LOST: &str = "no member can be replaced without one; if the disks are lost for \
+    ever, empty the others too, and run `leasehold cluster init` or `restore` with \
+    --grace-period, because clients may still hold leases";
 
 /// The result of [`Admin::diagnose`]: the members of a cluster, each with its answer.
 #[derive(Debug, Default)]
@@ -214,7 +218,7 @@ impl Diagnosis {
         });
         for address in unheard {
             if self.error_at(&address).is_none()
-                && self.lost_disk().is_none_or(|(_, at)| at != address)
+                && self.lost_disks().all(|member| member.client_address != address)
             {
                 self.nodes
                     .push((address, Err(Error::NoAnswer("another node answers there".into()))));
@@ -370,14 +374,13 @@ impl Diagnosis {
         nodes.map(|node| node.cluster_id.as_str()).find(|id| !id.is_empty())
     }
 
-    /// A member that answers with an empty disk: its name and address.
-    fn lost_disk(&self) -> Option<(&str, &str)> {
+    /// The members at whose address a node with an empty disk answers.
+    fn lost_disks(&self) -> impl Iterator<Item = &Member> {
         let empty = self
             .nodes
             .iter()
             .filter(|(_, answer)| answer.as_ref().is_ok_and(|node| node.members.is_empty()));
-        let mut empty = empty.map(|(address, _)| bare(address));
-        empty.find_map(|address| Some((self.member_at(address)?.name.as_str(), address)))
+        empty.filter_map(|(address, _)| self.member_at(address))
     }
 
     /// What is wrong, if anything is.
@@ -399,8 +402,8 @@ impl Diagnosis {
             1 => Some(format!("1 of {size} nodes does not answer: {silent}")),
             missing => Some(format!("{missing} of {size} nodes do not answer: {silent}")),
         };
-        let silence = match self.lost_disk() {
-            Some((name, address)) => Some(format!(
+        let silence = match self.lost_disks().next() {
+            Some(Member { name, client_address: address, .. }) => Some(format!(
                 "{address} belongs to no cluster, but is the address of the member {name}: if \
                  {name} lost its disk, run `leasehold cluster replace {name}`"
             )),
@@ -412,6 +415,8 @@ impl Diagnosis {
         let failed = Some(failed.collect::<Vec<_>>().join(", ")).filter(|text| !text.is_empty());
         let failed = failed.map(|nodes| format!("nothing is committed through {nodes}"));
         let serves = self.serves();
+        let lost = self.lost_disks().filter(|it| it.is_voter && !self.has_answered(it.node_id));
+        let lost: BTreeSet<&str> = lost.map(|member| member.name.as_str()).collect();
         let clauses = if answering == 0 {
             let question = "are the addresses right, and do the nodes run?".to_owned();
             [Some(format!("no lease node answers: {silent}")), Some(question)]
@@ -421,6 +426,10 @@ impl Diagnosis {
                 silence.into_iter().chain(failed).reduce(|one, other| format!("{one}; {other}"))?;
             let wrong = if self.has_moved() { format!("{wrong}; {MOVED}") } else { wrong };
             [Some(wrong), Some(format!("the cluster still serves{spare}"))]
+        } else if lost.len() > size - majority {
+            let names = Vec::from_iter(lost).join(", ");
+            let reason = format!("{names} have empty disks, so the cluster has no majority");
+            [Some(reason), Some(MAJORITY_LOST.to_owned())]
         } else if self.has_moved() {
             [Some(MOVED.to_owned()), silence]
         } else if self.reports().all(|node| node.members.is_empty()) {

@@ -109,13 +109,15 @@ impl Admin {
             futures_util::future::join(self.leader(None), self.node_infos(addresses)).await;
         let mut nodes = nodes?;
         // Only once, because later the endpoints may lead to the new cluster.
-        self.refuse_emptied_members(leader, &nodes, straggler_wait(self.now() - since)).await?;
+        let wait = straggler_wait(self.now() - since);
+        self.refuse_emptied_members(leader, &nodes, options, wait).await?;
+        let mut seen_cluster = None;
         loop {
             refuse_mixed(&nodes)?;
             let initialised = nodes.answering.iter().find(|(_, node)| !node.cluster_id.is_empty());
             let state = if let Some((address, node)) = initialised {
                 options.check_initialised(address, node)?;
-                let cluster_id = &node.cluster_id;
+                let cluster_id = &*seen_cluster.insert(node.cluster_id.clone());
                 // The node's own list comes first, because a cluster that has lost its majority
                 // confirms nothing.
                 let report = self.node_status(address).await.ok();
@@ -137,6 +139,8 @@ impl Admin {
                 }
             } else if let Some(missing) = nodes.missing(&[]) {
                 Some(format!("waiting for {missing}"))
+            } else if let Some(lost) = &seen_cluster {
+                return Err(lost_cluster(lost));
             } else {
                 (changed, since) = (true, self.now());
                 self.start_init(nodes.answering, options).await.err().map(passing).transpose()?
@@ -150,11 +154,13 @@ impl Admin {
     }
 
     /// Fails if one of these nodes has taken over the address of a member of the cluster at the
-    /// endpoints. A new cluster at that address would serve the same clients.
+    /// endpoints. A new cluster at that address would serve the same clients. It may succeed a
+    /// cluster without a majority, but only after a grace period or a restore.
     async fn refuse_emptied_members(
         &self,
         leader: Option<Contact>,
         nodes: &NodeInfos,
+        options: &InitOptions,
         wait: Duration,
     ) -> Result<(), Error> {
         let leader = leader.map(|leader| leader.report);
@@ -166,16 +172,22 @@ impl Admin {
         // A cluster whose majority answers is not lost, even if it is electing its leader.
         let has_majority =
             |node: &&NodeReport| node.voters().filter(answers).count() > node.voters().count() / 2;
-        let Some(living) = leader.as_ref().or(alive.iter().find(has_majority)) else {
+        let living = leader.as_ref().or(alive.iter().find(has_majority));
+        let expects_loss = !options.grace_period.is_zero() || options.lost_cluster.is_some();
+        let survivor = alive.iter().find(|node| !node.members.is_empty() && !expects_loss);
+        let Some(NodeReport { cluster_id, members, .. }) = living.or(survivor) else {
             return Ok(());
         };
-        for (address, node) in nodes.strangers(&living.members) {
+        for (address, node) in nodes.strangers(members) {
             // A member that answers has not lost its disk. Its address only leads elsewhere from
             // this machine.
-            let mut lost = living.members.iter().filter(|member| !answers(member));
+            let mut lost = members.iter().filter(|member| !answers(member));
             let own = node.node.as_ref().map(|node| &node.client_address);
             if lost.any(|member| Some(&member.client_address) == own) {
-                return Err(initialised_without(&living.cluster_id, &living.members, address));
+                return Err(match living {
+                    Some(_) => initialised_without(cluster_id, members, address),
+                    None => lost_cluster(cluster_id),
+                });
             }
         }
         Ok(())
@@ -239,6 +251,14 @@ fn unlisted(
         Some((address, _)) => Err(initialised_without(cluster_id, members, address)),
         None => Ok(nodes.missing(members)),
     }
+}
+
+fn lost_cluster(cluster_id: &str) -> Error {
+    Error::Usage(format!(
+        "nodes at these addresses belonged to cluster {cluster_id}, and its leases may still be \
+         held. Check `leasehold status`. If that cluster is lost for ever, empty the data \
+         directories of all its nodes, and run this command again with --grace-period"
+    ))
 }
 
 fn initialised_without(cluster_id: &str, members: &[Member], address: &str) -> Error {

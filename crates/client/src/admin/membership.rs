@@ -77,7 +77,8 @@ impl Admin {
         loop {
             let (refused_before, began) = (refused_since.take(), self.now());
             let Some(leader) = self.leader(cluster_id.as_ref()).await else {
-                progress.wait("waiting for a leader".to_owned(), began).await?;
+                let state = "waiting for a leader (`leasehold status` says why there is none)";
+                progress.wait(state.to_owned(), began).await?;
                 continue;
             };
             let mut service = AdminService::new(leader.channel.clone());
