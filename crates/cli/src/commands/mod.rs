@@ -20,6 +20,7 @@ mod history;
 mod lease_key;
 mod list;
 mod lock;
+mod man;
 mod observe;
 mod once;
 mod release;
@@ -83,6 +84,9 @@ enum Command {
     Certs(certs::CertsArgs),
     Access(access::AccessArgs),
     Completions(completions::CompletionsArgs),
+    /// Writes the man pages, for packages
+    #[command(hide = true)]
+    Man(man::ManArgs),
     /// Stops the command of `lock` when the lease ends
     #[command(hide = true)]
     Watchdog(watchdog::WatchdogArgs),
@@ -144,6 +148,7 @@ pub(crate) fn run(Cli { common, command }: &Cli) -> Result<Exit, Failure> {
         Command::Certs(args) => return certs::run(args),
         Command::Access(args) => return access::run(common.output, args),
         Command::Completions(args) => return completions::run(args, &mut Cli::command()),
+        Command::Man(args) => return man::run(args, Cli::command()),
         Command::Watchdog(args) => return watchdog::run(args),
         Command::Gate(args) => return gate::run(args),
     };
