@@ -287,27 +287,13 @@ async fn bad_usage_exits_2_and_a_missing_cluster_69() {
 }
 
 #[tokio::test]
-async fn a_bad_config_exits_78_and_names_the_key() {
-    let directory = tempfile::tempdir().unwrap();
-    let config = directory.path().join("bad.toml");
-    for subcommand in ["server", "store"] {
-        std::fs::write(&config, "no_such_key = 1\n").unwrap();
-        let output = std::process::Command::new(binary())
-            .args([subcommand, "--check", "--config"])
-            .arg(&config)
-            .output()
-            .unwrap();
-        assert_eq!(code(&output), 78, "{output:?}");
-        assert!(String::from_utf8_lossy(&output.stderr).contains("no_such_key"), "{output:?}");
-    }
-}
-
-#[tokio::test]
 async fn dev_runs_a_command_against_a_cluster_and_exits_with_its_status() {
     let run = |script: &str| {
         std::process::Command::new(binary())
             .args(["dev", "--", "sh", "-c", script])
             .env("LEASEHOLD", binary())
+            // The settings of another server must not reach these.
+            .env("LEASEHOLD__DATA_DIR", "/dev/null")
             .output()
             .unwrap()
     };

@@ -192,6 +192,32 @@ fn a_good_config_is_good_and_binds_nothing() {
 }
 
 #[test]
+fn a_daemon_needs_no_file_and_prints_its_effective_config() {
+    let check = |subcommand, variables: &str| {
+        let variables = variables.split_whitespace().filter_map(|it| it.split_once('='));
+        Command::new(binary()).args([subcommand, "--check"]).envs(variables).output().unwrap()
+    };
+    // Kubernetes sets the last variable.
+    let both = "LEASEHOLD__DATA_DIR=/no/data LEASEHOLD__LOG__FORMAT=json LEASEHOLD_PORT=tcp://a:1";
+    let node = "LEASEHOLD__CLUSTER_NAME=t LEASEHOLD__CLIENT_LISTEN=127.0.0.1:1 \
+                LEASEHOLD__PEER_LISTEN=127.0.0.1:2";
+    for (subcommand, own) in [("server", node), ("store", "")] {
+        let output = check(subcommand, &format!("{both} {own}"));
+        assert_eq!(code(&output), Some(0), "{output:?}");
+        let printed = String::from_utf8_lossy(&output.stdout);
+        for line in ["data_dir = \"/no/data\"", "[log]\nformat = \"json\"", "runtime_threads = "] {
+            assert!(printed.contains(line), "{printed}");
+        }
+        let unknown = format!("{both} {own} LEASEHOLD__DATADIR=d");
+        for (variables, named) in [(unknown.as_str(), "LEASEHOLD__DATADIR"), ("", "--config")] {
+            let output = check(subcommand, variables);
+            assert_eq!(code(&output), Some(78), "{output:?}");
+            assert!(said(&output).contains(named), "{output:?}");
+        }
+    }
+}
+
+#[test]
 fn a_bad_config_exits_78_and_names_the_key() {
     let folder = tempfile::tempdir().unwrap();
     let config = folder.path().join("bad.toml");

@@ -24,11 +24,23 @@ pub fn from_toml<T: DeserializeOwned>(text: &str) -> Result<T, BadToml> {
     })
 }
 
+/// Converts a table that has no text, and so no line numbers.
+pub fn from_table<T: DeserializeOwned>(table: toml::Table) -> Result<T, BadToml> {
+    table.try_into().map_err(|error: toml::de::Error| BadToml(without_value(error.message())))
+}
+
 /// Removes the quoted value from a message of serde, such as
-/// `invalid type: string "x", expected a table`. A misspelt name stays.
+/// `invalid type: string "x", expected a table`. A misspelt name stays. Names types in the words
+/// of an operator.
 fn without_value(message: &str) -> String {
     let (got, expected) = message.split_at(message.rfind(", expected ").unwrap_or(message.len()));
-    let Some((kind, value)) = got.split_once(['`', '"']) else { return message.to_owned() };
+    let expected = match expected.trim_start_matches(", expected ") {
+        "usize" | "u64" => ", expected a whole number, 0 or more",
+        "a boolean" => ", expected true or false",
+        "a sequence" => ", expected a list",
+        _ => expected,
+    };
+    let Some((kind, value)) = got.split_once(['`', '"']) else { return format!("{got}{expected}") };
     let names_it = kind.ends_with("field ") || kind.ends_with("variant ");
     match names_it && is_name(value.trim_end_matches('`')) {
         true => message.to_owned(),

@@ -14,7 +14,7 @@ mod right;
 pub mod rpcs;
 mod rules;
 
-pub use bad_toml::{BadToml, from_toml};
+pub use bad_toml::{BadToml, from_table, from_toml};
 pub use principal::{BadCertificate, CertificateFields, Pattern, Principal};
 pub use proof::{BadGrantKeys, Grant, GrantKeys};
 pub use right::{Right, Scope};

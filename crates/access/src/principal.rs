@@ -129,6 +129,11 @@ impl Pattern {
         Ok(Self(text.to_owned()))
     }
 
+    /// The pattern as it is written in a file.
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+
     /// Whether the pattern stands for this principal.
     pub fn matches(&self, principal: &Principal) -> bool {
         match self.0.strip_suffix('*') {

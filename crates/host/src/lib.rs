@@ -25,9 +25,10 @@ mod stopping;
 mod task;
 
 pub use common_services::{common_services, end_health_checks};
+pub use config::variables::{BadVariable, is_setting, variable_name};
 pub use config::{
-    BadConfig, ConfigError, data_directory, host_name, listen_address, load_config, parse_config,
-    public_address, within,
+    BadConfig, ConfigError, ConfigSources, config_text, data_directory, host_name, listen_address,
+    load_config, parse_config, public_address, required, within,
 };
 pub use context::Context;
 pub use files::raise_open_files;

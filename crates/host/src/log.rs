@@ -6,7 +6,7 @@ use std::panic::PanicHookInfo;
 use std::thread;
 
 use leasehold_types::BadField;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::{SubscriberInitExt, TryInitError};
@@ -25,7 +25,7 @@ pub struct LogConfig {
 }
 
 /// The format of a log line.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
     /// Plain text.
@@ -35,7 +35,7 @@ pub enum LogFormat {
 }
 
 /// The section `[log]` of a daemon's config file.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct LogSection {
     format: Option<LogFormat>,
@@ -51,6 +51,12 @@ impl LogSection {
         let filter = self.filter.unwrap_or_else(|| default_filter.to_owned());
         parse(&filter)?;
         Ok(LogConfig { format: self.format.unwrap_or(LogFormat::Text), filter })
+    }
+}
+
+impl From<&LogConfig> for LogSection {
+    fn from(log: &LogConfig) -> Self {
+        Self { format: Some(log.format), filter: Some(log.filter.clone()) }
     }
 }
 

@@ -6,10 +6,10 @@ use std::path::PathBuf;
 use leasehold_access::Pattern;
 use leasehold_net::{LoadError, TlsConnector, TlsFiles, TlsServer};
 use leasehold_types::BadField;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 /// The section `[tls]` or `[peer_tls]` of a daemon's config file.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct TlsSection {
     certificate: Option<PathBuf>,
@@ -80,6 +80,21 @@ impl TlsSection {
                 let got = leasehold_types::with_causes(&error);
                 Err(BadField::new("certificate", got, "files that can be used for TLS"))
             }
+        }
+    }
+}
+
+impl From<&PortSecurity> for TlsSection {
+    fn from(security: &PortSecurity) -> Self {
+        let TlsFiles { certificate, key, ca } = security.tls.clone().unwrap_or_default();
+        let texts = |all: &[Pattern]| all.iter().map(|one| one.as_str().to_owned()).collect();
+        Self {
+            certificate_needed: ca.is_some().then_some(security.certificate_needed),
+            certificate,
+            key,
+            ca,
+            allowed: security.allowed.as_deref().map(texts),
+            plain_text: Some(security.plain_text),
         }
     }
 }

@@ -4,7 +4,7 @@
 //! `config/leasehold.toml` and `config/store.toml` explain the settings to operators.
 
 use leasehold_types::{BadField, VALUE_BYTES_MAX};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use crate::limit::Limit;
 
@@ -43,7 +43,7 @@ macro_rules! node_limits {
         }
 
         /// The section `[limits]` of a node's config file.
-        #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+        #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
         #[serde(default, deny_unknown_fields)]
         pub struct NodeLimits {
             $(#[doc = concat!("The value of [`", stringify!($row), "`].")] pub $name: usize,)*

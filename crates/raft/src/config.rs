@@ -125,7 +125,7 @@ const KIB: usize = 1024;
 const MIB: usize = 1024 * KIB;
 
 /// When to take a snapshot, and how much of the log to keep after it.
-#[derive(Clone, Debug, PartialEq, Eq, serde::Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Deserialize, serde::Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct SnapshotPolicy {
     /// Take a snapshot when this many entries were applied since the last snapshot.

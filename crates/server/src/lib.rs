@@ -34,7 +34,7 @@ mod waiting;
 pub use backup::backup_of_stopped;
 pub use config::{Config, TimingSection};
 pub use error::ServeError;
-pub use leasehold_host::{BadConfig, ConfigError};
+pub use leasehold_host::{BadConfig, ConfigError, ConfigSources};
 pub use leasehold_limits::NodeLimits;
 pub use machine::{Listeners, Machine};
 pub use serve::{serve, serve_on, serve_with};

@@ -2,20 +2,20 @@
 //! a test compares the two.
 
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use leasehold_fence::Floor;
 use leasehold_host::{
-    BadConfig, ConfigError, HttpSection, LogConfig, LogFormat, LogSection, MonitorConfig,
-    PortSecurity, TlsSection, check_files, data_directory, listen_address, load_config,
-    parse_config, within,
+    BadConfig, ConfigError, ConfigSources, HttpSection, LogConfig, LogFormat, LogSection,
+    MonitorConfig, PortSecurity, TlsSection, check_files, config_text, data_directory,
+    listen_address, load_config, parse_config, within,
 };
 use leasehold_limits::Limit;
 use leasehold_limits::table::{
     STORE_BYTES_PER_CLIENT, STORE_QUEUE, STORE_RESOURCES, STORE_RESOURCES_PER_CLIENT,
 };
 use leasehold_types::{BadField, ClusterId};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use crate::engine::redb::open::Options;
 use crate::engine::{PostgresConfig, postgres};
@@ -92,9 +92,14 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Reads and checks a configuration file. Binds no port and opens no database.
-    pub fn load(path: &Path) -> Result<Self, ConfigError> {
-        load_config::<RawConfig, _>(path)
+    /// Reads and checks a configuration. Binds no port and opens no database.
+    pub fn load(sources: &ConfigSources) -> Result<Self, ConfigError> {
+        load_config::<RawConfig, _>(sources)
+    }
+
+    /// The text of a config file with all settings, except for the URL of the database.
+    pub fn to_toml(&self) -> String {
+        config_text(&RawConfig::from(self))
     }
 
     /// Checks the text of a configuration file.
@@ -115,7 +120,7 @@ impl Config {
 }
 
 /// The configuration file before it is checked. Missing keys take the default.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 struct RawConfig {
     engine: EngineName,
@@ -138,7 +143,7 @@ struct RawConfig {
     log: LogSection,
 }
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 enum EngineName {
     #[default]
@@ -175,6 +180,35 @@ impl RawConfig {
         }
         let database = self.postgres.clone().unwrap_or_default();
         postgres::check(&database).map(|()| EngineConfig::Postgres(database))
+    }
+}
+
+impl From<&Config> for RawConfig {
+    fn from(config: &Config) -> Self {
+        let (engine, postgres) = match &config.engine {
+            EngineConfig::Embedded => (EngineName::Embedded, None),
+            EngineConfig::Postgres(database) => (EngineName::Postgres, Some(database.clone())),
+        };
+        Self {
+            engine,
+            postgres,
+            data_dir: Some(config.data_dir.clone()),
+            listen: Some(config.listen.to_string()),
+            floor: config.floor.get(),
+            cluster_id: config.cluster_id.as_ref().map(ClusterId::to_string).unwrap_or_default(),
+            resources_max: Some(config.resources_max),
+            resources_per_client_max: config.resources_per_client_max,
+            bytes_per_client_max: config.bytes_per_client_max.unwrap_or(0),
+            queue_max: Some(config.queue_max),
+            verify_on_open: Some(config.verify_on_open),
+            runtime_threads: Some(config.runtime_threads),
+            access: config.access.clone(),
+            grant_keys: config.grant_keys.clone(),
+            tls: (&config.tls).into(),
+            prefixes: config.monitor.prefixes.to_vec(),
+            http: (&config.monitor).into(),
+            log: (&config.log).into(),
+        }
     }
 }
 
@@ -221,9 +255,8 @@ mod tests {
 
     #[test]
     fn the_annotated_file_says_the_defaults() {
-        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../config/store.toml");
-        assert_eq!(Config::load(&path).expect("is allowed"), Config::default());
-        let text = std::fs::read_to_string(path).expect("is there");
+        let text = include_str!("../../../config/store.toml");
+        assert_eq!(Config::parse(text).expect("is allowed"), Config::default());
         for key in [
             "data_dir",
             "listen",
@@ -284,6 +317,15 @@ mod tests {
             log: LogConfig { format: LogFormat::Json, filter: "debug".into() },
         };
         assert_eq!(Config::parse(&text).expect("is allowed"), expected);
+        assert_eq!(Config::parse(&expected.to_toml()).expect("is allowed"), expected);
+    }
+
+    #[test]
+    fn the_printed_config_hides_the_url_of_the_database() {
+        let url = Some("postgresql://store:s3cret@db/orders".to_owned());
+        let engine = EngineConfig::Postgres(PostgresConfig { url, single: true, ca: None });
+        let text = Config { engine, ..Config::default() }.to_toml();
+        assert!(text.contains("[postgres]\nurl = \"(secret)\"\nsingle = true\n"), "{text}");
     }
 
     fn complaint(text: &str) -> String {

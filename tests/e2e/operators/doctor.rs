@@ -10,7 +10,7 @@ use futures_util::FutureExt;
 use leasehold_clock::{Clock, MachineClock, Reading};
 use leasehold_disk::{Disk, DiskFile};
 use leasehold_net::{ByteStream, Channel, Connecting, Connector, Opening, TcpConnector};
-use leasehold_server::{Config, Listeners, Machine, serve_with};
+use leasehold_server::{Config, ConfigSources, Listeners, Machine, serve_with};
 use leasehold_testkit::{self as testkit, Setup};
 use rcgen::{CertificateParams, DistinguishedName, DnType, Issuer, KeyPair, date_time_ymd};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -279,7 +279,7 @@ async fn doctor_finds_a_fast_clock_a_slow_disk_and_bad_links() {
     let cluster = testkit::Cluster::on_loopback(Setup::new(binary(), directory.path()), 3).unwrap();
     let (is_on, mut nodes) = (Arc::new(AtomicBool::new(false)), tokio::task::JoinSet::new());
     for (at, node) in cluster.nodes.iter().enumerate() {
-        let config = Config::load(&node.config).unwrap();
+        let config = Config::load(&ConfigSources::file(&node.config)).unwrap();
         let mut machine = Machine::open(&config).unwrap();
         let cut = cluster.nodes[2].peer_address.unwrap().port();
         match at {
@@ -320,7 +320,7 @@ async fn doctor_finds_a_fast_clock_a_slow_disk_and_bad_links() {
 async fn the_history_does_not_blame_the_holder_for_a_slow_disk() {
     let directory = tempfile::tempdir().unwrap();
     let cluster = testkit::Cluster::on_loopback(Setup::new(binary(), directory.path()), 1).unwrap();
-    let config = Config::load(&cluster.nodes[0].config).unwrap();
+    let config = Config::load(&ConfigSources::file(&cluster.nodes[0].config)).unwrap();
     let (machine, listeners) = (Machine::open(&config).unwrap(), Listeners::bind(&config).await);
     let machine = Machine { disk: Arc::new(Slow(machine.disk)), ..machine };
     tokio::spawn(serve_with(config, machine, listeners.unwrap(), std::future::pending()));

@@ -3,11 +3,11 @@
 
 use std::io;
 use std::os::unix::net::UnixDatagram;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt, OptionFuture};
-use leasehold_host::{ConfigError, LogConfig, raise_open_files};
+use leasehold_host::{ConfigError, ConfigSources, LogConfig, raise_open_files};
 use leasehold_types::with_causes;
 use tokio::sync::oneshot;
 
@@ -20,11 +20,29 @@ use crate::signals;
 const LEFTOVERS_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct DaemonArgs {
-    /// Path of the config file
+pub(crate) struct ConfigArgs {
+    /// The config file. Variables can set each of its keys, and take precedence:
+    /// LEASEHOLD__DATA_DIR is `data_dir`, and LEASEHOLD__TLS__CA is `ca` in the section `tls`
     #[arg(long, value_name = "FILE")]
-    pub(crate) config: PathBuf,
-    /// Check the config file and exit: 0 if it is valid, 78 with the name of the wrong key if not
+    config: Option<PathBuf>,
+}
+
+impl ConfigArgs {
+    /// Reads the config from the file and the environment.
+    pub(crate) fn load<C>(&self, load: Load<C>) -> Result<C, Failure> {
+        let sources = ConfigSources::with_environment(self.config.clone());
+        load(&sources).map_err(|error| Failure::config(with_causes(&error)))
+    }
+}
+
+type Load<C> = fn(&ConfigSources) -> Result<C, ConfigError>;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct DaemonArgs {
+    #[command(flatten)]
+    config: ConfigArgs,
+    /// Print the effective config without secrets, and exit: 0 if it is valid, 78 with the name of
+    /// the wrong key if not
     #[arg(long)]
     pub(crate) check: bool,
     /// Stop at the end of standard input, which is a pipe from the parent and ends when the parent
@@ -34,18 +52,20 @@ pub(crate) struct DaemonArgs {
 }
 
 impl DaemonArgs {
-    /// Reads the config. With `--check`, returns `None`. Otherwise starts the log, and raises the
-    /// limit of open files to the maximum that the system allows.
+    /// Reads the config. With `--check`, prints it and returns `None`. Otherwise starts the log,
+    /// and raises the limit of open files to the maximum that the system allows.
     pub(crate) fn prepare<C>(
         &self,
         filter: Option<&str>,
-        load: fn(&Path) -> Result<C, ConfigError>,
+        load: Load<C>,
+        to_toml: fn(&C) -> String,
         log: fn(&C) -> &LogConfig,
     ) -> Result<Option<C>, Failure> {
         signals::block_hooks()?;
-        let config = load(&self.config).map_err(|error| Failure::config(with_causes(&error)))?;
+        let config = self.config.load(load)?;
         if self.check {
-            print_line(&format!("{}: the config is valid", self.config.display()))?;
+            print_line(to_toml(&config).trim_end())?;
+            say("leasehold: the config is valid");
             return Ok(None);
         }
         start_log(filter, log(&config).clone())?;

@@ -6,9 +6,10 @@ use std::process::{Command, Stdio};
 
 use leasehold_client::{Entry, MarkReset, Mutation, StoreClient, StoreStatus, WriteResult};
 use leasehold_store::{BACKUP_HEAD, BackupWriter, Config};
-use leasehold_types::{ClusterId, FencingToken, GrantProof, with_causes};
+use leasehold_types::{ClusterId, FencingToken, GrantProof};
 use serde::Serialize;
 
+use super::daemon::ConfigArgs;
 use crate::backup::{NewFile, cannot_write};
 use crate::common::Common;
 use crate::connect;
@@ -76,14 +77,14 @@ enum DataVerb {
     },
     /// Make a new store from a backup. Run this where the store will run, before it is started
     ///
-    /// Writes after the backup are lost. So the new store refuses all tokens that were issued
-    /// before now, also those of present holders. JSON: keys
+    /// The config is that of the new store, and its data directory must not have a store. Writes
+    /// after the backup are lost. So the new store refuses all tokens that were issued before now,
+    /// also those of present holders. JSON: keys
     Restore {
         /// A file of `data backup`
         file: PathBuf,
-        /// The config file of the new store. Its data directory must not have a store
-        #[arg(long, value_name = "FILE")]
-        config: PathBuf,
+        #[command(flatten)]
+        config: ConfigArgs,
         /// The smallest token that the store accepts [default: the next token of the cluster in
         /// --endpoints]
         #[arg(long, value_name = "TOKEN")]
@@ -310,11 +311,11 @@ async fn back_up(common: &Common, file: &Path) -> Result<StoreStatus, Failure> {
 /// keys. Without a floor, asks the lease cluster for its next token.
 async fn restore(
     common: &Common,
-    config: &Path,
+    config: &ConfigArgs,
     file: &Path,
     floor: Option<u64>,
 ) -> Result<u64, Failure> {
-    let config = Config::load(config).map_err(|error| Failure::config(with_causes(&error)))?;
+    let config = config.load(Config::load)?;
     let (floor, cluster_id) = match floor {
         Some(floor) => {
             (floor, ClusterId::if_told(&common.cluster_id)?.or(config.cluster_id.clone()))

@@ -14,14 +14,16 @@ use crate::exit::{Exit, Failure};
 #[command(after_long_help = "\
 Examples:
   leasehold server --config /etc/leasehold/leasehold.toml
-  leasehold server --config node-1.toml --check")]
+  leasehold server --config node-1.toml --check
+  LEASEHOLD__TIMING__HEARTBEAT=20ms leasehold server --config node-1.toml")]
 pub(crate) struct ServerArgs {
     #[command(flatten)]
     daemon: DaemonArgs,
 }
 
 pub(crate) fn run(args: &ServerArgs, log: Option<&str>) -> Result<Exit, Failure> {
-    let Some(config) = args.daemon.prepare(log, Config::load, |config| &config.log)? else {
+    let Some(config) = args.daemon.prepare(log, Config::load, Config::to_toml, |it| &it.log)?
+    else {
         return Ok(Exit::Done);
     };
     daemon::run(1, args.daemon.stop_with_stdin, |stop| async move {

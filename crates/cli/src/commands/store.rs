@@ -16,6 +16,7 @@ use leasehold_types::with_causes;
 #[command(after_long_help = "\
 Examples:
   leasehold store --config /etc/leasehold/store.toml
+  LEASEHOLD__DATA_DIR=/var/lib/leasehold-store leasehold store
   leasehold store --config store.toml --check
   leasehold store --config store.toml --verify")]
 pub(crate) struct StoreArgs {
@@ -28,7 +29,8 @@ pub(crate) struct StoreArgs {
 }
 
 pub(crate) fn run(args: &StoreArgs, log: Option<&str>) -> Result<Exit, Failure> {
-    let Some(config) = args.daemon.prepare(log, Config::load, |config| &config.log)? else {
+    let Some(config) = args.daemon.prepare(log, Config::load, Config::to_toml, |it| &it.log)?
+    else {
         return Ok(Exit::Done);
     };
     if args.verify {

@@ -223,6 +223,10 @@ fn start_daemon(folder: &Path, command: &str, name: &str) -> io::Result<Child> {
     let (stdout, config) = (log.try_clone()?, config_file(folder, name));
     Child::start(name, |daemon| {
         daemon.args([command, "--config"]).arg(config).arg("--stop-with-stdin");
+        // These variables are meant for another server, and could name its data directory.
+        for (name, _) in std::env::vars_os().filter(|(name, _)| leasehold_host::is_setting(name)) {
+            daemon.env_remove(name);
+        }
         daemon.stdout(stdout).stderr(log)
     })
 }

@@ -1,24 +1,66 @@
-//! Loads the config file of a daemon, and checks all of it before the daemon opens a port or a
-//! file.
+//! Loads the config of a daemon from its file and its environment, and checks all of it before the
+//! daemon opens a port or a file.
 //!
-//! First the text is parsed into a struct with the same keys, which refuses unknown keys and wrong
-//! types. Then that struct is converted into the daemon's config, which refuses values that are not
-//! allowed.
+//! First the settings are parsed into a struct with the same keys, which refuses unknown keys and
+//! wrong types. Then that struct is converted into the daemon's config, which refuses values that
+//! are not allowed.
 
+pub(crate) mod variables;
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::fmt::Display;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use leasehold_access::{BadToml, from_toml};
+use leasehold_access::{BadToml, from_table, from_toml};
 use leasehold_types::{Address, BadField};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
+use toml::Table;
 
-/// Why a config file is refused. The daemon has not opened or created anything yet.
+use variables::{BadVariable, is_setting, variable_name};
+
+/// Where the settings of a daemon come from.
+#[derive(Clone, Default)]
+pub struct ConfigSources {
+    /// The config file.
+    pub file: Option<PathBuf>,
+    /// Variables such as `LEASEHOLD__TIMING__HEARTBEAT`. They take precedence over the file.
+    pub variables: BTreeMap<String, OsString>,
+}
+
+impl ConfigSources {
+    /// A file, and no variables.
+    pub fn file(path: &Path) -> Self {
+        Self { file: Some(path.to_owned()), ..Self::default() }
+    }
+
+    /// An optional file, and the variables of this process.
+    pub fn with_environment(file: Option<PathBuf>) -> Self {
+        let variables = std::env::vars_os().filter(|(name, _)| is_setting(name));
+        let variables = variables.map(|(name, value)| (name.to_string_lossy().into(), value));
+        Self { file, variables: variables.collect() }
+    }
+
+    /// The variable that sets `key`, or else all sources.
+    fn origin(&self, key: &str) -> String {
+        let variable = variable_name(key);
+        match (&self.file, self.variables.is_empty()) {
+            _ if self.variables.contains_key(&variable) => variable,
+            (Some(file), true) => file.display().to_string(),
+            (Some(file), false) => format!("{} with the variables LEASEHOLD__*", file.display()),
+            (None, _) => "the variables LEASEHOLD__*".to_owned(),
+        }
+    }
+}
+
+/// Why a config is refused. The daemon has not opened or created anything yet.
 #[derive(Debug, thiserror::Error)]
-#[error("{}", path.display())]
+#[error("{origin}")]
 pub struct ConfigError {
-    /// The file.
-    pub path: PathBuf,
+    /// The file or the variable that is wrong.
+    pub origin: String,
     /// What is wrong with it.
     #[source]
     pub why: BadConfig,
@@ -27,27 +69,51 @@ pub struct ConfigError {
 /// What is wrong with a config.
 #[derive(Debug, thiserror::Error)]
 pub enum BadConfig {
+    /// There is neither a file nor a variable. A store would otherwise start without its data.
+    #[error("pass --config FILE, or set variables such as LEASEHOLD__DATA_DIR")]
+    Absent,
     /// The file cannot be read.
     #[error("the file cannot be read")]
     Unreadable(#[from] std::io::Error),
-    /// The file is not TOML, has an unknown or missing key, or a value of the wrong type.
+    /// The file is not TOML, has an unknown key, or a value of the wrong type.
     #[error("the file is not a valid config")]
     Form(#[from] BadToml),
+    /// A variable names no key, or has a value of the wrong type.
+    #[error(transparent)]
+    Variable(#[from] BadVariable),
     /// A value is not allowed, or contradicts another one.
     #[error(transparent)]
     BadField(#[from] BadField),
 }
 
-/// Loads and checks a config file. `Raw` is the struct with the file's keys, `C` the checked
-/// config.
-pub fn load_config<Raw, C>(path: &Path) -> Result<C, ConfigError>
+/// Loads and checks a config. `C` is the checked config, and `Raw` the struct with the file's keys.
+/// Each key of `Raw` needs a default, because each source is first parsed alone.
+pub fn load_config<Raw, C>(sources: &ConfigSources) -> Result<C, ConfigError>
 where
     Raw: DeserializeOwned,
     C: TryFrom<Raw, Error = BadField>,
 {
-    let text = std::fs::read_to_string(path).map_err(BadConfig::from);
-    let config = text.and_then(|text| parse_config(&text));
-    config.map_err(|why| ConfigError { path: path.to_owned(), why })
+    let at = |origin: String, why: BadConfig| ConfigError { origin, why };
+    let mut table = match &sources.file {
+        Some(file) => read::<Raw>(file).map_err(|why| at(file.display().to_string(), why))?,
+        None if sources.variables.is_empty() => {
+            return Err(at("there is no config".to_owned(), BadConfig::Absent));
+        }
+        None => Table::new(),
+    };
+    for (name, text) in &sources.variables {
+        variables::set::<Raw>(&mut table, name, text)
+            .map_err(|bad| at(name.clone(), bad.into()))?;
+    }
+    let raw: Raw = from_table(table).map_err(|bad| at(sources.origin(""), bad.into()))?;
+    C::try_from(raw).map_err(|bad| at(sources.origin(&bad.field), bad.into()))
+}
+
+fn read<Raw: DeserializeOwned>(file: &Path) -> Result<Table, BadConfig> {
+    let text = std::fs::read_to_string(file)?;
+    // Only an error from the text has a line number.
+    from_toml::<Raw>(&text)?;
+    Ok(from_toml(&text)?)
 }
 
 /// Like [`load_config`], for the text of a file.
@@ -57,6 +123,17 @@ where
     C: TryFrom<Raw, Error = BadField>,
 {
     Ok(from_toml::<Raw>(text)?.try_into()?)
+}
+
+/// The text of a config file with these settings.
+pub fn config_text(raw: &impl Serialize) -> String {
+    toml::to_string(raw).expect("the settings were read from TOML")
+}
+
+/// The value of a key that has no default.
+pub fn required<T>(key: &'static str, value: Option<T>) -> Result<T, BadField> {
+    let allowed = || format!("a value in the config file, or in {}", variable_name(key));
+    value.ok_or_else(|| BadField::new(key, "nothing", allowed()))
 }
 
 /// Checks that `got` is from `least` to `most`.

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use leasehold_net::TlsFiles;
 use leasehold_types::{BadField, RESOURCE_NAME_BYTES_MAX, check_text};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use crate::config::listen_address;
 use crate::security::PortSecurity;
@@ -16,7 +16,7 @@ const PREFIXES_MAX: usize = 32;
 const OTHER: &str = "other";
 
 /// The section `[http]`.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct HttpSection {
     listen: Option<String>,
@@ -69,12 +69,23 @@ impl HttpSection {
     }
 }
 
+impl From<&MonitorConfig> for HttpSection {
+    fn from(monitor: &MonitorConfig) -> Self {
+        Self { listen: monitor.listen.map(|it| it.to_string()), tls: monitor.tls.is_some() }
+    }
+}
+
 /// The configured prefixes, the longest first. They are the only values of the label `prefix`, so a
 /// client cannot choose one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Prefixes(Vec<String>);
 
 impl Prefixes {
+    /// The value of the key `prefixes`.
+    pub fn to_vec(&self) -> Vec<String> {
+        self.0.clone()
+    }
+
     /// The label of each group of resources.
     pub fn labels(&self) -> impl Iterator<Item = &str> {
         self.0.iter().map(String::as_str).chain([OTHER])

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use leasehold_core::Settings;
 use leasehold_host::{
-    check_files, data_directory, host_name, listen_address, public_address, within,
+    check_files, data_directory, host_name, listen_address, public_address, required, within,
 };
 use leasehold_limits::NodeLimits;
 use leasehold_raft::{Limits, SnapshotPolicy, Timing};
 use leasehold_types::{BadField, LeaseTtl, LockDelay, Name};
 
-use super::sections::{LOG_FILTER, Raw, RawCluster};
+use super::sections::{LOG_FILTER, RUNTIME_THREADS, Raw, RawCluster};
 use super::{Config, TimingSection};
 
 /// Maximum size of a message between members. The leader's answer to a forwarded renewal can have 3
@@ -22,8 +22,12 @@ impl TryFrom<Raw> for Config {
     type Error = BadField;
 
     fn try_from(raw: Raw) -> Result<Self, BadField> {
-        let client_listen = listen("client_listen", &raw.client_listen)?;
-        let peer_listen = listen("peer_listen", &raw.peer_listen)?;
+        let cluster_name = required("cluster_name", raw.cluster_name)?;
+        let data_dir = required("data_dir", raw.data_dir)?;
+        let client_listen =
+            listen("client_listen", &required("client_listen", raw.client_listen)?)?;
+        let peer_listen = listen("peer_listen", &required("peer_listen", raw.peer_listen)?)?;
+        let threads = raw.runtime_threads.unwrap_or(RUNTIME_THREADS);
         if client_listen == peer_listen {
             let allowed = "an address other than client_listen";
             return Err(BadField::new("peer_listen", peer_listen.to_string(), allowed));
@@ -35,9 +39,9 @@ impl TryFrom<Raw> for Config {
         let client_address = raw.client_address.as_deref();
         let tls = raw.tls.checked(client_listen).map_err(|bad| bad.inside("tls"))?;
         Ok(Self {
-            cluster_name: Name::new("cluster_name", &raw.cluster_name)?,
+            cluster_name: Name::new("cluster_name", &cluster_name)?,
             name: Name::new("name", &raw.name.unwrap_or_else(host_name))?,
-            data_dir: data_directory(raw.data_dir)?,
+            data_dir: data_directory(data_dir)?,
             client_address: public_address("client_address", client_address, client_listen)?,
             peer_address: public_address("peer_address", raw.peer_address.as_deref(), peer_listen)?,
             access: raw.access,
@@ -47,7 +51,7 @@ impl TryFrom<Raw> for Config {
             peer_tls: raw.peer_tls.checked(peer_listen).map_err(|bad| bad.inside("peer_tls"))?,
             client_listen,
             peer_listen,
-            runtime_threads: within("runtime_threads", raw.runtime_threads, 1, 64)?,
+            runtime_threads: within("runtime_threads", threads, 1, 64)?,
             timing: raw.timing,
             limits: raw.limits,
             snapshots: checked_snapshots(raw.snapshots).map_err(|bad| bad.inside("snapshots"))?,

@@ -13,11 +13,12 @@ mod sections;
 mod setting;
 
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use leasehold_core::Settings;
 use leasehold_host::{
-    BadConfig, ConfigError, LogConfig, MonitorConfig, PortSecurity, load_config, parse_config,
+    BadConfig, ConfigError, ConfigSources, LogConfig, MonitorConfig, PortSecurity, config_text,
+    load_config, parse_config,
 };
 use leasehold_limits::NodeLimits;
 use leasehold_raft::SnapshotPolicy;
@@ -70,12 +71,17 @@ pub struct Config {
 }
 
 impl Config {
-    /// Reads and checks a config file, without any other effect.
+    /// Reads and checks a config, without any other effect.
     ///
     /// # Errors
-    /// [`ConfigError`], with the file and, for a bad value, its key.
-    pub fn load(path: &Path) -> Result<Self, ConfigError> {
-        load_config::<sections::Raw, _>(path)
+    /// [`ConfigError`], with the file or the variable and, for a bad value, its key.
+    pub fn load(sources: &ConfigSources) -> Result<Self, ConfigError> {
+        load_config::<sections::Raw, _>(sources)
+    }
+
+    /// The text of a config file with all settings.
+    pub fn to_toml(&self) -> String {
+        config_text(&sections::Raw::from(self))
     }
 
     /// Parses and checks the text of a config file.

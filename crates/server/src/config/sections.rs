@@ -10,48 +10,64 @@ use leasehold_raft::{SnapshotPolicy, Timing};
 use leasehold_types::LeaseTtl;
 use serde::{Deserialize, Serialize};
 
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
+use super::Config;
+
+#[derive(Debug, Default, Deserialize, Serialize)]
+#[serde(default, deny_unknown_fields)]
 pub(super) struct Raw {
-    pub(super) cluster_name: String,
+    pub(super) cluster_name: Option<String>,
     pub(super) name: Option<String>,
-    pub(super) data_dir: PathBuf,
-    pub(super) client_listen: String,
-    pub(super) peer_listen: String,
+    pub(super) data_dir: Option<PathBuf>,
+    pub(super) client_listen: Option<String>,
+    pub(super) peer_listen: Option<String>,
     pub(super) client_address: Option<String>,
     pub(super) peer_address: Option<String>,
-    #[serde(default = "one_thread")]
-    pub(super) runtime_threads: usize,
+    pub(super) runtime_threads: Option<usize>,
     pub(super) access: Option<PathBuf>,
     pub(super) grant_keys: Option<PathBuf>,
-    #[serde(default)]
     pub(super) prefixes: Vec<String>,
-    #[serde(default)]
     pub(super) http: HttpSection,
-    #[serde(default)]
     pub(super) tls: TlsSection,
-    #[serde(default)]
     pub(super) peer_tls: TlsSection,
-    #[serde(default)]
     pub(super) timing: TimingSection,
-    #[serde(default)]
     pub(super) limits: NodeLimits,
-    #[serde(default)]
     pub(super) snapshots: SnapshotPolicy,
-    #[serde(default)]
     pub(super) cluster: RawCluster,
-    #[serde(default)]
     pub(super) log: LogSection,
+}
+
+impl From<&Config> for Raw {
+    fn from(config: &Config) -> Self {
+        Self {
+            cluster_name: Some(config.cluster_name.to_string()),
+            name: Some(config.name.to_string()),
+            data_dir: Some(config.data_dir.clone()),
+            client_listen: Some(config.client_listen.to_string()),
+            peer_listen: Some(config.peer_listen.to_string()),
+            client_address: Some(config.client_address.to_string()),
+            peer_address: Some(config.peer_address.to_string()),
+            runtime_threads: Some(config.runtime_threads),
+            access: config.access.clone(),
+            grant_keys: config.grant_keys.clone(),
+            prefixes: config.monitor.prefixes.to_vec(),
+            http: (&config.monitor).into(),
+            tls: (&config.tls).into(),
+            peer_tls: (&config.peer_tls).into(),
+            timing: config.timing.clone(),
+            limits: config.limits.clone(),
+            snapshots: config.snapshots.clone(),
+            cluster: (&config.cluster).into(),
+            log: (&config.log).into(),
+        }
+    }
 }
 
 /// One thread is the fastest for clients that use streams, because the state machine is a single
 /// task. Many clients with unary calls gain from a second thread.
-const fn one_thread() -> usize {
-    1
-}
+pub(super) const RUNTIME_THREADS: usize = 1;
 
 /// Durations of one node. No decision about a lease depends on them.
-#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct TimingSection {
     /// Interval between the leader's heartbeats: 5 ms to a third of `election_min`.

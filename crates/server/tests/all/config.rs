@@ -1,9 +1,9 @@
-//! Tests of the config file: the example has the defaults, and errors name the bad key.
+//! Tests of the config: the example has the defaults, and errors name the bad key or variable.
 
 use std::path::Path;
 use std::time::Duration;
 
-use leasehold_server::{BadConfig, Config};
+use leasehold_server::{BadConfig, Config, ConfigError, ConfigSources};
 use leasehold_types::with_causes;
 
 const SHORT: &str = r#"
@@ -182,7 +182,8 @@ fn a_complaint_says_what_came_and_what_is_allowed() {
 
 #[test]
 fn a_file_that_is_not_there_is_named() {
-    let error = Config::load(Path::new("/nowhere/leasehold.toml")).expect_err("not there");
+    let error = Config::load(&ConfigSources::file(Path::new("/nowhere/leasehold.toml")))
+        .expect_err("not there");
     assert!(error.to_string().contains("/nowhere/leasehold.toml"));
 }
 
@@ -192,18 +193,77 @@ fn what_is_wrong_in_a_file_is_said_with_the_files_name() {
     let file = folder.path().join("leasehold.toml");
     for text in ["no_such_key = 1".to_owned(), example().replace("keep = 1000", "keep = 10001")] {
         std::fs::write(&file, text).expect("written");
-        let error = Config::load(&file).expect_err("not a good config");
+        let error = Config::load(&ConfigSources::file(&file)).expect_err("not a good config");
         assert_eq!(error.to_string(), file.display().to_string());
     }
 }
 
+/// Loads the short file with these variables.
+fn with_variables(variables: &[(&str, &str)]) -> Result<Config, ConfigError> {
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    std::fs::write(&file, format!("{SHORT}timing.drain = '7s'\n")).expect("written");
+    let variables = variables.iter().map(|&(name, value)| (name.into(), value.into())).collect();
+    Config::load(&ConfigSources { variables, ..ConfigSources::file(file.path()) })
+}
+
 #[test]
-fn the_compose_cluster_has_good_configs() {
-    let compose = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/compose");
-    for node in 1..=3 {
-        let config =
-            Config::load(&compose.join(format!("node-{node}.toml"))).expect("a good config");
-        assert_eq!(config.name.as_str(), format!("lease-{node}"));
+fn variables_alone_can_set_every_printed_key() {
+    let changed = example().replace("keep = 1000", "keep = 9").replace("= []", "= ['a/', 'b,']");
+    let config = Config::parse(&changed).expect("a good config");
+    let printed: toml::Table = config.to_toml().parse().expect("TOML");
+    let mut sources = ConfigSources::default();
+    let mut set = |key: &str, value: &toml::Value| {
+        let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+        sources.variables.insert(format!("LEASEHOLD__{}", key.to_uppercase()), text.into());
+    };
+    for (name, value) in &printed {
+        match value.as_table() {
+            Some(keys) => {
+                keys.iter().for_each(|(key, value)| set(&format!("{name}__{key}"), value))
+            }
+            None => set(name, value),
+        }
+    }
+    assert!(sources.variables.len() > 50);
+    assert_eq!(Config::load(&sources).expect("good variables"), config);
+}
+
+#[test]
+fn a_variable_replaces_only_its_key_and_gets_the_type_of_that_key() {
+    let config = with_variables(&[
+        ("LEASEHOLD__NAME", "007"),
+        ("LEASEHOLD__PREFIXES", "jobs/, 12"),
+        ("LEASEHOLD__RUNTIME_THREADS", "2\n"),
+        ("LEASEHOLD__TIMING__HEARTBEAT", "20ms"),
+    ]);
+    let others = "prefixes = ['jobs/', '12']\nruntime_threads = 2\n\
+                  timing = { drain = '7s', heartbeat = '20ms' }";
+    let same = Config::parse(&format!("{}{others}", SHORT.replace("lease-1", "007")));
+    assert_eq!(config.expect("good variables"), same.expect("a good config"));
+}
+
+#[test]
+fn a_bad_variable_is_refused_with_its_name_and_what_is_allowed() {
+    for (name, value, allowed) in [
+        ("LEASEHOLD__TIMING__HEARBEAT", "s3cret", "`heartbeat`"),
+        ("LEASEHOLD__TIMING_HEARTBEAT", "s3cret", "`timing`"),
+        ("LEASEHOLD_TIMING__HEARTBEAT", "20ms", "LEASEHOLD__SECTION__KEY"),
+        ("LEASEHOLD__timing__heartbeat", "20ms", "LEASEHOLD__SECTION__KEY"),
+        ("LEASEHOLD__TIMING", "20ms", "LEASEHOLD__SECTION__KEY"),
+        ("LEASEHOLD__TIMING__HEARTBEAT__MS", "20", "`heartbeat`"),
+        ("LEASEHOLD__", "s3cret", "`cluster_name`"),
+        ("LEASEHOLD__TIMING__HEARTBEAT", "20", "a duration"),
+        ("LEASEHOLD__TIMING__HEARTBEAT", "1s", "5ms to 50ms"),
+        ("LEASEHOLD__RUNTIME_THREADS", "s3cret", "a whole number"),
+        ("LEASEHOLD__RUNTIME_THREADS", "0", "1 to 64"),
+        ("LEASEHOLD__HTTP__TLS", "yes", "true or false"),
+        ("LEASEHOLD__PREFIXES", "['s3cret", "a list"),
+        ("LEASEHOLD__DATA_DIR", "", "a directory"),
+    ] {
+        let error = with_variables(&[(name, value)]).expect_err(name);
+        let said = with_causes(&error);
+        assert_eq!(error.origin, name, "{said}");
+        assert!(said.contains(allowed) && !said.contains("s3cret"), "{said}");
     }
 }
 

@@ -113,15 +113,20 @@ pub struct Counters {
 }
 
 /// The section `[postgres]` of the config. Every build can parse it.
-#[derive(Clone, Default, PartialEq, Eq, serde::Deserialize)]
+#[derive(Clone, Default, PartialEq, Eq, serde::Deserialize, serde::Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct PostgresConfig {
     /// The URL, with all servers of the database.
+    #[serde(serialize_with = "hide")]
     pub(crate) url: Option<String>,
     /// Whether writes are accepted although no standby has them.
     pub(crate) single: bool,
     /// The CA of the server's certificate.
     pub(crate) ca: Option<PathBuf>,
+}
+
+fn hide<S: serde::Serializer>(_: &Option<String>, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str("(secret)")
 }
 
 /// Leaves out the URL, because it can contain a password.
