@@ -1,45 +1,50 @@
-# The same cluster with TLS on all connections. Its certificates are made at the first start:
+# The same cluster with TLS on all connections. Its certificates are made at the first start. In this folder:
 #
-#   files="-f deploy/docker-compose.yml -f deploy/docker-compose.tls.yml"
-#   docker compose $files up --build -d
-#   docker compose $files cp certs:/data ./certs
+#   export COMPOSE_FILE=docker-compose.yml:docker-compose.tls.yml
+#   docker compose up --wait
+#   docker compose exec lease-1 leasehold status
 #
+# Programs on this machine also need a certificate:
+#
+#   docker compose cp lease-1:/certs ./certs
 #   export LEASEHOLD_CA=certs/ca.pem LEASEHOLD_CERT=certs/client.pem LEASEHOLD_KEY=certs/client.key
-#   export LEASEHOLD_ENDPOINTS=127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103
-#   export LEASEHOLD_STORE=127.0.0.1:7300
-#   leasehold status
-#   leasehold ui
-version: "3.7"
 
-x-tls: &tls
+x-certs: &certs
+  volumes: ["certs:/certs:ro"]
+  depends_on: {certs: {condition: service_completed_successfully}}
+
+x-client: &client
+  LEASEHOLD_CA: /certs/ca.pem
+  LEASEHOLD_CERT: /certs/client.pem
+  LEASEHOLD_KEY: /certs/client.key
+
+x-server: &server
+  <<: *client
+  LEASEHOLD__TLS__PLAIN_TEXT: "false"
+  LEASEHOLD__TLS__CERTIFICATE: /certs/server.pem
+  LEASEHOLD__TLS__KEY: /certs/server.key
+  LEASEHOLD__TLS__CA: /certs/ca.pem
+
+x-node: &node
+  <<: *certs
   environment:
-    LEASEHOLD_CA: /certs/ca.pem
-    LEASEHOLD_CERT: /certs/client.pem
-    LEASEHOLD_KEY: /certs/client.key
-  depends_on: ["certs"]
+    <<: *server
+    LEASEHOLD__PEER_TLS__PLAIN_TEXT: "false"
+    LEASEHOLD__PEER_TLS__CERTIFICATE: /certs/peer.pem
+    LEASEHOLD__PEER_TLS__KEY: /certs/peer.key
+    LEASEHOLD__PEER_TLS__CA: /certs/peer-ca.pem
 
 services:
-  # The others start again until the certificates are there.
   certs:
     image: leasehold:local
-    command: ["certs", "/data", "--host", "lease-1", "--host", "lease-2", "--host", "lease-3", "--host", "store"]
+    pull_policy: never
+    command: [certs, /data, --host, lease-1, --host, lease-2, --host, lease-3, --host, store]
     volumes: ["certs:/data"]
-  lease-1:
-    <<: *tls
-    volumes: ["lease-1:/data", "./compose/tls:/etc/leasehold:ro", "certs:/certs:ro"]
-  lease-2:
-    <<: *tls
-    volumes: ["lease-2:/data", "./compose/tls:/etc/leasehold:ro", "certs:/certs:ro"]
-  lease-3:
-    <<: *tls
-    volumes: ["lease-3:/data", "./compose/tls:/etc/leasehold:ro", "certs:/certs:ro"]
-  found:
-    <<: *tls
-    restart: on-failure
-    volumes: ["certs:/certs:ro"]
-  store:
-    <<: *tls
-    volumes: ["store:/data", "./compose/tls:/etc/leasehold:ro", "certs:/certs:ro"]
+  lease-1: *node
+  lease-2: *node
+  lease-3: *node
+  init: {<<: *certs, environment: *client}
+  store: {<<: *certs, environment: *server}
   # This cluster admits only clients with a certificate, and a page that others can reach must not have one.
   # So run `leasehold ui` on the host, with your own certificate.
   ui:

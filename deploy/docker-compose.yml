@@ -1,76 +1,97 @@
-# Three lease nodes and a store on this machine, to try Leasehold:
+# Three lease nodes, a store and the page on this machine, to try Leasehold. In this folder:
 #
-#   docker compose -f deploy/docker-compose.yml up --build
+#   docker compose up --wait
+#   docker compose exec lease-1 leasehold status
 #
-#   export LEASEHOLD_ENDPOINTS=127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103
-#   export LEASEHOLD_STORE=127.0.0.1:7300
-#   leasehold status
+# The page is at http://127.0.0.1:7600. Programs on this machine need:
 #
-# The page is at http://127.0.0.1:7600.
+#   export LEASEHOLD_ENDPOINTS=127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103 LEASEHOLD_STORE=127.0.0.1:7300
 #
-# Ports are published on 127.0.0.1 only, because this cluster has no TLS. `docker-compose.tls.yml` beside this file adds it.
-version: "3.7"
+# Ports are published on 127.0.0.1 only, because this cluster has no TLS. docker-compose.tls.yml adds it.
+# `leasehold server --help` explains the variables LEASEHOLD__*.
 
-x-node: &node
+x-container: &container
   image: leasehold:local
-  build:
-    context: ..
-    dockerfile: deploy/Dockerfile
+  pull_policy: never
+  read_only: true
   restart: unless-stopped
   stop_grace_period: 15s
-  healthcheck:
-    test: ["CMD", "leasehold", "health", "127.0.0.1:7100"]
-    interval: 2s
-    timeout: 5s
-    retries: 30
-    start_period: 5s
+
+# With these variables, the command needs no flags inside a container.
+x-client: &client
+  LEASEHOLD_ENDPOINTS: lease-1:7100,lease-2:7100,lease-3:7100
+  LEASEHOLD_STORE: store:7300
+
+x-health: &health
+  interval: 2s
+  timeout: 15s
+  retries: 30
+
+x-node: &node
+  <<: *container
+  command: [server]
+  healthcheck: {<<: *health, test: [CMD, leasehold, health, "127.0.0.1:7100"]}
+
+# The host name gives each node its name and its `peer_address`.
+x-node-settings: &node-settings
+  <<: *client
+  LEASEHOLD__CLUSTER_NAME: compose
+  LEASEHOLD__DATA_DIR: /data
+  LEASEHOLD__CLIENT_LISTEN: 0.0.0.0:7100
+  LEASEHOLD__PEER_LISTEN: 0.0.0.0:7200
+  LEASEHOLD__HTTP__LISTEN: 0.0.0.0:7400
+  LEASEHOLD__TLS__PLAIN_TEXT: "true"
+  LEASEHOLD__PEER_TLS__PLAIN_TEXT: "true"
 
 services:
   lease-1:
     <<: *node
+    build: {context: .., dockerfile: deploy/Dockerfile}
     hostname: lease-1
-    command: ["server", "--config", "/etc/leasehold/node-1.toml"]
+    environment: {<<: *node-settings, LEASEHOLD__CLIENT_ADDRESS: "127.0.0.1:7101"}
     ports: ["127.0.0.1:7101:7100"]
-    volumes: ["lease-1:/data", "./compose:/etc/leasehold:ro"]
+    volumes: ["lease-1:/data"]
   lease-2:
     <<: *node
     hostname: lease-2
-    command: ["server", "--config", "/etc/leasehold/node-2.toml"]
+    environment: {<<: *node-settings, LEASEHOLD__CLIENT_ADDRESS: "127.0.0.1:7102"}
     ports: ["127.0.0.1:7102:7100"]
-    volumes: ["lease-2:/data", "./compose:/etc/leasehold:ro"]
+    volumes: ["lease-2:/data"]
   lease-3:
     <<: *node
     hostname: lease-3
-    command: ["server", "--config", "/etc/leasehold/node-3.toml"]
+    environment: {<<: *node-settings, LEASEHOLD__CLIENT_ADDRESS: "127.0.0.1:7103"}
     ports: ["127.0.0.1:7103:7100"]
-    volumes: ["lease-3:/data", "./compose:/etc/leasehold:ro"]
-  # Initialises the cluster at the first start, and changes nothing later.
-  found:
-    image: leasehold:local
-    command: ["cluster", "init", "--timeout", "60s", "lease-1:7100", "lease-2:7100", "lease-3:7100"]
-    depends_on: ["lease-1", "lease-2", "lease-3"]
+    volumes: ["lease-3:/data"]
+
+  # Initialises the cluster if all three volumes are empty, and changes nothing otherwise. A new cluster knows no earlier
+  # lease, so stop all holders before you delete the volumes.
+  init:
+    <<: *container
+    restart: "no"
+    command: [cluster, init, --timeout, 60s, "lease-1:7100", "lease-2:7100", "lease-3:7100"]
+    depends_on: [lease-1, lease-2, lease-3]
+
   store:
-    <<: *node
-    hostname: store
-    command: ["store", "--config", "/etc/leasehold/store.toml"]
-    ports: ["127.0.0.1:7300:7300"]
-    volumes: ["store:/data", "./compose:/etc/leasehold:ro"]
-    healthcheck:
-      test: ["CMD", "leasehold", "health", "127.0.0.1:7300"]
-      interval: 2s
-      timeout: 5s
-      retries: 30
-      start_period: 5s
-  # The page. It has no credentials of its own, and this cluster asks for none.
-  ui:
-    image: leasehold:local
-    restart: unless-stopped
-    command: ["ui", "--listen", "0.0.0.0:7600"]
+    <<: *container
+    command: [store]
+    healthcheck: {<<: *health, test: [CMD, leasehold, health, "127.0.0.1:7300"]}
     environment:
-      LEASEHOLD_ENDPOINTS: lease-1:7100,lease-2:7100,lease-3:7100
-      LEASEHOLD_STORE: store:7300
+      <<: *client
+      LEASEHOLD__DATA_DIR: /data
+      LEASEHOLD__LISTEN: 0.0.0.0:7300
+      LEASEHOLD__HTTP__LISTEN: 0.0.0.0:7500
+      LEASEHOLD__TLS__PLAIN_TEXT: "true"
+    ports: ["127.0.0.1:7300:7300"]
+    volumes: ["store:/data"]
+
+  ui:
+    <<: *container
+    command: [ui, --listen, "0.0.0.0:7600"]
+    environment: *client
     ports: ["127.0.0.1:7600:7600"]
-    depends_on: ["lease-1", "lease-2", "lease-3", "store"]
+    # Without this condition, `up --wait` takes the end of `init` for a failure.
+    depends_on: {init: {condition: service_completed_successfully}}
 
 volumes:
   lease-1:

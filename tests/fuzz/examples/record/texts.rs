@@ -24,15 +24,12 @@ pub(crate) fn record(seeds: &Seeds) -> Result<(), Box<dyn Error>> {
 
 /// Records all config files of the project, without comments, and the ones that this program uses.
 fn configs(seeds: &Seeds, root: &Path) -> Result<(), Box<dyn Error>> {
-    for (kind, folder) in [(0, "config"), (0, "deploy/compose"), (0, "deploy")] {
-        for path in files(&root.join(folder), "toml") {
-            let text = fs::read_to_string(&path)?;
-            let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-            let kind = if name.contains("store") { 1 } else { kind };
-            let told = |line: &&str| !line.trim_start().starts_with('#') && !line.trim().is_empty();
-            let bare: Vec<&str> = text.lines().filter(told).collect();
-            seeds.take("config", kind, bare.join("\n").as_bytes());
-        }
+    for path in files(&root.join("config"), "toml") {
+        let text = fs::read_to_string(&path)?;
+        let kind = path.ends_with("store.toml").into();
+        let told = |line: &&str| !line.trim_start().starts_with('#') && !line.trim().is_empty();
+        let bare: Vec<&str> = text.lines().filter(told).collect();
+        seeds.take("config", kind, bare.join("\n").as_bytes());
     }
     let folder = Path::new("/var/lib/leasehold");
     seeds.take("config", 0, server_config(folder, 7_100, 7_200).as_bytes());
