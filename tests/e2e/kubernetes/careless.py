@@ -112,6 +112,7 @@ def after_a_loss_of_volumes_no_upgrade_rollback_or_job_makes_a_second_cluster(re
     release.install()
     with Contest(release, "1h") as contest:
         release.lose_volumes(1, 2)
+        release.wait_for_status("--grace-period")
         run("helm", "uninstall", release.name, "--wait")
         release.helm("install", "--set=init=true")
         expect("initialised already, without" in release.wait_for_jobs(), "the Job has not refused two empty nodes")
@@ -149,7 +150,7 @@ def after_a_total_loss_init_without_a_grace_period_warns_and_the_oracle_sees_two
     with noticed("two holders"), Contest(release, "1h") as contest:
         run("helm", "uninstall", release.name, "--wait")
         kubectl("delete", "pvc", "--all")
-        expect("WARNING" in release.install(), "the chart does not warn")
+        expect("WARNING" in release.helm("install", "--set=init=true"), "the chart does not warn")
         contest.wait_for_rival(0)
 
 

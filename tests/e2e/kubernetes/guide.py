@@ -5,6 +5,7 @@ import os
 import re
 import shutil
 import signal
+import socket
 import ssl
 import time
 from contextlib import suppress
@@ -33,6 +34,7 @@ BAD_VALUES = {
     "nodes.settings.data_dir=/tmp": "Remove it",
     "nodes.settings.http.tls=true": "Remove it",
     "nodes.settings.http=off": "must be a section",
+    "nodes.settings.tls=true,tls.serverSecret=a,tls.clientSecret=b": "must be a section",
     "monitoring.rules=alerts.yml": "--set-file",
 }
 
@@ -96,10 +98,11 @@ def a_lease_survives_a_killed_leader_and_the_deletion_of_all_pods(release):
         expect(all(node["term"] > leader["term"] for node in release.nodes()), "there was no election")
         contest.wait_for_rival()
     with Contest(release, "30s") as contest:
-        old = release.uids()
+        old, cached = release.uids(), socket.gethostbyname(f"leasehold-0.{release.namespace}.svc")
         kubectl("delete", "pods", "--all")
         release.wait_until_healthy()
         expect(not old & release.uids(), "a pod is left")
+        expect(attempt("leasehold", "health", f"{cached}:7100").returncode == 0, "the address in a DNS cache no longer leads to the node")
         contest.wait_for_rival()
     with noticed("has lost its lease"), Contest(release, "10s") as contest:
         kubectl("scale", "statefulset", "leasehold", "--replicas=1")
@@ -161,7 +164,8 @@ def with_tls_a_lease_survives_new_certificates_and_a_lost_volume_is_replaced_by_
     release.follow("leasehold certs")
     release.follow("tls.serverSecret")
     expect("without TLS" not in release.run("status"), "a port accepts plain text")
-    refused(attempt(*release.client(tls_options(release)[0], "--timeout=3s", "acquire", "stranger")), "certificate")
+    refused(attempt(*release.client(tls_options(release)[0], "--timeout=3s", "acquire", "stranger")))
+    expect("peer sent no certificates" in kubectl("logs", release.selector("node"), "--tail=-1"), "no node has refused the stranger")
     release.wait(lambda: re.search("http://127.0.0.1:7600/.*key=", kubectl("logs", "deployment/leasehold-page")), "the page's address")
     check_page(release)
     with Contest(release, "10s", *tls_options(release)) as contest:
@@ -251,7 +255,8 @@ def prometheus_finds_all_servers_with_the_labels_of_the_alerts(release):
     config = json.dumps({"rule_files": ["rules.json"], "scrape_configs": [job]}).replace("sourceL", "source_l").replace("targetL", "target_l")
     (release.folder / "rules.json").write_text(json.dumps(rules))
     (release.folder / "prometheus.json").write_text(config)
-    prometheus = Process(release.folder, "prometheus", ["prometheus", "--config.file=prometheus.json", "--storage.tsdb.path=tsdb"], cwd=release.folder)
+    command = ["prometheus", "--config.file=prometheus.json", "--storage.tsdb.path=tsdb"]
+    prometheus = Process(release.folder, "prometheus", command, cwd=release.folder)
     ask = lambda path: fetch(f"http://127.0.0.1:9090/api/v1/{path}") or ""
     for job, pod in [("node", "0"), ("node", "1"), ("node", "2"), ("store", "store-0")]:
         query = f'leasehold_ready{{job="leasehold-{job}", instance="leasehold-{pod}", cluster="{release.namespace}/leasehold"}}'

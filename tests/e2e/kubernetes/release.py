@@ -41,7 +41,7 @@ class Release:
 
     def __init__(self, kubernetes, folder, namespace, name="leasehold"):
         self.kubernetes, self.folder, self.namespace, self.name = kubernetes, folder, namespace, name
-        self.endpoint = self.address(name)
+        self.endpoint, self.contests = self.address(name), []
 
     def address(self, service, port=7100):
         return f"{service}.{self.namespace}.svc:{port}"
@@ -91,7 +91,7 @@ class Release:
         return [name for name, pod in self.get("pods", component).items() if is_ready(pod) and "deletionTimestamp" not in pod["metadata"]]
 
     def wait(self, condition, description):
-        return wait_for(condition, description, *self.kubernetes.processes, pause=1)
+        return wait_for(condition, description, *self.kubernetes.processes, *self.contests, pause=1)
 
     def wait_until_healthy(self, nodes=3):
         self.wait(lambda: len(self.ready()) == nodes and self.attempt("status").returncode == 0, f"{nodes} healthy nodes")
@@ -136,6 +136,7 @@ class Contest:
         wait_for(lambda: "holding" in self.holder.output(), "the holder's lease", self.holder)
         self.rival = threading.Thread(target=self.compete, daemon=True)
         self.rival.start()
+        self.release.contests.append(self)
         self.wait_for_rival()
         return self
 
@@ -155,14 +156,12 @@ class Contest:
     def wait_for_rival(self, status=HELD):
         """Waits until two new attempts in a row, one at each kind of endpoint, have ended with this status."""
         first = len(self.statuses) + 1
-        wait_for(lambda: self.check() or self.statuses[first:][-2:] == [status] * 2, f"the rival to end with {status}")
-
-    def stop(self):
-        self.is_over.set()
-        self.rival.join()
+        wait_for(lambda: self.statuses[first:][-2:] == [status] * 2, f"the rival to end with {status}", self)
 
     def __exit__(self, error, *_):
-        self.stop()
+        self.release.contests.remove(self)
+        self.is_over.set()
+        self.rival.join()
         try:
             if not error:
                 self.check()

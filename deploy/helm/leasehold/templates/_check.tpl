@@ -68,6 +68,11 @@ monitoring: {enabled: bool, rules: string, labels: map}
 {{- else if and $v.monitoring.rules (not (hasKey (fromYaml $v.monitoring.rules) "groups")) }}
   {{- include "leasehold.fail" (list "monitoring.rules must be the content of a file of rules. Use --set-file monitoring.rules=deploy/monitoring/alerts.yml.") }}
 {{- end }}
+{{- range $key, $section := pick $v.nodes.settings "tls" "peer_tls" }}
+  {{- if not (kindIs "map" $section) }}
+    {{- include "leasehold.fail" (list "nodes.settings.%v is %v, but must be a section. To switch TLS on, set the Secrets in `tls`." $key $section) }}
+  {{- end }}
+{{- end }}
 {{- range $key := list "nodes" "store" }}
   {{- $size := (get $v $key).volume.size }}
   {{- if not (regexMatch "^[0-9.]+[MGT]i?$" $size) }}
