@@ -8,6 +8,7 @@ import io
 import json
 import os
 import shutil
+import signal
 import socket
 import subprocess
 import sys
@@ -20,6 +21,7 @@ from testkit import ROOT, Failure, Process, attempt, run, temporary_folder, wait
 IP = "10.99.0.1"
 IMAGE = "leasehold:local"
 TOOLS = ROOT / "target" / "kubernetes" / "bin"
+SIGNALS = [signal.SIGINT, signal.SIGTERM, signal.SIGHUP]
 # The kubelet would change these for the whole machine.
 SYSCTLS = ["vm/overcommit_memory", "vm/panic_on_oom", "kernel/panic", "kernel/panic_on_oops", "kernel/keys/root_maxkeys",
            "kernel/keys/root_maxbytes"]
@@ -37,6 +39,8 @@ def isolated():
         raise Failure(f"{', '.join(missing)} not found; install them as `install_tools` in .ci/run does")
     if os.getuid():
         raise Failure("this test needs root")
+    for number in SIGNALS:
+        signal.signal(number, exit_once)
     with temporary_folder() as folder:
         if attempt("docker", "save", "--output", folder / "leasehold.tar", IMAGE).returncode:
             raise Failure(f"Docker has no image {IMAGE}; run deploy/build-image.sh")
@@ -51,6 +55,13 @@ def isolated():
         finally:
             with suppress(Failure):
                 wait_for(lambda: remove_empty(cgroups() - earlier), "the end of the containers", timeout=10, pause=0.2)
+
+
+def exit_once(number, _):
+    """Ignores further signals, because they would interrupt the clean-up."""
+    for other in SIGNALS:
+        signal.signal(other, signal.SIG_IGN)
+    sys.exit(128 + number)
 
 
 def cgroups():
