@@ -37,6 +37,7 @@ fn without_value(message: &str) -> String {
     let expected = match expected.trim_start_matches(", expected ") {
         "usize" | "u64" => ", expected a whole number, 0 or more",
         "a boolean" => ", expected true or false",
+        "a duration" => ", expected a duration with its unit, such as 250ms",
         "a sequence" => ", expected a list",
         _ => expected,
     };

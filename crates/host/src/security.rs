@@ -84,22 +84,22 @@ impl TlsSection {
     }
 }
 
-impl From<&PortSecurity> for TlsSection {
-    fn from(security: &PortSecurity) -> Self {
-        let TlsFiles { certificate, key, ca } = security.tls.clone().unwrap_or_default();
+impl PortSecurity {
+    /// The section that gives this protection to the port at `listen`. It leaves out the implied
+    /// `plain_text` of a local port, because a copy of that line would later open a public port.
+    pub fn section(&self, listen: SocketAddr) -> TlsSection {
+        let TlsFiles { certificate, key, ca } = self.tls.clone().unwrap_or_default();
         let texts = |all: &[Pattern]| all.iter().map(|one| one.as_str().to_owned()).collect();
-        Self {
-            certificate_needed: ca.is_some().then_some(security.certificate_needed),
+        TlsSection {
+            certificate_needed: ca.is_some().then_some(self.certificate_needed),
+            plain_text: (self.tls.is_some() || self.is_open(listen)).then_some(self.plain_text),
+            allowed: self.allowed.as_deref().map(texts),
             certificate,
             key,
             ca,
-            allowed: security.allowed.as_deref().map(texts),
-            plain_text: Some(security.plain_text),
         }
     }
-}
 
-impl PortSecurity {
     /// Whether other machines can connect to `listen` without TLS.
     pub fn is_open(&self, listen: SocketAddr) -> bool {
         self.plain_text && !listen.ip().to_canonical().is_loopback()
@@ -141,6 +141,17 @@ mod tests {
             assert!(section("plain_text = true", listen).is_ok_and(|port| port.tls.is_none()));
         }
         assert!(section("plain_text = false", "127.0.0.1:1").is_err());
+    }
+
+    #[test]
+    fn the_printed_section_of_a_local_port_does_not_open_a_public_one() {
+        for (text, listen, opens) in
+            [("", "127.0.0.1:1", false), ("plain_text = true", "[::]:1", true)]
+        {
+            let port = section(text, listen).expect("allowed");
+            let printed = port.section(listen.parse().expect("an address"));
+            assert_eq!(printed.checked(([0; 4], 1).into()).is_ok(), opens);
+        }
     }
 
     #[test]

@@ -204,7 +204,7 @@ impl From<&Config> for RawConfig {
             runtime_threads: Some(config.runtime_threads),
             access: config.access.clone(),
             grant_keys: config.grant_keys.clone(),
-            tls: (&config.tls).into(),
+            tls: config.tls.section(config.listen),
             prefixes: config.monitor.prefixes.to_vec(),
             http: (&config.monitor).into(),
             log: (&config.log).into(),

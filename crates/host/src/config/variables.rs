@@ -15,7 +15,7 @@ const PREFIX: &str = "LEASEHOLD__";
 #[derive(Debug, thiserror::Error)]
 pub enum BadVariable {
     /// The name has a wrong separator or small letters, or names a whole section.
-    #[error("this is not the name of a setting; write {PREFIX}KEY or {PREFIX}SECTION__KEY")]
+    #[error("this names no setting; write {PREFIX}KEY or {PREFIX}SECTION__KEY, in capitals")]
     Name,
     /// The value is not text.
     #[error("the value is not UTF-8")]
