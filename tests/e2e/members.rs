@@ -465,3 +465,21 @@ async fn two_emptied_members_of_three_make_a_new_cluster_only_with_a_grace_perio
     assert!(refused(&cluster, &init).await.contains("--grace-period"));
     done(&cluster, &[&init[..], &["--grace-period=1m"]].concat()).await;
 }
+
+#[tokio::test]
+async fn a_store_that_has_seen_a_token_makes_init_ask_for_a_grace_period() {
+    let mut cluster = Cluster::start(1).await;
+    let token = text(&cluster.cli(&["acquire", "job"]).await);
+    let is_suspect = async || text(&cluster.cli(&["status"]).await).contains("data adopt");
+    assert!(is_suspect().await, "an empty store may have lost its disk");
+    let put = cluster.cli(&["data", "put", "job", "key", "value", "--token", token.trim()]).await;
+    assert!(put.status.success() && !is_suspect().await, "{put:?}");
+    let node = cluster.address(0).to_owned();
+    done_before(&cluster, &["init", "--single", &node]).await;
+
+    cluster.start_wiped(0);
+    until(&cluster, 0, |status| status.members.is_empty()).await;
+    assert!(text(&cluster.cli(&["status"]).await).contains("--grace-period"));
+    assert!(refused(&cluster, &["init", "--single", &node]).await.contains(token.trim()));
+    done(&cluster, &["init", "--single", &node, "--grace-period=0s"]).await;
+}

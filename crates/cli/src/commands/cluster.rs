@@ -10,10 +10,14 @@ use leasehold_client::{ClusterMembers, InitOptions, Member, Transfer};
 use leasehold_types::{Address, BadField};
 use serde::Serialize;
 
+use super::status::ask_stores;
 use crate::backup::ClusterBackup;
 use crate::common::{Common, duration};
 use crate::exit::{Exit, Failure};
 use crate::output::{Show, human, say};
+
+/// How long `init` waits for the answer of a store.
+const STORE_WAIT: Duration = Duration::from_secs(3);
 
 /// Initialise a cluster, change its members and settings, back it up and restore it
 ///
@@ -49,6 +53,9 @@ pub(crate) struct ClusterArgs {
 enum Verb {
     /// Initialise a cluster, once, with one command for all its nodes. They must be up, with empty
     /// data directories
+    ///
+    /// If the store in --store has seen a token, an earlier cluster has granted leases. A new
+    /// cluster then needs --grace-period.
     Init {
         #[command(flatten)]
         nodes: FirstNodes,
@@ -209,7 +216,10 @@ pub(crate) async fn run(common: &Common, args: &ClusterArgs) -> Result<Exit, Fai
     match &args.verb {
         Verb::Init { nodes, after } => {
             let (above, grace_period) = (after.above, after.grace_period.unwrap_or_default());
-            let options = InitOptions { above, grace_period, ..InitOptions::default() };
+            let mut options = InitOptions { above, grace_period, ..InitOptions::default() };
+            if after.grace_period.is_none() {
+                options.earlier_leases = used_store(common).await?;
+            }
             output.show(&init(common, nodes, &options).await?)?;
         }
         Verb::Backup { file } => {
@@ -270,6 +280,16 @@ fn say_unless(changed: bool, done: &str) {
     }
 }
 
+/// Names a store in `--store` that has seen a token. Ignores a silent store, because a store is
+/// often installed after the cluster.
+async fn used_store(common: &Common) -> Result<Option<String>, Failure> {
+    let briefly = Common { timeout: common.timeout.min(STORE_WAIT), ..common.clone() };
+    Ok(ask_stores(&briefly).await?.into_iter().find_map(|(one, status)| {
+        let token = status.ok().map(|it| it.highest_token).filter(|token| *token > 0)?;
+        Some(format!("the store {} has seen the token {token}", one.first_store()))
+    }))
+}
+
 /// Initialises a cluster, unless the command looks like a slip that would split one.
 async fn init(
     common: &Common,
@@ -328,5 +348,5 @@ fn restored(
     let above = after.above.max(backup.next_token.saturating_sub(1));
     let settings = backup.settings.clone();
     let lost_cluster = Some(backup.cluster_id.clone());
-    Ok(InitOptions { above, ignores_clock: false, grace_period, settings, lost_cluster })
+    Ok(InitOptions { above, grace_period, settings, lost_cluster, ..InitOptions::default() })
 }

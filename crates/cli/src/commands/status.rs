@@ -80,7 +80,8 @@ pub(crate) async fn run(common: &Common, _args: &StatusArgs) -> Result<Exit, Fai
     let admin = common.admin();
     let (members, stores) = tokio::join!(admin.diagnose(), ask_stores(common));
     let stores = stores?;
-    let protection = protection(members.nodes(), &stores);
+    let mut protection = protection(members.nodes(), &stores);
+    protection.extend(unused_store(&members, &stores));
     let cluster = show_cluster(common, &members);
     let databases: BTreeSet<_> =
         stores.iter().filter_map(|(_, asked)| Some(asked.as_ref().ok()?.database_id)).collect();
@@ -136,10 +137,24 @@ fn protection(nodes: &[Addressed], stores: &[AskedStore]) -> Vec<String> {
     lines
 }
 
+/// A remark about a store that is empty although the cluster has granted leases, because such a
+/// store may have lost its disk.
+fn unused_store(members: &Diagnosis, stores: &[AskedStore]) -> Option<String> {
+    let is_unused = |store: &StoreStatus| store.highest_token == 0 && store.cluster_id.is_empty();
+    let mut nodes = members.nodes().iter().flat_map(|(_, node)| node);
+    let cluster_id = &nodes.find(|node| node.revision > 0)?.cluster_id;
+    stores.iter().flat_map(|(_, store)| store).any(is_unused).then(|| {
+        format!(
+            "the store has seen no token yet; if it has lost its data, it accepts late writes \
+             until you run `leasehold data adopt {cluster_id}`"
+        )
+    })
+}
+
 /// The options with only one store, and its answer.
 type AskedStore = (Common, Result<StoreStatus, Failure>);
 
-async fn ask_stores(common: &Common) -> Result<Vec<AskedStore>, Failure> {
+pub(super) async fn ask_stores(common: &Common) -> Result<Vec<AskedStore>, Failure> {
     let asked = common.store.iter().map(|address| async {
         let one = Common { store: vec![address.clone()], ..common.clone() };
         let store = one.store_client("")?;

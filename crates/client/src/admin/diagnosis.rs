@@ -217,9 +217,7 @@ impl Diagnosis {
             Err(_) => endpoints.contains(address) || unheard.contains(address),
         });
         for address in unheard {
-            if self.error_at(&address).is_none()
-                && self.lost_disks().all(|member| member.client_address != address)
-            {
+            if self.error_at(&address).is_none() && self.lost_disks().all(|(at, _)| at != address) {
                 self.nodes
                     .push((address, Err(Error::NoAnswer("another node answers there".into()))));
             }
@@ -374,13 +372,15 @@ impl Diagnosis {
         nodes.map(|node| node.cluster_id.as_str()).find(|id| !id.is_empty())
     }
 
-    /// The members at whose address a node with an empty disk answers.
-    fn lost_disks(&self) -> impl Iterator<Item = &Member> {
-        let empty = self
-            .nodes
-            .iter()
-            .filter(|(_, answer)| answer.as_ref().is_ok_and(|node| node.members.is_empty()));
-        empty.filter_map(|(address, _)| self.member_at(address))
+    /// Each address at which a node with an empty disk answers, with the member that has this
+    /// address or this node's name.
+    fn lost_disks(&self) -> impl Iterator<Item = (&str, &Member)> {
+        self.nodes.iter().filter_map(|(address, answer)| {
+            let empty = answer.as_ref().ok().filter(|node| node.members.is_empty())?;
+            let is_down = |member: &&Member| !self.pinged.contains(&member.node_id);
+            let namesake = || self.unheard().filter(is_down).find(|it| it.name == empty.name);
+            Some((bare(address), self.member_at(address).or_else(namesake)?))
+        })
     }
 
     /// What is wrong, if anything is.
@@ -403,7 +403,13 @@ impl Diagnosis {
             missing => Some(format!("{missing} of {size} nodes do not answer: {silent}")),
         };
         let silence = match self.lost_disks().next() {
-            Some(Member { name, client_address: address, .. }) => Some(format!(
+            Some((address, Member { name, client_address, .. })) if address != client_address => {
+                Some(format!(
+                    "{address} belongs to no cluster, but has the name of a member: if {name} lost \
+                     its disk, run `leasehold cluster replace {name} {address}`"
+                ))
+            }
+            Some((address, Member { name, .. })) => Some(format!(
                 "{address} belongs to no cluster, but is the address of the member {name}: if \
                  {name} lost its disk, run `leasehold cluster replace {name}`"
             )),
@@ -415,7 +421,8 @@ impl Diagnosis {
         let failed = Some(failed.collect::<Vec<_>>().join(", ")).filter(|text| !text.is_empty());
         let failed = failed.map(|nodes| format!("nothing is committed through {nodes}"));
         let serves = self.serves();
-        let lost = self.lost_disks().filter(|it| it.is_voter && !self.has_answered(it.node_id));
+        let lost = self.lost_disks().map(|(_, member)| member);
+        let lost = lost.filter(|member| member.is_voter && !self.has_answered(member.node_id));
         let lost: BTreeSet<&str> = lost.map(|member| member.name.as_str()).collect();
         let clauses = if answering == 0 {
             let question = "are the addresses right, and do the nodes run?".to_owned();
@@ -436,7 +443,8 @@ impl Diagnosis {
             let reason = "the nodes belong to no cluster yet: if other nodes have the cluster, put \
                 them into --endpoints, and use `leasehold cluster replace` or `add`; otherwise run \
                 `leasehold cluster init`, or `restore` for a lost cluster, once, with the \
-                addresses of all nodes";
+                addresses of all nodes; if a cluster has lost its disks, add --grace-period, \
+                because clients may still hold its leases";
             [Some(reason.to_owned()), silence]
         } else if answering < majority {
             let needed = match majority - answering {
@@ -575,6 +583,14 @@ mod tests {
         let found = problem(vec![Ok(node(1, 3, Some(1))), Ok(lost), Ok(node(3, 3, Some(1)))]);
         let found = found.expect("a member is missing");
         assert!(found.serves && found.message.contains("leasehold cluster replace node-2"));
+    }
+
+    #[test]
+    fn an_emptied_member_that_answers_at_another_address_is_recognised_by_its_name() {
+        let lost = NodeReport { name: "node-2".to_owned(), ..node(9, 0, None) };
+        let [one, three] = [1, 3].map(|id| Ok(node(id, 3, Some(1))));
+        let found = problem(vec![one, Err("refused"), three, Ok(lost)]).expect("one is missing");
+        assert!(found.message.contains("cluster replace node-2 lease-4:7100"), "{found:?}");
     }
 
     #[test]

@@ -33,6 +33,9 @@ pub struct InitOptions {
     pub settings: BTreeMap<String, String>,
     /// The id of the cluster whose place the new one takes.
     pub lost_cluster: Option<String>,
+    /// A sign that an earlier cluster has granted leases, as a sentence for the error. With it,
+    /// [`Admin::init`] accepts a cluster that exists, but makes no new one.
+    pub earlier_leases: Option<String>,
 }
 
 impl InitOptions {
@@ -111,13 +114,14 @@ impl Admin {
         // Only once, because later the endpoints may lead to the new cluster.
         let wait = straggler_wait(self.now() - since);
         self.refuse_emptied_members(leader, &nodes, options, wait).await?;
-        let mut seen_cluster = None;
+        let mut earlier_leases = options.earlier_leases.clone();
         loop {
             refuse_mixed(&nodes)?;
             let initialised = nodes.answering.iter().find(|(_, node)| !node.cluster_id.is_empty());
             let state = if let Some((address, node)) = initialised {
                 options.check_initialised(address, node)?;
-                let cluster_id = &*seen_cluster.insert(node.cluster_id.clone());
+                let cluster_id = &node.cluster_id;
+                earlier_leases = Some(format!("{address} belonged to cluster {cluster_id}"));
                 // The node's own list comes first, because a cluster that has lost its majority
                 // confirms nothing.
                 let report = self.node_status(address).await.ok();
@@ -139,8 +143,8 @@ impl Admin {
                 }
             } else if let Some(missing) = nodes.missing(&[]) {
                 Some(format!("waiting for {missing}"))
-            } else if let Some(lost) = &seen_cluster {
-                return Err(lost_cluster(lost));
+            } else if let Some(sign) = &earlier_leases {
+                return Err(needs_grace_period(sign));
             } else {
                 (changed, since) = (true, self.now());
                 self.start_init(nodes.answering, options).await.err().map(passing).transpose()?
@@ -186,7 +190,7 @@ impl Admin {
             if lost.any(|member| Some(&member.client_address) == own) {
                 return Err(match living {
                     Some(_) => initialised_without(cluster_id, members, address),
-                    None => lost_cluster(cluster_id),
+                    None => needs_grace_period(&format!("cluster {cluster_id} lists {address}")),
                 });
             }
         }
@@ -253,11 +257,12 @@ fn unlisted(
     }
 }
 
-fn lost_cluster(cluster_id: &str) -> Error {
+fn needs_grace_period(sign: &str) -> Error {
     Error::Usage(format!(
-        "nodes at these addresses belonged to cluster {cluster_id}, and its leases may still be \
-         held. Check `leasehold status`. If that cluster is lost for ever, empty the data \
-         directories of all its nodes, and run this command again with --grace-period"
+        "{sign}, so clients may still hold leases that a new cluster would grant again. Check \
+         `leasehold status`. If the earlier cluster is lost for ever, empty the data directories \
+         of all its nodes, and run `leasehold cluster init` with --grace-period: the longest ttl \
+         of any client plus its lock-delay"
     ))
 }
 
@@ -314,6 +319,7 @@ mod tests {
                 grace_period: Duration::from_secs(5),
                 settings: settings().into(),
                 lost_cluster: Some("lost".to_owned()),
+                earlier_leases: None,
             };
             change(&mut options);
             options.check_initialised("node", &node).is_ok()

@@ -266,7 +266,8 @@ fn log_cluster(auth: &PeerAuth) {
             "this node belongs to no cluster yet. If it was a member and lost its disk, run \
              `leasehold cluster replace {name} {address}`. If it is new in a running cluster, run \
              `leasehold cluster add {address}`. Only if no cluster exists, initialise one: run \
-             `leasehold cluster init` once, with the addresses of all its nodes"
+             `leasehold cluster init` once, with the addresses of all its nodes. If a cluster has \
+             lost all disks, add --grace-period, because clients may still hold its leases"
         ),
     }
 }
