@@ -3,6 +3,7 @@
 #   docker compose up --wait
 #   docker compose exec lease-1 leasehold status
 #
+# With the files of a release, first run `docker load --input leasehold-image-*.tar.gz`.
 # The page is at http://127.0.0.1:7600. Programs on this machine need:
 #
 #   export LEASEHOLD_ENDPOINTS=127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103 LEASEHOLD_STORE=127.0.0.1:7300
@@ -64,13 +65,19 @@ services:
     ports: ["127.0.0.1:7103:7100"]
     volumes: ["lease-3:/data"]
 
-  # Initialises the cluster if all three volumes are empty, and changes nothing otherwise. A new cluster knows no earlier
-  # lease, so stop all holders before you delete the volumes.
+  # Initialises the cluster if all volumes are empty, and changes nothing otherwise. If it fails, `docker compose logs init` says
+  # what to do. A new cluster knows no earlier lease, so stop all holders before `down --volumes`.
   init:
     <<: *container
     restart: "no"
     command: [cluster, init, --timeout, 60s, "lease-1:7100", "lease-2:7100", "lease-3:7100"]
-    depends_on: [lease-1, lease-2, lease-3]
+    environment: *client
+    depends_on:
+      lease-1: {condition: service_started}
+      lease-2: {condition: service_started}
+      lease-3: {condition: service_started}
+      # The store shows whether an earlier cluster has granted leases.
+      store: {condition: service_healthy}
 
   store:
     <<: *container
