@@ -47,7 +47,7 @@ def a_second_install_upgrade_or_release_changes_no_lease(release):
         other.run("acquire", "held")
         contest.wait_for_rival()
         run("helm", "uninstall", other.name)
-        for options in [], ["--set=init=true"]:
+        for options in [], ["--set=init=true,gracePeriod=0s"]:
             run("helm", "uninstall", release.name, "--wait")
             release.helm("install", "--wait", *options)
             contest.wait_for_rival()
@@ -63,10 +63,14 @@ def rendered_manifests_can_be_applied_again_and_again(release):
         expect(release.wait_for_jobs().count("initialised already") == 2, "a Job has not found the cluster")
         kubectl("rollout", "status", "statefulset/leasehold")
         contest.wait_for_rival()
+        release.run("lock", "job", "--", "leasehold", "data", "put", "job", "key", "value")
         release.lose_volumes(0, 1, 2)
         for values in "init=true", "init=false":
             kubectl("apply", "--filename=-", input=release.helm("template", f"--set={values}"))
         expect(release.wait_for_jobs().count("initialised already") == 2, "a Job has run again")
+        kubectl("rollout", "status", "statefulset/leasehold-store")
+        kubectl("apply", "--filename=-", input=release.helm("template", "--set=init=true,nodes.resources.requests.memory=300Mi"))
+        expect("has seen the token" in release.wait_for_jobs(), "the new Job has not asked the store")
         release.wait_for_status(NO_CLUSTER)
         contest.wait_for_rival(UNAVAILABLE)
 
@@ -114,7 +118,8 @@ def after_a_loss_of_volumes_no_upgrade_rollback_or_job_makes_a_second_cluster(re
         release.lose_volumes(1, 2)
         release.wait_for_status("--grace-period")
         run("helm", "uninstall", release.name, "--wait")
-        release.helm("install", "--set=init=true")
+        refused(release.try_helm("install", "--set=init=true"), "leave out init=true", "gracePeriod")
+        release.helm("install", "--set=init=true,gracePeriod=0s")
         expect("initialised already, without" in release.wait_for_jobs(), "the Job has not refused two empty nodes")
         contest.wait_for_rival(UNAVAILABLE)
         release.lose_volumes(0)
@@ -128,6 +133,7 @@ def after_a_loss_of_volumes_no_upgrade_rollback_or_job_makes_a_second_cluster(re
         run("helm", "rollback", release.name, "1")
         nothing_is_granted()
         run("helm", "uninstall", release.name, "--wait")
+        refused(release.try_helm("install", "--set=init=true"), "WARNING", "gracePeriod")
         kubectl("delete", "pvc", release.selector("node"))
         refused(release.try_helm("install"), "gracePeriod")
         refused(release.try_helm("install", "--set=init=true"), "WARNING", "gracePeriod")

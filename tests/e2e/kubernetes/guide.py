@@ -26,6 +26,8 @@ BAD_VALUES = {
     "init=yes": "must be true or false",
     "gracePeriod=120": "a duration with a unit",
     "image.tag=2": "--set-string",
+    "image.tag=": "Set both",
+    "nodes.settings.DATA_DIR=/tmp": "small letters",
     "nodes.volume.size=10GB": "such as 500Mi",
     "store.replicas=2": "set store.postgres.urlSecret",
     "store.replicas=0": "set store.enabled=false",
@@ -134,6 +136,7 @@ def a_lease_survives_an_eviction_and_a_lost_volume_and_an_empty_store_learns_to_
         token = release.run("acquire", "old", "--ttl=1s").strip()
         release.lose_volumes("store-0")
         release.wait_until_healthy()
+        expect("data adopt" in release.run("status"), "`status` does not notice the empty store")
         release.follow("data adopt")
         expect(release.attempt("data", "put", "old", "key", "late", "--token", token).returncode == 73, "the empty store accepts an old token")
 
@@ -164,6 +167,7 @@ def with_tls_a_lease_survives_new_certificates_and_a_lost_volume_is_replaced_by_
     release.follow("leasehold certs")
     release.follow("tls.serverSecret")
     expect("without TLS" not in release.run("status"), "a port accepts plain text")
+    refused(release.try_helm("upgrade", "--set=image.tag=next"), "switch this protection off", "--reset-then-reuse-values")
     refused(attempt(*release.client(tls_options(release)[0], "--timeout=3s", "acquire", "stranger")))
     expect("peer sent no certificates" in kubectl("logs", release.selector("node"), "--tail=-1"), "no node has refused the stranger")
     release.wait(lambda: re.search("http://127.0.0.1:7600/.*key=", kubectl("logs", "deployment/leasehold-page")), "the page's address")

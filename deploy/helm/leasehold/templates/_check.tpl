@@ -57,6 +57,8 @@ monitoring: {enabled: bool, rules: string, labels: map}
   {{- include "leasehold.fail" (list "The names of this release would begin with %v, but this may have at most 42 characters and no dot, and must begin with a letter. Choose another name for the release." $name) }}
 {{- else if not (has (toString $v.nodes.replicas) (list "3" "5")) }}
   {{- include "leasehold.fail" (list "nodes.replicas is %v, but must be 3 or 5. Three nodes survive the loss of one, and five the loss of two. One machine can run all of them." $v.nodes.replicas) }}
+{{- else if not (and $v.image.repository $v.image.tag) }}
+  {{- include "leasehold.fail" (list "image.repository or image.tag is empty. Set both, or leave them out for the defaults.") }}
 {{- else if lt (int $v.store.replicas) 1 }}
   {{- include "leasehold.fail" (list "store.replicas is %v, but must be at least 1. For no store, set store.enabled=false." $v.store.replicas) }}
 {{- else if and (gt (int $v.store.replicas) 1) (not $v.store.postgres.urlSecret) }}

@@ -119,7 +119,9 @@ tls: {{ include "leasehold.tls" (list "server" .Values.tls.serverSecret) }}
 {{- range $key := concat (keys $own) (keys $users) | uniq | sortAlpha }}
   {{- $name := printf "%s.%s" $path $key }}
   {{- $value := ternary (get $own $key) (get $users $key) (hasKey $own $key) }}
-  {{- if kindIs "map" $value }}
+  {{- if not (regexMatch "^[a-z]+(_[a-z]+)*$" $key) }}
+    {{- fail (printf "\n\n%s is no key of the config. Write it as in the config file, in small letters with underscores." $name) }}
+  {{- else if kindIs "map" $value }}
     {{- $section := get $users $key | default dict }}
     {{- if not (kindIs "map" $section) }}{{ fail (printf "\n\n%s is %v, but must be a section. Set one of its keys: %s.KEY=VALUE" $name $section $name) }}{{ end }}
     {{- include "leasehold.settings" (list $name (get $own $key | default dict) $section) }}

@@ -3,17 +3,25 @@
 {{- $name := include "leasehold.name" . }}{{ $namespace := .Release.Namespace }}{{ $exec := include "leasehold.exec" . }}
 {{- with lookup "v1" "PersistentVolumeClaim" $namespace "" }}
 
-{{- $hasVolume := false }}{{ $hasStoreVolume := false }}
+{{- $volumes := list }}
 {{- range .items }}
-  {{- if regexMatch (printf "^data-%s-[0-9]$" $name) .metadata.name }}{{ $hasVolume = true }}{{ end }}
-  {{- if eq (printf "data-%s-store-0" $name) .metadata.name }}{{ $hasStoreVolume = true }}{{ end }}
+  {{- if regexMatch (printf "^data-%s-(store-)?[0-9]$" $name) .metadata.name }}{{ $volumes = append $volumes .metadata.name }}{{ end }}
 {{- end }}
 {{- $grace := "clients may still hold its leases. Then also set gracePeriod to their longest ttl plus lock-delay, such as --set gracePeriod=2m." }}
-{{- if and $.Release.IsInstall (not $hasVolume) }}
-  {{- if kindIs "invalid" $.Values.init }}
+{{- if $.Release.IsInstall }}
+  {{- if and (kindIs "invalid" $.Values.init) (not (without $volumes (printf "data-%s-store-0" $name))) }}
     {{- include "leasehold.fail" (list "No node of %v has a volume, so there is no cluster yet. Add --set init=true to make a new one.\nIf an earlier cluster has lost all volumes, %v\nTo run `leasehold cluster init` or `restore` yourself, add --set init=false, and leave out --wait." $name $grace) }}
-  {{- else if and $.Values.init $hasStoreVolume (not $.Values.gracePeriod) }}
-    {{- include "leasehold.fail" (list "WARNING: the store of %v has a volume, but no node has one. If an earlier cluster is lost, %v\nIf no client holds a lease, use --set gracePeriod=0s." $name $grace) }}
+  {{- /* A volume that exists can be empty, because Kubernetes makes a deleted one again. */}}
+  {{- else if and $.Values.init $volumes (not $.Values.gracePeriod) }}
+    {{- include "leasehold.fail" (list "WARNING: init=true makes a new cluster, but an earlier install has left volumes: %v.\n- To get its cluster back, leave out init=true.\n- If its cluster is lost, %v\n- If it has never run, or no client holds a lease, add --set gracePeriod=0s." (join ", " $volumes) $grace) }}
+  {{- end }}
+{{- end }}
+
+{{- $secrets := dict "server" "tls.serverSecret" "peer" "tls.peerSecret" "access" "accessSecret" "grant" "grantKeysSecret" }}
+{{- $new := dict "server" $.Values.tls.serverSecret "peer" $.Values.tls.peerSecret "access" $.Values.accessSecret "grant" $.Values.grantKeysSecret }}
+{{- range dig "spec" "template" "spec" "volumes" list (lookup "apps/v1" "StatefulSet" $namespace $name) }}
+  {{- if and (hasKey $secrets .name) (not (get $new .name)) }}
+    {{- include "leasehold.fail" (list "%v is empty, but was %v, so the upgrade would switch this protection off. To keep your earlier values, add --reset-then-reuse-values.\nIf you want it off, run this before the upgrade:\n  kubectl delete -n %v statefulset %v --cascade=orphan" (get $secrets .name) .secret.secretName $namespace $name) }}
   {{- end }}
 {{- end }}
 
@@ -28,7 +36,7 @@
   {{- include "leasehold.fail" (list `No node of %v is ready, and init=true acts only in "helm install". This says what is wrong:
   %v status
 - If the install has just begun, wait: kubectl rollout status -n %v statefulset/%v
-- If the pods have never started, run "helm uninstall", and install again with the right values.
+- If the pods have never started, run "helm uninstall", and install again with the right values and --set gracePeriod=0s.
 - If the nodes belong to no cluster, make one. WARNING: if an earlier cluster has lost all volumes, clients may still hold its leases.
   The grace period must be their longest ttl plus lock-delay:
   %v cluster init --grace-period 2m %v

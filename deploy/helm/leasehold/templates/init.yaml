@@ -6,7 +6,7 @@
 {{- /* The result is empty in `helm template`. */}}
 {{- $isHelm := lookup "v1" "PersistentVolumeClaim" .Release.Namespace "" | empty | not }}
 {{- /* The name changes with the pod, because a Job cannot change. With Helm it is random, because the hook outlives a release. */}}
-{{- $inputs := list (include "leasehold.pod" $pod) (include "leasehold.container" $pod) .Values.nodes.podAnnotations .Values.gracePeriod .Chart.Version }}
+{{- $inputs := list (include "leasehold.pod" $pod) (include "leasehold.container" $pod) .Values.nodes.podAnnotations .Values.gracePeriod .Values.store.enabled .Chart.Version }}
 {{- $ending := ternary uuidv4 (toJson $inputs) $isHelm | sha256sum | trunc 6 | printf "-init-%s" }}
 {{- $name := print (include "leasehold.name" .) $ending }}
 # WARNING: this Job makes a new cluster if all volumes are empty. After a loss of all volumes, that cluster grants leases that
@@ -34,6 +34,10 @@ spec:
             - configMapRef: {name: {{ $name }}}
             - configMapRef: {name: {{ $name }}-disabled, optional: true}
           env:
+            {{- if .Values.store.enabled }}
+            # Without a grace period, the command makes no new cluster if the store has seen a token.
+            - {name: LEASEHOLD_STORE, value: "{{ include "leasehold.name" . }}-store.{{ .Release.Namespace }}.svc:7300"}
+            {{- end }}
             {{- include "leasehold.credentials" . | nindent 12 }}
 ---
 apiVersion: v1
