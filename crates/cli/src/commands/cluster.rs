@@ -16,9 +16,6 @@ use crate::common::{Common, duration};
 use crate::exit::{Exit, Failure};
 use crate::output::{Show, human, say};
 
-/// How long `init` waits for the answer of a store.
-const STORE_WAIT: Duration = Duration::from_secs(3);
-
 /// Initialise a cluster, change its members and settings, back it up and restore it
 ///
 /// A node on an empty data directory belongs to no cluster. It waits until it is initialised or
@@ -280,11 +277,10 @@ fn say_unless(changed: bool, done: &str) {
     }
 }
 
-/// Names a store in `--store` that has seen a token. Ignores a silent store, because a store is
-/// often installed after the cluster.
+/// Names a store in `--store` that has seen a token. Ignores a store that refuses the connection
+/// or is silent for `--timeout`, because a store is often installed after the cluster.
 async fn used_store(common: &Common) -> Result<Option<String>, Failure> {
-    let briefly = Common { timeout: common.timeout.min(STORE_WAIT), ..common.clone() };
-    Ok(ask_stores(&briefly).await?.into_iter().find_map(|(one, status)| {
+    Ok(ask_stores(common).await?.into_iter().find_map(|(one, status)| {
         let token = status.ok().map(|it| it.highest_token).filter(|token| *token > 0)?;
         Some(format!("the store {} has seen the token {token}", one.first_store()))
     }))
