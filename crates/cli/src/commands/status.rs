@@ -80,8 +80,9 @@ pub(crate) async fn run(common: &Common, _args: &StatusArgs) -> Result<Exit, Fai
     let admin = common.admin();
     let (members, stores) = tokio::join!(admin.diagnose(), ask_stores(common));
     let stores = stores?;
-    let mut protection = protection(members.nodes(), &stores);
-    protection.extend(unused_store(&members, &stores));
+    let mut remarks = members.remarks();
+    remarks.extend(protection(members.nodes(), &stores));
+    remarks.extend(unused_store(&members, &stores));
     let cluster = show_cluster(common, &members);
     let databases: BTreeSet<_> =
         stores.iter().filter_map(|(_, asked)| Some(asked.as_ref().ok()?.database_id)).collect();
@@ -99,7 +100,7 @@ pub(crate) async fn run(common: &Common, _args: &StatusArgs) -> Result<Exit, Fai
         store = store.and(shown);
     }
     if common.output == Format::Text {
-        members.remarks().iter().chain(&protection).try_for_each(|line| print_line(line))?;
+        remarks.iter().try_for_each(|line| print_line(line))?;
     }
     match (cluster, store) {
         (Err(cluster), Err(store)) => {
