@@ -9,6 +9,11 @@
 {{- range until (int (last .)) }}{{ if . }},{{ end }}{{ include "leasehold.name" $ }}-{{ . }}.{{ $.Release.Namespace }}.svc:7100{{ end }}
 {{- end }}
 
+{{/* The address of the stores' Service. */}}
+{{- define "leasehold.storeAddress" -}}
+{{ include "leasehold.name" . }}-store.{{ .Release.Namespace }}.svc:7300
+{{- end }}
+
 {{/* The prefix of a command that runs in the first node. */}}
 {{- define "leasehold.exec" -}}
 kubectl exec -n {{ .Release.Namespace }} {{ include "leasehold.name" . }}-0 -- leasehold
@@ -84,7 +89,7 @@ restart all pods.
 {{- define "leasehold.endpoints" -}}
 - {name: LEASEHOLD_ENDPOINTS, value: {{ include "leasehold.addresses" (list . 3) | quote }}}
 {{- if .Values.store.enabled }}
-- {name: LEASEHOLD_STORE, value: "{{ include "leasehold.name" . }}-store.{{ .Release.Namespace }}.svc:7300"}
+- {name: LEASEHOLD_STORE, value: {{ include "leasehold.storeAddress" . | quote }}}
 {{- end }}
 {{- end }}
 

@@ -36,7 +36,7 @@ spec:
           env:
             {{- if .Values.store.enabled }}
             # Without a grace period, the command makes no new cluster if the store has seen a token.
-            - {name: LEASEHOLD_STORE, value: "{{ include "leasehold.name" . }}-store.{{ .Release.Namespace }}.svc:7300"}
+            - {name: LEASEHOLD_STORE, value: {{ include "leasehold.storeAddress" . | quote }}}
             {{- end }}
             {{- include "leasehold.credentials" . | nindent 12 }}
 ---
