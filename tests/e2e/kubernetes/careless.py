@@ -6,8 +6,8 @@ A holder with a ttl of an hour does not ask the cluster during a test. So it rel
 import re
 
 from cluster import kubectl
-from release import UNAVAILABLE, Contest, Release, expect, noticed, refused
-from testkit import attempt, run
+from release import UNAVAILABLE, Contest, Release, noticed, refused
+from testkit import attempt, expect, run
 
 NO_CLUSTER = "the nodes belong to no cluster yet"
 

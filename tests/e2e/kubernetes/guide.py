@@ -14,8 +14,8 @@ from urllib.parse import quote
 from urllib.request import urlopen
 
 from cluster import IP, create, kubectl
-from release import CHART, Contest, expect, noticed, refused
-from testkit import ROOT, TIMEOUT, Process, attempt, run, wait_for
+from release import CHART, Contest, noticed, refused
+from testkit import ROOT, TIMEOUT, Process, attempt, expect, run, wait_for
 
 BAD_VALUES = {
     "replicaCount=5": "Use one of these: accessSecret,",

@@ -7,15 +7,10 @@ import threading
 from contextlib import contextmanager
 
 from cluster import kubectl
-from testkit import ROOT, Failure, Process, attempt, json_rows, run, wait_for
+from testkit import ROOT, Failure, Process, attempt, expect, json_rows, run, wait_for
 
 CHART = ROOT / "deploy" / "helm" / "leasehold"
 HELD, UNAVAILABLE = 75, 69
-
-
-def expect(condition, what):
-    if not condition:
-        raise Failure(what)
 
 
 def refused(done, *words):

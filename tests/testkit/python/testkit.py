@@ -34,6 +34,12 @@ class Failure(Exception):
     """Ends the script with a message and without a traceback."""
 
 
+def expect(condition, what):
+    """Fails with the message `what` unless the condition holds."""
+    if not condition:
+        raise Failure(what)
+
+
 def run_script(main):
     """Runs `main`. A signal ends it by an exception, so that temporary folders are deleted."""
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
