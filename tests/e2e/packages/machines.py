@@ -42,9 +42,9 @@ class Machine:
 
     def attempt(self, commands):
         """Runs commands as root, until one fails. Exported variables last."""
-        script = f"set -euo pipefail\ncd /root\n[ ! -f .variables ] || . .variables\n{commands}\nexport -p > /root/.variables"
+        script = f"set -euo pipefail\ncd\n[ ! -f .variables ] || . .variables\n{commands}\nexport -p > ~/.variables"
         return attempt("nsenter", f"--target={self.init}", "--all", "bash", "-c", script, stdin=subprocess.DEVNULL, timeout=300,
-                       env={"PATH": "/usr/sbin:/usr/bin", "HOME": "/root"})
+                       env={"PATH": "/usr/sbin:/usr/bin", "HOME": f"/{self.home.relative_to(self.root)}"})
 
     def run(self, commands):
         done = self.attempt(commands)

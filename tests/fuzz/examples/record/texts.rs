@@ -27,9 +27,10 @@ fn configs(seeds: &Seeds, root: &Path) -> Result<(), Box<dyn Error>> {
     for path in files(&root.join("config"), "toml") {
         let text = fs::read_to_string(&path)?;
         let kind = path.ends_with("store.toml").into();
-        let told = |line: &&str| !line.trim_start().starts_with('#') && !line.trim().is_empty();
-        let bare: Vec<&str> = text.lines().filter(told).collect();
-        seeds.take("config", kind, bare.join("\n").as_bytes());
+        let is_setting =
+            |line: &&str| !line.trim_start().starts_with('#') && !line.trim().is_empty();
+        let settings: Vec<&str> = text.lines().filter(is_setting).collect();
+        seeds.take("config", kind, settings.join("\n").as_bytes());
     }
     let folder = Path::new("/var/lib/leasehold");
     seeds.take("config", 0, server_config(folder, 7_100, 7_200).as_bytes());
