@@ -15,13 +15,23 @@ use leasehold_raft::{Limits, Member, SnapshotPolicy, grpc, pb};
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 
+/// Repeats a read, because these tests run in real time, and a busy machine can cause an election.
+async fn pass_barrier(node: &leasehold_raft::Node) {
+    let passed = timeout(BOUND, async {
+        while node.barrier().await.is_err() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    });
+    passed.await.expect("a majority answers");
+}
+
 #[tokio::test]
 async fn a_cluster_over_grpc_elects_commits_forwards_reads_and_fails_over() {
     let mut cluster = Loopback::start(Options::default()).await;
     let old = cluster.leader().await;
     let follower = (1..=3).find(|id| *id != old).expect("three nodes");
     let first = grant(cluster.node(follower), "by a follower", 60_000).await;
-    cluster.node(follower).barrier().await.expect("a majority answers");
+    pass_barrier(cluster.node(follower)).await;
     let seen = cluster
         .node(follower)
         .query(|state| state.get("by a follower"))
@@ -65,8 +75,7 @@ async fn a_caller_of_another_cluster_a_misled_one_and_a_peer_that_is_not_there_a
     // Wait until both nodes know the cluster's secret. Otherwise the refusals below would contain
     // no reason.
     for id in [1, 2] {
-        until(cluster.node(id), "a leader", |status| status.leader.is_some()).await;
-        cluster.node(id).barrier().await.expect("a majority answers");
+        pass_barrier(cluster.node(id)).await;
     }
     let config = cluster.config(1);
     let transport = grpc::transport(Arc::new(TcpConnector), &config.timing, &config.limits);
