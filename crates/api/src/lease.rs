@@ -1,8 +1,8 @@
 //! Checks requests to the lease server.
 
 use leasehold_types::{
-    Acquire, BadField, Caller, FencingToken, Holder, LeaseKind, LeaseTime, LockDelay, Note, Renew,
-    RequestId, ResourceName, Revision, SEMAPHORE_NAME_BYTES_MAX, Terms, WaitLimit,
+    Acquire, BadField, Caller, FencingToken, HoldTime, Holder, LeaseKind, LeaseTime, LockDelay,
+    Note, Renew, RequestId, ResourceName, Revision, SEMAPHORE_NAME_BYTES_MAX, Terms, WaitLimit,
     resource_of_slot,
 };
 
@@ -31,12 +31,14 @@ pub fn acquire_from_wire(raw: pb::AcquireRequest, caller: Caller) -> Result<Acqu
         slots,
         lock_delay,
         note,
+        hold_at_least,
     } = raw;
     let wait = match wait {
         None => WaitLimit::NONE,
         Some(raw) => WaitLimit::from_duration(std_from_duration("wait", &raw)?)?,
     };
     let lock_delay = lock_delay.map(|raw| std_from_duration("lock_delay", &raw)).transpose()?;
+    let hold = hold_at_least.map(|raw| std_from_duration("hold_at_least", &raw)).transpose()?;
     let kind = kind_from_wire(kind, slots)?;
     Ok(Acquire {
         resource: claimable(&resource, kind)?,
@@ -47,6 +49,7 @@ pub fn acquire_from_wire(raw: pb::AcquireRequest, caller: Caller) -> Result<Acqu
         terms: Terms {
             kind,
             lock_delay: lock_delay.map_or(Ok(LockDelay::NONE), LockDelay::from_duration)?,
+            hold_at_least: hold.map_or(Ok(HoldTime::NONE), HoldTime::from_duration)?,
             note: Note::new(&note)?,
         },
         caller,
@@ -277,6 +280,7 @@ mod tests {
             (pb::AcquireRequest { kind: slot, ..good() }, "slots"),
             (pb::AcquireRequest { kind: slot, slots: 1_000_001, ..good() }, "slots"),
             (pb::AcquireRequest { lock_delay: duration(86_401, 0), ..good() }, "lock_delay"),
+            (pb::AcquireRequest { hold_at_least: duration(86_401, 0), ..good() }, "hold_at_least"),
             (pb::AcquireRequest { note: "x".repeat(1_025), ..good() }, "note"),
             (pb::AcquireRequest { resource: String::new(), ..good() }, "resource"),
             (pb::AcquireRequest { resource: "x".repeat(257), ..good() }, "resource"),

@@ -150,7 +150,7 @@ pub use admin::node::{Member, NodeReport, Role};
 pub use admin::store::MarkReset;
 pub use config::{ClientConfig, StoreConfig};
 pub use error::{Error, LostReason};
-pub use lease::acquire::AcquireBuilder;
+pub use lease::acquire::{AcquireBuilder, TTL_DEFAULT};
 pub use lease::client::Client;
 pub use lease::guard::LeaseGuard;
 pub use lease::unary::{

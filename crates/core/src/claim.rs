@@ -130,8 +130,15 @@ impl Claim {
         self.extra.as_ref()?.slot
     }
 
-    pub(crate) fn lock_delay_ms(&self) -> u64 {
-        self.extra.as_ref().map_or(0, |extra| extra.terms.lock_delay.as_ms())
+    /// The lock-delay that begins if the claim ends at `now`. `None` if it is not held or has none.
+    #[inline(always)]
+    pub(crate) fn lock_delay_ms(&self, now: LeaseTime) -> Option<u64> {
+        let Phase::Held { since, .. } = self.phase else { return None };
+        Some(self.extra.as_ref()?.terms.lock_delay_ms(now.since_ms(since))).filter(|ms| *ms > 0)
+    }
+
+    pub(crate) fn longest_lock_delay_ms(&self) -> u64 {
+        self.extra.as_ref().map_or(0, |extra| extra.terms.lock_delay_ms(0))
     }
 
     pub(crate) fn note(&self) -> Note {
@@ -170,7 +177,7 @@ pub(crate) fn bytes_of(
     terms: Option<&Terms>,
     waits: bool,
 ) -> u64 {
-    let needs_table = |it: &Terms| it.kind != LeaseKind::Exclusive || !it.lock_delay.is_none();
+    let needs_table = |it: &Terms| it.kind != LeaseKind::Exclusive || it.lock_delay_ms(0) > 0;
     let table = if waits || terms.is_some_and(needs_table) { 256 } else { 0 };
     let extra = terms.map_or(0, |terms| 32 + terms.note.as_str().len());
     (resource.as_str().len() + holder.as_str().len() + extra + table).max(64) as u64

@@ -95,12 +95,14 @@ impl LeaseState {
     /// can only extend the wait, which is counted from the time when the claim joined the queue.
     fn acquire_again(&mut self, handle: Handle, acquire: &Acquire) -> Result<Answer, Refusal> {
         let claim = self.claims.get(handle);
+        let terms = claim.terms();
         let differs = [
             ("resource", claim.resource != acquire.resource),
             ("holder", claim.holder != acquire.holder),
             ("ttl", claim.ttl_asked != acquire.ttl),
-            ("kind", claim.kind() != acquire.terms.kind),
-            ("lock_delay", claim.lock_delay_ms() != acquire.terms.lock_delay.as_ms()),
+            ("kind", terms.kind != acquire.terms.kind),
+            ("lock_delay", terms.lock_delay != acquire.terms.lock_delay),
+            ("hold_at_least", terms.hold_at_least != acquire.terms.hold_at_least),
         ];
         if let Some((field, _)) = differs.into_iter().find(|(_, differs)| *differs) {
             return Err(Refusal::RequestReused { field: field.into() });
@@ -165,7 +167,7 @@ impl LeaseState {
 
     /// A shorter lock-delay is no substitute, because the holder's work could outlast it.
     fn refuse_beyond_lock_delay_max(&self, acquire: &Acquire) -> Result<(), Refusal> {
-        let lock_delay_ms = acquire.terms.lock_delay.as_ms();
+        let lock_delay_ms = acquire.terms.lock_delay_ms(0);
         let lock_delay_max_ms = self.settings.lock_delay_max.as_ms();
         if lock_delay_ms > lock_delay_max_ms {
             return Err(Refusal::LockDelayTooLong { lock_delay_ms, lock_delay_max_ms });

@@ -62,7 +62,9 @@ impl LeaseState {
                 Phase::Waiting { since, .. } | Phase::Held { since, .. } => {
                     since <= now && claim.deadline.since_ms(now) <= ttl_ms
                 }
-                Phase::InLockDelay { until, .. } => until.since_ms(now) <= claim.lock_delay_ms(),
+                Phase::InLockDelay { until, .. } => {
+                    until.since_ms(now) <= claim.longest_lock_delay_ms()
+                }
             };
             ends_later && ends_in_time
         };

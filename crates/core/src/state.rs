@@ -272,8 +272,9 @@ impl LeaseState {
         work_stopped: bool,
         events: &mut Vec<Event>,
     ) -> Removal {
+        let lock_delay_ms = self.claims.get(handle).lock_delay_ms(self.counters.now);
+        let lock_delay_ms = lock_delay_ms.filter(|_| !work_stopped).unwrap_or(0);
         // The name is forgotten with the last claim of its caller.
-        let lock_delay_ms = self.claims.get(handle).lock_delay_ms();
         let principal = (lock_delay_ms > 0).then(|| self.claims.principal(handle));
         let removed = self.claims.remove(handle);
         let claim = &removed.claim;
@@ -288,13 +289,12 @@ impl LeaseState {
                 unrenewed_ms: u32::try_from(now.since_ms(renewed)).unwrap_or(u32::MAX),
                 // Both are at most a day.
                 ttl_ms: ttl_ms as u32,
-                lock_delay_ms: if work_stopped { 0 } else { lock_delay_ms as u32 },
+                lock_delay_ms: lock_delay_ms as u32,
                 is_forced: false,
             };
         }
         events.push(event);
         if let Some(principal) = principal
-            && !work_stopped
             && let Some(token) = claim.token()
         {
             let until = self.counters.now.plus_ms(lock_delay_ms);

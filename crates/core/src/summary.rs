@@ -41,7 +41,8 @@ impl FrozenState {
     pub fn summary(&self, longest_max: usize) -> Summary {
         let mut longest = BTreeMap::new();
         for (_, claim) in self.claims.iter() {
-            longest.insert((Reverse(claim.ttl.as_ms() + claim.lock_delay_ms()), claim.age), claim);
+            let lasts_ms = claim.ttl.as_ms() + claim.longest_lock_delay_ms();
+            longest.insert((Reverse(lasts_ms), claim.age), claim);
             if longest.len() > longest_max {
                 longest.pop_last();
             }

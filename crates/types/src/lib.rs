@@ -41,7 +41,7 @@ pub use names::{
     PrincipalName, RESOURCE_NAME_BYTES_MAX, RequestId, ResourceName, SEMAPHORE_NAME_BYTES_MAX,
     resource_of_slot, rule_covers,
 };
-pub use numbers::{FencingToken, LeaseTime, LeaseTtl, LockDelay, Revision, WaitLimit};
+pub use numbers::{FencingToken, HoldTime, LeaseTime, LeaseTtl, LockDelay, Revision, WaitLimit};
 pub use other_refusals::{AccessRefusal, MembersRefusal, StoreRefusal, WatchRefusal};
 pub use refusal::{EndReason, HeldBy, Refusal};
 pub use store_requests::{

@@ -192,6 +192,13 @@ up_to_a_day! {
     /// The resource is free as soon as its lease has ended.
 }
 
+up_to_a_day! {
+    /// How long a resource or slot stays closed after its grant: 0 to 24 h of lease time. If the
+    /// lease ends earlier, its lock-delay lasts for the rest of this time.
+    HoldTime, "hold_at_least", "0 to 24 h", none:
+    /// The lock-delay does not depend on how long the lease has lasted.
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

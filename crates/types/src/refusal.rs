@@ -56,10 +56,9 @@ table! {
             /// Whether the existing claims are for slots.
             has_slots: bool,
         } => "KIND_MISMATCH", FailedPrecondition, OTHER, NOT_APPLIED, NEVER;
-        /// The lease has ended, but its holder may still work, so the resource stays closed for its
-        /// lock-delay.
-        #[error("{resource} is in lock-delay for another {} s, because the work of its last holder \
-                 may go on; wait for it", .remaining_ms.div_ceil(1_000))]
+        /// The lease has ended, but the resource stays closed for its lock-delay.
+        #[error("{resource} is in lock-delay for another {} s, as its last holder has asked; wait \
+                 for it", .remaining_ms.div_ceil(1_000))]
         InLockDelay {
             /// The resource asked for.
             resource: ResourceName,

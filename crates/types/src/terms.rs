@@ -6,7 +6,7 @@ use core::num::NonZeroU32;
 
 use crate::bad_field::BadField;
 use crate::names::{Holder, Note, PrincipalName};
-use crate::numbers::{FencingToken, LockDelay};
+use crate::numbers::{FencingToken, HoldTime, LockDelay};
 
 /// Who may hold a resource at the same time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -85,6 +85,8 @@ pub struct Terms {
     pub kind: LeaseKind,
     /// How long the resource or slot stays closed after the lease.
     pub lock_delay: LockDelay,
+    /// How long the resource or slot stays closed after the grant.
+    pub hold_at_least: HoldTime,
     /// The first note. Its owner can replace it.
     pub note: Note,
 }
@@ -92,7 +94,12 @@ pub struct Terms {
 impl Terms {
     /// Whether these are the default terms.
     pub fn are_plain(&self) -> bool {
-        self.kind == LeaseKind::Exclusive && self.lock_delay.is_none() && self.note.is_empty()
+        self.kind == LeaseKind::Exclusive && self.lock_delay_ms(0) == 0 && self.note.is_empty()
+    }
+
+    /// The lock-delay of a lease that has lasted for `lasted_ms`. It is longest for 0.
+    pub fn lock_delay_ms(&self, lasted_ms: u64) -> u64 {
+        self.lock_delay.as_ms().max(self.hold_at_least.as_ms().saturating_sub(lasted_ms))
     }
 }
 

@@ -5,7 +5,7 @@
 use arbitrary::{Arbitrary, Unstructured};
 use leasehold_core::{Acquire, Batch, Command, DataVersion, LeaseState, Renew, Settings};
 use leasehold_types::{
-    Caller, FencingToken, Holder, LeaseKind, LeaseTime, LeaseTtl, LockDelay, RequestId,
+    Caller, FencingToken, HoldTime, Holder, LeaseKind, LeaseTime, LeaseTtl, LockDelay, RequestId,
     ResourceName, SlotCount, Terms, WaitLimit,
 };
 
@@ -180,7 +180,8 @@ fn terms(number: u8) -> Terms {
         more => LeaseKind::Slot { of: SlotCount::new((more - 4).into()).expect("a count") },
     };
     let lock_delay = LockDelay::from_ms(u64::from(number / 32) * 700).expect("a lock-delay");
-    Terms { kind, lock_delay, ..Terms::default() }
+    let hold_at_least = HoldTime::from_ms(u64::from(number / 8 % 4) * 900).expect("a time");
+    Terms { kind, lock_delay, hold_at_least, ..Terms::default() }
 }
 
 fn name(number: u8) -> ResourceName {

@@ -86,6 +86,7 @@ pub(crate) fn wrong_in_acquire(raw: &pb::AcquireRequest) -> Vec<String> {
         ("kind", (0..=3).contains(&raw.kind)),
         ("slots", is_slot == (raw.slots > 0) && raw.slots <= 1_000_000),
         ("lock_delay", is_wait(raw.lock_delay.as_ref())),
+        ("hold_at_least", is_wait(raw.hold_at_least.as_ref())),
         ("note", is_text(&raw.note, 0, 1_024)),
         ("holder", is_text(&raw.holder, 0, 256)),
         ("request_id", raw.request_id.len() == 16),

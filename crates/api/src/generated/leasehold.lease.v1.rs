@@ -594,6 +594,11 @@ pub struct AcquireRequest {
     /// characters.
     #[prost(string, tag = "9")]
     pub note: ::prost::alloc::string::String,
+    /// For a job that many hosts start at the same time: lengthens the lock-delay, so that the resource or slot stays closed until
+    /// this long after the grant. It has the limits of `lock_delay`, and is skipped in the same way. For a job that must run
+    /// once, do not combine it with `wait` or SHARED, because each waiting or shared claim is granted, too.
+    #[prost(message, optional, tag = "10")]
+    pub hold_at_least: ::core::option::Option<::prost_types::Duration>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AcquireResponse {

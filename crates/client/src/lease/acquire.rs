@@ -5,8 +5,8 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use leasehold_types::{
-    Acquire, BadField, Caller, Holder, LeaseKind, LeaseTtl, LockDelay, Note, Refusal, RequestId,
-    ResourceName, SlotCount, Terms, WaitLimit,
+    Acquire, BadField, Caller, HoldTime, Holder, LeaseKind, LeaseTtl, LockDelay, Note, Refusal,
+    RequestId, ResourceName, SlotCount, Terms, WaitLimit,
 };
 use tokio::sync::oneshot;
 
@@ -17,7 +17,8 @@ use crate::lease::guard::LeaseGuard;
 use crate::lease::session::{EndRequest, Request, SessionHandle};
 use crate::transport::identity::Purpose;
 
-const TTL_DEFAULT: Duration = Duration::from_secs(30);
+/// The ttl of a request that names none, unless the cluster's `ttl_max` is less.
+pub const TTL_DEFAULT: Duration = Duration::from_secs(30);
 
 impl Client {
     /// Requests a lease on `resource`. Set ttl and wait on the builder, then `.await` it.
@@ -42,6 +43,7 @@ pub struct AcquireBuilder<T = String> {
     holder: Option<String>,
     kind: Result<LeaseKind, BadField>,
     lock_delay: Duration,
+    hold_at_least: Duration,
     note: String,
 }
 
@@ -55,6 +57,7 @@ impl<T> AcquireBuilder<T> {
             holder: None,
             kind: Ok(LeaseKind::Exclusive),
             lock_delay: Duration::ZERO,
+            hold_at_least: Duration::ZERO,
             note: String::new(),
         }
     }
@@ -107,6 +110,14 @@ impl<T> AcquireBuilder<T> {
         self
     }
 
+    /// Lengthens the lock-delay, so that the resource or slot stays closed until this long after
+    /// the grant: 0 to 24 h. Then a short job runs on only one of the hosts that start it. End the
+    /// lease with [`LeaseGuard::abandon`], because [`LeaseGuard::release`] frees it at once.
+    pub fn hold_at_least(mut self, time: Duration) -> Self {
+        self.hold_at_least = time;
+        self
+    }
+
     /// A text for other clients, such as this holder's address: one line of at most 1,024 bytes.
     /// [`LeaseGuard::set_note`] replaces it.
     pub fn note(mut self, note: &str) -> Self {
@@ -152,6 +163,7 @@ impl<T> AcquireBuilder<T> {
             terms: Terms {
                 kind: self.kind.clone()?,
                 lock_delay: LockDelay::from_duration(self.lock_delay)?,
+                hold_at_least: HoldTime::from_duration(self.hold_at_least)?,
                 note: Note::new(&self.note)?,
             },
             caller: Caller::NODE,

@@ -54,7 +54,7 @@ pub(crate) fn request(attempt: u64, command: Command) -> pb::SessionRequest {
 }
 
 fn acquire_to_wire(acquire: &Acquire) -> pb::AcquireRequest {
-    let Terms { kind, lock_delay, note } = &acquire.terms;
+    let Terms { kind, lock_delay, hold_at_least, note } = &acquire.terms;
     let (kind, slots) = kind_to_wire(*kind);
     pb::AcquireRequest {
         resource: acquire.resource.to_string(),
@@ -65,6 +65,7 @@ fn acquire_to_wire(acquire: &Acquire) -> pb::AcquireRequest {
         kind,
         slots,
         lock_delay: (!lock_delay.is_none()).then(|| duration_from_ms(lock_delay.as_ms())),
+        hold_at_least: (!hold_at_least.is_none()).then(|| duration_from_ms(hold_at_least.as_ms())),
         note: note.as_str().to_owned(),
     }
 }

@@ -243,7 +243,8 @@ impl World {
                 _ => LeaseKind::Slot { of: SlotCount::new(1).unwrap() },
             };
             let lock_delay = LockDelay::from_ms(dice.roll(3)).unwrap();
-            machine.terms = Terms { kind, lock_delay, note: Note::new("n").unwrap() };
+            machine.terms =
+                Terms { kind, lock_delay, note: Note::new("n").unwrap(), ..Terms::default() };
             let ask = Acquire {
                 resource: ResourceName::new("r").unwrap(),
                 holder: Holder::new("h").unwrap(),

@@ -3,8 +3,9 @@
 use alloc::vec::Vec;
 
 use leasehold_types::{
-    Caller, ConnectionTag, EndReason, FencingToken, Holder, LeaseKind, LeaseTime, LeaseTtl,
-    LockDelay, Note, PrincipalName, RequestId, ResourceName, Revision, SlotCount, Terms, WaitLimit,
+    Caller, ConnectionTag, EndReason, FencingToken, HoldTime, Holder, LeaseKind, LeaseTime,
+    LeaseTtl, LockDelay, Note, PrincipalName, RequestId, ResourceName, Revision, SlotCount, Terms,
+    WaitLimit,
 };
 
 use crate::bytes::codec::{DecodeError, Reader, Writer, bad};
@@ -164,6 +165,16 @@ impl Field for LockDelay {
     }
 }
 
+impl Field for HoldTime {
+    fn write(&self, writer: &mut Writer) {
+        writer.number(self.as_ms());
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Self::from_ms(reader.number("hold_at_least")?).map_err(|why| bad("hold_at_least", why.got))
+    }
+}
+
 impl Field for Note {
     fn write(&self, writer: &mut Writer) {
         writer.text(self.as_str());
@@ -214,29 +225,39 @@ pub(crate) fn read_slot(reader: &mut Reader<'_>) -> Result<Option<u32>, DecodeEr
     }
 }
 
+/// The first byte of encoded terms says how many of their parts follow.
+fn parts_of(terms: &Terms) -> u8 {
+    u8::from(!terms.are_plain()) + u8::from(!terms.hold_at_least.is_none())
+}
+
 /// One byte if they are plain.
 impl Field for Terms {
     #[inline(always)]
     fn write(&self, writer: &mut Writer) {
-        writer.flag(!self.are_plain());
-        if !self.are_plain() {
-            let Self { kind, lock_delay, note } = self;
+        let (Self { kind, lock_delay, hold_at_least, note }, parts) = (self, parts_of(self));
+        writer.byte(parts);
+        if parts > 0 {
             writer.field(kind);
             writer.field(lock_delay);
             writer.field(note);
+        }
+        if parts > 1 {
+            writer.field(hold_at_least);
         }
     }
 
     #[inline(always)]
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        if !reader.flag("terms")? {
+        let parts = reader.byte("terms")?;
+        if parts == 0 {
             return Ok(Self::default());
         }
         let (kind, lock_delay, note) = (reader.field()?, reader.field()?, reader.field()?);
-        let terms = Self { kind, lock_delay, note };
-        match terms.are_plain() {
-            true => Err(bad("terms", "plain terms, which have a shorter encoding")),
-            false => Ok(terms),
+        let hold_at_least = if parts > 1 { reader.field()? } else { HoldTime::NONE };
+        let terms = Self { kind, lock_delay, hold_at_least, note };
+        match parts == parts_of(&terms) {
+            true => Ok(terms),
+            false => Err(bad("terms", "terms that have a shorter encoding")),
         }
     }
 }

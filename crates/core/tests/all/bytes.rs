@@ -10,8 +10,8 @@ use leasehold_core::{
     encode_commands, encode_outcomes,
 };
 use leasehold_types::{
-    EndReason, HeldBy, Holder, LeaseKind, LeaseTime, LimitReached, LockDelay, Refusal, RequestId,
-    Revision, SlotCount, Terms, WaitLimit,
+    EndReason, HeldBy, HoldTime, Holder, LeaseKind, LeaseTime, LimitReached, LockDelay, Refusal,
+    RequestId, Revision, SlotCount, Terms, WaitLimit,
 };
 use proptest::prelude::*;
 use proptest::sample::Index;
@@ -27,7 +27,7 @@ const ONE_OF_EACH: &str = "0101 ac02 06 \
 
 /// The terms of an Acquire, work that has stopped, notes, the later steps of a forced release, and
 /// a withdrawal.
-const ONE_OF_EACH_KIND: &str = "0101 ac02 07 \
+const ONE_OF_EACH_KIND: &str = "0101 ac02 08 \
     01 046c6f636b 03616e6e 616e6e20202020202020202020202020 904e 00 01 00000000 \
     01 03 05 c0843d 026869 \
     01 046c6f636b 03616e6e 616e6e20202020202020202020202020 904e 00 01 00000000 00 \
@@ -35,13 +35,15 @@ const ONE_OF_EACH_KIND: &str = "0101 ac02 07 \
     04 616e6e20202020202020202020202020 01 00000000 01 \
     07 616e6e20202020202020202020202020 026869 09 01 01 01 02612f \
     08 046c6f636b 07 01 ac02 \
-    09 616e6e20202020202020202020202020";
+    09 616e6e20202020202020202020202020 \
+    01 046c6f636b 03616e6e 616e6e20202020202020202020202020 904e 00 01 00000000 02 01 00 00 e0a712";
 
 fn one_of_each_kind() -> Batch {
     let of = SlotCount::new(5).expect("a count");
     let terms = Terms {
         kind: LeaseKind::Slot { of },
         lock_delay: LockDelay::from_ms(1_000_000).expect("a lock-delay"),
+        hold_at_least: HoldTime::NONE,
         note: note("hi"),
     };
     let Command::Cancel { request, caller, .. } = cancel("ann") else { panic!("a cancel") };
@@ -58,6 +60,7 @@ fn one_of_each_kind() -> Batch {
         },
         rest_of(&stopped(force("lock", 7)), Revision(300)),
         Command::Withdraw { request },
+        holding(300_000, acquire("ann")),
     ];
     Batch { version: DataVersion::OLDEST, at: LeaseTime(300), commands }
 }
@@ -263,7 +266,7 @@ fn busy_state() -> LeaseState {
     let mut of_kind = |resource: &str, kind| {
         number += 1;
         let lock_delay = LockDelay::from_ms(20_000 * (number % 2)).expect("a lock-delay");
-        let terms = Terms { kind, lock_delay, note: note("hi") };
+        let terms = Terms { kind, lock_delay, note: note("hi"), ..Terms::default() };
         let who = format!("k{number}@{resource}");
         let wait = WaitLimit::from_ms(30_000).expect("a wait");
         Command::Acquire(Acquire { wait, terms, ..request_of(&who) })

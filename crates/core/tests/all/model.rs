@@ -9,8 +9,8 @@ use leasehold_core::{
     SettingsChange, decode_commands, decode_outcomes, encode_commands, encode_outcomes,
 };
 use leasehold_types::{
-    Caller, FencingToken, Holder, LeaseKind, LeaseTime, LeaseTtl, LockDelay, Note, Refusal,
-    RequestId, ResourceName, SlotCount, Terms, WaitLimit,
+    Caller, FencingToken, HoldTime, Holder, LeaseKind, LeaseTime, LeaseTtl, LockDelay, Note,
+    Refusal, RequestId, ResourceName, SlotCount, Terms, WaitLimit,
 };
 use proptest::prelude::*;
 use proptest::sample::Index;
@@ -38,6 +38,7 @@ enum Action {
 struct Wish {
     kind: u8,
     lock_delay: u16,
+    hold_at_least: u16,
     note: u8,
 }
 
@@ -51,7 +52,8 @@ impl Wish {
             _ => LeaseKind::Shared,
         };
         let lock_delay = LockDelay::from_ms(self.lock_delay.into()).expect("a lock-delay");
-        Terms { kind, lock_delay, note: note(self.note) }
+        let hold_at_least = HoldTime::from_ms(self.hold_at_least.into()).expect("a time");
+        Terms { kind, lock_delay, hold_at_least, note: note(self.note) }
     }
 }
 
@@ -88,8 +90,10 @@ fn action() -> impl Strategy<Value = Action> {
     // Caller 1 sends most commands, so that it reaches the limits for one caller.
     let caller = || prop_oneof![3 => Just(1), 2 => 2..5_u64];
     let lock_delay = prop_oneof![4 => Just(0), 1 => 1..9_000_u16];
-    let wish = (0..100_u8, lock_delay, prop_oneof![3 => Just(0), 1 => 0..3_u8])
-        .prop_map(|(kind, lock_delay, note)| Wish { kind, lock_delay, note });
+    let hold = prop_oneof![8 => Just(0), 1 => 1..20_000_u16];
+    let wish = (0..100_u8, lock_delay, hold, prop_oneof![3 => Just(0), 1 => 0..3_u8]).prop_map(
+        |(kind, lock_delay, hold_at_least, note)| Wish { kind, lock_delay, hold_at_least, note },
+    );
     prop_oneof![
         10 => (any::<Index>(), ttl, wait, caller(), wish).prop_map(
             |(resource, ttl, wait, caller, wish)| {
@@ -427,6 +431,7 @@ impl Story {
             6 => acquire.caller = Caller::from_number(acquire.caller.number() + 1),
             7 => acquire.terms.kind = LeaseKind::Shared,
             8 => acquire.terms.lock_delay = LockDelay::from_ms(7).expect("a lock-delay"),
+            9 => acquire.terms.hold_at_least = HoldTime::from_ms(7).expect("a time"),
             _ => {}
         }
         Command::Acquire(acquire)

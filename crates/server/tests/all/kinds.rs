@@ -90,6 +90,7 @@ async fn follow(cluster: &Cluster, case: Case) {
         kind,
         slots,
         lock_delay: Some(wire(LONG_TTL * 2)),
+        hold_at_least: None,
         note: "first".into(),
     });
     let let_in = async {

@@ -98,6 +98,7 @@ impl Prober {
             kind: kind.into(),
             slots: terms.slots.unwrap_or_default(),
             lock_delay: Some(duration_from_std(Duration::from_millis(terms.lock_delay_ms))),
+            hold_at_least: None,
             note: String::new(),
         };
         let mut call = Acquire {

@@ -229,6 +229,28 @@ fn a_resource_stays_closed_after_every_end_but_that_of_a_holder_whose_work_has_s
 }
 
 #[test]
+fn hold_at_least_counts_from_the_grant_and_shortens_no_lock_delay() {
+    let job = |who| holding(30_000, acquire(who));
+    check(&[
+        (0, &[holding(3_600_001, acquire("ann"))], &["LOCK_DELAY_TOO_LONG 3600000"]),
+        (0, &[job("ann")], &["ann held #1 for 10000", "-> ann #1 until 10000"]),
+        (1, &[stopped(release("lock", 1))], &["released", "-> ann released"]),
+        (1, &[job("bob")], &["bob held #2 for 10000", "-> bob #2 until 10001"]),
+        (500, &[release("lock", 2)], &["released", "-> bob released"]),
+        (30_000, &[job("cy")], &["IN_LOCK_DELAY 1"]),
+        (30_001, &[job("cy")], &["cy held #3 for 10000", "-> cy #3 until 40001"]),
+        (40_001, &[job("dan")], &["IN_LOCK_DELAY 20000", "-> cy expired"]),
+        (
+            70_000,
+            &[closing(25_000, job("dan"))],
+            &["dan held #4 for 10000", "-> dan #4 until 80000"],
+        ),
+        (79_000, &[release("lock", 4)], &["released", "-> dan released"]),
+        (79_000, &[job("eve")], &["IN_LOCK_DELAY 25000"]),
+    ]);
+}
+
+#[test]
 fn the_end_of_a_lock_delay_is_a_deadline_even_if_the_lease_would_have_lasted_longer() {
     let state = check(&[
         (0, &[closing(7, acquire("ann"))], &["ann held #1 for 10000", "-> ann #1 until 10000"]),

@@ -241,7 +241,9 @@ impl Model {
         self.remember(claim.request, why, (claim.caller, true), claim.connection);
         self.event(&claim, EventKind::Ended { token: token_of(&claim), why }, events);
         self.has_left(&claim.resource);
-        let lock_delay = claim.terms.lock_delay.as_ms();
+        let held_until =
+            claim.lease.map_or(0, |(_, since)| since + claim.terms.hold_at_least.as_ms());
+        let lock_delay = held_until.max(self.now + claim.terms.lock_delay.as_ms()) - self.now;
         if let Some((_, since)) = claim.lease {
             *details(events) = EventDetails {
                 lasted_ms: Some(self.now - since),
@@ -448,6 +450,7 @@ impl Model {
                 ("ttl", claim.ttl_asked == acquire.ttl),
                 ("kind", claim.terms.kind == acquire.terms.kind),
                 ("lock_delay", claim.terms.lock_delay == acquire.terms.lock_delay),
+                ("hold_at_least", claim.terms.hold_at_least == acquire.terms.hold_at_least),
             ] {
                 if !same {
                     return Err(Refusal::RequestReused { field: field.into() });

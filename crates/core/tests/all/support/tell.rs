@@ -6,8 +6,8 @@ use leasehold_core::{
     Settings, Standing,
 };
 use leasehold_types::{
-    Caller, FencingToken, Holder, LeaseKind, LeaseTime, LeaseTtl, LockDelay, Note, Refusal,
-    RequestId, ResourceName, SlotCount, Terms, WaitLimit,
+    Caller, FencingToken, HoldTime, Holder, LeaseKind, LeaseTime, LeaseTtl, LockDelay, Note,
+    Refusal, RequestId, ResourceName, SlotCount, Terms, WaitLimit,
 };
 
 use super::history::History;
@@ -140,6 +140,11 @@ pub(crate) fn of(kind: LeaseKind, command: Command) -> Command {
 pub(crate) fn closing(lock_delay_ms: u64, command: Command) -> Command {
     let lock_delay = LockDelay::from_ms(lock_delay_ms).expect("a lock-delay");
     with(|terms| terms.lock_delay = lock_delay, command)
+}
+
+/// The same Acquire with `hold_at_least`.
+pub(crate) fn holding(ms: u64, command: Command) -> Command {
+    with(|terms| terms.hold_at_least = HoldTime::from_ms(ms).expect("a time"), command)
 }
 
 /// The same Acquire with a note.
