@@ -13,6 +13,7 @@ mod handbook;
 mod harness;
 mod history;
 mod http;
+mod jobs;
 mod kinds;
 mod lease_service;
 mod lock;

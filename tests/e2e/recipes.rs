@@ -128,6 +128,24 @@ async fn the_nightly_job_is_done_once_a_night_though_a_host_dies_in_the_middle()
 }
 
 #[tokio::test]
+async fn a_short_cron_job_runs_on_one_of_five_hosts_that_start_together_or_in_turn() {
+    let cluster = Cluster::start(3).await;
+    let hosts = Hosts::new(&cluster);
+    let names = ["a", "b", "c", "d", "e"];
+    for host in names {
+        let report = format!("#!/bin/sh\necho {host} >> {}\n", hosts.log().display());
+        hosts.set_up(host, "hourly.sh", ("report.sh", &report));
+    }
+    let start = |host| Running::start(hosts.command(host, "./hourly.sh"));
+    let status = |mut running: Running| running.0.wait().unwrap().code().unwrap();
+    let mut together = names.map(start).map(status);
+    together.sort_unstable();
+    assert_eq!(together, [0, 75, 75, 75, 75]);
+    assert_eq!(names.map(|host| status(start(host))), [75; 5]);
+    assert_eq!(hosts.lines().len(), 1, "{:?}", hosts.lines());
+}
+
+#[tokio::test]
 async fn each_shard_has_one_worker_and_a_spare_worker_replaces_one_that_dies() {
     let cluster = Cluster::start(3).await;
     let hosts = Hosts::new(&cluster);

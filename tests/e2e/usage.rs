@@ -49,7 +49,7 @@ fn help_names_every_command_and_every_exit_code() {
     let output = leasehold(&["--help"]);
     let help = String::from_utf8_lossy(&output.stdout).into_owned();
     assert_eq!(code(&output), Some(0));
-    for word in SUBCOMMANDS.iter().chain(&["69", "71", "73", "75", "76", "78"]) {
+    for word in SUBCOMMANDS.iter().chain(&["69", "71", "73", "75", "76", "78", "124"]) {
         assert!(help.contains(word), "{word} is missing in\n{help}");
     }
     for hidden in ["watchdog", "gate", "actor", "stop-with-stdin"] {
@@ -72,7 +72,7 @@ fn every_command_explains_itself_with_an_example() {
 
 #[test]
 fn bad_usage_exits_2_and_says_what_is_missing() {
-    let table: [(&[&str], &str); 27] = [
+    let table: [(&[&str], &str); 32] = [
         (&[], "Usage"),
         (&["no-such-subcommand"], "no-such-subcommand"),
         (&["acquire"], "<NAME>"),
@@ -80,6 +80,11 @@ fn bad_usage_exits_2_and_says_what_is_missing() {
         (&["renew", "r"], "--token"),
         (&["renew", "r", "--token", "zero"], "zero"),
         (&["lock", "r"], "<CMD>"),
+        (&["lock", "r", "--hold-at-least", "5m", "--wait", "1s", "true"], "leasehold once"),
+        (&["lock", "r", "--hold-at-least", "5m", "--shared", "true"], "--shared"),
+        (&["lock", "r", "--max-run", "0s", "true"], "more than 0"),
+        (&["lock", "r", "--kill-after", "11s", "true"], "--ttl 33s or more"),
+        (&["elect", "r", "--ttl", "9s", "--kill-after", "30s", "true"], "--ttl 1m30s or more"),
         (&["acquire", "r"], "LEASEHOLD_ENDPOINTS"),
         (&["data", "get", "r", "k"], "LEASEHOLD_STORE"),
         (&["--store", "127.0.0.1:9", "data", "put", "r", "k", "v"], "--token"),

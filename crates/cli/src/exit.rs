@@ -10,6 +10,8 @@ use leasehold_client::Error;
 pub(crate) use leasehold_types::exit_code::*;
 use leasehold_types::{AccessRefusal, BadField, Fault, Refusal, StoreRefusal, with_causes};
 
+/// The code for a command that has reached `--max-run`. `timeout` uses the same one.
+pub(crate) const TIMED_OUT: u8 = 124;
 /// The shell's code for a command that was found but cannot be run.
 pub(crate) const COMMAND_NOT_RUNNABLE: u8 = 126;
 /// The shell's code for a command that was not found.
@@ -30,7 +32,8 @@ Exit codes:
   75   not acquired in time
   76   the lease is lost: stop acting under its token
   77   the server does not let this client do it
-  78   bad config: the message names the key";
+  78   bad config: the message names the key
+  124  lock, once, elect: the command was stopped after --max-run";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Exit {

@@ -33,7 +33,12 @@ const FROM_HOOKS: [Signal; 3] = [Signal::HUP, Signal::USR1, Signal::USR2];
 
 /// A set of signals. They stay caught until the process ends, even after this value is dropped.
 #[derive(Debug)]
-pub(crate) struct Signals(Vec<(Signal, Stream)>);
+pub(crate) struct Signals {
+    streams: Vec<(Signal, Stream)>,
+    /// The signals that do not stop this process while it waits for a lease.
+    outlasted: Vec<Signal>,
+    was_stopped: bool,
+}
 
 pub(crate) fn forwarded() -> io::Result<Signals> {
     Signals::catch(&FORWARDED)
@@ -64,7 +69,7 @@ pub(crate) fn stopping() -> io::Result<Signals> {
     let has_terminal = own_group_in_foreground().is_some();
     let (mut stopping, mut ignored) = (ending()?, Signals::catch(&FROM_HOOKS)?);
     let without_hup = if has_terminal { &mut ignored } else { &mut stopping };
-    without_hup.0.retain(|(signal, _)| *signal != Signal::HUP);
+    without_hup.streams.retain(|(signal, _)| *signal != Signal::HUP);
     hooks().thread_unblock()?;
     tokio::spawn(async move {
         loop {
@@ -86,18 +91,43 @@ impl Signals {
         let ignored = ignored_in(&std::fs::read_to_string("/proc/self/status").unwrap_or_default());
         let caught = wanted.iter().filter(|wanted| ignored & bit(**wanted) == 0);
         let streams = caught.map(|it| Ok((*it, signal(SignalKind::from_raw(it.as_raw()))?)));
-        streams.collect::<io::Result<_>>().map(Self)
+        let streams = streams.collect::<io::Result<_>>()?;
+        Ok(Self { streams, outlasted: vec![Signal::CONT], was_stopped: false })
     }
 
     /// Waits for the next signal. Cancel safe.
     pub(crate) async fn next(&mut self) -> Signal {
-        poll_fn(|context| {
-            let arrived = self.0.iter_mut().find_map(|(signal, stream)| {
+        let signal = poll_fn(|context| {
+            let arrived = self.streams.iter_mut().find_map(|(signal, stream)| {
                 matches!(stream.poll_recv(context), Poll::Ready(Some(()))).then_some(*signal)
             });
             arrived.map_or(Poll::Pending, Poll::Ready)
         })
-        .await
+        .await;
+        self.was_stopped |= !self.outlasted.contains(&signal);
+        signal
+    }
+
+    /// Lets a service outlast the signals of hooks, by the rule of [`stopping`] for daemons.
+    pub(crate) fn outlast_hooks(&mut self) {
+        let has_terminal = own_group_in_foreground().is_some();
+        let hooks = FROM_HOOKS.into_iter().filter(|it| *it != Signal::HUP || !has_terminal);
+        self.outlasted.extend(hooks);
+    }
+
+    /// Waits for a signal that ends a wait for a lease. Cancel safe.
+    pub(crate) async fn next_stop(&mut self) -> Signal {
+        loop {
+            let signal = self.next().await;
+            if !self.outlasted.contains(&signal) {
+                return signal;
+            }
+        }
+    }
+
+    /// Whether such a signal has come at any time.
+    pub(crate) fn was_stopped(&self) -> bool {
+        self.was_stopped
     }
 
     /// Waits at most `limit` for a signal that asks this program to end. Returns whether one has

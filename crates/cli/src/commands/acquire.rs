@@ -62,7 +62,7 @@ impl Show for LeaseLine {
 pub(crate) async fn run(common: &Common, args: &AcquireArgs) -> Result<Exit, Failure> {
     let mut signals = signals::ending()?;
     let client = common.client()?;
-    let lease = match args.claim.claim(&client, args.kind.kind(), &mut signals).await? {
+    let lease = match args.claim.claim(&client, args.kind.terms(), &mut signals).await? {
         ClaimResult::Held(lease) => lease,
         ClaimResult::GivenUp(exit) => return Ok(exit),
     };

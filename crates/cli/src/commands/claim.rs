@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use leasehold_client::{Client, Error, LeaseGuard};
 use leasehold_types::{Fault, LeaseKind, Refusal, SlotCount};
-use rustix::process::Signal;
 
 use crate::common::duration;
-use crate::exit::{Exit, Failure};
+use crate::exit::{Exit, Failure, NOT_ACQUIRED, UNAVAILABLE};
+use crate::lock::environment::{EnclosingLease, enclosing};
 use crate::output::{human, say};
 use crate::signals::Signals;
 
@@ -24,18 +24,18 @@ const WAIT_AT_ONCE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 /// How long to wait before the terminal shows who holds the resource.
 const NOTICE_AFTER: Duration = Duration::from_secs(1);
 
-#[derive(Debug, clap::Args)]
+#[derive(Clone, Debug, clap::Args)]
 pub(crate) struct ClaimArgs {
     /// Name of the resource: 1 to 256 bytes of UTF-8; "/" separates segments
     pub(crate) name: String,
     /// How long the lease lasts without renewal [default: 30s, or the cluster's ttl_max if that is
     /// less]
     #[arg(long, value_name = "DURATION", value_parser = duration, allow_hyphen_values = true)]
-    ttl: Option<Duration>,
+    pub(super) ttl: Option<Duration>,
     /// How long to wait if another client holds the resource: a duration, or "forever"
     #[arg(long, default_value = "0s", value_name = "DURATION")]
     #[arg(value_parser = wait, allow_hyphen_values = true)]
-    wait: Duration,
+    pub(super) wait: Duration,
     /// Name that get, list and watch show for this client [default: host/pid/leasehold]
     #[arg(long, value_name = "TEXT")]
     holder: Option<String>,
@@ -47,6 +47,16 @@ pub(crate) struct ClaimArgs {
     #[arg(long, default_value = "0s", value_name = "DURATION")]
     #[arg(value_parser = duration, allow_hyphen_values = true)]
     lock_delay: Duration,
+}
+
+/// The reason of the failure if a claim would wait for a `lock` around this process.
+pub(super) const NESTED: &str = "NESTED";
+
+/// The terms of a claim that only some commands let the user choose.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct ClaimTerms {
+    pub(super) kind: LeaseKind,
+    pub(super) hold_at_least: Duration,
 }
 
 /// The kind of a lease.
@@ -62,12 +72,13 @@ pub(crate) struct KindArgs {
 }
 
 impl KindArgs {
-    pub(super) fn kind(&self) -> LeaseKind {
-        match self.slots {
+    pub(super) fn terms(&self) -> ClaimTerms {
+        let kind = match self.slots {
             Some(of) => LeaseKind::Slot { of },
             None if self.shared => LeaseKind::Shared,
             None => LeaseKind::Exclusive,
-        }
+        };
+        ClaimTerms { kind, ..ClaimTerms::default() }
     }
 }
 
@@ -89,16 +100,68 @@ impl ClaimArgs {
     pub(super) async fn claim(
         &self,
         client: &Client,
-        kind: LeaseKind,
+        terms: ClaimTerms,
         signals: &mut Signals,
     ) -> Result<ClaimResult, Failure> {
-        let mut left = self.wait;
+        let enclosing = enclosing(&self.name);
+        if !enclosing.is_empty() {
+            // A second reader or a second slot may need no wait.
+            match self.claim_within(Duration::ZERO, client, terms, signals).await {
+                Err(Failure { code: NOT_ACQUIRED, .. }) => {}
+                Err(Failure { code: UNAVAILABLE, .. }) if !self.wait.is_zero() => {}
+                result => return result,
+            }
+            self.refuse_deadlock(enclosing, client, terms.kind).await?;
+        }
+        self.claim_within(self.wait, client, terms, signals).await
+    }
+
+    /// Fails if a claim that has to wait would wait for a `lock` around this process. Warns if it
+    /// might.
+    async fn refuse_deadlock(
+        &self,
+        mut enclosing: Vec<EnclosingLease>,
+        client: &Client,
+        kind: LeaseKind,
+    ) -> Result<(), Failure> {
+        let (name, ids) = (&self.name, Vec::from_iter(enclosing.iter().map(|it| it.request)));
+        // A renewal shows which leases are still held, and needs no right. Without an answer, the
+        // claim waits and reports the outage itself.
+        if let Ok(renewed) = client.renew(&[], &ids).await {
+            let mut renewed = renewed.iter();
+            enclosing.retain(|_| renewed.next().is_some_and(Result::is_ok));
+            let room = if let LeaseKind::Slot { of } = kind { of.get() as usize } else { 1 };
+            if enclosing.iter().filter(|it| it.outlasts_us).count() >= room {
+                let message = format!(
+                    "{name} is held by a `leasehold lock` around this command, and leases are not \
+                     reentrant; use that lease (LEASEHOLD_TOKEN), or another resource"
+                );
+                return Err(Failure::new(NOT_ACQUIRED, NESTED, message));
+            }
+        }
+        if !enclosing.is_empty() && !self.wait.is_zero() {
+            say(&format!(
+                "leasehold: waiting for {name}, although a `leasehold lock` around this command \
+                 holds it; if that one waits for this command, neither may ever end"
+            ));
+        }
+        Ok(())
+    }
+
+    async fn claim_within(
+        &self,
+        mut left: Duration,
+        client: &Client,
+        ClaimTerms { kind, hold_at_least }: ClaimTerms,
+        signals: &mut Signals,
+    ) -> Result<ClaimResult, Failure> {
         let mut notice = pin!(self.show_holder(client));
         let mut has_notified = false;
         loop {
             let wait = left.min(WAIT_AT_ONCE_MAX);
             let asked = client.acquire(&self.name).wait(wait);
             let asked = asked.note(&self.note).lock_delay(self.lock_delay);
+            let asked = asked.hold_at_least(hold_at_least);
             let mut asked = match kind {
                 LeaseKind::Exclusive => asked,
                 LeaseKind::Shared => asked.shared(),
@@ -114,7 +177,7 @@ impl ClaimArgs {
             let answer = loop {
                 tokio::select! {
                     answer = &mut asked => break Ok(answer),
-                    signal = signals.next() => if signal != Signal::CONT { break Err(signal) },
+                    signal = signals.next_stop() => break Err(signal),
                     () = &mut notice, if !has_notified => has_notified = true,
                 }
             };
@@ -146,6 +209,12 @@ impl ClaimArgs {
                     };
                     let held = Refusal::Held { resource, by: Some(by) };
                     return Err(Failure { message: format!("{why}{held}"), ..held.into() });
+                }
+                Ok(Err(Error::Refused(refusal @ Refusal::LockDelayTooLong { .. })))
+                    if hold_at_least > self.lock_delay =>
+                {
+                    let message = format!("--hold-at-least counts as a lock-delay, and {refusal}");
+                    return Err(Failure { message, ..refusal.into() });
                 }
                 Ok(answer) => return Ok(ClaimResult::Held(answer?)),
                 Err(signal) => {

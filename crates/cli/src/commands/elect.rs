@@ -1,29 +1,81 @@
 //! `leasehold elect`: runs a program while this host is the leader.
 
-use leasehold_types::LeaseKind;
+use std::time::Duration;
 
-use super::lock::JobArgs;
+use tokio::time::{Instant, timeout};
+
+use super::claim::{ClaimResult, ClaimTerms};
+use super::lock::{JobArgs, conclude};
 use crate::common::Common;
-use crate::exit::{Exit, Failure};
+use crate::exit::{Exit, FULL, Failure};
+use crate::lock::supervisor::Outcome;
+use crate::output::{human, say};
+
+/// The backoff before a new campaign starts at the minimum, and doubles up to the maximum.
+const BACKOFF_MIN: Duration = Duration::from_secs(1);
+const BACKOFF_MAX: Duration = Duration::from_secs(30);
+/// A host that has led for this long begins with the shortest backoff again.
+const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(60);
 
 /// Take part in an election, and run a program while this host leads
 ///
 /// Candidates lead in the order in which they came. `leasehold observe` shows the leader with its
 /// --note.
 ///
-/// CMD runs as under `lock`. When CMD ends, the next candidate leads. If the lease is lost, `elect`
-/// stops CMD and exits with 76. Let a service manager start it again, so that this host takes part
-/// in the next election.
+/// CMD runs as under `lock`. When CMD ends, the next candidate leads, and `elect` exits with CMD's
+/// status. If the lease is lost, `elect` stops CMD and exits with 76.
+///
+/// With --again, `elect` campaigns anew after a loss, and runs CMD again when it leads. Before
+/// that it waits for 1s, and twice as long after each loss within a minute, up to 30s. --wait limits
+/// only the first campaign. `elect` still exits when CMD ends by itself, and after it has got INT,
+/// QUIT or TERM. While it does not lead, it ignores USR1 and USR2, and HUP unless it runs in the
+/// foreground of a terminal.
 #[derive(Debug, clap::Args)]
 #[command(mut_arg("wait", |wait| wait.default_value("forever")), after_long_help = "\
 Examples:
-  leasehold elect services/api --note 10.0.0.7:8080 -- ./serve.sh
+  leasehold elect services/api --again --note 10.0.0.7:8080 -- ./serve.sh
   leasehold elect services/api --ttl 10s --lock-delay 30s -- ./serve.sh")]
 pub(crate) struct ElectArgs {
     #[command(flatten)]
     job: JobArgs,
+    /// Campaign again after the lease is lost, instead of exiting with 76
+    #[arg(long)]
+    again: bool,
 }
 
 pub(crate) async fn run(common: &Common, args: &ElectArgs) -> Result<Exit, Failure> {
-    args.job.run(common, LeaseKind::Exclusive).await
+    // All campaigns use one client, because it refuses another cluster at the same address.
+    let (client, mut signals) = args.job.prepare(common)?;
+    if args.again {
+        signals.outlast_hooks();
+    }
+    let (mut job, mut backoff) = (args.job.clone(), BACKOFF_MIN);
+    loop {
+        let failure = match job.claim(common, &client, ClaimTerms::default(), &mut signals).await {
+            Ok(ClaimResult::Held(lease)) => {
+                job.claim.wait = Duration::MAX;
+                let elected = Instant::now();
+                let outcome = job.supervise(&lease, &mut signals).await;
+                if elected.elapsed() >= BACKOFF_RESET_AFTER {
+                    backoff = BACKOFF_MIN;
+                }
+                let is_loss = matches!(outcome, Ok(Outcome::LeaseLost | Outcome::WatchdogDied));
+                match conclude(common, lease, outcome, false).await {
+                    Err(failure) if is_loss => failure,
+                    result => return result,
+                }
+            }
+            Ok(ClaimResult::GivenUp(exit)) => return Ok(exit),
+            Err(failure @ Failure { code: FULL, .. }) => failure,
+            Err(failure) => return Err(failure),
+        };
+        if !args.again || signals.was_stopped() {
+            return Err(failure);
+        }
+        say(&format!("leasehold: {failure}; campaigning again in {}", human(backoff)));
+        if let Ok(signal) = timeout(backoff, signals.next_stop()).await {
+            return Ok(Exit::signalled(signal.as_raw()));
+        }
+        backoff = (backoff * 2).min(BACKOFF_MAX);
+    }
 }

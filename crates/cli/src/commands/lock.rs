@@ -5,13 +5,14 @@ use std::io;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use leasehold_client::{LeaseGuard, LeaseState};
-use leasehold_types::LeaseKind;
+use leasehold_client::{Client, LeaseGuard, LeaseState, TTL_DEFAULT};
 
-use super::claim::{ClaimArgs, ClaimResult, KindArgs, confirm};
-use crate::common::Common;
-use crate::exit::{Exit, Failure, NOT_ACQUIRED, OTHER};
+use super::claim::{ClaimArgs, ClaimResult, ClaimTerms, KindArgs, NESTED, confirm};
+use crate::common::{Common, duration};
+use crate::exit::{Exit, Failure, NOT_ACQUIRED, OTHER, TIMED_OUT};
+use crate::lock::schedule::TTL_PER_KILL_AFTER;
 use crate::lock::supervisor::{Outcome, prepare, supervise};
+use crate::lock::watchdog::TimeLimits;
 use crate::output::{human, say};
 use crate::signals::{self, Signals};
 
@@ -19,11 +20,13 @@ use crate::signals::{self, Signals};
 /// it only frees the resource sooner for waiting clients.
 const LATE_RELEASE: Duration = Duration::from_millis(300);
 
-/// The smallest ttl with which a command survives a change of leader, which takes a little over 2 s
-/// with the default timing. Renewals are due every third of the ttl, and the command is stopped a
-/// quarter of the ttl before the lease ends. If a renewal fails, 5/12 of the ttl are left to find
-/// the new leader: 2.5 s.
-const OUTLASTS_A_CHANGE_OF_LEADER: Duration = Duration::from_secs(6);
+/// The time that a renewal needs during a change of leader, which takes a little over 2 s with the
+/// default timing.
+const CHANGE_OF_LEADER: Duration = Duration::from_millis(2_500);
+
+/// How long to wait for a signal after the command has ended. A service manager signals all
+/// processes, and the command can be the first one that reacts.
+pub(super) const LATE_SIGNAL: Duration = Duration::from_millis(20);
 
 /// Run a program only while a lease is held
 ///
@@ -40,11 +43,20 @@ const OUTLASTS_A_CHANGE_OF_LEADER: Duration = Duration::from_secs(6);
 /// LEASEHOLD_CLUSTER_ID and LEASEHOLD_PROOF (if the cluster makes proofs).
 ///
 /// If CMD exits by itself, there is no --lock-delay. The lock-delay applies if the lease is lost,
-/// if the status is above 128 (a signal), or if `lock` had to stop children of CMD.
+/// if the status is above 128 (a signal), or if `lock` had to stop CMD or its children.
+///
+/// With --hold-at-least, `lock` exits when CMD does, but the resource stays closed until that long
+/// after the grant, and for the whole --lock-delay. So a short job runs on only one of the hosts
+/// that start it within this time. Only a CMD that exits by itself with 1 to 128, and leaves no
+/// process, frees the resource at once.
 ///
 /// If renewals get no answer for too long, all descendants are stopped with TERM and then KILL
 /// before the lease ends, so that none runs beside the next holder. If another process releases the
 /// lease, they get KILL at once. In both cases `lock` exits with 76.
+///
+/// Without --kill-after, the time between TERM and KILL grows with the ttl: 5.5s by default, and
+/// at most 8s. It is 1s for the processes that CMD leaves. No KILL follows a TERM that `lock` only
+/// forwards.
 ///
 /// If a process cannot be stopped, as under sudo, `lock` says so and renews the lease until the
 /// process ends. Work that CMD hands to a service, such as Docker or sshd, is not a descendant. On
@@ -62,13 +74,16 @@ const OUTLASTS_A_CHANGE_OF_LEADER: Duration = Duration::from_secs(6);
 /// killed before the lease ends, unless both are resumed in time.
 ///
 /// Exits with 75, without running CMD, if another client still holds the resource after --wait. If
-/// CMD may itself exit with 75, choose another status with -E.
+/// CMD may itself exit with 75, choose another status with -E. Leases are not reentrant: inside a
+/// `lock` on the same resource, `lock` does not wait, and -E does not apply.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = "\
 Examples:
   leasehold lock jobs/nightly -- ./backup.sh
   leasehold lock jobs/nightly --ttl 30s --wait 10m -- ./backup.sh --full
   leasehold lock jobs/nightly -E 200 -- ./backup.sh || [ $? = 200 ]    # 200: another host runs it
+  leasehold lock jobs/hourly --hold-at-least 5m -- ./report.sh        # once, although it is short
+  leasehold lock jobs/nightly --max-run 2h --kill-after 10s -- ./backup.sh
   leasehold lock api/calls --slots 5 --wait 1m -- ./call.sh           # at most five at a time
   leasehold lock data/index --shared --wait 1m -- ./search.sh         # beside other readers
   leasehold lock deploy/web -- sh -c 'leasehold data put deploy/web version 42'")]
@@ -77,73 +92,144 @@ pub(crate) struct LockArgs {
     job: JobArgs,
     #[command(flatten)]
     kind: KindArgs,
+    /// Keep the resource closed until this long after the grant, unless CMD fails; at most the
+    /// cluster's lock_delay_max
+    #[arg(long, default_value = "0s", value_name = "DURATION", conflicts_with = "shared")]
+    #[arg(value_parser = duration, allow_hyphen_values = true)]
+    hold_at_least: Duration,
 }
 
 /// A command and its lease, for `lock`, `once` and `elect`.
-#[derive(Debug, clap::Args)]
+#[derive(Clone, Debug, clap::Args)]
 pub(crate) struct JobArgs {
     #[command(flatten)]
-    claim: ClaimArgs,
+    pub(super) claim: ClaimArgs,
     /// Exit status if another client still holds the resource after --wait [default: 75]
     #[arg(short = 'E', long, value_name = "STATUS")]
     conflict_exit_code: Option<u8>,
+    #[command(flatten)]
+    limits: TimeLimits,
     /// Command to run, with its arguments
     #[arg(trailing_var_arg = true, required = true, value_name = "CMD")]
-    pub(super) command: Vec<OsString>,
+    command: Vec<OsString>,
 }
 
 pub(crate) async fn run(common: &Common, args: &LockArgs) -> Result<Exit, Failure> {
-    args.job.run(common, args.kind.kind()).await
+    let LockArgs { ref job, ref kind, hold_at_least } = *args;
+    if !hold_at_least.is_zero() && !job.claim.wait.is_zero() {
+        return Err(Failure::usage(
+            "--hold-at-least cannot be used with --wait, because each waiting host would run the \
+             job again; leave out --wait, or use `leasehold once`",
+        ));
+    }
+    let terms = ClaimTerms { hold_at_least, ..kind.terms() };
+    let (client, mut signals) = job.prepare(common)?;
+    let lease = match job.claim(common, &client, terms, &mut signals).await? {
+        ClaimResult::Held(lease) => lease,
+        ClaimResult::GivenUp(exit) => return Ok(exit),
+    };
+    let outcome = job.supervise(&lease, &mut signals).await;
+    let stays_closed = !hold_at_least.is_zero()
+        && match outcome {
+            Ok(Outcome::Ended {
+                status: 1..,
+                was_killed: false,
+                was_interrupted: false,
+                has_daemons: false,
+            }) => signals.end_within(LATE_SIGNAL).await,
+            Ok(_) => true,
+            Err(_) => false,
+        };
+    conclude(common, lease, outcome, stays_closed).await
 }
 
 impl JobArgs {
-    /// Acquires the lease, runs the command, and ends the lease.
-    pub(super) async fn run(&self, common: &Common, kind: LeaseKind) -> Result<Exit, Failure> {
-        let mut signals = signals::forwarded()?;
-        let lease = match self.claim(common, kind, &mut signals).await? {
-            ClaimResult::Held(lease) => lease,
-            ClaimResult::GivenUp(exit) => return Ok(exit),
-        };
-        let outcome = supervise(&lease, &self.command, &mut signals).await;
-        conclude(common, lease, outcome).await
+    /// Checks the options, and prepares this process for the command. Call it once, before a claim.
+    pub(super) fn prepare(&self, common: &Common) -> Result<(Client, Signals), Failure> {
+        self.check_kill_after(self.claim.ttl.unwrap_or(TTL_DEFAULT))?;
+        let signals = signals::forwarded()?;
+        prepare()?;
+        Ok((common.client()?, signals))
+    }
+
+    fn check_kill_after(&self, ttl: Duration) -> Result<(), Failure> {
+        let kill_after = self.limits.kill_after.unwrap_or_default();
+        let needed = kill_after.saturating_mul(TTL_PER_KILL_AFTER);
+        if needed <= ttl {
+            return Ok(());
+        }
+        let [kill_after, needed, allowed, ttl] =
+            [kill_after, needed, ttl / TTL_PER_KILL_AFTER, ttl].map(human);
+        Err(Failure::usage(format!(
+            "--kill-after {kill_after} does not fit into a ttl of {ttl}, because the command must \
+             be dead before the lease ends; use --ttl {} or more, or at most --kill-after {}",
+            needed.replace(' ', ""),
+            allowed.replace(' ', ""),
+        )))
     }
 
     pub(super) async fn claim(
         &self,
         common: &Common,
-        kind: LeaseKind,
+        client: &Client,
+        terms: ClaimTerms,
         signals: &mut Signals,
     ) -> Result<ClaimResult, Failure> {
-        prepare()?;
-        let claimed = self.claim.claim(&common.client()?, kind, signals).await;
+        let claimed = self.claim.claim(client, terms, signals).await;
         let claimed = claimed.map_err(|failure| match (failure.code, self.conflict_exit_code) {
-            (NOT_ACQUIRED, Some(code)) => Failure { code, ..failure },
+            (NOT_ACQUIRED, Some(code)) if failure.reason != NESTED => Failure { code, ..failure },
             _ => failure,
         })?;
-        common.has_acquired.store(true, Ordering::Relaxed);
-        if let ClaimResult::Held(lease) = &claimed
-            && lease.ttl() < OUTLASTS_A_CHANGE_OF_LEADER
-        {
-            let (ttl, enough) = (human(lease.ttl()), human(OUTLASTS_A_CHANGE_OF_LEADER));
+        let is_first = !common.has_acquired.swap(true, Ordering::Relaxed);
+        let ClaimResult::Held(lease) = claimed else { return Ok(claimed) };
+        // The cluster's `ttl_max` can be less than the default ttl.
+        if let Err(failure) = self.check_kill_after(lease.ttl()) {
+            end(common, lease, true).await;
+            return Err(failure);
+        }
+        let is_enough =
+            |ttl: &Duration| self.limits.timing(*ttl).time_to_renew() >= CHANGE_OF_LEADER;
+        if is_first && !is_enough(&lease.ttl()) {
+            let enough = (lease.ttl().as_secs()..).map(Duration::from_secs).find(is_enough);
+            let (ttl, enough) = (human(lease.ttl()), human(enough.unwrap_or_default()));
             say(&format!(
                 "leasehold: with a ttl of {ttl}, a change of leader may stop the command; use \
                  {enough} or more"
             ));
         }
-        Ok(claimed)
+        Ok(ClaimResult::Held(lease))
+    }
+
+    /// Runs the command while `lease` is held.
+    pub(super) async fn supervise(
+        &self,
+        lease: &LeaseGuard,
+        signals: &mut Signals,
+    ) -> io::Result<Outcome> {
+        supervise(lease, &self.command, self.limits, signals).await
     }
 }
 
-/// Ends the lease after its command, and returns the exit status.
+/// Ends the lease after its command, and returns the exit status. With `stays_closed`, the
+/// lock-delay applies although the work has stopped.
 pub(super) async fn conclude(
     common: &Common,
     lease: LeaseGuard,
     outcome: io::Result<Outcome>,
+    stays_closed: bool,
 ) -> Result<Exit, Failure> {
-    let name = lease.resource().to_owned();
     let (has_work_stopped, result) = match outcome {
-        Ok(Outcome::Ended { exit, was_killed, .. }) => (!was_killed, Ok(exit)),
+        Ok(Outcome::Ended { status, was_killed, .. }) => (!was_killed, Ok(Exit::Command(status))),
+        Ok(Outcome::TimedOut { max_run }) => {
+            let (name, max_run) = (lease.resource(), human(max_run));
+            let message = format!(
+                "the command under {name} was stopped after {max_run}; if it needs longer, raise \
+                 --max-run"
+            );
+            (false, Err(Failure::new(TIMED_OUT, "TIMED_OUT", message)))
+        }
         Ok(Outcome::LeaseLost) => {
+            let name = lease.resource();
             let message = format!("the lease on {name} is lost; the command was stopped");
             if !matches!(lease.state(), LeaseState::Held { .. }) {
                 // An error is ignored, because the lease ends by itself.
@@ -158,15 +244,20 @@ pub(super) async fn conclude(
         }
         Err(error) => (true, Err(Failure::other(format!("the command was not started: {error}")))),
     };
-    let released = match has_work_stopped {
+    end(common, lease, has_work_stopped && !stays_closed).await;
+    result
+}
+
+/// Releases the lease. A failed release does not change the exit status.
+async fn end(common: &Common, lease: LeaseGuard, skips_lock_delay: bool) {
+    let name = lease.resource().to_owned();
+    let released = match skips_lock_delay {
         true => confirm(lease.release(), common.timeout).await,
         false => confirm(lease.abandon(), common.timeout).await,
     };
-    // A failed release does not change the exit status.
     if let Err(why) = released {
         say(&format!(
             "leasehold: the lease on {name} could not be released, and will expire: {why}"
         ));
     }
-    result
 }

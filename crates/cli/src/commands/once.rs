@@ -1,21 +1,14 @@
 //! `leasehold once`: runs a job that many hosts start and one completes.
 
-use std::time::Duration;
-
 use leasehold_client::Error;
-use leasehold_types::{LeaseKind, check_text};
+use leasehold_types::check_text;
 
-use super::claim::{ClaimResult, confirm};
-use super::lock::{JobArgs, conclude};
+use super::claim::{ClaimResult, ClaimTerms, confirm};
+use super::lock::{JobArgs, LATE_SIGNAL, conclude};
 use crate::common::Common;
 use crate::exit::{Exit, Failure};
-use crate::lock::supervisor::{Outcome, supervise};
+use crate::lock::supervisor::Outcome;
 use crate::output::say;
-use crate::signals;
-
-/// How long to wait for a signal after the command has ended. A service manager signals all
-/// processes, and the command can be the first one that reacts.
-const LATE_SIGNAL: Duration = Duration::from_millis(20);
 
 /// Run a job that any number of hosts start and one completes
 ///
@@ -63,17 +56,15 @@ pub(crate) async fn run(common: &Common, args: &OnceArgs) -> Result<Exit, Failur
         check_text("--run", run, 1..=256, "1 to 256 bytes without control characters")?;
     }
     let store = common.store_client("")?;
-    let mut signals = signals::forwarded()?;
-    let lease = match args.job.claim(common, LeaseKind::Exclusive, &mut signals).await? {
+    let (client, mut signals) = args.job.prepare(common)?;
+    let lease = match args.job.claim(common, &client, ClaimTerms::default(), &mut signals).await? {
         ClaimResult::Held(lease) => lease,
         ClaimResult::GivenUp(exit) => return Ok(exit),
     };
     let mut outcome = None;
     let work = async {
-        let ended = outcome.insert(supervise(&lease, &args.job.command, &mut signals).await);
-        let Ok(Outcome::Ended { exit: Exit::Command(0), was_interrupted: false, was_killed }) =
-            ended
-        else {
+        let ended = outcome.insert(args.job.supervise(&lease, &mut signals).await);
+        let Ok(Outcome::Ended { status: 0, was_interrupted: false, was_killed, .. }) = ended else {
             return Err(JobError::NotCompleted);
         };
         if signals.end_within(LATE_SIGNAL).await {
@@ -101,7 +92,7 @@ pub(crate) async fn run(common: &Common, args: &OnceArgs) -> Result<Exit, Failur
         say(&format!("leasehold: {name} is already done"));
         return Ok(Exit::Done);
     };
-    match (conclude(common, lease, outcome).await?, done) {
+    match (conclude(common, lease, outcome, false).await?, done) {
         (_, Err(JobError::Store(error))) => Err(explained(
             "the command succeeded, but may run again, because the store has not confirmed its \
              record",

@@ -6,9 +6,16 @@ use std::process::Command;
 use leasehold_client::LeaseGuard;
 use leasehold_types::{LeaseKind, RequestId, resource_of_slot};
 
+/// The variable that lists the lease of each `lock` around a process, as
+/// `SESSION:REQUEST_ID:RESOURCE`. Tabs separate the items, because no resource has one in its name.
+const ENCLOSING: &str = "LEASEHOLD_ENCLOSING";
+
 /// Sets or removes all variables, because the command may also run under an outer `lock`.
 pub(crate) fn export(lease: &LeaseGuard, command: &mut Command) {
+    let outer = var(ENCLOSING).map_or_else(|_| String::new(), |outer| outer + "\t");
+    let (request, resource) = (lease.request_id(), lease.resource());
     command
+        .env(ENCLOSING, format!("{outer}{}:{request}:{resource}", own_session()))
         .env("LEASEHOLD_RESOURCE", lease.resource())
         .env("LEASEHOLD_TOKEN", lease.token().to_string())
         .env("LEASEHOLD_KIND", lease.kind().name())
@@ -18,6 +25,30 @@ pub(crate) fn export(lease: &LeaseGuard, command: &mut Command) {
         .env("LEASEHOLD_PROOF", lease.proof().map_or_else(String::new, |it| it.to_string()))
         .env_remove("LEASEHOLD_SLOT")
         .envs(lease.slot().map(|slot| ("LEASEHOLD_SLOT", slot.to_string())));
+}
+
+/// The lease of a `lock` around this process. It may have ended.
+pub(crate) struct EnclosingLease {
+    pub(crate) request: RequestId,
+    /// Whether this process is in the session of that `lock`, which then outlasts it.
+    pub(crate) outlasts_us: bool,
+}
+
+/// The leases on `resource` of every `lock` around this process.
+pub(crate) fn enclosing(resource: &str) -> Vec<EnclosingLease> {
+    let parse = |item: &str| {
+        let (session, rest) = item.split_once(':')?;
+        let (request, _) = rest.split_once(':').filter(|(_, name)| *name == resource)?;
+        Some(EnclosingLease {
+            request: request.parse().ok()?,
+            outlasts_us: session == own_session(),
+        })
+    };
+    var(ENCLOSING).unwrap_or_default().split('\t').filter_map(parse).collect()
+}
+
+fn own_session() -> String {
+    nix::unistd::getsid(None).expect("a process may ask for its own session").to_string()
 }
 
 /// The lease under which this process runs.

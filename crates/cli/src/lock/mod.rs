@@ -15,7 +15,7 @@ pub(crate) mod environment;
 pub(crate) mod gate;
 mod process;
 mod protocol;
-mod schedule;
+pub(crate) mod schedule;
 pub(crate) mod supervisor;
 mod terminal;
 mod tree;

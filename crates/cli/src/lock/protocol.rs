@@ -51,6 +51,8 @@ pub(crate) enum ToSupervisor {
         status: u8,
         /// Why the watchdog stopped the command. `None` if all its processes ended by themselves.
         stopped: Option<Cause>,
+        /// Whether daemons of the command still run.
+        has_daemons: bool,
     },
 }
 

@@ -7,7 +7,8 @@
 //! end; the remainder is a reserve for a busy machine.
 //!
 //! The client library renews every third of the ttl. If a renewal fails, the client still has more
-//! than a third of the ttl to find a new leader before TERM is sent.
+//! than a third of the ttl to find a new leader before TERM is sent. `--kill-after` moves TERM, and
+//! never KILL.
 //!
 //! A stop that has begun is not cancelled. If a renewal succeeds after TERM, the command still has
 //! to end, but it gets its full time to clean up. If the lease is already lost, KILL is sent at
@@ -32,6 +33,44 @@ const KILL_DELAY_LEFTOVERS: Duration = Duration::from_secs(1);
 /// that are overdue.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
+/// The ttl must be this many times `--kill-after`, so that TERM comes well after a renewal is due.
+pub(crate) const TTL_PER_KILL_AFTER: u32 = 3;
+
+/// The times between the signals and the bound.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Timing {
+    pub(crate) ttl: Duration,
+    /// The time between TERM and KILL. `None`: it depends on the [`Cause`].
+    pub(crate) kill_after: Option<Duration>,
+}
+
+impl Timing {
+    /// TERM is sent this long before the bound.
+    pub(crate) fn term_lead(self) -> Duration {
+        let usual = (self.ttl / 4).min(TERM_LEAD_MAX);
+        self.kill_after.map_or(usual, |kill_after| kill_after + self.kill_lead())
+    }
+
+    /// KILL is sent this long before the bound.
+    pub(crate) fn kill_lead(self) -> Duration {
+        (self.ttl / 10).min(KILL_LEAD_MAX)
+    }
+
+    /// The time that a renewal may take before TERM is sent.
+    pub(crate) fn time_to_renew(self) -> Duration {
+        (self.ttl * 2 / 3).saturating_sub(self.term_lead())
+    }
+
+    /// The time between TERM and KILL, unless the bound is nearer.
+    pub(crate) fn kill_delay(self, cause: Cause) -> Duration {
+        self.kill_after.unwrap_or(match cause {
+            Cause::SupervisorGone => KILL_DELAY_SUPERVISOR_GONE,
+            Cause::CommandExited => KILL_DELAY_LEFTOVERS,
+            _ => self.term_lead().saturating_sub(self.kill_lead()),
+        })
+    }
+}
+
 /// Why the watchdog stops the command, or the processes that the command left running.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) enum Cause {
@@ -43,6 +82,10 @@ pub(crate) enum Cause {
     SupervisorGone,
     /// The command has exited, and left processes running.
     CommandExited,
+    /// The command has run for as long as `--max-run` allows.
+    MaxRun,
+    /// The command has outlasted a forwarded TERM by `--kill-after`.
+    Terminated,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,24 +97,22 @@ enum Phase {
 
 #[derive(Debug)]
 pub(crate) struct Schedule {
-    ttl: Duration,
+    timing: Timing,
     bound: Moment,
     phase: Phase,
+    /// When KILL follows a forwarded TERM. That is no [`Phase`], because a command that ends in
+    /// time has ended by itself.
+    kill_at: Option<Moment>,
 }
 
 impl Schedule {
-    pub(crate) fn new(ttl: Duration, bound: Moment) -> Self {
-        Self { ttl, bound, phase: Phase::Guarding }
+    pub(crate) fn new(timing: Timing, bound: Moment) -> Self {
+        Self { timing, bound, phase: Phase::Guarding, kill_at: None }
     }
 
-    /// TERM is sent this long before the bound.
-    pub(crate) fn term_lead(&self) -> Duration {
-        (self.ttl / 4).min(TERM_LEAD_MAX)
-    }
-
-    /// KILL is sent this long before the bound.
-    pub(crate) fn kill_lead(&self) -> Duration {
-        (self.ttl / 10).min(KILL_LEAD_MAX)
+    /// Records that TERM was forwarded to the command. Only with `--kill-after` does KILL follow.
+    pub(crate) fn forwarded_term(&mut self, now: &Reading) {
+        self.kill_at = self.kill_at.or(self.timing.kill_after.map(|it| Moment::new(*now, it)));
     }
 
     /// Moves the bound, after a renewal. A bound that is earlier than the current one is ignored.
@@ -99,6 +140,12 @@ impl Schedule {
     /// Returns the signal that is due at `now`, if any.
     pub(crate) fn tick(&mut self, now: &Reading) -> Option<Signal> {
         match self.phase {
+            Phase::Guarding | Phase::Stopping { .. }
+                if self.kill_at.is_some_and(|at| at.has_come(now)) =>
+            {
+                self.phase = Phase::Killed { cause: self.cause().unwrap_or(Cause::Terminated) };
+                Some(Signal::KILL)
+            }
             Phase::Guarding if self.due_for_term(now).is_zero() => self.stop(Cause::BoundNear, now),
             Phase::Stopping { cause, since } if self.due_for_kill(cause, &since, now).is_zero() => {
                 self.phase = Phase::Killed { cause };
@@ -131,18 +178,13 @@ impl Schedule {
     }
 
     fn due_for_term(&self, now: &Reading) -> Duration {
-        self.bound.remaining(now).saturating_sub(self.term_lead())
+        self.bound.remaining(now).saturating_sub(self.timing.term_lead())
     }
 
     fn due_for_kill(&self, cause: Cause, since: &Reading, now: &Reading) -> Duration {
-        let kill_delay = match cause {
-            Cause::BoundNear => self.term_lead().saturating_sub(self.kill_lead()),
-            Cause::LeaseLost => Duration::ZERO,
-            Cause::SupervisorGone => KILL_DELAY_SUPERVISOR_GONE,
-            Cause::CommandExited => KILL_DELAY_LEFTOVERS,
-        };
+        let kill_delay = self.timing.kill_delay(cause);
         let by_kill_delay = kill_delay.saturating_sub(now.holder_elapsed_since(since));
-        let by_bound = self.bound.remaining(now).saturating_sub(self.kill_lead());
+        let by_bound = self.bound.remaining(now).saturating_sub(self.timing.kill_lead());
         by_kill_delay.min(by_bound)
     }
 }
@@ -152,6 +194,8 @@ mod tests {
     use super::*;
 
     const TTL: Duration = Duration::from_secs(4);
+    const USUAL: Timing = Timing { ttl: TTL, kill_after: None };
+    const PATIENT: Timing = Timing { ttl: TTL, kill_after: Some(Duration::from_millis(1_300)) };
 
     fn at(ms: u64) -> Reading {
         let time = Duration::from_millis(ms);
@@ -171,7 +215,7 @@ mod tests {
 
     #[test]
     fn without_renewals_everything_is_dead_before_the_bound() {
-        let mut schedule = Schedule::new(TTL, bound(0));
+        let mut schedule = Schedule::new(USUAL, bound(0));
         assert_eq!(
             signals(&mut schedule, 0, 9_000),
             [(3_000, Signal::TERM), (3_600, Signal::KILL)]
@@ -181,7 +225,7 @@ mod tests {
 
     #[test]
     fn with_renewals_nothing_happens() {
-        let mut schedule = Schedule::new(TTL, bound(0));
+        let mut schedule = Schedule::new(USUAL, bound(0));
         for round in 0..20 {
             let now = round * 1_000;
             schedule.extend(bound(now), &at(now));
@@ -191,7 +235,7 @@ mod tests {
 
     #[test]
     fn a_bound_that_was_told_late_counts_from_its_own_reading() {
-        let mut schedule = Schedule::new(TTL, bound(0));
+        let mut schedule = Schedule::new(USUAL, bound(0));
         schedule.extend(bound(500), &at(2_900));
         assert_eq!(
             signals(&mut schedule, 2_900, 9_000),
@@ -201,7 +245,7 @@ mod tests {
 
     #[test]
     fn an_earlier_bound_changes_nothing() {
-        let mut schedule = Schedule::new(TTL, bound(1_000));
+        let mut schedule = Schedule::new(USUAL, bound(1_000));
         schedule.extend(bound(0), &at(1_500));
         assert_eq!(
             signals(&mut schedule, 1_500, 9_000),
@@ -211,7 +255,7 @@ mod tests {
 
     #[test]
     fn a_renewal_after_term_gives_time_to_clean_up_but_saves_no_command() {
-        let mut schedule = Schedule::new(TTL, bound(0));
+        let mut schedule = Schedule::new(USUAL, bound(0));
         assert_eq!(signals(&mut schedule, 0, 3_001), [(3_000, Signal::TERM)]);
         schedule.extend(bound(3_000), &at(3_100));
         assert_eq!(signals(&mut schedule, 3_100, 9_000), [(3_600, Signal::KILL)]);
@@ -219,7 +263,7 @@ mod tests {
 
     #[test]
     fn a_lost_lease_is_not_waited_for() {
-        let mut schedule = Schedule::new(TTL, bound(0));
+        let mut schedule = Schedule::new(USUAL, bound(0));
         assert_eq!(schedule.stop(Cause::LeaseLost, &at(100)), Some(Signal::KILL));
         assert!(schedule.has_killed());
     }
@@ -227,7 +271,7 @@ mod tests {
     #[test]
     fn no_kill_delay_reaches_past_the_bound() {
         for cause in [Cause::SupervisorGone, Cause::CommandExited] {
-            let mut schedule = Schedule::new(TTL, bound(0));
+            let mut schedule = Schedule::new(USUAL, bound(0));
             assert_eq!(schedule.stop(cause, &at(2_999)), Some(Signal::TERM), "{cause:?}");
             let killed = signals(&mut schedule, 2_999, 9_000);
             assert!(
@@ -239,7 +283,7 @@ mod tests {
 
     #[test]
     fn whoever_wakes_up_past_the_bound_kills_at_once() {
-        let mut schedule = Schedule::new(TTL, bound(0));
+        let mut schedule = Schedule::new(USUAL, bound(0));
         assert_eq!(
             signals(&mut schedule, 60_000, 60_010),
             [(60_000, Signal::TERM), (60_001, Signal::KILL)]
@@ -248,7 +292,7 @@ mod tests {
 
     #[test]
     fn time_suspended_counts() {
-        let mut schedule = Schedule::new(TTL, bound(0));
+        let mut schedule = Schedule::new(USUAL, bound(0));
         let resumed = Reading { boot: Duration::from_millis(3_700), ..at(100) };
         assert_eq!(schedule.tick(&resumed), Some(Signal::TERM));
         assert_eq!(schedule.tick(&resumed), Some(Signal::KILL));
@@ -256,7 +300,7 @@ mod tests {
 
     #[test]
     fn a_stop_that_has_begun_keeps_its_cause() {
-        let mut schedule = Schedule::new(TTL, bound(0));
+        let mut schedule = Schedule::new(USUAL, bound(0));
         assert_eq!(schedule.stop(Cause::CommandExited, &at(0)), Some(Signal::TERM));
         assert_eq!(schedule.stop(Cause::SupervisorGone, &at(1)), None);
         assert_eq!(schedule.stop(Cause::LeaseLost, &at(2)), Some(Signal::KILL));
@@ -265,7 +309,7 @@ mod tests {
 
     #[test]
     fn nobody_sleeps_past_what_is_due() {
-        let schedule = Schedule::new(TTL, bound(0));
+        let schedule = Schedule::new(USUAL, bound(0));
         assert_eq!(schedule.next_look(&at(0)), LOOK_EVERY);
         assert_eq!(schedule.next_look(&at(2_990)), Duration::from_millis(10));
         assert_eq!(schedule.next_look(&at(4_000)), Duration::ZERO);
@@ -273,9 +317,40 @@ mod tests {
 
     #[test]
     fn long_leases_are_not_cut_short_by_much() {
-        let hour = Duration::from_secs(3_600);
-        let schedule = Schedule::new(hour, Moment::new(at(0), hour));
-        assert_eq!(schedule.term_lead(), Duration::from_secs(10));
-        assert_eq!(schedule.kill_lead(), Duration::from_secs(2));
+        let timing = Timing { ttl: Duration::from_secs(3_600), kill_after: None };
+        assert_eq!(timing.term_lead(), Duration::from_secs(10));
+        assert_eq!(timing.kill_lead(), Duration::from_secs(2));
+    }
+
+    #[test]
+    fn kill_after_lets_term_come_earlier_and_kill_no_later() {
+        let mut schedule = Schedule::new(PATIENT, bound(0));
+        assert_eq!(
+            signals(&mut schedule, 0, 9_000),
+            [(2_300, Signal::TERM), (3_600, Signal::KILL)]
+        );
+    }
+
+    #[test]
+    fn kill_after_applies_to_every_stop_but_that_of_a_lost_lease() {
+        for cause in [Cause::SupervisorGone, Cause::CommandExited, Cause::MaxRun] {
+            let mut schedule = Schedule::new(PATIENT, bound(0));
+            assert_eq!(schedule.stop(cause, &at(100)), Some(Signal::TERM), "{cause:?}");
+            assert_eq!(signals(&mut schedule, 100, 9_000), [(1_400, Signal::KILL)], "{cause:?}");
+        }
+        let mut schedule = Schedule::new(PATIENT, bound(0));
+        assert_eq!(schedule.stop(Cause::MaxRun, &at(100)), Some(Signal::TERM));
+        assert_eq!(schedule.stop(Cause::LeaseLost, &at(101)), Some(Signal::KILL));
+    }
+
+    #[test]
+    fn kill_follows_the_first_forwarded_term_only_with_kill_after() {
+        for (timing, expected) in [(USUAL, vec![]), (PATIENT, vec![(1_400, Signal::KILL)])] {
+            let mut schedule = Schedule::new(timing, bound(0));
+            schedule.forwarded_term(&at(100));
+            schedule.forwarded_term(&at(200));
+            assert_eq!(schedule.cause(), None);
+            assert_eq!(signals(&mut schedule, 200, 2_000), expected);
+        }
     }
 }

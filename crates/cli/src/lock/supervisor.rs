@@ -26,10 +26,10 @@ use super::process::{Process, descendants};
 use super::protocol::{
     ToSupervisor, ToWatchdog, WireMoment, is_normal, line, parse, send_descriptor,
 };
-use super::schedule::{Cause, Schedule};
+use super::schedule::Cause;
 use super::terminal::Terminal;
 use super::tree::{Scope, Tree, adopt_orphans, reap};
-use crate::exit::Exit;
+use super::watchdog::TimeLimits;
 use crate::output::{human, say};
 use crate::process::own_program;
 use crate::signals::{Signals, is_ending};
@@ -38,6 +38,8 @@ use crate::signals::{Signals, is_ending};
 const WATCHDOG_START_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait for the report of a watchdog that should have killed the command by now.
 const FINAL_REPORT_TIMEOUT: Duration = Duration::from_millis(20);
+/// How late the watchdog may be with the KILL after `--max-run`, before this process sends it.
+const MAX_RUN_MARGIN: Duration = Duration::from_secs(2);
 /// The shortest and the longest interval between two checks for a new bound.
 const LOOK_EVERY_MIN: Duration = Duration::from_millis(10);
 const LOOK_EVERY_MAX: Duration = Duration::from_secs(1);
@@ -46,13 +48,17 @@ const LOOK_EVERY_MAX: Duration = Duration::from_secs(1);
 pub(crate) enum Outcome {
     /// The command ended by itself, or by a forwarded signal.
     Ended {
-        exit: Exit,
+        status: u8,
         /// A signal has ended the command or one of its children. Their requests may still be under
         /// way.
         was_killed: bool,
         /// This process has forwarded a signal that asks the command to stop.
         was_interrupted: bool,
+        /// Processes of the command still run, in sessions of their own.
+        has_daemons: bool,
     },
+    /// The command was stopped, because it had reached `--max-run`.
+    TimedOut { max_run: Duration },
     /// The command was stopped, because the lease was lost or about to end.
     LeaseLost,
     /// The watchdog died, so this process killed the command.
@@ -86,9 +92,10 @@ pub(crate) fn prepare() -> io::Result<()> {
 pub(crate) async fn supervise(
     lease: &LeaseGuard,
     command: &[OsString],
+    limits: TimeLimits,
     signals: &mut Signals,
 ) -> io::Result<Outcome> {
-    let mut supervisor = Supervisor::begin(lease, command).await?;
+    let mut supervisor = Supervisor::begin(lease, command, limits).await?;
     supervisor.terminal.give_to(supervisor.tree.group());
     let outcome = supervisor.run(lease, signals).await;
     supervisor.terminal.take_back();
@@ -100,7 +107,11 @@ struct Watchdog(Child);
 
 impl Watchdog {
     /// Starts the watchdog, and passes it the standard input for the command.
-    fn start(lease: &LeaseGuard, command: &[OsString]) -> io::Result<(Self, UnixStream)> {
+    fn start(
+        lease: &LeaseGuard,
+        command: &[OsString],
+        limits: TimeLimits,
+    ) -> io::Result<(Self, UnixStream)> {
         let (ours, theirs) = StdUnixStream::pair()?;
         send_descriptor(&ours, io::stdin())?;
         ours.set_nonblocking(true)?;
@@ -108,7 +119,9 @@ impl Watchdog {
         let mut watchdog = own_program()?;
         environment::export(lease, &mut watchdog);
         let process = watchdog
-            .args(["watchdog", "--ttl-ms", &lease.ttl().as_millis().to_string(), "--"])
+            .args(["watchdog", "--ttl-ms", &lease.ttl().as_millis().to_string()])
+            .args(limits.arguments())
+            .arg("--")
             .args(command)
             .stdin(Stdio::from(OwnedFd::from(theirs)))
             .process_group(0)
@@ -141,17 +154,22 @@ struct Supervisor {
     tree: Tree,
     terminal: Terminal,
     sigchld: SignalStream,
+    limits: TimeLimits,
     bound_sent: Moment,
     was_interrupted: bool,
 }
 
 impl Supervisor {
     /// Waits until the command's process exists. The command itself does not run yet.
-    async fn begin(lease: &LeaseGuard, command: &[OsString]) -> io::Result<Self> {
+    async fn begin(
+        lease: &LeaseGuard,
+        command: &[OsString],
+        limits: TimeLimits,
+    ) -> io::Result<Self> {
         // A script that ends with `exec leasehold lock` leaves its children to this process.
         let strangers: Vec<Process> = descendants(&[]).unwrap_or_default();
         let sigchld = signal(SignalKind::child())?;
-        let (watchdog, socket) = Watchdog::start(lease, command)?;
+        let (watchdog, socket) = Watchdog::start(lease, command, limits)?;
         let (reader, mut writer) = socket.into_split();
         let mut reader = BufReader::new(reader).lines();
         let bound_sent = lease.bound();
@@ -165,7 +183,17 @@ impl Supervisor {
         let group = group.ok_or_else(|| io::Error::other("the watchdog did not start"))?;
         let (tree, terminal, was_interrupted) =
             (Tree::new(group, strangers), Terminal::new(), false);
-        Ok(Self { watchdog, reader, writer, tree, terminal, sigchld, bound_sent, was_interrupted })
+        Ok(Self {
+            watchdog,
+            reader,
+            writer,
+            tree,
+            terminal,
+            sigchld,
+            limits,
+            bound_sent,
+            was_interrupted,
+        })
     }
 
     async fn run(&mut self, lease: &LeaseGuard, signals: &mut Signals) -> Outcome {
@@ -177,17 +205,24 @@ impl Supervisor {
         if lease.check().is_ok() {
             self.send(&ToWatchdog::Go);
         }
+        let (timing, max_run) = (self.limits.timing(lease.ttl()), self.limits.max_run());
+        let to_stop = timing.kill_delay(Cause::MaxRun) + MAX_RUN_MARGIN;
+        let run_overdue = Moment::new(MachineClock.read(), max_run.saturating_add(to_stop));
         loop {
             let now = MachineClock.read();
             self.send_bound(lease, &now);
-            let left = until_overdue(lease.ttl(), &self.bound_sent, &now);
+            // The watchdog is overdue when half of the time between KILL and the bound has passed.
+            let left = self.bound_sent.remaining(&now).saturating_sub(timing.kill_lead() / 2);
             if left.is_zero() {
-                return self.final_report(lease).await;
+                return self.final_report(lease).await.unwrap_or(Outcome::LeaseLost);
+            }
+            if run_overdue.has_come(&now) {
+                return self.final_report(lease).await.unwrap_or(Outcome::TimedOut { max_run });
             }
             tokio::select! {
                 received = next_message(&mut self.reader) => match received {
-                    Some(ToSupervisor::Finished { status, stopped }) => {
-                        return outcome(status, stopped, self.was_interrupted);
+                    Some(ToSupervisor::Finished { status, stopped, has_daemons }) => {
+                        return self.outcome(status, stopped, has_daemons);
                     }
                     Some(ToSupervisor::Suspended) => suspend_this_job(&self.terminal),
                     Some(ToSupervisor::Survivors(survivors)) => report_survivors(lease, &survivors),
@@ -200,7 +235,7 @@ impl Supervisor {
                 signal = signals.next() => self.on_signal(signal),
                 _ = lease.lost() => {
                     self.send(&ToWatchdog::Stop);
-                    return self.final_report(lease).await;
+                    return self.final_report(lease).await.unwrap_or(Outcome::LeaseLost);
                 }
                 // This cannot fail, because the sender lives as long as the lease.
                 _ = changes.changed() => report(lease.resource(), *changes.borrow_and_update()),
@@ -240,21 +275,34 @@ impl Supervisor {
 
     /// Finds out how the command ended, at a time when the watchdog should have killed it. The
     /// watchdog may have done so while this process was suspended. If no report comes, this process
-    /// kills the command.
-    async fn final_report(&mut self, lease: &LeaseGuard) -> Outcome {
+    /// kills the command, and returns `None`.
+    async fn final_report(&mut self, lease: &LeaseGuard) -> Option<Outcome> {
         let received = tokio::time::timeout(FINAL_REPORT_TIMEOUT, async {
             loop {
                 let message = next_message(&mut self.reader).await?;
-                if let ToSupervisor::Finished { status, stopped } = message {
-                    return Some(outcome(status, stopped, self.was_interrupted));
+                if let ToSupervisor::Finished { status, stopped, has_daemons } = message {
+                    return Some(self.outcome(status, stopped, has_daemons));
                 }
             }
         });
         if let Ok(Some(outcome)) = received.await {
-            return outcome;
+            return Some(outcome);
         }
         self.kill_tree(lease).await;
-        Outcome::LeaseLost
+        None
+    }
+
+    fn outcome(&self, status: u8, stopped: Option<Cause>, has_daemons: bool) -> Outcome {
+        match stopped {
+            None | Some(Cause::CommandExited | Cause::Terminated) => Outcome::Ended {
+                status,
+                was_killed: stopped.is_some() || !is_normal(status),
+                was_interrupted: self.was_interrupted,
+                has_daemons,
+            },
+            Some(Cause::MaxRun) => Outcome::TimedOut { max_run: self.limits.max_run() },
+            Some(Cause::BoundNear | Cause::LeaseLost | Cause::SupervisorGone) => Outcome::LeaseLost,
+        }
     }
 
     /// Kills the watchdog and all processes of the command, and waits until they have ended. The
@@ -286,22 +334,6 @@ impl Supervisor {
 /// Cancel safe.
 async fn next_message(reader: &mut Lines<BufReader<OwnedReadHalf>>) -> Option<ToSupervisor> {
     parse(&reader.next_line().await.ok()??).ok()
-}
-
-fn outcome(status: u8, stopped: Option<Cause>, was_interrupted: bool) -> Outcome {
-    match stopped {
-        None | Some(Cause::CommandExited) => {
-            let was_killed = stopped.is_some() || !is_normal(status);
-            Outcome::Ended { exit: Exit::Command(status), was_killed, was_interrupted }
-        }
-        Some(Cause::BoundNear | Cause::LeaseLost | Cause::SupervisorGone) => Outcome::LeaseLost,
-    }
-}
-
-/// The time until the watchdog is overdue with KILL: then half of the time between KILL and the
-/// bound has passed.
-fn until_overdue(ttl: Duration, bound: &Moment, now: &Reading) -> Duration {
-    bound.remaining(now).saturating_sub(Schedule::new(ttl, *bound).kill_lead() / 2)
 }
 
 /// Suspends this process after the terminal has suspended the command, so that the shell sees a

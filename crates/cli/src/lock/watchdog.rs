@@ -33,8 +33,9 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::gate;
 use super::protocol::{ToSupervisor, ToWatchdog, is_normal, line, parse, receive_descriptor};
-use super::schedule::{Cause, Schedule};
+use super::schedule::{Cause, Schedule, Timing};
 use super::tree::{Scope, Tree, adopt_orphans, reap};
+use crate::common::duration;
 use crate::exit::{Exit, Failure};
 use crate::process::{runtime, shell_status};
 use crate::signals;
@@ -48,8 +49,45 @@ const LEFTOVERS_SETTLE: Duration = Duration::from_millis(100);
 pub(crate) struct WatchdogArgs {
     #[arg(long)]
     ttl_ms: u64,
+    #[command(flatten)]
+    limits: TimeLimits,
     #[arg(last = true, required = true)]
     command: Vec<OsString>,
+}
+
+/// The options of `lock` that the watchdog enforces.
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub(crate) struct TimeLimits {
+    /// Stop CMD after it has run for this long, and exit with 124
+    #[arg(long, value_name = "DURATION", value_parser = max_run, allow_hyphen_values = true)]
+    max_run: Option<Duration>,
+    /// Time between TERM and KILL, also for a TERM that is forwarded; at most a third of the ttl
+    #[arg(long, value_name = "DURATION", value_parser = duration, allow_hyphen_values = true)]
+    pub(crate) kill_after: Option<Duration>,
+}
+
+impl TimeLimits {
+    /// The same options, for the command line of the watchdog.
+    pub(super) fn arguments(self) -> impl Iterator<Item = String> {
+        let options = [("max-run", self.max_run), ("kill-after", self.kill_after)];
+        let given = |(name, time): (_, Option<_>)| {
+            Some(format!("--{name}={}", humantime::format_duration(time?)))
+        };
+        options.into_iter().filter_map(given)
+    }
+
+    pub(super) fn max_run(self) -> Duration {
+        self.max_run.unwrap_or(Duration::MAX)
+    }
+
+    pub(crate) fn timing(self, ttl: Duration) -> Timing {
+        Timing { ttl, kill_after: self.kill_after }
+    }
+}
+
+fn max_run(text: &str) -> Result<Duration, String> {
+    let limit = Some(duration(text)?).filter(|limit| !limit.is_zero());
+    limit.ok_or_else(|| "more than 0 is allowed; for no limit, leave the option out".to_owned())
 }
 
 pub(crate) fn run(args: &WatchdogArgs) -> Result<Exit, Failure> {
@@ -74,8 +112,10 @@ async fn watch(args: &WatchdogArgs) -> io::Result<()> {
     };
     let mut sigchld = signal(SignalKind::child())?;
     let group = gate::spawn(&args.command, Stdio::from(stdin))?;
+    let timing = args.limits.timing(Duration::from_millis(args.ttl_ms));
     let mut watchdog = Watchdog {
-        schedule: Schedule::new(Duration::from_millis(args.ttl_ms), Moment::from(bound)),
+        schedule: Schedule::new(timing, Moment::from(bound)),
+        max_run: args.limits.max_run(),
         tree: Tree::new(group, Vec::new()),
         state: State::AtGate,
         was_interrupted: false,
@@ -103,6 +143,7 @@ async fn watch(args: &WatchdogArgs) -> io::Result<()> {
 #[derive(Debug)]
 struct Watchdog {
     schedule: Schedule,
+    max_run: Duration,
     tree: Tree,
     state: State,
     /// A signal or a lost lease has interrupted the command, so its exit is not a normal one.
@@ -114,7 +155,7 @@ struct Watchdog {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     AtGate,
-    Running,
+    Running { since: Reading },
     Reaped { status: u8, at: Reading },
 }
 
@@ -139,7 +180,7 @@ impl Watchdog {
     async fn go(&mut self) {
         self.act_as_scheduled().await;
         if self.state == State::AtGate && self.schedule.cause().is_none() {
-            self.state = State::Running;
+            self.state = State::Running { since: MachineClock.read() };
             self.forward(Signal::CONT).await;
         }
     }
@@ -149,12 +190,15 @@ impl Watchdog {
     /// programs give them meanings of their own, such as "reload".
     async fn forward(&mut self, signal: Signal) {
         self.was_interrupted |= signals::is_ending(signal);
+        if signal == Signal::TERM {
+            self.schedule.forwarded_term(&MachineClock.read());
+        }
         match (self.state, signal) {
             (State::AtGate, _) => {}
             (_, Signal::INT | Signal::TERM) => self.signal(signal, Scope::WithoutDaemons).await,
             // Another process may have the id of the group now.
             (State::Reaped { .. }, _) => {}
-            (State::Running, _) => {
+            (State::Running { .. }, _) => {
                 if kill_process_group(self.tree.group(), signal) == Err(Errno::PERM) {
                     let name = signals::name(signal);
                     let report = format!("cannot send {name}: the command runs as another user");
@@ -203,9 +247,15 @@ impl Watchdog {
     async fn look(&mut self) -> bool {
         self.reap().await;
         self.act_as_scheduled().await;
+        if let State::Running { since } = self.state
+            && MachineClock.read().holder_elapsed_since(&since) >= self.max_run
+        {
+            self.stop(Cause::MaxRun).await;
+        }
         let State::Reaped { status, at } = self.state else { return false };
         if self.tree.has_ended(self.scope()) {
-            self.send(&ToSupervisor::Finished { status, stopped: self.schedule.cause() }).await;
+            let (stopped, has_daemons) = (self.schedule.cause(), !self.tree.has_ended(Scope::All));
+            self.send(&ToSupervisor::Finished { status, stopped, has_daemons }).await;
             return true;
         }
         if MachineClock.read().holder_elapsed_since(&at) >= LEFTOVERS_SETTLE {

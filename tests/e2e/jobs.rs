@@ -1,0 +1,254 @@
+//! Tests of the options for jobs (`--hold-at-least`, `--max-run`, `--kill-after`, `--again`), and
+//! of `lock` inside `lock`.
+
+#![cfg(target_os = "linux")]
+use std::fs;
+use std::process::{Child, Output};
+
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+
+use crate::harness::{Cluster, Options, pause, runs, text, wait_for};
+
+/// A `leasehold` command in the background, in a folder of its own. Dropping it kills the command.
+struct Job {
+    process: Child,
+    folder: tempfile::TempDir,
+}
+
+impl Job {
+    /// Runs `leasehold ARGUMENTS -- sh -c SCRIPT`. The file `log` gets the output.
+    fn start(cluster: &Cluster, arguments: &str, script: &str) -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        let log = fs::File::create(folder.path().join("log")).unwrap();
+        let mut command = cluster.command(&Vec::from_iter(arguments.split(' ')));
+        command.args(["--", "sh", "-c", script]).current_dir(folder.path());
+        let process = command.stderr(log.try_clone().unwrap()).stdout(log).spawn().unwrap();
+        Self { process, folder }
+    }
+
+    fn log(&self) -> String {
+        fs::read_to_string(self.folder.path().join("log")).unwrap()
+    }
+
+    /// Waits for the line that is the `count`th one to start with `word`. Returns its other words.
+    fn line(&self, word: &str, count: usize) -> String {
+        wait_for(&format!("{word:?} number {count}"), || {
+            let log = self.log();
+            Some(log.lines().filter_map(|it| it.strip_prefix(word)).nth(count - 1)?.trim().into())
+        })
+    }
+
+    fn pid(&self, word: &str, count: usize) -> Pid {
+        Pid::from_raw(self.line(word, count).parse().unwrap()).unwrap()
+    }
+
+    fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.process), signal).unwrap();
+    }
+
+    fn status(&mut self) -> Option<i32> {
+        wait_for("the job to end", || self.process.try_wait().unwrap()).code()
+    }
+}
+
+impl Drop for Job {
+    fn drop(&mut self) {
+        // The process may have ended.
+        let _ = (self.process.kill(), self.process.wait());
+        if std::thread::panicking() {
+            eprintln!("{}", self.log());
+        }
+    }
+}
+
+/// The end of a script that runs until a signal ends it.
+const FOREVER: &str = "while :; do sleep 0.05; done";
+
+fn run(cluster: &Cluster, arguments: &str) -> Output {
+    cluster.command(&Vec::from_iter(arguments.split(' '))).output().unwrap()
+}
+
+/// The minutes for which a resource stays closed, rounded up. `None` while it is held.
+fn closed_minutes(cluster: &Cluster, resource: &str) -> Option<u64> {
+    let state = text(&run(cluster, &format!("--output json get {resource}")));
+    let state: Value = serde_json::from_str(&state).unwrap();
+    let left_ms = state["lock_delay_ends_in_ms"].as_u64().unwrap_or(0);
+    state["token"].is_null().then_some(left_ms.div_ceil(60_000))
+}
+
+fn force_release(cluster: &Cluster, resource: &str, token: &str) {
+    let output = run(cluster, &format!("force-release {resource} --token {token} --reason test"));
+    assert!(output.status.success(), "{output:?}");
+}
+
+#[tokio::test]
+async fn only_a_job_that_fails_by_itself_and_leaves_no_process_frees_a_held_resource_at_once() {
+    let cluster = Cluster::start(1).await;
+    let daemon = "setsid sh -c 'echo > up; while [ -e up ]; do sleep 0.05; done' &
+        until [ -e up ]; do sleep 0.02; done; exit 1";
+    let stops_lock =
+        format!("trap 'exit 1' TERM; kill $(cut -d' ' -f4 /proc/$PPID/stat); {FOREVER}");
+    let cases = [
+        ("", "exit 0", Some(0), 30),
+        ("", "exit 1", Some(1), 0),
+        ("", "exit 128", Some(128), 0),
+        ("", "exit 129", Some(129), 30),
+        ("", "sleep 600 & exit 1", Some(1), 30),
+        ("", daemon, Some(1), 30),
+        ("", &stops_lock, Some(1), 30),
+        (" --max-run 100ms", FOREVER, Some(124), 30),
+        (" --ttl 6s", "kill -KILL $(cut -d' ' -f4 /proc/$PPID/stat)", None, 30),
+        (" --lock-delay 10m", "exit 0", Some(0), 30),
+        (" --lock-delay 50m", "exit 0", Some(0), 50),
+        (" --lock-delay 50m", "kill -KILL $$", Some(137), 50),
+        (" --lock-delay 50m", "exit 1", Some(1), 0),
+    ];
+    for (number, (options, script, status, minutes)) in cases.into_iter().enumerate() {
+        let resource = format!("jobs/{number}");
+        let arguments = format!("lock {resource} --hold-at-least 30m{options}");
+        let mut job = Job::start(&cluster, &arguments, script);
+        assert_eq!(job.status(), status, "{options} {script}");
+        let closed = wait_for("the lease to end", || closed_minutes(&cluster, &resource));
+        // Lease time goes on while the test looks.
+        assert_eq!(closed.next_multiple_of(10), minutes, "{options} {script}");
+    }
+}
+
+#[tokio::test]
+async fn times_that_the_cluster_does_not_allow_are_refused_and_leave_the_resource_free() {
+    let node_config = "[cluster]\nttl_max = \"9s\"\n".to_owned();
+    let cluster = Cluster::start_with(1, Options { node_config, ..Options::default() }).await;
+    for (options, advice) in [
+        ("--hold-at-least 2h", "lock_delay_max"),
+        ("--hold-at-least 5m --kill-after 4s", "--ttl 12s"),
+    ] {
+        let mut job = Job::start(&cluster, &format!("lock r {options}"), "echo ran");
+        assert_eq!(job.status(), Some(2), "{options}");
+        assert!(job.log().contains(advice) && !job.log().contains("ran\n"));
+        assert_eq!(closed_minutes(&cluster, "r"), Some(0));
+    }
+}
+
+#[tokio::test]
+async fn max_run_stops_a_job_with_124_whatever_the_job_does_and_once_does_not_record_it() {
+    let cluster = Cluster::start(1).await;
+    for (verb, on_term) in [("lock", "''"), ("once", "'exit 0'"), ("elect --again", "-")] {
+        let arguments = format!("{verb} r --max-run 2s --kill-after 1s");
+        let mut job = Job::start(&cluster, &arguments, &format!("trap {on_term} TERM; {FOREVER}"));
+        assert_eq!(job.status(), Some(124), "{verb}");
+        assert!(job.log().contains("--max-run"), "{verb}");
+    }
+    let mut in_time = Job::start(&cluster, "once r --max-run 1h", "exit 3");
+    assert_eq!(in_time.status(), Some(3));
+}
+
+#[tokio::test]
+async fn max_run_also_stops_a_job_while_lock_or_its_watchdog_is_suspended() {
+    let cluster = Cluster::start(1).await;
+    let script = format!("echo pid $$; echo watchdog $PPID; {FOREVER}");
+    for suspends_lock in [true, false] {
+        let mut job = Job::start(&cluster, "lock r --ttl 1h --max-run 5s --kill-after 0s", &script);
+        let (shell, watchdog) = (job.line("pid", 1).parse().unwrap(), job.pid("watchdog", 1));
+        pause(if suspends_lock { Pid::from_child(&job.process) } else { watchdog });
+        wait_for("the job to be stopped", || (!runs(shell)).then_some(()));
+        if suspends_lock {
+            job.signal(Signal::CONT);
+        }
+        assert_eq!(job.status(), Some(124));
+    }
+}
+
+#[tokio::test]
+async fn kill_after_gives_a_job_its_time_unless_the_lease_is_known_to_be_lost() {
+    let cluster = Cluster::start(1).await;
+    let script = format!("trap 'echo term' TERM; echo token $LEASEHOLD_TOKEN; {FOREVER}");
+    let mut short = Job::start(&cluster, "lock a --kill-after 100ms", &script);
+    short.line("token", 1);
+    short.signal(Signal::TERM);
+    assert_eq!(short.status(), Some(137));
+
+    // Without the option, the child would get KILL 1 s after TERM.
+    let leaves_child = "(trap 'sleep 2; echo cleaned; exit' TERM; echo > up; sleep 600 & wait) &
+        until [ -e up ]; do sleep 0.02; done";
+    let mut long = Job::start(&cluster, "lock b --ttl 1h --kill-after 20m", leaves_child);
+    assert_eq!(long.status(), Some(0));
+    assert!(long.log().contains("cleaned"));
+
+    let mut lost = Job::start(&cluster, "lock c --ttl 1h --kill-after 20m", &script);
+    let token = lost.line("token", 1);
+    lost.signal(Signal::TERM);
+    lost.line("term", 1);
+    force_release(&cluster, "c", &token);
+    assert_eq!(lost.status(), Some(76));
+}
+
+#[tokio::test]
+async fn elect_again_leads_again_after_each_loss_until_it_is_stopped() {
+    let mut cluster = Cluster::start(1).await;
+    let script = format!(
+        "trap 'echo signal' HUP TERM; echo token $LEASEHOLD_TOKEN; echo watchdog $PPID; {FOREVER}"
+    );
+    let mut job = Job::start(&cluster, "elect r --again --ttl 9s --wait 0s", &script);
+    let first = job.line("token", 1);
+    job.signal(Signal::HUP);
+    job.line("signal", 1);
+    force_release(&cluster, "r", &first);
+
+    kill_process(job.pid("watchdog", 2), Signal::KILL).unwrap();
+
+    job.line("token", 3);
+    cluster.kill(0);
+    job.line("leasehold: the lease on r is lost", 2);
+    // The job cannot lead now, so it gets these signals in its backoff or its campaign.
+    [Signal::HUP, Signal::USR1, Signal::USR2].into_iter().for_each(|signal| job.signal(signal));
+    cluster.start_node(0);
+
+    let last = job.line("token", 4);
+    assert!(last.parse::<u64>().unwrap() > first.parse().unwrap());
+    let backoffs =
+        job.log().split("again in ").skip(1).map(|it| it[..2].to_owned()).collect::<Vec<_>>();
+    assert_eq!(backoffs, ["1s", "2s", "4s"]);
+    let signals = job.log().matches("signal\n").count();
+    job.signal(Signal::TERM);
+    job.line("signal", signals + 1);
+    force_release(&cluster, "r", &last);
+    assert_eq!(job.status(), Some(76));
+
+    assert_eq!(Job::start(&cluster, "elect other --again", "exit 76").status(), Some(76));
+}
+
+#[tokio::test]
+async fn a_claim_that_would_wait_for_a_lock_around_it_is_refused_and_others_are_not() {
+    let cluster = Cluster::start(1).await;
+    let writer_waits = "env -u LEASEHOLD_ENCLOSING leasehold lock r --wait 1h true &
+        until leasehold get r | grep -q waits; do sleep 0.05; done;";
+    let cases = [
+        ("lock r", "", "lock r --wait forever -E 0 true", 75),
+        ("once r", "", "elect r --again true", 75),
+        ("elect r", "", "acquire r --shared --wait 1h", 75),
+        ("lock r", "", "lock other leasehold once r true", 75),
+        ("lock r --shared", "", "lock r --wait 1h true", 75),
+        ("lock r --shared", writer_waits, "lock r --shared --wait 1h true", 75),
+        ("lock r --slots 2", "", "lock r --slots 2 leasehold lock r --slots 2 --wait 1h true", 75),
+        ("lock r --shared", "", "lock r --shared --wait 1h true", 0),
+        ("lock r --slots 2", "", "lock r --slots 2 --wait 1h true", 0),
+        ("lock r", "", "lock r/part --wait 1h true", 0),
+    ];
+    for (outer, before, inner, status) in cases {
+        let mut job = Job::start(
+            &cluster,
+            &format!("{outer} --wait 1m"),
+            &format!("{before} leasehold {inner}"),
+        );
+        assert_eq!(job.status(), Some(status), "{inner} inside {outer}");
+        assert_eq!(job.log().contains("not reentrant"), status == 75, "{inner} inside {outer}");
+    }
+
+    // A daemon may wait, because it outlives the `lock` around it.
+    let daemon = "setsid leasehold lock r --wait 1m echo daemon &
+        until leasehold get r | grep -q waits; do sleep 0.05; done";
+    let job = Job::start(&cluster, "lock r --wait 1m", daemon);
+    job.line("leasehold: waiting for r, although", 1);
+    job.line("daemon", 1);
+}
