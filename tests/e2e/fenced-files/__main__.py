@@ -116,6 +116,16 @@ def the_draft_is_synced_before_the_link_and_the_directory_before_the_cleaning(ne
     promise(re.search(r'sync "\$draft".*\bln .*sync "\$dir".*\brm -f "\$dir', " ".join(steps)), f"a sync is missing: {steps}")
 
 
+def a_command_keeps_its_environment_and_all_its_output_is_published(new_story):
+    story = new_story()
+    environment = os.environ | {"LEASEHOLD_TOKEN": "1", "name": "ann", "QUOTING_STYLE": "c"}
+    update = [story.recipe, story.place, "update", "sh", "-c"]
+    run(*update, "echo $name", env=environment)
+    ignores_a_failed_write = attempt("prlimit", "--fsize=4096", "--core=0", *update, "seq 30000; true", env=environment)
+    promise(ignores_a_failed_write.returncode != 0, "a part of the output was published")
+    promise(run(story.recipe, story.place, "read", env=environment) == "ann\n", "the output is wrong")
+
+
 def files(folder, long):
     recipe = save(folder / "fenced-file", block("# fenced-file:"))
     hosts = [Host(folder, minutes) for minutes in MINUTES]
@@ -130,7 +140,9 @@ def files(folder, long):
         a_paused_holder_loses_its_lease_and_its_late_write_changes_nothing(inner, cluster, new_story, "ln", "unknown")
 
     synced = the_draft_is_synced_before_the_link_and_the_directory_before_the_cleaning
+    whole = a_command_keeps_its_environment_and_all_its_output_is_published
     synced(new_story)
+    whole(new_story)
     play("a call is overtaken at each step", overtaken(new_story), "refused", "unknown")
     play("two writers are held", interleaved(new_story, stride=1 if long else 17), "refused", "unknown")
     play("random orders", shuffled(new_story, range(100 if long else 10)), "refused")
@@ -149,10 +161,12 @@ def files(folder, long):
         ("no retry of an open", "|| opened=false", "|| exit 1", one_pause(READER, "command exec", NEXT), "a call failed"),
         ("a stamp that repeats", 'echo "$name" >', "echo cleaned >", one_pause(READER, "within ls", NEXT), "a write is lost"),
         ("a draft as a file", "{10}$ ]]", "{10} ]]", one_pause(READER, "within ls", NEXT), "the holder could not write"),
-        ("writing in place", '"${@:3}" <&3 >"$draft"', '"${@:3}" <&3 >"$dir/$name"; exit', one_pause(EARLY, "change", READER),
+        ("writing in place", '{ (eval', '"${@:3}" <&3 >"$dir/$name"; exit; { (eval', one_pause(EARLY, "change", READER),
          "a read got a part"),
         ("cleaning without drafts", r"^[0-9]{20}\. ]]", r"^[0-9]{20}\.[0-9]+$ ]]", functools.partial(overtaken, only="change"),
          "cleaning left more"),
+        ("the variables of the recipe", 'eval "$callers_exports"', "true", whole, "the output is wrong"),
+        ("no pipe to the draft", ") | cat;", ");", whole, "a part of the output"),
         ("no sync of the directory", 'sync "$dir"', "", synced, "a sync is missing"),
     ])
 

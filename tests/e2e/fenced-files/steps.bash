@@ -13,7 +13,7 @@ before_command() {
 
 # The worst listing that POSIX allows: it misses each name that is created or deleted while it runs.
 ls() {
-  local at_start=("${*: -1}"/*) at_end listed
+  local at_start=("${*: -1}"*) at_end listed
   step "within ls"
   at_end=$(command ls "$@")
   for listed in $at_end; do
