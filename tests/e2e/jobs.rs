@@ -148,7 +148,8 @@ async fn max_run_also_stops_a_job_while_lock_or_its_watchdog_is_suspended() {
     let cluster = Cluster::start(1).await;
     let script = format!("echo pid $$; echo watchdog $PPID; {FOREVER}");
     for suspends_lock in [true, false] {
-        let mut job = Job::start(&cluster, "lock r --ttl 1h --max-run 5s --kill-after 0s", &script);
+        let mut job =
+            Job::start(&cluster, "lock r --ttl 1h --max-run 10s --kill-after 0s", &script);
         let (shell, watchdog) = (job.line("pid", 1).parse().unwrap(), job.pid("watchdog", 1));
         pause(if suspends_lock { Pid::from_child(&job.process) } else { watchdog });
         wait_for("the job to be stopped", || (!runs(shell)).then_some(()));
@@ -189,7 +190,7 @@ async fn elect_again_leads_again_after_each_loss_until_it_is_stopped() {
     let script = format!(
         "trap 'echo signal' HUP TERM; echo token $LEASEHOLD_TOKEN; echo watchdog $PPID; {FOREVER}"
     );
-    let mut job = Job::start(&cluster, "elect r --again --ttl 9s --wait 0s", &script);
+    let mut job = Job::start(&cluster, "elect r --again --ttl 15s --wait 0s", &script);
     let first = job.line("token", 1);
     job.signal(Signal::HUP);
     job.line("signal", 1);

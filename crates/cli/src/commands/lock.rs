@@ -129,6 +129,7 @@ pub(crate) async fn run(common: &Common, args: &LockArgs) -> Result<Exit, Failur
         ClaimResult::GivenUp(exit) => return Ok(exit),
     };
     let outcome = job.supervise(&lease, &mut signals).await;
+    // Only a job that has failed by itself frees the resource, so that a later host can try again.
     let stays_closed = !hold_at_least.is_zero()
         && match outcome {
             Ok(Outcome::Ended {
