@@ -21,7 +21,8 @@ impl Job {
     fn start(cluster: &Cluster, arguments: &str, script: &str) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let log = fs::File::create(folder.path().join("log")).unwrap();
-        let mut command = cluster.command(&Vec::from_iter(arguments.split(' ')));
+        let mut command =
+            cluster.command_with_default_signals(&Vec::from_iter(arguments.split(' ')));
         command.args(["--", "sh", "-c", script]).current_dir(folder.path());
         let process = command.stderr(log.try_clone().unwrap()).stdout(log).spawn().unwrap();
         Self { process, folder }

@@ -36,9 +36,7 @@ struct Job {
 impl Job {
     fn start(cluster: &Cluster, arguments: &[&str], script: &str, steps: usize) -> Self {
         let errors = cluster.directory().join("errors");
-        // The test program may have inherited ignored signals, and `lock` would keep ignoring them.
-        let mut lock = cluster.program("env");
-        lock.args(["--default-signal", "leasehold"]).args(arguments);
+        let mut lock = cluster.command_with_default_signals(arguments);
         lock.args(["--", "sh", "-c", &format!("echo $LEASEHOLD_TOKEN; echo $PPID; {script}")]);
         lock.stdout(Stdio::piped()).stderr(File::create(&errors).unwrap());
         let mut lock = lock.spawn().unwrap();

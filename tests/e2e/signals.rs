@@ -294,10 +294,8 @@ impl<'a> Trial<'a> {
             Reaction::Continues => ("CONT USR1 HUP INT QUIT TERM", ""),
         };
         let ttl = if series.may_expire() { "--ttl=8s" } else { "--ttl=1h" };
-        let mut command = stage.cluster.program("env");
-        // The test program may have inherited ignored signals, and the command would keep ignoring
-        // them.
-        command.args(["--default-signal", "leasehold", series.subcommand, &resource, ttl]);
+        let mut command =
+            stage.cluster.command_with_default_signals(&[series.subcommand, &resource, ttl]);
         command.args(["--wait=1h", "--lock-delay=1h", "--timeout=1m", "--holder=command"]);
         command.args(["--", "sh", "-c", JOB]).current_dir(stage.cluster.directory());
         command.env("TRAPPED", trapped).env("EXITS_AFTER", exits_after);

@@ -236,6 +236,14 @@ impl Cluster {
         command
     }
 
+    /// As [`Self::command`], for a test that sends signals. The test program may have inherited
+    /// ignored signals, and `leasehold` would keep ignoring them.
+    pub fn command_with_default_signals(&self, arguments: &[&str]) -> Command {
+        let mut command = self.program("env");
+        command.args(["--default-signal", "leasehold"]).args(arguments);
+        command
+    }
+
     /// Prepares a program that may run `leasehold`, but does not start it. Its PATH begins with the
     /// folder `bin` of [`Self::directory`], where a test can put its own programs.
     pub fn program(&self, program: impl AsRef<OsStr>) -> Command {
