@@ -1,6 +1,6 @@
 //! Clusters whose nodes communicate by gRPC on loopback.
 
-use leasehold_types::NodeId;
+use leasehold_types::{Fault, NodeId};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,7 +18,8 @@ use tokio::time::timeout;
 /// Repeats a read, because these tests run in real time, and a busy machine can cause an election.
 async fn pass_barrier(node: &leasehold_raft::Node) {
     let passed = timeout(BOUND, async {
-        while node.barrier().await.is_err() {
+        while let Err(fault) = node.barrier().await {
+            assert!(matches!(fault, Fault::NoLeader { .. }), "{fault}");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     });
