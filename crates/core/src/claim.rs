@@ -130,11 +130,11 @@ impl Claim {
         self.extra.as_ref()?.slot
     }
 
-    /// The lock-delay that begins if the claim ends at `now`. `None` if it is not held or has none.
+    /// The lock-delay that begins if the claim ends at `now`. Only a lease has one.
     #[inline(always)]
-    pub(crate) fn lock_delay_ms(&self, now: LeaseTime) -> Option<u64> {
-        let Phase::Held { since, .. } = self.phase else { return None };
-        Some(self.extra.as_ref()?.terms.lock_delay_ms(now.since_ms(since))).filter(|ms| *ms > 0)
+    pub(crate) fn lock_delay_ms(&self, now: LeaseTime) -> u64 {
+        let (Phase::Held { since, .. }, Some(extra)) = (self.phase, &self.extra) else { return 0 };
+        extra.terms.lock_delay_ms(now.since_ms(since))
     }
 
     pub(crate) fn longest_lock_delay_ms(&self) -> u64 {

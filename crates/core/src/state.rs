@@ -272,8 +272,8 @@ impl LeaseState {
         work_stopped: bool,
         events: &mut Vec<Event>,
     ) -> Removal {
-        let lock_delay_ms = self.claims.get(handle).lock_delay_ms(self.counters.now);
-        let lock_delay_ms = lock_delay_ms.filter(|_| !work_stopped).unwrap_or(0);
+        let lock_delay_ms =
+            if work_stopped { 0 } else { self.claims.get(handle).lock_delay_ms(self.counters.now) };
         // The name is forgotten with the last claim of its caller.
         let principal = (lock_delay_ms > 0).then(|| self.claims.principal(handle));
         let removed = self.claims.remove(handle);
