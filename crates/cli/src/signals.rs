@@ -31,6 +31,10 @@ const ENDING: [Signal; 4] = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TER
 /// Signals that hooks send to a daemon after they have rotated logs or renewed certificates.
 const FROM_HOOKS: [Signal; 3] = [Signal::HUP, Signal::USR1, Signal::USR2];
 
+/// How long to wait for a signal after the command has ended. A service manager signals all
+/// processes, and the command can be the first one that reacts.
+const LATE_SIGNAL: Duration = Duration::from_millis(20);
+
 /// A set of signals. They stay caught until the process ends, even after this value is dropped.
 #[derive(Debug)]
 pub(crate) struct Signals {
@@ -130,11 +134,10 @@ impl Signals {
         self.was_stopped
     }
 
-    /// Waits at most `limit` for a signal that asks this program to end. Returns whether one has
-    /// come.
-    pub(crate) async fn end_within(&mut self, limit: Duration) -> bool {
+    /// Whether a signal that asks this program to end comes within [`LATE_SIGNAL`].
+    pub(crate) async fn has_late_ending(&mut self) -> bool {
         let ending = async { while !is_ending(self.next().await) {} };
-        tokio::time::timeout(limit, ending).await.is_ok()
+        tokio::time::timeout(LATE_SIGNAL, ending).await.is_ok()
     }
 }
 

@@ -24,10 +24,6 @@ const LATE_RELEASE: Duration = Duration::from_millis(300);
 /// default timing.
 const CHANGE_OF_LEADER: Duration = Duration::from_millis(2_500);
 
-/// How long to wait for a signal after the command has ended. A service manager signals all
-/// processes, and the command can be the first one that reacts.
-pub(super) const LATE_SIGNAL: Duration = Duration::from_millis(20);
-
 /// Run a program only while a lease is held
 ///
 /// `lock` owns CMD and all its descendants. When CMD ends, `lock` stops the processes that are
@@ -137,7 +133,7 @@ pub(crate) async fn run(common: &Common, args: &LockArgs) -> Result<Exit, Failur
                 was_killed: false,
                 was_interrupted: false,
                 has_daemons: false,
-            }) => signals.end_within(LATE_SIGNAL).await,
+            }) => signals.has_late_ending().await,
             Ok(_) => true,
             Err(_) => false,
         };

@@ -4,7 +4,7 @@ use leasehold_client::Error;
 use leasehold_types::check_text;
 
 use super::claim::{ClaimResult, ClaimTerms, confirm};
-use super::lock::{JobArgs, LATE_SIGNAL, conclude};
+use super::lock::{JobArgs, conclude};
 use crate::common::Common;
 use crate::exit::{Exit, Failure};
 use crate::lock::supervisor::Outcome;
@@ -67,7 +67,7 @@ pub(crate) async fn run(common: &Common, args: &OnceArgs) -> Result<Exit, Failur
         let Ok(Outcome::Ended { status: 0, was_interrupted: false, was_killed, .. }) = ended else {
             return Err(JobError::NotCompleted);
         };
-        if signals.end_within(LATE_SIGNAL).await {
+        if signals.has_late_ending().await {
             return Err(JobError::NotCompleted);
         }
         if *was_killed {
