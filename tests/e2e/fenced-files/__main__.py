@@ -23,15 +23,10 @@ from pathlib import Path
 sys.path.append(str(Path(__file__).resolve().parents[2] / "testkit" / "python"))
 
 from stories import EARLY, FIRST, NEXT, READER, Host, Story, Violation, interleaved, overtaken, promise, shuffled
-from testkit import LEASEHOLD, ROOT, Cluster, Failure, Process, attempt, expect, free_port, run, run_script, temporary_folder, wait_for
+from testkit import (LEASEHOLD, ROOT, Cluster, Failure, Process, attempt, block, expect, free_port, run, run_script,
+                     temporary_folder, wait_for)
 
 MINUTES = [-4, 4, 0, -2, 2]
-
-
-def block(words):
-    """The one code block of the document that contains these words."""
-    [found] = [it for it in re.findall(r"```\w+\n(.*?)```", (ROOT / "docs" / "files.md").read_text(), re.S) if words in it]
-    return found
 
 
 def save(path, text):
@@ -127,13 +122,13 @@ def a_command_keeps_its_environment_and_all_its_output_is_published(new_story):
 
 
 def files(folder, long):
-    recipe = save(folder / "fenced-file", block("# fenced-file:"))
+    recipe = save(folder / "fenced-file", block("files.md", "# fenced-file:"))
     hosts = [Host(folder, minutes) for minutes in MINUTES]
     new_story = functools.partial(Story, hosts, recipe)
     with temporary_folder() as inner:
         cluster = Cluster(inner)
         environment = cluster.environment() | {"PATH": f"{LEASEHOLD.parent}:{os.environ['PATH']}"}
-        counts = [run("sh", "-ec", block("mkdir -p"), cwd=folder, env=environment) for _ in range(2)]
+        counts = [run("sh", "-ec", block("files.md", "mkdir -p"), cwd=folder, env=environment) for _ in range(2)]
         failed = attempt(LEASEHOLD, "lock", "counter", "--", recipe, "shared/counter", "update", "false", cwd=folder, env=environment)
         counts.append(run(recipe, folder / "shared" / "counter", "read"))
         expect(counts == ["1\n", "2\n", "2\n"] and failed.returncode == 1, f"the example gives {counts}, and {failed}")
@@ -226,7 +221,7 @@ def one_of_three_racing_puts_wins_with_each_condition(s3):
 
 def objects(folder, long):
     s3 = start_s3(folder)
-    recipe = save(folder / "fenced_object.py", block("# fenced_object.py:"))
+    recipe = save(folder / "fenced_object.py", block("files.md", "# fenced_object.py:"))
     hosts = [Host(folder, minutes) for minutes in MINUTES]
     new_story = functools.partial(Story, hosts, recipe)
 
@@ -275,7 +270,7 @@ def objects(folder, long):
     check, old_writes = the_check_refuses_a_server_that_ignores_a_condition, no_old_write_returns_after_an_equal_value_or_none
     forgotten = a_lost_answer_is_overtaken_by_more_writes_than_the_object_remembers
     with temporary_folder() as inner:
-        cluster, example = Cluster(inner), save(folder / "count.py", block("# count.py:"))
+        cluster, example = Cluster(inner), save(folder / "count.py", block("files.md", "# count.py:"))
         counts = [cluster.run("lock", "counter", "--wait", "10m", "--", sys.executable, example) for _ in range(2)]
         expect(counts == ["1\n", "2\n"], f"the example gives {counts}")
         a_paused_holder_loses_its_lease_and_its_late_write_changes_nothing(inner, cluster, new_story, "PUT", "refused")

@@ -1,13 +1,12 @@
 """A release of the chart in a namespace of its own, and the oracle: a holder that must keep its lease, and a rival that must not get it."""
 
 import json
-import re
 import subprocess
 import threading
 from contextlib import contextmanager
 
 from cluster import kubectl
-from testkit import ROOT, Failure, Process, attempt, expect, json_rows, run, wait_for
+from testkit import ROOT, Failure, Process, attempt, block, expect, json_rows, run, wait_for
 
 CHART = ROOT / "deploy" / "helm" / "leasehold"
 HELD, UNAVAILABLE = 75, 69
@@ -43,8 +42,7 @@ class Release:
 
     def block(self, words, document="kubernetes.md", language="sh"):
         """The one block of a document with these words, for this namespace."""
-        [found] = [it for it in re.findall(f"```{language}\n(.*?)```", (ROOT / "docs" / document).read_text(), re.S) if words in it]
-        return found.replace(".default.svc", f".{self.namespace}.svc")
+        return block(document, words, language).replace(".default.svc", f".{self.namespace}.svc")
 
     def shell(self, script):
         return run("bash", "-ec", script, cwd=self.folder)

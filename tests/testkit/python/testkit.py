@@ -10,6 +10,7 @@ Needs Linux and `setpriv` of util-linux. LEASEHOLD_BINARY names another build of
 
 import json
 import os
+import re
 import signal
 import socket
 import subprocess
@@ -38,6 +39,12 @@ def expect(condition, what):
     """Fails with the message `what` unless the condition holds."""
     if not condition:
         raise Failure(what)
+
+
+def block(document, words, language=r"\w+"):
+    """The one code block of a document in docs/ that contains these words."""
+    [found] = [it for it in re.findall(f"```{language}\n(.*?)```", (ROOT / "docs" / document).read_text(), re.S) if words in it]
+    return found
 
 
 def run_script(main):
