@@ -86,18 +86,20 @@ async fn every_workload_that_a_given_cluster_can_bear_counts_what_it_did() {
         })
         .await;
     }
-    let run = async |time: &str| {
-        let mut arguments = vec!["--output=json", "bench", "pair", "renew", "--over=http"];
-        arguments.extend(["--clients=4", "--warmup=0s", "--timeout=1m", "--ttl=5m"]);
-        cluster.cli(&[&arguments[..], &["--duration", time]].concat()).await
-    };
-    until_enough(run, |rows| {
-        for workload in ["pair", "renew"] {
-            demand(count(rows, [workload, "http", workload, "ok"]) > 0, workload)?;
-        }
-        nothing_refused(rows)
-    })
-    .await;
+    for (over, other) in [("http", "renew"), ("library", "handover")] {
+        let run = async |time: &str| {
+            let mut arguments = vec!["--output=json", "bench", "pair", other, "--over", over];
+            arguments.extend(["--clients=4", "--warmup=0s", "--timeout=1m", "--ttl=5m"]);
+            cluster.cli(&[&arguments[..], &["--duration", time]].concat()).await
+        };
+        until_enough(run, |rows| {
+            for workload in ["pair", other] {
+                demand(count(rows, [workload, over, workload, "ok"]) > 0, workload)?;
+            }
+            nothing_refused(rows)
+        })
+        .await;
+    }
     // The cluster raises a ttl below one second.
     let run = async |ttl: &str| bench(&["hold", "expire", "--ttl", ttl, "--duration", "1s"]).await;
     until_enough(run, |rows| {

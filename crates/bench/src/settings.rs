@@ -45,6 +45,8 @@ impl fmt::Display for Workload {
 /// The kind of calls that carry the requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum Over {
+    /// The client library, with one client object for each connection
+    Library,
     /// Session streams to the cluster, and WriteStreams to the store
     #[default]
     Session,
@@ -123,6 +125,11 @@ impl Settings {
                 && !matches!(workload, Pair | Handover | Queue | Renew) =>
             {
                 ("--over", "cannot run over http; use session or unary".to_owned())
+            }
+            _ if self.over == Over::Library
+                && !matches!(workload, Pair | Handover | Queue | Store) =>
+            {
+                ("--over", "cannot run over library; use session or unary".to_owned())
             }
             Handover | Queue if clients < 2 * resources => {
                 let least = 2 * resources;

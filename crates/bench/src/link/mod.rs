@@ -1,8 +1,5 @@
-//! Connections to the cluster. They use the generated gRPC code, not the client
-//! library.
-//!
-//! The client library does more work for each claim, such as renewals and deadline checks. A
-//! benchmark through it would measure the library instead of the cluster.
+//! Connections to the cluster: through the client library ([`library`]), or with the generated gRPC
+//! code alone. The library does more work for each claim, such as renewals and deadline checks.
 //!
 //! Many clients share a connection. Each connection carries one Session stream ([`session`]) or
 //! unary calls ([`unary`]). Only with [`http`] does each client need its own. Like the client
@@ -10,6 +7,7 @@
 
 pub(crate) mod dial;
 mod http;
+mod library;
 mod session;
 mod unary;
 pub(crate) mod wire;
@@ -42,7 +40,10 @@ impl Link {
         let (stream, target) = (dial_leader(target).await?, target.clone());
         let Settings { over, ttl, timeout, .. } = *settings;
         Ok(match over {
-            Over::Session => Self::Session(Session::new(stream, target, ttl, timeout)),
+            // With `Library`, these links only prepare a workload.
+            Over::Session | Over::Library => {
+                Self::Session(Session::new(stream, target, ttl, timeout))
+            }
             Over::Unary => Self::Unary(Unary::new(stream.channel, target, timeout)),
             Over::Http => Self::Http(Http::new(target, stream.node, timeout)),
         })

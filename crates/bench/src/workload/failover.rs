@@ -63,7 +63,9 @@ pub(super) async fn run(run: &Run, victim: Option<&mut dyn Victim>) -> Result<Ve
         victim.kill(&leader).await.map_err(Error::Other)?;
         let granted = tokio::time::timeout(TIMEOUT, async {
             match run.settings.over {
-                Over::Session => next_grant(run, &client, &resource, &figures).await,
+                Over::Session | Over::Library => {
+                    next_grant(run, &client, &resource, &figures).await
+                }
                 Over::Unary | Over::Http => next_answer(run, &resource, &figures).await,
             }
         });

@@ -27,6 +27,7 @@ pub fn run<'a>(
     victim: Option<&'a mut dyn failover::Victim>,
 ) -> LocalBoxFuture<'a, Result<Report, Error>> {
     let way = match settings.over {
+        Over::Library => "library",
         Over::Session => "session",
         Over::Unary => "unary",
         Over::Http => "http",
@@ -41,6 +42,11 @@ pub fn run<'a>(
             Workload::Watch => watch::run(run).await?,
             Workload::Store => store::run(run).await?,
             Workload::Failover => failover::run(run, victim).await?,
+            _ if settings.over == Over::Library => {
+                // The links show at once if no node answers.
+                let clients = run.links().await?.into_iter().map(|_| run.library());
+                on_locks(run, &clients.collect::<Result<Vec<_>, _>>()?).await?
+            }
             _ => on_locks(run, &run.links().await?).await?,
         })
     }

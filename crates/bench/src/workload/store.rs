@@ -1,9 +1,10 @@
 //! `store`: each client sends fenced writes to resources that only it uses. Each write is durable
 //! before its answer.
 //!
-//! Over `session`, the client library pipelines the writes on WriteStreams. Over `unary`, each is a
-//! call, as from a program without the library. The tokens are real, because each resource is
-//! acquired and released once before. The row `write` shows the latency of the writes.
+//! Over `library` and `session`, the client library pipelines the writes on WriteStreams. Over
+//! `unary`, each is a call, as from a program without the library. The tokens are real, because
+//! each resource is acquired and released once before. The row `write` shows the latency of the
+//! writes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -80,7 +81,7 @@ async fn links(run: &Run, address: &str) -> Result<Vec<StoreLink>, Error> {
             Over::Unary | Over::Http => {
                 StoreLink::Unary(StoreServiceClient::new(channel), run.settings.timeout)
             }
-            Over::Session => {
+            Over::Session | Over::Library => {
                 let store = StoreClient::with(StoreConfig {
                     endpoints: vec![address.to_owned()],
                     cluster_id: String::new(),

@@ -40,7 +40,7 @@ const TMPFS: rustix::fs::FsWord = 0x0102_1994;
 #[command(after_long_help = "\
 Examples:
   leasehold bench floor pair
-  leasehold bench pair --clients 256 --over session,unary,http --floor
+  leasehold bench pair --clients 256 --over library,session,unary,http --floor
   leasehold bench pair --rate 20000 --duration 30s
   leasehold bench handover queue --clients 64
   leasehold bench hold --resources 100000 --clients 1000 --ttl 10s --duration 60s
