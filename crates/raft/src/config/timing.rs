@@ -83,7 +83,7 @@ impl Timing {
 
     /// The default: `heartbeat` is 50 ms, `election_min` 150 ms, and `election_max` 300 ms. A
     /// failover takes about half a second. Ten minutes with saturated processors caused no election
-    /// (docs/performance.md). An unnecessary election would cost half a second, but no lease.
+    /// (tests/comparison/limits). An unnecessary election would cost half a second, but no lease.
     pub fn quick() -> Self {
         Self::new(Duration::from_millis(50), Duration::from_millis(150), Duration::from_millis(300))
     }

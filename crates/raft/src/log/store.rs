@@ -45,6 +45,10 @@ impl LogReader {
         self.memory.read().last()
     }
 
+    pub(crate) fn committed(&self) -> Option<LogId> {
+        self.memory.read().committed
+    }
+
     /// See [`MemoryLog::cut_for`].
     pub(crate) fn cut_for(&self, bytes: u64) -> Option<u64> {
         self.memory.read().cut_for(bytes)

@@ -12,6 +12,7 @@ pub mod grpc;
 pub(crate) mod latency;
 pub(crate) mod leader_view;
 pub(crate) mod network;
+mod pacer;
 mod piggyback;
 pub(crate) mod quorum_gate;
 pub(crate) mod rollback;

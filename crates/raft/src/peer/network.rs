@@ -26,6 +26,7 @@ use tokio::sync::oneshot;
 use super::calls::Peers;
 use super::directory::Directory;
 use super::latency::Latencies;
+use super::pacer::{Pacer, pace};
 use super::piggyback::piggyback;
 use super::quorum_gate::QuorumGate;
 use super::transport::{Lane, Messages, PeerFault, Replies, Rpc, rpc};
@@ -211,7 +212,8 @@ impl<RT: AsyncRuntime> Network<RT> {
         let gone = Arc::new(AtomicBool::new(false));
         let noticed = gone.clone();
         let requests = stream::once(future::ready(first)).chain(requests);
-        let requests = piggyback::<RT>(requests.boxed());
+        let pacer = Arc::new(Pacer::new());
+        let requests = pace::<RT>(piggyback::<RT>(requests.boxed()), pacer.clone());
         let requests = requests.take_while(move |request| {
             let there = !request.entries.is_empty()
                 || shared.log.reaches_back_to(request.prev_log_id.as_ref());
@@ -240,10 +242,13 @@ impl<RT: AsyncRuntime> Network<RT> {
             let reply = wire::append_reply_from_wire(reply).map_err(bad_reply)?;
             // An append without entries proves no more than a heartbeat, because it passes where
             // large packets are lost.
-            let next = reply.as_ref().map(LogIdOptionExt::next_index);
-            if next.is_ok_and(|next| acknowledged.fetch_max(next, Ordering::Relaxed) >= next) {
+            let next = reply.as_ref().map(LogIdOptionExt::next_index).ok();
+            if next.is_some_and(|next| acknowledged.fetch_max(next, Ordering::Relaxed) >= next) {
                 shared.gate.answered_heartbeat(id);
                 return Ok(reply);
+            }
+            if let Some(next) = next {
+                pacer.acknowledged(next, shared.log.committed().next_index());
             }
             shared.gate.answered_append(id);
             shared.record(id, Lane::Log, Ok(reply))

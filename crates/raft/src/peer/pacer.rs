@@ -1,0 +1,135 @@
+//! Paces the appends to a follower that the majority does not need.
+//!
+//! An entry is committed when the quickest majority has synced it. For each other follower, the
+//! leader still pays a message, and the follower a sync. So such a follower gets its entries in
+//! larger batches, at most one in [`INTERVAL`]. This is a mild form of thrifty replication
+//! (Moraru et al., "There Is More Consensus in Egalitarian Parliaments", SOSP 2013).
+//!
+//! If a needed follower stalls, the paced one completes the majority one interval later, and is
+//! then paced no more. Entries that come further apart than the interval never wait. Neither do
+//! those for a follower that takes longer than the interval, because the batches are large then
+//! anyway.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{StreamExt, stream};
+use openraft_rt::{AsyncRuntime, Instant};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use super::transport::Messages;
+use crate::library::types::AppendRequest;
+
+/// Longer intervals save little more, and a stall of a needed follower would cost that much more.
+const INTERVAL: Duration = Duration::from_millis(5);
+
+/// The state of one stream of appends.
+#[derive(Debug)]
+pub(super) struct Pacer<I> {
+    last: Mutex<LastAppend<I>>,
+    /// Notified when the follower is paced no more.
+    unpaced: Notify,
+}
+
+#[derive(Debug)]
+struct LastAppend<I> {
+    sent_at: I,
+    /// The index after its last entry.
+    end: u64,
+    is_paced: bool,
+}
+
+impl<I: Instant> Pacer<I> {
+    pub(super) fn new() -> Self {
+        let last = LastAppend { sent_at: I::now(), end: 0, is_paced: false };
+        Self { last: Mutex::new(last), unpaced: Notify::new() }
+    }
+
+    /// Records that the follower has synced the entries before `end`, while those before
+    /// `committed` are committed without it.
+    pub(super) fn acknowledged(&self, end: u64, committed: u64) {
+        let mut last = self.last.lock();
+        let is_paced = end <= committed && end == last.end && last.sent_at.elapsed() < INTERVAL;
+        if std::mem::replace(&mut last.is_paced, is_paced) && !is_paced {
+            self.unpaced.notify_one();
+        }
+    }
+
+    /// Until when the next append must wait, if it must.
+    fn next_append_at(&self) -> Option<I> {
+        let last = self.last.lock();
+        Some(last.sent_at + INTERVAL).filter(|at| last.is_paced && *at > I::now())
+    }
+}
+
+/// Takes each request only when the pacer allows it. The consensus library makes a request when it
+/// is taken, from all entries that are there by then.
+pub(super) fn pace<RT: AsyncRuntime>(
+    requests: Messages<AppendRequest<RT>>,
+    pacer: Arc<Pacer<RT::Instant>>,
+) -> Messages<AppendRequest<RT>> {
+    stream::unfold((requests, pacer), |(mut requests, pacer)| async move {
+        while let Some(at) = pacer.next_append_at() {
+            let _timed_out = RT::timeout_at(at, pacer.unpaced.notified()).await;
+        }
+        let request = requests.next().await?;
+        if let Some(entry) = request.entries.last() {
+            let mut last = pacer.last.lock();
+            (last.sent_at, last.end) = (RT::Instant::now(), entry.log_id.index + 1);
+        }
+        Some((request, (requests, pacer)))
+    })
+    .boxed()
+}
+
+#[cfg(test)]
+mod tests {
+    use leasehold_types::NodeId;
+    use openraft_rt_sim::SimRuntime as Sim;
+
+    use super::*;
+    use crate::library::types::{Entry, Leadership, LogId, Payload, Vote};
+
+    /// Sends entry 9, and gets an acknowledgement after `took`. Returns when the next append goes.
+    fn next_append(was_paced: bool, took: Duration, acknowledged: u64, committed: u64) -> Duration {
+        Sim::with_seed(1).block_on(async move {
+            let append = || AppendRequest::<Sim> {
+                vote: Vote::new_committed(1, NodeId(1)),
+                prev_log_id: None,
+                entries: vec![Entry {
+                    log_id: LogId::new(Leadership::new(1), 9),
+                    payload: Payload::Blank,
+                }],
+                leader_commit: None,
+            };
+            let (pacer, began) = (Arc::new(Pacer::new()), <Sim as AsyncRuntime>::Instant::now());
+            let mut requests = pace::<Sim>(stream::repeat_with(append).boxed(), pacer.clone());
+            requests.next().await;
+            pacer.last.lock().is_paced = was_paced;
+            let acknowledge = async {
+                Sim::sleep(took).await;
+                pacer.acknowledged(acknowledged, committed);
+            };
+            let next = async {
+                if !was_paced {
+                    Sim::sleep(took).await;
+                }
+                requests.next().await;
+                began.elapsed()
+            };
+            futures_util::future::join(acknowledge, next).await.1
+        })
+    }
+
+    #[test]
+    fn only_a_quick_follower_that_has_all_entries_and_was_not_needed_waits() {
+        let quick = INTERVAL / 10;
+        for was_paced in [false, true] {
+            assert_eq!(next_append(was_paced, quick, 10, 10), INTERVAL);
+            assert_eq!(next_append(was_paced, quick, 10, 9), quick, "it was needed");
+            assert_eq!(next_append(was_paced, quick, 9, 10), quick, "it lags behind");
+        }
+        assert_eq!(next_append(false, 2 * INTERVAL, 10, 10), 2 * INTERVAL, "it is slow");
+    }
+}
